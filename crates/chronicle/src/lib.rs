@@ -42,5 +42,8 @@ pub use text::{is_unsafe_in_terminal, sanitize};
 pub const TAG: u32 = 0x5a57;
 /// The tagged field of DescribeCluster in which a broker asks another for the digest of a replica.
 pub const DIGEST_TAG: u32 = TAG + 2;
+/// This field of a partition in a Fetch or ListOffsets response says which part of the log start delete-records explains. Followers
+/// get it, and so does a client whose ListOffsets request has the field.
+pub const LOG_START_TAG: u32 = TAG + 11;
 /// The tagged field of DescribeCluster in which a node announces one of its events to another node.
 pub const ANNOUNCEMENT_TAG: u32 = TAG + 70;

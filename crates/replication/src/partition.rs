@@ -377,8 +377,7 @@ impl Partition {
         if !(self.log.log_start_offset() + 1..=self.high_watermark).contains(&self.leader_log_start.offset) {
             return Ok(false);
         }
-        let is_lagging = self.log.end_offset() < self.leader_high_watermark;
-        self.log.follow_start(self.leader_log_start, is_lagging, now).map(|()| true)
+        self.log.follow_start(self.leader_log_start, now).map(|()| true)
     }
 
     /// Rule 3: a follower's high watermark is the lower of the leader's and its own written end, and

@@ -34,9 +34,19 @@ pub struct SessionEntry {
     /// The values in the last response, or −1 before the first one.
     pub sent_high_watermark: i64,
     pub sent_log_start: i64,
+    pub sent_requested_start: i64,
 }
 
 impl SessionEntry {
+    /// The high watermark, the log start and the requested start.
+    pub fn sent(&self) -> [i64; 3] {
+        [self.sent_high_watermark, self.sent_log_start, self.sent_requested_start]
+    }
+
+    fn set_sent(&mut self, sent: [i64; 3]) {
+        [self.sent_high_watermark, self.sent_log_start, self.sent_requested_start] = sent;
+    }
+
     /// Compares the fetch parameters, and ignores the `sent_*` fields.
     fn has_same_parameters(&self, other: &SessionEntry) -> bool {
         (self.offset, self.log_start, self.bytes_max, self.leader_epoch, self.last_fetched_epoch)
@@ -87,8 +97,9 @@ impl FetchSession {
                     let was_processed = entry.offset >= known.offset
                         && entry.last_fetched_epoch >= known.last_fetched_epoch
                         && entry.leader_epoch == known.leader_epoch;
-                    let sent = if was_processed { (known.sent_high_watermark, known.sent_log_start) } else { (-1, -1) };
-                    *known = SessionEntry { sent_high_watermark: sent.0, sent_log_start: sent.1, ..entry };
+                    let sent = if was_processed { known.sent() } else { [-1; 3] };
+                    *known = entry;
+                    known.set_sent(sent);
                 }
                 self.ready.insert(*rank, key);
                 false
@@ -147,10 +158,9 @@ impl FetchSession {
         }
     }
 
-    pub fn record_sent(&mut self, key: PartitionKey, high_watermark: i64, log_start: i64) {
+    pub fn record_sent(&mut self, key: PartitionKey, sent: [i64; 3]) {
         if let Some((_, entry)) = self.partitions.get_mut(&key) {
-            entry.sent_high_watermark = high_watermark;
-            entry.sent_log_start = log_start;
+            entry.set_sent(sent);
         }
     }
 

@@ -270,6 +270,7 @@ fn a_session_reports_only_changed_partitions() {
         last_fetched_epoch: -1,
         sent_high_watermark: -1,
         sent_log_start: -1,
+        sent_requested_start: -1,
     };
     let mut session = FetchSession::new(true, true);
     session.put(key, entry);
@@ -300,11 +301,12 @@ fn a_follower_that_truncates_gets_the_high_watermark_again() {
         last_fetched_epoch: 2,
         sent_high_watermark: -1,
         sent_log_start: -1,
+        sent_requested_start: -1,
     };
     let mut session = FetchSession::new(true, true);
     session.put(key, entry);
     let sent_after = |session: &mut FetchSession, next: SessionEntry| {
-        session.record_sent(key, 20, 0);
+        session.record_sent(key, [20, 0, -1]);
         session.put(key, SessionEntry { sent_high_watermark: -1, sent_log_start: -1, ..next });
         session.entry(key).map(|entry| (entry.sent_high_watermark, entry.sent_log_start))
     };

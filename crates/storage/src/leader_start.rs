@@ -24,12 +24,25 @@ pub struct LeaderStart {
     pub offset: i64,
     /// Users have deleted the records below this offset, and the leader's retention has deleted the others.
     pub requested: i64,
+    /// The size of the leader's log in bytes, or 0 if it is unknown.
+    pub size: u64,
 }
 
 impl LeaderStart {
     /// A start for which no follower keeps anything.
     pub const fn requested(offset: i64) -> LeaderStart {
-        LeaderStart { offset, requested: offset }
+        LeaderStart { offset, requested: offset, size: 0 }
+    }
+
+    /// The value of the tagged field that accompanies the offset.
+    pub fn to_tag(self) -> Vec<u8> {
+        [self.requested.to_be_bytes(), self.size.to_be_bytes()].concat()
+    }
+
+    pub fn from_tag(offset: i64, tag: &[u8]) -> Option<LeaderStart> {
+        let (requested, rest) = tag.split_first_chunk()?;
+        let size = rest.first_chunk().map_or(0, |size| u64::from_be_bytes(*size));
+        Some(LeaderStart { offset, requested: i64::from_be_bytes(*requested), size })
     }
 }
 
@@ -38,6 +51,11 @@ impl Log {
     #[inline]
     pub fn requested_start(&self) -> Option<i64> {
         self.requested_start.map(|requested| requested.min(self.log_start))
+    }
+
+    /// Returns `None` if delete-records alone explains the start.
+    pub fn start_as_leader(&self) -> Option<LeaderStart> {
+        Some(LeaderStart { offset: self.log_start, requested: self.requested_start()?, size: self.size })
     }
 
     /// Call this before the log start moves.
@@ -61,11 +79,19 @@ impl Log {
         self.requested_start = Some(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0));
     }
 
-    /// Moves the log start to the leader's, or to the log end if that is lower. `is_lagging` says that the leader's log is
-    /// longer, so that this log's size does not show whether `retention.bytes` was reached.
-    pub fn follow_start(&mut self, start: LeaderStart, is_lagging: bool, now: Now) -> Result<(), StorageError> {
-        let may_be_full = is_lagging && self.size_limit().is_some();
-        self.note_new_start(if may_be_full { LeaderStart::requested(start.offset) } else { start });
+    /// Takes note of a delete-records call that has not moved the leader's start, because retention had already passed its offset.
+    pub fn follow_requested_start(&mut self, offset: i64) {
+        if self.requested_start.is_some_and(|known| known < offset) {
+            self.set_requested_start(offset);
+        }
+    }
+
+    /// Moves the log start to the leader's, or to the log end if that is lower.
+    pub fn follow_start(&mut self, start: LeaderStart, now: Now) -> Result<(), StorageError> {
+        self.note_new_start(start);
+        if self.size_limit().is_some_and(|limit| start.size >= limit) {
+            self.surplus_end = start.offset;
+        }
         let offset = start.offset.min(self.next_offset);
         if offset <= self.log_start {
             return Ok(());
@@ -82,10 +108,10 @@ impl Log {
     pub(crate) fn keeps_first_segment(&mut self, now: Now) -> bool {
         let base = self.first_segment_base();
         let is_requested = self.requested_start().is_none_or(|requested| self.segment_end(base) <= requested);
+        let is_surplus = self.segment_end(base) <= self.surplus_end;
         let (cutoff_ms, limit, size) = (self.lenient_cutoff_ms(now), self.size_limit(), self.size);
         let segment = self.segments.get_mut(&base).expect("the first segment");
-        // The leader also counts the records that it has not sent yet.
-        let is_surplus = limit.is_some_and(|limit| size - u64::from(segment.size) >= limit / 2);
+        let is_surplus = is_surplus || limit.is_some_and(|limit| size - u64::from(segment.size) >= limit);
         let latest_ms = if segment.knows_largest_timestamp() { segment.latest_ms() } else { segment.modified_ms };
         !(is_requested || is_surplus || segment.size == 0 || latest_ms < cutoff_ms)
     }

@@ -195,6 +195,8 @@ pub struct Log {
     pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
     /// See [`Log::requested_start`].
     pub(crate) requested_start: Option<i64>,
+    /// The leader's log has reached this log's `retention.bytes` with the records from this offset on.
+    pub(crate) surplus_end: i64,
     /// The directory has `.kept` segments for which no work was handed out yet.
     pub(crate) has_kept_segments: bool,
     /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
@@ -690,6 +692,7 @@ impl Log {
             ends_before_recovery_point: false,
             lost_end: None,
             requested_start: None,
+            surplus_end: 0,
             has_kept_segments: false,
             has_deletion_leftovers: false,
             pending_replay: None,

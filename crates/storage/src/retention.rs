@@ -136,7 +136,7 @@ impl Log {
         if base > oldest {
             let segments = self.segments.range(..base).count();
             let offset = base.max(self.log_start);
-            self.note_new_start(LeaderStart { offset, requested: -1 });
+            self.note_new_start(LeaderStart { offset, requested: -1, size: 0 });
             self.delete_below(offset, Deletion::Retention, now)?;
             tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
         }

@@ -46,7 +46,7 @@ impl TruncationWork {
                 other => other,
             },
             Truncation::StartOver(start) => log
-                .write_directly(|log| log.follow_start(start, true, now))
+                .write_directly(|log| log.follow_start(start, now))
                 .and_then(|()| log.truncate_fully_and_start_at(start.offset, now))
                 .map(|()| None),
         };

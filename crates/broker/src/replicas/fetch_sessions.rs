@@ -96,6 +96,7 @@ impl Replicas {
                     last_fetched_epoch: p.last_fetched_epoch,
                     sent_high_watermark: -1,
                     sent_log_start: -1,
+                    sent_requested_start: -1,
                 };
                 out.push((RequestedPartition { id, name, partition: p.partition }, entry));
             }

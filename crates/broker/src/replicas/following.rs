@@ -1,5 +1,6 @@
 //! Follower replication: this broker has one fetch in flight to each leader that it follows (rules 12 to 15).
 
+use chronicle::LOG_START_TAG;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
@@ -21,21 +22,16 @@ const METADATA_BACKOFF_MS: i64 = 20;
 const REFUSED_BACKOFF_MS: i64 = 50;
 /// A follower whose disk is behind drops the fetched records and asks again after this time.
 const CONGESTION_BACKOFF_MS: i64 = 50;
-/// A partition in a Fetch or ListOffsets response to a follower has the leader's requested start in this tagged field, if that is
-/// below its log start.
-const REQUESTED_START_TAG: u32 = chronicle::TAG + 11;
 
-fn leader_start(offset: i64, tags: &UnknownTags) -> LeaderStart {
-    let field = tags.iter().find(|(tag, _)| *tag == REQUESTED_START_TAG).and_then(|(_, bytes)| bytes.first_chunk());
-    LeaderStart { offset, requested: field.map_or(offset, |bytes| i64::from_be_bytes(*bytes)) }
+fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
+    tags.iter().find(|(tag, _)| *tag == LOG_START_TAG).and_then(|(_, bytes)| LeaderStart::from_tag(offset, bytes))
 }
 
 impl Replicas {
-    /// Returns the tagged fields for a follower that is about to learn of a higher log start.
+    /// Returns the tagged fields that explain a log start.
     pub fn log_start_tags(&self, key: PartitionKey) -> UnknownTags {
-        let log = self.get(key).map(|partition| partition.log());
-        let requested = log.and_then(|log| log.requested_start().filter(|offset| *offset < log.log_start_offset()));
-        requested.map(|offset| UnknownTags::one(REQUESTED_START_TAG, &offset.to_be_bytes())).unwrap_or_default()
+        let start = self.get(key).and_then(|partition| partition.log().start_as_leader());
+        start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
     }
 
     pub(super) fn drive_fetchers(&mut self, world: &World<'_>) {
@@ -188,11 +184,13 @@ impl Replicas {
             return later(backoff_ms);
         }
         let lacks_start = partition.log_mut().lower_start_if_empty(data.log_start_offset);
+        let start = tagged_start(data.log_start_offset, &data.unknown_tags);
+        start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         let fed = partition.append_as_follower(
             asked.offset,
             records,
             data.high_watermark,
-            leader_start(data.log_start_offset, &data.unknown_tags),
+            start.unwrap_or(LeaderStart::requested(data.log_start_offset)),
             asked.leader_epoch,
             world.now,
         );
@@ -336,7 +334,8 @@ impl Replicas {
             self.ask_offset(leader, key, false, world);
         } else if part.offset > end {
             tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
-            self.truncate(key, Truncation::StartOver(leader_start(part.offset, &part.unknown_tags)), world);
+            let start = tagged_start(part.offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(part.offset));
+            self.truncate(key, Truncation::StartOver(start), world);
         } else {
             self.resume_fetching(leader, key);
         }

@@ -32,6 +32,8 @@ pub(crate) struct PartitionRead {
     pub records: Records<'static>,
     pub preferred_replica: Option<i32>,
     pub tags: UnknownTags,
+    /// It is −1 for a consumer, and if delete-records alone explains the log start.
+    requested_start: i64,
     /// The throttle or the response size limit has held back some records.
     has_more: bool,
 }
@@ -41,7 +43,11 @@ impl PartitionRead {
         !self.records.is_empty()
             || self.state.diverging.is_some_and(|end| end.epoch >= 0)
             || self.preferred_replica.is_some()
-            || (self.state.high_watermark, self.state.log_start) != (entry.sent_high_watermark, entry.sent_log_start)
+            || self.offsets() != entry.sent()
+    }
+
+    fn offsets(&self) -> [i64; 3] {
+        [self.state.high_watermark, self.state.log_start, self.requested_start]
     }
 }
 
@@ -123,9 +129,11 @@ impl Replicas {
         }
         self.pacer.on_sent(&replica.partition, (wait.reader, entry.offset), records.len(), world);
         let preferred_replica = if let Action::Redirect(id) = action { Some(id) } else { None };
-        let moves_start = entry.log_start < state.log_start && matches!(wait.reader, Reader::Follower { .. });
-        let tags = if moves_start { self.log_start_tags(key) } else { UnknownTags::default() };
-        Ok(PartitionRead { state, records, preferred_replica, tags, has_more })
+        let is_follower = matches!(wait.reader, Reader::Follower { .. });
+        let requested_start = replica.partition.log().requested_start().filter(|_| is_follower).unwrap_or(-1);
+        let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
+        let tags = if requested_start >= 0 && is_news { self.log_start_tags(key) } else { UnknownTags::default() };
+        Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
     }
 
     #[cold]
@@ -160,8 +168,8 @@ impl Replicas {
     fn note_sent(&mut self, key: PartitionKey, read: Option<&PartitionRead>, wait: &FetchWait) {
         let FetchSource::Session(id) = wait.source else { return };
         let Some(session) = self.sessions.get_mut(id) else { return };
-        let Some(read) = read else { return session.record_sent(key, -1, -1) };
-        session.record_sent(key, read.state.high_watermark, read.state.log_start);
+        let Some(read) = read else { return session.record_sent(key, [-1; 3]) };
+        session.record_sent(key, read.offsets());
         if !read.records.is_empty() {
             session.move_to_back(key);
         } else if !read.has_more {

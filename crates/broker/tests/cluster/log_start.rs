@@ -134,7 +134,7 @@ impl Cluster {
 /// one is down and lacks the last.
 #[test]
 fn followers_keep_the_records_that_only_their_leader_has_expired() {
-    let (mut cluster, topic, leader) = with_deleted_records(&[]);
+    let (mut cluster, topic, leader) = with_deleted_records(&[("retention.bytes", "1000")]);
     let [_, wrong, lagging] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
     cluster.shorten_retention(wrong);
     assert_eq!([leader, wrong, lagging].map(|id| cluster.log_start(id)), [3, 10, 3]);
@@ -154,9 +154,8 @@ fn followers_keep_the_records_that_only_their_leader_has_expired() {
     assert_eq!(cluster.expired_by_leader(lagging), Vec::from_iter(2..10));
     assert_eq!(cluster.partition(topic, 0).isr.len(), 3);
 
-    // The entries go once a user deletes records behind them.
-    cluster.produce_somewhere((topic, 0), "11");
-    assert_eq!(cluster.delete_records(wrong, "t", 12).0, ErrorCode::None);
+    // The entries go once a user deletes their records, although that does not move the log start.
+    assert_eq!(cluster.delete_records(wrong, "t", 11).0, ErrorCode::None);
     cluster.run(12_000);
     assert_eq!([leader, lagging].map(|id| cluster.expired_by_leader(id).len()), [0, 0]);
 }

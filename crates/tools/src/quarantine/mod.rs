@@ -142,14 +142,19 @@ fn by_partition(entries: &[EntryInfo]) -> impl Iterator<Item = &[EntryInfo]> {
     entries.chunk_by(|a, b| a.partition == b.partition)
 }
 
-/// Without a leader, the replicas on the entries' brokers tell where the partition starts.
-fn log_start(entries: &[EntryInfo], live: Option<&LivePartition<'_>>) -> i64 {
-    live.map(|live| live.offsets.start).or(entries.iter().map(|entry| entry.log_start).max()).unwrap_or(0)
+/// Returns for each entry the offset below which its records count as deleted. Without a leader, the replicas on the entries'
+/// brokers tell it. No user has asked for what a leader has expired early, so only delete-records counts for such an entry.
+fn deleted_ends(entries: &[EntryInfo], live: Option<&LivePartition<'_>>) -> Vec<i64> {
+    let local = |is_expired: bool| {
+        entries.iter().filter(|entry| is_expired_by_leader(entry) == is_expired).map(|entry| entry.log_start).max()
+    };
+    let start = live.map(|live| live.offsets.start).or(local(false));
+    let requested = live.map(|live| live.requested_start).max(local(true));
+    entries.iter().map(|entry| if is_expired_by_leader(entry) { requested } else { start }.unwrap_or(0)).collect()
 }
 
-/// The offset below which an entry's records count as deleted. No user has asked for what the leader has expired early.
-fn deleted_end(entry: &EntryInfo, log_start: i64) -> i64 {
-    if entry.reason == storage::quarantine::Reason::ExpiredByLeader.name() { entry.log_start } else { log_start }
+fn is_expired_by_leader(entry: &EntryInfo) -> bool {
+    entry.reason == storage::quarantine::Reason::ExpiredByLeader.name()
 }
 
 fn failure(entry: &EntryInfo, error: impl std::fmt::Display) -> String {
@@ -162,11 +167,9 @@ fn show(parsed: &Parsed, brokers: &Brokers, entries: &[EntryInfo], terminal: &mu
     let open_file = |entry: &EntryInfo| brokers.open(entry);
     for entries in by_partition(entries) {
         let live = LivePartition::open(&mut client, &entries[0].topic, entries[0].partition)?;
-        let log_start = log_start(entries, live.as_ref());
         let mut transactions = Transactions::new(entries, &open_file);
-        for entry in entries {
-            match output::show(entry, open_file(entry), deleted_end(entry, log_start), &mut transactions, terminal.out)
-            {
+        for (entry, deleted_end) in entries.iter().zip(deleted_ends(entries, live.as_ref())) {
+            match output::show(entry, open_file(entry), deleted_end, &mut transactions, terminal.out) {
                 Err(error) if error.kind() == io::ErrorKind::BrokenPipe => return Ok(()),
                 result => result.map_err(|error| failure(entry, error))?,
             }

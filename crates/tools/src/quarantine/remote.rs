@@ -6,13 +6,15 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES, PAGE_ENTRIES, Request, Response, TAG};
+use protocol::enums::replica_id;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use protocol::messages::{DescribeClusterRequest, FetchRequest};
+use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use protocol::messages::{DescribeClusterRequest, FetchRequest, ListOffsetsRequest};
 use protocol::records::{BatchHeader, Batches};
 use protocol::wire::UnknownTags;
 use storage::disposal::Permit;
-use storage::{DiskFile, FileRef};
+use storage::{DiskFile, FileRef, LeaderStart};
 
 use super::output::escape;
 use super::salvage::{BatchId, batch_id};
@@ -170,6 +172,26 @@ impl DiskFile for RemoteFile {
     }
 }
 
+/// Returns −1 if the leader does not tell.
+fn requested_start(client: &mut Client, leader: i32, (topic, partition): (&str, i32)) -> Result<i64, ClientError> {
+    let build = |_: i16| {
+        let unknown_tags = UnknownTags::one(chronicle::LOG_START_TAG, &[]);
+        let wanted = ListOffsetsPartition {
+            partition_index: partition,
+            timestamp: EARLIEST,
+            unknown_tags,
+            ..Default::default()
+        };
+        let topic = ListOffsetsTopic { name: topic.into(), partitions: vec![wanted], ..Default::default() };
+        ListOffsetsRequest { replica_id: replica_id::CONSUMER, topics: vec![topic], ..Default::default() }
+    };
+    let answer = client.once(Target::Broker(leader), build)?;
+    let response = answer.get()?;
+    let found = response.topics.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
+    let field = found.unknown_tags.iter().find(|(tag, _)| *tag == chronicle::LOG_START_TAG);
+    Ok(field.and_then(|(_, bytes)| LeaderStart::from_tag(found.offset, bytes)).map_or(-1, |start| start.requested))
+}
+
 /// A partition as its leader serves it now.
 pub struct LivePartition<'a> {
     client: &'a mut Client,
@@ -177,6 +199,8 @@ pub struct LivePartition<'a> {
     partition: i32,
     /// From the log start offset to the high watermark.
     pub offsets: Range<i64>,
+    /// Delete-records has reached this offset, and retention explains the rest of the log start.
+    pub requested_start: i64,
     /// The offsets that the last fetch covered, and the batches that it returned.
     window: Range<i64>,
     batches: BTreeSet<BatchId>,
@@ -187,15 +211,22 @@ impl<'a> LivePartition<'a> {
     pub fn open(client: &'a mut Client, topic: &'a str, partition: i32) -> Result<Option<Self>, String> {
         let failed = |error: ClientError| format!("the offsets of {topic}-{partition} are unknown: {error}");
         client.refresh("metadata", Topics::Named(&[topic]), false).map_err(failed)?;
-        if client.metadata.leader(topic, partition).is_none() {
-            return Ok(None);
-        }
+        let Some(leader) = client.metadata.leader(topic, partition) else { return Ok(None) };
         let mut offset = |time: i64| {
             let found = client.offsets(&[((topic.to_owned(), partition), time)], false).into_values().next();
             found.unwrap_or_else(|| Err(malformed())).map(|found| found.offset).map_err(failed)
         };
         let offsets = offset(EARLIEST)?..offset(LATEST)?;
-        Ok(Some(LivePartition { client, topic, partition, offsets, window: 0..0, batches: BTreeSet::new() }))
+        let requested_start = requested_start(client, leader, (topic, partition)).map_err(failed)?;
+        Ok(Some(LivePartition {
+            client,
+            topic,
+            partition,
+            offsets,
+            requested_start,
+            window: 0..0,
+            batches: BTreeSet::new(),
+        }))
     }
 
     /// Whether consumers can read this very batch, as they can after a damaged replica was repaired.

@@ -10,7 +10,7 @@ use protocol::records::{BatchHeader, Record, Scratch};
 use super::output::count;
 use super::remote::{Brokers, LivePartition};
 use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_id};
-use super::{by_partition, deleted_end, failure, log_start};
+use super::{by_partition, deleted_ends, failure};
 use crate::argparse::Parsed;
 use crate::client::producer::{self, Config, Producer};
 use crate::client::{Client, ClientError, Topics};
@@ -128,7 +128,7 @@ impl Replay<'_> {
                 "{topic}-{partition} has no leader that could say which records it still has; --include-present replays all"
             ));
         }
-        let log_start = log_start(entries, live.as_ref());
+        let deleted_ends = deleted_ends(entries, live.as_ref());
         let open_file = |entry: &EntryInfo| brokers.open(entry);
         let mut filter = BatchFilter {
             transactions: Transactions::new(entries, &open_file),
@@ -136,9 +136,8 @@ impl Replay<'_> {
             includes_undecided: parsed.has("include-undecided"),
             visited: BTreeSet::new(),
         };
-        entries.iter().try_for_each(|entry| {
-            self.entry(entry, brokers, deleted_end(entry, log_start), &mut filter)
-                .map_err(|error| failure(entry, error))
+        entries.iter().zip(deleted_ends).try_for_each(|(entry, deleted_end)| {
+            self.entry(entry, brokers, deleted_end, &mut filter).map_err(|error| failure(entry, error))
         })
     }
 

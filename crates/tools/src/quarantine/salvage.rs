@@ -8,6 +8,8 @@ use protocol::records::{Batch, BatchHeader, ControlRecordType, Scratch};
 use storage::FileRef;
 use storage::scan::Scanner;
 
+use super::is_expired_by_leader;
+
 /// The base offset, leader epoch and checksum, which are equal on all replicas that hold a batch.
 pub type BatchId = (i64, i32, u32);
 
@@ -93,13 +95,16 @@ impl<'a> Transactions<'a> {
     /// abort marker, and the next commit marker would then belong to a later transaction.
     fn find_outcomes(&self) -> io::Result<BTreeMap<BatchId, TxnState>> {
         let mut entries: Vec<&EntryInfo> = self.entries.iter().collect();
-        entries.sort_by_key(|entry| (entry.broker, entry.time_ms, entry.first_offset));
+        // One truncation makes an entry for each segment, and their times are one millisecond apart. The entries that a leader has
+        // expired are committed pieces of one log, whenever they were made.
+        let time_ms = |entry: &EntryInfo| (!is_expired_by_leader(entry)).then_some(entry.time_ms);
+        entries.sort_by_key(|entry| (entry.broker, time_ms(entry), entry.first_offset));
         let (mut outcomes, mut scratch) = (BTreeMap::new(), Scratch::default());
         let mut open: BTreeMap<i64, Vec<BatchId>> = BTreeMap::new();
         let (mut expected, mut previous) = (None, None);
         for entry in entries {
-            // One truncation makes an entry for each segment, and their times are one millisecond apart.
-            if previous.replace((entry.broker, entry.time_ms)) != Some((entry.broker, entry.time_ms - 1)) {
+            if previous.replace((entry.broker, time_ms(entry))) != Some((entry.broker, time_ms(entry).map(|ms| ms - 1)))
+            {
                 open.clear();
             }
             let mut reader = EntryReader::new((self.open_file)(entry), entry.bytes);

@@ -102,6 +102,16 @@ fn a_commit_marker_counts_only_within_an_unbroken_log() {
 }
 
 #[test]
+fn a_transaction_spans_the_entries_that_a_leader_has_expired() {
+    let batches = [[txn(0), txn(1)], [marker(2, true), txn(3)], [txn(4), marker(5, false)]];
+    let mut fixture = Fixture::default().with(1, 900, &batches[0]).with(1, 5, &batches[1]).with(1, 70, &batches[2]);
+    for entry in &mut fixture.entries {
+        (entry.reason, entry.first_offset) = ("expired-by-leader".to_owned(), entry.id * 2);
+    }
+    assert_eq!(fixture.skips(true), [None, None, Some(Skip::Aborted), Some(Skip::Aborted)]);
+}
+
+#[test]
 fn replay_writes_a_batch_of_two_replicas_once() {
     let fixture = Fixture::default().with(1, 0, &[txn(0)]).with(2, 0, &[txn(0), marker(1, true)]);
     let fixture = fixture.with(3, 0, &[data(0, false, b"another history")]);
