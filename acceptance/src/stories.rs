@@ -23,6 +23,7 @@ mod kerberos;
 mod kraft_version;
 mod kubernetes;
 mod listeners;
+mod lost_metadata;
 mod monitoring;
 mod move_dirs;
 mod oauth;
@@ -119,6 +120,7 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story scrub", false, scrub::story),
     ("story scrub-kafka", true, scrub::among_jvms),
     ("story disasters", false, disasters::story),
+    ("story lost-metadata", false, lost_metadata::story),
     ("story verify", false, verify::story),
     ("story why", false, why::story),
 ];

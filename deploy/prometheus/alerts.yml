@@ -81,6 +81,13 @@ groups:
           summary: "{{ $labels.instance }} has {{ $value }} damaged replica(s), and reassignments of their partitions may wait"
           action: zwirn why names the partitions, and the broker's log says what the repair waits for.
 
+      - alert: KafkaRetentionPaused
+        expr: zwirn_retention_paused_topics > 0
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $labels.instance }} deletes no records of {{ $value }} topic(s), because the metadata may have gone backwards"
+          action: The broker's log names the topics. Check their retention, and set it again; see docs/disasters.md.
+
       - alert: KafkaRecordsLost
         expr: zwirn_repair_ranges_lost_total > 0
         labels: {severity: critical}

@@ -15,6 +15,7 @@ use crate::loggers::AUTHORIZER_LOGGER;
 
 /// The error message that tools print beside the error code.
 pub(crate) const NOT_AUTHORIZED: &str = "Authorization failed.";
+pub(crate) const NEEDS_SUPER_USER: &str = "authorization failed: only a principal in super.users may do this";
 
 /// The limit on logged denials per request.
 const DENIALS_LOGGED_MAX: u32 = 10;
@@ -57,6 +58,10 @@ impl<'a> Rights<'a> {
     /// Whether everything is allowed, so that no resource needs a check.
     pub fn are_all(&self) -> bool {
         self.judged.is_none()
+    }
+
+    pub fn is_super_user(&self) -> bool {
+        self.judged.as_ref().is_none_or(|(judge, _)| judge.is_super_user())
     }
 
     pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {

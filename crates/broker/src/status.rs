@@ -58,6 +58,7 @@ pub struct BrokerStatus {
     pub offline_replicas: usize,
     /// Replicas that wait for a repair or are being repaired.
     pub damaged_replicas: usize,
+    pub topics_with_paused_retention: usize,
     /// Internal topics that cannot be created, with the reason: groups or transactions do not work without them.
     pub topics_waited_for: Vec<(String, String)>,
     /// The group epochs that heartbeats of streams groups have bumped.

@@ -8,6 +8,7 @@
 mod clients;
 mod codec;
 mod conditions;
+pub mod disasters;
 mod durability;
 pub mod evacuation;
 mod event;

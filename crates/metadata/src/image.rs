@@ -102,7 +102,7 @@ pub struct ControllerRegistration {
     pub zk_migration_ready: bool,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Partition {
     pub replicas: Vec<i32>,
     pub directories: Vec<Uuid>,

@@ -1,6 +1,7 @@
 //! The cluster metadata, and the controller that decides how it changes.
 
 mod acls;
+mod backup;
 pub mod config;
 pub mod controller;
 pub mod features;
@@ -13,6 +14,7 @@ mod snapshot;
 pub mod tokens;
 
 pub use acls::Acls;
+pub use backup::Backup;
 pub use controller::{
     Bootstrap, Controller, ControllerResult, ControllerSettings, INTACT_INCARNATIONS_TAG, Preprocessed,
 };

@@ -5,10 +5,10 @@ use protocol::messages::client_quota_record::EntityData;
 use protocol::messages::register_broker_record::{BrokerEndpoint, BrokerFeature};
 use protocol::messages::register_controller_record::{ControllerEndpoint, ControllerFeature};
 use protocol::messages::*;
-use protocol::wire::EncodeError;
+use protocol::wire::{EncodeError, Uuid};
 
 use crate::features::METADATA_VERSION;
-use crate::image::{BrokerRegistration, ControllerRegistration, MetadataImage, Partition, Topic};
+use crate::image::{BrokerRegistration, ControllerRegistration, MetadataImage, Partition};
 
 type Record = MetadataRecord<'static>;
 
@@ -32,7 +32,7 @@ impl MetadataImage {
                 topic_id: topic.id,
                 ..Default::default()
             }));
-            records.extend(topic.partitions.iter().map(|(number, p)| partition_record(topic, *number, p)));
+            records.extend(topic.partitions.iter().map(|(number, p)| partition_record(topic.id, *number, p)));
         }
         self.config_records(&mut records);
         if self.producer_ids_next > 0 {
@@ -145,13 +145,13 @@ fn controller_record(controller: &ControllerRegistration) -> Record {
     })
 }
 
-fn partition_record(topic: &Topic, number: i32, p: &Partition) -> Record {
+pub(crate) fn partition_record(topic_id: Uuid, number: i32, p: &Partition) -> Record {
     let some = |list: &Vec<i32>| (!list.is_empty()).then(|| list.clone());
     // The ids are all zero if the partition was written at a level without directories.
     let has_directories = p.directories.iter().any(|id| !id.is_zero());
     MetadataRecord::Partition(PartitionRecord {
         partition_id: number,
-        topic_id: topic.id,
+        topic_id,
         replicas: p.replicas.clone(),
         isr: p.isr.clone(),
         removing_replicas: p.removing.clone(),
@@ -171,7 +171,6 @@ fn partition_record(topic: &Topic, number: i32, p: &Partition) -> Record {
 mod tests {
     use super::*;
     use crate::image::{ConfigResource, MetadataDelta};
-    use protocol::wire::Uuid;
 
     #[test]
     fn an_image_survives_its_snapshot() {

@@ -12,6 +12,7 @@ use storage::DiskRef;
 
 use crate::control::{self, ControlRecord};
 use crate::memory::Memory;
+use crate::quorum::Quorum;
 use crate::records::read_batches;
 use crate::snapshot::{BOOTSTRAP_SNAPSHOT_ID, Snapshots};
 use crate::state_machine::SnapshotWriter;
@@ -37,8 +38,8 @@ pub struct MetadataCopy {
     pub problem: Option<String>,
     /// The values of the snapshot's records and of the log's, in order.
     pub records: Vec<Vec<u8>>,
-    /// A static quorum has none.
-    pub voters: Option<VoterSet>,
+    /// The addresses of a dynamic quorum's voters. A static quorum has none.
+    pub voter_addresses: Vec<(String, u16)>,
     /// Whether the log has records behind the snapshot.
     pub has_log: bool,
     /// See [`Memory::changed_end`].
@@ -46,6 +47,26 @@ pub struct MetadataCopy {
     skipped: Vec<Range<i64>>,
     /// The checksum of each batch by its offset.
     checksums: BTreeMap<i64, u32>,
+}
+
+fn dynamic_voter_addresses(history: &VoterHistory) -> Vec<(String, u16)> {
+    let voters = history.voters().iter().filter(|_| history.kraft_version() >= kraft_version::DYNAMIC_VOTERS);
+    voters
+        .flat_map(|voter| voter.endpoints.iter())
+        .map(|(_, endpoint)| (endpoint.host.clone(), endpoint.port))
+        .collect()
+}
+
+impl Quorum {
+    /// The result is empty in a static quorum.
+    pub fn dynamic_voter_addresses(&self) -> Vec<(String, u16)> {
+        dynamic_voter_addresses(&self.history)
+    }
+
+    /// The offsets that recoveries have left out.
+    pub fn skipped_offsets(&self) -> &[Range<i64>] {
+        &self.log.snapshots.skipped
+    }
 }
 
 impl MetadataCopy {
@@ -82,9 +103,35 @@ impl MetadataCopy {
             skipped,
             problem: survey.loss(storage::Evidence::SameBoot),
             records,
-            voters: (history.kraft_version() >= kraft_version::DYNAMIC_VOTERS).then(|| history.voters().clone()),
+            voter_addresses: dynamic_voter_addresses(&history),
             checksums,
         })
+    }
+
+    /// The copy that a backup holds.
+    pub fn of_snapshot(
+        (end, timestamp): (OffsetAndEpoch, i64),
+        records: Vec<Vec<u8>>,
+        voter_addresses: Vec<(String, u16)>,
+        skipped: Vec<Range<i64>>,
+    ) -> MetadataCopy {
+        let (committed, checksums) = (end.offset, BTreeMap::new());
+        MetadataCopy {
+            end,
+            timestamp,
+            committed,
+            problem: None,
+            records,
+            voter_addresses,
+            has_log: false,
+            changed_end: 0,
+            skipped,
+            checksums,
+        }
+    }
+
+    pub fn is_dynamic(&self) -> bool {
+        !self.voter_addresses.is_empty()
     }
 
     /// An offset at which `other` has a committed record that this copy lacks.
@@ -123,7 +170,7 @@ impl MetadataCopy {
         let skipped: Vec<Range<i64>> =
             self.skipped.iter().cloned().chain(std::iter::once(self.end.offset..id.offset - 1)).collect();
         let mut head = vec![ControlRecord::snapshot_header(self.timestamp, &skipped)];
-        if self.voters.is_some() {
+        if self.is_dynamic() {
             head.push(ControlRecord::kraft_version(kraft_version::DYNAMIC_VOTERS));
             head.push(ControlRecord::voters(&VoterSet::new([voter])));
         }

@@ -8,7 +8,7 @@ use protocol::wire::Uuid;
 
 use crate::disk::DiskRef;
 use crate::log::StorageError;
-use crate::{Log, LogConfig, partition_dir};
+use crate::{Log, LogConfig, StrayLog, partition_dir};
 
 /// A log to create for a new replica.
 pub struct NewLog {
@@ -18,6 +18,8 @@ pub struct NewLog {
     pub partition: i32,
     pub topic_id: Uuid,
     pub config: LogConfig,
+    /// A stray log of this partition in that directory becomes the replica, if there is one.
+    pub adopts: bool,
 }
 
 /// Work that creates logs, for a thread that may block.
@@ -47,12 +49,22 @@ impl NewLogs {
         let Self { disk, now, wanted } = self;
         // The backlog writes `partition.metadata` later, and reports no failure.
         let is_full = wanted.first().is_some_and(|new| disk.space(&new.parent).is_ok_and(|(free, _)| free == 0));
+        let strays = wanted.iter().find(|new| new.adopts).map(|new| StrayLog::list(&disk, &new.parent));
         let make = |new: NewLog| {
             let dir = new.parent.join(partition_dir(&new.topic, new.partition));
             if is_full {
                 return (new, Err(StorageError { path: dir, error: std::io::ErrorKind::StorageFull.into() }));
             }
-            let log = Log::create(disk.clone(), &dir, Some(new.topic_id), new.config.clone(), now);
+            let is_ours = |stray: &&StrayLog| (stray.topic_id, stray.partition) == (new.topic_id, new.partition);
+            let log = match strays.as_ref().filter(|_| new.adopts) {
+                Some(Err(error)) => {
+                    Err(StorageError { path: dir, error: std::io::Error::new(error.kind(), error.to_string()) })
+                }
+                Some(Ok(strays)) if let Some(stray) = strays.iter().rfind(is_ours) => {
+                    stray.adopt(&disk, &dir, new.config.clone(), now)
+                }
+                _ => Log::create(disk.clone(), &dir, Some(new.topic_id), new.config.clone(), now),
+            };
             (new, log)
         };
         wanted.into_iter().map(make).collect()

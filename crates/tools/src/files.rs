@@ -66,12 +66,12 @@ fn finish_utf16_line(input: &mut impl BufRead, line: &mut Vec<u8>, encoding: Enc
 }
 
 /// Replaces a file atomically with one that only its owner can read.
-pub fn write_private(path: &Path, text: &str) -> io::Result<()> {
+pub fn write_private(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
     let mut name = path.as_os_str().to_owned();
     name.push(format!(".{}.tmp", std::process::id()));
     let write = || {
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&name)?;
-        file.write_all(text.as_bytes())?;
+        file.write_all(content.as_ref())?;
         file.sync_all()?;
         fs::rename(&name, path)
     };

@@ -23,6 +23,7 @@ mod cub;
 mod dates;
 mod delegation_tokens;
 mod delete_records;
+mod disasters;
 pub mod dump_log;
 mod e2e_latency;
 mod features;
@@ -34,7 +35,6 @@ mod jopt;
 mod leader_election;
 mod links;
 mod log_dirs;
-mod metadata_recovery;
 mod metadata_shell;
 mod moves;
 mod producer_perf;
@@ -309,9 +309,9 @@ pub const TOOLS: &[Tool] = &[
     tool(
         "metadata",
         "",
-        "recover the metadata after the controllers have lost it",
-        Argparse(&metadata_recovery::PROGRAM),
-        metadata_recovery::main,
+        "back up, recover or restore the metadata, or adopt stray logs",
+        Argparse(&disasters::PROGRAM),
+        disasters::main,
     ),
     tool("verify", "", "check that all replicas hold the same records", Argparse(&verify::PROGRAM), verify::main),
     tool("can-stop", "", "check whether a node can be restarted now", Argparse(&can_stop::PROGRAM), can_stop::main),

@@ -163,7 +163,7 @@ impl LocalCluster {
         self.nodes.iter().try_for_each(|node| {
             let path = self.config_path(node.id);
             // It may hold passwords.
-            write_private(&path, &self.properties(node)).map_err(|error| failed(&path, error))
+            write_private(&path, self.properties(node)).map_err(|error| failed(&path, error))
         })
     }
 

@@ -93,7 +93,7 @@ impl ClusterSecurity {
 
     pub fn write(&self, user: &str) -> Result<(), String> {
         let path = self.client_file(user);
-        write_private(&path, &self.client_text(user)).map_err(|error| format!("{}: {error}", path.display()))
+        write_private(&path, self.client_text(user)).map_err(|error| format!("{}: {error}", path.display()))
     }
 
     /// Extra lines for each server.properties. Nodes log in to each other with PLAIN, because controllers have to log

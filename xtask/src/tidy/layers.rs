@@ -14,7 +14,7 @@ const EDGES: &[(&str, &[&str])] = &[
     ("security", &["hashing"]),
     // L1: logs behind the trait Disk; the cluster's metadata and its controller.
     ("storage", &["protocol", "text"]),
-    ("metadata", &["protocol", "security", "text"]),
+    ("metadata", &["protocol", "security", "hashing", "text"]),
     // The events that nodes record, and the explanations built from them.
     ("chronicle", &["protocol"]),
     // L2: the state machines, which do not depend on each other.

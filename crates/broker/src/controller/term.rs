@@ -58,6 +58,13 @@ fn batches(records: &[Vec<u8>]) -> Vec<&[Vec<u8>]> {
     runs
 }
 
+/// Wraps records in a metadata transaction (KIP-868), which the next controller aborts unless it has all of its batches.
+fn make_atomic(records: &mut Vec<Vec<u8>>) {
+    let encode = |record: MetadataRecord<'_>| record.encode(0).expect("version 0 holds every field");
+    records.insert(0, encode(MetadataRecord::BeginTransaction(Default::default())));
+    records.push(encode(MetadataRecord::EndTransaction(Default::default())));
+}
+
 impl Term {
     /// An error stops the node.
     pub fn begin(
@@ -145,7 +152,14 @@ impl Term {
         now: Now,
         operation: impl FnOnce(&mut Controller, &mut MetadataQuorum) -> ControllerResult<A>,
     ) -> Option<Reply> {
-        let result = operation(&mut self.controller, quorum);
+        let mut result = operation(&mut self.controller, quorum);
+        let creates_partitions = matches!(reply.key, ApiKey::CreateTopics | ApiKey::CreatePartitions);
+        if creates_partitions
+            && batches(&result.records).len() > 1
+            && self.image().metadata_version().has_transactions()
+        {
+            make_atomic(&mut result.records);
+        }
         let before = self.last_offset;
         self.append(&result.records, quorum, now);
         if !matches!(reply.key, ApiKey::AlterPartition | ApiKey::AllocateProducerIds | ApiKey::ControllerRegistration) {

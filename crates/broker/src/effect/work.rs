@@ -93,6 +93,8 @@ pub enum Job {
     /// Reads batches for another replica's repair.
     ReadForRepair(Box<SourceRead>),
     QuarantineKept(Box<storage::disposal::KeptSegments>),
+    /// Lists the stray logs of these log directories.
+    ListStrays(storage::DiskRef, Vec<std::path::PathBuf>),
     /// One step of the replay after a repair.
     Replay(Box<ProducerReplay>),
     /// Derives the SCRAM credential of a delegation token.
@@ -115,6 +117,7 @@ pub enum Output {
     Patch(Box<PatchResult>),
     Rebuild(Box<Rebuild>, io::Result<RebuildStep>),
     ReadForRepair(io::Result<Box<SourceAnswer>>),
+    Strays(io::Result<Vec<Vec<storage::StrayLog>>>),
     Quarantined(Vec<storage::quarantine::Entry>),
     Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
     Credential(Box<(CredentialWork, Credential)>),
@@ -142,6 +145,7 @@ impl Job {
             Job::Rebuild(work) => Some(work.path()),
             Job::ReadForRepair(read) => Some(read.path()),
             Job::QuarantineKept(work) => Some(work.path()),
+            Job::ListStrays(_, dirs) => dirs.first().map(|dir| dir.as_path()),
             Job::Replay(replay) => Some(replay.path()),
             _ => None,
         }
@@ -179,6 +183,9 @@ impl Job {
             Job::Rebuild(mut work) => {
                 let step = work.run();
                 Output::Rebuild(work, step)
+            }
+            Job::ListStrays(disk, dirs) => {
+                Output::Strays(dirs.iter().map(|dir| storage::StrayLog::list(&disk, dir)).collect())
             }
             Job::QuarantineKept(work) => Output::Quarantined(work.run()),
             Job::ReadForRepair(read) => Output::ReadForRepair(read.run().map(Box::new)),

@@ -11,6 +11,7 @@ pub(crate) mod describe_cluster;
 pub(crate) mod describe_configs;
 pub(crate) mod describe_log_dirs;
 pub(crate) mod digest;
+pub(crate) mod disasters;
 pub(crate) mod envelope;
 pub(crate) mod fetch;
 pub(crate) mod fetch_response;

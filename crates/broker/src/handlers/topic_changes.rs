@@ -3,7 +3,7 @@
 
 use std::collections::BTreeSet;
 
-use ::metadata::controller::Controller;
+use ::metadata::controller::{Adoption, Controller};
 use metadata::ConfigResource;
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
@@ -23,6 +23,13 @@ const CLUSTER_METADATA_TOPIC: &str = "__cluster_metadata";
 
 pub(crate) fn create_topics(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {
     controller.decide(call, body, |controller, mut request: CreateTopicsRequest<'_>, Caller { rights, quota }| {
+        if let [topic] = &request.topics[..]
+            && Adoption::is_requested(topic)
+            && rights.is_super_user()
+            && !request.validate_only
+        {
+            return controller.adopt_topic(topic);
+        }
         if rights.are_all() {
             return controller.create_topics(&request, quota);
         }

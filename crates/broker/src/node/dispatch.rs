@@ -248,6 +248,9 @@ impl Node {
             ApiKey::DescribeCluster if let Some(group) = share_fetch::requested_report(call, body) => {
                 share_fetch::report(call, &group, &self.shares, replicas)
             }
+            ApiKey::DescribeCluster if let Some(tag) = disasters::requested(call, body) => {
+                Ok(disasters::handle(call, tag, &self.quorum, replicas))
+            }
             ApiKey::DescribeTopicPartitions => topic_partitions::handle(call, body, gateway, holds),
             ApiKey::DescribeCluster => match quarantine::handle(call, body, replicas)? {
                 Some(reply) => Ok(reply),

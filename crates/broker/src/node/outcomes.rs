@@ -11,7 +11,7 @@ use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
 use crate::effect::Work;
-use crate::handlers::{digest, produce, quarantine};
+use crate::handlers::{digest, disasters, produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
 use crate::replicas::{self, PeerRequest, Reader};
@@ -72,6 +72,7 @@ impl Node {
                 self.shares.on_read(id, results, &mut self.scratch, &world!(self, now))
             }
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
+            replicas::Outcome::Strays(to, result) => self.reply(to, disasters::on_strays_listed(to, result)),
             replicas::Outcome::Respond(to, reply) => self.reply(to, reply),
             replicas::Outcome::RecordsRestored { key, is_rebuilt } => self.coordinators.on_restored(key, is_rebuilt),
             replicas::Outcome::Digest(to, result) => self.reply(to, digest::respond(to, &result)),

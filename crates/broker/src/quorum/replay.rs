@@ -1,9 +1,10 @@
 //! Applies committed records to the image, and writes snapshots so that the log before them can be deleted (KIP-630).
 
 use metadata::config::NodeConfig;
-use metadata::{MetadataDelta, MetadataImage};
+use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::time::Now;
+use protocol::wire::EncodeError;
 use raft::{CommittedRead, FrozenSnapshot, OffsetAndEpoch};
 
 use super::notes::{self, Note};
@@ -114,6 +115,20 @@ impl MetadataQuorum {
         if let Err(error) = self.write_snapshot(image, now) {
             tracing::error!(%id, error, "a metadata snapshot could not be written; the log is kept");
         }
+    }
+
+    /// Returns the content of a backup file.
+    pub fn backup(&self, image: &MetadataImage, cluster_id: &str) -> Result<Vec<u8>, EncodeError> {
+        let backup = Backup {
+            cluster_id: cluster_id.to_owned(),
+            end_offset: self.replay.next,
+            epoch: self.replay.epoch,
+            timestamp: self.replay.timestamp,
+            voter_addresses: self.raft.dynamic_voter_addresses(),
+            skipped: self.raft.skipped_offsets().to_vec(),
+            records: image.to_records()?,
+        };
+        backup.encode()
     }
 
     fn write_snapshot(&mut self, image: &MetadataImage, now: Now) -> Result<(), String> {

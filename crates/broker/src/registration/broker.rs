@@ -48,6 +48,9 @@ impl Registration {
         if let Some(report) = replicas.loss_report(world.config).filter(|_| lifecycle.broker_epoch < 0) {
             unknown_tags = report.add_to(unknown_tags);
         }
+        if let Some(inventory) = replicas.log_inventory() {
+            unknown_tags = inventory.add_to(unknown_tags);
+        }
         let previous_broker_epoch = match lifecycle.broker_epoch {
             -1 => dirs.intact_broker_epoch,
             own => own,

@@ -50,6 +50,7 @@ impl Replicas {
     /// Applies deletions first, and then the current state of each changed partition.
     pub fn apply_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         self.drop_quarantine_of_deleted_topics(delta, world);
+        self.rollback.on_topics_deleted(delta);
         let deleted = delta.topics_deleted.iter().flat_map(|(id, topic)| topic.partitions.keys().map(|p| (*id, *p)));
         let mut gone: Vec<PartitionKey> = deleted.collect();
         if delta.everything {
@@ -295,6 +296,7 @@ impl Replicas {
             future.log.update_config(log_config.clone());
         }
         replica.partition.log_mut().update_config(log_config);
+        self.rollback.on_config(key.0, &config);
         replica.topic_config = Arc::new(config);
         replica.throttled = throttled;
         self.touched.push(key);

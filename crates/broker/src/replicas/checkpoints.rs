@@ -52,13 +52,14 @@ impl Replicas {
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
             (name, log.recovery_point, log.log_start).hash(&mut hasher);
         }
+        self.retention_in(index).hash(&mut hasher);
         hasher.finish()
     }
 
     /// Returns the directory's checkpoint files whose content has changed.
     fn changed_checkpoints(&mut self, index: usize, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
         let mut changed = Vec::new();
-        for (path, content) in self.log_dirs[index].checkpoints(offsets) {
+        for (path, content) in self.log_dirs[index].checkpoints(offsets).into_iter().chain(self.retention_file(index)) {
             if self.written.get(&path) != Some(&content) {
                 self.written.insert(path.clone(), content.clone());
                 changed.push((path, content));

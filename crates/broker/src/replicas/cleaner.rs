@@ -123,7 +123,7 @@ impl Replicas {
         let mut ratio_max: f64 = 0.0;
         for (key, replica) in &mut self.all {
             let is_free = !replica.partition.log().is_being_cleaned() && replica.future.is_none();
-            if !replica.topic_config.cleanup_policy.compact || !is_free {
+            if !replica.topic_config.cleanup_policy.compact || !is_free || self.rollback.holds(key.0) {
                 continue;
             }
             // Its last pass may have been cancelled and still be running.

@@ -197,26 +197,36 @@ impl Replicas {
         if lacks_start {
             self.check_damage(key, world);
         }
-        match fed {
-            Ok(fed) => {
-                if fed.log_start_moved {
-                    self.on_log_start_moved(key, world.now);
-                }
-                let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
-                self.on_appended(key, chunk, &fed, world)
-            }
-            Err(AppendError::Storage(error)) => self.fail_fetch(error, world),
+        let fed = match fed {
+            Ok(fed) => fed,
+            Err(error) => return self.on_append_error(key, asked.offset, error, world),
+        };
+        if fed.log_start_moved {
+            self.on_log_start_moved(key, world.now);
+        }
+        let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
+        self.on_appended(key, chunk, &fed, world)
+    }
+
+    fn on_append_error(
+        &mut self,
+        key: PartitionKey,
+        offset: i64,
+        error: AppendError,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        match error {
+            AppendError::Storage(error) => return self.fail_fetch(error, world),
             // The log's last batch is suspect, and ends in the middle of one of the leader's.
-            Err(AppendError::Unexpected { expected, got }) if got < expected && self.ends_in_hole(key, expected) => {
+            AppendError::Unexpected { expected, got } if got < expected && self.ends_in_hole(key, expected) => {
                 self.diverged.push((key, Truncation::To(got, Reason::Damaged)));
-                later(backoff_ms)
             }
-            Err(error) => {
+            error => {
                 let topic = self.get(key).map(|partition| &*partition.topic);
-                tracing::error!(topic, partition = key.1, offset = asked.offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
-                later(backoff_ms)
+                tracing::error!(topic, partition = key.1, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
             }
         }
+        FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
     fn ends_in_hole(&self, key: PartitionKey, end: i64) -> bool {

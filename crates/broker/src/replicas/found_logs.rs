@@ -2,18 +2,23 @@
 //! future replica or a stray.
 
 use std::collections::BTreeMap;
+use std::io;
 
+use chronicle::disasters::StrayInfo;
+use metadata::config::NodeConfig;
 use metadata::image;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::checkpoint::has_too_many_files;
 use storage::disposal::{Deletion, PendingDeletion};
-use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError};
+use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError, StrayLog};
 
 use super::disk_space::is_served_elsewhere;
 use super::future_replicas::FutureReplica;
 use super::offline_logs::OfflineLog;
-use super::{Replicas, UnclaimedLog, World};
+use super::{Outcome, Replicas, Task, UnclaimedLog, World};
+use crate::effect::Job;
+use crate::gateway::ReplyTo;
 use crate::settings;
 
 impl Replicas {
@@ -314,5 +319,27 @@ impl Replicas {
                 }
             }
         }
+    }
+
+    /// Has a worker describe the stray logs. [`Outcome::Strays`] follows. A list without an offline directory would mislead.
+    pub fn list_strays(&mut self, reply: ReplyTo, config: &NodeConfig) -> Result<(), String> {
+        let online = self.online_dirs(config).map(|index| (self.log_dirs[index].id, self.log_dirs[index].path.clone()));
+        let (ids, paths): (Vec<_>, Vec<_>) = online.unzip();
+        if let Some(offline) = config.log_dirs.iter().find(|dir| !paths.contains(dir)) {
+            return Err(format!("the log directory {} is offline", offline.display()));
+        }
+        self.outcomes.push(Outcome::Run(Task::ListStrays(reply, ids), Job::ListStrays(self.disk.clone(), paths)));
+        Ok(())
+    }
+
+    pub(super) fn on_strays_listed(&mut self, reply: ReplyTo, ids: &[Uuid], result: io::Result<Vec<Vec<StrayLog>>>) {
+        let describe =
+            |(strays, &directory): (Vec<StrayLog>, &Uuid)| {
+                strays.into_iter().map(move |StrayLog { topic, topic_id, partition, leader_epoch, bytes, .. }| {
+                    StrayInfo { topic, topic_id, partition, directory, leader_epoch, bytes }
+                })
+            };
+        self.outcomes
+            .push(Outcome::Strays(reply, result.map(|dirs| dirs.into_iter().zip(ids).flat_map(describe).collect())));
     }
 }

@@ -39,6 +39,7 @@ mod repair_sources;
 mod replays;
 mod replica_report;
 mod retention;
+mod rollback;
 mod scrub;
 mod share_reads;
 mod throttles;
@@ -117,6 +118,8 @@ pub(crate) enum Task {
     ReadForRepair(ReplyTo, PartitionKey),
     Replay(PartitionKey),
     QuarantineKept,
+    /// A client waits for the stray logs of the directories with these ids.
+    ListStrays(ReplyTo, Vec<protocol::wire::Uuid>),
 }
 
 /// The subject of a flush.
@@ -226,6 +229,7 @@ pub(crate) struct Replicas {
     restrictions: Restrictions,
     damage_list: DamageList,
     incomplete: directories::IncompleteLogs,
+    rollback: rollback::RollbackGuard,
     repairs: Repairs,
     range_repairs: RangeRepairs,
     replays: Replays,
@@ -332,6 +336,7 @@ impl Replicas {
             offline: Offline { missing: dirs.missing, ..Offline::default() },
             restrictions: Restrictions::default(),
             damage_list: DamageList::default(),
+            rollback: Default::default(),
             incomplete: Default::default(),
             repairs: Repairs::default(),
             range_repairs: RangeRepairs::default(),
@@ -428,6 +433,8 @@ impl Replicas {
         if !self.is_published {
             (self.is_published, self.was_published) = (true, true);
             self.set_strays_aside(world);
+            self.hold_shortened_retention();
+            self.report_held_retention(world);
             self.start_scrub(world);
         }
     }
@@ -477,6 +484,7 @@ impl Replicas {
                 self.on_read_for_repair(reply, key, answer.map(|answer| *answer), world)
             }
             (Task::QuarantineKept, Output::Quarantined(entries)) => self.on_kept_segments_moved(entries, world),
+            (Task::ListStrays(reply, ids), Output::Strays(result)) => self.on_strays_listed(reply, &ids, result),
             (Task::Replay(key), Output::Replay(replay, step)) => self.on_replay_step(key, replay, step, world),
             _ => unreachable!("the driver returns the output of the job that it was given"),
         }
@@ -599,6 +607,7 @@ impl Replicas {
             isr_changes: self.isr_changes,
             offline_dirs: self.offline.failed.len() + self.offline.missing.len(),
             damaged_replicas: self.damaged_replicas(),
+            topics_with_paused_retention: self.rollback.held_count(),
             scrub: self.scrub_status(),
             offline_replicas: self.restrictions.offline().len(),
             topics_waited_for: Vec::new(),

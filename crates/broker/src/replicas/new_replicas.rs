@@ -72,7 +72,10 @@ impl Replicas {
         let dir = self.choose_dir(topic, key.1, state, world);
         self.new.being_created.insert(name, dir);
         let parent = self.log_dirs[dir].path.clone();
-        let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config };
+        // An adoption leaves the partition like this, and so does the loss of all its logs. Any log is better than none then.
+        let adopts =
+            !state.has_leader() && state.isr.is_empty() && state.elr.is_empty() && state.last_known_elr.is_empty();
+        let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config, adopts };
         self.new.wanted.push(new);
     }
 
@@ -143,9 +146,13 @@ impl Replicas {
         let is_wanted = world.image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&local));
         match log {
             _ if !self.is_online(dir) => {}
-            Ok(log) if is_wanted => {
+            Ok(mut log) if is_wanted => {
+                self.on_quarantined(log.take_quarantined(), world);
                 let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
                 self.unclaimed.entry(name.clone()).or_default().push(found);
+            }
+            Ok(log) if log.size_bytes() > 0 => {
+                self.set_log_aside(log, "the metadata no longer assigns the adopted log to this broker")
             }
             Ok(log) if world.image.topics.contains_key(&key.0) => self.delete_log(log, Deletion::Reassigned, 0, world),
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),

@@ -75,6 +75,7 @@ pub(crate) enum Outcome {
     Read(Reader, super::ReadResults),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
+    Strays(ReplyTo, std::io::Result<Vec<chronicle::disasters::StrayInfo>>),
     Respond(ReplyTo, Reply),
     /// A worker has read a digest for another broker.
     Digest(ReplyTo, Box<Result<Digest, DigestRefusal>>),

@@ -264,7 +264,7 @@ impl Replicas {
         let topic = world.image.topics.get(&topic_id)?;
         let retention_ms = *retentions.entry(topic_id).or_insert_with(|| {
             let config = settings::topic_config(world.image, world.config, &topic.name);
-            if config.cleanup_policy.delete { config.retention_ms } else { -1 }
+            if config.cleanup_policy.delete && !self.rollback.holds(topic_id) { config.retention_ms } else { -1 }
         });
         let newest_ms = if entry.summary.max_timestamp < 0 { entry.time_ms } else { entry.summary.max_timestamp };
         if retention_ms >= 0 && world.now.wall_ms.saturating_sub(newest_ms) > retention_ms {

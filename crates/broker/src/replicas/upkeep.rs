@@ -145,6 +145,7 @@ impl Replicas {
             self.reopen_replicas(world);
         }
         if self.retention.is_due(world.now) {
+            self.report_held_retention(world);
             self.apply_retention(|_| true, world);
         }
         if self.expiration.is_due(world.now) {

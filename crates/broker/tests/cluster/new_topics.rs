@@ -192,3 +192,59 @@ fn a_silent_controller_delays_only_the_first_requests() {
     cluster.settle();
     assert_all(&cluster, &later, Some(false));
 }
+
+/// The controller dies after it has written the first of two batches, which the next one commits.
+#[test]
+fn a_creation_that_needs_several_batches_happens_completely_or_not_at_all() {
+    use create_topics_request::{CreatableTopic, CreatableTopicConfig};
+    for is_cut in [false, true] {
+        let mut cluster = Cluster::new(3);
+        cluster.run_until_ready();
+        let (active, value) = (cluster.active_controller(), ["0:1"; 8_000].join(","));
+        let topic = |number: i32| CreatableTopic {
+            name: format!("t{number}").into(),
+            num_partitions: 1,
+            replication_factor: 1,
+            configs: one!(CreatableTopicConfig {
+                name: "leader.replication.throttled.replicas".into(),
+                value: Some(value.as_str().into())
+            }),
+            ..Default::default()
+        };
+        let request =
+            CreateTopicsRequest { topics: (0..140).map(topic).collect(), timeout_ms: 9_000, ..Default::default() };
+        let others: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != active).collect();
+        others.iter().for_each(|id| cluster.kill(*id));
+        cluster.send(active, ApiKey::CreateTopics, 7, &request);
+        cluster.run(100);
+        cluster.restart_changed(&[active], |_, disk| {
+            let path = Path::new("/data/__cluster_metadata-0/00000000000000000000.log");
+            let bytes = disk.read(path).expect("memory");
+            assert!(bytes.len() > 4_400_000);
+            disk.put(path, &bytes[..if is_cut { 4_400_000 } else { bytes.len() }]);
+        });
+        cluster.start(others[0]);
+        cluster.run(20_000);
+        cluster.create_topic(active, "later", 1, 1);
+        assert_eq!(cluster.node(active).expect("it runs").image().topics.len(), if is_cut { 1 } else { 141 });
+    }
+}
+
+#[test]
+fn a_topic_of_more_than_10_000_records_is_refused_as_a_whole() {
+    let mut cluster = Cluster::new(1);
+    cluster.run_until_ready();
+    for num_partitions in [10_000, 10_001] {
+        let topics =
+            one!(create_topics_request::CreatableTopic { name: "t".into(), num_partitions, replication_factor: 1 });
+        let bytes = cluster.ask(
+            1,
+            ApiKey::CreateTopics,
+            7,
+            &CreateTopicsRequest { topics, timeout_ms: 9_000, ..Default::default() },
+        );
+        let (_, response) = decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes");
+        assert_eq!(ErrorCode::from_i16(response.topics[0].error_code), ErrorCode::PolicyViolation);
+    }
+    assert!(cluster.node(1).expect("it runs").image().topics.is_empty());
+}

@@ -43,6 +43,44 @@ impl Cluster {
     }
 }
 
+/// The ACLs allow bob everything, but a backup has the credentials of all users.
+#[test]
+fn only_a_super_user_gets_a_backup_or_adopts_logs() {
+    use chronicle::disasters::{BACKUP_TAG, STRAYS_TAG};
+    use metadata::controller::{AdoptedPartition, Adoption};
+    let mut cluster = unlocked(1);
+    for is_super_user in [false, true] {
+        if is_super_user {
+            cluster.clients.clear();
+            assert_eq!(cluster.log_in(1, "SCRAM-SHA-512", "node", "node-secret").0, ErrorCode::None);
+        }
+        for tag in [BACKUP_TAG, STRAYS_TAG] {
+            let request = DescribeClusterRequest {
+                unknown_tags: protocol::wire::UnknownTags::one(tag, &[]),
+                ..Default::default()
+            };
+            let bytes = cluster.ask(1, ApiKey::DescribeCluster, 1, &request);
+            let (_, response) = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes");
+            assert_eq!((response.error_code == 0, !response.unknown_tags.is_empty()), (is_super_user, is_super_user));
+        }
+        let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
+        let unknown_tags = Adoption { topic_id: Uuid([7; 16]), partitions }.to_tags();
+        let topic = create_topics_request::CreatableTopic {
+            name: "old".into(),
+            replication_factor: -1,
+            unknown_tags,
+            ..Default::default()
+        };
+        cluster.ask(
+            1,
+            ApiKey::CreateTopics,
+            7,
+            &CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() },
+        );
+        assert_eq!(cluster.node(1).expect("it runs").image().topic_ids.contains_key("old"), is_super_user);
+    }
+}
+
 #[test]
 fn a_stopping_node_denies_no_authorized_request() {
     let mut cluster = unlocked(3);

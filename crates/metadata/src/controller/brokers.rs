@@ -7,6 +7,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::completeness::IncompleteReplicas;
+use super::log_inventory::LogInventory;
 use super::{ApiError, Controller, ControllerResult, Record, outcome, own, refused};
 use crate::features::{KRAFT_VERSION, METADATA_VERSION};
 
@@ -39,12 +40,20 @@ impl Controller {
             return refused(BrokerRegistrationResponse { error_code: error.code(), ..Default::default() });
         }
         let broker = request.broker_id;
+        let is_new = self.image.brokers.get(&broker).is_none_or(|b| b.incarnation != request.incarnation_id);
+        let inventory = LogInventory::decode(&request.unknown_tags).filter(|_| is_new);
+        // These records lie below the broker epoch, so the broker has applied them when it opens its replicas.
+        let mut encoded =
+            self.emit(inventory.iter().flat_map(|logs| self.reconciliation_records(broker, logs)).collect());
+        let offset_next = offset_next + encoded.len() as i64;
         let existing = self.image.brokers.get(&broker);
         let same = existing.filter(|b| b.incarnation == request.incarnation_id);
         let mut record = register_broker_record(request, self.image.metadata_version().has_directories());
         let mut records: Vec<Record> = Vec::new();
         let is_same = same.is_some();
-        let incomplete = IncompleteReplicas::of(request, &self.image);
+        // A restored controller can still have a replica in an ISR that it has left long ago.
+        let incomplete =
+            inventory.map_or_else(|| IncompleteReplicas::of(request, &self.image), |_| IncompleteReplicas::All);
         let is_restart = existing.is_some() && !is_same;
         match same {
             Some(old) => {
@@ -68,12 +77,15 @@ impl Controller {
         } else {
             self.sessions.replace(broker, broker_epoch, register_offset);
         }
-        let records = self.emit(records);
+        encoded.extend(self.emit(records));
         if is_restart {
             self.note_restart(broker, incomplete);
         }
         tracing::info!(broker, epoch = broker_epoch, amended = is_same, "broker registered");
-        ControllerResult { records, response: BrokerRegistrationResponse { broker_epoch, ..Default::default() } }
+        ControllerResult {
+            records: encoded,
+            response: BrokerRegistrationResponse { broker_epoch, ..Default::default() },
+        }
     }
 
     fn check_registration(&self, request: &BrokerRegistrationRequest<'_>, now: Now) -> Result<(), ApiError> {

@@ -57,6 +57,15 @@ impl Controller {
         ControllerResult { records, response: CreateTopicsResponse { throttle_time_ms, topics, ..Default::default() } }
     }
 
+    /// Handles a request whose only topic has an [`Adoption`](super::Adoption). The caller checks for a super user.
+    pub fn adopt_topic(&mut self, topic: &CreatableTopic<'_>) -> ControllerResult<CreateTopicsResponse<'static>> {
+        let (records, result) = match self.adoption_records(topic) {
+            Ok(records) => (self.emit(records), CreatableTopicResult { name: own(&topic.name), ..Default::default() }),
+            Err(error) => (Vec::new(), refusal(&topic.name, error)),
+        };
+        ControllerResult { records, response: CreateTopicsResponse { topics: vec![result], ..Default::default() } }
+    }
+
     /// Returns an upper bound. It includes invalid topics, so that the limit is checked before anything is allocated.
     fn requested_partitions(&self, request: &CreateTopicsRequest<'_>) -> i64 {
         let wanted = |topic: &CreatableTopic<'_>| match (topic.assignments.len(), topic.num_partitions) {
@@ -94,7 +103,7 @@ impl Controller {
     }
 
     /// Like Kafka, this does not check for collisions between names in the same request.
-    fn check_new_name(&self, name: &str) -> Result<(), ApiError> {
+    pub(super) fn check_new_name(&self, name: &str) -> Result<(), ApiError> {
         if name == CLUSTER_METADATA_TOPIC {
             let why = format!("Creation of internal topic {CLUSTER_METADATA_TOPIC} is prohibited.");
             return Err(ApiError::new(ErrorCode::InvalidRequest, why));
@@ -116,7 +125,7 @@ impl Controller {
         Ok(())
     }
 
-    fn creation_configs(&self, topic: &CreatableTopic<'_>) -> Result<BTreeMap<String, String>, ApiError> {
+    pub(super) fn creation_configs(&self, topic: &CreatableTopic<'_>) -> Result<BTreeMap<String, String>, ApiError> {
         let mut configs = BTreeMap::new();
         let nulls: Vec<&str> = topic.configs.iter().filter(|c| c.value.is_none()).map(|c| c.name.as_ref()).collect();
         if !nulls.is_empty() {

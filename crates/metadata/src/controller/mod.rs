@@ -10,6 +10,7 @@
 
 mod acls;
 mod activation;
+mod adoption;
 mod alter_partition;
 mod brokers;
 mod capacity;
@@ -21,6 +22,7 @@ mod directories;
 mod elections;
 mod evacuation;
 mod feature_updates;
+mod log_inventory;
 mod partition_change;
 mod partitions;
 mod placement;
@@ -62,11 +64,13 @@ use protocol::time::Now;
 use protocol::wire::{Str, Uuid};
 
 pub use activation::Bootstrap;
+pub use adoption::{AdoptedPartition, Adoption};
 pub use capacity::CapacityReport;
 pub use completeness::{INTACT_INCARNATIONS_TAG, LossReport};
 pub use diagnosis::Finding;
 use evacuation::Evacuations;
 pub use evacuation::{EvacuationStep, PlantedEvacuationFaults, Restraint};
+pub use log_inventory::{LogInventory, LogSummary, PARTITION_EPOCH_JUMP, PRODUCER_ID_JUMP};
 pub use placement::{Placer, UsableBroker};
 pub use preprocess::Preprocessed;
 pub use quotas::{Bucket, MutationQuota};

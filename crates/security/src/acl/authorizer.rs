@@ -85,6 +85,10 @@ pub struct Judge<'a> {
 }
 
 impl Judge<'_> {
+    pub fn is_super_user(&self) -> bool {
+        self.is_super_user
+    }
+
     pub fn decide(&self, operation: Operation, resource_type: ResourceType, name: &str) -> Verdict {
         if self.is_super_user {
             return Verdict { is_allowed: true, reason: Reason::SuperUser };

@@ -61,6 +61,9 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
         "Replicas on this broker that are damaged and not repaired yet.",
         broker.damaged_replicas,
     );
+    let help =
+        "Topics whose retention and compaction wait for an operator, because the metadata may have gone backwards.";
+    page.gauge("zwirn_retention_paused_topics", help, broker.topics_with_paused_retention);
     directories(page, &broker.dirs);
     cleaner(page, &broker.cleaner);
     quarantine(page, &broker.quarantine);

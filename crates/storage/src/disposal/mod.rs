@@ -167,6 +167,12 @@ pub fn set_aside(disk: &dyn Disk, dir: &Path, unique: Uuid) -> io::Result<PathBu
     retire(disk, dir, "stray", unique)
 }
 
+/// Gives a stray directory its name back, durably and at once. A rename cannot replace a directory that has files.
+pub(crate) fn restore_log(disk: &dyn Disk, from: &Path, to: &Path) -> io::Result<()> {
+    disk.rename(from, to, PERMIT)?;
+    disk.sync_dir(to.parent().unwrap_or(Path::new("/")))
+}
+
 fn retire(disk: &dyn Disk, dir: &Path, suffix: &str, unique: Uuid) -> io::Result<PathBuf> {
     let name = dir.file_name().unwrap_or_default().to_string_lossy().into_owned();
     let (topic, partition, _) = parse_partition_dir(&name).unwrap_or((name, 0, DirKind::Replica));

@@ -19,7 +19,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::damage::{DAMAGE_FILE, Hole, HoleKind};
-use crate::disk::{DirEntry, DiskRef};
+use crate::disk::{DirEntry, Disk, DiskRef};
 use crate::disposal::{self, SideFiles};
 use crate::epochs::LeaderEpochs;
 use crate::leader_start::REQUESTED_START_FILE;
@@ -194,13 +194,7 @@ impl Log {
     // DIFFERS: Kafka does not start if `partition.metadata` is empty or malformed. Here the log is adopted by the topic of its
     // name and counts as damaged until its records have been compared with another replica's.
     fn load_topic_id(&mut self, expected: Option<Uuid>) -> io::Result<()> {
-        let path = self.dir.join(PARTITION_METADATA);
-        let bytes = match self.disk.read_head(&path, PARTITION_METADATA_BYTES_MAX) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
-            read => read?,
-        };
-        let text = String::from_utf8_lossy(&bytes);
-        self.topic_id = text.lines().find_map(|line| Uuid::parse(line.strip_prefix("topic_id:")?.trim()));
+        self.topic_id = read_topic_id(&*self.disk, &self.dir)?;
         match (self.topic_id, expected) {
             (None, Some(id)) => self.write_topic_id(id),
             _ => Ok(()),
@@ -224,4 +218,12 @@ impl Log {
         self.dir_is_dirty = true;
         Ok(())
     }
+}
+
+pub(crate) fn read_topic_id(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Uuid>> {
+    let bytes = match disk.read_head(&dir.join(PARTITION_METADATA), PARTITION_METADATA_BYTES_MAX) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Vec::new(),
+        read => read?,
+    };
+    Ok(String::from_utf8_lossy(&bytes).lines().find_map(|line| Uuid::parse(line.strip_prefix("topic_id:")?.trim())))
 }

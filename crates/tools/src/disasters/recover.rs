@@ -1,65 +1,29 @@
-//! `zwirn metadata recover`: builds a new quorum from the copies of the metadata that surviving nodes have (docs/disasters.md).
+//! `zwirn metadata recover` and `restore`: build a new quorum from the copies of the metadata that surviving nodes have, or from a backup.
 
 use std::fs;
+use std::io::Read;
 use std::net::{TcpStream, ToSocketAddrs};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
 use metadata::config::NodeConfig;
-use metadata::{MetadataDelta, MetadataImage};
+use metadata::controller::{PARTITION_EPOCH_JUMP, PRODUCER_ID_JUMP};
+use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::time::Now;
-use raft::{Endpoint, Endpoints, KRaftVersions, METADATA_TOPIC, MetadataCopy, ReplicaKey, Voter};
+use raft::{Endpoint, Endpoints, KRaftVersions, METADATA_TOPIC, MetadataCopy, OffsetAndEpoch, ReplicaKey, Voter};
 use storage::real::RealDisk;
 use storage::{Disk, DiskRef, LogDir, MetaProperties, partition_dir};
 
-use crate::argparse::{Command, Parsed, Program, append, flag, required};
+use crate::argparse::Parsed;
+use crate::client::ANSWER_BYTES_MAX;
 use crate::random::random_uuid;
 use crate::terminal::{Terminal, timestamp, wall_ms};
 
-/// The copy may lack the last changes, so these counters continue far behind its values.
-const PARTITION_EPOCH_JUMP: i64 = 1_000;
-const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
-pub(crate) const PROGRAM: Program = Program {
-    name: "metadata",
-    about: "Recovers a cluster's metadata after its controllers have lost it. See docs/disasters.md.",
-    examples: &["zwirn metadata recover --config controller.properties --from copies/broker-1 --from copies/broker-2"],
-    options: &[],
-    commands: &[Command {
-        name: "recover",
-        about: "Prepares a stopped controller to start from the newest copy of the metadata. It only prints its plan without --execute.",
-        options: &[
-            required("config", "-c", "The controller's configuration file. Its directory must be formatted."),
-            append(
-                "from",
-                "",
-                "A node's metadata.log.dir, or a copy of its meta.properties and __cluster_metadata-0. May be repeated.",
-            ),
-            flag("execute", "", "Carries out the plan."),
-        ],
-        exclusive: &[],
-    }],
-};
-
-pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
-    let parsed = match PROGRAM.parse(args, terminal) {
-        Ok(parsed) if parsed.has("from") => parsed,
-        Ok(_) => return PROGRAM.refuse(args, "argument --from is required", terminal),
-        Err(code) => return code,
-    };
-    match recover(&parsed, terminal) {
-        Ok(()) => 0,
-        Err(message) => {
-            terminal.error(format_args!("metadata: error: {message}"));
-            1
-        }
-    }
-}
-
-fn recover(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let path = parsed.get("config").unwrap_or_default();
     let text = crate::files::read_node_properties(path).map_err(|error| format!("{path}: {error}"))?;
     let config = crate::storage::parse(&text, path)?;
@@ -68,14 +32,17 @@ fn recover(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     }
     let disk: DiskRef = Arc::new(RealDisk);
     let own = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(|error| error.to_string())?;
+    let is_restore = parsed.command == "restore";
     let read = |from: &String| {
-        Ok((from.clone(), read_copy(&disk, Path::new(from), &own.meta).map_err(|why| format!("{from}: {why}"))?))
+        let copy = if is_restore { read_backup(from, &own.meta) } else { read_copy(&disk, Path::new(from), &own.meta) };
+        Ok((from.clone(), copy.map_err(|why| format!("{from}: {why}"))?))
     };
-    let copies: Vec<(String, MetadataCopy)> = parsed.all("from").iter().map(read).collect::<Result<_, String>>()?;
+    let sources = parsed.all(if is_restore { "backup" } else { "from" });
+    let copies: Vec<(String, MetadataCopy)> = sources.iter().map(read).collect::<Result<_, String>>()?;
     copies.iter().for_each(|(from, copy)| terminal.line(format_args!("{from}: {}", describe(copy))));
     let (from, newest) = choose(&copies)?;
-    let image = replay(newest).map_err(|why| format!("{from}: {why}"))?;
-    if newest.voters.is_none() && !config.controller_quorum_voters.iter().any(|(id, ..)| *id == config.node_id) {
+    let image = replay(&newest.records).map_err(|why| format!("{from}: {why}"))?;
+    if !newest.is_dynamic() && !config.controller_quorum_voters.iter().any(|(id, ..)| *id == config.node_id) {
         return Err(format!("the quorum is static, so controller.quorum.voters in {path} must name this controller"));
     }
     if let Some(address) = running_controller(&config, newest) {
@@ -88,17 +55,25 @@ fn recover(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         copies.iter().map(|(_, copy)| copy.committed).max().unwrap_or(0),
         terminal,
     );
+    // This controller may have run after an earlier recovery, whose values must not repeat either.
+    let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
+    let earlier = earlier.filter(|earlier| earlier.has_log);
+    if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.end > newest.end) {
+        terminal
+            .line(format_args!("This controller's own copy is newer, and is set aside: it is {}.", describe(earlier)));
+    }
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
         return Ok(());
     }
-    let old =
-        install(&disk, &own, &config, newest, image).map_err(|error| format!("{}: {error}", own.path.display()))?;
+    let id = newest.successor(earlier.map(|earlier| earlier.end).unwrap_or_default());
+    let old = install(&disk, &own, &config, (newest, id), image)
+        .map_err(|error| format!("{}: {error}", own.path.display()))?;
     old.into_iter()
         .for_each(|old| terminal.line(format_args!("The controller's earlier metadata is kept in {}.", old.display())));
-    terminal.line(match newest.voters {
-        Some(_) => "Done. Start this controller. On each other one, move only __cluster_metadata-0 away, start it, and add it with `zwirn metadata-quorum add-controller`.",
-        None => "Done. Run this command with the same copies on every other controller, then start them all.",
+    terminal.line(match newest.is_dynamic() {
+        true => "Done. Start this controller. On each other one, move only __cluster_metadata-0 away, start it, and add it with `zwirn metadata-quorum add-controller`.",
+        false => "Done. Run the same command on every other controller, then start them all.",
     });
     Ok(())
 }
@@ -112,12 +87,31 @@ fn read_copy(disk: &DiskRef, from: &Path, own: &MetaProperties) -> Result<Metada
         None => (from.as_path(), from.join(partition_dir(METADATA_TOPIC, 0))),
     };
     let meta = MetaProperties::read(&**disk, log_dir).map_err(|error| error.to_string())?;
-    let theirs = meta.ok_or("there is no meta.properties, which shows the copy's cluster")?.cluster_id;
-    if theirs != own.cluster_id {
-        let (theirs, ours) = (theirs.unwrap_or_default(), own.cluster_id.clone().unwrap_or_default());
-        return Err(format!("the copy belongs to cluster {theirs}, but this controller is formatted for {ours}"));
-    }
+    check_cluster(meta.ok_or("there is no meta.properties, which shows the copy's cluster")?.cluster_id, own)?;
     MetadataCopy::read(disk, &dir).map_err(|error| format!("{}: {error}", dir.display()))
+}
+
+fn read_backup(path: &str, own: &MetaProperties) -> Result<MetadataCopy, String> {
+    let mut bytes = Vec::new();
+    let file = fs::File::open(path).and_then(|file| file.take(ANSWER_BYTES_MAX.into()).read_to_end(&mut bytes));
+    file.map_err(|error| error.to_string())?;
+    let backup = Backup::decode(&bytes).map_err(|why| format!("the file {why}"))?;
+    check_cluster(Some(backup.cluster_id), own)?;
+    let end = OffsetAndEpoch::new(backup.end_offset, backup.epoch);
+    Ok(MetadataCopy::of_snapshot((end, backup.timestamp), backup.records, backup.voter_addresses, backup.skipped))
+}
+
+fn check_cluster(theirs: Option<String>, own: &MetaProperties) -> Result<(), String> {
+    if theirs == own.cluster_id {
+        return Ok(());
+    }
+    let (theirs, ours) = (theirs.unwrap_or_default(), own.cluster_id.clone().unwrap_or_default());
+    Err(format!("the copy belongs to cluster {theirs}, but this controller is formatted for {ours}"))
+}
+
+pub fn contents(image: &MetadataImage) -> String {
+    let partitions: usize = image.topics.values().map(|topic| topic.partitions.len()).sum();
+    format!("brokers: {}, topics: {}, partitions: {partitions}", image.brokers.len(), image.topics.len())
 }
 
 fn describe(copy: &MetadataCopy) -> String {
@@ -142,9 +136,9 @@ fn choose(copies: &[(String, MetadataCopy)]) -> Result<(&str, &MetadataCopy), St
 }
 
 /// A metadata transaction that has not ended is left out.
-fn replay(copy: &MetadataCopy) -> Result<MetadataImage, String> {
+pub fn replay(records: &[Vec<u8>]) -> Result<MetadataImage, String> {
     let (mut image, mut held) = (MetadataImage::default(), None::<Vec<MetadataRecord<'_>>>);
-    for bytes in &copy.records {
+    for bytes in records {
         let record =
             MetadataRecord::decode(bytes).map_err(|error| format!("this release cannot read a record: {error}"))?;
         let ready = match (record, &mut held) {
@@ -169,8 +163,7 @@ fn replay(copy: &MetadataCopy) -> Result<MetadataImage, String> {
 /// A running controller could go on with the old quorum, beside the new one.
 fn running_controller(config: &NodeConfig, copy: &MetadataCopy) -> Option<String> {
     let voters = config.controller_quorum_voters.iter().map(|(_, host, port)| (host.clone(), *port));
-    let recorded = copy.voters.iter().flat_map(|voters| voters.iter()).flat_map(|voter| voter.endpoints.iter());
-    let recorded = recorded.map(|(_, endpoint)| (endpoint.host.clone(), endpoint.port));
+    let recorded = copy.voter_addresses.iter().cloned();
     let mut all: Vec<_> = voters.chain(config.controller_quorum_bootstrap_servers.clone()).chain(recorded).collect();
     all.sort();
     all.dedup();
@@ -188,12 +181,8 @@ fn print_plan(
     committed: i64,
     terminal: &mut Terminal<'_>,
 ) {
-    let partitions: usize = image.topics.values().map(|topic| topic.partitions.len()).sum();
-    let (node, brokers, topics) = (config.node_id, image.brokers.len(), image.topics.len());
-    terminal.line(format_args!(
-        "\nController {node} starts from {from}, with brokers: {brokers}, topics: {topics}, partitions: {partitions}."
-    ));
-    if copy.voters.is_some() {
+    terminal.line(format_args!("\nController {} starts from {from}, with {}.", config.node_id, contents(image)));
+    if copy.is_dynamic() {
         terminal.line("It becomes the only voter.");
     }
     terminal.line(format_args!(
@@ -212,15 +201,13 @@ fn install(
     disk: &DiskRef,
     own: &LogDir,
     config: &NodeConfig,
-    copy: &MetadataCopy,
+    (copy, id): (&MetadataCopy, OffsetAndEpoch),
     mut image: MetadataImage,
 ) -> std::io::Result<Option<PathBuf>> {
-    // This controller may have run after an earlier recovery, whose values must not repeat either.
     let name = partition_dir(METADATA_TOPIC, 0);
-    let earlier = MetadataCopy::read(disk, &own.path.join(&name)).ok().filter(|earlier| earlier.has_log);
-    let id = copy.successor(earlier.map(|earlier| earlier.end).unwrap_or_default());
+    // The copy may lack the last changes, so the counters continue far behind its values.
     let recoveries = copy.recoveries_until(id);
-    let epoch_jump = i32::try_from(recoveries.saturating_mul(PARTITION_EPOCH_JUMP)).unwrap_or(i32::MAX);
+    let epoch_jump = i32::try_from(recoveries.saturating_mul(PARTITION_EPOCH_JUMP.into())).unwrap_or(i32::MAX);
     for partition in image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut()) {
         partition.leader_epoch = partition.leader_epoch.saturating_add(epoch_jump);
         partition.partition_epoch = partition.partition_epoch.saturating_add(epoch_jump);

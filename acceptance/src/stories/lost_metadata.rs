@@ -1,0 +1,230 @@
+//! The procedures of docs/disasters.md after which the metadata lacks changes that the brokers' logs have: a restore from a backup, a
+//! controller's directory that is put back, and a recovery that a broker has missed. One controller and three brokers go through all
+//! of them in turn.
+
+use std::fs;
+use std::os::unix::fs::PermissionsExt;
+use std::path::PathBuf;
+use std::time::Duration;
+
+use super::{Env, expect, wait_until};
+use crate::cluster::{Cluster, Plan};
+use crate::process::Output;
+
+const SOON: Duration = Duration::from_secs(60);
+const CONTROLLER: i32 = 1;
+const BROKERS: [i32; 3] = [2, 3, 4];
+const STOP_SENTENCE: &str = "but this node has committed records up to offset";
+
+struct Site<'a> {
+    env: &'a Env,
+    cluster: Cluster,
+    /// The records of `orders`.
+    orders: String,
+}
+
+pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
+    let mut site =
+        Site { env, cluster: Cluster::lay_out(env, "lost-metadata", 4, &properties)?, orders: String::new() };
+    (1..=4).try_for_each(|id| site.cluster.format(env, id, &[]))?;
+    site.start(&[1, 2, 3, 4])?;
+    site.good("topics --create --topic orders --replica-assignment 2:3 --config min.insync.replicas=2")?;
+    site.good("topics --create --topic moved --replica-assignment 2")?;
+    site.good("acls --add --allow-principal User:shop --operation Read --topic orders")?;
+    site.check_orders()?;
+    site.restore_from_backup()?;
+    site.put_directory_back()?;
+    [true, false].into_iter().try_for_each(|keeps_recovered| site.miss_a_recovery(keeps_recovered))?;
+    site.cluster.stop_all(SOON)?;
+    site.cluster.done();
+    Ok(())
+}
+
+fn properties(plan: &Plan) -> String {
+    let role = match plan.id {
+        1 => format!("controller\nlisteners=CONTROLLER://127.0.0.1:{}", plan.controller_port(plan.id)),
+        _ => format!("broker\nlisteners=PLAINTEXT://127.0.0.1:{}", plan.client_port()),
+    };
+    format!(
+        "process.roles={role}\n{}offsets.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
+         log.retention.check.interval.ms=200\nlog.initial.task.delay.ms=0\nbroker.session.timeout.ms=4000\nbroker.heartbeat.interval.ms=500\n\
+         authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n",
+        plan.static_voters(1)
+    )
+}
+
+impl Site<'_> {
+    fn run(&self, line: &str, input: &str) -> Result<Output, String> {
+        let server = BROKERS.map(|id| format!("127.0.0.1:{}", self.cluster.node(id).port)).join(",");
+        self.env.zwirn_with_input(&line.split(' ').chain(["--bootstrap-server", &server]).collect::<Vec<_>>(), input)
+    }
+
+    fn good(&self, line: &str) -> Result<Output, String> {
+        self.run(line, "")?.good()
+    }
+
+    fn write(&self, topic: &str, records: &str) -> Result<(), String> {
+        self.run(&format!("console-producer --topic {topic} --sync"), records)?.good().map(drop)
+    }
+
+    fn has_records(&self, topic: &str, records: &str) -> Result<(), String> {
+        let count = records.lines().count();
+        self.good(&format!("console-consumer --topic {topic} --partition 0 --offset 0 --max-messages {count}"))?
+            .stdout_is(records)?;
+        self.good(&format!("get-offsets --topic {topic} --partitions 0"))?
+            .stdout_is(&format!("{topic}:0:{count}\n"))
+            .map(drop)
+    }
+
+    /// A new producer writes a record, and the group `shop` reads exactly that one.
+    fn check_orders(&mut self) -> Result<(), String> {
+        self.cluster.wait_for_isr("orders", 2, SOON)?;
+        let record = format!("{}\n", self.orders.len());
+        self.write("orders", &record)?;
+        self.orders += &record;
+        self.good("console-consumer --topic orders --group shop --from-beginning --max-messages 1")?
+            .stdout_is(&record)?;
+        self.has_records("orders", &self.orders)?;
+        self.good("acls --list")?.has("User:shop").map(drop)
+    }
+
+    fn start(&mut self, ids: &[i32]) -> Result<(), String> {
+        ids.iter().try_for_each(|id| self.cluster.start_node(*id))?;
+        let brokers = self.cluster.running().into_iter().filter(|id| *id != CONTROLLER).count();
+        self.cluster.wait_for_brokers(brokers).map(drop)
+    }
+
+    fn stop(&mut self, ids: &[i32]) -> Result<(), String> {
+        ids.iter().try_for_each(|id| self.cluster.stop(*id, SOON).map(drop))
+    }
+
+    fn metadata_dir(&self, id: i32) -> PathBuf {
+        self.cluster.node(id).log_dir.join("__cluster_metadata-0")
+    }
+
+    fn erase_metadata(&self, ids: &[i32]) -> Result<(), String> {
+        ids.iter().try_for_each(|id| fs::remove_dir_all(self.metadata_dir(*id))).map_err(|error| error.to_string())
+    }
+
+    fn on_controller(&self, command: &str) -> Result<Output, String> {
+        self.env.line(&format!("metadata {command} --config {}", self.cluster.node(CONTROLLER).properties.display()))
+    }
+
+    fn restore_from_backup(&mut self) -> Result<(), String> {
+        let io = |error: std::io::Error| error.to_string();
+        self.good("topics --create --topic archive --replica-assignment 3:4 --config retention.ms=1")?;
+        let path = self.cluster.dir.join("cluster.backup");
+        let backup = format!("metadata backup --output {}", path.display());
+        self.good(&backup)?.has("topics: 4, partitions: 4")?;
+        self.run(&backup, "")?.code_is(1)?;
+        expect(fs::metadata(&path).map_err(io)?.permissions().mode() & 0o077 == 0, || {
+            "others can read the backup".to_owned()
+        })?;
+
+        // The backup lacks a longer retention, a topic and a reassignment.
+        self.good("configs --alter --topic archive --add-config retention.ms=-1")?;
+        self.good("topics --create --topic later --replica-assignment 3:4,4:2")?;
+        let plan = self.cluster.dir.join("plan.json");
+        fs::write(&plan, r#"{"version":1,"partitions":[{"topic":"moved","partition":0,"replicas":[4]},{"topic":"later","partition":0,"replicas":[4,3]}]}"#).map_err(io)?;
+        self.good(&format!("reassign-partitions --execute --reassignment-json-file {}", plan.display()))?;
+        wait_until(SOON, "the move", || self.good("topics --describe --topic moved")?.has("Replicas: 4\t").map(drop))?;
+        ["archive", "moved"].into_iter().try_for_each(|topic| self.write(topic, "a\nb\n"))?;
+        // The key k belongs to partition 0.
+        self.run("console-producer --topic later --sync --reader-property parse.key=true", "k\ta\nk\tb\n")?.good()?;
+        self.check_orders()?;
+
+        self.stop(&[2, 3, 4, 1])?;
+        self.erase_metadata(&[1, 2, 3, 4])?;
+        let (bytes, cut) = (fs::read(&path).map_err(io)?, path.with_extension("cut"));
+        fs::write(&cut, &bytes[..bytes.len() - 1]).map_err(io)?;
+        self.on_controller(&format!("restore --execute --backup {}", cut.display()))?.code_is(1)?;
+        self.on_controller(&format!("restore --backup {}", path.display()))?.good()?.has("Nothing has changed")?;
+        self.on_controller(&format!("restore --execute --backup {}", path.display()))?.good()?.has("Done.")?;
+        self.start(&[1, 2, 3, 4])?;
+        self.cluster.wait_until_said("retention and compaction are paused")?;
+        self.good("metadata adopt")?.has("later")?.has("moved")?;
+        self.good("metadata adopt --topic later")?
+            .has("later-1: the logs on brokers 2,4")?
+            .has("Nothing has changed")?;
+        for topic in ["later", "moved"] {
+            self.good(&format!("metadata adopt --topic {topic} --execute"))?.has("Done.")?;
+            self.has_records(topic, "a\nb\n")?;
+        }
+        self.good("metadata adopt")?.has("No broker has a stray log")?;
+        self.check_orders()?;
+        // The pause survives a restart, and a change of the settings ends it.
+        self.stop(&[3, 4])?;
+        self.start(&[3, 4])?;
+        self.check_orders()?;
+        self.has_records("archive", "a\nb\n")?;
+        self.good("configs --alter --topic archive --add-config retention.ms=2")?;
+        wait_until(SOON, "retention", || {
+            self.good("get-offsets --topic archive --time earliest")?.stdout_is("archive:0:2\n").map(drop)
+        })?;
+        Ok(())
+    }
+
+    /// The controller's older directory would repeat leader epochs and producer ids.
+    fn put_directory_back(&mut self) -> Result<(), String> {
+        let copy = self.cluster.dir.join("copy");
+        self.stop(&[1])?;
+        let mut command = std::process::Command::new("cp");
+        command.arg("-a").args([&self.metadata_dir(CONTROLLER), &copy]);
+        crate::process::finish(command, "", SOON)?.good()?;
+        self.start(&[1])?;
+        for _ in 0..2 {
+            self.stop(&BROKERS)?;
+            self.start(&BROKERS)?;
+            self.check_orders()?;
+        }
+        self.stop(&[2, 3, 4, 1])?;
+        self.erase_metadata(&[1, 2, 3, 4])?;
+        fs::rename(copy, self.metadata_dir(CONTROLLER)).map_err(|error| error.to_string())?;
+        self.start(&[1, 2, 3, 4])?;
+        self.cluster.wait_until_said("the broker's logs are newer than the metadata")?;
+        self.check_orders()
+    }
+
+    /// Broker 4 has a topic that the recovered metadata lacks.
+    fn miss_a_recovery(&mut self, keeps_recovered: bool) -> Result<(), String> {
+        let topic = format!("unknown-{keeps_recovered}");
+        self.stop(&[2, 3])?;
+        self.good(&format!("topics --create --topic {topic} --replica-assignment 4"))?;
+        self.write(&topic, "a\n")?;
+        self.stop(&[4, 1])?;
+        self.erase_metadata(&[CONTROLLER])?;
+        self.recover_from(&[2, 3])?;
+        self.start(&[1, 2, 3])?;
+        self.expect_stop(4)?;
+        if keeps_recovered {
+            self.erase_metadata(&[4])?;
+            self.start(&[4])?;
+            self.good(&format!("metadata adopt --topic {topic} --execute"))?;
+        } else {
+            self.stop(&[2, 3, 1])?;
+            self.recover_from(&[4])?;
+            self.start(&[1, 4])?;
+            [2, 3].into_iter().try_for_each(|id| self.expect_stop(id))?;
+            self.erase_metadata(&[2, 3])?;
+            self.start(&[2, 3])?;
+        }
+        self.has_records(&topic, "a\n")?;
+        self.check_orders()
+    }
+
+    fn recover_from(&self, ids: &[i32]) -> Result<(), String> {
+        let copies: String =
+            ids.iter().map(|id| format!(" --from {}", self.cluster.node(*id).log_dir.display())).collect();
+        self.on_controller(&format!("recover --execute{copies}"))?.good().map(drop)
+    }
+
+    fn expect_stop(&mut self, id: i32) -> Result<(), String> {
+        self.cluster.start_node(id)?;
+        wait_until(SOON, "the broker's stop", || {
+            expect(!self.cluster.running().contains(&id), || "it runs".to_owned())
+        })?;
+        expect(self.cluster.output_of(id).contains(STOP_SENTENCE), || {
+            format!("broker {id} has not said: {STOP_SENTENCE}")
+        })
+    }
+}

@@ -1,0 +1,106 @@
+//! Reconciles the metadata with the logs of a broker that has started without a copy of it. Such a broker cannot tell whether the
+//! controllers were restored or formatted, so it describes its logs when it registers (docs/disasters.md).
+//!
+//! DIFFERS: a restored Kafka controller repeats leader epochs and producer ids, and elects from ISRs that are out of date. A
+//! Zwirn controller continues behind the values in the logs, and elects the most complete log.
+
+use protocol::messages::{MetadataRecord, ProducerIdsRecord};
+use protocol::wire::{UnknownTags, Uuid};
+
+use super::unclean_recovery::PartitionKey;
+use super::{Controller, Record};
+use crate::image::{DIRECTORY_UNASSIGNED, NO_LEADER, Partition};
+use crate::snapshot::partition_record;
+
+/// A tagged field of BrokerRegistration, which Kafka ignores.
+const INVENTORY_TAG: u32 = 0x5a59;
+const ENTRY_BYTES: usize = 32;
+/// Other brokers may have later values than those that are known, so the counters continue far behind them.
+pub const PARTITION_EPOCH_JUMP: i32 = 1_000;
+pub const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
+/// A client can write any producer id. One that lies further ahead than this was never handed out.
+const PRODUCER_ID_LEAD_MAX: i64 = 1_000 * PRODUCER_ID_JUMP;
+
+/// The highest values in one log. Each is −1 if the log has none.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct LogSummary {
+    pub partition: PartitionKey,
+    pub leader_epoch: i32,
+    pub producer_id: i64,
+}
+
+#[derive(Clone, Debug, Default, PartialEq, Eq)]
+pub struct LogInventory(pub Vec<LogSummary>);
+
+impl LogInventory {
+    /// Appends the inventory to a registration's other tagged fields, whose tags are lower.
+    pub fn add_to(&self, tags: UnknownTags) -> UnknownTags {
+        let mut bytes = Vec::with_capacity(self.0.len() * ENTRY_BYTES);
+        for LogSummary { partition: (topic, number), leader_epoch, producer_id } in &self.0 {
+            bytes.extend(topic.0.into_iter().chain(number.to_be_bytes()).chain(leader_epoch.to_be_bytes()));
+            bytes.extend(producer_id.to_be_bytes());
+        }
+        tags.and(INVENTORY_TAG, &bytes)
+    }
+
+    pub(super) fn decode(tags: &UnknownTags) -> Option<LogInventory> {
+        let (_, bytes) = tags.iter().find(|(tag, _)| *tag == INVENTORY_TAG)?;
+        let summary = |entry: &[u8]| {
+            let int = |at: usize| Some(i32::from_be_bytes(*entry.get(at..)?.first_chunk()?));
+            let producer_id = i64::from_be_bytes(*entry.get(24..)?.first_chunk()?);
+            Some(LogSummary { partition: (Uuid(*entry.first_chunk()?), int(16)?), leader_epoch: int(20)?, producer_id })
+        };
+        Some(LogInventory(bytes.chunks(ENTRY_BYTES).filter_map(summary).collect()))
+    }
+}
+
+impl Partition {
+    /// Makes the partition wait for the log ends of all replicas, in an epoch far beyond `log_epoch`. It ends a reassignment with
+    /// all replicas kept. `holders` become replicas, each with its directory.
+    pub(super) fn await_recovery(&mut self, log_epoch: i32, holders: &[(i32, Uuid)]) {
+        for (broker, directory) in holders {
+            if !self.replicas.contains(broker) {
+                self.replicas.push(*broker);
+                self.directories.push(*directory);
+            }
+        }
+        for list in [&mut self.isr, &mut self.elr, &mut self.last_known_elr, &mut self.adding, &mut self.removing] {
+            list.clear();
+        }
+        self.leader = NO_LEADER;
+        self.leader_epoch = self.leader_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
+        self.partition_epoch = self.partition_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
+    }
+}
+
+impl Controller {
+    /// Returns no records unless a log has values that this metadata has not handed out yet.
+    pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory) -> Vec<Record> {
+        let directory = if self.image.metadata_version().has_directories() { DIRECTORY_UNASSIGNED } else { Uuid::ZERO };
+        let reconcile = |log: &LogSummary| {
+            let (topic, number) = log.partition;
+            let known = self.image.partition(topic, number).filter(|p| p.leader_epoch < log.leader_epoch);
+            // Such an epoch is a flipped bit, and following it would use up the partition's epochs.
+            let mut partition = known.filter(|_| log.leader_epoch < i32::MAX / 2)?.clone();
+            partition.await_recovery(log.leader_epoch, &[(broker, directory)]);
+            Some(partition_record(topic, number, &partition))
+        };
+        let mut records: Vec<Record> = inventory.0.iter().filter_map(reconcile).collect();
+        let (partitions, next) = (records.len(), self.image.producer_ids_next);
+        let ids = inventory.0.iter().map(|log| log.producer_id);
+        let producer_id = ids.filter(|id| (next..next.saturating_add(PRODUCER_ID_LEAD_MAX)).contains(id)).max();
+        records.extend(producer_id.map(|id| {
+            let next_producer_id = id.saturating_add(PRODUCER_ID_JUMP);
+            MetadataRecord::ProducerIds(ProducerIdsRecord { broker_id: broker, next_producer_id, ..Default::default() })
+        }));
+        if !records.is_empty() {
+            tracing::error!(
+                broker,
+                partitions,
+                producer_id,
+                "the broker's logs are newer than the metadata, which was restored or formatted. Leader epochs and producer ids continue behind them; see docs/disasters.md"
+            );
+        }
+        records
+    }
+}

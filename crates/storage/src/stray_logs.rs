@@ -1,0 +1,57 @@
+//! Finds the logs that were renamed to `-stray`, and opens one again for `zwirn metadata adopt`.
+
+use std::io;
+use std::path::{Path, PathBuf};
+
+use protocol::time::Now;
+use protocol::wire::Uuid;
+
+use crate::disk::DiskRef;
+use crate::log::StorageError;
+use crate::recovery::read_topic_id;
+use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, disposal, parse_partition_dir};
+
+#[derive(Clone, Debug)]
+pub struct StrayLog {
+    pub path: PathBuf,
+    /// A name of more than 200 characters may be shortened.
+    pub topic: String,
+    pub partition: i32,
+    pub topic_id: Uuid,
+    /// The latest epoch in `leader-epoch-checkpoint`, or −1.
+    pub leader_epoch: i32,
+    pub bytes: u64,
+}
+
+impl StrayLog {
+    /// Lists the strays of a log directory that name their topic's id. The most recent log of each partition comes last.
+    pub fn list(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<StrayLog>> {
+        let mut strays = Vec::new();
+        for entry in disk.read_dir(log_dir)? {
+            let Some((topic, partition, DirKind::Stray)) = parse_partition_dir(&entry.name) else { continue };
+            let path = log_dir.join(&entry.name);
+            let Some(topic_id) = read_topic_id(&**disk, &path)?.filter(|id| !id.is_reserved()) else { continue };
+            let bytes =
+                disk.read_dir(&path)?.iter().filter(|file| file.name.ends_with(".log")).map(|file| file.len).sum();
+            let leader_epoch = LeaderEpochs::open(disk.clone(), &path).latest().map_or(-1, |latest| latest.epoch);
+            strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes });
+        }
+        strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
+        Ok(strays)
+    }
+
+    /// Verifies every batch, because no checkpoint describes the log any more, and renames its directory.
+    pub(crate) fn adopt(&self, disk: &DiskRef, to: &Path, config: LogConfig, now: Now) -> Result<Log, StorageError> {
+        tracing::warn!(dir = %self.path.display(), bytes = self.bytes, "the stray log is verified and becomes a replica again");
+        let failed = |error| StorageError { path: self.path.clone(), error };
+        disposal::restore_log(&**disk, &self.path, to).map_err(failed)?;
+        let options =
+            OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: -1, log_start_offset: -1, now };
+        let mut log = Log::open(disk.clone(), to, config, &options)?;
+        // The topic's cleanup policy is lost. A repair would fill the cleaner's gaps with deleted keys.
+        if !log.gaps.is_empty() {
+            log.set_cleaned_upto(Some(log.log_start_offset()));
+        }
+        Ok(log)
+    }
+}

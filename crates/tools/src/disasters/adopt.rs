@@ -1,0 +1,258 @@
+//! `zwirn metadata adopt`: finds the brokers' stray logs, and asks the controller to make them partitions again.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::{Duration, Instant};
+
+use chronicle::disasters::{STRAYS_TAG, StrayInfo};
+use metadata::controller::{AdoptedPartition, Adoption};
+use protocol::error::ErrorCode;
+use protocol::messages::CreateTopicsRequest;
+use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use protocol::wire::Uuid;
+
+use super::{ask, registered_brokers};
+use crate::argparse::Parsed;
+use crate::client::consumer::LATEST;
+use crate::client::{Client, ClientError, Target, Topics};
+use crate::progress::size;
+use crate::quorum::{connect, table};
+use crate::terminal::Terminal;
+
+/// The controller takes at most 10,000 records in one request.
+const PARTITIONS_PER_REQUEST: usize = 5_000;
+/// A directory's name is no reason to create more empty partitions than this.
+const EMPTY_PARTITIONS_MAX: usize = 10_000;
+const ELECTION_WAIT: Duration = Duration::from_secs(60);
+
+/// The stray logs of one topic, by partition and broker.
+type TopicLogs = BTreeMap<i32, BTreeMap<i32, StrayInfo>>;
+
+pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+    let mut client = connect(parsed)?;
+    let mut strays = list(&mut client, terminal)?;
+    let Some(topic) = parsed.get("topic") else {
+        print_list(&strays, terminal);
+        return Ok(());
+    };
+    strays
+        .retain(|(name, id), _| name == topic && parsed.get("topic-id").is_none_or(|wanted| wanted == id.to_string()));
+    if strays.len() > 1 {
+        print_list(&strays, terminal);
+        return Err(format!("several topics had the name {topic}. Choose one with --topic-id"));
+    }
+    let ((_, topic_id), logs) = strays.pop_first().ok_or_else(|| format!("no broker has a stray log of {topic}"))?;
+    client.refresh("metadata", Topics::All, false).map_err(|error| error.to_string())?;
+    let known = client.metadata.topics.iter().find(|(_, known)| known.id == topic_id).map(|(name, _)| name.clone());
+    let name = known.as_deref().or(parsed.get("new-name")).unwrap_or(topic);
+    let configs = match known {
+        Some(_) if parsed.has("new-name") || parsed.has("topic-config") => {
+            return Err(format!("the logs belong to the topic {name}, which keeps its name and settings"));
+        }
+        Some(_) => BTreeMap::new(),
+        None if client.metadata.topics.contains_key(name) => {
+            return Err(format!(
+                "a newer topic has the name {name}. Delete it, or choose another name with --new-name"
+            ));
+        }
+        None => configs(parsed, name)?,
+    };
+    let partitions = plan(&mut client, name, &logs, terminal)?;
+    if partitions.is_empty() {
+        return Err(format!("no partition of {name} can take a stray log"));
+    }
+    if known.is_none() {
+        let settings: Vec<String> = configs.iter().map(|(key, value)| format!("{key}={value}")).collect();
+        terminal
+            .line(format_args!("The topic is created with its old id {topic_id}, and with {}.", settings.join(", ")));
+    }
+    if !parsed.has("execute") {
+        terminal.line("Nothing has changed. Add --execute to carry this out.");
+        return Ok(());
+    }
+    for chunk in partitions.chunks(PARTITIONS_PER_REQUEST) {
+        let adoption = Adoption { topic_id, partitions: chunk.to_vec() };
+        send(&mut client, name, &configs, &adoption).map_err(|error| error.to_string())?;
+    }
+    await_leaders(&mut client, name, &partitions)?;
+    terminal.line("Done. Each partition has a leader with the most complete of its logs.");
+    Ok(())
+}
+
+/// Every broker must answer, because the one that is missing may have the best log.
+fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap<(String, Uuid), TopicLogs>, String> {
+    let mut topics: BTreeMap<(String, Uuid), TopicLogs> = BTreeMap::new();
+    for broker in registered_brokers(client)? {
+        let bytes = match ask(client, broker, STRAYS_TAG) {
+            Ok(bytes) => bytes,
+            Err(ClientError::Unsupported(why)) => {
+                terminal.error(format_args!("The logs of broker {broker} are left out: {why}."));
+                continue;
+            }
+            Err(error @ ClientError::Server { .. }) => return Err(format!("broker {broker}: {error}")),
+            Err(error) => return Err(format!("broker {broker} does not answer: {error}. Start it, or unregister it")),
+        };
+        let mut strays = StrayInfo::decode_all(&bytes).map_err(|error| format!("broker {broker}: {error}"))?;
+        strays.retain(|stray| metadata::controller::topic_name_error(&stray.topic).is_none());
+        // Of a broker's logs of one partition, the most recent one stays.
+        strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
+        for stray in strays {
+            let logs = topics.entry((stray.topic.clone(), stray.topic_id)).or_default();
+            logs.entry(stray.partition).or_default().insert(broker, stray);
+        }
+    }
+    Ok(topics)
+}
+
+fn joined(ids: impl IntoIterator<Item = i32>) -> String {
+    ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(",")
+}
+
+fn largest(holders: &BTreeMap<i32, StrayInfo>) -> u64 {
+    holders.values().map(|stray| stray.bytes).max().unwrap_or(0)
+}
+
+fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut Terminal<'_>) {
+    let row = |((name, id), logs): (&(String, Uuid), &TopicLogs)| {
+        let brokers: BTreeSet<i32> = logs.values().flat_map(BTreeMap::keys).copied().collect();
+        vec![
+            name.clone(),
+            id.to_string(),
+            logs.len().to_string(),
+            joined(brokers),
+            size(logs.values().map(largest).sum()),
+        ]
+    };
+    match topics.iter().map(row).collect::<Vec<_>>() {
+        rows if rows.is_empty() => terminal.line("No broker has a stray log."),
+        rows => terminal.line(table(&["TOPIC", "TOPIC-ID", "PARTITIONS", "BROKERS", "SIZE"], &rows)),
+    }
+}
+
+/// The topic's own settings are lost, so it deletes nothing unless the operator says otherwise.
+fn configs(parsed: &Parsed, name: &str) -> Result<BTreeMap<String, String>, String> {
+    let is_compacted = metadata::INTERNAL_TOPICS[..2].contains(&name);
+    let policy = if is_compacted { "compact" } else { "delete" };
+    let defaults = [("cleanup.policy", policy), ("retention.bytes", "-1"), ("retention.ms", "-1")].map(Ok);
+    let given = parsed
+        .all("topic-config")
+        .iter()
+        .map(|pair| pair.split_once('=').ok_or_else(|| format!("'{pair}' is not KEY=VALUE")));
+    defaults.into_iter().chain(given).map(|pair| pair.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
+}
+
+/// Prints what happens to each partition, and returns those that change.
+fn plan(
+    client: &mut Client,
+    name: &str,
+    logs: &TopicLogs,
+    terminal: &mut Terminal<'_>,
+) -> Result<Vec<AdoptedPartition>, String> {
+    let count = client.metadata.topics.get(name).map_or(0, |topic| topic.partitions.len()) as i32;
+    let led = logs.keys().filter(|number| client.metadata.leader(name, **number).is_some());
+    let wanted: Vec<_> = led.map(|number| ((name.to_owned(), *number), LATEST)).collect();
+    let ends = client.offsets(&wanted, false);
+    let (mut partitions, mut next) = (Vec::new(), count);
+    for (&number, holders) in logs {
+        let replicas = client.metadata.partition(name, number).map(|known| known.replicas.clone()).unwrap_or_default();
+        let others = holders.iter().filter(|(broker, _)| !replicas.contains(broker));
+        let adopted = AdoptedPartition {
+            number,
+            leader_epoch: holders.values().map(|stray| stray.leader_epoch).max().unwrap_or(-1),
+            holders: others.map(|(broker, stray)| (*broker, stray.directory)).collect(),
+        };
+        let end = ends
+            .get(&(name.to_owned(), number))
+            .cloned()
+            .transpose()
+            .map_err(|error| format!("{name}-{number}: {error}"))?;
+        if end.is_some_and(|end| end.offset > 0) || adopted.holders.is_empty() {
+            let why = if adopted.holders.is_empty() {
+                "those brokers have another log of it"
+            } else {
+                "the partition has records"
+            };
+            terminal.line(format_args!(
+                "{name}-{number}: the logs on brokers {} stay strays, because {why}.",
+                joined(holders.keys().copied())
+            ));
+            continue;
+        }
+        if partitions.len() + (next..number).len() > logs.len() + EMPTY_PARTITIONS_MAX {
+            return Err(format!(
+                "{name}-{number} would need more than {EMPTY_PARTITIONS_MAX} empty partitions before it"
+            ));
+        }
+        for missing in next..number {
+            terminal.line(format_args!("{name}-{missing}: no broker has a log, so the partition starts empty."));
+            partitions.push(AdoptedPartition { number: missing, ..adopted.clone() });
+        }
+        next = next.max(number.saturating_add(1));
+        let brokers = joined(adopted.holders.iter().map(|(broker, _)| *broker));
+        terminal.line(format_args!(
+            "{name}-{number}: the logs on brokers {brokers} become replicas, with up to {}.",
+            size(largest(holders))
+        ));
+        partitions.push(adopted);
+    }
+    Ok(partitions)
+}
+
+fn send(
+    client: &mut Client,
+    name: &str,
+    configs: &BTreeMap<String, String>,
+    adoption: &Adoption,
+) -> Result<(), ClientError> {
+    let build = |_: i16| {
+        let configs = configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.as_str().into(),
+            value: Some(value.as_str().into()),
+            ..Default::default()
+        });
+        let topic = CreatableTopic {
+            name: name.into(),
+            num_partitions: 0,
+            replication_factor: -1,
+            configs: configs.collect(),
+            unknown_tags: adoption.to_tags(),
+            ..Default::default()
+        };
+        CreateTopicsRequest { topics: vec![topic], timeout_ms: ELECTION_WAIT.as_millis() as i32, ..Default::default() }
+    };
+    let answer = client.call("createTopics", Target::Any, build, |response| {
+        response.topics.first().map_or(ErrorCode::None, |topic| ErrorCode::from_i16(topic.error_code))
+    })?;
+    let response = answer.get()?;
+    let result =
+        response.topics.first().ok_or_else(|| ClientError::Malformed("the response has no topic".to_owned()))?;
+    match ErrorCode::from_i16(result.error_code) {
+        ErrorCode::None => Ok(()),
+        ErrorCode::InvalidPartitions => Err(ClientError::Unsupported(
+            "the active controller runs Apache Kafka or an older Zwirn, which adopts no logs".to_owned(),
+        )),
+        code => Err(ClientError::server(code, result.error_message.as_deref())),
+    }
+}
+
+fn await_leaders(client: &mut Client, name: &str, partitions: &[AdoptedPartition]) -> Result<(), String> {
+    let deadline = Instant::now() + ELECTION_WAIT;
+    loop {
+        // A broker may not know of the adoption yet.
+        let is_known = client.refresh("metadata", Topics::Named(&[name]), false).is_ok();
+        let is_ready = |adopted: &&AdoptedPartition| {
+            let has_holders = |replicas: &[i32]| adopted.holders.iter().all(|(broker, _)| replicas.contains(broker));
+            client.metadata.leader(name, adopted.number).is_some()
+                && client.metadata.partition(name, adopted.number).is_some_and(|known| has_holders(&known.replicas))
+        };
+        let waiting = partitions.len() - partitions.iter().filter(is_ready).count();
+        if is_known && waiting == 0 {
+            return Ok(());
+        }
+        if Instant::now() > deadline {
+            return Err(format!(
+                "the logs are adopted, but {waiting} partitions have no leader yet. The brokers verify each log first; see `zwirn why {name}`"
+            ));
+        }
+        std::thread::sleep(Duration::from_millis(100));
+    }
+}
