@@ -373,6 +373,14 @@ impl Cluster {
         .map(drop)
     }
 
+    /// Waits until a node has stopped by itself, and checks its reason.
+    pub fn wait_for_refusal(&mut self, id: i32, reason: &str) -> Result<(), String> {
+        wait_until(Duration::from_secs(60), &format!("node {id} to stop"), || {
+            expect(!self.running().contains(&id), || "it runs".to_owned())
+        })?;
+        expect(self.output_of(id).contains(reason), || format!("node {id} has not said: {reason}"))
+    }
+
     pub fn leader(&self, topic: &str) -> Result<i32, String> {
         let metadata = self.metadata(topic)?;
         let leader = metadata.partitions.first().map_or(-1, |p| p.leader);

@@ -52,13 +52,17 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     expect(refusal.stderr.contains("Stop all controllers first"), || refusal.complaint("the command should refuse"))?;
     [2, 3].into_iter().try_for_each(|id| cluster.kill(id))?;
     cluster.stop(5, SOON)?;
-    for id in CONTROLLERS {
+    let replace_disk = |cluster: &mut Cluster, id: i32| {
         fs::remove_dir_all(&cluster.node(id).log_dir).map_err(|error| error.to_string())?;
-        cluster.format(env, id, if is_dynamic { &["--no-initial-controllers"] } else { &[] })?;
-    }
+        cluster.format(env, id, if is_dynamic { &["--no-initial-controllers"] } else { &[] })
+    };
+    replace_disk(&mut cluster, 1)?;
     recover(env, &cluster, 1, "")?.good()?.has("topics: 2, partitions: 2")?.has("Nothing has changed")?;
+    recover(env, &cluster, 1, "--execute")?.good()?;
+    old_voters_return(&mut cluster)?;
+    [2, 3].into_iter().try_for_each(|id| replace_disk(&mut cluster, id))?;
     // A second run does no harm.
-    for id in [1].into_iter().chain(CONTROLLERS).filter(|id| *id == 1 || !is_dynamic) {
+    for id in CONTROLLERS.into_iter().filter(|id| *id == 1 || !is_dynamic) {
         recover(env, &cluster, id, "--execute")?.good()?.has("Done.")?;
     }
     let has_jvm = is_dynamic && env.can_run("a controller of Apache Kafka", &env.kafka);
@@ -87,6 +91,19 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     expect(running.len() == 5, || format!("only nodes {running:?} run"))?;
     [4, 5, 1].into_iter().try_for_each(|id| cluster.kill(id))?;
     cluster.done();
+    Ok(())
+}
+
+/// A majority of the old voters stops beside the recovered controller, and does not start without it either.
+fn old_voters_return(cluster: &mut Cluster) -> Result<(), String> {
+    cluster.start_node(1)?;
+    for is_alone in [false, true] {
+        if is_alone {
+            cluster.stop(1, SOON)?;
+        }
+        [2, 3].into_iter().try_for_each(|id| cluster.start_node(id))?;
+        [2, 3].into_iter().try_for_each(|id| cluster.wait_for_refusal(id, "recovered without this controller"))?;
+    }
     Ok(())
 }
 

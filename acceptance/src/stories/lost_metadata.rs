@@ -220,11 +220,6 @@ impl Site<'_> {
 
     fn expect_stop(&mut self, id: i32) -> Result<(), String> {
         self.cluster.start_node(id)?;
-        wait_until(SOON, "the broker's stop", || {
-            expect(!self.cluster.running().contains(&id), || "it runs".to_owned())
-        })?;
-        expect(self.cluster.output_of(id).contains(STOP_SENTENCE), || {
-            format!("broker {id} has not said: {STOP_SENTENCE}")
-        })
+        self.cluster.wait_for_refusal(id, STOP_SENTENCE)
     }
 }

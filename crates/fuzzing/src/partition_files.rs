@@ -125,7 +125,7 @@ fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
     log.check();
     let middle = log.log_start_offset() + (log.end_offset() - log.log_start_offset()) / 2;
     log.set_log_start(middle, NOW).expect("memory");
-    log.apply_retention(end, None, NOW).expect("memory");
+    log.apply_retention(end, NOW).expect("memory");
     log.poll(Now { mono_ms: NOW.mono_ms + 100_000, wall_ms: NOW.wall_ms }).expect("memory");
     log.check();
     log.close().expect("memory");

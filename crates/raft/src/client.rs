@@ -77,7 +77,14 @@ impl Quorum {
     }
 
     fn handle(&mut self, from: i32, response: Response<'_>, now: Now) -> PeerAction {
+        match &response {
+            Response::Vote(response) => self.check_recovery(&response.unknown_tags),
+            Response::BeginQuorumEpoch(response) => self.check_recovery(&response.unknown_tags),
+            Response::Fetch(response) => self.check_recovery(&response.unknown_tags),
+            _ => {}
+        }
         match response {
+            _ if self.has_failed() => PeerAction::BackOff,
             Response::Vote(response) => self.on_vote_response(from, &response, now),
             Response::BeginQuorumEpoch(response) => self.on_begin_response(&response, now),
             Response::EndQuorumEpoch(response) => self.on_end_response(from, &response, now),

@@ -234,7 +234,12 @@ impl Quorum {
         let ctx = RequestContext { version: fetch.version, listener: &fetch.listener };
         let node_endpoints =
             self.leader_for(ctx, FetchRequest::QUORUM_LEADER_ENDPOINT_SINCE).map(node).into_iter().collect();
-        FetchResponse { responses: vec![topic], node_endpoints, ..Default::default() }
+        FetchResponse {
+            responses: vec![topic],
+            node_endpoints,
+            unknown_tags: self.recovery_tags(),
+            ..Default::default()
+        }
     }
 
     pub fn on_fetch_snapshot(

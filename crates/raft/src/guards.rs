@@ -3,10 +3,12 @@
 //! - A voter that may lack records which it has acknowledged takes no part in elections until it has caught up with a leader.
 //! - A node that has been out of contact compares its last committed batch with the leader's before it fetches again. Offsets
 //!   and epochs cannot show the difference, because both repeat after a controller is formatted or restored.
+//! - A voter that a recovery has left out stops for good as soon as a recovered node answers it.
 
 use protocol::messages::fetch_response::PartitionData;
 use protocol::records::{BatchHeader, Batches};
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 
 use crate::effect::Request;
 use crate::memory::Gap;
@@ -17,6 +19,10 @@ use crate::requests;
 const COMPLAINT_PERIOD_MS: i64 = 60_000;
 /// The first complaint comes after this time without a leader.
 const FIRST_COMPLAINT_MS: i64 = 15_000;
+
+/// A response has the offset at which the latest recovery has started its sender's quorum.
+const RECOVERY_TAG: u32 = 0x5a57;
+pub(crate) const SUPERSEDED: &str = "the quorum was recovered without this controller, which must not form a second one with other old voters. Run `zwirn metadata recover` here too, or move __cluster_metadata-0 away; see docs/disasters.md";
 
 pub(crate) struct Guards {
     /// A peer has shown records, so an empty directory does not mean that the cluster is new.
@@ -56,6 +62,7 @@ impl Quorum {
     pub(crate) fn may_vote(&self) -> bool {
         match self.memory.gap {
             None => true,
+            Some(Gap::Superseded) => false,
             // Of two voters, each has all committed records. A shortened log may lack the addition of a third.
             Some(gap)
                 if self.history.voters().len() == 2
@@ -126,6 +133,31 @@ impl Quorum {
         self.fail(format!(
             "the active controller's metadata log {what}, but this node has committed records up to offset {committed}. Either the controllers have lost metadata, or this node has followed controllers that had. It has changed nothing. See docs/disasters.md"
         ));
+    }
+
+    /// The offset at which the latest recovery has started this node's history, or 0.
+    fn recovered_start(&self) -> i64 {
+        self.log.snapshots.skipped.last().map_or(0, |skipped| skipped.end + 1)
+    }
+
+    pub(crate) fn recovery_tags(&self) -> UnknownTags {
+        match self.recovered_start() {
+            0 => UnknownTags::default(),
+            start => UnknownTags::one(RECOVERY_TAG, &start.to_be_bytes()),
+        }
+    }
+
+    /// Stops this node if it is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
+    /// formatted or recovered belongs to no quorum yet.
+    pub(crate) fn check_recovery(&mut self, tags: &UnknownTags) {
+        let field = tags.iter().find(|(tag, _)| *tag == RECOVERY_TAG).and_then(|(_, bytes)| bytes.first_chunk());
+        let start = field.map_or(0, |bytes| i64::from_be_bytes(*bytes));
+        if (self.recovered_start() + 1..start).contains(&self.log.end().offset) && self.is_voter() {
+            if let Err(error) = self.memory.open_gap(Gap::Superseded) {
+                tracing::error!(%error, "the metadata directory cannot be marked as superseded");
+            }
+            self.fail(SUPERSEDED.to_owned());
+        }
     }
 
     /// A peer has answered with a leader of an earlier epoch than this node's log.

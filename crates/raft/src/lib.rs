@@ -24,6 +24,7 @@ mod recovery;
 mod requests;
 mod role;
 mod salvage;
+mod scrub;
 mod server;
 mod silence;
 mod snapshot;
@@ -44,6 +45,7 @@ pub use peers::{Peer, RequestToken};
 pub use quorum::Quorum;
 pub use records::DataBatch;
 pub use recovery::MetadataCopy;
+pub use scrub::FileCheck;
 pub use snapshot::BOOTSTRAP_SNAPSHOT_ID;
 pub use state_machine::{AppendError, CommittedRead, FrozenSnapshot, SnapshotContent, SnapshotError, SnapshotWriter};
 pub use types::{

@@ -17,6 +17,7 @@ use crate::config::{BATCH_BYTES_MAX, QuorumConfig};
 use crate::control;
 use crate::recent::RecentBatches;
 use crate::records::check_fetched;
+use crate::scrub::{FileCheck, FileEnd};
 use crate::snapshot::{BOOTSTRAP_SNAPSHOT_ID, Snapshots};
 use crate::types::{METADATA_TOPIC_ID, OffsetAndEpoch};
 use crate::voters::VoterHistory;
@@ -104,6 +105,27 @@ impl MetadataLog {
             tracing::error!(%error, "the metadata on disk cannot be read; this node writes a new snapshot. Check the disk");
         }
         self.damaged_end = self.damaged_end.max(Some(end));
+    }
+
+    /// Returns a check for each snapshot and each segment with committed records, or none while a repair is under way.
+    pub fn file_checks(&self, committed: i64) -> Vec<FileCheck> {
+        let check = |path, first, end| FileCheck::new(self.disk.clone(), path, first, end);
+        let end = committed.min(self.log.written_end());
+        let bases =
+            std::iter::successors(Some(self.log.first_segment_base()), |base| Some(self.log.segment_end(*base)));
+        let segments = bases.take_while(|base| *base < end).map(|base| {
+            let end = FileEnd::Offset(self.log.segment_end(base).min(end), self.log.epochs().entries().to_vec());
+            check(self.log.dir().join(format!("{base:020}.log")), base, end)
+        });
+        let snapshots = self.snapshots.iter().map(|(id, size)| check(self.snapshots.path(id), 0, FileEnd::Bytes(size)));
+        segments.chain(snapshots).filter(|_| self.damaged_end.is_none()).collect()
+    }
+
+    /// Rolls the log, so that the next snapshot replaces all of the present files.
+    pub fn replace_all_files(&mut self, damage: &io::Error, now: Now) -> io::Result<()> {
+        let end = self.log.end_offset();
+        self.on_damage(end.max(self.snapshots.latest().map_or(0, |id| id.offset + 1)), damage);
+        Ok(self.log.roll(end, now)?)
     }
 
     /// Registers a snapshot of this node's state.

@@ -22,6 +22,8 @@ pub(crate) enum Gap {
     Empty,
     /// Damage has shortened the log.
     Damage,
+    /// The quorum was recovered without this voter.
+    Superseded,
 }
 
 pub(crate) struct Memory {
@@ -43,6 +45,7 @@ impl Memory {
         let text = |name| disk.read_head(&dir.join(name), 128).ok().and_then(|bytes| String::from_utf8(bytes).ok());
         let gap = match text(CATCHING_UP_FILE).as_deref() {
             Some("empty\n") => Some(Gap::Empty),
+            Some("superseded\n") => Some(Gap::Superseded),
             Some("done\n") => None,
             _ => disk.exists(&dir.join(CATCHING_UP_FILE)).then_some(Gap::Damage),
         };
@@ -68,10 +71,12 @@ impl Memory {
     /// The change is on disk when this returns.
     pub fn open_gap(&mut self, gap: Gap) -> io::Result<()> {
         self.gap = Some(gap);
-        self.disk.write_atomically(
-            &self.dir.join(CATCHING_UP_FILE),
-            if gap == Gap::Empty { b"empty\n" } else { b"damaged\n" },
-        )
+        let text = match gap {
+            Gap::Empty => "empty\n",
+            Gap::Damage => "damaged\n",
+            Gap::Superseded => "superseded\n",
+        };
+        self.disk.write_atomically(&self.dir.join(CATCHING_UP_FILE), text.as_bytes())
     }
 
     /// The work that closes the gap on disk. The node sends nothing until it has run, because others may then rely on its vote.

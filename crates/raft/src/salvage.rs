@@ -10,6 +10,7 @@ use storage::{DiskRef, Evidence};
 
 use crate::config::QuorumConfig;
 use crate::control;
+use crate::guards::SUPERSEDED;
 use crate::memory::{Gap, Memory};
 use crate::snapshot::{self, DAMAGED_EXTENSION};
 use crate::state_file;
@@ -29,6 +30,9 @@ pub(crate) fn prepare(
 ) -> io::Result<(Option<i64>, Memory)> {
     disk.create_dir_all(dir)?;
     let (mut memory, mut controls, mut has_other_records) = (Memory::read(disk.clone(), dir), Vec::new(), false);
+    if memory.gap == Some(Gap::Superseded) && cfg.can_be_voter {
+        return Err(io::Error::other(format!("{}: {SUPERSEDED}", dir.display())));
+    }
     let survey = Survey::of(&**disk, dir, &mut |batch, survey, is_snapshot| {
         controls
             .extend(batch.header.is_control().then(|| (batch.bytes.to_vec(), is_snapshot.then(|| survey.start() - 1))));

@@ -137,7 +137,7 @@ impl Quorum {
             ..Default::default()
         };
         let node_endpoints = self.leader_for(ctx, VoteResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
-        VoteResponse { topics: vec![topic], node_endpoints, ..Default::default() }
+        VoteResponse { topics: vec![topic], node_endpoints, unknown_tags: self.recovery_tags(), ..Default::default() }
     }
 
     pub fn on_begin_quorum_epoch(
@@ -200,7 +200,12 @@ impl Quorum {
         };
         let node_endpoints =
             self.leader_for(ctx, BeginQuorumEpochResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
-        BeginQuorumEpochResponse { topics: vec![topic], node_endpoints, ..Default::default() }
+        BeginQuorumEpochResponse {
+            topics: vec![topic],
+            node_endpoints,
+            unknown_tags: self.recovery_tags(),
+            ..Default::default()
+        }
     }
 
     pub fn on_end_quorum_epoch(

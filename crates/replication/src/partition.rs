@@ -450,7 +450,7 @@ impl Partition {
         self.move_log_start(|log| {
             let is_changed = log.swap_in_rebuild(rebuild, now)?;
             if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= log.log_start_offset()) {
-                log.set_log_start(lost.end.min(deleted_end), now)?;
+                log.skip_missing_start(lost.end.min(deleted_end), now)?;
             }
             Ok(is_changed)
         })

@@ -96,6 +96,7 @@ impl DiskThreads {
             Job::Read(_)
             | Job::ColdReads(_)
             | Job::Scrub(_)
+            | Job::ScrubMetadata(_)
             | Job::ReadForRepair(_)
             | Job::QuarantineKept(_)
             | Job::Digest(_)

@@ -1,7 +1,7 @@
-//! A follower takes over its leader's log start, and keeps the segments whose deletion nothing explains.
+//! A follower takes over its leader's log start, and keeps the records whose deletion nothing explains.
 //!
 //! DIFFERS: A Kafka follower deletes whatever lies below its leader's log start, so one broker with a wrong clock or a shorter
-//! retention deletes the records on all replicas. Here a follower quarantines the segments that neither delete-records nor its own
+//! retention deletes the records on all replicas. Here a follower quarantines the records that neither delete-records nor its own
 //! retention would delete.
 
 use std::io;
@@ -9,7 +9,7 @@ use std::io;
 use protocol::time::Now;
 
 use crate::Log;
-use crate::disposal::{Deletion, KeptSegments};
+use crate::disposal::{Deletion, HiddenRecords, KeptRecords};
 use crate::log::StorageError;
 use crate::quarantine::Reason;
 
@@ -32,6 +32,10 @@ impl LeaderStart {
     /// A start for which no follower keeps anything.
     pub const fn requested(offset: i64) -> LeaderStart {
         LeaderStart { offset, requested: offset, size: 0 }
+    }
+
+    pub(crate) const fn unrequested(offset: i64) -> LeaderStart {
+        LeaderStart { offset, requested: -1, size: 0 }
     }
 
     /// The value of the tagged field that accompanies the offset.
@@ -68,6 +72,12 @@ impl Log {
 
     pub(crate) fn set_requested_start(&mut self, offset: i64) {
         if self.requested_start.replace(offset) != Some(offset) {
+            self.save_requested_start();
+        }
+    }
+
+    pub(crate) fn save_requested_start(&self) {
+        if let Some(offset) = self.requested_start {
             // A disk that cannot take this change reports that with its next write.
             let _ = self.disk.replace_later(&self.dir.join(REQUESTED_START_FILE), format!("{offset}\n").into_bytes());
         }
@@ -96,9 +106,13 @@ impl Log {
         if offset <= self.log_start {
             return Ok(());
         }
-        // Hidden records are judged now. The retention may be longer again by the time of the next roll.
-        if start.requested < offset && offset > self.active().base_offset && self.active().size > 0 {
-            self.roll(self.next_offset, now)?;
+        // The records are judged by the current retention, which may soon be longer again.
+        if offset > start.requested.max(self.surplus_end) {
+            let from = self.unjudged_start.map_or(self.log_start, |(from, _)| from);
+            self.unjudged_start = Some((from, self.lenient_cutoff_ms(now)));
+        }
+        if start.requested < offset && offset == self.next_offset && self.active().size > 0 {
+            self.roll(offset, now)?;
         }
         self.delete_below(offset, Deletion::BelowLogStart, now)
     }
@@ -120,16 +134,27 @@ impl Log {
         self.retention_cutoff_ms(now).map_or(i64::MIN, |ms| ms.saturating_add(CLOCK_SKEW_MS))
     }
 
-    /// Returns the work that moves kept segments to the quarantine, if this log has set any aside since the last call.
-    pub fn take_kept_segments(&mut self, now: Now) -> Option<Box<KeptSegments>> {
-        std::mem::take(&mut self.has_kept_segments).then(|| {
-            Box::new(KeptSegments {
+    /// Returns the work that brings kept records to the quarantine, if the log start has passed any since the last call.
+    pub fn take_kept_records(&mut self, now: Now) -> Option<Box<KeptRecords>> {
+        let hidden = self.take_hidden_records();
+        (std::mem::take(&mut self.has_kept_segments) || hidden.is_some()).then(|| {
+            Box::new(KeptRecords {
                 disk: self.disk.clone(),
                 dir: self.dir.clone(),
                 template: self.quarantine_template(Reason::ExpiredByLeader, now),
                 cutoff_ms: self.lenient_cutoff_ms(now),
+                hidden,
             })
         })
+    }
+
+    fn take_hidden_records(&mut self) -> Option<HiddenRecords> {
+        let (from, cutoff_ms) = self.unjudged_start.take()?;
+        let base = self.base_of_segment(self.log_start);
+        let offsets = from.max(base).max(self.requested_start()?)..self.log_start;
+        let segment = self.segments.get(&base).filter(|_| !offsets.is_empty())?;
+        let first = segment.time_index.floor(cutoff_ms).unwrap_or(0).max(offsets.start);
+        Some(HiddenRecords { segment: segment.detach(first, Some(cutoff_ms)), offsets, cutoff_ms })
     }
 
     pub(crate) fn keep_segment(&mut self, base: i64) -> io::Result<()> {

@@ -197,6 +197,8 @@ pub struct Log {
     pub(crate) requested_start: Option<i64>,
     /// The leader's log has reached this log's `retention.bytes` with the records from this offset on.
     pub(crate) surplus_end: i64,
+    /// The log start before the leader's retention moved it, and the timestamp from which this log's retention kept records then.
+    pub(crate) unjudged_start: Option<(i64, i64)>,
     /// The directory has `.kept` segments for which no work was handed out yet.
     pub(crate) has_kept_segments: bool,
     /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
@@ -693,6 +695,7 @@ impl Log {
             lost_end: None,
             requested_start: None,
             surplus_end: 0,
+            unjudged_start: None,
             has_kept_segments: false,
             has_deletion_leftovers: false,
             pending_replay: None,

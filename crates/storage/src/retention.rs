@@ -70,10 +70,21 @@ impl Segment {
 impl Log {
     /// Hides the records below `offset` from readers, and deletes the segments that hold no others.
     pub fn set_log_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
-        let offset = offset.min(self.next_offset);
-        self.note_new_start(LeaderStart::requested(offset));
-        if offset > self.log_start {
-            self.delete_below(offset, Deletion::BelowLogStart, now)?;
+        self.move_start(LeaderStart::requested(offset.min(self.next_offset)), now)
+    }
+
+    /// Moves the log start past records that are gone, although no user is known to have deleted them.
+    pub fn skip_missing_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
+        if offset <= self.log_start {
+            return Ok(());
+        }
+        self.move_start(LeaderStart::unrequested(offset.min(self.next_offset)), now)
+    }
+
+    fn move_start(&mut self, start: LeaderStart, now: Now) -> Result<(), StorageError> {
+        self.note_new_start(start);
+        if start.offset > self.log_start {
+            self.delete_below(start.offset, Deletion::BelowLogStart, now)?;
         }
         Ok(())
     }
@@ -99,14 +110,8 @@ impl Log {
     }
 
     /// Applies time and size retention below the high watermark, and returns whether a segment was deleted. Only the oldest
-    /// segment is read to learn its age, so another call may delete more. Time retention does not move the log start past
-    /// `unexpired_from`, the offset of a record that is in the quarantine instead of the log.
-    pub fn apply_retention(
-        &mut self,
-        high_watermark: i64,
-        unexpired_from: Option<i64>,
-        now: Now,
-    ) -> Result<bool, StorageError> {
+    /// segment is read to learn its age, so another call may delete more.
+    pub fn apply_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
         let cutoff_ms = self.retention_cutoff_ms(now);
         let limit = self.size_limit();
         let (end, oldest) = (self.next_offset, self.first_segment_base());
@@ -125,7 +130,6 @@ impl Log {
             size -= u64::from(segment.size);
             // A crash may have left segments below the log start. Size retention keeps at least the limit.
             if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
-                let cutoff_ms = cutoff_ms.filter(|_| unexpired_from.is_none_or(|offset| next_base <= offset));
                 let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));
                 if !expired.map_err(|e| self.failed(e))? || is_held {
                     break;
@@ -136,7 +140,7 @@ impl Log {
         if base > oldest {
             let segments = self.segments.range(..base).count();
             let offset = base.max(self.log_start);
-            self.note_new_start(LeaderStart { offset, requested: -1, size: 0 });
+            self.note_new_start(LeaderStart::unrequested(offset));
             self.delete_below(offset, Deletion::Retention, now)?;
             tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
         }
@@ -192,7 +196,8 @@ impl Log {
         let due: Vec<_> = self.pending_deletions.extract_if(.., |(due_ms, _)| *due_ms <= now.mono_ms).collect();
         due.iter().try_for_each(|(_, pending)| pending.finish(&*self.disk)).map_err(|e| self.failed(e))?;
         if !due.is_empty() {
-            // A full disk may have refused the file when these segments were deleted.
+            // A full disk may have refused these files when the segments were deleted.
+            self.save_requested_start();
             self.epochs.save().map_err(|e| self.failed(e))?;
         }
         self.maybe_write_interim_snapshot()

@@ -84,6 +84,11 @@ impl Scanner {
         Scanner { mode, read_bytes: READ_BYTES.end, ..Scanner::new(file, end) }
     }
 
+    /// A scanner that adds nothing to the page cache. No other thread may use `file`.
+    pub fn uncached(file: FileRef, end: u64) -> Scanner {
+        Scanner::with_mode(file, end, ReadMode::CacheOrDisk)
+    }
+
     /// Returns fewer than `len` bytes at the end of the file.
     pub fn bytes_at(&mut self, at: u64, len: usize) -> io::Result<&[u8]> {
         let left = usize::try_from(self.end.saturating_sub(at)).unwrap_or(usize::MAX);

@@ -92,7 +92,8 @@ pub enum Job {
     Rebuild(Box<Rebuild>),
     /// Reads batches for another replica's repair.
     ReadForRepair(Box<SourceRead>),
-    QuarantineKept(Box<storage::disposal::KeptSegments>),
+    ScrubMetadata(Box<raft::FileCheck>),
+    QuarantineKept(Box<storage::disposal::KeptRecords>),
     /// Lists the stray logs of these log directories.
     ListStrays(storage::DiskRef, Vec<std::path::PathBuf>),
     /// One step of the replay after a repair.
@@ -112,6 +113,7 @@ pub enum Output {
     Clean(Box<CleanWork>, io::Result<CleanStep>),
     Logs(Vec<(NewLog, Result<Log, StorageError>)>),
     Scrub(Vec<CheckResult>),
+    ScrubMetadata(Box<raft::FileCheck>, io::Result<u64>),
     Digest(Box<DigestRead>),
     Merge(Box<Comparison>),
     Patch(Box<PatchResult>),
@@ -140,6 +142,7 @@ impl Job {
             Job::Truncate(work) => Some(work.path()),
             Job::CreateLogs(work) => work.path(),
             Job::Scrub(checks) => checks.first().map(SegmentCheck::path),
+            Job::ScrubMetadata(check) => Some(check.path()),
             Job::Digest(read) => Some(read.path()),
             Job::Patch(patch) => Some(patch.path()),
             Job::Rebuild(work) => Some(work.path()),
@@ -171,6 +174,10 @@ impl Job {
             }
             Job::CreateLogs(work) => Output::Logs(work.run()),
             Job::Scrub(checks) => Output::Scrub(checks.into_iter().map(SegmentCheck::run).collect()),
+            Job::ScrubMetadata(mut check) => {
+                let result = check.step();
+                Output::ScrubMetadata(check, result)
+            }
             Job::Digest(mut read) => {
                 read.run();
                 Output::Digest(read)

@@ -272,6 +272,7 @@ impl Node {
         self.gateway.free_stuck_producers(now, &mut self.effects);
         self.replicas.refresh_throttles(now);
         self.quorum.tick(now);
+        self.quorum.maybe_scrub(&self.config, now);
         if self.health.next_deadline() <= now.mono_ms {
             self.drive_health(now);
         }

@@ -10,7 +10,7 @@ use super::outbound::{ControllerRequest, Pending};
 use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
-use crate::effect::Work;
+use crate::effect::{Job, Work};
 use crate::handlers::{digest, disasters, produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
@@ -304,6 +304,7 @@ impl Node {
                 self.peers.on_contact(&peer, contact, self.quorum.raft(), &world!(self, now));
             }
             Outcome::Flush(of, work) => self.flush(Task::Quorum(of), work, now),
+            Outcome::Scrub(check) => self.run(Task::MetadataScrub, Work::Job(Job::ScrubMetadata(check)), now),
             Outcome::Committed => self.on_committed(now),
             Outcome::LeaderChanged { leader, epoch, is_me } => {
                 self.replay_if_due(now);

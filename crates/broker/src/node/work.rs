@@ -22,6 +22,7 @@ const TRIALS_MAX: usize = 100;
 /// The purpose of running work.
 pub(super) enum Task {
     Quorum(quorum::FlushOf),
+    MetadataScrub,
     Replicas(replicas::Task),
     /// It carries out the changes of directories in the [`Backlog`].
     Backlog,
@@ -153,6 +154,9 @@ impl Node {
         match (task, output) {
             (Task::Replicas(task), output) => self.replicas.done(task, output, &world!(self, now)),
             (Task::Quorum(of), Output::Flush(result)) => self.quorum.flushed(of, result, now),
+            (Task::MetadataScrub, Output::ScrubMetadata(check, result)) => {
+                self.quorum.on_scrubbed(*check, result, &self.config, now);
+            }
             (Task::Backlog, Output::Flush(result)) => self.on_backlog_done(result, now),
             (Task::Recording, Output::Flush(result)) => self.recorder.written(&result, now),
             (Task::DiskTest, Output::Flush(result)) => self.health.on_disk_tested(result.is_ok(), now),

@@ -9,6 +9,7 @@ mod notes;
 mod outcome;
 mod replay;
 mod requests;
+mod scrub;
 
 use std::collections::BTreeMap;
 use std::io;
@@ -57,6 +58,7 @@ pub(crate) struct MetadataQuorum {
     /// Responses that wait until the vote is on disk.
     answers: Vec<(ReplyTo, Result<Vec<u8>, EncodeError>)>,
     latencies: Latencies,
+    scrub: scrub::Scrub,
 }
 
 impl MetadataQuorum {
@@ -72,6 +74,7 @@ impl MetadataQuorum {
             token_next: 0,
             answers: Vec::new(),
             latencies: Latencies::default(),
+            scrub: scrub::Scrub::default(),
         }
     }
 

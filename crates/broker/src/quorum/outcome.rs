@@ -23,6 +23,8 @@ pub(crate) enum Outcome {
     PeerRejected(Peer, Contact),
     /// The node reports the result to `MetadataQuorum::flushed`.
     Flush(FlushOf, FlushWork),
+    /// The node reports the result of one step to `MetadataQuorum::on_scrubbed`.
+    Scrub(Box<raft::FileCheck>),
     /// Newly committed records are ready for replay.
     Committed,
     /// The quorum has gained, changed or lost its leader.

@@ -112,7 +112,7 @@ impl Replicas {
         if self.quarantine.is_moving_segments {
             return;
         }
-        let work = self.all.values_mut().find_map(|replica| replica.partition.log_mut().take_kept_segments(world.now));
+        let work = self.all.values_mut().find_map(|replica| replica.partition.log_mut().take_kept_records(world.now));
         self.quarantine.is_moving_segments = work.is_some();
         self.outcomes.extend(work.map(|work| Outcome::Run(Task::QuarantineKept, Job::QuarantineKept(work))));
     }
@@ -169,14 +169,15 @@ impl Replicas {
         })
     }
 
-    /// The offset below which an entry's records count as deleted. It is −1 if this broker has no replica of the entry's
+    /// The offset below which a user has deleted an entry's records. It is −1 if this broker has no replica of the entry's
     /// partition, or a damaged one: a lost segment moves the log start although no user asked for that.
     fn local_log_start(&self, entry: &Entry, world: &World<'_>) -> i64 {
-        let log = self.intact_log(partition_key(entry, world));
-        match entry.reason {
-            Reason::ExpiredByLeader => log.and_then(Log::requested_start).unwrap_or(-1),
-            _ => log.map_or(-1, Log::log_start_offset),
-        }
+        let Some(log) = self.intact_log(partition_key(entry, world)) else { return -1 };
+        log.requested_start().unwrap_or(if entry.reason == Reason::ExpiredByLeader {
+            -1
+        } else {
+            log.log_start_offset()
+        })
     }
 
     fn intact_log(&self, key: PartitionKey) -> Option<&Log> {
@@ -225,7 +226,7 @@ impl Replicas {
         }
     }
 
-    /// Applies topic deletion, retention, the log start offset and the size limit.
+    /// Applies topic deletion, retention, delete-records and the size limit.
     pub(super) fn maintain_quarantine(&mut self, world: &World<'_>) {
         self.move_kept_segments(world);
         let mut retentions = BTreeMap::new();
@@ -238,21 +239,6 @@ impl Replicas {
         for dir in self.online_dirs(world.config).collect::<Vec<_>>() {
             self.enforce_quarantine_limit(dir, world);
         }
-    }
-
-    /// The first offset of each partition's non-routine entries that have not expired. Time retention stops there, as
-    /// it would if the records were still in the log; otherwise the log start would pass them and delete their entry.
-    pub(super) fn first_unexpired_in_quarantine(&self, world: &World<'_>) -> BTreeMap<PartitionKey, i64> {
-        let (mut retentions, mut offsets) = (BTreeMap::new(), BTreeMap::new());
-        let is_held = |entry: &Entry| !entry.reason.is_routine() && entry.reason != Reason::ExpiredByLeader;
-        for (_, entry) in self.ledger(0).filter(|(_, entry)| is_held(entry)) {
-            let first = entry.summary.first_offset;
-            if first >= 0 && self.expiry(entry, &mut retentions, world).is_none() {
-                let offset = offsets.entry(partition_key(entry, world)).or_insert(first);
-                *offset = first.min(*offset);
-            }
-        }
-        offsets
     }
 
     /// `retentions` caches each topic's `retention.ms`, or −1 if its records do not expire.

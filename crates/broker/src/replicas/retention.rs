@@ -27,19 +27,14 @@ impl ClockJump {
 }
 
 /// Applies retention, and returns whether it deleted a segment and whether only the clock's jump made it do so.
-fn expire(
-    log: &mut Log,
-    (end, unexpired): (i64, Option<i64>),
-    jump_ms: i64,
-    now: Now,
-) -> Result<(bool, bool), StorageError> {
+fn expire(log: &mut Log, end: i64, jump_ms: i64, now: Now) -> Result<(bool, bool), StorageError> {
     let without_jump = Now { wall_ms: now.wall_ms.saturating_sub(jump_ms), ..now };
     let can_compare = jump_ms > 0 && log.cold_retention(without_jump).is_none();
     // The next check deletes the rest, because the age of the next segment may have to be read first.
-    if can_compare && log.apply_retention(end, unexpired, without_jump)? {
+    if can_compare && log.apply_retention(end, without_jump)? {
         return Ok((true, false));
     }
-    Ok((log.apply_retention(end, unexpired, now)?, can_compare))
+    Ok((log.apply_retention(end, now)?, can_compare))
 }
 
 impl Replicas {
@@ -77,7 +72,6 @@ impl Replicas {
     pub(super) fn retain(&mut self, keys: &[PartitionKey], world: &World<'_>) {
         let mut changed = Vec::new();
         let mut failed = Vec::new();
-        let quarantined = self.first_unexpired_in_quarantine(world);
         for key in keys {
             let is_full = matches!(self.availability(*key), Availability::Full(_));
             let Some(replica) = self.all.get_mut(key) else { continue };
@@ -89,8 +83,8 @@ impl Replicas {
             // A full follower does not fetch, so its high watermark would never reach the end of its last segment.
             let is_stuck = is_full && !partition.is_leader();
             let end = if is_stuck { partition.log().written_end() } else { partition.high_watermark() };
-            let (from, limits) = (partition.log().log_start_offset(), (end, quarantined.get(key).copied()));
-            match partition.move_log_start(|log| expire(log, limits, jump_ms, world.now)) {
+            let from = partition.log().log_start_offset();
+            match partition.move_log_start(|log| expire(log, end, jump_ms, world.now)) {
                 Ok((true, is_early)) => {
                     changed.push(*key);
                     let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());

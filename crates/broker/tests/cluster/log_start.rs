@@ -175,3 +175,25 @@ fn followers_keep_nothing_that_a_topics_retention_or_a_user_has_deleted() {
         assert_eq!([1, 2, 3].map(|id| (cluster.log_start(id), cluster.expired_by_leader(id).len())), [(19, 0); 3]);
     }
 }
+
+/// The wrong broker has rolled its segment at offset 5, and the others have all records in one.
+#[test]
+fn followers_keep_the_expired_records_that_share_a_segment_with_later_ones() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    (0..5).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "early"));
+    let [leader, wrong, other] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+    assert_eq!(cluster.delete_records(leader, "t", 2).0, ErrorCode::None);
+    cluster.shorten_retention(wrong);
+    cluster.kill(wrong);
+    let (config, _) = NodeConfig::from_text(&properties(wrong, 3, &["/data"]), "test.properties", &[]).expect("valid");
+    cluster.members.get_mut(&wrong).expect("a member").config = Arc::new(config);
+    cluster.start(wrong);
+    cluster.run(15_000);
+    cluster.produce_somewhere((topic, 0), "late");
+    cluster.restart_changed(&[leader], |_, _| {});
+    cluster.run(25_000);
+    assert_eq!((cluster.leader(topic), cluster.log_start(other)), (wrong, 5));
+    assert_eq!([leader, other].map(|id| cluster.expired_by_leader(id)), [[2, 3, 4]; 2]);
+}

@@ -219,3 +219,32 @@ fn a_leader_reports_damage_that_keeps_its_high_watermark_from_moving() {
     cluster.run(MINUTE_MS);
     cluster.expect_told(&about("t"), &["found damage at offset 12 of t-0"]);
 }
+
+/// The only controller would refuse to start with any of this damage.
+#[test]
+fn a_running_node_replaces_its_damaged_metadata() {
+    let harms: [(&str, fn(&MemDisk, &Path)); 5] = [
+        (".log", |disk, path| disk.flip_bits(path, disk.read(path).expect("memory").len() - 2, 1)),
+        (".log", |disk, path| disk.flip_bits(path, EPOCH_BYTE, 4)),
+        (".log", |disk, path| disk.remove_file(path).expect("it exists")),
+        (".checkpoint", |disk, path| disk.flip_bits(path, 100, 1)),
+        (".checkpoint", |disk, path| disk.remove_file(path).expect("it exists")),
+    ];
+    let (mut cluster, topic) = start(1, "");
+    let files = |cluster: &Cluster, suffix: &str| -> Vec<PathBuf> {
+        let is_wanted = |name: &str| name.contains("__cluster_metadata-0/") && name.ends_with(suffix);
+        cluster.members[&1].disk.paths().into_iter().filter(|path| is_wanted(&path.to_string_lossy())).collect()
+    };
+    cluster.run(2 * MINUTE_MS);
+    assert!(files(&cluster, ".checkpoint").is_empty(), "an intact log needs no snapshot");
+    for (suffix, harm) in harms {
+        let path = files(&cluster, suffix).pop().expect("a file");
+        harm(&cluster.members[&1].disk, &path);
+        cluster.run(MINUTE_MS);
+        assert!(!files(&cluster, suffix).contains(&path), "{} is still in use", path.display());
+        cluster.restart_changed(&[1], |_, _| {});
+        cluster.run_until_ready();
+        cluster.run(12_000);
+        assert_eq!(cluster.fetch(1, topic, 11).1, ["b"]);
+    }
+}

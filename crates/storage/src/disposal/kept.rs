@@ -1,13 +1,15 @@
-//! Segments below a log's start that are on their way to the quarantine. A rename takes such a segment out of the log, in order
-//! with the deletions around it. A worker then reads it, because an entry's name describes its records.
+//! Records below a log's start that are on their way to the quarantine. A rename takes a whole segment out of the log, in order
+//! with the deletions around it. A worker then reads it, because an entry's name describes its records. The worker copies the
+//! records that share a segment with later ones.
 
 use std::io;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use super::{PERMIT, Piece, TailCut};
 use crate::disk::{Disk, DiskRef, unless_missing};
 use crate::quarantine::Entry;
-use crate::segment::{base_of, file_name};
+use crate::segment::{Segment, base_of, file_name};
 
 const SUFFIX: &str = "log.kept";
 
@@ -20,22 +22,47 @@ pub(crate) fn keep_segment(disk: &dyn Disk, dir: &Path, base: i64) -> io::Result
     disk.rename_later(&dir.join(file_name(base, "log")), &dir.join(file_name(base, SUFFIX)), PERMIT)
 }
 
-/// Moves the kept segments of a partition's directory to the quarantine.
-pub struct KeptSegments {
+/// The offsets of a segment that the log start has passed.
+pub(crate) struct HiddenRecords {
+    pub segment: Box<Segment>,
+    pub offsets: Range<i64>,
+    pub cutoff_ms: i64,
+}
+
+impl HiddenRecords {
+    /// Returns their batches from the first one that has not expired.
+    fn unexpired(&mut self) -> io::Result<Option<Piece>> {
+        let Range { start, end } = self.offsets;
+        let first = self.segment.boundary_before_timestamp(self.cutoff_ms)?;
+        let mut at = first.at.max(self.segment.boundary_before(start)?.at);
+        let (mut scanner, mut from) = (self.segment.scanner()?, None);
+        while let Some(header) = scanner.header_at(at)?.filter(|header| header.base_offset < end) {
+            if header.last_offset() >= start && header.max_timestamp >= self.cutoff_ms {
+                from.get_or_insert(at);
+            }
+            at += header.size() as u64;
+        }
+        Ok(from.map(|from| Piece { path: self.segment.path().to_owned(), from, end: at }))
+    }
+}
+
+/// Brings the kept records of a partition's directory to the quarantine.
+pub struct KeptRecords {
     pub(crate) disk: DiskRef,
     pub(crate) dir: PathBuf,
     pub(crate) template: Entry,
     /// A segment whose records are all older than this is deleted instead.
     pub(crate) cutoff_ms: i64,
+    pub(crate) hidden: Option<HiddenRecords>,
 }
 
-impl KeptSegments {
+impl KeptRecords {
     pub fn path(&self) -> &Path {
         &self.dir
     }
 
     /// Returns the new entries. After an error the other segments stay where they are, until the next run or start.
-    pub fn run(&self) -> Vec<Entry> {
+    pub fn run(mut self) -> Vec<Entry> {
         let mut entries = Vec::new();
         let result = self.disk.read_dir(&self.dir).and_then(|files| {
             files.iter().filter(|file| is_kept_segment(&file.name)).try_for_each(|file| {
@@ -45,6 +72,12 @@ impl KeptSegments {
         });
         if let Err(error) = unless_missing(result) {
             tracing::warn!(dir = %self.dir.display(), %error, "the .kept segments cannot be moved to the quarantine; they stay until the next start");
+        }
+        let copied = self.hidden.take().map_or(Ok(None), |mut hidden| hidden.unexpired()).and_then(|piece| {
+            TailCut::new(self.disk.clone(), self.template.clone(), Vec::from_iter(piece)).copy_only(&mut entries)
+        });
+        if let Err(error) = unless_missing(copied) {
+            tracing::warn!(dir = %self.dir.display(), %error, "the records that the leader has expired cannot be checked or copied to the quarantine; they stay in their segment");
         }
         entries
     }

@@ -27,8 +27,8 @@ use crate::quarantine::Entry;
 use crate::segment::{CLEANED, DELETED, FILE_SUFFIXES, REBUILT, REBUILT_SUFFIXES, SWAP, file_name};
 
 pub use head::{add_segment, quarantine_segments};
-pub use kept::KeptSegments;
-pub(crate) use kept::{is_kept_segment, keep_segment};
+pub use kept::KeptRecords;
+pub(crate) use kept::{HiddenRecords, is_kept_segment, keep_segment};
 pub(crate) use leftovers::finish_interrupted_work;
 pub use patch::{Patch, PatchResult};
 pub use side_files::SideFiles;

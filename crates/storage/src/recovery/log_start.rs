@@ -125,6 +125,6 @@ impl Log {
 
     /// Takes the [unconfirmed offsets](Log::unconfirmed_offsets) below `start` for deleted.
     pub fn confirm_start(&mut self, start: i64, now: Now) -> Result<(), StorageError> {
-        self.unconfirmed_offsets().map_or(Ok(()), |offsets| self.set_log_start(start.min(offsets.end), now))
+        self.unconfirmed_offsets().map_or(Ok(()), |offsets| self.skip_missing_start(start.min(offsets.end), now))
     }
 }

@@ -127,8 +127,8 @@ fn retention_reads_the_batches_before_it_believes_a_time_index() {
     let name = "00000000000000000000.timeindex";
     put(&disk, name, &disk.read(&Path::new(DIR).join(name)).expect("memory")[..12]);
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
-    assert!(!log.apply_retention(5, None, NOW).expect("memory"));
-    assert!(log.apply_retention(5, None, later(DAY_MS + 1)).expect("memory"));
+    assert!(!log.apply_retention(5, NOW).expect("memory"));
+    assert!(log.apply_retention(5, later(DAY_MS + 1)).expect("memory"));
 }
 
 #[test]
@@ -138,19 +138,19 @@ fn records_without_a_timestamp_are_as_old_as_their_file() {
     log.append_as_leader(&mut timed(&[-1, -1]), 0, CLIENT, NOW).expect("memory");
     log.roll(2, NOW).expect("memory");
     let end = log.end_offset();
-    assert!(!log.apply_retention(end, None, later(DAY_MS)).expect("memory"));
+    assert!(!log.apply_retention(end, later(DAY_MS)).expect("memory"));
     assert_eq!(log.search_now(None).expect("memory"), None);
     assert!(disk.read(&Path::new(DIR).join("00000000000000000000.timeindex")).expect("memory").is_empty());
     // A much later restart does not change their age.
     for evidence in [Evidence::SameBoot, Evidence::Unknown] {
         let mut log = open_at(&disk, &config, evidence, later(10 * DAY_MS));
-        assert!(!log.apply_retention(end, None, later(DAY_MS)).expect("memory"));
+        assert!(!log.apply_retention(end, later(DAY_MS)).expect("memory"));
         let cleanable = log.cleanable(end, later(DAY_MS - 1)).expect("memory");
         assert!(cleanable.is_none_or(|c| c.dirty_bytes == 0), "too young");
         assert!(log.cleanable(end, later(DAY_MS + 1)).expect("memory").is_some_and(|c| c.dirty_bytes > 0));
     }
     let mut log = open_at(&disk, &config, Evidence::SameBoot, later(10 * DAY_MS));
-    assert!(log.apply_retention(end, None, later(DAY_MS + 1)).expect("memory"));
+    assert!(log.apply_retention(end, later(DAY_MS + 1)).expect("memory"));
     assert_eq!(log.log_start_offset(), end);
 }
 

@@ -142,15 +142,16 @@ fn by_partition(entries: &[EntryInfo]) -> impl Iterator<Item = &[EntryInfo]> {
     entries.chunk_by(|a, b| a.partition == b.partition)
 }
 
-/// Returns for each entry the offset below which its records count as deleted. Without a leader, the replicas on the entries'
-/// brokers tell it. No user has asked for what a leader has expired early, so only delete-records counts for such an entry.
+/// Returns for each entry the offset below which a user has deleted its records. The leader and the replicas on the entries'
+/// brokers tell it. If the leader tells only its log start, that counts too, except for records that it has expired early.
 fn deleted_ends(entries: &[EntryInfo], live: Option<&LivePartition<'_>>) -> Vec<i64> {
     let local = |is_expired: bool| {
         entries.iter().filter(|entry| is_expired_by_leader(entry) == is_expired).map(|entry| entry.log_start).max()
     };
-    let start = live.map(|live| live.offsets.start).or(local(false));
-    let requested = live.map(|live| live.requested_start).max(local(true));
-    entries.iter().map(|entry| if is_expired_by_leader(entry) { requested } else { start }.unwrap_or(0)).collect()
+    let requested = live.and_then(|live| live.requested_start);
+    let others = requested.or(live.map(|live| live.offsets.start)).max(local(false));
+    let expired = requested.max(local(true));
+    entries.iter().map(|entry| if is_expired_by_leader(entry) { expired } else { others }.unwrap_or(0)).collect()
 }
 
 fn is_expired_by_leader(entry: &EntryInfo) -> bool {

@@ -172,8 +172,12 @@ impl DiskFile for RemoteFile {
     }
 }
 
-/// Returns −1 if the leader does not tell.
-fn requested_start(client: &mut Client, leader: i32, (topic, partition): (&str, i32)) -> Result<i64, ClientError> {
+/// Returns `None` if the leader does not tell.
+fn requested_start(
+    client: &mut Client,
+    leader: i32,
+    (topic, partition): (&str, i32),
+) -> Result<Option<i64>, ClientError> {
     let build = |_: i16| {
         let unknown_tags = UnknownTags::one(chronicle::LOG_START_TAG, &[]);
         let wanted = ListOffsetsPartition {
@@ -189,7 +193,7 @@ fn requested_start(client: &mut Client, leader: i32, (topic, partition): (&str, 
     let response = answer.get()?;
     let found = response.topics.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
     let field = found.unknown_tags.iter().find(|(tag, _)| *tag == chronicle::LOG_START_TAG);
-    Ok(field.and_then(|(_, bytes)| LeaderStart::from_tag(found.offset, bytes)).map_or(-1, |start| start.requested))
+    Ok(field.and_then(|(_, bytes)| LeaderStart::from_tag(found.offset, bytes)).map(|start| start.requested))
 }
 
 /// A partition as its leader serves it now.
@@ -200,7 +204,7 @@ pub struct LivePartition<'a> {
     /// From the log start offset to the high watermark.
     pub offsets: Range<i64>,
     /// Delete-records has reached this offset, and retention explains the rest of the log start.
-    pub requested_start: i64,
+    pub requested_start: Option<i64>,
     /// The offsets that the last fetch covered, and the batches that it returned.
     window: Range<i64>,
     batches: BTreeSet<BatchId>,

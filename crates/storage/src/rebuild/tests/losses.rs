@@ -217,7 +217,7 @@ fn placeholders_at_the_log_start_do_not_delay_retention() {
     let [first, second] = &mut pair;
     first.rebuild_from(&second.log, at(10 * RETENTION_MS));
     first.log.update_config(crate::LogConfig { retention_ms: RETENTION_MS, ..first.log.config().clone() });
-    while first.log.apply_retention(40, None, at(10 * RETENTION_MS)).expect("memory") {}
+    while first.log.apply_retention(40, at(10 * RETENTION_MS)).expect("memory") {}
     assert_eq!(first.log.log_start_offset(), 40);
 }
 
