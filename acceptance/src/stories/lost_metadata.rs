@@ -121,7 +121,7 @@ impl Site<'_> {
             "others can read the backup".to_owned()
         })?;
 
-        // The backup lacks a longer retention, a topic and a reassignment.
+        // The backup lacks a longer retention, a topic, a reassignment and a deletion of records.
         self.good("configs --alter --topic archive --add-config retention.ms=-1")?;
         self.good("topics --create --topic later --replica-assignment 3:4,4:2")?;
         let plan = self.cluster.dir.join("plan.json");
@@ -129,6 +129,8 @@ impl Site<'_> {
         self.good(&format!("reassign-partitions --execute --reassignment-json-file {}", plan.display()))?;
         wait_until(SOON, "the move", || self.good("topics --describe --topic moved")?.has("Replicas: 4\t").map(drop))?;
         ["archive", "moved"].into_iter().try_for_each(|topic| self.write(topic, "a\nb\n"))?;
+        fs::write(&plan, r#"{"version":1,"partitions":[{"topic":"moved","partition":0,"offset":1}]}"#).map_err(io)?;
+        self.good(&format!("delete-records --offset-json-file {}", plan.display()))?;
         // The key k belongs to partition 0.
         self.run("console-producer --topic later --sync --reader-property parse.key=true", "k\ta\nk\tb\n")?.good()?;
         self.check_orders()?;
@@ -141,15 +143,19 @@ impl Site<'_> {
         self.on_controller(&format!("restore --backup {}", path.display()))?.good()?.has("Nothing has changed")?;
         self.on_controller(&format!("restore --execute --backup {}", path.display()))?.good()?.has("Done.")?;
         self.start(&[1, 2, 3, 4])?;
-        self.cluster.wait_until_said("retention and compaction are paused")?;
-        self.good("metadata adopt")?.has("later")?.has("moved")?;
+        self.good("metadata resume")?.has("later")?.has("moved")?.has("Nothing has changed")?;
         self.good("metadata adopt --topic later")?
             .has("later-1: the logs on brokers 2,4")?
             .has("Nothing has changed")?;
         for topic in ["later", "moved"] {
             self.good(&format!("metadata adopt --topic {topic} --execute"))?.has("Done.")?;
-            self.has_records(topic, "a\nb\n")?;
         }
+        self.good("configs --alter --broker-defaults --add-config log.cleaner.backoff.ms=1000")?;
+        self.good("topics --describe --topic orders")?.has("Leader: none")?;
+        self.good("metadata resume --execute")?.has("Done.")?;
+        self.cluster.wait_until_said("retention and compaction are paused")?;
+        self.has_records("later", "a\nb\n")?;
+        self.good("console-consumer --topic moved --from-beginning --max-messages 1")?.stdout_is("b\n")?;
         self.good("metadata adopt")?.has("No broker has a stray log")?;
         self.check_orders()?;
         // The pause survives a restart, and a change of the settings ends it.

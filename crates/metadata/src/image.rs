@@ -15,6 +15,8 @@ use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, Metada
 
 /// The leader id of a partition without a leader.
 pub const NO_LEADER: i32 = -1;
+/// The cluster-wide broker configuration has this entry from `zwirn metadata restore` until `resume`.
+pub const RESTORE_KEY: &str = "zwirn.restore.in.progress";
 /// The leader id in a `PartitionChangeRecord` that keeps the current leader.
 pub(crate) const LEADER_UNCHANGED: i32 = -2;
 
@@ -282,6 +284,11 @@ impl MetadataImage {
     /// Whether eligible leader replicas are enabled (KIP-966).
     pub fn elr_is_on(&self) -> bool {
         self.features.get(ELR_VERSION).copied().unwrap_or(0) >= 1
+    }
+
+    /// While this holds, no restored partition gets a leader and no broker deletes records.
+    pub fn is_restoring(&self) -> bool {
+        self.config(&ConfigResource::all_brokers(), RESTORE_KEY).is_some()
     }
 
     pub fn topic(&self, name: &str) -> Option<&Topic> {

@@ -19,7 +19,7 @@ pub use controller::{
     Bootstrap, Controller, ControllerResult, ControllerSettings, INTACT_INCARNATIONS_TAG, Preprocessed,
 };
 pub use features::MetadataVersion;
-pub use image::{ConfigResource, MetadataDelta, MetadataImage, NO_LEADER, ReplayError};
+pub use image::{ConfigResource, MetadataDelta, MetadataImage, NO_LEADER, RESTORE_KEY, ReplayError};
 
 /// The coordinators keep their state in these topics.
 pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];

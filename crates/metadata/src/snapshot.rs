@@ -170,6 +170,7 @@ pub(crate) fn partition_record(topic_id: Uuid, number: i32, p: &Partition) -> Re
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::image::Topic;
     use crate::image::{ConfigResource, MetadataDelta};
 
     #[test]

@@ -117,11 +117,15 @@ impl Quorum {
             let learnt = before != (self.epoch, self.role.name());
             return Some(if learnt { PeerAction::Ready } else { PeerAction::BackOff });
         }
-        if leader.is_some() && self.leader_and_epoch().leader.is_none() {
+        // A node that has lost files may know the leader without its address, or may have led this epoch itself.
+        let seeks_leader = self.leader_and_epoch().leader.is_none() || matches!(self.role, Role::Unattached(_));
+        if seeks_leader && leader.is_some_and(|leader| leader != self.cfg.node_id) {
             // An observer may find the leader and get its first records in the same answer.
             self.maybe_transition(leader, epoch, endpoints, now);
-            let follows = matches!(self.role, Role::Follower(_));
-            return if follows && error == ErrorCode::None { None } else { Some(PeerAction::Ready) };
+            return match self.role {
+                Role::Follower(_) => (error != ErrorCode::None).then_some(PeerAction::Ready),
+                _ => Some(PeerAction::BackOff),
+            };
         }
         match error {
             ErrorCode::BrokerNotAvailable | ErrorCode::InvalidVoterKey => Some(PeerAction::BackOff),

@@ -11,6 +11,18 @@ use crate::log::StorageError;
 use crate::recovery::read_topic_id;
 use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, disposal, parse_partition_dir};
 
+/// A stray's line of `log-start-offset-checkpoint`, as a decimal number.
+const START_FILE: &str = "zwirn-stray-start";
+
+impl Log {
+    /// Call this before the directory is set aside, so that an adoption brings back no deleted records.
+    pub fn save_start_for_adoption(&self) {
+        let text = format!("{}\n", self.start_checkpoint().unwrap_or(-1));
+        // A disk that cannot take this change reports that with its next write.
+        let _ = self.disk.replace_later(&self.dir.join(START_FILE), text.into_bytes());
+    }
+}
+
 #[derive(Clone, Debug)]
 pub struct StrayLog {
     pub path: PathBuf,
@@ -45,8 +57,10 @@ impl StrayLog {
         tracing::warn!(dir = %self.path.display(), bytes = self.bytes, "the stray log is verified and becomes a replica again");
         let failed = |error| StorageError { path: self.path.clone(), error };
         disposal::restore_log(&**disk, &self.path, to).map_err(failed)?;
+        let start = disk.read_head(&to.join(START_FILE), 32).unwrap_or_default();
+        let log_start_offset = String::from_utf8_lossy(&start).trim().parse().unwrap_or(-1);
         let options =
-            OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: -1, log_start_offset: -1, now };
+            OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: -1, log_start_offset, now };
         let mut log = Log::open(disk.clone(), to, config, &options)?;
         // The topic's cleanup policy is lost. A repair would fill the cleaner's gaps with deleted keys.
         if !log.gaps.is_empty() {

@@ -93,6 +93,7 @@ impl Node {
         if delta.acls_changed && self.config.authorizer.is_some() {
             self.replicas.touch_all();
         }
+        self.replicas.review_retention(delta, &world!(self, now));
         self.replicas.apply_topics(delta, &world!(self, now));
         self.settle_outcomes(now);
         self.coordinators.on_topics_changed(delta, &world!(self, now));

@@ -50,7 +50,6 @@ impl Replicas {
     /// Applies deletions first, and then the current state of each changed partition.
     pub fn apply_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         self.drop_quarantine_of_deleted_topics(delta, world);
-        self.rollback.on_topics_deleted(delta);
         let deleted = delta.topics_deleted.iter().flat_map(|(id, topic)| topic.partitions.keys().map(|p| (*id, *p)));
         let mut gone: Vec<PartitionKey> = deleted.collect();
         if delta.everything {
@@ -151,7 +150,7 @@ impl Replicas {
         world: &World<'_>,
     ) -> Result<bool, StorageError> {
         let topic_config = self.config_of_new(topic, world);
-        let log_config = self.log_config(&topic_config, world);
+        let log_config = self.log_config(key, &topic_config, world);
         let (claimed, copy) = self.claim(key, topic, state, world)?;
         let Some(UnclaimedLog { mut log, dir, high_watermark, .. }) = claimed else {
             self.make_log(key, topic, state, log_config, world);
@@ -188,8 +187,10 @@ impl Replicas {
         last.as_ref().expect("set above").1.clone()
     }
 
-    fn log_config(&self, topic: &TopicConfig, world: &World<'_>) -> LogConfig {
+    fn log_config(&self, key: PartitionKey, topic: &TopicConfig, world: &World<'_>) -> LogConfig {
         let mut config = settings::log_config(topic, world.config);
+        // A follower then also keeps what its leader's retention deletes.
+        config.delete &= !self.rollback.holds(key.0);
         if self.planted.ignore_flush_messages {
             config.flush_messages = i64::MAX;
         }
@@ -248,6 +249,7 @@ impl Replicas {
 
     pub(super) fn set_log_aside(&mut self, log: Log, reason: &str) {
         self.forget_log(&log);
+        log.save_start_for_adoption();
         self.set_dir_aside(log.dir(), reason);
     }
 
@@ -287,7 +289,7 @@ impl Replicas {
     pub(super) fn configure_replica(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(topic) = self.get(key).map(|p| p.topic.clone()) else { return };
         let config = settings::topic_config(world.image, world.config, &topic);
-        let log_config = self.log_config(&config, world);
+        let log_config = self.log_config(key, &config, world);
         let partition_settings = self.partition_settings(&config, world);
         let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
         let Some(replica) = self.all.get_mut(&key) else { return };
@@ -296,7 +298,6 @@ impl Replicas {
             future.log.update_config(log_config.clone());
         }
         replica.partition.log_mut().update_config(log_config);
-        self.rollback.on_config(key.0, &config);
         replica.topic_config = Arc::new(config);
         replica.throttled = throttled;
         self.touched.push(key);

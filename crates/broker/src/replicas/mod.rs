@@ -433,8 +433,6 @@ impl Replicas {
         if !self.is_published {
             (self.is_published, self.was_published) = (true, true);
             self.set_strays_aside(world);
-            self.hold_shortened_retention();
-            self.report_held_retention(world);
             self.start_scrub(world);
         }
     }

@@ -129,8 +129,14 @@ impl Replicas {
         if can_start_empty(key, state, world) || (self.was_published && !self.is_offline(key)) {
             return None;
         }
-        // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time.
-        let mut namesakes = self.unclaimed.get(&(topic.to_owned(), key.1)).into_iter().flatten();
+        // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time. After a restore it
+        // may be that of a later topic.
+        let mut namesakes = self
+            .unclaimed
+            .get(&(topic.to_owned(), key.1))
+            .filter(|_| !world.image.is_restoring())
+            .into_iter()
+            .flatten();
         if let Some(found) = namesakes.find(|found| found.log.size_bytes() > 0 && self.log_dirs[found.dir].was_clean) {
             return Some(format!(
                 "{}/partition.metadata does not name the topic's id {}. Correct the file or move the directory away, then restart this node",

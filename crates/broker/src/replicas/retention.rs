@@ -49,8 +49,7 @@ impl Replicas {
     }
 
     pub(super) fn apply_retention(&mut self, which: impl Fn(&TopicConfig) -> bool, world: &World<'_>) {
-        let of_them =
-            self.all.iter().filter(|(key, replica)| which(&replica.topic_config) && !self.rollback.holds(key.0));
+        let of_them = self.all.iter().filter(|(_, replica)| which(&replica.topic_config));
         let mut keys: Vec<PartitionKey> = of_them.map(|(key, _)| *key).collect();
         let unread = self.retain_later(&keys, world);
         keys.retain(|key| unread.binary_search(key).is_err());

@@ -1,8 +1,7 @@
-//! Protects the logs of a broker that starts without a copy of the metadata, and so cannot tell whether the controllers were
-//! restored or formatted (docs/disasters.md).
+//! Protects the logs from the retention of metadata that may have gone backwards (docs/disasters.md).
 //!
-//! Each log directory remembers its topics' retention in a file. After such a start, the broker describes its logs to the
-//! controller, and deletes no records of a topic whose retention has become shorter.
+//! Each log directory remembers its topics' retention in a file. After a restore, or a start without a copy of the metadata, the
+//! broker deletes no records of a topic whose retention has become shorter. During a restore it deletes none at all.
 //!
 //! DIFFERS: a Kafka broker applies whatever retention a restored controller has.
 
@@ -16,70 +15,70 @@ use metadata::controller::{LogInventory, LogSummary};
 use protocol::wire::Uuid;
 
 use super::{Replicas, World};
+use crate::settings;
 
-/// A line has a topic id, the three fields of [`Retention`], and [`HELD`] if that applies. Apache Kafka ignores the file.
+/// A line has a topic id, the four fields of [`Retention`], and [`HELD`] if that applies. Apache Kafka ignores the file.
 const FILE: &str = "zwirn-retention";
 const FILE_BYTES_MAX: usize = 64 << 20;
 const HELD: &str = "held";
 /// This line says that the broker has lost its metadata, and has not registered since.
 const UNCONFIRMED: &str = "unconfirmed";
 
-/// The settings that delete a topic's records. A limit that does not apply is `i64::MAX`.
+/// The settings that delete a topic's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
 pub(super) struct Retention {
     ms: i64,
     bytes: i64,
+    deletes: bool,
     compacts: bool,
 }
 
 impl Retention {
-    pub fn of(config: &TopicConfig) -> Retention {
-        let limit = |value: i64| if config.cleanup_policy.delete && value >= 0 { value } else { i64::MAX };
-        Retention {
-            ms: limit(config.retention_ms),
-            bytes: limit(config.retention_bytes),
-            compacts: config.cleanup_policy.compact,
-        }
+    fn of(config: &TopicConfig) -> Retention {
+        let (deletes, compacts) = (config.cleanup_policy.delete, config.cleanup_policy.compact);
+        Retention { ms: config.retention_ms, bytes: config.retention_bytes, deletes, compacts }
+    }
+
+    fn in_image(topic: Uuid, world: &World<'_>) -> Option<Retention> {
+        let name = &world.image.topics.get(&topic)?.name;
+        Some(Retention::of(&settings::topic_config(world.image, world.config, name)))
+    }
+
+    fn limits(self) -> [i64; 2] {
+        [self.ms, self.bytes].map(|limit| if self.deletes && limit >= 0 { limit } else { i64::MAX })
     }
 
     fn deletes_more_than(self, other: Retention) -> bool {
-        self.ms < other.ms || self.bytes < other.bytes || (self.compacts && !other.compacts)
+        self.limits().iter().zip(other.limits()).any(|(ours, theirs)| *ours < theirs)
+            || (self.compacts && !other.compacts)
     }
 }
 
 #[derive(Default)]
 pub(super) struct RollbackGuard {
-    /// The stored settings. They are present from a start without metadata until the first publication.
+    /// The stored settings. They are present from the start until the first publication outside a restore.
     before: Option<BTreeMap<Uuid, Retention>>,
+    has_lost_metadata: bool,
+    is_restoring: bool,
     /// The topics that lose no records for as long as they have these settings.
     held: BTreeMap<Uuid, Retention>,
 }
 
 impl RollbackGuard {
     pub fn holds(&self, topic: Uuid) -> bool {
-        self.held.contains_key(&topic)
+        self.is_restoring || self.held.contains_key(&topic)
     }
 
     pub fn held_count(&self) -> usize {
         self.held.len()
-    }
-
-    pub fn on_topics_deleted(&mut self, delta: &MetadataDelta) {
-        self.held.retain(|topic, _| !delta.topics_deleted.contains_key(topic));
-    }
-
-    /// Any change of the settings is the operator's decision.
-    pub fn on_config(&mut self, topic: Uuid, config: &TopicConfig) {
-        if self.held.get(&topic).is_some_and(|held| *held != Retention::of(config)) {
-            self.held.remove(&topic);
-        }
     }
 }
 
 fn parse_line(line: &str) -> Option<(Uuid, Retention, bool)> {
     let mut words = line.split(' ');
     let (topic, ms, bytes) = (Uuid::parse(words.next()?)?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    Some((topic, Retention { ms, bytes, compacts: words.next()?.parse().ok()? }, words.next() == Some(HELD)))
+    let (deletes, compacts) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
+    Some((topic, Retention { ms, bytes, deletes, compacts }, words.next() == Some(HELD)))
 }
 
 impl Replicas {
@@ -95,6 +94,7 @@ impl Replicas {
         let stored = || lines().filter_map(parse_line);
         self.rollback.held =
             stored().filter_map(|(topic, retention, is_held)| is_held.then_some((topic, retention))).collect();
+        self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
         let is_marked = lines().any(|line| line == UNCONFIRMED);
         if self.unclaimed.is_empty() || (has_metadata && !is_marked) {
             return;
@@ -102,7 +102,7 @@ impl Replicas {
         tracing::warn!(
             "this broker has logs but no copy of the metadata, so it cannot tell whether the controllers have lost any"
         );
-        self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
+        self.rollback.has_lost_metadata = true;
         for (path, text) in paths.iter().zip(&texts).filter(|_| !is_marked) {
             // A disk that cannot take this change reports that with its next write.
             let _ = self.disk.write_atomically(path, format!("{UNCONFIRMED}\n{text}").as_bytes());
@@ -111,7 +111,6 @@ impl Replicas {
 
     /// Describes the logs for the registration, if the broker has started without metadata.
     pub fn log_inventory(&self) -> Option<LogInventory> {
-        self.rollback.before.as_ref()?;
         let logs =
             self.unclaimed.iter().flat_map(|((_, number), found)| found.iter().map(|found| (*number, &found.log)));
         let summaries = logs.filter_map(|(number, log)| {
@@ -121,21 +120,23 @@ impl Replicas {
                 producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
             })
         });
-        Some(LogInventory(summaries.collect()))
+        (self.rollback.has_lost_metadata && !self.was_published).then(|| LogInventory(summaries.collect()))
     }
 
-    /// Call this at the first publication.
-    pub(super) fn hold_shortened_retention(&mut self) {
-        let before = self.rollback.before.take().unwrap_or_default();
-        let mut held = BTreeMap::new();
-        for ((topic, _), replica) in &self.all {
-            let retention = Retention::of(&replica.topic_config);
-            let is_shorter = before.get(topic).is_some_and(|before| retention.deletes_more_than(*before));
-            if is_shorter || self.rollback.held.get(topic) == Some(&retention) {
-                held.insert(*topic, retention);
-            }
+    /// Call this before the replicas apply a delta.
+    pub fn review_retention(&mut self, delta: &MetadataDelta, world: &World<'_>) {
+        let guard = &mut self.rollback;
+        let was_restoring = std::mem::replace(&mut guard.is_restoring, world.image.is_restoring());
+        // Any change of the settings is the operator's decision.
+        if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
+            guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
         }
-        self.rollback.held = held;
+        let Some(before) = guard.before.take_if(|_| !guard.is_restoring) else { return };
+        for (topic, before) in before.into_iter().filter(|_| was_restoring || guard.has_lost_metadata) {
+            let stricter = Retention::in_image(topic, world).filter(|now| now.deletes_more_than(before));
+            guard.held.extend(stricter.map(|now| (topic, now)));
+        }
+        self.report_held_retention(world);
     }
 
     /// Names the topics whose retention is paused.
@@ -143,23 +144,24 @@ impl Replicas {
         for topic in self.rollback.held.keys().filter_map(|id| world.image.topics.get(id)) {
             tracing::error!(
                 topic = %topic.name,
-                "the topic's retention and compaction are paused, because its settings delete more than those that this broker had before it lost its metadata. Change retention.ms, retention.bytes or cleanup.policy; see docs/disasters.md"
+                "the topic's retention and compaction are paused, because its settings delete more than those that this broker remembers. Change retention.ms, retention.bytes or cleanup.policy; see docs/disasters.md"
             );
         }
     }
 
-    /// The topics of a directory with their settings, for its checkpoints. They are unknown before the first publication.
+    /// The topics of a directory with their settings, for its checkpoints. The stored ones stay until they are reviewed.
     pub(super) fn retention_in(&self, dir: usize) -> Option<BTreeMap<Uuid, (Retention, bool)>> {
         let replicas = self.all.iter().filter(|(_, replica)| replica.dir == dir);
         let topics = replicas
             .map(|((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), self.rollback.holds(*topic))));
-        self.was_published.then(|| topics.collect())
+        (self.was_published && self.rollback.before.is_none()).then(|| topics.collect())
     }
 
     pub(super) fn retention_file(&self, dir: usize) -> Option<(PathBuf, Vec<u8>)> {
         let mut text = String::new();
-        for (topic, (Retention { ms, bytes, compacts }, is_held)) in self.retention_in(dir)? {
-            let _ = writeln!(text, "{topic} {ms} {bytes} {compacts} {}", if is_held { HELD } else { "applied" });
+        for (topic, (Retention { ms, bytes, deletes, compacts }, is_held)) in self.retention_in(dir)? {
+            let _ =
+                writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", if is_held { HELD } else { "applied" });
         }
         Some((self.log_dirs[dir].path.join(FILE), text.into_bytes()))
     }

@@ -51,9 +51,12 @@ impl Controller {
         let mut record = register_broker_record(request, self.image.metadata_version().has_directories());
         let mut records: Vec<Record> = Vec::new();
         let is_same = same.is_some();
-        // A restored controller can still have a replica in an ISR that it has left long ago.
-        let incomplete =
-            inventory.map_or_else(|| IncompleteReplicas::of(request, &self.image), |_| IncompleteReplicas::All);
+        // A controller that has missed the broker's shutdown may be an older copy, whose ISRs are out of date.
+        let knows_shutdown = existing.is_some_and(|old| old.fenced && old.epoch == request.previous_broker_epoch);
+        let incomplete = match inventory {
+            Some(_) if !knows_shutdown => IncompleteReplicas::All,
+            _ => IncompleteReplicas::of(request, &self.image),
+        };
         let is_restart = existing.is_some() && !is_same;
         match same {
             Some(old) => {

@@ -9,7 +9,7 @@ use protocol::wire::{UnknownTags, Uuid};
 
 use super::unclean_recovery::PartitionKey;
 use super::{Controller, Record};
-use crate::image::{DIRECTORY_UNASSIGNED, NO_LEADER, Partition};
+use crate::image::{ConfigResource, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition, RESTORE_KEY};
 use crate::snapshot::partition_record;
 
 /// A tagged field of BrokerRegistration, which Kafka ignores.
@@ -70,6 +70,16 @@ impl Partition {
         self.leader = NO_LEADER;
         self.leader_epoch = self.leader_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
         self.partition_epoch = self.partition_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
+    }
+}
+
+impl MetadataImage {
+    /// Drops what a backup says about leaders, ISRs and running brokers, and holds the elections back for the operator.
+    pub fn begin_restore(&mut self) {
+        let partitions = self.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
+        partitions.for_each(|partition| partition.await_recovery(-1, &[]));
+        self.brokers.values_mut().for_each(|broker| broker.fenced = true);
+        self.configs.entry(ConfigResource::all_brokers()).or_default().insert(RESTORE_KEY.into(), "true".into());
     }
 }
 

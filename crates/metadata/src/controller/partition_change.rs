@@ -309,7 +309,7 @@ impl<'a> PartitionChange<'a> {
 
     /// Returns the replica with the most complete log, if an unclean election is allowed or an unclean recovery can decide.
     fn unclean_candidate(&self) -> Option<i32> {
-        let recovery = self.recovery?;
+        let recovery = self.recovery.filter(|_| !self.image.is_restoring())?;
         let is_suspect = self.is_isr_suspect();
         let needs_recovery = is_suspect || (self.isr.is_empty() && self.elr.is_empty() && self.may_empty_isr());
         let is_allowed = self.election == Election::Unclean;

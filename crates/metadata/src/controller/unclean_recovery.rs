@@ -208,6 +208,11 @@ impl Controller {
             return;
         }
         self.recovery.reminder_at_ms = now.mono_ms + REMINDER_MS;
+        if self.image.is_restoring() {
+            return tracing::warn!(
+                "the metadata was restored, so partitions have no leader until you run `zwirn metadata resume`; see docs/disasters.md"
+            );
+        }
         let waits = self.recovery_waits();
         for (key, p) in waits.iter().take(REMINDERS_MAX) {
             let has_report = |r: &i32| self.recovery.report(*r, *key, p.leader_epoch).is_some();
@@ -227,7 +232,11 @@ impl Controller {
             let key = report.partition;
             let partition = self.image.partition(key.0, key.1).filter(|p| p.leader_epoch == report.leader_epoch)?;
             let before = self.recovery.report(broker, key, report.leader_epoch);
-            if before.is_none() && partition.isr.is_empty() && partition.elr.is_empty() && partition.replicas.len() > 1
+            if before.is_none()
+                && partition.isr.is_empty()
+                && partition.elr.is_empty()
+                && partition.replicas.len() > 1
+                && !self.image.is_restoring()
             {
                 let topic = &self.image.topics.get(&key.0)?.name;
                 tracing::info!(%topic, partition = key.1, broker, log_end = report.end.offset, replicas = ?partition.replicas, "no replica is known to be complete; the election waits for the log ends of all replicas");

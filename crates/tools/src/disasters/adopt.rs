@@ -10,7 +10,7 @@ use protocol::messages::CreateTopicsRequest;
 use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use protocol::wire::Uuid;
 
-use super::{ask, registered_brokers};
+use super::{ask, registered_brokers, resume};
 use crate::argparse::Parsed;
 use crate::client::consumer::LATEST;
 use crate::client::{Client, ClientError, Target, Topics};
@@ -65,6 +65,9 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         terminal
             .line(format_args!("The topic is created with its old id {topic_id}, and with {}.", settings.join(", ")));
     }
+    if known.is_none() && metadata::INTERNAL_TOPICS.contains(&name) {
+        terminal.line("Adopt all other topics first, because a coordinator forgets what it knows of missing topics.");
+    }
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
         return Ok(());
@@ -73,13 +76,29 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         let adoption = Adoption { topic_id, partitions: chunk.to_vec() };
         send(&mut client, name, &configs, &adoption).map_err(|error| error.to_string())?;
     }
-    await_leaders(&mut client, name, &partitions)?;
-    terminal.line("Done. Each partition has a leader with the most complete of its logs.");
+    let is_restoring = resume::is_restoring(&mut client)?;
+    let unready = |client: &Client| {
+        let is_ready = |adopted: &&AdoptedPartition| {
+            let has_holders = |replicas: &[i32]| adopted.holders.iter().all(|(broker, _)| replicas.contains(broker));
+            (is_restoring || client.metadata.leader(name, adopted.number).is_some())
+                && client.metadata.partition(name, adopted.number).is_some_and(|known| has_holders(&known.replicas))
+        };
+        partitions.len() - partitions.iter().filter(is_ready).count()
+    };
+    match await_partitions(&mut client, Topics::Named(&[name]), unready) {
+        0 if is_restoring => terminal.line("Done. The partitions get their leaders with `zwirn metadata resume`."),
+        0 => terminal.line("Done. Each partition has a leader with the most complete of its logs."),
+        waiting => {
+            return Err(format!(
+                "the logs are adopted, but {waiting} partitions have no leader yet. The brokers verify each log first; see `zwirn why {name}`"
+            ));
+        }
+    }
     Ok(())
 }
 
 /// Every broker must answer, because the one that is missing may have the best log.
-fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap<(String, Uuid), TopicLogs>, String> {
+pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap<(String, Uuid), TopicLogs>, String> {
     let mut topics: BTreeMap<(String, Uuid), TopicLogs> = BTreeMap::new();
     for broker in registered_brokers(client)? {
         let bytes = match ask(client, broker, STRAYS_TAG) {
@@ -103,7 +122,7 @@ fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap<(St
     Ok(topics)
 }
 
-fn joined(ids: impl IntoIterator<Item = i32>) -> String {
+pub fn joined(ids: impl IntoIterator<Item = i32>) -> String {
     ids.into_iter().map(|id| id.to_string()).collect::<Vec<_>>().join(",")
 }
 
@@ -111,7 +130,7 @@ fn largest(holders: &BTreeMap<i32, StrayInfo>) -> u64 {
     holders.values().map(|stray| stray.bytes).max().unwrap_or(0)
 }
 
-fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut Terminal<'_>) {
+pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut Terminal<'_>) {
     let row = |((name, id), logs): (&(String, Uuid), &TopicLogs)| {
         let brokers: BTreeSet<i32> = logs.values().flat_map(BTreeMap::keys).copied().collect();
         vec![
@@ -234,24 +253,14 @@ fn send(
     }
 }
 
-fn await_leaders(client: &mut Client, name: &str, partitions: &[AdoptedPartition]) -> Result<(), String> {
+/// Waits until `unready` counts no partition, and returns its last count. A broker may not know of the latest change yet.
+pub fn await_partitions(client: &mut Client, topics: Topics<'_>, unready: impl Fn(&Client) -> usize) -> usize {
     let deadline = Instant::now() + ELECTION_WAIT;
     loop {
-        // A broker may not know of the adoption yet.
-        let is_known = client.refresh("metadata", Topics::Named(&[name]), false).is_ok();
-        let is_ready = |adopted: &&AdoptedPartition| {
-            let has_holders = |replicas: &[i32]| adopted.holders.iter().all(|(broker, _)| replicas.contains(broker));
-            client.metadata.leader(name, adopted.number).is_some()
-                && client.metadata.partition(name, adopted.number).is_some_and(|known| has_holders(&known.replicas))
-        };
-        let waiting = partitions.len() - partitions.iter().filter(is_ready).count();
-        if is_known && waiting == 0 {
-            return Ok(());
-        }
-        if Instant::now() > deadline {
-            return Err(format!(
-                "the logs are adopted, but {waiting} partitions have no leader yet. The brokers verify each log first; see `zwirn why {name}`"
-            ));
+        let _ = client.refresh("metadata", topics, false);
+        let waiting = unready(client);
+        if waiting == 0 || Instant::now() > deadline {
+            return waiting;
         }
         std::thread::sleep(Duration::from_millis(100));
     }

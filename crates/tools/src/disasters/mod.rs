@@ -3,6 +3,7 @@
 mod adopt;
 mod backup;
 mod recover;
+mod resume;
 
 use protocol::error::ErrorCode;
 use protocol::messages::DescribeClusterRequest;
@@ -82,6 +83,12 @@ pub(crate) const PROGRAM: Program = Program {
             ],
             exclusive: &[],
         },
+        Command {
+            name: "resume",
+            about: "Ends a restore. The partitions elect their leaders, and retention applies again.",
+            options: &[bootstrap::SERVER, CLIENT_CONFIG, EXECUTE],
+            exclusive: &[],
+        },
     ],
 };
 
@@ -96,6 +103,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
             return PROGRAM.refuse(args, "argument --topic is required with --execute", terminal);
         }
         "adopt" => adopt::run(&parsed, terminal),
+        "resume" => resume::run(&parsed, terminal),
         "backup" => backup::run(&parsed, terminal),
         _ => recover::run(&parsed, terminal),
     };

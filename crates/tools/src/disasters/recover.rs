@@ -41,7 +41,10 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let copies: Vec<(String, MetadataCopy)> = sources.iter().map(read).collect::<Result<_, String>>()?;
     copies.iter().for_each(|(from, copy)| terminal.line(format_args!("{from}: {}", describe(copy))));
     let (from, newest) = choose(&copies)?;
-    let image = replay(&newest.records).map_err(|why| format!("{from}: {why}"))?;
+    let mut image = replay(&newest.records).map_err(|why| format!("{from}: {why}"))?;
+    if is_restore {
+        image.begin_restore();
+    }
     if !newest.is_dynamic() && !config.controller_quorum_voters.iter().any(|(id, ..)| *id == config.node_id) {
         return Err(format!("the quorum is static, so controller.quorum.voters in {path} must name this controller"));
     }
@@ -75,6 +78,9 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         true => "Done. Start this controller. On each other one, move only __cluster_metadata-0 away, start it, and add it with `zwirn metadata-quorum add-controller`.",
         false => "Done. Run the same command on every other controller, then start them all.",
     });
+    if is_restore {
+        terminal.line("Start all brokers too. No partition has a leader until you run `zwirn metadata resume`.");
+    }
     Ok(())
 }
 
