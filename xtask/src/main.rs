@@ -55,8 +55,8 @@ usage: cargo xtask <command>
   hot-paths [--write]     counts a node's instructions per request, and compares them with xtask/instructions.txt
   damage [--seed N] [--rounds N]
                           Zwirn and Apache Kafka start on copies of damaged logs; Zwirn must keep every intact record
-  chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,…] [--without NAME,…] [--self-test]
-                          combines process, network, disk and clock faults, and checks every record; needs root
+  chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,…] [--without NAME,…] [--history DIR]
+        [--self-test]     combines process, network, disk and clock faults, and checks records and transactions; needs root
   swap [--steps N] [--seed N]
                           swaps nodes between Apache Kafka and Zwirn at random while a producer writes
   record-release NAME     stores directories that the binary has written, on which the story releases starts later binaries

@@ -4,12 +4,14 @@
 //! A seed fixes a round's faults and their times. The timing of the processes varies between runs.
 
 mod faults;
+mod history;
 mod round;
 mod schedule;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use crate::env::{Env, Side, expect};
@@ -18,11 +20,13 @@ use crate::testbed::admin::Admin;
 use crate::testbed::isolation::{check_prerequisites, is_isolated, run_isolated};
 use crate::testbed::workload::Workload;
 use crate::testbed::{Testbed, unix_time};
-use round::Round;
+use round::{HISTORY_FILE, Round};
 use schedule::{KINDS, Kind, Schedule};
+use transactions::COORDINATOR_PARTITIONS;
 
 const USAGE: &str = "\
 usage: cargo xtask chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,...] [--without NAME,...]
+                         [--history DIR]
        cargo xtask chaos --self-test [--against zwirn|kafka]";
 /// Each finding keeps a directory.
 const FINDINGS_MAX: usize = 10;
@@ -34,6 +38,8 @@ struct Options {
     side: Side,
     kinds: Vec<Kind>,
     is_self_test: bool,
+    /// Each round's history is copied to this directory.
+    history_dir: Option<PathBuf>,
     /// The flags that a repetition of a round needs besides its seed.
     repeat_flags: String,
 }
@@ -42,6 +48,8 @@ struct Options {
 struct Totals {
     faults: BTreeMap<Kind, usize>,
     records: i64,
+    /// The numbers of committed, aborted and unknown transactions.
+    transactions: [usize; 3],
     corrupt_responses: usize,
     longest_healing: Duration,
 }
@@ -84,6 +92,7 @@ fn parse(mut args: &[&str]) -> Result<Options, String> {
         side: Side::Zwirn,
         kinds: KINDS.map(|(kind, _)| kind).to_vec(),
         is_self_test: false,
+        history_dir: None,
         repeat_flags: String::new(),
     };
     while let Some(&flag) = args.split_off_first() {
@@ -97,13 +106,14 @@ fn parse(mut args: &[&str]) -> Result<Options, String> {
             ("--seed", _, Ok(seed)) => options.seed = seed,
             ("--against", "zwirn", _) => options.side = Side::Zwirn,
             ("--against", "kafka", _) => options.side = Side::Kafka,
+            ("--history", ..) => options.history_dir = Some(PathBuf::from(value)),
             ("--faults" | "--without", ..) => {
                 let named = value.split(',').map(parse_kind).collect::<Result<Vec<_>, _>>()?;
                 options.kinds.retain(|kind| named.contains(kind) == (flag == "--faults"));
             }
             _ => return Err(USAGE.to_owned()),
         }
-        if flag != "--minutes" && flag != "--seed" {
+        if !matches!(flag, "--minutes" | "--seed" | "--history") {
             options.repeat_flags += &format!(" {flag} {value}");
         }
     }
@@ -123,7 +133,16 @@ fn start_round<'a>(
     schedule: &'a Schedule,
 ) -> Result<Round<'a>, String> {
     let name = format!("chaos-{seed}");
-    let testbed = Testbed::start(env, side, &name, &schedule.nodes_with_faulty_disks, round::POLL_INTERVAL)?;
+    let mut settings = format!(
+        "offsets.topic.num.partitions={COORDINATOR_PARTITIONS}\n\
+         transaction.state.log.num.partitions={COORDINATOR_PARTITIONS}\n"
+    );
+    // The internal topics must survive a blackout too.
+    if schedule.flushes_each_record {
+        settings += "log.flush.interval.messages=1\n";
+    }
+    let faulty = &schedule.nodes_with_faulty_disks;
+    let testbed = Testbed::start_with(env, side, &name, faulty, round::POLL_INTERVAL, &settings)?;
     let mut text = String::new();
     for (number, faults) in (1..).zip(&schedule.episodes) {
         for fault in faults {
@@ -131,26 +150,35 @@ fn start_round<'a>(
         }
     }
     std::fs::write(testbed.dir.join("schedule.txt"), text).map_err(|e| format!("{}: {e}", testbed.dir.display()))?;
-    Ok(Round { testbed, admin, schedule })
+    Ok(Round { testbed, admin, schedule, seed })
 }
 
 fn run_rounds(env: &Env, admin: &Admin, options: &Options) -> Result<(), String> {
     let (started, mut totals, mut rounds, mut findings) = (Instant::now(), Totals::default(), 0, Vec::new());
     let deadline = options.duration.map(|duration| started + duration);
+    if let Some(dir) = &options.history_dir {
+        std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    }
     while rounds == 0 || deadline.is_some_and(|deadline| Instant::now() < deadline) && findings.len() < FINDINGS_MAX {
         let seed = options.seed.wrapping_add(rounds);
         let schedule = Schedule::new(seed, &options.kinds);
         println!("seed {seed}{}", if schedule.flushes_each_record { ", with flush.messages=1" } else { "" });
         let round = start_round(env, admin, options.side, seed, &schedule)?;
         rounds += 1;
-        let Err(finding) = round.run(deadline, &mut totals) else {
+        let result = round.run(deadline, &mut totals);
+        let copied = options.history_dir.as_ref().map_or(Ok(()), |dir| {
+            let copy = dir.join(format!("history-{seed}.edn"));
+            let copied = std::fs::copy(round.testbed.dir.join(HISTORY_FILE), &copy);
+            copied.map(drop).map_err(|e| format!("{}: {e}", copy.display()))
+        });
+        let Err(finding) = result.and(copied) else {
             round.testbed.remove();
             continue;
         };
         round.testbed.note(&format!("finding: {finding}"));
         println!("FINDING in seed {seed}: {finding}");
         println!(
-            "    The disks, the nodes' output, schedule.txt and timeline.txt are in {}",
+            "    The disks, the nodes' output, schedule.txt, timeline.txt and {HISTORY_FILE} are in {}",
             round.testbed.dir.display()
         );
         let (binary, flags) = (env.binary.display(), &options.repeat_flags);
@@ -159,6 +187,8 @@ fn run_rounds(env: &Env, admin: &Admin, options: &Options) -> Result<(), String>
     }
     let faults: Vec<String> = totals.faults.iter().map(|(kind, count)| format!("{count} {}", kind.name())).collect();
     println!("faults: {}", faults.join(", "));
+    let [committed, aborted, unknown] = totals.transactions;
+    println!("transactions: {committed} committed, {aborted} aborted, {unknown} unknown");
     println!(
         "{}: {rounds} rounds in {:.1} min, {} faults, {} acknowledged records, {} responses with a flipped bit, \
          healed within {:.1} s, {} findings",

@@ -5,7 +5,9 @@ use std::time::{Duration, Instant};
 
 use super::Totals;
 use super::faults::Injector;
+use super::history;
 use super::schedule::{Fault, Kind, Schedule};
+use super::transactions::{self, TransactionWorkload};
 use crate::env::expect;
 use crate::testbed::admin::Admin;
 use crate::testbed::monitor::Partitions;
@@ -20,11 +22,13 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(250);
 const PRODUCER_PAUSE: Duration = Duration::from_millis(150);
 /// A segment fills in about five seconds.
 const SEGMENT_BYTES: u32 = 16_384;
+pub const HISTORY_FILE: &str = "history.edn";
 
 pub struct Round<'a> {
     pub testbed: Testbed<'a>,
     pub admin: &'a Admin,
     pub schedule: &'a Schedule,
+    pub seed: u64,
 }
 
 impl Round<'_> {
@@ -33,20 +37,26 @@ impl Round<'_> {
         let replicas = |index: usize| std::array::from_fn(|i| NODES[(index + i) % NODES.len()]);
         self.create_topic(TOPIC, &(0..PARTITIONS).map(replicas).collect::<Vec<_>>())?;
         self.create_topic(SCRATCH_TOPIC, &[replicas(PARTITIONS)])?;
+        self.create_topic(transactions::TOPIC, &(0..history::PARTITIONS).map(replicas).collect::<Vec<_>>())?;
+        let mut transactions = TransactionWorkload::start(self.admin, &self.testbed.monitor, self.seed)?;
         let mut workloads: Vec<Workload> = (0..PARTITIONS).map(|index| self.load(TOPIC, index)).collect();
         workloads.push(self.load(SCRATCH_TOPIC, 0));
         let result = (|| {
-            self.heal(&Injector::new(self)?, &workloads, false)?;
+            self.heal(&Injector::new(self)?, &workloads, &transactions, false)?;
             for (number, faults) in (1..).zip(&self.schedule.episodes) {
-                self.run_episode(number, faults, &mut workloads, totals)?;
+                self.run_episode(number, faults, &mut workloads, &transactions, totals)?;
                 if deadline.is_some_and(|deadline| Instant::now() > deadline) {
                     break;
                 }
             }
-            self.heal(&Injector::new(self)?, &workloads, true).map(drop)
+            self.heal(&Injector::new(self)?, &workloads, &transactions, true)?;
+            transactions.finish()
         })();
         workloads.iter().for_each(|workload| totals.add_records(workload));
-        result
+        transactions.stop();
+        let (history, file) = (transactions.history(), self.testbed.dir.join(HISTORY_FILE));
+        history.transactions.iter().for_each(|transaction| totals.transactions[transaction.outcome as usize] += 1);
+        result.and(std::fs::write(&file, history.to_edn()).map_err(|e| format!("{}: {e}", file.display())))
     }
 
     pub fn create_topic(&self, name: &str, assignment: &[[i32; 3]]) -> Result<(), String> {
@@ -64,6 +74,7 @@ impl Round<'_> {
         number: usize,
         faults: &[Fault],
         workloads: &mut Vec<Workload>,
+        transactions: &TransactionWorkload,
         totals: &mut Totals,
     ) -> Result<(), String> {
         println!("    episode {number}: {}", faults.iter().map(Fault::to_string).collect::<Vec<_>>().join("; "));
@@ -76,18 +87,24 @@ impl Round<'_> {
         }
         let injector = Injector::new(self)?;
         injector.run(faults)?;
-        let healing_time = self.heal(&injector, workloads, false)?;
+        let healing_time = self.heal(&injector, workloads, transactions, false)?;
         totals.longest_healing = totals.longest_healing.max(healing_time);
         if deletes_topic {
             workloads.push(self.load(SCRATCH_TOPIC, 0));
-            self.heal(&injector, workloads, false)?;
+            self.heal(&injector, workloads, transactions, false)?;
         }
         Ok(())
     }
 
-    /// Waits until the cluster is healthy, acknowledges new records in every partition, and has equal replicas. The final
-    /// check also covers the node with flipped bits, and reads every record.
-    fn heal(&self, injector: &Injector<'_>, workloads: &[Workload], is_final: bool) -> Result<Duration, String> {
+    /// Waits until the cluster is healthy, acknowledges new records in every partition, commits transactions, and has equal
+    /// replicas. The final check also covers the node with flipped bits, and reads every record.
+    fn heal(
+        &self,
+        injector: &Injector<'_>,
+        workloads: &[Workload],
+        transactions: &TransactionWorkload,
+        is_final: bool,
+    ) -> Result<Duration, String> {
         let (started, mut targets) = (Instant::now(), None);
         loop {
             injector.restart_exited_nodes()?;
@@ -103,7 +120,11 @@ impl Round<'_> {
                         targets.get_or_insert_with(|| workloads.iter().map(|w| w.ledger().sent).collect::<Vec<_>>());
                     let check =
                         |(workload, target): (_, &i64)| self.check_partition(&partitions, workload, *target, is_final);
-                    workloads.iter().zip(&*targets).try_for_each(check)
+                    workloads
+                        .iter()
+                        .zip(&*targets)
+                        .try_for_each(check)
+                        .and_then(|()| transactions.check_progress(started))
                 }
                 Err(reason) => {
                     targets = None;

@@ -1,7 +1,8 @@
 //! Administrative requests. Each is repeated at one node after another until it succeeds, and a late duplicate of it
-//! does no harm.
+//! does no harm. Other clients send single requests with [`Admin::call_node`].
 
 use std::io::Write;
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::{NODES, PATIENCE, connect};
@@ -15,13 +16,14 @@ const ELECTION_NOT_NEEDED: &str = "84";
 const UNKNOWN_TOPIC_ID: &str = "100";
 const PREFERRED_LEADER_NOT_AVAILABLE: &str = "80";
 
+#[derive(Clone)]
 pub struct Admin {
-    schema: Schema,
+    schema: Arc<Schema>,
 }
 
 impl Admin {
     pub fn new(root: &std::path::Path) -> Result<Admin, String> {
-        Ok(Admin { schema: crate::conversations::schema(root)? })
+        Ok(Admin { schema: Arc::new(crate::conversations::schema(root)?) })
     }
 
     /// `assignment` has the replicas of each partition.
@@ -34,6 +36,12 @@ impl Admin {
             format!("Name:{name} NumPartitions:-1 ReplicationFactor:-1 Assignments:[{partitions}] Configs:[{configs}]");
         let fields = format!("Topics:[{{{topic}}}] timeoutMs:3000");
         self.call("CreateTopics", 4, &fields, &Names::default(), &[TOPIC_ALREADY_EXISTS]).map(drop)
+    }
+
+    /// The first search for a coordinator creates `__consumer_offsets` or `__transaction_state`.
+    pub fn create_coordinator_topics(&self) -> Result<(), String> {
+        let search = |fields| self.call("FindCoordinator", 2, fields, &Names::default(), &[]).map(drop);
+        ["Key:any KeyType:0", "Key:any KeyType:1"].into_iter().try_for_each(search)
     }
 
     pub fn topic_id(&self, name: &str) -> Result<[u8; 16], String> {
@@ -69,22 +77,34 @@ impl Admin {
         leader.ok_or_else(|| "the quorum has no leader".to_owned())
     }
 
+    /// Sends a request once. `fields` has the notation of the conversations. Any error code in the response is an error.
+    pub fn call_node(&self, node: i32, api: &str, version: i16, fields: &str) -> Result<Value, String> {
+        let frame = self.schema.request(api, version, 0, &parse_body(&format!("{{{fields}}}"))?, &Names::default())?;
+        self.exchange(node, api, version, &frame, &[])
+    }
+
     fn call(&self, api: &str, version: i16, fields: &str, names: &Names, accepted: &[&str]) -> Result<Value, String> {
         let frame = self.schema.request(api, version, 0, &parse_body(&format!("{{{fields}}}"))?, names)?;
         let (mut nodes, mut response) = (NODES.into_iter().cycle(), Value::Null);
         let mut attempt = || {
-            let mut stream = connect(nodes.next().expect("the cycle has no end"), Duration::from_secs(4))?;
-            let sent = stream.write_all(&[&(frame.len() as i32).to_be_bytes()[..], &frame].concat());
-            let bytes = sent.and_then(|()| read_frame(&mut stream)).map_err(|e| e.to_string())?;
-            response = self.schema.response(api, version, &bytes)?;
-            expect(!has_error(&response, accepted), || format!("{response:?}"))
+            let node = nodes.next().expect("the cycle has no end");
+            self.exchange(node, api, version, &frame, accepted).map(|value| response = value)
         };
         wait_until(PATIENCE, api, || attempt().inspect_err(|_| std::thread::sleep(Duration::from_millis(200))))?;
         Ok(response)
     }
+
+    fn exchange(&self, node: i32, api: &str, version: i16, frame: &[u8], accepted: &[&str]) -> Result<Value, String> {
+        let mut stream = connect(node, Duration::from_secs(4))?;
+        let sent = stream.write_all(&[&(frame.len() as i32).to_be_bytes()[..], frame].concat());
+        let bytes = sent.and_then(|()| read_frame(&mut stream)).map_err(|e| format!("node {node}: {e}"))?;
+        let response = self.schema.response(api, version, &bytes)?;
+        expect(!has_error(&response, accepted), || format!("node {node}: {response:?}")).map(|()| response)
+    }
 }
 
-fn first_field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
+/// Returns the first field of this name, at any depth.
+pub fn first_field<'a>(value: &'a Value, name: &str) -> Option<&'a Value> {
     match value {
         Value::Struct(fields) => {
             fields.iter().find_map(|(key, field)| if key == name { Some(field) } else { first_field(field, name) })

@@ -82,6 +82,18 @@ impl<'a> Testbed<'a> {
         with_faulty_disks: &[i32],
         poll_interval: Duration,
     ) -> Result<Testbed<'a>, String> {
+        Testbed::start_with(env, side, name, with_faulty_disks, poll_interval, "")
+    }
+
+    /// As [`Testbed::start`], with more lines for each node's properties file.
+    pub fn start_with(
+        env: &'a Env,
+        side: Side,
+        name: &str,
+        with_faulty_disks: &[i32],
+        poll_interval: Duration,
+        settings: &str,
+    ) -> Result<Testbed<'a>, String> {
         expect(isolation::is_isolated(), || "a testbed runs only in its own namespaces".to_owned())?;
         // Each file of a mounted disk takes a descriptor of this process.
         let maximum = rustix::process::getrlimit(Resource::Nofile).maximum;
@@ -98,7 +110,7 @@ impl<'a> Testbed<'a> {
         let timeline = File::create(dir.join("timeline.txt")).map_err(failed)?;
         let network = Network::create()?;
         let testbed = Testbed { env, side, dir, monitor: Monitor::start(poll_interval), network, nodes, timeline };
-        testbed.configure().map_err(|e| format!("{}: {e}", testbed.dir.display()))?;
+        testbed.configure(settings).map_err(|e| format!("{}: {e}", testbed.dir.display()))?;
         NODES.into_iter().try_for_each(|id| testbed.format(id))?;
         NODES.into_iter().try_for_each(|id| testbed.start_node(id))?;
         testbed.wait_until_healthy().map(|()| testbed)
@@ -113,7 +125,7 @@ impl<'a> Testbed<'a> {
         exited().map_or(Ok(()), |id| Err(format!("node {id} in {} has exited", self.dir.display())))
     }
 
-    fn configure(&self) -> std::io::Result<()> {
+    fn configure(&self, settings: &str) -> std::io::Result<()> {
         let voters = VOTERS.map(|id| format!("{id}@{}:9093", address(id))).join(",");
         for id in NODES {
             let (host, [first, second]) = (address(id), self.disks(id).each_ref().map(|disk| disk.path.display()));
@@ -123,7 +135,7 @@ impl<'a> Testbed<'a> {
             };
             let properties = format!(
                 "node.id={id}\nprocess.roles=broker{role}\nlisteners=PLAINTEXT://{host}:{CLIENT_PORT}{listener}\n\
-                 controller.quorum.voters={voters}\nlog.dirs={first},{second}\n{SETTINGS}"
+                 controller.quorum.voters={voters}\nlog.dirs={first},{second}\n{SETTINGS}{settings}"
             );
             fs::write(self.file(id, "server.properties"), properties)?;
             fs::write(self.file(id, "clock"), 0i64.to_ne_bytes())?;
