@@ -50,9 +50,10 @@ usage: simulator --seed N [--print]    runs one seed and prints its digest and v
        simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
        simulator --damage-matrix       damages every kind of file in every way, and looks for each record afterwards
        simulator --damage-pairs        damages two replicas, and compares what clients see on each replica with a model
+       simulator --quorum-faults       loses, restores and damages the metadata of one or two nodes
        simulator --crash-points        crashes a broker after each file operation of rolls, truncations and the like
        simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds
-                 [--case TEXT]         only the cases of these four whose names contain TEXT (--print shows the log)
+                 [--case TEXT]         only the cases of these five whose names contain TEXT (--print shows the log)
                  [--one-in N]          only a sample of them, drawn with the seed --from
        simulator --hot-path NAME       sends a fixed series of requests, for counting instructions";
 
@@ -120,6 +121,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--causes" => options.causes = true,
             "--damage-matrix" => options.suite = Some(Suite::DamageMatrix),
             "--damage-pairs" => options.suite = Some(Suite::DamagePairs),
+            "--quorum-faults" => options.suite = Some(Suite::QuorumFaults),
             "--crash-points" => options.suite = Some(Suite::CrashPoints),
             "--histories" => options.suite = Some(Suite::Histories(number(value()?)?)),
             "--one-in" => options.one_in = number(value()?)?.max(1),

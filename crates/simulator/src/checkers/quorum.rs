@@ -9,8 +9,6 @@ use storage::mem::MemDisk;
 
 use super::{Checker, Violations, hash};
 
-pub const METADATA_DIR: &str = "/data/__cluster_metadata-0";
-
 #[derive(Default)]
 pub struct QuorumRecords {
     /// The end offset and hash of each batch, by base offset.
@@ -18,9 +16,9 @@ pub struct QuorumRecords {
 }
 
 impl QuorumRecords {
-    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, violations: &mut Violations) {
+    pub fn check(&mut self, status: &NodeStatus, disk: &MemDisk, dir: &str, violations: &mut Violations) {
         let id = status.node_id;
-        for bytes in disk.files_with(Path::new(METADATA_DIR), ".log") {
+        for bytes in disk.files_with(Path::new(dir), ".log") {
             for batch in Batches::new(&bytes).map_while(Result::ok) {
                 let (base, next) = (batch.header.base_offset, batch.header.next_offset());
                 if next > status.quorum.high_watermark {

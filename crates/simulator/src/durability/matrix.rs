@@ -16,7 +16,7 @@ use storage::mem::MemDisk;
 use super::Cases;
 use super::damage::{Damage, damages_of, files_at, is_segment};
 use super::ledger::{RecordIds, describe, in_file};
-use super::rig::{CONTROLLER, LOG_DIRS, METADATA_DIR, Rig, Stop, TOPIC};
+use super::rig::{CONTROLLER, LOG_DIRS, METADATA_LOG, Rig, Stop, TOPIC};
 use super::workload::{Content, OTHER_TOPIC, Workload};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -89,7 +89,7 @@ impl Fixture {
         }
         rig.stop(victim, stop, kind as u64 + role as u64);
         let dir = match is_metadata {
-            true => Path::new(METADATA_DIR).join("__cluster_metadata-0"),
+            true => METADATA_LOG.into(),
             false => rig.partition_dir(victim, TOPIC).expect("a replica"),
         };
         let backups = backups.iter().map(|backup| backup.disk(victim)).collect();

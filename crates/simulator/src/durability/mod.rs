@@ -10,6 +10,7 @@ mod histories;
 mod ledger;
 mod matrix;
 mod pairs;
+mod quorum;
 pub mod rig;
 mod workload;
 
@@ -20,6 +21,7 @@ pub type Cases<'a> = dyn FnMut(&str, &dyn Fn() -> Result<(), String>) + 'a;
 pub enum Suite {
     DamageMatrix,
     DamagePairs,
+    QuorumFaults,
     CrashPoints,
     /// Runs this many seeds.
     Histories(u64),
@@ -29,6 +31,7 @@ pub fn run(suite: Suite, cases: &mut Cases<'_>) {
     match suite {
         Suite::DamageMatrix => matrix::run(cases),
         Suite::DamagePairs => pairs::run(cases),
+        Suite::QuorumFaults => quorum::run(cases),
         Suite::CrashPoints => crashes::run(cases),
         Suite::Histories(count) => {
             (1..=count).for_each(|seed| cases(&format!("history {seed}:"), &|| histories::run(seed)))

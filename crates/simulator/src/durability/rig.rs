@@ -5,11 +5,12 @@ use std::path::PathBuf;
 use metadata::config::NodeConfig;
 use metadata::image::Partition;
 use protocol::api::ApiKey;
-use protocol::codec::Message;
+use protocol::codec::{Message, encode_all};
 use protocol::messages::*;
+use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, control_key};
 use protocol::wire::Uuid;
-use storage::Disk;
 use storage::mem::MemDisk;
+use storage::{Disk, MetaProperties};
 use testing::Cluster;
 
 use crate::client::{decoded, frame};
@@ -18,7 +19,8 @@ pub const TOPIC: &str = "t";
 pub const CONTROLLER: i32 = 3;
 pub const LOG_DIRS: [&str; 2] = ["/data", "/more"];
 pub const METADATA_DIR: &str = "/meta";
-const STEP_MS: i64 = 250;
+pub const METADATA_LOG: &str = "/meta/__cluster_metadata-0";
+pub const STEP_MS: i64 = 250;
 const ANSWER_MS: i64 = 1_500;
 const SETTINGS: &str = "controller.listener.names=CONTROLLER
 listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:PLAINTEXT
@@ -50,31 +52,70 @@ impl Stop {
 pub struct Rig {
     pub cluster: Cluster,
     voters: Vec<i32>,
+    /// The voters are in the metadata log (KIP-853), and not in the configuration.
+    is_dynamic: bool,
     settings: String,
 }
 
 impl Rig {
     pub fn new(voters: &[i32], settings: &str) -> Rig {
-        let mut rig = Rig::empty(voters, settings);
+        Rig::with_quorum(voters, false, settings)
+    }
+
+    pub fn with_quorum(voters: &[i32], is_dynamic: bool, settings: &str) -> Rig {
+        let mut rig = Rig::empty(voters, is_dynamic, settings);
         for id in 1..=voters.iter().copied().fold(CONTROLLER, i32::max) {
             let disk = MemDisk::new();
             testing::format(&disk, "c2ltdWxhdGVkY2x1c3RlcQ", id, &[LOG_DIRS[0], LOG_DIRS[1], METADATA_DIR]);
             rig.cluster.add(id, disk, rig.config(id, &LOG_DIRS));
         }
+        voters.iter().filter(|_| is_dynamic).for_each(|id| rig.write_initial_voters(*id));
         rig.start_all();
         assert!(rig.until(20_000, |rig| rig.cluster.is_ready()), "an undamaged cluster starts");
         rig
     }
 
-    fn empty(voters: &[i32], settings: &str) -> Rig {
+    fn empty(voters: &[i32], is_dynamic: bool, settings: &str) -> Rig {
         let mut cluster = Cluster::new(1_700_000_000_000);
         (cluster.fatal, cluster.close_reasons) = (Some(Vec::new()), Some(Vec::new()));
-        Rig { cluster, voters: voters.to_vec(), settings: settings.to_owned() }
+        Rig { cluster, voters: voters.to_vec(), is_dynamic, settings: settings.to_owned() }
+    }
+
+    /// Writes the snapshot that `zwirn storage format --initial-controllers` writes.
+    pub fn write_initial_voters(&self, id: i32) {
+        use voters_record::{Endpoint, KRaftVersionFeature, Voter};
+        let voter = |id: &i32| {
+            let meta = MetaProperties::read(&self.disk(*id), METADATA_DIR.as_ref()).expect("memory");
+            let host = format!("host{id}").into();
+            Voter {
+                voter_id: *id,
+                voter_directory_id: meta.and_then(|meta| meta.directory_id).expect("a formatted directory"),
+                endpoints: vec![Endpoint { name: "CONTROLLER".into(), host, port: 9093, ..Default::default() }],
+                kraft_version_feature: KRaftVersionFeature { max_supported_version: 1, ..Default::default() },
+                ..Default::default()
+            }
+        };
+        let voters = VotersRecord { voters: self.voters.iter().map(voter).collect(), ..Default::default() };
+        let version = KRaftVersionRecord { kraft_version: 1, ..Default::default() };
+        let records = [
+            (ControlRecordType::SnapshotHeader, encode_all(&SnapshotHeaderRecord::default(), 0)),
+            (ControlRecordType::KRaftVersion, encode_all(&version, 0)),
+            (ControlRecordType::KRaftVoters, encode_all(&voters, 0)),
+            (ControlRecordType::SnapshotFooter, encode_all(&SnapshotFooterRecord::default(), 0)),
+        ];
+        let batches = (0..).zip(records).flat_map(|(base_offset, (kind, value))| {
+            let spec = BatchSpec { base_offset, partition_leader_epoch: 0, control: true, ..Default::default() };
+            let mut builder = BatchBuilder::new(spec);
+            builder.append(self.cluster.now.wall_ms, Some(&control_key(kind)), Some(&value.expect("version 0")), &[]);
+            builder.build()
+        });
+        let path = format!("{METADATA_LOG}/00000000000000000000-0000000000.checkpoint");
+        self.disk(id).put(path, &batches.collect::<Vec<u8>>());
     }
 
     /// The same machines as they would be if all processes were killed now.
     pub fn fork(&self) -> Rig {
-        let mut fork = Rig::empty(&self.voters, &self.settings);
+        let mut fork = Rig::empty(&self.voters, self.is_dynamic, &self.settings);
         fork.cluster.now = self.cluster.now;
         for (id, member) in &self.cluster.members {
             let member = testing::Member { node: None, disk: member.disk.fork(), config: member.config.clone() };
@@ -88,13 +129,17 @@ impl Rig {
     }
 
     fn config(&self, id: i32, log_dirs: &[&str]) -> NodeConfig {
-        let quorum = self.voters.iter().map(|id| format!("{id}@host{id}:9093")).collect::<Vec<_>>().join(",");
+        let list = |entry: fn(&i32) -> String| self.voters.iter().map(entry).collect::<Vec<_>>().join(",");
+        let quorum = match self.is_dynamic {
+            true => format!("bootstrap.servers={}", list(|id| format!("host{id}:9093"))),
+            false => format!("voters={}", list(|id| format!("{id}@host{id}:9093"))),
+        };
         let roles = match self.voters.contains(&id) {
             true => format!(",CONTROLLER://host{id}:9093\nprocess.roles=broker,controller"),
             false => "\nprocess.roles=broker".to_owned(),
         };
         let text = format!(
-            "node.id={id}\nlisteners=PLAINTEXT://host{id}:9092{roles}\ncontroller.quorum.voters={quorum}\n\
+            "node.id={id}\nlisteners=PLAINTEXT://host{id}:9092{roles}\ncontroller.quorum.{quorum}\n\
              log.dirs={}\nmetadata.log.dir={METADATA_DIR}\n{SETTINGS}{}",
             log_dirs.join(","),
             self.settings
