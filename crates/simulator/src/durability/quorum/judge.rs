@@ -1,7 +1,9 @@
 //! The checkers of the quorum faults.
 
+use std::cell::RefCell;
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
+use std::rc::Rc;
 use std::sync::Arc;
 
 use broker::Node;
@@ -21,6 +23,8 @@ use crate::durability::rig::{METADATA_LOG, Rig, STEP_MS, TOPIC};
 const HEAL_MS: i64 = 20_000;
 /// Retention and the deletion of files both run within this time.
 const DELETION_MS: i64 = 2_500;
+/// A node that gets more responses in one step sends its requests in a loop.
+const RESPONSES_MAX: u32 = 500;
 /// docs/disasters.md lists these reasons for a node to stop, or to refuse to start.
 const DOCUMENTED_STOPS: [&str; 2] =
     ["No other voter has these records", "but this node has committed records up to offset"];
@@ -39,6 +43,8 @@ pub enum Check {
     Strays,
     /// The cluster heals while a majority of the voters is intact. Otherwise nodes stop only for a documented reason.
     Liveness,
+    /// No node repeats a request without a pause.
+    BusyLoop,
 }
 
 #[derive(Debug)]
@@ -61,6 +67,8 @@ pub struct Judge {
     images: BTreeMap<i64, MetadataImage>,
     /// The offset and high watermark at which each node was last checked.
     checked: BTreeMap<i32, (i64, i64)>,
+    /// The number of responses that each node has received in this step.
+    responses: Rc<RefCell<BTreeMap<i32, u32>>>,
     victims: BTreeSet<i32>,
     /// The nodes whose disks had the committed metadata after the damage.
     holders: Vec<i32>,
@@ -87,6 +95,7 @@ impl Judge {
             batches: QuorumRecords::default(),
             images: BTreeMap::new(),
             checked: BTreeMap::new(),
+            responses: Rc::default(),
             victims: BTreeSet::new(),
             holders: Vec::new(),
             findings: Vec::new(),
@@ -95,10 +104,17 @@ impl Judge {
         judge
     }
 
-    pub fn on_damage(&mut self, rig: &Rig, victims: BTreeSet<i32>) {
+    pub fn on_damage(&mut self, rig: &mut Rig, victims: BTreeSet<i32>) {
         self.victims = victims;
         self.holders = rig.cluster.members.keys().copied().filter(|id| self.is_on_disk(rig, *id)).collect();
         self.checked.clear();
+        let responses = self.responses.clone();
+        // The clock stands still while a node is busy. An unreadable response makes it back off, so that the case can end.
+        rig.cluster.tamper = Some(Box::new(move |id, frame| {
+            if *responses.borrow_mut().entry(id).and_modify(|count| *count += 1).or_default() > RESPONSES_MAX {
+                frame.clear();
+            }
+        }));
     }
 
     /// Keeps the first finding of each check on each node.
@@ -126,6 +142,9 @@ impl Judge {
     }
 
     fn observe(&mut self, rig: &Rig) {
+        for (id, _) in self.responses.take().into_iter().filter(|(_, count)| *count > RESPONSES_MAX) {
+            self.report(Check::BusyLoop, id, "sends requests without a pause".into());
+        }
         for (id, node) in running(rig) {
             let (status, image) = (node.status(), node.image());
             if status.active_controller && !self.is_complete(image) {

@@ -91,13 +91,6 @@ impl Case {
         self.faults.iter().filter(|(role, fault)| role.is_voter() && holds(*fault)).count()
     }
 
-    /// An open bug aborts these cases, so they do not run. A node that has lost the voter set and remembers the present leader
-    /// stays unattached, and fetches without a pause.
-    fn hits_fetch_loop(&self) -> bool {
-        let loses_voters = self.faults.iter().any(|(_, fault)| fault.damages_snapshot());
-        self.quorum.is_dynamic() && self.shape == LogShape::Trimmed && self.schedule == Schedule::Running && loses_voters
-    }
-
     /// Whether the voters that have lost no records are a majority.
     fn has_intact_majority(&self) -> bool {
         2 * self.voters_with(|fault| fault.loses_records(self.shape)) < self.quorum.voters().len()
@@ -138,9 +131,7 @@ pub fn run(cases: &mut Cases<'_>) {
                     let drawn = Stop::ALL[rng.usize(..Stop::ALL.len())];
                     for stop in Stop::ALL.into_iter().filter(|stop| faults.len() == 1 || *stop == drawn) {
                         let case = Case { quorum, shape, faults: faults.clone(), schedule, stop };
-                        if !case.hits_fetch_loop() {
-                            cases(&case.to_string(), &|| limits::check(&case, fixture.run(&case)));
-                        }
+                        cases(&case.to_string(), &|| limits::check(&case, fixture.run(&case)));
                     }
                 }
             }
