@@ -52,6 +52,11 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--crash-points"])?;
             simulate(root, &["--histories", "500"])
         }),
+        Stage::new("quorum faults", |root| {
+            simulate(root, &["--quorum-faults", "--case", "limit"])?;
+            simulate(root, &["--quorum-faults", "--one-in", "40"])
+        }),
+        Stage::new("all quorum faults", |root| simulate(root, &["--quorum-faults"])).long(),
         Stage::new("whole damage matrix", |root| simulate(root, &["--damage-matrix"])).long(),
         Stage::new("all damage pairs", |root| simulate(root, &["--damage-pairs"])).long(),
         Stage::new("macos check", platforms::macos_check),

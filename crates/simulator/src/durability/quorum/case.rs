@@ -85,7 +85,7 @@ impl Fixture {
                 rig.write_initial_voters(*id);
             }
         }
-        judge.on_damage(&mut rig, victims.keys().copied().collect());
+        judge.on_damage(&mut rig, victims.clone());
 
         if let Some(lagging) = lagging {
             victims.keys().chain([&lagging]).for_each(|id| rig.start(*id));

@@ -53,15 +53,15 @@ impl Fault {
         matches!(self, Fault::NewDisk | Fault::NoDirectory)
     }
 
-    pub fn damages_snapshot(self) -> bool {
-        matches!(self, Fault::CutSnapshot | Fault::FlippedSnapshot | Fault::NoSnapshot)
+    pub fn damages_only_log_end(self) -> bool {
+        matches!(self, Fault::FlippedLastBatch | Fault::CutInBatch | Fault::CutAtBatch)
     }
 
     /// Whether the node needs another node's copy afterwards.
     pub fn loses_records(self, shape: LogShape) -> bool {
         match self {
             Fault::NoQuorumState | Fault::FlippedFirstBatch => false,
-            _ if self.damages_snapshot() => shape == LogShape::Trimmed,
+            Fault::CutSnapshot | Fault::FlippedSnapshot | Fault::NoSnapshot => shape == LogShape::Trimmed,
             _ => true,
         }
     }

@@ -1,7 +1,7 @@
 //! The checkers of the quorum faults.
 
 use std::cell::RefCell;
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 use std::rc::Rc;
 use std::sync::Arc;
@@ -29,7 +29,7 @@ const RESPONSES_MAX: u32 = 500;
 const DOCUMENTED_STOPS: [&str; 2] =
     ["No other voter has these records", "but this node has committed records up to offset"];
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Check {
     /// Every active controller has the committed topics and settings.
     Committed,
@@ -41,18 +41,21 @@ pub enum Check {
     Records,
     /// No broker renames a log to `-stray`.
     Strays,
-    /// The cluster heals while a majority of the voters is intact. Otherwise nodes stop only for a documented reason.
-    Liveness,
+    /// The cluster heals, and no node stops, while a majority of the voters is intact.
+    Stalled,
+    /// A healed cluster serves its clients, and a node stops only for a documented reason.
+    Service,
     /// No node repeats a request without a pause.
     BusyLoop,
 }
 
-#[derive(Debug)]
 pub struct Finding {
     pub check: Check,
-    pub node: i32,
-    /// The case has damaged this node.
-    pub is_victim: bool,
+    /// This is `None` for a finding about the whole cluster.
+    node: Option<i32>,
+    pub fault: Option<Fault>,
+    /// The node's disk had the committed metadata after the damage.
+    pub has_copy: bool,
     pub what: String,
 }
 
@@ -69,7 +72,7 @@ pub struct Judge {
     checked: BTreeMap<i32, (i64, i64)>,
     /// The number of responses that each node has received in this step.
     responses: Rc<RefCell<BTreeMap<i32, u32>>>,
-    victims: BTreeSet<i32>,
+    victims: BTreeMap<i32, Fault>,
     /// The nodes whose disks had the committed metadata after the damage.
     holders: Vec<i32>,
     findings: Vec<Finding>,
@@ -96,7 +99,7 @@ impl Judge {
             images: BTreeMap::new(),
             checked: BTreeMap::new(),
             responses: Rc::default(),
-            victims: BTreeSet::new(),
+            victims: BTreeMap::new(),
             holders: Vec::new(),
             findings: Vec::new(),
         };
@@ -104,7 +107,7 @@ impl Judge {
         judge
     }
 
-    pub fn on_damage(&mut self, rig: &mut Rig, victims: BTreeSet<i32>) {
+    pub fn on_damage(&mut self, rig: &mut Rig, victims: BTreeMap<i32, Fault>) {
         self.victims = victims;
         self.holders = rig.cluster.members.keys().copied().filter(|id| self.is_on_disk(rig, *id)).collect();
         self.checked.clear();
@@ -118,9 +121,13 @@ impl Judge {
     }
 
     /// Keeps the first finding of each check on each node.
-    fn report(&mut self, check: Check, node: i32, what: String) {
+    fn report(&mut self, check: Check, node: impl Into<Option<i32>>, what: String) {
+        let node = node.into();
         if !self.findings.iter().any(|finding| (finding.check, finding.node) == (check, node)) {
-            self.findings.push(Finding { check, node, is_victim: self.victims.contains(&node), what });
+            let fault = node.and_then(|id| self.victims.get(&id).copied());
+            let has_copy = node.is_some_and(|id| self.holders.contains(&id));
+            let what = node.map_or(String::new(), |id| format!("node {id} ")) + &what;
+            self.findings.push(Finding { check, node, fault, has_copy, what });
         }
     }
 
@@ -157,7 +164,9 @@ impl Judge {
             }
             let mut violations = Violations::default();
             self.batches.check(&status, &rig.disk(id), METADATA_LOG, &mut violations);
-            violations.iter().for_each(|violation| self.report(Check::History, id, violation.to_string()));
+            if !violations.is_empty() {
+                self.report(Check::History, id, "has another batch at a committed offset".into());
+            }
             if offset >= 0 && self.images.entry(offset).or_insert_with(|| image.clone()) != image {
                 self.report(Check::History, id, format!("has another image at offset {offset}"));
             }
@@ -186,11 +195,13 @@ impl Judge {
         if is_healed {
             self.check_service(rig, case);
         } else if case.has_intact_majority() {
-            self.report(Check::Liveness, 0, format!("the cluster does not heal; {}", describe(rig)));
+            self.report(Check::Stalled, None, format!("the cluster does not heal; {}", describe(rig)));
         }
         for (id, reason) in rig.cluster.fatal.clone().into_iter().flatten() {
-            if case.has_intact_majority() || !DOCUMENTED_STOPS.iter().any(|known| reason.contains(known)) {
-                self.report(Check::Liveness, id, format!("has stopped: {reason}"));
+            if !DOCUMENTED_STOPS.iter().any(|known| reason.contains(known)) {
+                self.report(Check::Service, id, format!("has stopped: {reason}"));
+            } else if case.has_intact_majority() {
+                self.report(Check::Stalled, id, format!("has stopped: {reason}"));
             }
         }
         self.check_disks(rig);
@@ -200,7 +211,7 @@ impl Judge {
     /// A healed cluster serves every record and commits a change. It also survives the loss of its active controller.
     fn check_service(&mut self, rig: &mut Rig, case: &Case) {
         if let Err(problem) = self.ledger.check_all_served(rig) {
-            self.report(Check::Liveness, 0, problem);
+            self.report(Check::Service, None, problem);
         }
         // A dynamic quorum does not count a voter with a new directory id until an operator has added it.
         let has_lost_voter = case.quorum.is_dynamic() && case.voters_with(|fault| fault == Fault::NewDisk) > 0;
@@ -210,7 +221,7 @@ impl Judge {
         }
         rig.create("new", &[1, 2], &[]);
         if !self.watch(rig, HEAL_MS, |_, rig| running(rig).all(|(_, node)| node.image().topic("new").is_some())) {
-            self.report(Check::Liveness, 0, "a new topic does not reach every node".into());
+            self.report(Check::Service, None, "a new topic does not reach every node".into());
         }
     }
 

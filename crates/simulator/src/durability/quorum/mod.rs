@@ -131,7 +131,11 @@ pub fn run(cases: &mut Cases<'_>) {
                     let drawn = Stop::ALL[rng.usize(..Stop::ALL.len())];
                     for stop in Stop::ALL.into_iter().filter(|stop| faults.len() == 1 || *stop == drawn) {
                         let case = Case { quorum, shape, faults: faults.clone(), schedule, stop };
-                        cases(&case.to_string(), &|| limits::check(&case, fixture.run(&case)));
+                        let name = case.to_string();
+                        cases(&name, &|| limits::check(&case, fixture.run(&case)));
+                        if let Some((_, checks)) = limits::EXAMPLES.iter().find(|(example, _)| *example == name) {
+                            cases(&format!("limit {name}"), &|| limits::check_example(checks, &fixture.run(&case)));
+                        }
                     }
                 }
             }
