@@ -352,7 +352,12 @@ impl World {
         for host in self.hosts.values() {
             let Some(node) = &host.node else { continue };
             let status = node.status();
-            self.checkers.quorum.check(&status, &host.disk, "/data/__cluster_metadata-0", &mut self.checkers.violations);
+            self.checkers.quorum.check(
+                &status,
+                &host.disk,
+                "/data/__cluster_metadata-0",
+                &mut self.checkers.violations,
+            );
             if !self.checkers.scrub.has_flip(status.node_id) {
                 self.checkers.replicas.check(&status, &host.disk, &mut self.checkers.violations);
             }

@@ -12,9 +12,9 @@ use protocol::messages::MetadataRecord;
 use raft::MetadataCopy;
 use storage::DiskRef;
 
+use super::Case;
 use super::case::LATE_TOPIC;
 use super::faults::Fault;
-use super::Case;
 use crate::checkers::Violations;
 use crate::checkers::quorum::QuorumRecords;
 use crate::durability::ledger::{Ledger, RecordIds, describe, in_file};
@@ -126,7 +126,7 @@ impl Judge {
         if !self.findings.iter().any(|finding| (finding.check, finding.node) == (check, node)) {
             let fault = node.and_then(|id| self.victims.get(&id).copied());
             let has_copy = node.is_some_and(|id| self.holders.contains(&id));
-            let what = node.map_or(String::new(), |id| format!("node {id} ")) + &what;
+            let what = node.map_or("the cluster ".into(), |id| format!("node {id} ")) + &what;
             self.findings.push(Finding { check, node, fault, has_copy, what });
         }
     }
@@ -162,13 +162,15 @@ impl Judge {
             if self.checked.insert(id, position) == Some(position) {
                 continue;
             }
+            // A complete controller that comes after a fork has the right history, although the judge saw the other one first.
+            let culprit = (!status.active_controller || !self.is_complete(image)).then_some(id);
             let mut violations = Violations::default();
             self.batches.check(&status, &rig.disk(id), METADATA_LOG, &mut violations);
             if !violations.is_empty() {
-                self.report(Check::History, id, "has another batch at a committed offset".into());
+                self.report(Check::History, culprit, "has another batch at a committed offset".into());
             }
             if offset >= 0 && self.images.entry(offset).or_insert_with(|| image.clone()) != image {
-                self.report(Check::History, id, format!("has another image at offset {offset}"));
+                self.report(Check::History, culprit, format!("has another image at offset {offset}"));
             }
         }
     }
@@ -195,7 +197,7 @@ impl Judge {
         if is_healed {
             self.check_service(rig, case);
         } else if case.has_intact_majority() {
-            self.report(Check::Stalled, None, format!("the cluster does not heal; {}", describe(rig)));
+            self.report(Check::Stalled, None, format!("does not heal; {}", describe(rig)));
         }
         for (id, reason) in rig.cluster.fatal.clone().into_iter().flatten() {
             if !DOCUMENTED_STOPS.iter().any(|known| reason.contains(known)) {
@@ -211,7 +213,7 @@ impl Judge {
     /// A healed cluster serves every record and commits a change. It also survives the loss of its active controller.
     fn check_service(&mut self, rig: &mut Rig, case: &Case) {
         if let Err(problem) = self.ledger.check_all_served(rig) {
-            self.report(Check::Service, None, problem);
+            self.report(Check::Service, None, format!("fails its readers: {problem}"));
         }
         // A dynamic quorum does not count a voter with a new directory id until an operator has added it.
         let has_lost_voter = case.quorum.is_dynamic() && case.voters_with(|fault| fault == Fault::NewDisk) > 0;
@@ -221,7 +223,7 @@ impl Judge {
         }
         rig.create("new", &[1, 2], &[]);
         if !self.watch(rig, HEAL_MS, |_, rig| running(rig).all(|(_, node)| node.image().topic("new").is_some())) {
-            self.report(Check::Service, None, "a new topic does not reach every node".into());
+            self.report(Check::Service, None, "does not bring a new topic to every node".into());
         }
     }
 

@@ -27,8 +27,11 @@ pub const EXAMPLES: [(&str, &[Check]); 4] = [
 
 impl Limit {
     fn applies_to(self, case: &Case) -> bool {
+        // In a clean restart, the voter that stops first misses the records with which the others shut down.
+        let has_lag =
+            case.schedule == Schedule::Lagging || (case.schedule, case.stop) == (Schedule::Restart, Stop::Clean);
         // One of three voters that forgets does harm only together with a second that lacks the records.
-        let lacks_majority = case.schedule == Schedule::Lagging || !case.has_intact_majority();
+        let lacks_majority = has_lag || !case.has_intact_majority();
         let is_empty = |role: Role| case.faults.iter().any(|(of, fault)| *of == role && fault.empties_directory());
         match self {
             Limit::RestoredVoter => lacks_majority && case.voters_with(|fault| fault == Fault::OlderCopy) > 0,
@@ -48,7 +51,8 @@ impl Limit {
 /// Whether the finding is a known consequence of controllers that have lost metadata.
 fn is_consequence(case: &Case, finding: &Finding) -> bool {
     // `zwirn-committed` and a broker's copy are not synced, so no node may know afterwards what was committed.
-    let has_lost_power = case.stop == Stop::PowerLoss && (case.schedule != Schedule::Running || finding.fault.is_some());
+    let has_lost_power =
+        case.stop == Stop::PowerLoss && (case.schedule != Schedule::Running || finding.fault.is_some());
     // A node with an intact copy stops and changes nothing.
     let may_follow = has_lost_power || !finding.has_copy || finding.fault.is_some_and(|f| f.loses_records(case.shape));
     match finding.check {
