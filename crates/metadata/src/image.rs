@@ -288,7 +288,7 @@ impl MetadataImage {
 
     /// While this holds, no restored partition gets a leader and no broker deletes records.
     pub fn is_restoring(&self) -> bool {
-        self.config(&ConfigResource::all_brokers(), RESTORE_KEY).is_some()
+        self.config(&ConfigResource::all_brokers(), RESTORE_KEY) == Some("true")
     }
 
     pub fn topic(&self, name: &str) -> Option<&Topic> {

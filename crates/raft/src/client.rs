@@ -104,6 +104,8 @@ impl Quorum {
     /// should process the rest.
     fn handle_common(&mut self, status: ResponseStatus, now: Now) -> Option<PeerAction> {
         let ResponseStatus { error, leader, epoch, endpoints } = status;
+        // A node that has led had records, even if its directory is empty now.
+        self.guards.has_seen_history |= leader == Some(self.cfg.node_id);
         let stale_request = matches!(error, ErrorCode::FencedLeaderEpoch | ErrorCode::NotLeaderOrFollower);
         // DIFFERS: a quorum member backs off after a response that told it nothing new, or that came from a different
         // voter than it addressed. Kafka retries at once, as fast as the network allows.

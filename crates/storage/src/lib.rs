@@ -57,8 +57,8 @@ pub use flush::FlushWork;
 pub use leader_start::LeaderStart;
 pub use log::{AppendError, AppendInfo, AppendOrigin, Log, OutOfRange, ReadPlan, StorageError, TimestampOffset};
 pub use log_dir::{
-    Checkpoints, DirError, DirKind, LogDir, META_PROPERTIES, MetaProperties, future_dir, logs_in, parse_partition_dir,
-    partition_dir,
+    Checkpoints, DirError, DirKind, LogDir, META_PROPERTIES, MetaProperties, RETENTION_FILE, UNCONFIRMED_LINE,
+    future_dir, logs_in, parse_partition_dir, partition_dir,
 };
 pub use new_logs::{NewLog, NewLogs};
 pub use payload::Payload;

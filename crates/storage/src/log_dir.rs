@@ -14,6 +14,10 @@ use crate::disposal::SideFiles;
 use crate::recovery::Evidence;
 use crate::witness::{BootNote, LogEnd, LogKey, Witness};
 
+/// The file in which a broker keeps its topics' retention settings. Apache Kafka ignores it.
+pub const RETENTION_FILE: &str = "zwirn-retention";
+/// This line of that file says that the broker has lost its metadata, and has not reviewed the settings since.
+pub const UNCONFIRMED_LINE: &str = "unconfirmed";
 const LOCK: &str = ".lock";
 pub const META_PROPERTIES: &str = "meta.properties";
 const CLEAN_SHUTDOWN: &str = ".kafka_cleanshutdown";

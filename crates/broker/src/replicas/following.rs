@@ -28,9 +28,11 @@ fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
 }
 
 impl Replicas {
-    /// Returns the tagged fields that explain a log start.
-    pub fn log_start_tags(&self, key: PartitionKey) -> UnknownTags {
-        let start = self.get(key).and_then(|partition| partition.log().start_as_leader());
+    /// Returns the tagged fields that explain a log start. If delete-records alone explains it, only a tool needs them.
+    pub fn log_start_tags(&self, key: PartitionKey, is_for_tool: bool) -> UnknownTags {
+        let start = self.get(key).map(|partition| partition.log()).and_then(|log| {
+            log.start_as_leader().or(is_for_tool.then(|| LeaderStart::requested(log.log_start_offset())))
+        });
         start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
     }
 

@@ -81,7 +81,7 @@ fn topic_name<'a>(entry: &'a Entry, world: &World<'a>) -> &'a str {
     world.image.topics.get(&entry.topic_id).map_or(&entry.topic, |topic| &topic.name)
 }
 
-fn is_topic_deleted(entry: &Entry, world: &World<'_>) -> bool {
+fn is_topic_unknown(entry: &Entry, world: &World<'_>) -> bool {
     !entry.topic_id.is_zero() && !world.image.topics.contains_key(&entry.topic_id)
 }
 
@@ -152,7 +152,7 @@ impl Replicas {
     /// The entries that clients may ask for, starting at an id. Those of a deleted topic disappear at once, because the
     /// ACLs for its name may already belong to a new topic.
     pub fn quarantined<'a>(&'a self, from_id: i64, world: &'a World<'a>) -> impl Iterator<Item = EntryInfo> {
-        self.ledger(from_id).filter(|(_, entry)| !is_topic_deleted(entry, world)).map(|(id, entry)| EntryInfo {
+        self.ledger(from_id).filter(|(_, entry)| !is_topic_unknown(entry, world)).map(|(id, entry)| EntryInfo {
             id,
             broker: world.config.node_id,
             topic: topic_name(entry, world).to_owned(),
@@ -243,7 +243,8 @@ impl Replicas {
 
     /// `retentions` caches each topic's `retention.ms`, or −1 if its records do not expire.
     fn expiry(&self, entry: &Entry, retentions: &mut BTreeMap<Uuid, i64>, world: &World<'_>) -> Option<Deletion> {
-        if is_topic_deleted(entry, world) {
+        // A restore may still adopt a topic that the metadata lacks.
+        if is_topic_unknown(entry, world) && !world.image.is_restoring() {
             return Some(Deletion::TopicDeleted);
         }
         let (topic_id, _) = partition_key(entry, world);

@@ -132,7 +132,8 @@ impl Replicas {
         let is_follower = matches!(wait.reader, Reader::Follower { .. });
         let requested_start = replica.partition.log().requested_start().filter(|_| is_follower).unwrap_or(-1);
         let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
-        let tags = if requested_start >= 0 && is_news { self.log_start_tags(key) } else { UnknownTags::default() };
+        let tags =
+            if requested_start >= 0 && is_news { self.log_start_tags(key, false) } else { UnknownTags::default() };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
     }
 

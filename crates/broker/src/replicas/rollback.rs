@@ -13,16 +13,14 @@ use metadata::MetadataDelta;
 use metadata::config::TopicConfig;
 use metadata::controller::{LogInventory, LogSummary};
 use protocol::wire::Uuid;
+use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
 
 use super::{Replicas, World};
 use crate::settings;
 
-/// A line has a topic id, the four fields of [`Retention`], and [`HELD`] if that applies. Apache Kafka ignores the file.
-const FILE: &str = "zwirn-retention";
 const FILE_BYTES_MAX: usize = 64 << 20;
+/// A line of the file has a topic id, the four fields of [`Retention`], and this word if it applies.
 const HELD: &str = "held";
-/// This line says that the broker has lost its metadata, and has not registered since.
-const UNCONFIRMED: &str = "unconfirmed";
 
 /// The settings that delete a topic's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -85,7 +83,7 @@ impl Replicas {
     /// Call this once the logs are loaded.
     pub fn load_retention(&mut self, has_metadata: bool, world: &World<'_>) {
         let paths: Vec<PathBuf> =
-            self.online_dirs(world.config).map(|index| self.log_dirs[index].path.join(FILE)).collect();
+            self.online_dirs(world.config).map(|index| self.log_dirs[index].path.join(RETENTION_FILE)).collect();
         let read = |path: &Path| {
             String::from_utf8_lossy(&self.disk.read_head(path, FILE_BYTES_MAX).unwrap_or_default()).into_owned()
         };
@@ -95,7 +93,7 @@ impl Replicas {
         self.rollback.held =
             stored().filter_map(|(topic, retention, is_held)| is_held.then_some((topic, retention))).collect();
         self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
-        let is_marked = lines().any(|line| line == UNCONFIRMED);
+        let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
         if self.unclaimed.is_empty() || (has_metadata && !is_marked) {
             return;
         }
@@ -105,7 +103,7 @@ impl Replicas {
         self.rollback.has_lost_metadata = true;
         for (path, text) in paths.iter().zip(&texts).filter(|_| !is_marked) {
             // A disk that cannot take this change reports that with its next write.
-            let _ = self.disk.write_atomically(path, format!("{UNCONFIRMED}\n{text}").as_bytes());
+            let _ = self.disk.write_atomically(path, format!("{UNCONFIRMED_LINE}\n{text}").as_bytes());
         }
     }
 
@@ -163,6 +161,6 @@ impl Replicas {
             let _ =
                 writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", if is_held { HELD } else { "applied" });
         }
-        Some((self.log_dirs[dir].path.join(FILE), text.into_bytes()))
+        Some((self.log_dirs[dir].path.join(RETENTION_FILE), text.into_bytes()))
     }
 }

@@ -14,7 +14,7 @@ use super::{
     ApiError, Controller, ControllerResult, MIN_INSYNC_REPLICAS, RECORDS_MAX_PER_OPERATION, Record, outcome, own,
 };
 use crate::config::{self, DynamicConfigs};
-use crate::image::{ConfigResource, MetadataImage};
+use crate::image::{ConfigResource, MetadataImage, RESTORE_KEY};
 
 const CORDONED_LOG_DIRS: &str = "cordoned.log.dirs";
 const VALUE_CHARS_MAX: usize = i16::MAX as usize;
@@ -85,7 +85,8 @@ impl Controller {
                     resource.configs.iter().map(|c| (c.name.to_string(), c.value.as_deref().map(str::to_owned)));
                 let mut changes: Vec<Change> = named.collect();
                 let present = self.image.configs.get(&target).into_iter().flat_map(|entries| entries.keys());
-                let missing = present.filter(|key| !resource.configs.iter().any(|c| c.name == **key));
+                let missing =
+                    present.filter(|key| *key != RESTORE_KEY && !resource.configs.iter().any(|c| c.name == **key));
                 let missing: Vec<Change> = missing.map(|key| (key.clone(), None)).collect();
                 changes.extend(missing);
                 self.config_records(&target, changes, forwarded, &mut records)

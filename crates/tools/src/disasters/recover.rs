@@ -14,7 +14,7 @@ use protocol::messages::MetadataRecord;
 use protocol::time::Now;
 use raft::{Endpoint, Endpoints, KRaftVersions, METADATA_TOPIC, MetadataCopy, OffsetAndEpoch, ReplicaKey, Voter};
 use storage::real::RealDisk;
-use storage::{Disk, DiskRef, LogDir, MetaProperties, partition_dir};
+use storage::{Disk, DiskRef, LogDir, MetaProperties, RETENTION_FILE, UNCONFIRMED_LINE, partition_dir};
 
 use crate::argparse::Parsed;
 use crate::client::ANSWER_BYTES_MAX;
@@ -58,6 +58,9 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         copies.iter().map(|(_, copy)| copy.committed).max().unwrap_or(0),
         terminal,
     );
+    if !is_restore {
+        terminal.line("Pass the copy of every broker. One that is left out may have led since, and would lose its newest records to the quarantine.");
+    }
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
     let earlier = earlier.filter(|earlier| earlier.has_log);
@@ -68,6 +71,13 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
         return Ok(());
+    }
+    if is_restore && config.roles.broker {
+        // The broker would take the restored snapshot for its own copy, and would not report its logs.
+        for path in config.log_dirs.iter().filter(|dir| dir.is_dir()).map(|dir| dir.join(RETENTION_FILE)) {
+            let text = [UNCONFIRMED_LINE.as_bytes(), b"\n", &fs::read(&path).unwrap_or_default()].concat();
+            disk.write_atomically(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;
+        }
     }
     let id = newest.successor(earlier.map(|earlier| earlier.end).unwrap_or_default());
     let old = install(&disk, &own, &config, (newest, id), image)
