@@ -11,6 +11,7 @@ use protocol::time::Now;
 use protocol::wire::UnknownTags;
 
 use crate::effect::Request;
+use crate::election::ElectionState;
 use crate::memory::Gap;
 use crate::quorum::Quorum;
 use crate::requests;
@@ -20,6 +21,8 @@ const COMPLAINT_PERIOD_MS: i64 = 60_000;
 /// The first complaint comes after this time without a leader.
 const FIRST_COMPLAINT_MS: i64 = 15_000;
 
+/// A voter that has lost `quorum-state` continues this many epochs behind its log.
+const FORGOTTEN_EPOCHS: i32 = 100;
 /// A response has the offset at which the latest recovery has started its sender's quorum.
 const RECOVERY_TAG: u32 = 0x5a57;
 pub(crate) const SUPERSEDED: &str = "the quorum was recovered without this controller, which must not form a second one with other old voters. Run `zwirn metadata recover` here too, or move __cluster_metadata-0 away; see docs/disasters.md";
@@ -72,6 +75,18 @@ impl Quorum {
             }
             Some(Gap::Empty) => self.is_only_voter() || (self.log.end().offset == 0 && !self.guards.has_seen_history),
             Some(Gap::Damage) => false,
+        }
+    }
+
+    /// The election state of a node that has no `quorum-state`.
+    // DIFFERS: a Kafka voter then continues in its log's epoch, and can vote twice in a later one. Here it skips those epochs.
+    pub(crate) fn state_without_file(&self) -> ElectionState {
+        let has_run = self.log.end().offset > self.recovered_start();
+        match has_run && self.may_stand() && !self.is_only_voter() {
+            true => {
+                ElectionState { epoch: self.log.last_epoch().saturating_add(FORGOTTEN_EPOCHS), ..Default::default() }
+            }
+            false => ElectionState::default(),
         }
     }
 

@@ -145,7 +145,7 @@ impl Quorum {
             failed: None,
             cfg,
         };
-        quorum.take_first_role(election.unwrap_or_default(), now);
+        quorum.take_first_role(election.unwrap_or_else(|| quorum.state_without_file()), now);
         quorum.turn(now);
         Ok(quorum)
     }
