@@ -62,7 +62,9 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("truncate-to-high-watermark", 20, |m| m.replication.truncate_to_high_watermark = true)
         .reported_by(LOST_RECORDS)
         .ignoring(&[Checker::Blocking]),
+    // The checkers of other workloads notice lost records too, and may come first.
     Mutation::new("join-isr-without-catching-up", 120, |m| m.replication.join_isr_without_catching_up = true)
+        .in_runs(|plan| plan.extra == Extra::None)
         .reported_by(LOST_RECORDS),
     // The follower never rejoins the ISR. A drill waits for that itself.
     Mutation::new("ignore-divergence", 40, |m| m.replication.ignore_divergence = true)
