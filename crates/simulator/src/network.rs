@@ -156,6 +156,12 @@ impl Network {
         is_dropped
     }
 
+    /// Whether a connection between this host and another node waits for a retransmission. That can outlast the loss by seconds.
+    pub fn awaits_retransmission(&self, id: Machine, now_ms: i64) -> bool {
+        let mut pipes = self.pipes.values().filter(|pipe| pipe.losses.iter().any(|(_, resend_ms)| now_ms < *resend_ms));
+        pipes.any(|pipe| pipe.machines.contains(&id) && !pipe.machines.contains(&CLIENTS))
+    }
+
     fn is_cut(&self, a: Machine, b: Machine) -> bool {
         self.cut.contains(&(a.min(b), a.max(b)))
     }

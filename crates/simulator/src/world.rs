@@ -286,6 +286,8 @@ impl World {
             if self.net.is_impaired(*id) || hangs || host.node.is_none() {
                 self.checkers.evacuations.on_impaired(*id, self.now.mono_ms);
                 self.checkers.acls.on_impaired(*id, self.now.mono_ms);
+            } else if self.checkers.acls.is_enabled() && self.net.awaits_retransmission(*id, self.now.mono_ms) {
+                self.checkers.acls.on_impaired(*id, self.now.mono_ms);
             }
         }
     }
