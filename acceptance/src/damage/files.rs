@@ -140,6 +140,12 @@ impl Injector<'_> {
         Ok(Some(String::new()))
     }
 
+    /// Whether the backup has another topic in this file's directory.
+    fn was_recreated(&self, file: &Path) -> bool {
+        let topic_id = |dir: &Path| fs::read(dir.join(file).with_file_name("partition.metadata")).ok();
+        topic_id(self.backup) != topic_id(self.log_dir)
+    }
+
     fn rewrite(&mut self, kind: Kind, path: &Path, donor: &Path) -> io::Result<Option<String>> {
         let before = fs::read(self.log_dir.join(path))?;
         // Indexes are preallocated with zeros.
@@ -163,6 +169,8 @@ impl Injector<'_> {
                 Some(bytes)
             }
             Kind::ZeroFilled => Some(vec![0; before.len()]),
+            // A deleted namesake's segment has fitting offsets and epochs, and looks intact (a limit in docs/guarantees.md).
+            Kind::Older if path.extension().is_some_and(|e| e == "log") && self.was_recreated(path) => None,
             Kind::Older => fs::read(self.backup.join(path)).ok(),
             Kind::Foreign => {
                 let candidates = files_by_kind(donor).remove(&file_kind(path)).unwrap_or_default();
