@@ -53,7 +53,15 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--histories", "500"])
         }),
         Stage::new("quorum faults", |root| {
-            simulate(root, &["--quorum-faults", "--case", "limit"])?;
+            // The sample below can miss these: the examples of the limits, a double vote, a lagging voter's election and a busy loop.
+            for case in [
+                "limit",
+                "Static3 Whole Leader:NoQuorumState Lagging",
+                "Static3 Whole Leader:NoDirectory+Follower:NewDisk Lagging Kill:",
+                "Dynamic1 Trimmed Broker:CutSnapshot Running Kill:",
+            ] {
+                simulate(root, &["--quorum-faults", "--case", case])?;
+            }
             simulate(root, &["--quorum-faults", "--one-in", "40"])
         }),
         Stage::new("all quorum faults", |root| simulate(root, &["--quorum-faults"])).long(),
