@@ -39,6 +39,8 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     let files = |cluster: &Cluster, id: i32| files_under(&cluster.node(id).log_dir, ".records").len();
     wait_until(SOON, "the purged file to go", || expect(files(&cluster, 2) == 0, || "it exists".to_owned()))?;
 
+    protect_compacted_keys(&operator, &mut cluster)?;
+
     cluster.stop(3, SOON)?;
     operator.list_warns("Broker 3 could not be asked")?;
     let properties = cluster.node(3).properties.to_string_lossy().into_owned();
@@ -119,4 +121,23 @@ fn recover_records(operator: &Operator<'_>, cluster: &Cluster) -> Result<(), Str
                    --formatter-property print.key=true --formatter-property print.headers=true";
     let origin = "h:2,zwirn.quarantine.topic:orders,zwirn.quarantine.partition:0,zwirn.quarantine.offset:2,";
     operator.run(consume)?.has(origin)?.has("\tk1\tfirst")?.has("\tk2\tsecond").map(drop)
+}
+
+/// Broker 3's entry becomes a `damaged` one, whose values a cleaner may have dropped.
+fn protect_compacted_keys(operator: &Operator<'_>, cluster: &mut Cluster) -> Result<(), String> {
+    cluster.stop(3, SOON)?;
+    for file in files_under(&cluster.node(3).log_dir, ".records") {
+        let renamed = file.to_string_lossy().replace(".lost-by-leader.", ".damaged.");
+        std::fs::rename(file, renamed).map_err(|error| error.to_string())?;
+    }
+    cluster.start_node(3)?;
+    cluster.wait_for_isr("orders", 3, SOON)?;
+    let replay = "quarantine replay --topic orders --to-topic orders --dry-run";
+    operator.run(replay)?.has("Would replay 2 records")?;
+    operator.run("configs --alter --topic orders --add-config cleanup.policy=compact")?;
+    wait_until(SOON, "a refusal", || {
+        let output = operator.env.line(&format!("{replay} --bootstrap-server {}", operator.server))?.code_is(1)?;
+        expect(output.stderr.contains("orders is compacted"), || output.complaint("the refusal should name the reason"))
+    })?;
+    operator.run_with(replay, &["--overwrite-keys"], "")?.has("Would replay 2 records").map(drop)
 }

@@ -250,6 +250,7 @@ impl Replicas {
     pub(super) fn set_log_aside(&mut self, log: Log, reason: &str) {
         self.forget_log(&log);
         log.save_start_for_adoption();
+        self.quarantine.stray_topics.extend(log.topic_id());
         self.set_dir_aside(log.dir(), reason);
     }
 

@@ -3,7 +3,7 @@
 //! The directories are listed once, at the start. After that the node's thread only looks at memory; workers read and
 //! delete the files.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
@@ -13,7 +13,7 @@ use raft::METADATA_TOPIC;
 use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Entry, Reason};
-use storage::{Log, ReadWork};
+use storage::{Log, ReadWork, StrayLog};
 
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
@@ -36,6 +36,8 @@ pub(super) struct Ledger {
     reclaim_ms: BTreeMap<usize, i64>,
     /// A worker moves a log's kept segments here. It reads them in full, so only one runs at a time.
     is_moving_segments: bool,
+    /// The topics that have a stray log here. An adoption can bring them back, so their entries stay.
+    pub stray_topics: BTreeSet<Uuid>,
 }
 
 impl Ledger {
@@ -94,6 +96,10 @@ impl Replicas {
                 tracing::warn!(dir = %path.display(), %error, "the quarantine cannot be listed; its files stay untouched");
                 Vec::new()
             });
+            if !entries.is_empty() {
+                let strays = StrayLog::list(&self.disk, path).unwrap_or_default();
+                self.quarantine.stray_topics.extend(strays.iter().map(|stray| stray.topic_id));
+            }
             for entry in entries {
                 let is_new = entry.time_ms >= world.now.wall_ms;
                 self.add_to_ledger(entry, is_new, world);
@@ -215,6 +221,7 @@ impl Replicas {
     /// Deletes the entries without a topic id whose topic is being deleted. The upkeep finds all others by their id.
     pub(super) fn drop_quarantine_of_deleted_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         for topic in delta.topics_deleted.values() {
+            self.quarantine.stray_topics.remove(&topic.id);
             // The first delta replays history: the deleted topic may be a predecessor of the entry's topic.
             if !self.is_published && world.image.topic_ids.contains_key(&topic.name) {
                 continue;
@@ -243,8 +250,8 @@ impl Replicas {
 
     /// `retentions` caches each topic's `retention.ms`, or −1 if its records do not expire.
     fn expiry(&self, entry: &Entry, retentions: &mut BTreeMap<Uuid, i64>, world: &World<'_>) -> Option<Deletion> {
-        // A restore may still adopt a topic that the metadata lacks.
-        if is_topic_unknown(entry, world) && !world.image.is_restoring() {
+        let is_adoptable = world.image.is_restoring() || self.quarantine.stray_topics.contains(&entry.topic_id);
+        if is_topic_unknown(entry, world) && !is_adoptable {
             return Some(Deletion::TopicDeleted);
         }
         let (topic_id, _) = partition_key(entry, world);

@@ -67,6 +67,11 @@ pub(crate) const PROGRAM: Program = Program {
                 flag("dry-run", "", "Counts the records and writes nothing."),
                 flag("include-undecided", "", "Also writes records of transactions whose outcome is unknown."),
                 flag("include-present", "", "Also writes records that the partition still has."),
+                flag(
+                    "overwrite-keys",
+                    "",
+                    "Allows old values to replace newer ones in the compacted topic that they came from.",
+                ),
             ],
         ),
         command("purge", "Deletes the entries for good.", &[]),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
 use protocol::records::{BatchHeader, Record, Scratch};
+use storage::quarantine::Reason;
 
 use super::output::count;
 use super::remote::{Brokers, LivePartition};
@@ -13,7 +14,7 @@ use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_
 use super::{by_partition, deleted_ends, failure};
 use crate::argparse::Parsed;
 use crate::client::producer::{self, Config, Producer};
-use crate::client::{Client, ClientError, Topics};
+use crate::client::{Client, ClientError, Resource, Topics};
 use crate::console_producer::producer_config;
 use crate::props::Props;
 use crate::quorum::connect;
@@ -25,6 +26,7 @@ pub enum Skip {
     Duplicate,
     BelowLogStart,
     Present,
+    Expired,
     Aborted,
     Undecided,
 }
@@ -35,6 +37,7 @@ impl Skip {
             Skip::Duplicate => "that another entry holds too",
             Skip::BelowLogStart => "below the log start offset",
             Skip::Present => "that the partition still has (see --include-present)",
+            Skip::Expired => "of damaged entries that retention has passed (see --include-present)",
             Skip::Aborted => "of aborted transactions",
             Skip::Undecided => "of transactions whose outcome is unknown (see --include-undecided)",
         }
@@ -51,7 +54,12 @@ pub struct BatchFilter<'a> {
 }
 
 impl BatchFilter<'_> {
-    pub fn skip(&mut self, header: &BatchHeader) -> io::Result<Option<Skip>> {
+    pub fn skip(&mut self, entry: &EntryInfo, header: &BatchHeader) -> io::Result<Option<Skip>> {
+        // A repair has left most of such an entry's batches in the log, so consumers have probably had this one.
+        let is_passed = self.live.as_ref().is_some_and(|live| header.last_offset() < live.offsets.start);
+        if is_passed && entry.reason == Reason::Damaged.name() {
+            return Ok(Some(Skip::Expired));
+        }
         if !self.visited.insert(batch_id(header)) {
             return Ok(Some(Skip::Duplicate));
         }
@@ -88,6 +96,9 @@ pub fn run(
     let (source, target) = (parsed.get("topic").unwrap_or_default(), parsed.get("to-topic").unwrap_or_default());
     let mut client = connect(parsed)?;
     client.refresh("metadata", Topics::Named(&[source, target]), false).map_err(|error| error.to_string())?;
+    if source == target && !parsed.has("overwrite-keys") {
+        check_not_compacted(&mut client, source, entries)?;
+    }
     let partitions = |topic: &str| client.metadata.topics.get(topic).map_or(0, |topic| topic.partitions.len());
     let producer = Producer::new(client.settings.clone(), config(parsed)?);
     let mut replay = Replay {
@@ -103,6 +114,26 @@ pub fn run(
     let flushed = replay.collect_acks().map_err(|error| error.to_string());
     replay.report(terminal);
     result.and(flushed)
+}
+
+/// Entries of two reasons are copies of committed segments, whose values the cleaner may have dropped since.
+fn check_not_compacted(client: &mut Client, topic: &str, entries: &[EntryInfo]) -> Result<(), String> {
+    let reasons = [Reason::Damaged, Reason::ExpiredByLeader].map(Reason::name);
+    let Some(entry) = entries.iter().find(|entry| reasons.contains(&entry.reason.as_str())) else { return Ok(()) };
+    let state = match client.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() }) {
+        Ok(configs) => {
+            let policy = configs.into_iter().find(|config| config.name == "cleanup.policy").and_then(|c| c.value);
+            if policy.is_some_and(|policy| !policy.contains("compact")) {
+                return Ok(());
+            }
+            "is compacted".to_owned()
+        }
+        Err(error) => format!("may be compacted ({error})"),
+    };
+    Err(format!(
+        "{topic} {state}, and its {} entries can have keys that were changed or deleted since. Replay them to another topic, or pass --overwrite-keys",
+        entry.reason
+    ))
 }
 
 fn config(parsed: &Parsed) -> Result<Config, String> {
@@ -162,7 +193,7 @@ impl Replay<'_> {
                 self.damaged_bytes += batch.bytes.len() as u64;
                 continue;
             };
-            let (skip, state) = (filter.skip(&batch.header)?, filter.transactions.state(&batch.header)?);
+            let (skip, state) = (filter.skip(entry, &batch.header)?, filter.transactions.state(&batch.header)?);
             for record in records {
                 match (0..log_start).contains(&record.offset).then_some(Skip::BelowLogStart).or(skip) {
                     Some(skip) => *self.skipped.entry(skip).or_default() += 1,

@@ -58,7 +58,7 @@ impl Fixture {
             while let Some(piece) = reader.next_piece().unwrap() {
                 match piece {
                     Piece::Batch(batch) if !batch.header.is_control() => {
-                        skips.push(filter.skip(&batch.header).unwrap())
+                        skips.push(filter.skip(entry, &batch.header).unwrap())
                     }
                     _ => {}
                 }
