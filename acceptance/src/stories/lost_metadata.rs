@@ -37,6 +37,37 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     [true, false].into_iter().try_for_each(|keeps_recovered| site.miss_a_recovery(keeps_recovered))?;
     site.cluster.stop_all(SOON)?;
     site.cluster.done();
+    restore_combined_node_twice(env)
+}
+
+/// The second restore must not repeat the producer ids of the first, or the broker drops new records as duplicates.
+fn restore_combined_node_twice(env: &Env) -> Result<(), String> {
+    let mut cluster = Cluster::lay_out(env, "restored-twice", 1, &|plan| {
+        format!("process.roles=broker,controller\n{}{}", plan.combined_listeners(), plan.static_voters(1))
+    })?;
+    cluster.format(env, 1, &[])?;
+    cluster.start_node(1)?;
+    cluster.wait_for_brokers(1)?;
+    let (server, backup) = (format!("127.0.0.1:{}", cluster.node(1).port), cluster.dir.join("cluster.backup"));
+    let run = |line: &str, input: &str| {
+        env.zwirn_with_input(&line.split(' ').chain(["--bootstrap-server", &server]).collect::<Vec<_>>(), input)?.good()
+    };
+    run("topics --create --topic orders", "")?;
+    cluster.wait_until_served("orders")?;
+    run(&format!("metadata backup --output {}", backup.display()), "")?;
+    for count in 1..=2 {
+        cluster.stop(1, SOON)?;
+        fs::remove_dir_all(cluster.node(1).log_dir.join("__cluster_metadata-0")).map_err(|error| error.to_string())?;
+        let config = cluster.node(1).properties.display();
+        env.line(&format!("metadata restore --execute --config {config} --backup {}", backup.display()))?.good()?;
+        cluster.start_node(1)?;
+        cluster.wait_for_brokers(1)?;
+        run("metadata resume --execute", "")?;
+        run("console-producer --topic orders --sync", "a\n")?;
+        run("get-offsets --topic orders", "")?.stdout_is(&format!("orders:0:{count}\n"))?;
+    }
+    cluster.stop_all(SOON)?;
+    cluster.done();
     Ok(())
 }
 
@@ -143,6 +174,8 @@ impl Site<'_> {
         self.on_controller(&format!("restore --backup {}", path.display()))?.good()?.has("Nothing has changed")?;
         self.on_controller(&format!("restore --execute --backup {}", path.display()))?.good()?.has("Done.")?;
         self.start(&[1, 2, 3, 4])?;
+        // A client that asks for the topic does not take its name.
+        self.run("console-producer --topic later --sync --command-property max.block.ms=1000", "c\n")?;
         self.good("metadata resume")?.has("later")?.has("moved")?.has("Nothing has changed")?;
         self.good("metadata adopt --topic later")?
             .has("later-1: the logs on brokers 2,4")?
@@ -191,10 +224,13 @@ impl Site<'_> {
         self.check_orders()
     }
 
-    /// Broker 4 has a topic that the recovered metadata lacks.
+    /// Broker 4 has a topic that the recovered metadata lacks, and has led a partition whose ISR the other brokers' copies still show.
     fn miss_a_recovery(&mut self, keeps_recovered: bool) -> Result<(), String> {
-        let topic = format!("unknown-{keeps_recovered}");
-        self.stop(&[2, 3])?;
+        let (topic, shared) = (format!("unknown-{keeps_recovered}"), format!("shared-{keeps_recovered}"));
+        self.good(&format!("topics --create --topic {shared} --replica-assignment 2:3:4"))?;
+        self.write(&shared, "a\n")?;
+        [2, 3].into_iter().try_for_each(|id| self.cluster.kill(id))?;
+        self.write(&shared, "b\n")?;
         self.good(&format!("topics --create --topic {topic} --replica-assignment 4"))?;
         self.write(&topic, "a\n")?;
         self.stop(&[4, 1])?;
@@ -215,6 +251,8 @@ impl Site<'_> {
             self.start(&[2, 3])?;
         }
         self.has_records(&topic, "a\n")?;
+        self.cluster.wait_for_isr(&shared, 3, SOON)?;
+        self.has_records(&shared, "a\nb\n")?;
         self.check_orders()
     }
 

@@ -80,7 +80,12 @@ impl Node {
 
     pub(super) fn send_topic_creations(&mut self, now: Now) {
         for request in self.topic_creation.take_requests() {
-            let names = request.topics.iter().map(|topic| topic.name.to_string()).collect();
+            let names: Vec<String> = request.topics.iter().map(|topic| topic.name.to_string()).collect();
+            // A stray log may need the name. The client retries until the restore has ended.
+            if self.image.is_restoring() {
+                self.topic_creation.end(&names);
+                continue;
+            }
             self.send_to_controller(ControllerRequest::AutoCreate(names), Outgoing::new(request), now);
         }
     }

@@ -120,6 +120,9 @@ impl Controller {
         let mut wanted: BTreeMap<String, Option<String>> = BTreeMap::new();
         for (name, value) in changes {
             match &value {
+                Some(value) if name == RESTORE_KEY && after.get(&name) != Some(value) => {
+                    return invalid(format!("only `zwirn metadata restore` sets {name}"));
+                }
                 Some(value) if value.encode_utf16().count() > VALUE_CHARS_MAX => {
                     return invalid(format!("the value of {name} is longer than {VALUE_CHARS_MAX} characters"));
                 }

@@ -55,8 +55,16 @@ impl LogInventory {
 }
 
 impl Partition {
-    /// Makes the partition wait for the log ends of all replicas, in an epoch far beyond `log_epoch`. It ends a reassignment with
-    /// all replicas kept. `holders` become replicas, each with its directory.
+    /// Makes the partition wait for the log ends of all replicas, and ends a reassignment with all replicas kept. The caller raises
+    /// the epochs.
+    pub fn forget_leadership(&mut self) {
+        for list in [&mut self.isr, &mut self.elr, &mut self.last_known_elr, &mut self.adding, &mut self.removing] {
+            list.clear();
+        }
+        self.leader = NO_LEADER;
+    }
+
+    /// Does the same in an epoch far beyond `log_epoch`. `holders` become replicas, each with its directory.
     pub(super) fn await_recovery(&mut self, log_epoch: i32, holders: &[(i32, Uuid)]) {
         for (broker, directory) in holders {
             if !self.replicas.contains(broker) {
@@ -64,10 +72,7 @@ impl Partition {
                 self.directories.push(*directory);
             }
         }
-        for list in [&mut self.isr, &mut self.elr, &mut self.last_known_elr, &mut self.adding, &mut self.removing] {
-            list.clear();
-        }
-        self.leader = NO_LEADER;
+        self.forget_leadership();
         self.leader_epoch = self.leader_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
         self.partition_epoch = self.partition_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
     }

@@ -48,8 +48,17 @@ impl Cluster {
 
     /// Sends a heartbeat with a log end, or without one as Apache Kafka does. Returns the leader.
     fn report(&mut self, broker: i32, end: Option<(i32, i64)>) -> i32 {
+        self.report_with_start(broker, end, 0)
+    }
+
+    fn report_with_start(&mut self, broker: i32, end: Option<(i32, i64)>, deleted_end: i64) -> i32 {
         let (partition, leader_epoch) = ((self.committed.topic_ids["t"], 0), self.partition("t").leader_epoch);
-        let report = end.map(|(epoch, offset)| LogEndReport { partition, leader_epoch, end: LogEnd { epoch, offset } });
+        let report = end.map(|(epoch, offset)| LogEndReport {
+            partition,
+            leader_epoch,
+            end: LogEnd { epoch, offset },
+            deleted_end,
+        });
         self.heartbeat(broker, |r| r.unknown_tags = report.map(|r| LogEndReport::encode_all([r])).unwrap_or_default());
         self.partition("t").leader
     }
@@ -107,6 +116,17 @@ fn the_most_complete_log_leads_after_an_unclean_shutdown() {
             assert_eq!(cluster.report(follower, follower_end), winner, "{has_elr} {follower_end:?}");
             assert_eq!(cluster.partition("t").isr, [winner]);
         }
+    }
+}
+
+#[test]
+fn of_two_equal_logs_the_one_that_has_missed_a_deletion_loses() {
+    for (leader_start, follower_start) in [(0, 6), (6, 0)] {
+        let (mut cluster, [leader, follower]) = stopped(true, "1");
+        [leader, follower].into_iter().for_each(|broker| cluster.restart_with(broker, false, directory(broker)));
+        cluster.report_with_start(leader, Some((1, 10)), leader_start);
+        let winner = if follower_start > leader_start { follower } else { leader };
+        assert_eq!(cluster.report_with_start(follower, Some((1, 10)), follower_start), winner);
     }
 }
 

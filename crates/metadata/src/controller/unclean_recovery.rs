@@ -16,6 +16,8 @@ use crate::image::Partition;
 
 /// A tagged field of BrokerHeartbeat that holds [`LogEndReport`]s. Zwirn always sends it, and Kafka ignores it.
 const LOG_ENDS_TAG: u32 = 0x5a57;
+/// This field has each report's `deleted_end`, in the same order. Earlier releases lack it.
+const DELETED_ENDS_TAG: u32 = 0x5a56;
 const REPORT_BYTES: usize = 36;
 /// After an unclean shutdown, the last leader waits this long for absent replicas.
 pub(super) const RECOVERY_TIMEOUT_MS: i64 = 5 * 60_000;
@@ -39,25 +41,41 @@ pub struct LogEndReport {
     pub partition: PartitionKey,
     pub leader_epoch: i32,
     pub end: LogEnd,
+    /// Users have deleted the records below this offset.
+    pub deleted_end: i64,
 }
 
 impl LogEndReport {
     /// Returns the tagged fields of a heartbeat that carries these reports.
     pub fn encode_all(reports: impl IntoIterator<Item = LogEndReport>) -> UnknownTags {
-        let mut bytes = Vec::new();
-        for LogEndReport { partition: (topic, number), leader_epoch, end } in reports {
+        let (mut bytes, mut deleted_ends) = (Vec::new(), Vec::new());
+        for LogEndReport { partition: (topic, number), leader_epoch, end, deleted_end } in reports {
+            deleted_ends.extend(deleted_end.to_be_bytes());
             bytes.extend(topic.0);
             bytes.extend([number, leader_epoch, end.epoch].into_iter().flat_map(i32::to_be_bytes));
             bytes.extend(end.offset.to_be_bytes());
         }
-        UnknownTags::one(LOG_ENDS_TAG, &bytes)
+        UnknownTags::one(DELETED_ENDS_TAG, &deleted_ends).and(LOG_ENDS_TAG, &bytes)
     }
 
-    fn decode(bytes: &[u8]) -> Option<LogEndReport> {
+    /// Returns `None` if the sender runs Apache Kafka.
+    fn decode_all(tags: &UnknownTags) -> Option<impl Iterator<Item = LogEndReport>> {
+        let field = |wanted: u32| tags.iter().find(|(tag, _)| *tag == wanted).map(|(_, bytes)| bytes);
+        let deleted_ends = field(DELETED_ENDS_TAG).unwrap_or_default().as_chunks().0.iter();
+        let deleted_ends = deleted_ends.map(|bytes| i64::from_be_bytes(*bytes)).chain(std::iter::repeat(0));
+        Some(field(LOG_ENDS_TAG)?.chunks(REPORT_BYTES).zip(deleted_ends).filter_map(LogEndReport::decode))
+    }
+
+    fn decode((bytes, deleted_end): (&[u8], i64)) -> Option<LogEndReport> {
         let int = |at: usize| Some(i32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
         let offset = i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?);
         let end = LogEnd { epoch: if offset > 0 { int(24)? } else { -1 }, offset };
-        Some(LogEndReport { partition: (Uuid(*bytes.first_chunk()?), int(16)?), leader_epoch: int(20)?, end })
+        Some(LogEndReport {
+            partition: (Uuid(*bytes.first_chunk()?), int(16)?),
+            leader_epoch: int(20)?,
+            end,
+            deleted_end,
+        })
     }
 }
 
@@ -160,7 +178,9 @@ impl UncleanRecovery {
             // Of two logs with the same end, the one that was shut down uncleanly may be damaged further down.
             let is_unclean = self.incomplete.get(broker).is_some_and(|replicas| replicas.contains(key));
             let is_intact = matches!(state(*broker), LogState::EndsAt(_)) && !is_unclean;
-            (state(*broker), !candidates.damaged.contains(broker), is_intact, Some(*broker) == last)
+            // A replica that has missed a deletion would bring its records back.
+            let deleted_end = self.report(*broker, key, leader_epoch).map(|stored| stored.report.deleted_end);
+            (state(*broker), !candidates.damaged.contains(broker), is_intact, deleted_end, Some(*broker) == last)
         };
         candidates.available.iter().copied().rev().filter(may_win).max_by_key(rank)
     }
@@ -244,9 +264,7 @@ impl Controller {
             let first_ms = before.map_or(now.mono_ms, |stored| stored.first_ms);
             Some((key, StoredReport { report, first_ms, latest_ms: now.mono_ms }))
         };
-        let field = request.unknown_tags.iter().find(|(tag, _)| *tag == LOG_ENDS_TAG);
-        let reports = field
-            .map(|(_, bytes)| bytes.chunks(REPORT_BYTES).filter_map(LogEndReport::decode).filter_map(store).collect());
+        let reports = LogEndReport::decode_all(&request.unknown_tags).map(|all| all.filter_map(store).collect());
         self.recovery.reports.insert(broker, reports).is_none()
     }
 

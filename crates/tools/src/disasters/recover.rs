@@ -1,9 +1,10 @@
 //! `zwirn metadata recover` and `restore`: build a new quorum from the copies of the metadata that surviving nodes have, or from a backup.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::io::Read;
 use std::net::{TcpStream, ToSocketAddrs};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -11,17 +12,29 @@ use metadata::config::NodeConfig;
 use metadata::controller::{PARTITION_EPOCH_JUMP, PRODUCER_ID_JUMP};
 use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
+use protocol::records::crc32c;
 use protocol::time::Now;
 use raft::{Endpoint, Endpoints, KRaftVersions, METADATA_TOPIC, MetadataCopy, OffsetAndEpoch, ReplicaKey, Voter};
 use storage::real::RealDisk;
 use storage::{Disk, DiskRef, LogDir, MetaProperties, RETENTION_FILE, UNCONFIRMED_LINE, partition_dir};
 
+use super::adopt::joined;
 use crate::argparse::Parsed;
 use crate::client::ANSWER_BYTES_MAX;
 use crate::random::random_uuid;
 use crate::terminal::{Terminal, timestamp, wall_ms};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// A snapshot's checksum adds less than this to its offset.
+const CHECKSUM_RANGE: u32 = 1 << 19;
+
+/// One argument of `--from` or `--backup`.
+struct Source {
+    path: String,
+    copy: MetadataCopy,
+    /// A backup belongs to no node.
+    node: Option<i32>,
+}
 
 pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let path = parsed.get("config").unwrap_or_default();
@@ -34,32 +47,25 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let own = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(|error| error.to_string())?;
     let is_restore = parsed.command == "restore";
     let read = |from: &String| {
-        let copy = if is_restore { read_backup(from, &own.meta) } else { read_copy(&disk, Path::new(from), &own.meta) };
-        Ok((from.clone(), copy.map_err(|why| format!("{from}: {why}"))?))
+        let source = if is_restore { read_backup(from, &own.meta) } else { read_copy(&disk, from, &own.meta) };
+        source.map_err(|why| format!("{from}: {why}"))
     };
-    let sources = parsed.all(if is_restore { "backup" } else { "from" });
-    let copies: Vec<(String, MetadataCopy)> = sources.iter().map(read).collect::<Result<_, String>>()?;
-    copies.iter().for_each(|(from, copy)| terminal.line(format_args!("{from}: {}", describe(copy))));
-    let (from, newest) = choose(&copies)?;
+    let paths = parsed.all(if is_restore { "backup" } else { "from" });
+    let sources: Vec<Source> = paths.iter().map(read).collect::<Result<_, String>>()?;
+    sources.iter().for_each(|source| terminal.line(format_args!("{}: {}", source.path, describe(&source.copy))));
+    let (from, newest) = choose(&sources)?;
     let mut image = replay(&newest.records).map_err(|why| format!("{from}: {why}"))?;
-    if is_restore {
-        image.begin_restore();
-    }
     if !newest.is_dynamic() && !config.controller_quorum_voters.iter().any(|(id, ..)| *id == config.node_id) {
         return Err(format!("the quorum is static, so controller.quorum.voters in {path} must name this controller"));
     }
     if let Some(address) = running_controller(&config, newest) {
         return Err(format!("a controller still answers at {address}. Stop all controllers first"));
     }
-    print_plan(
-        &config,
-        (from, newest),
-        &image,
-        copies.iter().map(|(_, copy)| copy.committed).max().unwrap_or(0),
-        terminal,
-    );
-    if !is_restore {
-        terminal.line("Pass the copy of every broker. One that is left out may have led since, and would lose its newest records to the quarantine.");
+    let committed = sources.iter().map(|source| source.copy.committed).max().unwrap_or(0);
+    print_plan(&config, (from, newest), &image, committed, terminal);
+    match is_restore {
+        true => image.begin_restore(),
+        false => forget_unconfirmed_leaders(&mut image, &sources, terminal),
     }
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
@@ -94,27 +100,31 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     Ok(())
 }
 
-/// `from` is a log directory, or a metadata directory within one.
-fn read_copy(disk: &DiskRef, from: &Path, own: &MetaProperties) -> Result<MetadataCopy, String> {
-    let from = fs::canonicalize(from).map_err(|error| error.to_string())?;
+/// `path` is a log directory, or a metadata directory within one.
+fn read_copy(disk: &DiskRef, path: &str, own: &MetaProperties) -> Result<Source, String> {
+    let from = fs::canonicalize(path).map_err(|error| error.to_string())?;
     let is_inner = from.file_name().is_some_and(|name| name.to_string_lossy().starts_with(METADATA_TOPIC));
     let (log_dir, dir) = match from.parent().filter(|_| is_inner) {
         Some(parent) => (parent, from.clone()),
         None => (from.as_path(), from.join(partition_dir(METADATA_TOPIC, 0))),
     };
     let meta = MetaProperties::read(&**disk, log_dir).map_err(|error| error.to_string())?;
-    check_cluster(meta.ok_or("there is no meta.properties, which shows the copy's cluster")?.cluster_id, own)?;
-    MetadataCopy::read(disk, &dir).map_err(|error| format!("{}: {error}", dir.display()))
+    let meta = meta.ok_or("there is no meta.properties, which shows the copy's cluster")?;
+    check_cluster(meta.cluster_id, own)?;
+    let copy = MetadataCopy::read(disk, &dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    Ok(Source { path: path.to_owned(), copy, node: meta.node_id })
 }
 
-fn read_backup(path: &str, own: &MetaProperties) -> Result<MetadataCopy, String> {
+fn read_backup(path: &str, own: &MetaProperties) -> Result<Source, String> {
     let mut bytes = Vec::new();
     let file = fs::File::open(path).and_then(|file| file.take(ANSWER_BYTES_MAX.into()).read_to_end(&mut bytes));
     file.map_err(|error| error.to_string())?;
     let backup = Backup::decode(&bytes).map_err(|why| format!("the file {why}"))?;
     check_cluster(Some(backup.cluster_id), own)?;
     let end = OffsetAndEpoch::new(backup.end_offset, backup.epoch);
-    Ok(MetadataCopy::of_snapshot((end, backup.timestamp), backup.records, backup.voter_addresses, backup.skipped))
+    let copy =
+        MetadataCopy::of_snapshot((end, backup.timestamp), backup.records, backup.voter_addresses, backup.skipped);
+    Ok(Source { path: path.to_owned(), copy, node: None })
 }
 
 fn check_cluster(theirs: Option<String>, own: &MetaProperties) -> Result<(), String> {
@@ -139,9 +149,10 @@ fn describe(copy: &MetadataCopy) -> String {
 }
 
 /// The newest copy is the one that an election would choose. It must have all that the others know to be committed.
-fn choose(copies: &[(String, MetadataCopy)]) -> Result<(&str, &MetadataCopy), String> {
-    let (from, newest) = copies.iter().max_by_key(|(_, copy)| copy.end).expect("the option is required");
-    for (other, copy) in copies {
+fn choose(sources: &[Source]) -> Result<(&str, &MetadataCopy), String> {
+    let Source { path: from, copy: newest, .. } =
+        sources.iter().max_by_key(|source| source.copy.end).expect("the option is required");
+    for Source { path: other, copy, .. } in sources {
         if let Some(offset) = newest.contradiction(copy) {
             return Err(format!(
                 "{from} and {other} have different histories from offset {offset} on. Leave out the one whose changes you give up"
@@ -149,6 +160,24 @@ fn choose(copies: &[(String, MetadataCopy)]) -> Result<(&str, &MetadataCopy), St
         }
     }
     Ok((from, newest))
+}
+
+/// A broker whose copy is missing or damaged may have led since the chosen one, and would then have records that the recorded leader
+/// lacks. Its partitions therefore elect their most complete log.
+fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], terminal: &mut Terminal<'_>) {
+    let intact = sources.iter().filter(|source| source.copy.problem.is_none() && source.copy.end.offset > 0);
+    let confirmed: BTreeSet<i32> = intact.filter_map(|source| source.node).collect();
+    let unconfirmed: BTreeSet<i32> = image.brokers.keys().copied().filter(|id| !confirmed.contains(id)).collect();
+    let partitions = image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
+    let affected = partitions.filter(|p| p.replicas.len() > 1 && p.replicas.iter().any(|id| unconfirmed.contains(id)));
+    let count = affected.map(|partition| partition.forget_leadership()).count();
+    if count > 0 {
+        terminal.line(format_args!(
+            "Brokers without an intact copy here: {}. They may have led since, so their partitions ({count}) elect the most complete log.\n\
+             Such a partition has no leader until all its brokers run. Unregister a broker that is gone for good with `zwirn cluster unregister`.",
+            joined(unconfirmed.iter().copied())
+        ));
+    }
 }
 
 /// A metadata transaction that has not ended is left out.
@@ -217,7 +246,7 @@ fn install(
     disk: &DiskRef,
     own: &LogDir,
     config: &NodeConfig,
-    (copy, id): (&MetadataCopy, OffsetAndEpoch),
+    (copy, mut id): (&MetadataCopy, OffsetAndEpoch),
     mut image: MetadataImage,
 ) -> std::io::Result<Option<PathBuf>> {
     let name = partition_dir(METADATA_TOPIC, 0);
@@ -240,6 +269,8 @@ fn install(
     let (new, live) = (aside(), own.path.join(&name));
     disk.create_dir_all(&new)?;
     let records = image.to_records().map_err(std::io::Error::other)?;
+    // Controllers that were given different copies must not take their snapshots for the same one.
+    id.offset = id.offset.saturating_add((crc32c(&records.concat()) % CHECKSUM_RANGE).into());
     copy.write_successor(disk, (&new, id), voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
     let old = live.exists().then(aside);
     old.iter().try_for_each(|old| fs::rename(&live, old))?;
