@@ -127,7 +127,8 @@ fn recover_records(operator: &Operator<'_>, cluster: &Cluster) -> Result<(), Str
 fn protect_compacted_keys(operator: &Operator<'_>, cluster: &mut Cluster) -> Result<(), String> {
     cluster.stop(3, SOON)?;
     for file in files_under(&cluster.node(3).log_dir, ".records") {
-        let renamed = file.to_string_lossy().replace(".lost-by-leader.", ".damaged.");
+        let renamed =
+            file.to_string_lossy().replace(".lost-by-leader.", ".damaged.").replace(".diverged.", ".damaged.");
         std::fs::rename(file, renamed).map_err(|error| error.to_string())?;
     }
     cluster.start_node(3)?;

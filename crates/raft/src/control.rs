@@ -187,6 +187,14 @@ pub fn skipped_offsets(snapshot: &[u8]) -> Vec<Range<i64>> {
     offsets.as_chunks().0.iter().map(|[start, end]| *start..*end).collect()
 }
 
+/// Whether a control batch begins the epoch of a quorum's only voter.
+pub fn is_self_election(batch: &Batch<'_>) -> bool {
+    let mut scratch = Scratch::default();
+    let Ok(Some(Ok(first))) = batch.records(&mut scratch).map(|mut records| records.next()) else { return false };
+    ControlRecordType::parse(first.key.unwrap_or_default()) == Some(ControlRecordType::LeaderChange)
+        && decode::<LeaderChangeMessage>(first.value.unwrap_or_default()).is_ok_and(|change| change.voters.len() == 1)
+}
+
 fn snapshot_header(snapshot: &[u8]) -> io::Result<SnapshotHeaderRecord> {
     let batch = Batch::parse(snapshot).map_err(damaged)?;
     batch.verify_crc().map_err(damaged)?;

@@ -6,13 +6,13 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
-use protocol::records::{Batch, BatchHeader, LOG_OVERHEAD};
+use protocol::records::{Batch, LOG_OVERHEAD};
 use storage::scan::Scanner;
 use storage::{Disk, Evidence, OpenMode};
 
 use crate::config::BATCH_BYTES_MAX;
 use crate::types::OffsetAndEpoch;
-use crate::{snapshot, state_file};
+use crate::{control, snapshot, state_file};
 
 const MAGIC_AT: usize = 16;
 const SECTOR_BYTES: u64 = 512;
@@ -70,6 +70,8 @@ struct Walk {
     epoch: i32,
     /// The end of the intact batches before the last one, if that is a control batch.
     before_control: Option<OffsetAndEpoch>,
+    /// The last batch begins the epoch of a quorum's only voter.
+    is_self_election: bool,
     /// The damage since the last intact batch.
     pending: Option<TailDamage>,
     /// The timestamp of the first intact batch behind the tail's damage.
@@ -104,14 +106,26 @@ impl Survey {
                 Err(why) => survey.damaged_snapshots.push((id, format!("{} {why}", path.display()))),
             }
         }
-        let mut walk = Walk { next: survey.start(), epoch: 0, before_control: None, pending: None, resumed_ms: None };
+        let mut walk = Walk {
+            next: survey.start(),
+            epoch: 0,
+            before_control: None,
+            is_self_election: false,
+            pending: None,
+            resumed_ms: None,
+        };
         walk.next = survey.segments.first().map_or(walk.next, |first| first.base.min(walk.next));
         for index in 0..survey.segments.len() {
             survey.walk_segment(disk, index, &mut walk, visit)?;
         }
-        // No later batch confirms the epoch of a control batch at the end, but the node has stored its epoch before it.
+        // No later batch confirms the epoch of a control batch at the end, but the node has stored its epoch before it. Only
+        // a voter that elects itself appends that batch first.
         let state = disk.read(&dir.join(state_file::FILE_NAME)).ok().and_then(|bytes| state_file::parse(&bytes).ok());
-        if let Some(end) = walk.before_control.filter(|_| state.is_some_and(|state| state.epoch < survey.end.epoch)) {
+        let is_unreached = |before: &OffsetAndEpoch| {
+            let reached = |stored: i32| stored.max(before.epoch).saturating_add(walk.is_self_election.into());
+            state.is_some_and(|state| reached(state.epoch) < survey.end.epoch)
+        };
+        if let Some(end) = walk.before_control.filter(is_unreached) {
             let problem = format!(
                 "{} has a batch of epoch {}, which this node has never reached",
                 dir.display(),
@@ -174,7 +188,7 @@ impl Survey {
             let epoch = header.partition_leader_epoch;
             if follows && (epoch == walk.epoch || (epoch > walk.epoch && may_rise)) {
                 let batch = Batch::parse(scanner.bytes_at(until, header.size())?).map_err(io::Error::other)?;
-                self.on_batch(&header, (index, until), walk);
+                self.on_batch(&batch, (index, until), walk);
                 if header.base_offset >= self.start() {
                     visit(&batch, self, false)?;
                 }
@@ -199,7 +213,8 @@ impl Survey {
         }
     }
 
-    fn on_batch(&mut self, header: &BatchHeader, place: (usize, u64), walk: &mut Walk) {
+    fn on_batch(&mut self, batch: &Batch<'_>, place: (usize, u64), walk: &mut Walk) {
+        let header = &batch.header;
         if let Some(damage) = walk.pending.take() {
             self.on_resumed(damage, header.base_offset);
         }
@@ -209,6 +224,7 @@ impl Survey {
             damage.is_unwritten &= header.max_timestamp.saturating_sub(since_ms) <= UNFLUSHED_MS_MAX;
         } else if header.base_offset == self.end.offset {
             walk.before_control = header.is_control().then_some(self.end);
+            walk.is_self_election = header.is_control() && control::is_self_election(batch);
             self.end = OffsetAndEpoch::new(walk.next, walk.epoch);
             self.resume.get_or_insert(place);
         }

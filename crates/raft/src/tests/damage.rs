@@ -62,6 +62,19 @@ fn a_voter_with_a_new_disk_does_not_elect_one_that_lags() {
 }
 
 #[test]
+fn the_only_voter_starts_after_kills_that_came_before_it_had_stored_its_epoch() {
+    let (mut c, _) = started(1, 1, 0);
+    let state = c.nodes[&1].disk.read(&Cluster::path("quorum-state")).expect("memory");
+    for _ in 0..3 {
+        c.kill(1, false);
+        c.nodes[&1].disk.put(Cluster::path("quorum-state"), &state);
+        c.start(1);
+    }
+    c.settle_leader(5_000);
+    c.expect_sound();
+}
+
+#[test]
 fn two_voters_with_new_disks_do_not_overrule_a_third_that_runs() {
     for seed in 0..20 {
         let (mut c, _) = started(seed, 3, 0);
