@@ -25,7 +25,7 @@ const FIRST_COMPLAINT_MS: i64 = 15_000;
 const FORGOTTEN_EPOCHS: i32 = 100;
 /// A response has the offset at which the latest recovery has started its sender's quorum.
 const RECOVERY_TAG: u32 = 0x5a57;
-pub(crate) const SUPERSEDED: &str = "the quorum was recovered without this controller, which must not form a second one with other old voters. Run `zwirn metadata recover` here too, or move __cluster_metadata-0 away; see docs/disasters.md";
+pub(crate) const SUPERSEDED: &str = "the quorum was recovered without this controller, which must not form a second one with other old voters. Move __cluster_metadata-0 away and start it again; see docs/disasters.md";
 
 pub(crate) struct Guards {
     /// A peer has shown records, so an empty directory does not mean that the cluster is new.

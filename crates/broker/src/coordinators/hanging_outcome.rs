@@ -34,15 +34,9 @@ pub(super) fn outcome(log: LogEvidence, coordinator: Option<CoordinatorState>) -
     // An unknown producer id proves nothing. It may have expired, or its producer may have used up its epochs.
     let CoordinatorState { state, epoch, has_own_epoch } = coordinator?;
     let is_last_one = has_own_epoch && i32::from(epoch) == i32::from(log.epoch) + 1;
-    match state? {
-        CompleteCommit | PrepareCommit if is_last_one => Some(true),
-        // An abort proves nothing, because the coordinator also bumps the epoch if it aborts for an older client.
-        // In the next three cases it has ended no transaction of this epoch.
-        Empty if epoch == log.epoch => Some(false),
-        CompleteCommit | CompleteAbort if has_own_epoch && epoch == log.epoch => Some(false),
-        _ if epoch < log.epoch => Some(false),
-        _ => None,
-    }
+    // An abort proves nothing, because the coordinator also bumps the epoch if it aborts for an older client. Neither does an earlier
+    // state, because the failure that took the marker may have taken the end of the coordinator's log too.
+    (is_last_one && matches!(state?, CompleteCommit | PrepareCommit)).then_some(true)
 }
 
 #[cfg(test)]
@@ -62,7 +56,8 @@ mod tests {
             [None; 3]
         );
         assert_eq!([of(CompleteAbort, 6, true), of(Ongoing, 6, true), of(Empty, 6, false)], [None; 3]);
-        assert_eq!([of(CompleteCommit, 4, false), of(Empty, 5, false), of(CompleteCommit, 5, true)], [Some(false); 3]);
+        assert_eq!([of(CompleteCommit, 4, false), of(Empty, 5, false), of(CompleteCommit, 5, true)], [None; 3]);
+        assert_eq!(of(CompleteCommit, 6, true), Some(true));
         assert_eq!(outcome(log, None), None);
     }
 }

@@ -329,7 +329,11 @@ impl<'a> PartitionChange<'a> {
             last_leader: last_leader.filter(|last| self.replaced != Some(*last)),
         };
         let key = (self.topic, self.number);
-        let may_elect = is_allowed || recovery.can_decide(key, old.leader_epoch, &candidates);
+        // After a recovery of the metadata, a running replica that has not reported yet may have been in sync all along.
+        let is_early = needs_recovery
+            && candidates.last_leader.is_none()
+            && recovery.awaits_report(key, old.leader_epoch, &candidates);
+        let may_elect = (is_allowed && !is_early) || recovery.can_decide(key, old.leader_epoch, &candidates);
         recovery.best(key, old.leader_epoch, &candidates).filter(|_| may_elect)
     }
 

@@ -131,6 +131,21 @@ fn of_two_equal_logs_the_one_that_has_missed_a_deletion_loses() {
 }
 
 #[test]
+fn after_a_recovery_an_unclean_election_waits_for_the_running_replicas() {
+    let mut cluster = Cluster::of_three();
+    cluster.create("t", 1, 3, &[("unclean.leader.election.enable", "true")]);
+    let (topic, mut partition) = (cluster.committed.topic_ids["t"], cluster.partition("t"));
+    let [complete, stale, absent] = partition.replicas[..] else { panic!("three replicas") };
+    [complete, stale].into_iter().for_each(|broker| _ = cluster.report(broker, Some((0, 0))));
+    partition.await_recovery(0, &[]);
+    let records = cluster.controller.emit(vec![crate::snapshot::partition_record(topic, 0, &partition)]);
+    cluster.append(records);
+    cluster.heartbeat(absent, |request| request.want_fence = true);
+    assert_eq!(cluster.report(stale, Some((0, 5))), NO_LEADER);
+    assert_eq!(cluster.report(complete, Some((0, 9))), complete);
+}
+
+#[test]
 fn the_last_leader_stops_waiting_for_an_absent_replica() {
     for has_elr in [true, false] {
         let (mut cluster, [leader, _]) = stopped(has_elr, "1");

@@ -155,12 +155,22 @@ impl UncleanRecovery {
         let Candidates { available, is_any_absent, last_leader, .. } = candidates;
         let state = |broker: &i32| self.log_state(*broker, key, leader_epoch);
         let count = |wanted: LogState| available.iter().filter(|r| state(r) == wanted).count();
-        let has_all = !is_any_absent && (available.len() == 1 || count(LogState::Pending) == 0);
+        let has_all = !is_any_absent && !self.awaits_report(key, leader_epoch, candidates);
         let Some(last) = last_leader else {
             return has_all && (count(LogState::Unknown) == 0 || available.len() - count(LogState::Empty) == 1);
         };
         let waited_ms = self.report(*last, key, leader_epoch).map_or(0, |r| r.latest_ms - r.first_ms);
         available.contains(last) && (has_all || state(last) == LogState::Unknown || waited_ms >= RECOVERY_TIMEOUT_MS)
+    }
+
+    /// Whether one of several available replicas has yet to report its log.
+    pub fn awaits_report(
+        &self,
+        key: PartitionKey,
+        leader_epoch: i32,
+        Candidates { available, .. }: &Candidates,
+    ) -> bool {
+        available.len() > 1 && available.iter().any(|r| self.log_state(*r, key, leader_epoch) == LogState::Pending)
     }
 
     /// Returns the available replica with the most complete log. The last leader loses only to a log that is known to
@@ -278,7 +288,10 @@ impl Controller {
         let elect = |(topic, number): PartitionKey| {
             let partition = self.image.partition(topic, number).filter(|p| !p.has_leader())?;
             let mut change = self.change(topic, number, partition);
-            change.election = Election::Online;
+            // Without a last leader, an unclean election has waited for these reports too.
+            if !(partition.isr.is_empty() && partition.elr.is_empty() && partition.last_known_elr.is_empty()) {
+                change.election = Election::Online;
+            }
             change.build().map(MetadataRecord::PartitionChange)
         };
         keys.into_iter().filter_map(elect).collect()

@@ -165,8 +165,9 @@ fn choose(sources: &[Source]) -> Result<(&str, &MetadataCopy), String> {
 /// A broker whose copy is missing or damaged may have led since the chosen one, and would then have records that the recorded leader
 /// lacks. Its partitions therefore elect their most complete log.
 fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], terminal: &mut Terminal<'_>) {
-    let intact = sources.iter().filter(|source| source.copy.problem.is_none() && source.copy.end.offset > 0);
-    let confirmed: BTreeSet<i32> = intact.filter_map(|source| source.node).collect();
+    let is_intact = |copy: &MetadataCopy| copy.problem.is_none() && copy.end.offset >= copy.committed.max(1);
+    let confirmed: BTreeSet<i32> =
+        sources.iter().filter(|source| is_intact(&source.copy)).filter_map(|source| source.node).collect();
     let unconfirmed: BTreeSet<i32> = image.brokers.keys().copied().filter(|id| !confirmed.contains(id)).collect();
     let partitions = image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
     let affected = partitions.filter(|p| p.replicas.len() > 1 && p.replicas.iter().any(|id| unconfirmed.contains(id)));
