@@ -47,7 +47,7 @@ mod writes;
 mod tests;
 
 pub use backlog::Backlog;
-pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, RewrittenGroup};
+pub use cleaner::{CleanLimits, CleanStats, CleanStep, CleanWork, Cleanable, DamagedSegment, RewrittenGroup};
 pub use cold::{COPY_BYTES_MAX, ColdRead, LoadedRecords, ReadAnswer, ReadWork, RecordQuery};
 pub use config::{LogConfig, TimestampType};
 pub use damage::{Damage, concerns_one_file};

@@ -20,7 +20,7 @@ pub fn is_placeholder(header: &BatchHeader) -> bool {
 }
 
 /// Whether a cleaner has removed records of the batch.
-pub(crate) fn is_thinned(header: &BatchHeader) -> bool {
+pub fn is_thinned(header: &BatchHeader) -> bool {
     !header.is_old() && header.records_count <= header.last_offset_delta && !is_placeholder(header)
 }
 

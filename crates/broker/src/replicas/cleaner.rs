@@ -188,7 +188,13 @@ impl Replicas {
                 let rest_ms = self.cleaner.rest(key, world.now);
                 tracing::error!(dir = %work.dir().display(), %error, rest_ms, "a log could not be compacted");
                 if let Some(replica) = self.all.get_mut(&key) {
-                    replica.partition.log_mut().cancel_cleaning();
+                    let log = replica.partition.log_mut();
+                    log.cancel_cleaning();
+                    // The other replicas go on compacting, and drop tombstones that readers of this one still need.
+                    if let Some(damaged) = storage::DamagedSegment::behind(&error) {
+                        log.note_damage(damaged.base, "cannot be compacted");
+                        self.check_damage(key, world);
+                    }
                 }
                 // Only operating system errors count as storage failures. Corrupt records leave the directory online.
                 if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::NotFound {

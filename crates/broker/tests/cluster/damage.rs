@@ -111,6 +111,38 @@ fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
 }
 
 #[test]
+fn suspect_batches_count_only_if_no_replica_has_better_ones() {
+    for (second_lacks_them, is_intact_down) in [(false, false), (false, true), (true, true)] {
+        let (mut cluster, topic, _) = filled(3);
+        let donor = cluster.create_topic_with(1, "donor", 1, 3, &[("internal.segment.bytes", "150")]);
+        cluster.run(500);
+        (0..5).for_each(|_| _ = cluster.produce_somewhere((donor, 0), "x"));
+        let [first, second, intact] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+        let right = cluster.segment_bytes(intact);
+        if is_intact_down {
+            cluster.kill(intact);
+            cluster.run(12_000);
+        }
+        cluster.restart_changed(&[first, second], |id, disk| {
+            if id == second && second_lacks_them {
+                return remove(disk, SECOND_SEGMENT);
+            }
+            disk.put(
+                SECOND_SEGMENT,
+                &disk.read(Path::new(&SECOND_SEGMENT.replace("t-0", "donor-0"))).expect("it exists"),
+            );
+            disk.put("/data/t-0/zwirn-damage", b"");
+        });
+        cluster.run(20_000);
+        if is_intact_down {
+            cluster.start(intact);
+        }
+        cluster.run(70_000);
+        assert!((1..=3).all(|id| cluster.segment_bytes(id) == right), "{second_lacks_them} {is_intact_down}");
+    }
+}
+
+#[test]
 fn the_last_copy_in_one_quarantine_reaches_all_replicas() {
     let (mut cluster, topic, _) = filled(3);
     let intact = cluster.segment_bytes(1);

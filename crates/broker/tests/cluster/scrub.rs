@@ -127,12 +127,12 @@ fn a_sole_replica_keeps_serving_a_batch_whose_leader_epoch_is_in_doubt() {
 
 #[test]
 fn a_range_that_the_others_have_compacted_away_is_rebuilt_with_the_rest_of_the_log() {
-    let mut cluster = Cluster::new(3);
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "zwirn.scrub.enable=false\n");
     cluster.run_until_ready();
     let topic = cluster.fill(3, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
     let leader = cluster.leader(topic);
     let follower = leader % 3 + 1;
-    // The cleaner of the damaged replica fails at this batch, and the others remove it.
+    // The cleaner of the damaged replica finds this batch, and the others remove it.
     cluster.flip(follower, 9, LAST_BYTE);
     for _ in 0..8 {
         cluster.produce_with(leader, topic, Some("9"), "x");

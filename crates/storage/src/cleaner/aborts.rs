@@ -10,6 +10,7 @@ use std::sync::atomic::Ordering;
 use protocol::records::{Batch, ControlRecordType, RecordError, Scratch};
 
 use super::filter::control_type;
+use super::reader::DamagedSegment;
 use super::work::CleanWork;
 use crate::disk::OpenMode;
 use crate::scan::Scanner;
@@ -44,7 +45,8 @@ impl CleanWork {
                 if self.cancelled.load(Ordering::Relaxed) {
                     return Err(io::ErrorKind::Interrupted.into());
                 }
-                let damaged = || io::Error::other(format!("{} is damaged at position {at}", path.display()));
+                let damaged =
+                    || DamagedSegment::error(source.base, format_args!("no intact batch begins at position {at}"));
                 let header = scanner.header_at(at)?.ok_or_else(damaged)?;
                 // A damaged header could hide a marker.
                 if !first_offsets.is_empty() && !scanner.has_valid_checksum(at, &header)? {

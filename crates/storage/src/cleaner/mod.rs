@@ -23,4 +23,5 @@ mod work;
 mod tests;
 
 pub use log::Cleanable;
+pub use reader::DamagedSegment;
 pub use work::{CleanLimits, CleanStats, CleanStep, CleanWork, RewrittenGroup};

@@ -1,19 +1,46 @@
 //! Reads a sealed segment in pieces of whole batches.
 
-use std::io;
 use std::ops::Range;
-use std::path::PathBuf;
+use std::path::Path;
+use std::{fmt, io};
 
 use protocol::records::{Batch, Batches, HEADER_LEN, RecordError};
 
 use crate::disk::{DiskRef, FileRef, OpenMode};
+use crate::segment::file_name;
 
 /// The smallest piece, regardless of the configuration.
 const PIECE_BYTES_MIN: usize = 4096;
 
+/// The cause of an error with which damaged bytes have ended a pass.
+#[derive(Debug)]
+pub struct DamagedSegment {
+    pub base: i64,
+    message: String,
+}
+
+impl DamagedSegment {
+    pub(super) fn error(base: i64, problem: impl fmt::Display) -> io::Error {
+        let message = format!("{} is damaged: {problem}", file_name(base, "log"));
+        io::Error::new(io::ErrorKind::InvalidData, DamagedSegment { base, message })
+    }
+
+    pub fn behind(error: &io::Error) -> Option<&DamagedSegment> {
+        error.get_ref()?.downcast_ref()
+    }
+}
+
+impl fmt::Display for DamagedSegment {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.message)
+    }
+}
+
+impl std::error::Error for DamagedSegment {}
+
 pub(super) struct SegmentReader {
     file: FileRef,
-    path: PathBuf,
+    base: i64,
     size: u64,
     at: u64,
     piece_bytes: usize,
@@ -21,12 +48,17 @@ pub(super) struct SegmentReader {
 }
 
 impl SegmentReader {
-    pub fn open(disk: &DiskRef, path: PathBuf, bytes: Range<u32>, piece_bytes: usize) -> io::Result<SegmentReader> {
-        let file = disk.open(&path, OpenMode::Read)?;
+    pub fn open(
+        disk: &DiskRef,
+        (dir, base): (&Path, i64),
+        bytes: Range<u32>,
+        piece_bytes: usize,
+    ) -> io::Result<SegmentReader> {
+        let file = disk.open(&dir.join(file_name(base, "log")), OpenMode::Read)?;
         let piece_bytes = piece_bytes.max(PIECE_BYTES_MIN);
         Ok(SegmentReader {
             file,
-            path,
+            base,
             size: u64::from(bytes.end),
             at: u64::from(bytes.start),
             piece_bytes,
@@ -63,9 +95,7 @@ impl SegmentReader {
         Ok(self.buf.get(..whole))
     }
 
-    /// The error for a damaged batch, which ends the pass.
-    pub fn damaged(&self, error: &RecordError) -> io::Error {
-        let message = format!("{} at {}: {error}", self.path.display(), self.at);
-        io::Error::new(io::ErrorKind::InvalidData, message)
+    fn damaged(&self, error: &RecordError) -> io::Error {
+        DamagedSegment::error(self.base, format_args!("{error} behind position {}", self.at))
     }
 }

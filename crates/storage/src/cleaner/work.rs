@@ -12,7 +12,7 @@ use protocol::records::{Batch, BatchHeader, Batches, Scratch};
 use super::aborts::UncommittedTransactions;
 use super::filter::{self, PassParams};
 use super::map::OffsetMap;
-use super::reader::SegmentReader;
+use super::reader::{DamagedSegment, SegmentReader};
 use super::transactions::Transactions;
 use crate::LogConfig;
 use crate::disk::{DiskRef, OpenMode};
@@ -244,8 +244,8 @@ impl CleanWork {
         throttle: &mut dyn FnMut(u64),
         each: &mut dyn FnMut(&Batch<'_>) -> io::Result<bool>,
     ) -> io::Result<()> {
-        let path = self.dir.join(file_name(source.base, "log"));
-        let mut reader = SegmentReader::open(&self.disk, path, source.from..source.size, self.limits.io_bytes)?;
+        let mut reader =
+            SegmentReader::open(&self.disk, (&self.dir, source.base), source.from..source.size, self.limits.io_bytes)?;
         let mut bases = self.sources.iter().chain(&self.later).map(|other| other.base);
         let mut offsets = source.base..bases.find(|base| *base > source.base).unwrap_or(i64::MAX);
         while let Some(piece) = reader.next_piece()? {
@@ -255,14 +255,12 @@ impl CleanWork {
             self.stats.bytes_read += piece.len() as u64;
             throttle(piece.len() as u64);
             for batch in Batches::new(piece) {
-                let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(io::Error::other)?;
+                let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch));
+                let batch = batch.map_err(|error| DamagedSegment::error(source.base, error))?;
                 // With a damaged base offset an old value would pass for the latest of its key.
                 if batch.header.base_offset < offsets.start || batch.header.next_offset() > offsets.end {
-                    let name = file_name(source.base, "log");
-                    return Err(io::Error::other(format!(
-                        "{name} has offsets out of order at {}",
-                        batch.header.base_offset
-                    )));
+                    let offset = batch.header.base_offset;
+                    return Err(DamagedSegment::error(source.base, format_args!("offset {offset} is out of order")));
                 }
                 offsets.start = batch.header.next_offset();
                 if !each(&batch)? {

@@ -3,6 +3,8 @@
 //! In a compacted log, only the replica that fills a hole can tell which other records its cleaner has removed together with
 //! those of the hole. A pass therefore takes every offset from one state of one *primary* source, and asks the others only
 //! where that one has holes. A replica that lags comes last, because it has values whose tombstones it has never fetched.
+//!
+//! In any log, batches that their source suspects count only once all replicas have answered and none has better ones.
 
 use super::{Rebuild, RebuildInput, SourceReport};
 
@@ -34,10 +36,19 @@ struct Source {
     id: i32,
     /// It has said that it has nothing for the offsets below this.
     lacks_until: i64,
+    /// It has offered suspect batches for the offsets below this.
+    suspect_until: i64,
     /// Its log end if that lies within a compacted rebuild, or else `i64::MAX`.
     end: i64,
     /// Why it has not answered.
     failure: Option<String>,
+}
+
+impl Source {
+    /// The first offset for which it may have sound batches.
+    fn sound_from(&self) -> i64 {
+        self.lacks_until.max(self.suspect_until)
+    }
 }
 
 #[derive(Default)]
@@ -56,8 +67,10 @@ impl SourceSelection {
     /// Forgets what the sources have answered. The one that was asked last stays first.
     pub fn begin_attempt(&mut self, mut ids: Vec<i32>) {
         ids.sort_by_key(|id| self.sources.first().is_none_or(|first| first.id != *id));
-        self.sources =
-            ids.into_iter().map(|id| Source { id, lacks_until: i64::MIN, end: i64::MAX, failure: None }).collect();
+        self.sources = ids
+            .into_iter()
+            .map(|id| Source { id, lacks_until: i64::MIN, suspect_until: i64::MIN, end: i64::MAX, failure: None })
+            .collect();
     }
 
     pub fn on_new_pass(&mut self) {
@@ -78,10 +91,11 @@ impl SourceSelection {
             self.sources[..=index].rotate_right(1);
             return NextStep::Ask { source: self.current(), offset };
         }
-        let is_final = self.sources.iter().all(|source| source.failure.is_none());
+        let is_final = self.have_all_answered();
         match self.usable().map(|(_, source)| source.lacks_until).min() {
-            // The local batches in a hole are suspect, so they count only if another replica has nothing better.
-            until if !is_final && (until.is_none() || self.is_primary_down()) => NextStep::Blocked(offset),
+            until if !is_final && (until.is_none_or(|until| until <= offset) || self.is_primary_down()) => {
+                NextStep::Blocked(offset)
+            }
             until => NextStep::Run(RebuildInput::NoSource { until: until.unwrap_or(i64::MAX), is_final }),
         }
     }
@@ -103,11 +117,19 @@ impl SourceSelection {
 
     /// Judges the current source's answer, and limits the part of it that the next step uses.
     pub fn on_answer(&mut self, work: &mut Rebuild, broker_epoch: i64, report: &SourceReport) -> AnswerVerdict {
-        let Some(offset) = work.wanted_offset().filter(|_| work.is_compacted()) else { return AnswerVerdict::Use };
-        let (id, end) = (self.current(), if report.log_end < work.offsets().end { report.log_end } else { i64::MAX });
-        self.sources[0].end = end;
-        if self.best_source(offset) != Some(0) {
+        let Some(offset) = work.wanted_offset() else { return AnswerVerdict::Use };
+        let lags = work.is_compacted() && report.log_end < work.offsets().end;
+        let (id, end) = (self.current(), if lags { report.log_end } else { i64::MAX });
+        let is_suspect = report.is_suspect && report.hole_end <= offset;
+        (self.sources[0].end, self.sources[0].suspect_until) = (end, if is_suspect { report.end } else { i64::MIN });
+        // Any answer can show that the log is compacted.
+        if self.best_source(offset) != Some(0) && (work.is_compacted() || !report.is_compacted) {
             return AnswerVerdict::Skip;
+        }
+        if !work.is_compacted() {
+            let others = self.sources[1..].iter().map(Source::sound_from);
+            others.min().filter(|_| is_suspect).into_iter().for_each(|end| work.limit_answer(end));
+            return AnswerVerdict::Use;
         }
         if self.last_used.replace(id).is_some_and(|last| last != id) {
             work.compacted.on_source_hole();
@@ -131,7 +153,7 @@ impl SourceSelection {
             }
             _ => {
                 let is_better = |other: &&Source| self.primary == Some(other.id) || other.end > end;
-                let limits = self.sources.iter().filter(is_better).map(|other| other.lacks_until);
+                let limits = self.sources.iter().filter(is_better).map(Source::sound_from);
                 work.limit_answer(limits.min().unwrap_or(i64::MAX));
                 AnswerVerdict::Use
             }
@@ -141,16 +163,28 @@ impl SourceSelection {
     /// Why no source has helped.
     pub fn reasons(&self) -> String {
         let reason = |source: &Source| {
-            let why = if self.has_to_wait(source) { "lags behind" } else { "lacks them too" };
+            let why = match source.suspect_until > source.lacks_until {
+                _ if self.has_to_wait(source) => "lags behind",
+                true => "has only suspect batches",
+                false => "lacks them too",
+            };
             format!("broker {} {}", source.id, source.failure.as_deref().unwrap_or(why))
         };
         self.sources.iter().map(reason).collect::<Vec<_>>().join(", ")
     }
 
     fn best_source(&self, offset: i64) -> Option<usize> {
-        let helpful = self.usable().filter(|(_, source)| source.lacks_until <= offset);
-        let best = helpful.min_by_key(|(_, source)| (self.primary != Some(source.id), std::cmp::Reverse(source.end)));
-        best.map(|(index, _)| index)
+        let (is_final, is_suspect) = (self.have_all_answered(), |source: &Source| source.suspect_until > offset);
+        let helpful = self.usable().filter(|(_, s)| s.lacks_until <= offset && (is_final || !is_suspect(s)));
+        let rank = |source: &Source| {
+            let is_other = self.primary != Some(source.id);
+            (is_suspect(source) || (is_other && source.end < i64::MAX), is_other, std::cmp::Reverse(source.end))
+        };
+        helpful.min_by_key(|(_, source)| rank(source)).map(|(index, _)| index)
+    }
+
+    fn have_all_answered(&self) -> bool {
+        self.sources.iter().all(|source| source.failure.is_none())
     }
 
     fn usable(&self) -> impl Iterator<Item = (usize, &Source)> {

@@ -383,6 +383,10 @@ impl Rebuild {
         while self.next < until && bytes < STEP_BYTES && self.wanted_offset().is_some() {
             let old = self.old_batch_to_keep(until)?;
             if let Some(found) = old.filter(|found| found.first_offset <= self.next) {
+                let offsets = self.next..found.header.next_offset();
+                if !is_final && self.old.holes_in(&offsets).any(|hole| hole.kind == HoleKind::Suspect) {
+                    return Ok(RebuildStep::Blocked(offsets));
+                }
                 bytes += found.header.size() as u64;
                 match self.is_moved_copy(&found) {
                     true => self.next = found.header.next_offset(),

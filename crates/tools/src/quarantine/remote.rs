@@ -1,6 +1,6 @@
 //! The tool's requests: the brokers' ledgers, the bytes of an entry, and what a partition holds today.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
@@ -17,7 +17,6 @@ use storage::disposal::Permit;
 use storage::{DiskFile, FileRef, LeaderStart};
 
 use super::output::escape;
-use super::salvage::{BatchId, batch_id};
 use crate::client::consumer::{EARLIEST, LATEST};
 use crate::client::{Client, ClientError, Target, Topics};
 
@@ -205,9 +204,9 @@ pub struct LivePartition<'a> {
     pub offsets: Range<i64>,
     /// Delete-records has reached this offset, and retention explains the rest of the log start.
     pub requested_start: Option<i64>,
-    /// The offsets that the last fetch covered, and the batches that it returned.
+    /// The offsets that the last fetch covered, and the intact batches that it returned, by their last offsets.
     window: Range<i64>,
-    batches: BTreeSet<BatchId>,
+    batches: BTreeMap<i64, BatchHeader>,
 }
 
 impl<'a> LivePartition<'a> {
@@ -229,17 +228,19 @@ impl<'a> LivePartition<'a> {
             offsets,
             requested_start,
             window: 0..0,
-            batches: BTreeSet::new(),
+            batches: BTreeMap::new(),
         }))
     }
 
-    /// Whether consumers can read this very batch, as they can after a damaged replica was repaired.
-    pub fn contains(&mut self, header: &BatchHeader) -> Result<bool, ClientError> {
-        let offset = header.last_offset();
-        if self.offsets.contains(&offset) && !self.window.contains(&offset) {
+    /// The batch that consumers get for this offset. It begins later if the offset lies in a gap.
+    pub fn batch_at(&mut self, offset: i64) -> Result<Option<BatchHeader>, ClientError> {
+        if !self.offsets.contains(&offset) {
+            return Ok(None);
+        }
+        if !self.window.contains(&offset) {
             self.fetch(offset)?;
         }
-        Ok(self.batches.contains(&batch_id(header)))
+        Ok(self.batches.range(offset..).next().map(|(_, header)| *header))
     }
 
     fn fetch(&mut self, fetch_offset: i64) -> Result<(), ClientError> {
@@ -267,7 +268,7 @@ impl<'a> LivePartition<'a> {
         self.batches.clear();
         for batch in Batches::new(data.records.as_ref().map_or(&[], |records| records.bytes())).map_while(Result::ok) {
             self.window.end = batch.header.next_offset();
-            self.batches.extend(batch.verify_crc().ok().map(|()| batch_id(&batch.header)));
+            self.batches.extend(batch.verify_crc().ok().map(|()| (batch.header.last_offset(), batch.header)));
         }
         Ok(())
     }

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
+use std::ops::Range;
 use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
 use protocol::records::{BatchHeader, Record, Scratch};
+use storage::placeholder::is_thinned;
 use storage::quarantine::Reason;
 
 use super::output::count;
@@ -27,6 +29,7 @@ pub enum Skip {
     BelowLogStart,
     Present,
     Expired,
+    Compacted,
     Aborted,
     Undecided,
 }
@@ -38,6 +41,7 @@ impl Skip {
             Skip::BelowLogStart => "below the log start offset",
             Skip::Present => "that the partition still has (see --include-present)",
             Skip::Expired => "of damaged entries that retention has passed (see --include-present)",
+            Skip::Compacted => "of damaged entries that compaction has removed (see --overwrite-keys)",
             Skip::Aborted => "of aborted transactions",
             Skip::Undecided => "of transactions whose outcome is unknown (see --include-undecided)",
         }
@@ -50,24 +54,38 @@ pub struct BatchFilter<'a> {
     /// `None` if records that the partition still has are replayed too.
     pub live: Option<LivePartition<'a>>,
     pub includes_undecided: bool,
+    pub includes_compacted: bool,
     pub visited: BTreeSet<BatchId>,
 }
 
 impl BatchFilter<'_> {
-    pub fn skip(&mut self, entry: &EntryInfo, header: &BatchHeader) -> io::Result<Option<Skip>> {
-        // A repair has left most of such an entry's batches in the log, so consumers have probably had this one.
-        let is_passed = self.live.as_ref().is_some_and(|live| header.last_offset() < live.offsets.start);
-        if is_passed && entry.reason == Reason::Damaged.name() {
-            return Ok(Some(Skip::Expired));
+    /// `neighbours` has the offset at which the batch before this one ends, and the one at which the next begins.
+    pub fn skip(
+        &mut self,
+        entry: &EntryInfo,
+        header: &BatchHeader,
+        neighbours: Range<i64>,
+    ) -> io::Result<Option<Skip>> {
+        let failed = |error| io::Error::other(format!("the partition cannot be read (see --include-present): {error}"));
+        let is_damaged = entry.reason == Reason::Damaged.name();
+        let in_log = match &mut self.live {
+            Some(live) if is_damaged => fate_of_damaged(live, header, neighbours).map_err(failed)?,
+            Some(live) => {
+                let found = live.batch_at(header.last_offset()).map_err(failed)?;
+                found.filter(|found| batch_id(found) == batch_id(header)).map(|_| Skip::Present)
+            }
+            None => None,
+        };
+        let in_log = in_log.filter(|skip| *skip != Skip::Compacted || !self.includes_compacted);
+        // Another entry may have such a batch for another reason.
+        if in_log == Some(Skip::Expired) {
+            return Ok(in_log);
         }
         if !self.visited.insert(batch_id(header)) {
             return Ok(Some(Skip::Duplicate));
         }
-        let failed = |error| io::Error::other(format!("the partition cannot be read (see --include-present): {error}"));
-        if let Some(live) = &mut self.live
-            && live.contains(header).map_err(failed)?
-        {
-            return Ok(Some(Skip::Present));
+        if in_log.is_some() {
+            return Ok(in_log);
         }
         Ok(match self.transactions.state(header)? {
             Some(TxnState::Aborted) => Some(Skip::Aborted),
@@ -75,6 +93,28 @@ impl BatchFilter<'_> {
             _ => None,
         })
     }
+}
+
+/// A repair leaves most batches of a `damaged` entry in the log, so this asks what has become of one there. No checksum covers its
+/// offset and its epoch, so it may belong where its neighbours put it.
+fn fate_of_damaged(
+    live: &mut LivePartition<'_>,
+    header: &BatchHeader,
+    neighbours: Range<i64>,
+) -> Result<Option<Skip>, ClientError> {
+    let last = header.last_offset();
+    let places = [neighbours.start.saturating_add(last - header.base_offset), last, neighbours.end.saturating_sub(1)];
+    for place in places {
+        if live.batch_at(place)?.is_some_and(|found| found.last_offset() == place && found.crc == header.crc) {
+            return Ok(Some(Skip::Present));
+        }
+    }
+    if last.min(places[0].max(places[2])) < live.offsets.start {
+        return Ok(Some(Skip::Expired));
+    }
+    // Lost offsets have a placeholder instead.
+    let is_cleaned = |found: &BatchHeader| found.base_offset > last || is_thinned(found);
+    Ok(live.batch_at(last)?.filter(is_cleaned).map(|_| Skip::Compacted))
 }
 
 struct Replay<'a> {
@@ -165,6 +205,7 @@ impl Replay<'_> {
             transactions: Transactions::new(entries, &open_file),
             live: live.filter(|_| !parsed.has("include-present")),
             includes_undecided: parsed.has("include-undecided"),
+            includes_compacted: parsed.has("overwrite-keys") || self.target != topic,
             visited: BTreeSet::new(),
         };
         entries.iter().zip(deleted_ends).try_for_each(|(entry, deleted_end)| {
@@ -180,7 +221,13 @@ impl Replay<'_> {
         filter: &mut BatchFilter<'_>,
     ) -> io::Result<()> {
         let (mut reader, mut scratch) = (EntryReader::new(brokers.open(entry), entry.bytes), Scratch::default());
-        while let Some(piece) = reader.next_piece()? {
+        let mut next_offset = entry.first_offset;
+        while let (following, Some(piece)) = (reader.following_offset()?, reader.next_piece()?) {
+            let previous_end = next_offset;
+            if let Piece::Batch(batch) = &piece {
+                next_offset = batch.header.next_offset();
+            }
+            let neighbours = previous_end..following.unwrap_or(entry.last_offset.saturating_add(1));
             let batch = match piece {
                 Piece::Batch(batch) if batch.header.is_control() => continue,
                 Piece::Batch(batch) => batch,
@@ -193,7 +240,8 @@ impl Replay<'_> {
                 self.damaged_bytes += batch.bytes.len() as u64;
                 continue;
             };
-            let (skip, state) = (filter.skip(entry, &batch.header)?, filter.transactions.state(&batch.header)?);
+            let (skip, state) =
+                (filter.skip(entry, &batch.header, neighbours)?, filter.transactions.state(&batch.header)?);
             for record in records {
                 match (0..log_start).contains(&record.offset).then_some(Skip::BelowLogStart).or(skip) {
                     Some(skip) => *self.skipped.entry(skip).or_default() += 1,

@@ -34,6 +34,12 @@ impl EntryReader {
         EntryReader { scanner: Scanner::new(file, end), position: 0, end }
     }
 
+    /// The base offset in the header behind the next piece, if that piece is a batch.
+    pub fn following_offset(&mut self) -> io::Result<Option<i64>> {
+        let Some(next) = self.scanner.header_at(self.position)? else { return Ok(None) };
+        Ok(self.scanner.header_at(self.position + next.size() as u64)?.map(|header| header.base_offset))
+    }
+
     pub fn next_piece(&mut self) -> io::Result<Option<Piece<'_>>> {
         let position = self.position;
         match self.scanner.next_intact(position)? {

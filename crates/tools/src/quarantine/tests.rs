@@ -51,14 +51,20 @@ impl Fixture {
     fn skips(&self, includes_undecided: bool) -> Vec<Option<Skip>> {
         let open = |entry: &EntryInfo| self.open(entry);
         let transactions = Transactions::new(&self.entries, &open);
-        let mut filter = BatchFilter { transactions, live: None, includes_undecided, visited: Default::default() };
+        let mut filter = BatchFilter {
+            transactions,
+            live: None,
+            includes_undecided,
+            includes_compacted: false,
+            visited: Default::default(),
+        };
         let mut skips = Vec::new();
         for entry in &self.entries {
             let mut reader = EntryReader::new(open(entry), entry.bytes);
             while let Some(piece) = reader.next_piece().unwrap() {
                 match piece {
                     Piece::Batch(batch) if !batch.header.is_control() => {
-                        skips.push(filter.skip(entry, &batch.header).unwrap())
+                        skips.push(filter.skip(entry, &batch.header, 0..0).unwrap())
                     }
                     _ => {}
                 }
