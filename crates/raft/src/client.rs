@@ -329,12 +329,16 @@ impl Quorum {
                 tracing::error!(%id, "the leader names an impossible snapshot");
                 return Ok(PeerAction::BackOff);
             }
-            if id.offset < self.memory.committed {
-                self.on_other_history(&format!("goes on from a snapshot at offset {}", id.offset));
+            // A snapshot that contains this node's committed records has neither a lower offset nor a lower epoch.
+            let committed = self.memory.committed;
+            if id.offset < committed || id.epoch < self.log.epoch_at(committed - 1) {
+                self.on_other_history(&format!(
+                    "goes on from a snapshot at offset {} in epoch {}",
+                    id.offset, id.epoch
+                ));
                 return Ok(PeerAction::BackOff);
             }
-            self.begin_download(id)?;
-            return Ok(PeerAction::Ready);
+            return self.begin_download(id);
         }
         let records = partition.records.as_ref().map_or(&[][..], |records| records.bytes());
         let fetched_from = self.log.end().offset;
@@ -372,10 +376,10 @@ impl Quorum {
         Ok(PeerAction::Ready)
     }
 
-    fn begin_download(&mut self, id: OffsetAndEpoch) -> std::io::Result<()> {
+    fn begin_download(&mut self, id: OffsetAndEpoch) -> std::io::Result<PeerAction> {
         if self.log.snapshots.contains(id) {
             tracing::info!(%id, "the leader offers a snapshot that is here already");
-            return Ok(());
+            return Ok(PeerAction::BackOff);
         }
         let part = self.log.snapshots.begin(id)?;
         if let Role::Follower(follower) = &mut self.role {
@@ -384,7 +388,7 @@ impl Quorum {
                 old.discard();
             }
         }
-        Ok(())
+        Ok(PeerAction::Ready)
     }
 
     /// False if the leader sent something that cannot be appended.

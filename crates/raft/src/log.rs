@@ -226,17 +226,20 @@ impl MetadataLog {
         Ok(())
     }
 
-    /// Restarts the log at the end of the latest snapshot if that is ahead of the log. Returns whether it was.
-    pub fn restart_at_latest_snapshot(&mut self, now: Now) -> io::Result<bool> {
-        let Some(id) = self.snapshots.latest() else { return Ok(false) };
-        if id <= OffsetAndEpoch::new(self.log.end_offset(), self.log.latest_epoch().unwrap_or(0)) {
-            return Ok(false);
+    /// Restarts the log at the end of the latest snapshot, unless the log reaches that end.
+    // DIFFERS: Kafka keeps a metadata log that has a later epoch than a downloaded snapshot, even if the log ends before the
+    // snapshot. Here the snapshot replaces such a log, whose last records come from a leader that committed nothing.
+    pub fn restart_at_latest_snapshot(&mut self, now: Now) -> io::Result<()> {
+        let Some(id) = self.snapshots.latest() else { return Ok(()) };
+        let end = OffsetAndEpoch::new(self.log.end_offset(), self.log.latest_epoch().unwrap_or(0));
+        if id == end || (id.offset < end.offset && id.epoch <= end.epoch) {
+            return Ok(());
         }
         self.recent = RecentBatches::default();
         self.log.truncate_fully_and_start_at(id.offset, now)?;
         self.flushing = self.flushing.map(|upto| upto.min(id.offset));
         self.snapshots.remove_before(id, self.delete_due_ms(now))?;
-        Ok(true)
+        Ok(())
     }
 
     fn delete_due_ms(&self, now: Now) -> i64 {

@@ -5,6 +5,8 @@ use std::path::PathBuf;
 use storage::Disk;
 
 use super::cluster::Cluster;
+use crate::control::ControlRecord;
+use crate::{OffsetAndEpoch, SnapshotWriter};
 
 impl Cluster {
     pub(super) fn files(&self, id: i32, extension: &str) -> Vec<PathBuf> {
@@ -134,4 +136,20 @@ fn a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() {
     c.snapshot(leader);
     assert!(c.run_until(2_000, |c| c.everyone_has_applied(last)));
     c.expect_sound();
+}
+
+#[test]
+fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
+    for distance in [0, 10] {
+        let (mut c, leader) = started(5, 1, 1);
+        c.kill(leader, false);
+        let (end, now) = (c.quorum(2).log_end(), c.now);
+        let id = OffsetAndEpoch::new(end.offset + distance, end.epoch - 1);
+        let part = c.with(2, |quorum| quorum.log.snapshots.begin(id)).expect("it runs").expect("memory");
+        let writer = SnapshotWriter::new(part, &[ControlRecord::snapshot_header(0, &[])], now).expect("memory");
+        writer.finish(now).expect("memory").work.run().expect("memory");
+        c.kill(2, false);
+        c.start(2);
+        assert_eq!(c.quorum(2).log_end(), id);
+    }
 }
