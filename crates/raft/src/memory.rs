@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use storage::disposal::SideFiles;
 use storage::{DiskRef, FlushWork};
 
-/// It holds an offset below which the log is committed, and the epoch there. It is not synced, and may be older than the log or missing.
+/// It holds an offset below which the log is committed, and the epoch there. It may be older than the log, or missing.
 const COMMITTED_FILE: &str = "zwirn-committed";
 /// It says that the node may lack records which it has acknowledged as a voter, unless it holds `done`.
 const CATCHING_UP_FILE: &str = "zwirn-catching-up";
@@ -32,12 +32,17 @@ pub(crate) struct Memory {
     pub gap: Option<Gap>,
     /// All offsets below this were committed, in this run or an earlier one.
     pub committed: i64,
-    /// The file's epoch at the start. It shows whether a power failure has put other records below the offset.
+    /// The file's epoch at the start. It shows whether the log has other records below the offset.
     pub stored_epoch: i32,
     /// The last committed record that has changed the state machine lies below this offset. The file holds it.
     pub changed_end: i64,
     written_end: i64,
     written_ms: i64,
+}
+
+/// Returns the offset below which a node that starts on this directory refuses another history.
+pub fn stored_committed_offset(disk: &DiskRef, dir: &Path) -> i64 {
+    Memory::read(disk.clone(), dir).committed
 }
 
 impl Memory {
@@ -95,16 +100,15 @@ impl Memory {
         self.disk.remove_side_file(&self.dir.join(COMMITTED_FILE)).and_then(|()| self.disk.sync_dir(&self.dir))
     }
 
-    /// Writes the committed offset at most once a second. A voter's file never names an offset that a power failure can take.
+    /// Writes the committed offset at most once a second. A worker writes and syncs the file.
     pub fn save(&mut self, durable_end: i64, epoch_at: impl Fn(i64) -> i32, now_ms: i64, is_last_chance: bool) {
         let offset = self.changed_end.min(durable_end);
         if offset > self.written_end && (is_last_chance || now_ms.saturating_sub(self.written_ms) >= WRITE_PERIOD_MS) {
             (self.written_end, self.written_ms) = (offset, now_ms);
+            let (path, line) = (self.dir.join(COMMITTED_FILE), format!("{offset} {}\n", epoch_at(offset - 1)));
             // A disk that cannot take this reports that with the log's next write.
-            let _ = self.disk.replace_later(
-                &self.dir.join(COMMITTED_FILE),
-                format!("{offset} {}\n", epoch_at(offset - 1)).repeat(2).into_bytes(),
-            );
+            let _ = self.disk.replace_later(&path, line.repeat(2).into_bytes());
+            let _ = self.disk.sync_file_later(&path).and_then(|()| self.disk.sync_dir_later(&self.dir));
         }
     }
 }

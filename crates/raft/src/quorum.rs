@@ -419,7 +419,8 @@ impl Quorum {
     }
 
     pub(crate) fn save_committed(&mut self, now: Now) {
-        let durable_end = if self.needs_flush() { self.log.flushed() } else { i64::MAX };
+        // The file names no offset that a power failure can take, except while a broker stops and flushes the rest.
+        let durable_end = if self.is_stopped && !self.needs_flush() { i64::MAX } else { self.log.flushed() };
         self.memory.save(durable_end, |offset| self.log.epoch_at(offset), now.mono_ms, self.is_stopped);
     }
 
@@ -441,8 +442,10 @@ impl Quorum {
     }
 
     /// Starts a flush if there is unflushed data and no flush is in progress.
+    // DIFFERS: a Kafka broker leaves its copy of the metadata log to the page cache. Here it flushes the copy in the background
+    // after each committed change, because a recovery may need it. Its fetches do not wait for that.
     pub(crate) fn flush(&mut self) {
-        if self.needs_flush() {
+        if self.needs_flush() || self.log.flushed() < self.memory.changed_end {
             match self.log.begin_flush() {
                 Ok(Some(work)) => self.effects.push(Effect::Flush(work)),
                 Ok(None) => {}

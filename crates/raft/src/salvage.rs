@@ -36,7 +36,7 @@ pub(crate) fn prepare(
     let survey = Survey::of(&**disk, dir, &mut |batch, survey, is_snapshot| {
         controls
             .extend(batch.header.is_control().then(|| (batch.bytes.to_vec(), is_snapshot.then(|| survey.start() - 1))));
-        // A broker does not flush its log, so a power failure can undo a truncation.
+        // A power failure while a broker stops can undo a truncation that it had not flushed yet.
         let has_last =
             !is_snapshot && (batch.header.base_offset..batch.header.next_offset()).contains(&(memory.committed - 1));
         has_other_records |= has_last && batch.header.partition_leader_epoch != memory.stored_epoch;

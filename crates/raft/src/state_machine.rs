@@ -179,6 +179,7 @@ impl Quorum {
     /// The state machine has applied a record that matters, so this node must notice if a later leader lacks it.
     pub fn on_state_changed(&mut self, now: Now) {
         self.memory.changed_end = self.committed;
+        self.flush();
         self.save_committed(now);
     }
 

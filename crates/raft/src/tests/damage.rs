@@ -2,11 +2,11 @@
 
 use std::path::PathBuf;
 
-use storage::Disk;
+use storage::{Disk, DiskRef};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, dir};
 use crate::control::ControlRecord;
-use crate::{OffsetAndEpoch, SnapshotWriter};
+use crate::{MetadataCopy, OffsetAndEpoch, SnapshotWriter};
 
 impl Cluster {
     pub(super) fn files(&self, id: i32, extension: &str) -> Vec<PathBuf> {
@@ -151,5 +151,19 @@ fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
         c.kill(2, false);
         c.start(2);
         assert_eq!(c.quorum(2).log_end(), id);
+    }
+}
+
+#[test]
+fn a_power_failure_takes_neither_the_committed_offset_nor_an_observers_copy() {
+    for seed in 0..8 {
+        let (mut c, leader) = started(seed, 1, 1);
+        let end = c.quorum(leader).log_end();
+        for id in [1, 2] {
+            c.kill(id, true);
+            let disk: DiskRef = c.nodes[&id].disk.clone();
+            let copy = MetadataCopy::read(&disk, dir()).expect("memory");
+            assert_eq!((copy.end, copy.committed), (end, end.offset), "seed {seed}, node {id}");
+        }
     }
 }
