@@ -1,7 +1,8 @@
 //! Protects the logs from the retention of metadata that may have gone backwards (docs/disasters.md).
 //!
-//! Each log directory remembers its topics' retention in a file. After a restore, or a start without a copy of the metadata, the
-//! broker deletes no records of a topic whose retention has become shorter. During a restore it deletes none at all.
+//! Each log directory remembers its topics' retention in a file. After a restore, or a start with a copy of the metadata that is
+//! missing or older than that file, the broker deletes no records of a topic whose retention has become shorter. During a restore
+//! it deletes none at all.
 //!
 //! DIFFERS: a Kafka broker applies whatever retention a restored controller has.
 
@@ -13,7 +14,7 @@ use metadata::MetadataDelta;
 use metadata::config::TopicConfig;
 use metadata::controller::{LogInventory, LogSummary};
 use protocol::wire::Uuid;
-use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
+use storage::{RETENTION_FILE, UNCONFIRMED_LINE, partition_dir};
 
 use super::{Replicas, World};
 use crate::settings;
@@ -21,6 +22,8 @@ use crate::settings;
 const FILE_BYTES_MAX: usize = 64 << 20;
 /// A line of the file has a topic id, the four fields of [`Retention`], and this word if it applies.
 const HELD: &str = "held";
+/// The file's last line has this prefix and [`RollbackGuard::settings_offset`].
+const OFFSET_PREFIX: &str = "offset ";
 
 /// The settings that delete a topic's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -56,6 +59,8 @@ impl Retention {
 pub(super) struct RollbackGuard {
     /// The stored settings. They are present from the start until the first publication outside a restore.
     before: Option<BTreeMap<Uuid, Retention>>,
+    /// The metadata offset at which this broker last applied a change of settings.
+    settings_offset: i64,
     has_lost_metadata: bool,
     is_restoring: bool,
     /// The topics that lose no records for as long as they have these settings.
@@ -94,11 +99,16 @@ impl Replicas {
             stored().filter_map(|(topic, retention, is_held)| is_held.then_some((topic, retention))).collect();
         self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
-        if self.unclaimed.is_empty() || (has_metadata && !is_marked) {
+        // The quorum stops this node if the controllers lack a record below this offset. It cannot vouch for later ones.
+        let metadata_dir = world.config.metadata_log_dir.join(partition_dir(raft::METADATA_TOPIC, 0));
+        let committed = raft::stored_committed_offset(&self.disk, &metadata_dir);
+        let mut offsets = lines().filter_map(|line| line.strip_prefix(OFFSET_PREFIX)?.parse::<i64>().ok());
+        let is_current = has_metadata && !is_marked && offsets.all(|offset| offset < committed);
+        if self.unclaimed.is_empty() || is_current {
             return;
         }
         tracing::warn!(
-            "this broker has logs but no copy of the metadata, so it cannot tell whether the controllers have lost any"
+            "this broker's copy of the metadata is missing or older than its logs, so it cannot tell whether the controllers have lost any"
         );
         self.rollback.has_lost_metadata = true;
         for (path, text) in paths.iter().zip(&texts).filter(|_| !is_marked) {
@@ -107,7 +117,7 @@ impl Replicas {
         }
     }
 
-    /// Describes the logs for the registration, if the broker has started without metadata.
+    /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
     pub fn log_inventory(&self) -> Option<LogInventory> {
         let logs =
             self.unclaimed.iter().flat_map(|((_, number), found)| found.iter().map(|found| (*number, &found.log)));
@@ -128,6 +138,7 @@ impl Replicas {
         // Any change of the settings is the operator's decision.
         if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
             guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
+            guard.settings_offset = world.offset;
         }
         let Some(before) = guard.before.take_if(|_| !guard.is_restoring) else { return };
         for (topic, before) in before.into_iter().filter(|_| was_restoring || guard.has_lost_metadata) {
@@ -161,6 +172,7 @@ impl Replicas {
             let _ =
                 writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", if is_held { HELD } else { "applied" });
         }
+        let _ = writeln!(text, "{OFFSET_PREFIX}{}", self.rollback.settings_offset);
         Some((self.log_dirs[dir].path.join(RETENTION_FILE), text.into_bytes()))
     }
 }
