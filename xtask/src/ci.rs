@@ -53,12 +53,19 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--histories", "500"])
         }),
         Stage::new("quorum faults", |root| {
-            // The sample below can miss these: the examples of the limits, a double vote, a lagging voter's election and a busy loop.
+            // The sample below can miss the examples of the limits, and the cases that once failed.
             for case in [
                 "limit",
                 "Static3 Whole Leader:NoQuorumState Lagging",
                 "Static3 Whole Leader:NoDirectory+Follower:NewDisk Lagging Kill:",
                 "Dynamic1 Trimmed Broker:CutSnapshot Running Kill:",
+                "Static3 Trimmed Follower:OlderCopy+OtherFollower:OlderCopy Lagging Clean:",
+                "Static3 Trimmed Leader:OlderCopy+Broker:NewDisk Lagging PowerLoss:",
+                "Static3 Whole Follower:OlderCopy Lagging PowerLoss:",
+                "Static1 Whole Leader:CutAtBatch Restart PowerLoss:",
+                "Static1 Whole Leader:OlderCopy+Broker:OlderCopy Running Clean:",
+                // Only the comparison of the last committed batch protects the brokers in these cases.
+                "Overtaking",
             ] {
                 simulate(root, &["--quorum-faults", "--case", case])?;
             }

@@ -41,7 +41,7 @@ impl Fixture {
         rig.run(2_000);
         let copy = |id: i32| (id, files_at(&rig.disk(id), Path::new(METADATA_LOG)));
         let older_copies = rig.cluster.ids().into_iter().map(copy).collect();
-        (0..60).for_each(|number| rig.set("segment.ms", &(RECORD_AGE_MS * 100 + number).to_string()));
+        change_unrelated_setting(&mut rig, 60);
         // The quorum applies its retention once a minute.
         rig.run(62_000);
         for id in rig.cluster.ids() {
@@ -91,11 +91,21 @@ impl Fixture {
             victims.keys().chain([&lagging]).for_each(|id| rig.start(*id));
             judge.watch(&mut rig, 6_000, |_, _| false);
         }
+        if case.schedule == Schedule::Overtaking {
+            rig.start(leader);
+            judge.watch(&mut rig, 2_000, |_, _| false);
+            change_unrelated_setting(&mut rig, 2 * changes);
+        }
         // A node that has refused to start, or has stopped itself, stays down.
         let failed: Vec<i32> = rig.cluster.fatal.iter().flatten().map(|(id, _)| *id).collect();
         self.older_copies.keys().filter(|id| !failed.contains(id)).for_each(|id| rig.start(*id));
         judge.finish(&mut rig, case)
     }
+}
+
+/// Each change adds one batch to the metadata log.
+fn change_unrelated_setting(rig: &mut Rig, count: i64) {
+    (0..count).for_each(|number| rig.set("segment.ms", &(RECORD_AGE_MS * 100 + number).to_string()));
 }
 
 /// Commits changes without which a broker would delete records, and writes these records.

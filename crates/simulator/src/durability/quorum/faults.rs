@@ -53,10 +53,6 @@ impl Fault {
         matches!(self, Fault::NewDisk | Fault::NoDirectory)
     }
 
-    pub fn damages_only_log_end(self) -> bool {
-        matches!(self, Fault::FlippedLastBatch | Fault::CutInBatch | Fault::CutAtBatch)
-    }
-
     /// Whether the node needs another node's copy afterwards.
     pub fn loses_records(self, shape: LogShape) -> bool {
         match self {

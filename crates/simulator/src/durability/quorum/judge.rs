@@ -18,7 +18,7 @@ use super::faults::Fault;
 use crate::checkers::Violations;
 use crate::checkers::quorum::QuorumRecords;
 use crate::durability::ledger::{Ledger, RecordIds, describe, in_file};
-use crate::durability::rig::{METADATA_LOG, Rig, STEP_MS, TOPIC};
+use crate::durability::rig::{METADATA_DIR, METADATA_LOG, Rig, STEP_MS, TOPIC};
 
 const HEAL_MS: i64 = 20_000;
 /// Retention and the deletion of files both run within this time.
@@ -39,8 +39,8 @@ pub enum Check {
     History,
     /// No broker deletes a record.
     Records,
-    /// No broker renames a log to `-stray`.
-    Strays,
+    /// No broker renames a log to `-stray`, or moves records to the quarantine.
+    SetAside,
     /// The cluster heals, and no node stops, while a majority of the voters is intact.
     Stalled,
     /// A healed cluster serves its clients, and a node stops only for a documented reason.
@@ -94,7 +94,7 @@ impl Judge {
         let mut judge = Judge {
             committed,
             ledger,
-            records: rig.cluster.members.keys().map(|id| (*id, records_on(rig, *id, "-0"))).collect(),
+            records: rig.cluster.members.keys().map(|id| (*id, records_on(rig, *id, is_in_log))).collect(),
             batches: QuorumRecords::default(),
             images: BTreeMap::new(),
             checked: BTreeMap::new(),
@@ -232,23 +232,31 @@ impl Judge {
             self.report(Check::LastCopy, self.holders[0], "had the committed metadata, and no node has them".into());
         }
         for (id, before) in std::mem::take(&mut self.records) {
-            let (in_logs, in_strays) = (records_on(rig, id, "-0"), records_on(rig, id, "-stray"));
-            let deleted = before.iter().filter(|record| !in_logs.contains(record) && !in_strays.contains(record));
+            let (in_logs, set_aside) = (records_on(rig, id, is_in_log), records_on(rig, id, is_set_aside));
+            let deleted = before.iter().filter(|record| !in_logs.contains(record) && !set_aside.contains(record));
             let deleted: Vec<_> = deleted.collect();
             if !deleted.is_empty() {
                 self.report(Check::Records, id, format!("has deleted the records {deleted:?}"));
             }
-            if !in_strays.is_empty() {
-                self.report(Check::Strays, id, format!("has set the records {in_strays:?} aside"));
+            if !set_aside.is_empty() {
+                self.report(Check::SetAside, id, format!("has set the records {set_aside:?} aside"));
             }
         }
     }
 }
 
-/// The records in a node's partition directories whose names have this ending.
-fn records_on(rig: &Rig, id: i32, ending: &str) -> RecordIds {
-    let (disk, ending) = (rig.disk(id), format!("{ending}/"));
-    let is_wanted = |path: &str| path.contains(&ending) && path.ends_with(".log") && !path.starts_with(METADATA_LOG);
-    let segments = disk.paths().into_iter().filter(|path| is_wanted(&path.to_string_lossy()));
-    segments.flat_map(|path| in_file(&disk, &path)).map(|(record, _)| record).collect()
+fn is_in_log(path: &str) -> bool {
+    path.contains("-0/") && path.ends_with(".log")
+}
+
+fn is_set_aside(path: &str) -> bool {
+    path.ends_with(".records") || (path.contains("-stray/") && path.ends_with(".log"))
+}
+
+/// The records in the selected files of a node's log directories.
+fn records_on(rig: &Rig, id: i32, is_wanted: fn(&str) -> bool) -> RecordIds {
+    let disk = rig.disk(id);
+    let files = disk.paths().into_iter().filter(|path| !path.starts_with(METADATA_DIR));
+    let files = files.filter(|path| is_wanted(&path.to_string_lossy()));
+    files.flat_map(|path| in_file(&disk, &path)).map(|(record, _)| record).collect()
 }

@@ -12,17 +12,12 @@ enum Limit {
     RestoredVoter,
     /// "An empty voter votes only in a cluster in which no voter that answers has records."
     OnlyEmptyVoters,
-    /// A node "ends its log at a bad batch silently only if a crash explains that batch", and a power failure explains any
-    /// damaged end.
-    TornWrite,
 }
 
 /// These cases must produce these findings. They prove that each limit still exists, and that the checkers fire.
-pub const EXAMPLES: [(&str, &[Check]); 4] = [
+pub const EXAMPLES: [(&str, &[Check]); 2] = [
     ("Static3 Whole Follower:OlderCopy Lagging Kill:", &[Check::Committed, Check::History, Check::Stalled]),
-    ("Static3 Whole Follower:OlderCopy Lagging PowerLoss:", &[Check::LastCopy, Check::Records]),
-    ("Static1 Whole Leader:NewDisk Restart Kill:", &[Check::Committed, Check::Strays]),
-    ("Static1 Whole Leader:CutAtBatch Restart PowerLoss:", &[Check::Committed, Check::Records]),
+    ("Static1 Whole Leader:NewDisk Restart Kill:", &[Check::Committed, Check::SetAside]),
 ];
 
 impl Limit {
@@ -41,32 +36,23 @@ impl Limit {
                 let are_empty = is_empty(Role::Follower) && is_empty(Role::OtherFollower);
                 are_empty && case.schedule == Schedule::Lagging && !case.quorum.is_dynamic()
             }
-            Limit::TornWrite => {
-                lacks_majority && case.stop == Stop::PowerLoss && case.voters_with(Fault::damages_only_log_end) > 0
-            }
         }
     }
 }
 
 /// Whether the finding is a known consequence of controllers that have lost metadata.
 fn is_consequence(case: &Case, finding: &Finding) -> bool {
-    // `zwirn-committed` and a broker's copy are not synced, so no node may know afterwards what was committed.
-    let has_lost_power =
-        case.stop == Stop::PowerLoss && (case.schedule != Schedule::Running || finding.fault.is_some());
     // A node with an intact copy stops and changes nothing.
-    let may_follow = has_lost_power || !finding.has_copy || finding.fault.is_some_and(|f| f.loses_records(case.shape));
+    let may_follow = !finding.has_copy || finding.fault.is_some_and(|f| f.loses_records(case.shape));
     match finding.check {
-        Check::Committed | Check::History | Check::Strays => may_follow,
-        // A broker without any copy pauses the shorter retention. One with an older copy applies it.
-        Check::Records => may_follow && !finding.fault.is_some_and(Fault::empties_directory),
-        Check::LastCopy => has_lost_power,
+        Check::Committed | Check::History | Check::SetAside => may_follow,
         Check::Stalled => true,
-        Check::Service | Check::BusyLoop => false,
+        Check::LastCopy | Check::Records | Check::Service | Check::BusyLoop => false,
     }
 }
 
 pub fn check(case: &Case, mut findings: Vec<Finding>) -> Result<(), String> {
-    let limits = [Limit::RestoredVoter, Limit::OnlyEmptyVoters, Limit::TornWrite];
+    let limits = [Limit::RestoredVoter, Limit::OnlyEmptyVoters];
     if limits.iter().any(|limit| limit.applies_to(case)) {
         findings.retain(|finding| !is_consequence(case, finding));
     }

@@ -74,6 +74,9 @@ enum Schedule {
     Restart,
     /// All nodes stop. The victims start with a voter that has missed the last changes, and the other nodes start later.
     Lagging,
+    /// All nodes stop. The only voter starts, and its log outgrows the brokers' copies before they start. Offsets and epochs
+    /// can then agree although the histories differ.
+    Overtaking,
 }
 
 #[derive(Clone)]
@@ -125,19 +128,24 @@ pub fn run(cases: &mut Cases<'_>) {
         for shape in [LogShape::Whole, LogShape::Trimmed] {
             let fixture = LazyCell::new(|| Fixture::new(quorum, shape));
             let mut rng = fastrand::Rng::with_seed(2 * quorum as u64 + shape as u64);
+            let mut offer = |faults: &[(Role, Fault)], schedule: Schedule, stop: Stop| {
+                let case = Case { quorum, shape, faults: faults.to_vec(), schedule, stop };
+                let name = case.to_string();
+                cases(&name, &|| limits::check(&case, fixture.run(&case)));
+                if let Some((_, checks)) = limits::EXAMPLES.iter().find(|(example, _)| *example == name) {
+                    cases(&format!("limit {name}"), &|| limits::check_example(checks, &fixture.run(&case)));
+                }
+            };
             for faults in fault_sets(quorum) {
                 for &schedule in schedules {
                     // A single fault runs with every kind of stop, and a pair with one.
                     let drawn = Stop::ALL[rng.usize(..Stop::ALL.len())];
-                    for stop in Stop::ALL.into_iter().filter(|stop| faults.len() == 1 || *stop == drawn) {
-                        let case = Case { quorum, shape, faults: faults.clone(), schedule, stop };
-                        let name = case.to_string();
-                        cases(&name, &|| limits::check(&case, fixture.run(&case)));
-                        if let Some((_, checks)) = limits::EXAMPLES.iter().find(|(example, _)| *example == name) {
-                            cases(&format!("limit {name}"), &|| limits::check_example(checks, &fixture.run(&case)));
-                        }
-                    }
+                    let stops = Stop::ALL.into_iter().filter(|stop| faults.len() == 1 || *stop == drawn);
+                    stops.for_each(|stop| offer(&faults, schedule, stop));
                 }
+            }
+            for stop in Stop::ALL.into_iter().filter(|_| quorum.has_one_voter()) {
+                offer(&[(Role::Leader, Fault::OlderCopy)], Schedule::Overtaking, stop);
             }
         }
     }
