@@ -64,6 +64,8 @@ fn computing() -> Vec<Stage> {
                 "Static3 Whole Follower:OlderCopy Lagging PowerLoss:",
                 "Static1 Whole Leader:CutAtBatch Restart PowerLoss:",
                 "Static1 Whole Leader:OlderCopy+Broker:OlderCopy Running Clean:",
+                "Static3 Trimmed Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
+                "Dynamic3 Whole Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
                 // Only the comparison of the last committed batch protects the brokers in these cases.
                 "Overtaking",
             ] {

@@ -154,7 +154,12 @@ impl Quorum {
     fn take_first_role(&mut self, election: ElectionState, now: Now) {
         let own = self.cfg.key();
         let log_epoch = self.log.last_epoch();
-        let due = self.first_election_due(now);
+        let mut due = self.first_election_due(now);
+        if self.persisted.is_none() && election.epoch > 0 {
+            // This voter has skipped epochs, which deposes a running leader. That leader has the most complete log, so it gets
+            // the time to notice the new epoch and to stand first.
+            due = due.saturating_add(self.cfg.fetch_timeout_ms + 2 * self.cfg.election_timeout_ms);
+        }
         let voters = self.history.voters();
         let (epoch, role) = if election.epoch < log_epoch {
             tracing::warn!(epoch = election.epoch, log_epoch, "quorum-state is behind the log");
