@@ -56,8 +56,10 @@ const LOST_RECORDS: &[Checker] = &[Checker::Producer, Checker::Consumer];
 pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("high-watermark-ignores-isr", 20, |m| m.replication.high_watermark_ignores_isr = true)
         .reported_by(LOST_RECORDS),
+    // The final check of the logs also misses the records, even in a run whose producers have noticed nothing.
     Mutation::new("acknowledge-before-replication", 20, |m| m.replication.acknowledge_before_replication = true)
-        .reported_by(&[Checker::Producer]),
+        .reported_by(&[Checker::Producer])
+        .ignoring(&[Checker::Acknowledged]),
     // The planted code also truncates on the request thread, which would end every run before a record is lost.
     Mutation::new("truncate-to-high-watermark", 20, |m| m.replication.truncate_to_high_watermark = true)
         .reported_by(LOST_RECORDS)
