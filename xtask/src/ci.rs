@@ -66,6 +66,7 @@ fn computing() -> Vec<Stage> {
                 "Static1 Whole Leader:OlderCopy+Broker:OlderCopy Running Clean:",
                 "Static3 Trimmed Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
                 "Dynamic3 Whole Follower:OlderCopy+OtherFollower:NoQuorumState Running Clean:",
+                "Static3 Whole Follower:NoQuorumState+OtherFollower:CutAtBatch Lagging Kill:",
                 // Only the comparison of the last committed batch protects the brokers in these cases.
                 "Overtaking",
             ] {

@@ -19,6 +19,8 @@ use crate::types::{Endpoint, Endpoints, ReplicaKey};
 /// Voters that lose the leader at the same moment start their elections this far apart, in id order, to avoid a split
 /// vote. The delay exceeds one round trip and two small fsyncs.
 pub(crate) const STAND_STAGGER_MS: i64 = 50;
+/// After this many epochs without a leader the stagger has not separated the candidates, and their random timeouts take over.
+const STAGGERED_EPOCHS_MAX: i32 = 4;
 /// After granting a PreVote, a voter gives the candidate this long to win before it starts its own election.
 const PROMISE_HOLD_MS: i64 = 200;
 /// The delay before a PreVote is repeated to voters that had not yet noticed the leader's failure. It ends before they
@@ -423,7 +425,9 @@ impl Quorum {
         let own = self.cfg.node_id;
         let rank = self.history.voters().ids().filter(|&voter| voter <= own).count() as i64;
         let Role::Candidate(candidate) = &mut self.role else { return };
-        candidate.election_due_ms = candidate.election_due_ms.min(now.mono_ms + rank * STAND_STAGGER_MS);
+        if self.epoch - self.log.last_epoch() <= STAGGERED_EPOCHS_MAX {
+            candidate.election_due_ms = candidate.election_due_ms.min(now.mono_ms + rank * STAND_STAGGER_MS);
+        }
         tracing::info!(epoch = self.epoch, "too few votes are left to win the election");
     }
 
