@@ -154,7 +154,12 @@ impl Quorum {
     fn take_first_role(&mut self, election: ElectionState, now: Now) {
         let own = self.cfg.key();
         let log_epoch = self.log.last_epoch();
-        let due = self.first_election_due(now);
+        let mut due = self.first_election_due(now);
+        if self.persisted.is_none() && election.epoch > 0 {
+            // This voter has skipped epochs, which deposes a running leader. That leader has the most complete log, so it gets
+            // the time to notice the new epoch and to stand first.
+            due = due.saturating_add(self.cfg.fetch_timeout_ms + 2 * self.cfg.election_timeout_ms);
+        }
         let voters = self.history.voters();
         let (epoch, role) = if election.epoch < log_epoch {
             tracing::warn!(epoch = election.epoch, log_epoch, "quorum-state is behind the log");
@@ -419,7 +424,8 @@ impl Quorum {
     }
 
     pub(crate) fn save_committed(&mut self, now: Now) {
-        let durable_end = if self.needs_flush() { self.log.flushed() } else { i64::MAX };
+        // The file names no offset that a power failure can take, except while a broker stops and flushes the rest.
+        let durable_end = if self.is_stopped && !self.needs_flush() { i64::MAX } else { self.log.flushed() };
         self.memory.save(durable_end, |offset| self.log.epoch_at(offset), now.mono_ms, self.is_stopped);
     }
 
@@ -441,8 +447,10 @@ impl Quorum {
     }
 
     /// Starts a flush if there is unflushed data and no flush is in progress.
+    // DIFFERS: a Kafka broker leaves its copy of the metadata log to the page cache. Here it flushes the copy in the background
+    // after each committed change, because a recovery may need it. Its fetches do not wait for that.
     pub(crate) fn flush(&mut self) {
-        if self.needs_flush() {
+        if self.needs_flush() || self.log.flushed() < self.memory.changed_end {
             match self.log.begin_flush() {
                 Ok(Some(work)) => self.effects.push(Effect::Flush(work)),
                 Ok(None) => {}

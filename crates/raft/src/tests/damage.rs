@@ -2,9 +2,11 @@
 
 use std::path::PathBuf;
 
-use storage::Disk;
+use storage::{Disk, DiskRef};
 
-use super::cluster::Cluster;
+use super::cluster::{Cluster, dir};
+use crate::control::ControlRecord;
+use crate::{MetadataCopy, OffsetAndEpoch, SnapshotWriter};
 
 impl Cluster {
     pub(super) fn files(&self, id: i32, extension: &str) -> Vec<PathBuf> {
@@ -147,4 +149,34 @@ fn a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() {
     c.snapshot(leader);
     assert!(c.run_until(2_000, |c| c.everyone_has_applied(last)));
     c.expect_sound();
+}
+
+#[test]
+fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
+    for distance in [0, 10] {
+        let (mut c, leader) = started(5, 1, 1);
+        c.kill(leader, false);
+        let (end, now) = (c.quorum(2).log_end(), c.now);
+        let id = OffsetAndEpoch::new(end.offset + distance, end.epoch - 1);
+        let part = c.with(2, |quorum| quorum.log.snapshots.begin(id)).expect("it runs").expect("memory");
+        let writer = SnapshotWriter::new(part, &[ControlRecord::snapshot_header(0, &[])], now).expect("memory");
+        writer.finish(now).expect("memory").work.run().expect("memory");
+        c.kill(2, false);
+        c.start(2);
+        assert_eq!(c.quorum(2).log_end(), id);
+    }
+}
+
+#[test]
+fn a_power_failure_takes_neither_the_committed_offset_nor_an_observers_copy() {
+    for seed in 0..8 {
+        let (mut c, leader) = started(seed, 1, 1);
+        let end = c.quorum(leader).log_end();
+        for id in [1, 2] {
+            c.kill(id, true);
+            let disk: DiskRef = c.nodes[&id].disk.clone();
+            let copy = MetadataCopy::read(&disk, dir()).expect("memory");
+            assert_eq!((copy.end, copy.committed), (end, end.offset), "seed {seed}, node {id}");
+        }
+    }
 }
