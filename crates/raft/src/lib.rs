@@ -41,7 +41,6 @@ mod voters;
 pub use config::{PlantedFaults, QuorumConfig, metadata_log_config};
 pub use effect::{Effect, Failure, FetchToken, Request, RequestContext, Response, VoterChangeToken};
 pub use election::ElectionState;
-pub use memory::stored_committed_offset;
 pub use peers::{Peer, RequestToken};
 pub use quorum::Quorum;
 pub use records::DataBatch;

@@ -40,11 +40,6 @@ pub(crate) struct Memory {
     written_ms: i64,
 }
 
-/// Returns the offset below which a node that starts on this directory refuses another history.
-pub fn stored_committed_offset(disk: &DiskRef, dir: &Path) -> i64 {
-    Memory::read(disk.clone(), dir).committed
-}
-
 impl Memory {
     pub fn read(disk: DiskRef, dir: &Path) -> Memory {
         let text = |name| disk.read_head(&dir.join(name), 128).ok().and_then(|bytes| String::from_utf8(bytes).ok());

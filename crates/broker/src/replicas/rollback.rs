@@ -14,7 +14,7 @@ use metadata::MetadataDelta;
 use metadata::config::TopicConfig;
 use metadata::controller::{LogInventory, LogSummary};
 use protocol::wire::Uuid;
-use storage::{RETENTION_FILE, UNCONFIRMED_LINE, partition_dir};
+use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
 
 use super::{Replicas, World};
 use crate::settings;
@@ -85,8 +85,8 @@ fn parse_line(line: &str) -> Option<(Uuid, Retention, bool)> {
 }
 
 impl Replicas {
-    /// Call this once the logs are loaded.
-    pub fn load_retention(&mut self, has_metadata: bool, world: &World<'_>) {
+    /// Call this once the logs are loaded. `metadata_end` is the end offset of this node's metadata log.
+    pub fn load_retention(&mut self, metadata_end: i64, world: &World<'_>) {
         let paths: Vec<PathBuf> =
             self.online_dirs(world.config).map(|index| self.log_dirs[index].path.join(RETENTION_FILE)).collect();
         let read = |path: &Path| {
@@ -99,11 +99,8 @@ impl Replicas {
             stored().filter_map(|(topic, retention, is_held)| is_held.then_some((topic, retention))).collect();
         self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
-        // The quorum stops this node if the controllers lack a record below this offset. It cannot vouch for later ones.
-        let metadata_dir = world.config.metadata_log_dir.join(partition_dir(raft::METADATA_TOPIC, 0));
-        let committed = raft::stored_committed_offset(&self.disk, &metadata_dir);
         let mut offsets = lines().filter_map(|line| line.strip_prefix(OFFSET_PREFIX)?.parse::<i64>().ok());
-        let is_current = has_metadata && !is_marked && offsets.all(|offset| offset < committed);
+        let is_current = metadata_end > 0 && !is_marked && offsets.all(|offset| offset < metadata_end);
         if self.unclaimed.is_empty() || is_current {
             return;
         }
