@@ -108,6 +108,12 @@ impl Partition {
         }
     }
 
+    /// A follower gets no suspect batches, because its copy would then pass for a sound one and confirm them.
+    fn end_of_read(&self, request: &ReadRequest) -> i64 {
+        let suspect = self.log.next_suspect_offset(request.offset).filter(|_| request.isolation == Isolation::LogEnd);
+        self.readable_end(request.isolation).min(suspect.unwrap_or(i64::MAX))
+    }
+
     fn check_reader(&self, reader: Reader, claimed_epoch: i32) -> Result<(), ErrorCode> {
         self.check_epoch(claimed_epoch)?;
         match (&self.role, reader) {
@@ -151,6 +157,10 @@ impl Partition {
             result.diverging = Some(ends.ok_or(ErrorCode::OffsetOutOfRange)?);
             return Ok(result);
         }
+        let upto = self.end_of_read(request);
+        if (upto..self.readable_end(request.isolation)).contains(&request.offset) {
+            return Err(OutOfRange::Damaged.into());
+        }
         match source {
             // The high watermark may have passed older records since the fetch was planned.
             RecordSource::Log if self.log.knows_position(request.offset) && self.knows_aborts(request) => {}
@@ -159,7 +169,6 @@ impl Partition {
             }
             _ => return if in_log { Ok(result) } else { Err(ErrorCode::OffsetOutOfRange.into()) },
         }
-        let upto = self.readable_end(request.isolation);
         let plan = self.log.read(request.offset, request.bytes_max, request.whole_first, Some(upto))?;
         if request.isolation == Isolation::Committed && plan.len > 0 {
             // A read ends with its segment.
@@ -172,7 +181,7 @@ impl Partition {
 
     /// Whether a worker has to read the records for this request first.
     pub fn is_cold(&self, request: &ReadRequest, reader: Reader, now: Now) -> bool {
-        (self.log.log_start_offset()..self.readable_end(request.isolation)).contains(&request.offset)
+        (self.log.log_start_offset()..self.end_of_read(request)).contains(&request.offset)
             && !(self.log.is_hot(request.offset, request.bytes_max, now) && self.knows_aborts(request))
             && self.check_reader(reader, request.leader_epoch).is_ok()
             && !self.diverges(request)
@@ -186,7 +195,7 @@ impl Partition {
     pub fn cold_read(&self, request: &ReadRequest) -> Option<ColdRead> {
         self.log.cold_read(RecordQuery {
             offset: request.offset,
-            upto: self.readable_end(request.isolation),
+            upto: self.end_of_read(request),
             bytes_max: request.bytes_max,
             with_aborted: request.isolation == Isolation::Committed,
             with_bytes: false,

@@ -137,6 +137,13 @@ impl Log {
         self.damage.as_ref().map_or(&[], |damage| &damage.holes)
     }
 
+    /// The first offset from this one on whose batch may be wrong.
+    #[inline]
+    pub fn next_suspect_offset(&self, from: i64) -> Option<i64> {
+        let is_ahead = |hole: &&Hole| hole.kind == HoleKind::Suspect && hole.offsets.end > from;
+        self.holes().iter().find(is_ahead).map(|hole| hole.offsets.start.max(from))
+    }
+
     /// The offsets among which a gap is damage and not the cleaner's work.
     pub(crate) fn missing_offsets(&self) -> Vec<Range<i64>> {
         self.holes().iter().map(|hole| hole.offsets.clone()).collect()

@@ -213,6 +213,10 @@ impl Replicas {
             Err(why) => return self.on_source_failed(Round { is_inconclusive: true, ..round }, &why, world),
         };
         let (offset, end) = (round.copy.fetch_offset(), round.range.to.offset);
+        // Only a rebuild waits for all replicas before it takes such batches.
+        if report.is_some_and(|report| report.is_suspect && report.hole_end <= offset) {
+            return self.on_source_failed(Round { can_rebuild: true, ..round }, "has only suspect batches", world);
+        }
         let why = match (report, round.copy.extend(&round.range, &batches)) {
             (_, CopyProgress::Complete) => {
                 let patch = log.plan_patch(&round.range, round.copy.clone(), world.now);

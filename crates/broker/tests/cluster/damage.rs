@@ -112,7 +112,15 @@ fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
 
 #[test]
 fn suspect_batches_count_only_if_no_replica_has_better_ones() {
-    for (second_lacks_them, is_intact_down) in [(false, false), (false, true), (true, true)] {
+    let cases = [
+        ("suspect", false),
+        ("suspect", true),
+        ("segment", true),
+        ("directory", true),
+        ("bit", true),
+        ("quarantine", true),
+    ];
+    for (second_fault, is_intact_down) in cases {
         let (mut cluster, topic, _) = filled(3);
         let donor = cluster.create_topic_with(1, "donor", 1, 3, &[("internal.segment.bytes", "150")]);
         cluster.run(500);
@@ -124,21 +132,30 @@ fn suspect_batches_count_only_if_no_replica_has_better_ones() {
             cluster.run(12_000);
         }
         cluster.restart_changed(&[first, second], |id, disk| {
-            if id == second && second_lacks_them {
-                return remove(disk, SECOND_SEGMENT);
+            let foreign = disk.read(Path::new(&SECOND_SEGMENT.replace("t-0", "donor-0"))).expect("it exists");
+            match if id == second { second_fault } else { "suspect" } {
+                "suspect" => {
+                    disk.put(SECOND_SEGMENT, &foreign);
+                    disk.put("/data/t-0/zwirn-damage", b"");
+                }
+                "directory" => {
+                    let files = disk.paths().into_iter().filter(|path| path.starts_with("/data/t-0"));
+                    files.for_each(|path| _ = disk.remove_file(&path));
+                }
+                "bit" => disk.flip_bits(Path::new(SECOND_SEGMENT), 67, 1),
+                "quarantine" => {
+                    remove(disk, SECOND_SEGMENT);
+                    disk.put(format!("/data/quarantine.t.0.{topic}.damaged.2.3.0.0.-1.1.records"), &foreign);
+                }
+                _ => remove(disk, SECOND_SEGMENT),
             }
-            disk.put(
-                SECOND_SEGMENT,
-                &disk.read(Path::new(&SECOND_SEGMENT.replace("t-0", "donor-0"))).expect("it exists"),
-            );
-            disk.put("/data/t-0/zwirn-damage", b"");
         });
-        cluster.run(20_000);
+        cluster.run(40_000);
         if is_intact_down {
             cluster.start(intact);
         }
         cluster.run(70_000);
-        assert!((1..=3).all(|id| cluster.segment_bytes(id) == right), "{second_lacks_them} {is_intact_down}");
+        assert!((1..=3).all(|id| cluster.segment_bytes(id) == right), "{second_fault} {is_intact_down}");
     }
 }
 

@@ -403,7 +403,8 @@ impl Rebuild {
             let stray = self.strays.find(&(hole_start..gap.end), self.output.end)?;
             let stray = stray.filter(|(_, found)| found.first_offset < until);
             gap = hole_start..stray.map_or(gap.end.min(until), |(_, found)| found.first_offset);
-            if !gap.is_empty() && !is_final {
+            // A replica that has not answered may have better batches than a quarantine entry too.
+            if !is_final && (!gap.is_empty() || stray.is_some()) {
                 return Ok(RebuildStep::Blocked(gap));
             }
             self.next = self.next.max(gap.end);

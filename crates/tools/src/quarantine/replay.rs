@@ -2,7 +2,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::ops::Range;
 use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
@@ -59,21 +58,11 @@ pub struct BatchFilter<'a> {
 }
 
 impl BatchFilter<'_> {
-    /// `neighbours` has the offset at which the batch before this one ends, and the one at which the next begins.
-    pub fn skip(
-        &mut self,
-        entry: &EntryInfo,
-        header: &BatchHeader,
-        neighbours: Range<i64>,
-    ) -> io::Result<Option<Skip>> {
+    pub fn skip(&mut self, entry: &EntryInfo, header: &BatchHeader, places: &[i64]) -> io::Result<Option<Skip>> {
         let failed = |error| io::Error::other(format!("the partition cannot be read (see --include-present): {error}"));
         let is_damaged = entry.reason == Reason::Damaged.name();
         let in_log = match &mut self.live {
-            Some(live) if is_damaged => fate_of_damaged(live, header, neighbours).map_err(failed)?,
-            Some(live) => {
-                let found = live.batch_at(header.last_offset()).map_err(failed)?;
-                found.filter(|found| batch_id(found) == batch_id(header)).map(|_| Skip::Present)
-            }
+            Some(live) => fate(live, header, places, is_damaged).map_err(failed)?,
             None => None,
         };
         let in_log = in_log.filter(|skip| *skip != Skip::Compacted || !self.includes_compacted);
@@ -95,26 +84,43 @@ impl BatchFilter<'_> {
     }
 }
 
-/// A repair leaves most batches of a `damaged` entry in the log, so this asks what has become of one there. No checksum covers its
-/// offset and its epoch, so it may belong where its neighbours put it.
-fn fate_of_damaged(
+/// The last offsets that a batch may have had, because no checksum covers its offset. `before` is the end of the previous batch in its
+/// entry, and `after` is the base offset of the next one.
+fn possible_places(header: &BatchHeader, before: Option<i64>, after: Option<i64>) -> Vec<i64> {
+    let (base, last) = (header.base_offset, header.last_offset());
+    let bases: Vec<i64> = match (before, after) {
+        _ if before == Some(base) || after == Some(header.next_offset()) => Vec::new(),
+        (Some(before), Some(after)) => vec![before, after.saturating_sub(header.next_offset() - base)],
+        _ => (0..63).map(|bit| base ^ (1 << bit)).collect(),
+    };
+    let mut places: Vec<i64> = bases.iter().map(|other| other.saturating_add(last - base)).chain([last]).collect();
+    places.sort_unstable();
+    places
+}
+
+/// Returns what has become of a batch in the log. A repair leaves most batches of a `damaged` entry there, so consumers have probably
+/// had one that retention or compaction has removed.
+fn fate(
     live: &mut LivePartition<'_>,
     header: &BatchHeader,
-    neighbours: Range<i64>,
+    places: &[i64],
+    is_damaged: bool,
 ) -> Result<Option<Skip>, ClientError> {
-    let last = header.last_offset();
-    let places = [neighbours.start.saturating_add(last - header.base_offset), last, neighbours.end.saturating_sub(1)];
     for place in places {
-        if live.batch_at(place)?.is_some_and(|found| found.last_offset() == place && found.crc == header.crc) {
+        if live.batch_at(*place)?.is_some_and(|found| found.last_offset() == *place && found.crc == header.crc) {
             return Ok(Some(Skip::Present));
         }
     }
-    if last.min(places[0].max(places[2])) < live.offsets.start {
-        return Ok(Some(Skip::Expired));
-    }
-    // Lost offsets have a placeholder instead.
-    let is_cleaned = |found: &BatchHeader| found.base_offset > last || is_thinned(found);
-    Ok(live.batch_at(last)?.filter(is_cleaned).map(|_| Skip::Compacted))
+    let last = header.last_offset();
+    Ok(match live.batch_at(last)? {
+        _ if !is_damaged => None,
+        _ if last < live.offsets.start => Some(Skip::Expired),
+        // Lost offsets have a placeholder instead.
+        Some(found) if found.base_offset > last || is_thinned(&found) => Some(Skip::Compacted),
+        // The cleaner changes a batch's checksum when it adds the horizon.
+        Some(found) if found.last_offset() == last && found.delete_horizon_ms().is_some() => Some(Skip::Present),
+        _ => None,
+    })
 }
 
 struct Replay<'a> {
@@ -221,13 +227,12 @@ impl Replay<'_> {
         filter: &mut BatchFilter<'_>,
     ) -> io::Result<()> {
         let (mut reader, mut scratch) = (EntryReader::new(brokers.open(entry), entry.bytes), Scratch::default());
-        let mut next_offset = entry.first_offset;
+        let mut previous_end = None;
         while let (following, Some(piece)) = (reader.following_offset()?, reader.next_piece()?) {
-            let previous_end = next_offset;
-            if let Piece::Batch(batch) = &piece {
-                next_offset = batch.header.next_offset();
-            }
-            let neighbours = previous_end..following.unwrap_or(entry.last_offset.saturating_add(1));
+            let before = match &piece {
+                Piece::Batch(batch) => previous_end.replace(batch.header.next_offset()),
+                Piece::Damage { .. } => None,
+            };
             let batch = match piece {
                 Piece::Batch(batch) if batch.header.is_control() => continue,
                 Piece::Batch(batch) => batch,
@@ -240,8 +245,9 @@ impl Replay<'_> {
                 self.damaged_bytes += batch.bytes.len() as u64;
                 continue;
             };
+            let places = possible_places(&batch.header, before, following);
             let (skip, state) =
-                (filter.skip(entry, &batch.header, neighbours)?, filter.transactions.state(&batch.header)?);
+                (filter.skip(entry, &batch.header, &places)?, filter.transactions.state(&batch.header)?);
             for record in records {
                 match (0..log_start).contains(&record.offset).then_some(Skip::BelowLogStart).or(skip) {
                     Some(skip) => *self.skipped.entry(skip).or_default() += 1,

@@ -64,7 +64,7 @@ impl Fixture {
             while let Some(piece) = reader.next_piece().unwrap() {
                 match piece {
                     Piece::Batch(batch) if !batch.header.is_control() => {
-                        skips.push(filter.skip(entry, &batch.header, 0..0).unwrap())
+                        skips.push(filter.skip(entry, &batch.header, &[]).unwrap())
                     }
                     _ => {}
                 }
