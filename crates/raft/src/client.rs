@@ -165,6 +165,10 @@ impl Quorum {
             return PeerAction::BackOff;
         };
         let error = ErrorCode::from_i16(partition.error_code);
+        if error == ErrorCode::InvalidVoterKey {
+            // Another node has this voter's address, so the search among the bootstrap servers begins.
+            self.unanswered.entry(from).or_insert(1);
+        }
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);

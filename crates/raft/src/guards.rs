@@ -101,7 +101,7 @@ impl Quorum {
 
     /// The node has caught up with a leader, or has voted in the election that founds the cluster.
     pub(crate) fn close_gap(&mut self) {
-        if self.memory.gap.is_some() && self.log.end().offset > 0 {
+        if self.memory.gap.is_some() && self.log.end().offset > 0 && self.cfg.can_be_voter {
             tracing::info!(end = %self.log.end(), "this node has all committed metadata, and may vote");
         }
         self.gap_closing = self.gap_closing.take().or(self.memory.close_gap());
@@ -109,7 +109,7 @@ impl Quorum {
 
     /// Builds the next fetch, which is the comparison if the leader may have been replaced unnoticed.
     pub(crate) fn next_fetch(&mut self, now: Now) -> Request {
-        if !self.may_vote() && self.guards.should_complain(now) {
+        if !self.may_vote() && self.cfg.can_be_voter && self.guards.should_complain(now) {
             tracing::error!(
                 "this voter may have lost metadata, so it waits for a leader and does not vote. Start the other voters, or see docs/disasters.md"
             );

@@ -11,11 +11,11 @@ use storage::{DiskRef, FlushWork};
 
 /// It holds an offset below which the log is committed, and the epoch there. It may be older than the log, or missing.
 const COMMITTED_FILE: &str = "zwirn-committed";
-/// It says that the node may lack records which it has acknowledged as a voter, unless it holds `done`.
+/// It says that the node may lack records which it has had, unless it holds `done`.
 const CATCHING_UP_FILE: &str = "zwirn-catching-up";
 const WRITE_PERIOD_MS: i64 = 1_000;
 
-/// Why a voter may lack records that it has acknowledged.
+/// Why a node may lack records that it has had.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Gap {
     /// The directory was empty. Either the cluster is new, or the node has lost its disk.

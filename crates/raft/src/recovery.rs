@@ -11,7 +11,7 @@ use protocol::time::Now;
 use storage::DiskRef;
 
 use crate::control::{self, ControlRecord};
-use crate::memory::Memory;
+use crate::memory::{Gap, Memory};
 use crate::quorum::Quorum;
 use crate::records::read_batches;
 use crate::snapshot::{BOOTSTRAP_SNAPSHOT_ID, Snapshots};
@@ -93,7 +93,9 @@ impl MetadataCopy {
             }
             control::replay(batch.bytes, is_snapshot.then(|| survey.start() - 1), &mut history)
         })?;
-        let changed_end = Memory::read(disk.clone(), dir).changed_end;
+        let Memory { changed_end, gap, .. } = Memory::read(disk.clone(), dir);
+        let earlier_loss =
+            gap.filter(|gap| *gap != Gap::Superseded).map(|_| "its node had lost records, and had not caught up yet");
         Ok(MetadataCopy {
             end: survey.end,
             timestamp,
@@ -101,7 +103,7 @@ impl MetadataCopy {
             has_log: !checksums.is_empty(),
             changed_end,
             skipped,
-            problem: survey.loss(storage::Evidence::SameBoot),
+            problem: survey.loss(storage::Evidence::SameBoot).or(earlier_loss.map(str::to_owned)),
             records,
             voter_addresses: dynamic_voter_addresses(&history),
             checksums,

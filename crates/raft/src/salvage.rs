@@ -52,7 +52,11 @@ pub(crate) fn prepare(
     let is_empty = survey.end.offset == 0 && !disk.exists(&dir.join(state_file::FILE_NAME));
     let (end, committed) = (survey.end.offset, memory.committed);
     let shortened = || format!("{} ends at offset {end}, but was committed up to offset {committed}", dir.display());
-    if let Some(problem) = survey.loss(evidence).or((committed > end).then(shortened)).filter(|_| cfg.can_be_voter) {
+    let loss = survey.loss(evidence).or((committed > end).then(shortened));
+    if loss.is_some() && !cfg.can_be_voter {
+        // A recovery must not take the rest for all that this broker has known.
+        memory.open_gap(Gap::Damage)?;
+    } else if let Some(problem) = loss {
         // A dynamic quorum may have grown in the records that are lost.
         if is_alone()? && cfg.bootstrap_servers.len() < 2 {
             let remedy = "No other voter has these records. Restore the file, or run `zwirn metadata recover` with a broker's copy; see docs/disasters.md";

@@ -135,7 +135,8 @@ impl Quorum {
         let (servers, listener) = (&self.cfg.bootstrap_servers, &self.cfg.listener_name);
         let is_unlisted = self.history.voters().endpoint(id, listener).is_some_and(|known| !servers.contains(known));
         let is_dynamic = self.history.kraft_version() >= kraft_version::DYNAMIC_VOTERS;
-        if !is_dynamic || !is_unlisted || self.high_watermark.is_some() || !self.peers.is_ready(id) {
+        let may_have_moved = is_unlisted || self.unanswered.contains_key(&id);
+        if !is_dynamic || !may_have_moved || self.high_watermark.is_some() || !self.peers.is_ready(id) {
             return None;
         }
         let others: Vec<&Endpoint> =

@@ -152,6 +152,22 @@ fn a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() {
 }
 
 #[test]
+fn an_observers_copy_stays_marked_as_shortened_until_it_has_caught_up() {
+    let (mut c, leader) = started(5, 1, 1);
+    [leader, 2].into_iter().for_each(|id| c.kill(id, false));
+    let (disk, segment) = (c.nodes[&2].disk.clone(), c.files(2, "log").remove(0));
+    disk.flip_bits(&segment, disk.read(&segment).expect("memory").len() / 2, 1);
+    let disk: storage::DiskRef = disk;
+    let problem = || crate::MetadataCopy::read(&disk, &Cluster::path("")).expect("memory").problem;
+    c.start(2);
+    c.run_for(2_000);
+    assert!(problem().is_some());
+    c.start(leader);
+    c.run_for(10_000);
+    assert_eq!(problem(), None);
+}
+
+#[test]
 fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
     for distance in [0, 10] {
         let (mut c, leader) = started(5, 1, 1);

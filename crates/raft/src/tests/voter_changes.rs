@@ -84,14 +84,17 @@ fn a_running_voter_is_not_removed_before_a_dead_one() {
 
 #[test]
 fn a_quorum_forms_again_at_the_addresses_of_its_bootstrap_servers() {
-    let mut c = Cluster::new(39);
-    (1..=3).for_each(|id| c.add(config(id, true, &[], &[1, 2, 3])));
-    format_dynamic_at(&mut c, &[1, 2, 3], |id| endpoint(id + 10));
-    c.start_all();
-    c.settle_leader(30_000);
-    let has_moved = |c: &Cluster| (1..=3).all(|id| c.quorum(1).voters().endpoint(id, LISTENER) == Some(&endpoint(id)));
-    assert!(c.run_until(20_000, has_moved));
-    c.expect_sound();
+    for old_address in [|id| endpoint(id + 10), |id| endpoint(id % 3 + 1)] {
+        let mut c = Cluster::new(39);
+        (1..=3).for_each(|id| c.add(config(id, true, &[], &[1, 2, 3])));
+        format_dynamic_at(&mut c, &[1, 2, 3], old_address);
+        c.start_all();
+        c.settle_leader(30_000);
+        let has_moved =
+            |c: &Cluster| (1..=3).all(|id| c.quorum(1).voters().endpoint(id, LISTENER) == Some(&endpoint(id)));
+        assert!(c.run_until(20_000, has_moved));
+        c.expect_sound();
+    }
 }
 
 #[test]

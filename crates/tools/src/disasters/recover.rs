@@ -78,8 +78,8 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
         return Ok(());
     }
-    if is_restore && config.roles.broker {
-        // The broker would take the restored snapshot for its own copy, and would not report its logs.
+    if config.roles.broker {
+        // The broker would take the new snapshot for its own copy, and would neither report its logs nor compare its retention.
         for path in config.log_dirs.iter().filter(|dir| dir.is_dir()).map(|dir| dir.join(RETENTION_FILE)) {
             let text = [UNCONFIRMED_LINE.as_bytes(), b"\n", &fs::read(&path).unwrap_or_default()].concat();
             disk.write_atomically(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;
