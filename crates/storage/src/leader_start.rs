@@ -57,6 +57,11 @@ impl Log {
         self.requested_start.map(|requested| requested.min(self.log_start))
     }
 
+    /// Users have deleted the records below this offset.
+    pub fn user_deleted_end(&self) -> i64 {
+        self.requested_start().unwrap_or(self.log_start)
+    }
+
     /// Returns `None` if delete-records alone explains the start.
     pub fn start_as_leader(&self) -> Option<LeaderStart> {
         Some(LeaderStart { offset: self.log_start, requested: self.requested_start()?, size: self.size })
@@ -64,7 +69,7 @@ impl Log {
 
     /// Call this before the log start moves.
     pub(crate) fn note_new_start(&mut self, start: LeaderStart) {
-        let requested = self.requested_start().unwrap_or(self.log_start).max(start.requested.min(start.offset));
+        let requested = self.user_deleted_end().max(start.requested.min(start.offset));
         if self.requested_start.is_some() || requested < start.offset {
             self.set_requested_start(requested);
         }

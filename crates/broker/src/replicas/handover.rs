@@ -312,13 +312,8 @@ impl Replicas {
     pub fn leaderless_log_ends(&self) -> impl Iterator<Item = LogEndReport> {
         self.all.values().map(|replica| &replica.partition).filter(|p| p.leader().is_none()).map(|p| {
             let (offset, _, epoch) = p.fetch_position();
-            let deleted_end = p.log().requested_start().unwrap_or(p.log().log_start_offset());
-            LogEndReport {
-                partition: p.key,
-                leader_epoch: p.leader_epoch(),
-                end: LogEnd { epoch, offset },
-                deleted_end,
-            }
+            let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
+            LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }
         })
     }
 }

@@ -214,7 +214,7 @@ impl Replicas {
         };
         let (offset, end) = (round.copy.fetch_offset(), round.range.to.offset);
         // Only a rebuild waits for all replicas before it takes such batches.
-        if report.is_some_and(|report| report.is_suspect && report.hole_end <= offset) {
+        if report.is_some_and(|report| report.has_suspect_batches(offset)) {
             return self.on_source_failed(Round { can_rebuild: true, ..round }, "has only suspect batches", world);
         }
         let why = match (report, round.copy.extend(&round.range, &batches)) {

@@ -120,15 +120,16 @@ impl SourceSelection {
         let Some(offset) = work.wanted_offset() else { return AnswerVerdict::Use };
         let lags = work.is_compacted() && report.log_end < work.offsets().end;
         let (id, end) = (self.current(), if lags { report.log_end } else { i64::MAX });
-        let is_suspect = report.is_suspect && report.hole_end <= offset;
+        let is_suspect = report.has_suspect_batches(offset);
         (self.sources[0].end, self.sources[0].suspect_until) = (end, if is_suspect { report.end } else { i64::MIN });
         // Any answer can show that the log is compacted.
         if self.best_source(offset) != Some(0) && (work.is_compacted() || !report.is_compacted) {
             return AnswerVerdict::Skip;
         }
         if !work.is_compacted() {
-            let others = self.sources[1..].iter().map(Source::sound_from);
-            others.min().filter(|_| is_suspect).into_iter().for_each(|end| work.limit_answer(end));
+            if is_suspect && let Some(end) = self.sources[1..].iter().map(Source::sound_from).min() {
+                work.limit_answer(end);
+            }
             return AnswerVerdict::Use;
         }
         if self.last_used.replace(id).is_some_and(|last| last != id) {

@@ -34,6 +34,11 @@ pub struct SourceReport {
 }
 
 impl SourceReport {
+    /// Whether the answer to a request for this offset has batches, and its source suspects them.
+    pub fn has_suspect_batches(&self, offset: i64) -> bool {
+        self.is_suspect && self.hole_end <= offset
+    }
+
     pub fn encode(&self) -> Vec<u8> {
         let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
         let flags = [self.is_suspect, self.is_compacted].map(u8::from);

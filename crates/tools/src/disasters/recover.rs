@@ -171,7 +171,11 @@ fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], ter
     let unconfirmed: BTreeSet<i32> = image.brokers.keys().copied().filter(|id| !confirmed.contains(id)).collect();
     let partitions = image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
     let affected = partitions.filter(|p| p.replicas.len() > 1 && p.replicas.iter().any(|id| unconfirmed.contains(id)));
-    let count = affected.map(|partition| partition.forget_leadership()).count();
+    let mut count = 0;
+    for partition in affected {
+        partition.forget_leadership();
+        count += 1;
+    }
     if count > 0 {
         terminal.line(format_args!(
             "Brokers without an intact copy here: {}. They may have led since, so their partitions ({count}) elect the most complete log.\n\
