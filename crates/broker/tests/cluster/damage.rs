@@ -113,14 +113,15 @@ fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
 #[test]
 fn suspect_batches_count_only_if_no_replica_has_better_ones() {
     let cases = [
-        ("suspect", false),
-        ("suspect", true),
-        ("segment", true),
-        ("directory", true),
-        ("bit", true),
-        ("quarantine", true),
+        ("suspect", "suspect", false),
+        ("suspect", "suspect", true),
+        ("suspect", "segment", true),
+        ("suspect", "directory", true),
+        ("suspect", "bit", true),
+        ("suspect", "quarantine", true),
+        ("segment", "quarantine", true),
     ];
-    for (second_fault, is_intact_down) in cases {
+    for (first_fault, second_fault, is_intact_down) in cases {
         let (mut cluster, topic, _) = filled(3);
         let donor = cluster.create_topic_with(1, "donor", 1, 3, &[("internal.segment.bytes", "150")]);
         cluster.run(500);
@@ -133,7 +134,7 @@ fn suspect_batches_count_only_if_no_replica_has_better_ones() {
         }
         cluster.restart_changed(&[first, second], |id, disk| {
             let foreign = disk.read(Path::new(&SECOND_SEGMENT.replace("t-0", "donor-0"))).expect("it exists");
-            match if id == second { second_fault } else { "suspect" } {
+            match if id == second { second_fault } else { first_fault } {
                 "suspect" => {
                     disk.put(SECOND_SEGMENT, &foreign);
                     disk.put("/data/t-0/zwirn-damage", b"");
@@ -150,12 +151,13 @@ fn suspect_batches_count_only_if_no_replica_has_better_ones() {
                 _ => remove(disk, SECOND_SEGMENT),
             }
         });
-        cluster.run(40_000);
+        // Without the other two logs, the first replica leads only after the election has waited for five minutes.
+        cluster.run(if second_fault == "directory" { 340_000 } else { 40_000 });
         if is_intact_down {
             cluster.start(intact);
         }
         cluster.run(70_000);
-        assert!((1..=3).all(|id| cluster.segment_bytes(id) == right), "{second_fault} {is_intact_down}");
+        assert!((1..=3).all(|id| cluster.segment_bytes(id) == right), "{first_fault} {second_fault} {is_intact_down}");
     }
 }
 
