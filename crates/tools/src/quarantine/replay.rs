@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
 use protocol::records::{BatchHeader, Record, Scratch};
-use storage::placeholder::is_thinned;
 use storage::quarantine::Reason;
 
 use super::output::count;
@@ -40,7 +39,7 @@ impl Skip {
             Skip::BelowLogStart => "below the log start offset",
             Skip::Present => "that the partition still has (see --include-present)",
             Skip::Expired => "of damaged entries that retention has passed (see --include-present)",
-            Skip::Compacted => "of damaged entries that compaction has removed (see --overwrite-keys)",
+            Skip::Compacted => "of damaged entries at offsets that compaction has changed (see --overwrite-keys)",
             Skip::Aborted => "of aborted transactions",
             Skip::Undecided => "of transactions whose outcome is unknown (see --include-undecided)",
         }
@@ -62,7 +61,10 @@ impl BatchFilter<'_> {
         let failed = |error| io::Error::other(format!("the partition cannot be read (see --include-present): {error}"));
         let is_damaged = entry.reason == Reason::Damaged.name();
         let in_log = match &mut self.live {
-            Some(live) => fate(live, header, places, is_damaged).map_err(failed)?,
+            Some(live) => {
+                let log_start = live.offsets.start;
+                fate(&mut |offset| live.batch_at(offset), log_start, header, places, is_damaged).map_err(failed)?
+            }
             None => None,
         };
         let in_log = in_log.filter(|skip| *skip != Skip::Compacted || !self.includes_compacted);
@@ -86,7 +88,7 @@ impl BatchFilter<'_> {
 
 /// The last offsets that a batch may have had, because no checksum covers its offset. `before` is the end of the previous batch in its
 /// entry, and `after` is the base offset of the next one.
-fn possible_places(header: &BatchHeader, before: Option<i64>, after: Option<i64>) -> Vec<i64> {
+pub fn possible_places(header: &BatchHeader, before: Option<i64>, after: Option<i64>) -> Vec<i64> {
     let (base, last) = (header.base_offset, header.last_offset());
     let bases: Vec<i64> = match (before, after) {
         _ if before == Some(base) || after == Some(header.next_offset()) => Vec::new(),
@@ -100,25 +102,32 @@ fn possible_places(header: &BatchHeader, before: Option<i64>, after: Option<i64>
 
 /// Returns what has become of a batch in the log. A repair leaves most batches of a `damaged` entry there, so consumers have probably
 /// had one that retention or compaction has removed.
-fn fate(
-    live: &mut LivePartition<'_>,
+pub fn fate(
+    batch_at: &mut dyn FnMut(i64) -> Result<Option<BatchHeader>, ClientError>,
+    log_start: i64,
     header: &BatchHeader,
     places: &[i64],
     is_damaged: bool,
 ) -> Result<Option<Skip>, ClientError> {
     for place in places {
-        if live.batch_at(*place)?.is_some_and(|found| found.last_offset() == *place && found.crc == header.crc) {
+        if batch_at(*place)?.is_some_and(|found| found.last_offset() == *place && found.crc == header.crc) {
             return Ok(Some(Skip::Present));
         }
     }
     let last = header.last_offset();
-    Ok(match live.batch_at(last)? {
+    // A cleaner keeps these fields. A log that has lost its end gives the offsets to batches of a later leader epoch.
+    let origin = |h: &BatchHeader| {
+        (h.base_offset, h.last_offset_delta, h.partition_leader_epoch, h.producer_id, h.base_sequence)
+    };
+    Ok(match batch_at(last)? {
         _ if !is_damaged => None,
-        _ if last < live.offsets.start => Some(Skip::Expired),
+        _ if last < log_start => Some(Skip::Expired),
         // Lost offsets have a placeholder instead.
-        Some(found) if found.base_offset > last || is_thinned(&found) => Some(Skip::Compacted),
+        Some(found) if found.base_offset > last => Some(Skip::Compacted),
+        Some(found) if origin(&found) != origin(header) => None,
+        Some(found) if found.records_count < header.records_count => Some(Skip::Compacted),
         // The cleaner changes a batch's checksum when it adds the horizon.
-        Some(found) if found.last_offset() == last && found.delete_horizon_ms().is_some() => Some(Skip::Present),
+        Some(found) if found.delete_horizon_ms().is_some() => Some(Skip::Present),
         _ => None,
     })
 }

@@ -1,8 +1,10 @@
-use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, end_txn_marker, set_base_offset};
+use protocol::records::{
+    Batch, BatchBuilder, BatchHeader, BatchSpec, ControlRecordType, end_txn_marker, set_base_offset,
+};
 use storage::mem::MemDisk;
 use storage::{Disk, FileRef, OpenMode};
 
-use super::replay::{BatchFilter, Skip};
+use super::replay::{BatchFilter, Skip, fate, possible_places};
 use super::salvage::{EntryReader, Piece};
 use super::*;
 
@@ -122,4 +124,31 @@ fn replay_writes_a_batch_of_two_replicas_once() {
     let fixture = Fixture::default().with(1, 0, &[txn(0)]).with(2, 0, &[txn(0), marker(1, true)]);
     let fixture = fixture.with(3, 0, &[data(0, false, b"another history")]);
     assert_eq!(fixture.skips(false), [None, Some(Skip::Duplicate), None]);
+}
+
+#[test]
+fn replay_takes_only_the_same_batch_for_present() {
+    let ours =
+        BatchHeader { last_offset_delta: 1, records_count: 2, ..Batch::parse(&data(8, false, b"")).unwrap().header };
+    let fate_of = |header: BatchHeader, live: BatchHeader| {
+        let places = possible_places(&header, None, None);
+        fate(&mut |offset| Ok((offset <= live.last_offset()).then_some(live)), 0, &header, &places, true).unwrap()
+    };
+    let with_horizon = BatchHeader { crc: !ours.crc, attributes: 0x40, ..ours };
+    let thinned = BatchHeader { crc: !ours.crc, records_count: 1, ..ours };
+    assert_eq!(fate_of(BatchHeader { base_offset: 8 | 64, ..ours }, ours), Some(Skip::Present));
+    assert_eq!(fate_of(ours, with_horizon), Some(Skip::Present));
+    assert_eq!(fate_of(ours, thinned), Some(Skip::Compacted));
+    // An entry may hold a batch that was compacted before the damage.
+    assert_eq!(
+        fate_of(BatchHeader { records_count: 1, ..ours }, BatchHeader { records_count: 1, ..with_horizon }),
+        Some(Skip::Present)
+    );
+    for live in [with_horizon, thinned] {
+        assert_eq!(
+            fate_of(ours, BatchHeader { partition_leader_epoch: 9, ..live }),
+            None,
+            "the offsets were used again"
+        );
+    }
 }
