@@ -63,6 +63,9 @@ impl Quorum {
             self.become_candidate(now);
             return PeerAction::Ready;
         }
+        if matches!(self.role, Role::Prospective(_)) && !self.is_founding() {
+            self.voter_search.on_failure(from, now.mono_ms);
+        }
         if failure == Failure::Refused && matches!(self.role, Role::Prospective(_)) && self.is_founding() {
             self.on_founder_absent(from, now);
         } else if failure == Failure::Refused && matches!(self.role, Role::Candidate(_)) {
@@ -166,8 +169,7 @@ impl Quorum {
         };
         let error = ErrorCode::from_i16(partition.error_code);
         if error == ErrorCode::InvalidVoterKey {
-            // Another node has this voter's address, so the search among the bootstrap servers begins.
-            self.unanswered.entry(from).or_insert(1);
+            self.voter_search.begin(from);
         }
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
@@ -180,7 +182,7 @@ impl Quorum {
         if error != ErrorCode::None {
             return self.unexpected(error, "Vote");
         }
-        self.unanswered.entry(from).and_modify(|count| *count = count.saturating_sub(1));
+        self.voter_search.on_answer(from);
         // Only a voter with records rejects the PreVote of an empty one.
         self.guards.has_seen_history |= !partition.vote_granted && matches!(self.role, Role::Prospective(_));
         self.count_vote(from, partition.vote_granted, now);
@@ -358,6 +360,7 @@ impl Quorum {
     }
 
     fn on_fetch_success(&mut self, now: Now) {
+        self.voter_search.on_leader_found();
         let timeout_ms = self.cfg.fetch_timeout_ms;
         if let Role::Follower(follower) = &mut self.role {
             follower.fetch_due_ms = now.mono_ms + timeout_ms;

@@ -36,6 +36,7 @@ mod tests;
 mod transitions;
 mod types;
 mod voter_changes;
+mod voter_search;
 mod voters;
 
 pub use config::{PlantedFaults, QuorumConfig, metadata_log_config};

@@ -24,6 +24,7 @@ use crate::salvage;
 use crate::state_file::StateFile;
 use crate::state_machine::FrozenSnapshot;
 use crate::types::{Endpoint, Endpoints, LeaderAndEpoch, OffsetAndEpoch, ReplicaKey};
+use crate::voter_search::VoterSearch;
 use crate::voters::{Voter, VoterHistory, VoterSet};
 
 /// The interval between retention checks for snapshots and the log (Kafka's `RaftMetadataLogCleanerManager`).
@@ -60,8 +61,7 @@ pub struct Quorum {
     pub(crate) history: VoterHistory,
     pub(crate) memory: Memory,
     pub(crate) guards: Guards,
-    /// The number of unanswered vote requests to each voter, until the first leader is found.
-    pub(crate) unanswered: BTreeMap<i32, usize>,
+    pub(crate) voter_search: VoterSearch,
     pub(crate) peers: Peers,
     pub(crate) waiters: BTreeMap<FetchToken, FetchWaiter>,
     /// The high watermark has advanced, so all waiting fetches must be answered.
@@ -124,7 +124,7 @@ impl Quorum {
             history,
             memory,
             guards: Guards::new(now),
-            unanswered: BTreeMap::new(),
+            voter_search: VoterSearch::default(),
             peers,
             waiters: BTreeMap::new(),
             wake_fetches: false,

@@ -121,29 +121,26 @@ impl Quorum {
         }
         for voter in tally.unrecorded().collect::<Vec<ReplicaKey>>() {
             let request = |q: &Quorum| Request::Vote(requests::vote(q, voter, pre_vote));
-            match self.other_address_of(voter.id) {
+            match self.other_address_of(voter.id, now) {
                 Some(endpoint) => self.send(Peer { id: voter.id, endpoint }, request(self), now),
                 None => self.send_to_voter(voter.id, request, now),
             }
         }
     }
 
-    /// Returns a bootstrap server at which to look for a voter that does not answer at its recorded address. A request names
-    /// its voter and directory, so no other node grants it.
-    // DIFFERS: Kafka looks for voters only at the addresses in the log, which no leader can update if a majority has moved.
-    fn other_address_of(&mut self, id: i32) -> Option<Endpoint> {
+    /// Returns a bootstrap server at which to look for a voter that does not answer at its recorded address.
+    fn other_address_of(&mut self, id: i32, now: Now) -> Option<Endpoint> {
+        if self.history.kraft_version() < kraft_version::DYNAMIC_VOTERS || !self.peers.is_ready(id) {
+            return None;
+        }
         let (servers, listener) = (&self.cfg.bootstrap_servers, &self.cfg.listener_name);
         let is_unlisted = self.history.voters().endpoint(id, listener).is_some_and(|known| !servers.contains(known));
-        let is_dynamic = self.history.kraft_version() >= kraft_version::DYNAMIC_VOTERS;
-        let may_have_moved = is_unlisted || self.unanswered.contains_key(&id);
-        if !is_dynamic || !may_have_moved || self.high_watermark.is_some() || !self.peers.is_ready(id) {
-            return None;
+        if is_unlisted && self.high_watermark.is_none() {
+            self.voter_search.begin(id);
         }
         let others: Vec<&Endpoint> =
             servers.iter().filter(|server| Some(*server) != self.cfg.listeners.get(listener)).collect();
-        let unanswered = self.unanswered.entry(id).or_default();
-        *unanswered += 1;
-        others.get(((*unanswered - 1) % (others.len() + 1)).checked_sub(1)?).map(|endpoint| (*endpoint).clone())
+        self.voter_search.next_address(id, &others, now.mono_ms)
     }
 
     /// Builds and sends a request if the voter is ready for one.
@@ -374,6 +371,7 @@ impl Quorum {
         assert!(candidate.tally.is_granted());
         let granting: Vec<i32> = candidate.tally.granting().map(|key| key.id).collect();
         self.close_gap();
+        self.voter_search.on_leader_found();
         let start = self.log.end().offset;
         let (voters, kraft_version) = (self.history.voters(), self.history.kraft_version());
         let leader = Leader::new(self.own_voter(), voters, kraft_version, start, &self.cfg, now);

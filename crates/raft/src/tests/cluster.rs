@@ -29,6 +29,9 @@ pub const LISTENER: &str = "CONTROLLER";
 const DIR: &str = "/data/__cluster_metadata-0";
 const FIRST_PORT: u16 = 9000;
 
+/// No node has this id, so its connections are refused.
+const NOBODY: i32 = 99;
+
 pub fn dir() -> &'static Path {
     Path::new(DIR)
 }
@@ -553,7 +556,8 @@ impl Cluster {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         match effect {
             Effect::Send { to, request, token } => {
-                let target = i32::from(to.endpoint.port - FIRST_PORT);
+                let listens = |node: &&Node| node.cfg.listeners.get(LISTENER) == Some(&to.endpoint);
+                let target = self.nodes.values().find(listens).map_or(NOBODY, |node| node.cfg.node_id);
                 let version = *request.key().versions().end();
                 let mut w = Writer::new();
                 request.encode(&mut w, version);

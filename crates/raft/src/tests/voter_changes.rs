@@ -98,6 +98,25 @@ fn a_quorum_forms_again_at_the_addresses_of_its_bootstrap_servers() {
 }
 
 #[test]
+fn a_running_voter_finds_one_that_has_moved_while_its_old_address_is_still_listed() {
+    let mut c = Cluster::new(41);
+    (1..=3).for_each(|id| c.add(config(id, true, &[], &[1, 2, 3, 13])));
+    format_dynamic(&mut c, &[1, 2, 3]);
+    c.start_all();
+    let leader = c.settle_leader(5_000);
+    let [moved, dead] = [leader % 3 + 1, (leader + 1) % 3 + 1];
+    c.run_for(1_000);
+    [moved, dead].into_iter().for_each(|id| c.kill(id, false));
+    // Only the old leader can win now, because its log is longer.
+    c.propose().expect("it still leads");
+    c.run_for(10_000);
+    c.nodes.get_mut(&moved).expect("added").cfg.listeners = crate::Endpoints::one(LISTENER, endpoint(13));
+    c.start(moved);
+    assert_eq!(c.settle_leader(30_000), leader);
+    c.expect_sound();
+}
+
+#[test]
 fn unsafe_voter_changes_are_refused() {
     let mut c = dynamic(43, 3, 4);
     let leader = c.leader().expect("settled");
