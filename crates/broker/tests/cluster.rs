@@ -73,6 +73,8 @@ mod sessions;
 mod settings;
 #[path = "cluster/share_fetch.rs"]
 mod share_fetch;
+#[path = "cluster/suspect_leader.rs"]
+mod suspect_leader;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 

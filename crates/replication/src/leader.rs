@@ -175,6 +175,13 @@ impl Partition {
         matches!(&self.role, Role::Leader(leader) if leader.follower(id).is_some_and(|f| f.log_end < 0))
     }
 
+    /// The offsets of a follower's log, if this replica leads and knows them. The follower has passed the check of rule 12, so
+    /// its log belongs to the leader's history.
+    pub fn follower_offsets(&self, id: i32) -> Option<std::ops::Range<i64>> {
+        let Role::Leader(leader) = &self.role else { return None };
+        leader.follower(id).filter(|f| f.log_end >= 0).map(|f| f.log_start..f.log_end)
+    }
+
     /// Rule 7: discards the position of each follower outside the ISR that has stopped fetching or whose log is offline.
     /// Returns whether there was one.
     pub fn discard_stale_positions(&mut self, is_offline: impl Fn(i32) -> bool, now: Now) -> bool {

@@ -108,9 +108,12 @@ impl Partition {
         }
     }
 
-    /// A follower gets no suspect batches, because its copy would then pass for a sound one and confirm them.
+    /// A follower gets no suspect batches, because its copy would then pass for a sound one and confirm them. It waits as at the
+    /// log end, so that it learns the high watermark and can serve the leader's rebuild up to there. One that is past the high
+    /// watermark does not wait, because a follower of Apache Kafka serves nothing from there on.
     fn end_of_read(&self, request: &ReadRequest) -> i64 {
-        let suspect = self.log.next_suspect_offset(request.offset).filter(|_| request.isolation == Isolation::LogEnd);
+        let waits = |_: &i64| request.isolation == Isolation::LogEnd && request.offset <= self.high_watermark;
+        let suspect = self.log.next_suspect_offset(request.offset).filter(waits);
         self.readable_end(request.isolation).min(suspect.unwrap_or(i64::MAX))
     }
 
@@ -158,9 +161,6 @@ impl Partition {
             return Ok(result);
         }
         let upto = self.end_of_read(request);
-        if (upto..self.readable_end(request.isolation)).contains(&request.offset) {
-            return Err(OutOfRange::Damaged.into());
-        }
         match source {
             // The high watermark may have passed older records since the fetch was planned.
             RecordSource::Log if self.log.knows_position(request.offset) && self.knows_aborts(request) => {}
@@ -227,7 +227,7 @@ impl Partition {
         if request.offset < start || request.offset > end || self.diverges(request) {
             return u64::MAX;
         }
-        let upto = self.readable_end(request.isolation);
+        let upto = self.end_of_read(request);
         if request.offset >= upto { 0 } else { self.log.bytes_from(request.offset, upto, loaded, enough) }
     }
 

@@ -15,10 +15,11 @@ use crate::damage::{Hole, HoleKind};
 use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
+use crate::scrub::listed_epoch;
 use crate::segment::Segment;
 use crate::times::TimeSearch;
 use crate::txn_index::AbortedTxn;
-use crate::{Log, times};
+use crate::{EpochEntry, Log, times};
 
 /// A range up to this size is copied into the response, which is cheaper than a system call of its own.
 pub const COPY_BYTES_MAX: u32 = 16 << 10;
@@ -103,6 +104,8 @@ pub struct ColdRead {
     damage: Option<(i64, i64)>,
     /// The first batch belongs to a transaction whose marker may be lost.
     lacks_marker: bool,
+    /// See [`Log::epochs_for_read`].
+    epochs: Vec<EpochEntry>,
     answer: io::Result<ReadAnswer>,
 }
 
@@ -134,8 +137,15 @@ impl ColdRead {
             Query::Records { query, bases, aborts } => {
                 let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
                 for (&base, segment) in &mut self.segments {
-                    let mut headers = Vec::new();
+                    let (mut headers, mut raised_at) = (Vec::new(), None);
                     let mut accept = |at: u64, header: &BatchHeader, bytes: &[u8]| {
+                        // A follower would refuse such a batch, or copy and truncate it again and again.
+                        if listed_epoch(header, &self.epochs)
+                            .is_some_and(|listed| listed < header.partition_leader_epoch)
+                        {
+                            raised_at = Some(header.base_offset);
+                            return false;
+                        }
                         let is_accepted = aborts.as_mut().is_none_or(|aborts| aborts.note(at, header, bytes));
                         if is_accepted && self.with_headers {
                             headers.push(*header);
@@ -143,6 +153,7 @@ impl ColdRead {
                         is_accepted
                     };
                     let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX, &mut accept)?;
+                    let damaged_at = damaged_at.or(raised_at);
                     self.damage = damaged_at.map(|offset| (base, offset));
                     let Some(mut plan) = plan else { if damaged_at.is_some() { break } else { continue } };
                     let mut aborted = Vec::new();
@@ -199,6 +210,7 @@ impl Log {
             with_headers: false,
             damage: None,
             lacks_marker: false,
+            epochs: Vec::new(),
             answer: Ok(ReadAnswer::Nothing),
         }
     }
@@ -232,7 +244,8 @@ impl Log {
         let until = segments.last().map_or(i64::MAX, |last| self.segment_end(last.base_offset));
         let bases = self.segments.range(first..=until).map(|(base, _)| *base).collect();
         let aborts = query.with_aborted.then(|| Box::new(self.abort_search(first)));
-        Some(self.cold(Query::Records { query, bases, aborts }, segments.into_iter()))
+        let read = self.cold(Query::Records { query, bases, aborts }, segments.into_iter());
+        Some(ColdRead { epochs: self.epochs_for_read(query.offset, until), ..read })
     }
 
     fn is_withheld(&self, offset: i64) -> bool {

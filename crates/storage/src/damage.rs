@@ -209,12 +209,27 @@ impl Log {
         self.disk.sync_dir(&self.dir)
     }
 
-    /// Reads the file that an earlier process left. If it is empty or unreadable, the whole log is suspect.
-    pub(crate) fn load_damage(&mut self) {
-        let path = self.dir.join(DAMAGE_FILE);
-        let known = self.disk.read_head(&path, DAMAGE_FILE_BYTES_MAX).ok().and_then(|bytes| Damage::parse(&bytes));
-        let problem = format!("{} marks the whole log as suspect", path.display());
-        self.damage = known.or(Some(Damage::suspect(0..i64::MAX, problem)));
+    /// Reads the file that an earlier process left. Returns false if it is empty, which is how an operator asks for a rebuild. If it
+    /// is unreadable, the whole log is suspect.
+    pub(crate) fn load_damage(&mut self) -> bool {
+        match self.disk.read_head(&self.dir.join(DAMAGE_FILE), DAMAGE_FILE_BYTES_MAX) {
+            Ok(bytes) if bytes.trim_ascii().is_empty() => return false,
+            bytes => self.damage = bytes.ok().and_then(|bytes| Damage::parse(&bytes)),
+        }
+        if self.damage.is_none() {
+            self.suspect_whole_log();
+        }
+        true
+    }
+
+    /// An empty or unreadable file stands for this damage, unless recovery has found more and replaced it.
+    pub(crate) fn suspect_whole_log(&mut self) {
+        let problem = format!("{} marks the whole log as suspect", self.dir.join(DAMAGE_FILE).display());
+        let whole = Damage::suspect(0..i64::MAX, problem);
+        match self.damage {
+            Some(_) => self.add_damage(whole),
+            None => self.damage = Some(whole),
+        }
     }
 
     /// Forgets the damage that lies outside the log, because its records were deleted or truncated.

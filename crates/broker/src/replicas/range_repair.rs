@@ -348,10 +348,14 @@ impl Replicas {
             log.ignore_epochs();
             return self.remove_range(key, range.id());
         }
-        if range.defect == Defect::LeaderEpoch && is_hopeless {
+        let is_epoch = range.defect == Defect::LeaderEpoch;
+        // A rebuild corrects the epoch of a batch that no other replica has.
+        let can_rebuild = if is_epoch { !round.is_inconclusive } else { round.can_rebuild };
+        if is_epoch && is_hopeless {
             // The records are intact, and the only evidence against the batch is a side file.
             log.release_range(range.id());
-        } else if range.defect != Defect::LeaderEpoch && round.can_rebuild && is_hopeless {
+        }
+        if can_rebuild && is_hopeless {
             // One round proves little: a source may have unnoticed damage in the same batch, or be repairing its own.
             if log.damage().is_none() {
                 tracing::warn!(topic, partition, file, reasons, "the damaged range cannot be repaired in place");

@@ -19,7 +19,7 @@ use storage::rebuild::{
     SourceSelection,
 };
 
-use super::repair_sources::{CLEANER_HOLD_MS, RepairId, Response, is_in_sync, sources_of};
+use super::repair_sources::{CLEANER_HOLD_MS, NOT_SERVED, RepairId, Response, is_in_sync, sources_of};
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::Job;
 
@@ -233,16 +233,23 @@ impl Replicas {
         if self.rebuilt_log(key, world.now).is_none() {
             return;
         }
+        let repair = self.repairs.get(key);
+        let (source, wanted) = (repair.sources.current(), repair.work.as_ref().and_then(|work| work.wanted_offset()));
+        let follower = self.get(key).and_then(|partition| partition.follower_offsets(source));
+        let response = match response {
+            Ok(response) if response.report.is_some() || !response.batches.is_empty() => Ok(response),
+            Err(why) if why != NOT_SERVED => Err(why),
+            _ => (wanted.zip(follower.clone()))
+                .and_then(|(offset, log)| Response::of_follower_without(offset, log))
+                .ok_or_else(|| NOT_SERVED.to_owned()),
+        };
         let Response { batches, report, high_watermark, log_start } = match response {
-            Ok(response) if response.report.is_some() || !response.batches.is_empty() => response,
-            // A broker of Apache Kafka serves only what it knows to be committed.
-            Ok(_) => return self.on_source_unavailable(key, "does not serve these offsets".to_owned(), world),
+            Ok(response) => response,
             Err(why) => return self.on_source_unavailable(key, why, world),
         };
         let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
         let repair = self.repairs.get(key);
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
-        let source = repair.sources.current();
         let report = report.unwrap_or(SourceReport { log_end: high_watermark, ..SourceReport::default() });
         let work = repair.work.as_mut().expect("it describes the log");
         match repair.sources.on_answer(
@@ -262,9 +269,10 @@ impl Replicas {
                 return;
             }
         }
-        // A replica outside the ISR may have missed an unclean election.
-        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
-        self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end });
+        // A replica outside the ISR may have missed an unclean election, unless it has fetched from this one since.
+        let matched_end = follower.map_or(-1, |log| log.end);
+        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { committed_end.min(matched_end) };
+        self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end, matched_end });
     }
 
     pub(super) fn on_rebuild_step(

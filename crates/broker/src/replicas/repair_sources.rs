@@ -4,6 +4,7 @@
 //! a Zwirn broker for more: a [`SourceReport`], and records from above its high watermark and from its quarantine.
 
 use std::io;
+use std::ops::Range;
 
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
@@ -27,6 +28,9 @@ const REPAIR_TAG: u32 = chronicle::TAG + 3;
 /// A source does not compact for this long after a rebuild's fetch, so that all answers show one state of its log.
 pub(super) const CLEANER_HOLD_MS: i64 = 15_000;
 
+/// A broker of Apache Kafka serves only the offsets that it has and knows to be committed.
+pub(super) const NOT_SERVED: &str = "does not serve these offsets";
+
 /// The repair that waits for a response.
 #[derive(Clone, Copy)]
 pub(crate) enum RepairId {
@@ -40,6 +44,21 @@ pub(super) struct Response {
     pub report: Option<SourceReport>,
     pub high_watermark: i64,
     pub log_start: i64,
+}
+
+impl Response {
+    /// The answer that a follower of Apache Kafka cannot give: that `offset` lies outside its log. The leader knows that log's
+    /// offsets from the follower's fetches.
+    pub fn of_follower_without(offset: i64, log: Range<i64>) -> Option<Response> {
+        let hole_end = if offset < log.start { log.start } else { i64::MAX };
+        let report = SourceReport { hole_end, end: offset, log_end: log.end, ..SourceReport::default() };
+        (!log.contains(&offset)).then(|| Response {
+            batches: Vec::new(),
+            report: Some(report),
+            high_watermark: -1,
+            log_start: -1,
+        })
+    }
 }
 
 /// `answer` is the version and body of the response, or `None` if the request failed. An error completes a sentence about
@@ -56,9 +75,8 @@ pub(super) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, S
             log_start: part.log_start_offset,
         }),
         ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError => Err("cannot read its replica".to_owned()),
-        ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable | ErrorCode::NotLeaderOrFollower => {
-            Err("does not serve these offsets".to_owned())
-        }
+        ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable => Err(NOT_SERVED.to_owned()),
+        ErrorCode::NotLeaderOrFollower => Err("does not serve its replica".to_owned()),
         ErrorCode::TopicAuthorizationFailed => Err("does not give this broker Read on the topic".to_owned()),
         error => Err(format!("answered {}", error.name())),
     }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use protocol::records::{Batch, BatchHeader, Batches};
+use protocol::records::{Batch, BatchHeader, Batches, set_partition_leader_epoch};
 
 use super::compacted::{Cancellations, Choice, CompactedMerge};
 use super::cursor::{IntactBatch, first_offset};
@@ -20,7 +20,7 @@ use crate::disk::DiskRef;
 use crate::disposal::{Piece, TailCut};
 use crate::placeholder::{is_placeholder, is_thinned};
 use crate::quarantine::{self, Entry};
-use crate::scrub::has_listed_epoch;
+use crate::scrub::{has_listed_epoch, listed_epoch};
 use crate::{EpochEntry, Log};
 
 /// A step copies about this much, and a source should send about as much at once.
@@ -35,8 +35,9 @@ const PEER_MARKERS_MAX: usize = 64 << 10;
 pub enum RebuildInput {
     /// The step needs no other replica; see [`Rebuild::wanted_offset`].
     Local,
-    /// The answer of another replica. Below `trusted_end` its leader epochs overrule the local ones.
-    Source { batches: Vec<u8>, report: SourceReport, trusted_end: i64 },
+    /// The answer of another replica. Below `trusted_end` its leader epochs overrule the local ones. It follows this
+    /// replica and has nothing to truncate below `matched_end`.
+    Source { batches: Vec<u8>, report: SourceReport, trusted_end: i64, matched_end: i64 },
     /// No replica that answers has the offsets below `until`. With `is_final`, all of them have answered.
     NoSource { until: i64, is_final: bool },
 }
@@ -154,7 +155,9 @@ impl Rebuild {
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
             RebuildInput::Local if self.is_giving_up() => self.give_up()?,
             RebuildInput::Local => self.copy_intact()?,
-            RebuildInput::Source { batches, report, trusted_end } => self.merge(&batches, &report, trusted_end)?,
+            RebuildInput::Source { batches, report, trusted_end, matched_end } => {
+                self.merge(&batches, &report, trusted_end, matched_end)?
+            }
             RebuildInput::NoSource { until, is_final } => self.fill_alone(until.min(self.offsets.end), is_final)?,
         };
         if matches!(step, RebuildStep::SourceLacks(_) | RebuildStep::SourceDiverges) {
@@ -232,7 +235,13 @@ impl Rebuild {
         Ok(RebuildStep::Advanced)
     }
 
-    fn merge(&mut self, bytes: &[u8], report: &SourceReport, trusted_end: i64) -> io::Result<RebuildStep> {
+    fn merge(
+        &mut self,
+        bytes: &[u8],
+        report: &SourceReport,
+        trusted_end: i64,
+        matched_end: i64,
+    ) -> io::Result<RebuildStep> {
         let batches = intact_prefix(bytes);
         if !self.is_compacted && (report.is_compacted || looks_compacted(&batches)) {
             return Ok(RebuildStep::SourceIsCompacted);
@@ -271,7 +280,8 @@ impl Rebuild {
                 return Ok(RebuildStep::MoreDamage(offsets));
             }
             if !self.merge_batch(batch, report.is_suspect, header.next_offset() <= trusted_end)? {
-                return stop(self, RebuildStep::SourceDiverges);
+                let step = self.on_other_history(&batches, header, report, matched_end)?;
+                return stop(self, step);
             }
         }
         let is_whole = batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() == bytes.len();
@@ -279,6 +289,29 @@ impl Rebuild {
             self.pass_source_gap(report.end, &mut budget)?;
         }
         stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
+    }
+
+    /// The rebuild waits for a source whose batch has another leader epoch only if that answer can change. A follower that waits
+    /// at a suspect segment of this log neither fetches nor truncates, so its answer is final.
+    fn on_other_history(
+        &mut self,
+        batches: &[Batch<'_>],
+        header: &BatchHeader,
+        report: &SourceReport,
+        matched_end: i64,
+    ) -> io::Result<RebuildStep> {
+        if report.is_suspect && header.base_offset >= report.log_end {
+            // The source has truncated these batches into its quarantine.
+            let rest =
+                batches.iter().map(|batch| &batch.header).filter(|later| later.base_offset >= header.base_offset);
+            let last = rest.take_while(|later| !has_listed_epoch(later, &self.epochs)).last();
+            return Ok(RebuildStep::SourceLacks(last.unwrap_or(header).next_offset()));
+        }
+        let has_own_batch = self.old_batch()?.is_some_and(|old| old.first_offset <= self.next);
+        Ok(match has_own_batch && header.next_offset() <= matched_end {
+            true => RebuildStep::SourceLacks(header.next_offset()),
+            false => RebuildStep::SourceDiverges,
+        })
     }
 
     /// Notes the markers among the source's placeholders that follow each other from this offset on, and returns their end.
@@ -390,6 +423,7 @@ impl Rebuild {
                 bytes += found.header.size() as u64;
                 match self.is_moved_copy(&found) {
                     true => self.next = found.header.next_offset(),
+                    false if self.old.has_hole_in(offsets) => self.keep_last_copy(&found)?,
                     false => self.keep(&found)?,
                 }
                 continue;
@@ -417,6 +451,17 @@ impl Rebuild {
             }
         }
         Ok(RebuildStep::Advanced)
+    }
+
+    /// Keeps a batch in a hole that no other replica has. It gets its listed leader epoch back if one flipped bit explains the
+    /// difference or the log has never reached its own, because followers would refuse it or truncate it again and again.
+    fn keep_last_copy(&mut self, found: &IntactBatch) -> io::Result<()> {
+        let own = found.header.partition_leader_epoch;
+        let is_wrong = |listed: &i32| (listed ^ own).count_ones() == 1 || self.epochs.iter().all(|e| e.epoch < own);
+        let Some(epoch) = listed_epoch(&found.header, &self.epochs).filter(is_wrong) else { return self.keep(found) };
+        let mut bytes = self.old.batch(found)?.bytes.to_vec();
+        set_partition_leader_epoch(&mut bytes, epoch);
+        self.add(&Batch::parse(&bytes).map_err(io::Error::other)?)
     }
 
     /// Passes over a placeholder if a source, which lacks only the offsets below `until`, or a stray may have records of it.

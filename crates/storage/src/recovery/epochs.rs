@@ -13,14 +13,14 @@ use crate::epochs::EpochEntry;
 const CHECKED_EPOCHS: usize = 2;
 
 impl Log {
-    /// Entries from `rebuild_from` on are read from the batches in any case.
-    pub(super) fn recover_epochs(&mut self, rebuild_from: i64) -> io::Result<()> {
+    /// Entries from `rebuild_from` on are read from the batches in any case. `file` has the entries that the start has found.
+    pub(super) fn recover_epochs(&mut self, rebuild_from: i64, file: &[EpochEntry]) -> io::Result<()> {
         let stored = self.epochs.entries().to_vec();
         let first = stored.first().copied();
         self.epochs.forget_from(rebuild_from.min(self.next_offset));
         let known = self.latest_epoch().unwrap_or(-1);
         if let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch > known) {
-            self.read_later_epochs(&last)?;
+            self.read_later_epochs(&last, file)?;
             // Without these entries, a replica that has missed an election could fill the hole with its own records.
             let missing = [self.missing_offsets(), self.gaps.clone()].concat();
             let is_missing = |entry: &&EpochEntry| missing.iter().any(|gap| gap.contains(&entry.start_offset));
@@ -78,7 +78,7 @@ impl Log {
     }
 
     /// Adds the epochs after the latest known one.
-    fn read_later_epochs(&mut self, last: &BatchHeader) -> io::Result<()> {
+    fn read_later_epochs(&mut self, last: &BatchHeader, file: &[EpochEntry]) -> io::Result<()> {
         let mut from = i64::MIN;
         if let Some(known) = self.latest_epoch() {
             for (base, segment) in self.segments.iter_mut().rev() {
@@ -93,15 +93,23 @@ impl Log {
             // Segments of old messages, of which there may be many, have no epochs.
             if segment.last_batch()?.is_some_and(|last| !last.is_old()) {
                 let (mut scanner, mut at, mut previous) = (segment.scanner()?, 0, -1);
-                while let Some(header) = scanner.header_at(at)? {
+                let mut next = scanner.header_at(at)?;
+                while let Some(header) = next {
+                    at += header.size() as u64;
+                    next = scanner.header_at(at)?;
                     let epoch = header.partition_leader_epoch;
-                    if (previous..=last.partition_leader_epoch).contains(&epoch) {
+                    // One batch with a raised epoch must not hide the epoch of those behind it.
+                    let is_raised = next.is_some_and(|next| (previous..epoch).contains(&next.partition_leader_epoch));
+                    if (previous..=last.partition_leader_epoch).contains(&epoch) && !is_raised {
                         self.epochs.note(epoch, header.base_offset.max(*base).min(last.base_offset));
                         previous = epoch;
                     } else if !header.is_old() {
                         out_of_order.get_or_insert(*base);
+                        // Only the file knows whether an epoch has begun with this batch.
+                        let following = next.map_or(last.partition_leader_epoch, |next| next.partition_leader_epoch);
+                        let fits = |e: &&EpochEntry| e.start_offset == header.base_offset && e.epoch <= following;
+                        file.iter().filter(fits).for_each(|entry| self.epochs.note(entry.epoch, entry.start_offset));
                     }
-                    at += header.size() as u64;
                 }
             }
             if segment.is_retired() {

@@ -108,9 +108,7 @@ impl Log {
         if disposal::finish_interrupted_work(&*self.disk, &self.dir, &files)? {
             files = self.disk.read_dir(&self.dir)?;
         }
-        if files.iter().any(|file| file.name == DAMAGE_FILE) {
-            self.load_damage();
-        }
+        let is_rebuild_requested = files.iter().any(|file| file.name == DAMAGE_FILE) && !self.load_damage();
         if files.iter().any(|file| file.name == REQUESTED_START_FILE) {
             self.load_requested_start();
         }
@@ -122,6 +120,10 @@ impl Log {
         self.load_topic_id(options.topic_id)?;
         let (scanned_from, end) = self.recover_segments(options, &files)?;
         self.next_offset = end;
+        // A request is no evidence of a lost end, so the replica stays eligible for elections.
+        if is_rebuild_requested {
+            self.suspect_whole_log();
+        }
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs()?;
@@ -139,7 +141,7 @@ impl Log {
         };
         // The epoch file and the indexes of aborted transactions do not show whether a power failure has shortened them.
         let rebuild_from = if options.evidence == Evidence::Unknown { scanned_from } else { i64::MAX };
-        self.recover_epochs(rebuild_from)?;
+        self.recover_epochs(rebuild_from, &stored_epochs)?;
         if self.epochs.entries() != stored_epochs {
             self.epochs.save()?;
         }

@@ -166,7 +166,11 @@ impl SegmentCheck {
 }
 
 /// Batches below the first entry, and messages of formats 0 and 1, have no epoch to compare.
-pub(crate) fn has_listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> bool {
+pub(crate) fn listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> Option<i32> {
     let listed = epochs[..epochs.partition_point(|entry| entry.start_offset <= header.last_offset())].last();
-    header.is_old() || listed.is_none_or(|entry| entry.epoch == header.partition_leader_epoch)
+    listed.filter(|_| !header.is_old()).map(|entry| entry.epoch)
+}
+
+pub(crate) fn has_listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> bool {
+    listed_epoch(header, epochs).is_none_or(|epoch| epoch == header.partition_leader_epoch)
 }

@@ -16,8 +16,8 @@ use std::sync::Arc;
 
 use protocol::time::Now;
 
-pub(crate) use check::has_listed_epoch;
 pub use check::{Boundary, CheckResult, DamagedRange, Defect, RANGE_BYTES_MAX, RangeId, SegmentCheck};
+pub(crate) use check::{has_listed_epoch, listed_epoch};
 pub use copy::{CopyProgress, RangeCopy};
 
 use crate::damage::HoleKind;
@@ -163,6 +163,17 @@ impl Log {
             mode,
             is_suspect: false,
         })
+    }
+
+    /// The leader epochs with which a read compares its batches. There are none once the scrub has found a difference, because
+    /// the repair then decides what readers get.
+    pub(crate) fn epochs_for_read(&self, from: i64, to: i64) -> Vec<EpochEntry> {
+        let is_known = self.damaged_ranges().any(|range| range.defect == Defect::LeaderEpoch);
+        if is_known || self.scrub.is_exempt || self.scrub.ignores_epochs {
+            Vec::new()
+        } else {
+            self.epochs_between(from, to)
+        }
     }
 
     fn epochs_between(&self, from: i64, to: i64) -> Vec<EpochEntry> {

@@ -117,9 +117,12 @@ impl Replica {
                         let SourceAnswer { batches, report, .. } =
                             log.read_for_repair((offset, 200), log.end_offset(), &[]).run().expect("memory");
                         match selection.on_answer(&mut work, 0, &report) {
-                            AnswerVerdict::Use => {
-                                RebuildInput::Source { batches, report, trusted_end: report.confirmed_end }
-                            }
+                            AnswerVerdict::Use => RebuildInput::Source {
+                                batches,
+                                report,
+                                trusted_end: report.confirmed_end,
+                                matched_end: -1,
+                            },
                             AnswerVerdict::Skip => continue,
                             AnswerVerdict::Restart => {
                                 scope.cancellations = Cancellations::default();
@@ -367,7 +370,12 @@ fn a_limited_answer_ends_at_its_limit_and_at_the_next_hole() {
     for (limit, expected) in [(3, 3), (25, 4), (25, hole_start)] {
         let answer = source.log.read_for_repair((0, 1 << 20), 30, &[]).run().expect("memory");
         work.limit_answer(limit);
-        work.set_input(RebuildInput::Source { batches: answer.batches, report: answer.report, trusted_end: 30 });
+        work.set_input(RebuildInput::Source {
+            batches: answer.batches,
+            report: answer.report,
+            trusted_end: 30,
+            matched_end: -1,
+        });
         assert_eq!((work.run().expect("memory"), work.wanted_offset()), (RebuildStep::Advanced, Some(expected)));
     }
 }

@@ -1,0 +1,118 @@
+//! A follower waits at its leader's suspect segments, and the leader's rebuild waits for the follower's answer. Both waits must end.
+
+use std::path::PathBuf;
+
+use super::*;
+
+const RECORDS: usize = 9;
+/// The last byte of a batch's leader epoch.
+const EPOCH_AT: usize = 15;
+
+/// Two replicas, and a new leader epoch after every third record. The follower stops after `copied` records.
+fn with_lagging_follower(copied: usize) -> (Cluster, Uuid, [i32; 2]) {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[("internal.segment.bytes", "300")]);
+    cluster.run(500);
+    let mut running = cluster.partition(topic, 0).replicas.to_vec();
+    let mut follower = -1;
+    for number in 0..RECORDS {
+        if number == copied {
+            let leader = cluster.leader(topic);
+            follower = running.iter().copied().find(|id| *id != leader).expect("two replicas");
+            running = vec![leader];
+            cluster.run(6_000);
+            cluster.kill(follower);
+            cluster.run(2_000);
+        }
+        if number % 3 == 0 && number > 0 {
+            cluster.restart_changed(&[cluster.leader(topic)], |_, _| {});
+        }
+        cluster.produce_somewhere((topic, 0), &number.to_string());
+    }
+    cluster.run(6_000);
+    (cluster, topic, [running[0], follower])
+}
+
+fn flip_epoch(disk: &MemDisk, offset: usize, bit: u8) {
+    let is_segment = |path: &&PathBuf| path.starts_with("/data/t-0") && path.extension().is_some_and(|e| e == "log");
+    for path in disk.paths().iter().filter(is_segment) {
+        let (bytes, mut at) = (disk.read(path).expect("a file"), 0);
+        for batch in Batches::new(&bytes).map_while(Result::ok) {
+            if batch.header.base_offset == offset as i64 {
+                return disk.flip_bits(path, at + EPOCH_AT, bit);
+            }
+            at += batch.bytes.len();
+        }
+    }
+    panic!("no batch has offset {offset}");
+}
+
+fn expect_healed(cluster: &mut Cluster, topic: Uuid, case: &str) {
+    let is_in_sync = |_| {
+        cluster.run(1_000);
+        cluster.partition(topic, 0).isr.len() == 2
+    };
+    assert!((0..60).any(is_in_sync), "{case}");
+    let mut values = Vec::new();
+    for _ in 0..30 {
+        let leader = cluster.leader(topic);
+        let (error, more) = cluster.fetch(leader, topic, values.len() as i64);
+        values.extend(more);
+        match error {
+            ErrorCode::None if values.len() >= RECORDS => break,
+            ErrorCode::None => {}
+            _ => cluster.run(1_000),
+        }
+    }
+    assert_eq!(values, (0..RECORDS).map(|number| number.to_string()).collect::<Vec<_>>(), "{case}");
+}
+
+fn flip_on_leader(copied: usize, is_requested: bool, flips: &[(usize, u8)]) {
+    for (offset, bit) in flips.iter().copied() {
+        let (mut cluster, topic, [leader, follower]) = with_lagging_follower(copied);
+        cluster.restart_changed(&[leader], |_, disk| {
+            flip_epoch(disk, offset, bit);
+            is_requested.then(|| disk.put("/data/t-0/zwirn-damage", b""));
+        });
+        cluster.start(follower);
+        expect_healed(&mut cluster, topic, &format!("bit {bit} of offset {offset}"));
+    }
+}
+
+#[test]
+fn a_flipped_leader_epoch_does_not_stop_a_follower_that_lacks_the_batch() {
+    flip_on_leader(2, false, &[(3, 1), (6, 1), (7, 64)]);
+}
+
+#[test]
+fn a_flipped_leader_epoch_does_not_stop_a_follower_that_has_the_batch() {
+    flip_on_leader(7, false, &[(3, 1), (3, 64)]);
+}
+
+#[test]
+fn a_requested_rebuild_gets_past_a_flipped_leader_epoch() {
+    flip_on_leader(5, true, &[(3, 4), (8, 64)]);
+}
+
+#[test]
+fn a_requested_rebuild_gets_past_a_flipped_leader_epoch_of_its_follower() {
+    let (mut cluster, topic, [leader, follower]) = with_lagging_follower(5);
+    flip_epoch(&cluster.members[&follower].disk, 1, 64);
+    cluster.restart_changed(&[leader], |_, disk| disk.put("/data/t-0/zwirn-damage", b""));
+    cluster.start(follower);
+    expect_healed(&mut cluster, topic, "");
+}
+
+#[test]
+fn a_requested_rebuild_gets_past_the_diverged_batches_of_its_follower() {
+    let (mut cluster, topic, [leader, follower]) = with_lagging_follower(4);
+    let spec = BatchSpec { base_offset: 4, partition_leader_epoch: 0, ..Default::default() };
+    let mut diverged = BatchBuilder::new(spec);
+    (0..2).for_each(|_| diverged.append(0, None, Some(b"diverged"), &[]));
+    let entry = format!("/data/quarantine.t.0.{topic}.diverged.4.5.0.0.-1.{}.records", i64::MAX / 2);
+    cluster.members[&follower].disk.put(entry, &diverged.build());
+    cluster.restart_changed(&[leader], |_, disk| disk.put("/data/t-0/zwirn-damage", b""));
+    cluster.start(follower);
+    expect_healed(&mut cluster, topic, "");
+}
