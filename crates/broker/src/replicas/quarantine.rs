@@ -96,14 +96,29 @@ impl Replicas {
                 tracing::warn!(dir = %path.display(), %error, "the quarantine cannot be listed; its files stay untouched");
                 Vec::new()
             });
-            if !entries.is_empty() {
-                let strays = StrayLog::list(&self.disk, path).unwrap_or_default();
-                self.quarantine.stray_topics.extend(strays.iter().map(|stray| stray.topic_id));
-            }
             for entry in entries {
                 let is_new = entry.time_ms >= world.now.wall_ms;
                 self.add_to_ledger(entry, is_new, world);
             }
+        }
+        if !self.quarantine.entries.is_empty() {
+            self.find_stray_topics(world);
+        }
+    }
+
+    /// A stray log may lie in another directory than the entries of its topic. While a directory cannot be listed, any topic may
+    /// have one.
+    fn find_stray_topics(&mut self, world: &World<'_>) {
+        let online: Vec<usize> = self.online_dirs(world.config).collect();
+        let mut is_complete = online.len() >= world.config.log_dirs.len();
+        for dir in online {
+            match StrayLog::list(&self.disk, &self.log_dirs[dir].path) {
+                Ok(strays) => self.quarantine.stray_topics.extend(strays.iter().map(|stray| stray.topic_id)),
+                Err(_) => is_complete = false,
+            }
+        }
+        if !is_complete {
+            self.quarantine.stray_topics.extend(self.quarantine.entries.values().map(|(_, entry)| entry.topic_id));
         }
     }
 
