@@ -52,6 +52,9 @@ pub trait Shard {
     const TOPIC: &'static str;
     /// Kafka's group coordinator writes batches with the base sequence 0, the transaction coordinator with −1.
     const BASE_SEQUENCE: i32;
+    /// Whether a shard that is loaded below `min.insync.replicas` serves before its log is committed. That is safe only if no
+    /// decision rests on a record that a later leader may lack.
+    const SERVES_UNCOMMITTED_LOG: bool = false;
 
     /// Applies a record that an earlier coordinator wrote. `producer_id` is set if the record is transactional.
     fn replay(

@@ -422,7 +422,8 @@ impl<S: Shard, W> Runtime<S, W> {
         busy
     }
 
-    /// Replays the records of earlier coordinators. The shard serves requests once all of them are committed.
+    /// Replays the records of earlier coordinators. The shard serves requests once all of them are committed; see also
+    /// [`Shard::SERVES_UNCOMMITTED_LOG`].
     fn load_shard(
         &mut self,
         partition: i32,
@@ -447,7 +448,8 @@ impl<S: Shard, W> Runtime<S, W> {
         };
         if from >= end {
             // If the log is not fully committed yet, the next advance of the high watermark retries this.
-            let is_settled = replica.high_watermark() >= end;
+            let is_settled =
+                replica.high_watermark() >= end || (S::SERVES_UNCOMMITTED_LOG && replica.is_under_min_isr());
             if is_settled {
                 slot.loading = None;
                 slot.shard.on_position(end);

@@ -586,6 +586,11 @@ fn a_coordinator_below_min_insync_replicas_refuses_commits_and_answers_reads() {
     // The first commit stays in the log, above the high watermark.
     assert_eq!([20, 30].map(|offset| commit(&mut cluster, offset)), [ErrorCode::CoordinatorNotAvailable; 2]);
     assert_eq!(cluster.stable_offset(), Ok(10));
+    // The successor cannot know which commits were acknowledged, so it answers with the last one.
+    let first = cluster.leader(offsets);
+    cluster.restart_changed(&[first], |_, _| {});
+    cluster.run(15_000);
+    assert_eq!((cluster.stable_offset(), commit(&mut cluster, 30)), (Ok(20), ErrorCode::CoordinatorNotAvailable));
     cluster.start(follower);
     cluster.run(5_000);
     assert_eq!((cluster.stable_offset(), commit(&mut cluster, 40)), (Ok(20), ErrorCode::None));

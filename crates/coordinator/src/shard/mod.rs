@@ -124,6 +124,9 @@ impl Shard for GroupShard {
     type World<'a> = dyn ClusterView + 'a;
     const TOPIC: &'static str = crate::OFFSETS_TOPIC;
     const BASE_SEQUENCE: i32 = 0;
+    // DIFFERS: A group coordinator of Kafka that takes over below `min.insync.replicas` answers from its high watermark, which can
+    // lack acknowledged offsets. Here it answers from its whole log, which can have a commit that has timed out.
+    const SERVES_UNCOMMITTED_LOG: bool = true;
 
     fn replay(
         &mut self,
