@@ -4,7 +4,7 @@
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use super::{Env, expect, wait_until};
@@ -14,6 +14,7 @@ use crate::process::Output;
 const SOON: Duration = Duration::from_secs(60);
 const CONTROLLER: i32 = 1;
 const BROKERS: [i32; 3] = [2, 3, 4];
+const PROMPT_RETENTION: &str = "log.retention.check.interval.ms=200\nlog.initial.task.delay.ms=0\n";
 const STOP_SENTENCE: &str = "but this node has committed records up to offset";
 
 struct Site<'a> {
@@ -37,17 +38,63 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     [true, false].into_iter().try_for_each(|keeps_recovered| site.miss_a_recovery(keeps_recovered))?;
     site.cluster.stop_all(SOON)?;
     site.cluster.done();
-    restore_combined_node_twice(env)
+    restore_combined_node_twice(env)?;
+    recover_combined_node(env)
 }
 
-/// The second restore must not repeat the producer ids of the first, or the broker drops new records as duplicates.
-fn restore_combined_node_twice(env: &Env) -> Result<(), String> {
-    let mut cluster = Cluster::lay_out(env, "restored-twice", 1, &|plan| {
-        format!("process.roles=broker,controller\n{}{}", plan.combined_listeners(), plan.static_voters(1))
+fn combined_node(env: &Env, name: &str) -> Result<Cluster, String> {
+    let mut cluster = Cluster::lay_out(env, name, 1, &|plan| {
+        format!(
+            "process.roles=broker,controller\n{}{}{PROMPT_RETENTION}",
+            plan.combined_listeners(),
+            plan.static_voters(1)
+        )
     })?;
     cluster.format(env, 1, &[])?;
     cluster.start_node(1)?;
     cluster.wait_for_brokers(1)?;
+    Ok(cluster)
+}
+
+/// The recovered copy has a shorter retention than the one under which the broker has kept its records.
+fn recover_combined_node(env: &Env) -> Result<(), String> {
+    let mut cluster = combined_node(env, "recovered-combined")?;
+    let (server, dir, copy) = (cluster.bootstrap(), cluster.node(1).log_dir.clone(), cluster.dir.join("copy"));
+    let run = |line: &str, input: &str| {
+        env.zwirn_with_input(&line.split(' ').chain(["--bootstrap-server", &server]).collect::<Vec<_>>(), input)?.good()
+    };
+    run("topics --create --topic orders --config retention.ms=1", "")?;
+    cluster.stop(1, SOON)?;
+    copy_dir(&dir, &copy)?;
+    cluster.start_node(1)?;
+    cluster.wait_for_brokers(1)?;
+    run("configs --alter --topic orders --add-config retention.ms=987654321", "")?;
+    wait_until(SOON, "the broker to store the retention", || {
+        let text = fs::read_to_string(dir.join("zwirn-retention")).unwrap_or_default();
+        expect(text.contains("987654321"), || text)
+    })?;
+    run("console-producer --topic orders --sync", "a\n")?;
+    cluster.stop(1, SOON)?;
+    fs::remove_dir_all(dir.join("__cluster_metadata-0")).map_err(|error| error.to_string())?;
+    let config = cluster.node(1).properties.display();
+    env.line(&format!("metadata recover --execute --config {config} --from {}", copy.display()))?.good()?;
+    cluster.start_node(1)?;
+    cluster.wait_until_said("retention and compaction are paused")?;
+    run("console-consumer --topic orders --partition 0 --offset 0 --max-messages 1", "")?.stdout_is("a\n")?;
+    cluster.stop_all(SOON)?;
+    cluster.done();
+    Ok(())
+}
+
+fn copy_dir(from: &Path, to: &Path) -> Result<(), String> {
+    let mut command = std::process::Command::new("cp");
+    command.arg("-a").args([from, to]);
+    crate::process::finish(command, "", SOON)?.good().map(drop)
+}
+
+/// The second restore must not repeat the producer ids of the first, or the broker drops new records as duplicates.
+fn restore_combined_node_twice(env: &Env) -> Result<(), String> {
+    let mut cluster = combined_node(env, "restored-twice")?;
     let (server, backup) = (format!("127.0.0.1:{}", cluster.node(1).port), cluster.dir.join("cluster.backup"));
     let run = |line: &str, input: &str| {
         env.zwirn_with_input(&line.split(' ').chain(["--bootstrap-server", &server]).collect::<Vec<_>>(), input)?.good()
@@ -78,7 +125,7 @@ fn properties(plan: &Plan) -> String {
     };
     format!(
         "process.roles={role}\n{}offsets.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n\
-         log.retention.check.interval.ms=200\nlog.initial.task.delay.ms=0\nbroker.session.timeout.ms=4000\nbroker.heartbeat.interval.ms=500\n\
+         {PROMPT_RETENTION}broker.session.timeout.ms=4000\nbroker.heartbeat.interval.ms=500\n\
          authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS\n",
         plan.static_voters(1)
     )
@@ -207,9 +254,7 @@ impl Site<'_> {
     fn put_directory_back(&mut self) -> Result<(), String> {
         let copy = self.cluster.dir.join("copy");
         self.stop(&[1])?;
-        let mut command = std::process::Command::new("cp");
-        command.arg("-a").args([&self.metadata_dir(CONTROLLER), &copy]);
-        crate::process::finish(command, "", SOON)?.good()?;
+        copy_dir(&self.metadata_dir(CONTROLLER), &copy)?;
         self.start(&[1])?;
         for _ in 0..2 {
             self.stop(&BROKERS)?;

@@ -26,7 +26,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
 
 /// The only intact copies are on a follower and on the leader that run Apache Kafka.
 pub fn among_jvms(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
-    let (cluster, _) = filled(env, "scrub-kafka", Side::Kafka)?;
+    let (mut cluster, lines) = filled(env, "scrub-kafka", Side::Kafka)?;
     let path = |id| cluster.node(id).log_dir.join("orders-0").join(SEGMENT);
     let intact = fs::read(path(1)).map_err(|e| e.to_string())?;
     let (first, second) = (100, intact.len() - 2);
@@ -34,8 +34,25 @@ pub fn among_jvms(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     flip(&path(3), second)?;
     repair(env, &cluster, &[(1, first)], &intact)?;
     repair(env, &cluster, &[(1, second)], &intact)?;
+    rebuild_ahead_of_follower(env, &mut cluster, &lines)?;
     cluster.done();
     Ok(())
+}
+
+/// A follower waits at the suspect segments of its leader. If it runs Apache Kafka, it cannot say that it lacks their offsets.
+fn rebuild_ahead_of_follower(env: &Env, cluster: &mut Cluster, lines: &str) -> Result<(), String> {
+    run(env, cluster, "topics --create --topic ahead --replica-assignment 1:3", "")?;
+    cluster.wait_for_isr("ahead", 2, SOON)?;
+    cluster.stop(3, SOON)?;
+    run(env, cluster, "console-producer --topic ahead", lines)?;
+    cluster.stop(1, SOON)?;
+    fs::write(cluster.node(1).log_dir.join("ahead-0/zwirn-damage"), "").map_err(|e| e.to_string())?;
+    cluster.start_node(1)?;
+    cluster.start_as(env, Side::Kafka, 3)?;
+    cluster.wait_for_isr("ahead", 2, SOON)?;
+    let read = |id| fs::read(cluster.node(id).log_dir.join("ahead-0").join(SEGMENT)).map_err(|e| e.to_string());
+    let copy = read(3)?;
+    expect(copy.len() > lines.len() && copy == read(1)?, || "the follower lacks records".to_owned())
 }
 
 /// Node 1 runs Zwirn. Returns the cluster and the records of its topic.

@@ -111,6 +111,11 @@ fn a_missing_log_is_not_elected_after_a_crash_before_the_registration() {
     }
 }
 
+#[test]
+fn a_replica_that_is_asked_for_a_rebuild_can_still_be_elected() {
+    leads_again_after(|_, _, _, _| {}, |disk, _| disk.put("/data/t-0/zwirn-damage", b""));
+}
+
 /// The leader has just been started without its log, and the follower is down.
 fn assert_only_follower_is_elected(cluster: &mut Cluster, topic: Uuid, [leader, follower]: [i32; 2]) {
     // A node that has just started has no metadata yet.

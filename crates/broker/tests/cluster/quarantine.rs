@@ -156,11 +156,12 @@ fn entries_go_with_their_topic_and_not_with_its_predecessor() {
 /// Controllers that have lost their metadata do not know a topic that nobody has deleted.
 #[test]
 fn entries_of_an_unknown_topic_stay_as_long_as_its_stray_log() {
-    let (mut cluster, _) = start(1, "");
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
     let (with_log, without_log) = (Uuid([7; 16]), Uuid([8; 16]));
     cluster.kill(1);
     let metadata = format!("version: 0\ntopic_id: {with_log}");
-    cluster.members[&1].disk.put("/data/lost-0/partition.metadata", metadata.as_bytes());
+    cluster.members[&1].disk.put("/more/lost-0/partition.metadata", metadata.as_bytes());
     cluster.start(1);
     let entries =
         [entry("lost", with_log, Reason::LostByLeader, 1), entry("gone", without_log, Reason::LostByLeader, 2)];
