@@ -32,11 +32,13 @@ pub(super) struct OldSegments {
     cursor: Option<BatchCursor>,
     log_start: i64,
     holes: Vec<Hole>,
+    /// The offsets at which the last batch with impossible offsets may belong.
+    pub misplaced: Range<i64>,
 }
 
 impl OldSegments {
     pub fn new(disk: DiskRef, segments: Vec<OldSegment>, holes: Vec<Hole>, log_start: i64) -> OldSegments {
-        OldSegments { disk, segments, current: 0, cursor: None, log_start, holes }
+        OldSegments { disk, segments, current: 0, cursor: None, log_start, holes, misplaced: 0..0 }
     }
 
     /// The first intact batch that reaches `offset`. A batch that begins below `floor` overlaps one that was already
@@ -57,7 +59,11 @@ impl OldSegments {
                 None => (self.current, self.cursor) = (self.current + 1, None),
             }
             if let Some((offsets, kind)) = skipped {
-                self.add_hole(offsets.start.max(self.log_start)..offsets.end, kind);
+                let offsets = offsets.start.max(self.log_start)..offsets.end;
+                if kind == HoleKind::Suspect {
+                    self.misplaced = offsets.clone();
+                }
+                self.add_hole(offsets, kind);
             }
             // Another replica may have the records again.
             if let Some(found) = found.filter(|found| is_placeholder(&found.header)) {

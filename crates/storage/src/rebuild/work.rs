@@ -486,8 +486,13 @@ impl Rebuild {
     }
 
     pub(super) fn note_lost(&mut self, gap: Range<i64>) {
-        // A mere suspicion does not turn the gaps of a compacted log into losses.
-        let is_known = !self.is_compacted || self.old.holes_in(&gap).any(|hole| hole.kind != HoleKind::Suspect);
+        // A mere suspicion does not turn the gaps of a compacted log into losses, but a batch that nothing has replaced does.
+        let misplaced = &self.old.misplaced;
+        let drops_batch = self.output.end <= misplaced.start
+            && misplaced.end > gap.start.max(misplaced.start)
+            && misplaced.end <= gap.end;
+        let is_known =
+            !self.is_compacted || drops_batch || self.old.holes_in(&gap).any(|hole| hole.kind != HoleKind::Suspect);
         let is_full = self.lost.len() == LOST_RANGES_MAX;
         match self.lost.last_mut() {
             _ if gap.is_empty() || !is_known => {}

@@ -222,6 +222,21 @@ fn placeholders_at_the_log_start_do_not_delay_retention() {
 }
 
 #[test]
+fn a_compacted_log_reports_the_only_copy_of_a_batch_with_a_flipped_offset_as_lost() {
+    for (index, has_source) in (0..3).flat_map(|index| [(index, false), (index, true)]) {
+        let [mut replica, source] = plain_pair(true);
+        let file = replica.sealed_files().swap_remove(1);
+        let bytes = replica.disk.read(&file).expect("memory");
+        let at_batch: usize = Batches::new(&bytes).flatten().take(index).map(|batch| batch.bytes.len()).sum();
+        replica.disk.flip_bits(&file, at_batch + 6, 1);
+        replica.ask_for_rebuild();
+        let sources = if has_source { &[Some(&source.log)][..] } else { &[] };
+        let has_lost = replica.swap_in_from(sources, at(0)).has_lost;
+        assert_eq!((has_lost, replica.records().len()), (!has_source, 39 + usize::from(has_source)), "batch {index}");
+    }
+}
+
+#[test]
 fn the_cleaner_keeps_a_placeholder() {
     let mut pair = plain_pair(true);
     let file = pair[0].sealed_files().swap_remove(1);
