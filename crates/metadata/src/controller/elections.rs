@@ -59,6 +59,7 @@ impl Controller {
         let mut change = PartitionChange::new(&self.image, topic, number, partition, rules.min_isr);
         change.recovery = Some(&self.recovery);
         change.reports = Some(&self.reports);
+        change.sessions = Some(&self.sessions);
         change.unfit = self.evacuations.unfit_leaders(partition, false);
         change.election = rules.election;
         change
@@ -237,7 +238,8 @@ impl Controller {
             return Err(not_needed());
         }
         let mut change = self.change(found.id, number, partition);
-        change.election = election;
+        // An operator's election does not wait for a broker that is still starting.
+        (change.election, change.sessions) = (election, None);
         match change.build() {
             Some(record) => records.push(MetadataRecord::PartitionChange(record)),
             None if election == Election::Preferred => return Err(ErrorCode::PreferredLeaderNotAvailable.into()),

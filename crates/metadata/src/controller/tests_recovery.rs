@@ -130,17 +130,32 @@ fn of_two_equal_logs_the_one_that_has_missed_a_deletion_loses() {
     }
 }
 
-#[test]
-fn after_a_recovery_an_unclean_election_waits_for_the_running_replicas() {
+/// Returns the replicas of a partition with unclean elections, as a recovery of the metadata leaves it.
+fn recovered() -> (Cluster, [i32; 3]) {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 1, 3, &[("unclean.leader.election.enable", "true")]);
     let (topic, mut partition) = (cluster.committed.topic_ids["t"], cluster.partition("t"));
-    let [complete, stale, absent] = partition.replicas[..] else { panic!("three replicas") };
-    [complete, stale].into_iter().for_each(|broker| _ = cluster.report(broker, Some((0, 0))));
+    (1..=3).for_each(|broker| _ = cluster.report(broker, Some((0, 0))));
     partition.await_recovery(0, &[]);
     let records = cluster.controller.emit(vec![crate::snapshot::partition_record(topic, 0, &partition)]);
     cluster.append(records);
+    (cluster, partition.replicas.try_into().expect("three replicas"))
+}
+
+#[test]
+fn after_a_recovery_an_unclean_election_waits_for_the_running_replicas() {
+    let (mut cluster, [complete, stale, absent]) = recovered();
     cluster.heartbeat(absent, |request| request.want_fence = true);
+    assert_eq!(cluster.report(stale, Some((0, 5))), NO_LEADER);
+    assert_eq!(cluster.report(complete, Some((0, 9))), complete);
+}
+
+#[test]
+fn after_a_recovery_an_unclean_election_waits_for_a_starting_broker() {
+    let (mut cluster, [complete, stale, absent]) = recovered();
+    [absent, complete].into_iter().for_each(|broker| cluster.kill(broker));
+    assert_eq!(cluster.partition("t").leader, NO_LEADER, "the only unfenced broker has not shown that it runs");
+    cluster.restart_with(complete, true, directory(complete));
     assert_eq!(cluster.report(stale, Some((0, 5))), NO_LEADER);
     assert_eq!(cluster.report(complete, Some((0, 9))), complete);
 }

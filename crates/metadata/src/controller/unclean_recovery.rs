@@ -155,7 +155,7 @@ impl UncleanRecovery {
         let Candidates { available, is_any_absent, last_leader, .. } = candidates;
         let state = |broker: &i32| self.log_state(*broker, key, leader_epoch);
         let count = |wanted: LogState| available.iter().filter(|r| state(r) == wanted).count();
-        let has_all = !is_any_absent && !self.awaits_report(key, leader_epoch, candidates);
+        let has_all = !is_any_absent && (available.len() == 1 || !self.awaits_report(key, leader_epoch, candidates));
         let Some(last) = last_leader else {
             return has_all && (count(LogState::Unknown) == 0 || available.len() - count(LogState::Empty) == 1);
         };
@@ -163,14 +163,14 @@ impl UncleanRecovery {
         available.contains(last) && (has_all || state(last) == LogState::Unknown || waited_ms >= RECOVERY_TIMEOUT_MS)
     }
 
-    /// Whether one of several available replicas has yet to report its log.
+    /// Whether an available replica has yet to report its log.
     pub fn awaits_report(
         &self,
         key: PartitionKey,
         leader_epoch: i32,
         Candidates { available, .. }: &Candidates,
     ) -> bool {
-        available.len() > 1 && available.iter().any(|r| self.log_state(*r, key, leader_epoch) == LogState::Pending)
+        available.iter().any(|r| self.log_state(*r, key, leader_epoch) == LogState::Pending)
     }
 
     /// Returns the available replica with the most complete log. The last leader loses only to a log that is known to
