@@ -146,9 +146,14 @@ impl Context {
         Ticket(self.ticket_next - 1)
     }
 
-    pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
+    pub fn await_write(&mut self, action: OnCommit) -> Ticket {
         let ticket = self.take_ticket();
         self.writes.insert(ticket, action);
+        ticket
+    }
+
+    pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
+        let ticket = self.await_write(action);
         self.outputs.push(Output::Write(ticket, records));
     }
 
@@ -163,8 +168,7 @@ impl Context {
         records: Vec<Record>,
         action: OnCommit,
     ) {
-        let ticket = self.take_ticket();
-        self.writes.insert(ticket, action);
+        let ticket = self.await_write(action);
         self.outputs.push(Output::WriteInTransaction(ticket, producer, guard, records));
     }
 

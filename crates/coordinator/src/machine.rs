@@ -64,6 +64,12 @@ pub trait Shard {
         value: Option<&[u8]>,
         now: Now,
     ) -> Result<(), ReplayError>;
+    /// Reports that a replayed record lies above the high watermark.
+    fn on_uncommitted(&mut self, _key: &[u8], _value: Option<&[u8]>) {}
+    /// Called before [`Shard::on_loaded`]. Returns the tickets of writes that stand for those records, and are committed with them.
+    fn inherit_writes(&mut self) -> Vec<Ticket> {
+        Vec::new()
+    }
     /// Reports that the next record, replayed or written, has this offset or a higher one.
     fn on_position(&mut self, _offset: i64) {}
     /// Returns the ticket of the next write. Once the outputs are taken, all writes with earlier tickets are in the

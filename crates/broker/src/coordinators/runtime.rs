@@ -452,6 +452,8 @@ impl<S: Shard, W> Runtime<S, W> {
                 replica.high_watermark() >= end || (S::SERVES_UNCOMMITTED_LOG && replica.is_under_min_isr());
             if is_settled {
                 slot.loading = None;
+                slot.writes
+                    .extend(slot.shard.inherit_writes().into_iter().map(|ticket| (end, Appended::Ticket(ticket))));
                 slot.shard.on_position(end);
                 slot.shard.on_loaded(world, now);
                 self.touched.insert(partition);
@@ -481,7 +483,7 @@ impl<S: Shard, W> Runtime<S, W> {
             return true;
         };
         self.touched.insert(partition);
-        let next = replay(&mut slot.shard, partition, from, &bytes, now);
+        let next = replay(&mut slot.shard, partition, (from, replica.high_watermark()), &bytes, now);
         // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
         slot.loading = Some(if next == from { end } else { next });
         true
@@ -569,7 +571,7 @@ impl<S: Shard, W> Runtime<S, W> {
 }
 
 /// Replays batches into a shard. Returns the offset after the last batch.
-fn replay<S: Shard>(shard: &mut S, partition: i32, from: i64, bytes: &[u8], now: Now) -> i64 {
+fn replay<S: Shard>(shard: &mut S, partition: i32, (from, high_watermark): (i64, i64), bytes: &[u8], now: Now) -> i64 {
     let mut next = from;
     let mut scratch = Scratch::default();
     for batch in Batches::new(bytes).map_while(Result::ok) {
@@ -586,6 +588,9 @@ fn replay<S: Shard>(shard: &mut S, partition: i32, from: i64, bytes: &[u8], now:
         let Ok(records) = batch.records(&mut scratch) else { continue };
         for record in records.map_while(Result::ok) {
             let Some(record_key) = record.key else { continue };
+            if record.offset >= high_watermark {
+                shard.on_uncommitted(record_key, record.value);
+            }
             if let Err(error) = shard.replay(producer_id, record_key, record.value, now) {
                 tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "skipping a record that cannot be read");
             }

@@ -594,6 +594,25 @@ fn a_coordinator_below_min_insync_replicas_refuses_commits_and_answers_reads() {
     cluster.start(follower);
     cluster.run(5_000);
     assert_eq!((cluster.stable_offset(), commit(&mut cluster, 40)), (Ok(20), ErrorCode::None));
+
+    // A successor that finds the tombstone above its high watermark must not acknowledge the retry of a deletion.
+    let partitions = vec![offset_delete_request::OffsetDeleteRequestPartition::default()];
+    let topics = vec![offset_delete_request::OffsetDeleteRequestTopic { name: "t".into(), partitions }];
+    let request = OffsetDeleteRequest { group_id: "g".into(), topics };
+    let first = cluster.leader(offsets);
+    let follower = first % 3 + 1;
+    cluster.kill(follower);
+    cluster.run(15_000);
+    cluster.send(first, ApiKey::OffsetDelete, 0, &request);
+    cluster.run(100);
+    cluster.restart_changed(&[first], |_, _| {});
+    cluster.run(15_000);
+    let retry = cluster.send(cluster.leader(offsets), ApiKey::OffsetDelete, 0, &request);
+    cluster.run(1_000);
+    let is_answered = |c: &mut Cluster| c.answers.get(&retry).is_some_and(|answers| !answers.is_empty());
+    assert!(!is_answered(&mut cluster));
+    cluster.start(follower);
+    cluster.run_until("the deletion is answered", is_answered);
 }
 
 #[test]

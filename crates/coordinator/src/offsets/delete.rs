@@ -32,7 +32,7 @@ impl OffsetStore {
             Ok(group) => group,
             Err(code) => {
                 let response = OffsetDeleteResponse { error_code: code.into(), ..Default::default() };
-                return cx.respond(token, Response::OffsetDelete(response));
+                return cx.respond_when_committed(&request.group_id, token, Response::OffsetDelete(response));
             }
         };
         let group_id = request.group_id.clone().into_owned();
@@ -63,7 +63,7 @@ impl OffsetStore {
         }
         let response = Response::OffsetDelete(response);
         match records.is_empty() {
-            true => cx.respond(token, response),
+            true => cx.respond_when_committed(&group_id, token, response),
             false => {
                 cx.write(records, OnCommit::Offsets { group: group_id, offsets, response: Some((token, response)) })
             }

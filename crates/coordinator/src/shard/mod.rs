@@ -11,7 +11,7 @@ mod requests;
 mod share;
 mod streams;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -34,6 +34,8 @@ pub struct GroupShard {
     offsets: OffsetStore,
     cx: Context,
     retention_due_ms: i64,
+    /// The groups with a replayed change above the high watermark. Offset commits do not count.
+    changed_groups: BTreeSet<String>,
 }
 
 impl GroupShard {
@@ -43,6 +45,7 @@ impl GroupShard {
             offsets: OffsetStore::default(),
             cx: Context::new(config, seed),
             retention_due_ms: now.mono_ms + config.retention_check_ms,
+            changed_groups: BTreeSet::new(),
         }
     }
 
@@ -139,6 +142,15 @@ impl Shard for GroupShard {
             (Some(producer_id), Some(value)) => self.replay_transactional(producer_id, key, value, now),
             _ => self.replay_record(key, value, now),
         }
+    }
+
+    fn on_uncommitted(&mut self, key: &[u8], value: Option<&[u8]>) {
+        self.changed_groups.extend(replay::changed_group(key, value).ok().flatten());
+    }
+
+    fn inherit_writes(&mut self) -> Vec<Ticket> {
+        let groups = std::mem::take(&mut self.changed_groups).into_iter();
+        groups.map(|group| self.cx.await_write(OnCommit::Group { group, response: None })).collect()
     }
 
     fn next_ticket(&self) -> Ticket {

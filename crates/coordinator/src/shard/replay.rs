@@ -9,6 +9,18 @@ use crate::group::Group;
 use crate::offsets::{self, CommittedOffset};
 use crate::records::{RawRecord, ReplayError};
 
+/// Returns the group that a record changes, unless the record commits an offset.
+pub(super) fn changed_group(key: &[u8], value: Option<&[u8]>) -> Result<Option<String>, ReplayError> {
+    let record = RawRecord::new(key, value)?;
+    if let Some((key, value)) = offsets::parse_record(&record)? {
+        return Ok(value.is_none().then(|| key.group.into_owned()));
+    }
+    Ok((classic::parse_record(&record)?.map(|(id, _)| id))
+        .or(consumer::parse_record(&record)?.map(|(id, _)| id))
+        .or(crate::share::parse_record(&record)?.map(|(id, _)| id))
+        .or(crate::streams::parse_record(&record)?.map(|(id, _)| id)))
+}
+
 impl GroupShard {
     /// Records of unsupported kinds of group are skipped and stay in the log.
     pub(super) fn replay_record(&mut self, key: &[u8], value: Option<&[u8]>, now: Now) -> Result<(), ReplayError> {
