@@ -116,15 +116,20 @@ pub fn fate(
     }
     let last = header.last_offset();
     // A cleaner keeps these fields. A log that has lost its end gives the offsets to batches of a later leader epoch.
-    let origin = |h: &BatchHeader| {
-        (h.base_offset, h.last_offset_delta, h.partition_leader_epoch, h.producer_id, h.base_sequence)
+    let origin = |h: &BatchHeader| (h.base_offset, h.last_offset_delta, h.producer_id, h.base_sequence);
+    let has_same_epoch = |h: &BatchHeader| match (h.partition_leader_epoch ^ header.partition_leader_epoch).count_ones()
+    {
+        0 => true,
+        // The flipped bit may have been the entry's damage.
+        1 => h.max_timestamp == header.max_timestamp,
+        _ => false,
     };
     Ok(match batch_at(last)? {
         _ if !is_damaged => None,
         _ if last < log_start => Some(Skip::Expired),
         // Lost offsets have a placeholder instead.
         Some(found) if found.base_offset > last => Some(Skip::Compacted),
-        Some(found) if origin(&found) != origin(header) => None,
+        Some(found) if origin(&found) != origin(header) || !has_same_epoch(&found) => None,
         Some(found) if found.records_count < header.records_count => Some(Skip::Compacted),
         // The cleaner changes a batch's checksum when it adds the horizon.
         Some(found) if found.delete_horizon_ms().is_some() => Some(Skip::Present),

@@ -138,6 +138,8 @@ fn replay_takes_only_the_same_batch_for_present() {
     let thinned = BatchHeader { crc: !ours.crc, records_count: 1, ..ours };
     assert_eq!(fate_of(BatchHeader { base_offset: 8 | 64, ..ours }, ours), Some(Skip::Present));
     assert_eq!(fate_of(ours, with_horizon), Some(Skip::Present));
+    let flipped = BatchHeader { partition_leader_epoch: ours.partition_leader_epoch ^ 1, ..ours };
+    assert_eq!(fate_of(flipped, with_horizon), Some(Skip::Present));
     assert_eq!(fate_of(ours, thinned), Some(Skip::Compacted));
     // An entry may hold a batch that was compacted before the damage.
     assert_eq!(
@@ -146,7 +148,10 @@ fn replay_takes_only_the_same_batch_for_present() {
     );
     for live in [with_horizon, thinned] {
         assert_eq!(
-            fate_of(ours, BatchHeader { partition_leader_epoch: 9, ..live }),
+            fate_of(
+                ours,
+                BatchHeader { partition_leader_epoch: ours.partition_leader_epoch ^ 1, max_timestamp: 9, ..live }
+            ),
             None,
             "the offsets were used again"
         );
