@@ -108,13 +108,18 @@ impl Partition {
         }
     }
 
-    /// A follower gets no suspect batches, because its copy would then pass for a sound one and confirm them. It waits as at the
-    /// log end, so that it learns the high watermark and can serve the leader's rebuild up to there. One that is past the high
-    /// watermark does not wait, because a follower of Apache Kafka serves nothing from there on.
+    /// A follower waits at damage as at the log end, so that it learns the high watermark: Apache Kafka serves the leader's repair
+    /// only up to there. It also waits at suspect batches, because its copy would pass for a sound one and confirm them. Past the
+    /// high watermark it gets those, because the repair could not read its log there.
     fn end_of_read(&self, request: &ReadRequest) -> i64 {
-        let waits = |_: &i64| request.isolation == Isolation::LogEnd && request.offset <= self.high_watermark;
-        let suspect = self.log.next_suspect_offset(request.offset).filter(waits);
-        self.readable_end(request.isolation).min(suspect.unwrap_or(i64::MAX))
+        let end = self.readable_end(request.isolation);
+        match request.isolation {
+            Isolation::LogEnd if self.log.is_unreadable_at(request.offset) => end.min(request.offset),
+            Isolation::LogEnd if request.offset <= self.high_watermark => {
+                end.min(self.log.next_suspect_offset(request.offset).unwrap_or(i64::MAX))
+            }
+            _ => end,
+        }
     }
 
     fn check_reader(&self, reader: Reader, claimed_epoch: i32) -> Result<(), ErrorCode> {

@@ -144,6 +144,13 @@ impl Log {
         self.holes().iter().find(is_ahead).map(|hole| hole.offsets.start.max(from))
     }
 
+    /// Whether this offset lies in known damage that only a repair can make readable.
+    #[inline]
+    pub fn is_unreadable_at(&self, offset: i64) -> bool {
+        self.holes().iter().any(|hole| hole.kind != HoleKind::Suspect && hole.offsets.contains(&offset))
+            || self.withheld_ranges().any(|range| (range.from.offset..range.to.offset).contains(&offset))
+    }
+
     /// The offsets among which a gap is damage and not the cleaner's work.
     pub(crate) fn missing_offsets(&self) -> Vec<Range<i64>> {
         self.holes().iter().map(|hole| hole.offsets.clone()).collect()

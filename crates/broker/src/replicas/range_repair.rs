@@ -337,7 +337,8 @@ impl Replicas {
         let file = log.segment_path(range.segment).display().to_string();
         let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };
         let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
-        if range.defect == Defect::LeaderEpoch && (round.is_confirmed || is_sole) {
+        let is_epoch = range.defect == Defect::LeaderEpoch;
+        if is_epoch && (round.is_confirmed || is_sole || log.has_survived_rebuild(range)) {
             tracing::warn!(
                 topic,
                 partition,
@@ -348,7 +349,6 @@ impl Replicas {
             log.ignore_epochs();
             return self.remove_range(key, range.id());
         }
-        let is_epoch = range.defect == Defect::LeaderEpoch;
         // A rebuild corrects the epoch of a batch that no other replica has.
         let can_rebuild = if is_epoch { !round.is_inconclusive } else { round.can_rebuild };
         if is_epoch && is_hopeless {

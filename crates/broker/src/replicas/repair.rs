@@ -269,9 +269,9 @@ impl Replicas {
                 return;
             }
         }
-        // A replica outside the ISR may have missed an unclean election, unless it has fetched from this one since.
+        // A replica outside the ISR may have missed an unclean election.
+        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
         let matched_end = follower.map_or(-1, |log| log.end);
-        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { committed_end.min(matched_end) };
         self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end, matched_end });
     }
 

@@ -65,6 +65,7 @@ fn expect_healed(cluster: &mut Cluster, topic: Uuid, case: &str) {
             _ => cluster.run(1_000),
         }
     }
+    values.truncate(RECORDS);
     assert_eq!(values, (0..RECORDS).map(|number| number.to_string()).collect::<Vec<_>>(), "{case}");
 }
 
@@ -88,6 +89,60 @@ fn a_flipped_leader_epoch_does_not_stop_a_follower_that_lacks_the_batch() {
 #[test]
 fn a_flipped_leader_epoch_does_not_stop_a_follower_that_has_the_batch() {
     flip_on_leader(7, false, &[(3, 1), (3, 64)]);
+}
+
+#[test]
+fn a_wrong_epoch_file_does_not_stop_a_follower() {
+    // The start checks only the latest two entries.
+    for shift in [1, -1] {
+        let (mut cluster, topic, [leader, follower]) = with_lagging_follower(2);
+        for _ in 0..2 {
+            cluster.restart_changed(&[leader], |_, _| {});
+            cluster.produce_somewhere((topic, 0), "later");
+        }
+        cluster.restart_changed(&[leader], |_, disk| {
+            let path = Path::new("/data/t-0/leader-epoch-checkpoint");
+            let text = String::from_utf8(disk.read(path).expect("a file")).expect("text");
+            let entry = text.lines().nth(4).expect("an entry");
+            let (epoch, offset) = entry.split_once(' ').expect("two numbers");
+            let moved = format!("\n{epoch} {}\n", offset.parse::<i64>().expect("a number") + shift);
+            disk.put(path, text.replace(&format!("\n{entry}\n"), &moved).as_bytes());
+        });
+        cluster.start(follower);
+        expect_healed(&mut cluster, topic, &format!("an entry is moved by {shift}"));
+    }
+}
+
+/// The log would otherwise end in an older epoch, and lose an election against a longer log that has diverged.
+#[test]
+fn a_lowered_epoch_in_the_last_batch_leaves_the_epoch_file_alone() {
+    let (mut cluster, topic, [leader, follower]) = with_lagging_follower(2);
+    let disk = cluster.members[&leader].disk.clone();
+    let epochs = || disk.read(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("a file");
+    let entries = |bytes: Vec<u8>| -> Vec<String> {
+        String::from_utf8_lossy(&bytes).lines().skip(2).take(3).map(str::to_owned).collect()
+    };
+    let (before, epoch) = (entries(epochs()), cluster.partition(topic, 0).leader_epoch);
+    cluster.restart_changed(&[leader], |_, disk| flip_epoch(disk, RECORDS - 1, 1 << epoch.ilog2()));
+    assert_eq!(entries(epochs()), before);
+    cluster.start(follower);
+    expect_healed(&mut cluster, topic, "");
+}
+
+/// A follower of Apache Kafka serves the leader's rebuild only up to the high watermark that it knows.
+#[test]
+fn a_follower_learns_the_high_watermark_in_a_hole() {
+    let (mut cluster, topic, [leader, follower]) = with_lagging_follower(2);
+    cluster.restart_changed(&[leader], |_, disk| {
+        disk.remove_file(Path::new("/data/t-0/00000000000000000000.log")).expect("a segment");
+    });
+    cluster.run(15_000);
+    let mut request = fetch_request(topic, 2);
+    (request.replica_id, request.max_wait_ms) = (follower, 100);
+    let bytes = cluster.ask(leader, ApiKey::Fetch, 13, &request);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 13).expect("decodes");
+    let part = &response.responses[0].partitions[0];
+    assert_eq!((part.error_code, part.high_watermark), (0, RECORDS as i64));
 }
 
 #[test]

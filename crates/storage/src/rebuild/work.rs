@@ -279,9 +279,17 @@ impl Rebuild {
             if let Some(offsets) = self.find_misplaced(header)? {
                 return Ok(RebuildStep::MoreDamage(offsets));
             }
-            if !self.merge_batch(batch, report.is_suspect, header.next_offset() <= trusted_end)? {
-                let step = self.on_other_history(&batches, header, report, matched_end)?;
-                return stop(self, step);
+            // A follower that waits at this log's damage neither fetches nor truncates, so its answer is final.
+            let is_matched = header.next_offset() <= matched_end;
+            let has_own_batch = self.old_batch()?.is_some_and(|old| old.first_offset <= self.next);
+            let is_trusted = header.next_offset() <= trusted_end || (is_matched && !has_own_batch);
+            if let Some(end) = self.end_of_diverged(&batches, header, report) {
+                return stop(self, RebuildStep::SourceLacks(end));
+            }
+            match self.merge_batch(batch, report.is_suspect, is_trusted)? {
+                true => {}
+                false if is_matched => return stop(self, RebuildStep::SourceLacks(header.next_offset())),
+                false => return stop(self, RebuildStep::SourceDiverges),
             }
         }
         let is_whole = batches.iter().map(|batch| batch.bytes.len()).sum::<usize>() == bytes.len();
@@ -291,27 +299,13 @@ impl Rebuild {
         stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
     }
 
-    /// The rebuild waits for a source whose batch has another leader epoch only if that answer can change. A follower that waits
-    /// at a suspect segment of this log neither fetches nor truncates, so its answer is final.
-    fn on_other_history(
-        &mut self,
-        batches: &[Batch<'_>],
-        header: &BatchHeader,
-        report: &SourceReport,
-        matched_end: i64,
-    ) -> io::Result<RebuildStep> {
-        if report.is_suspect && header.base_offset >= report.log_end {
-            // The source has truncated these batches into its quarantine.
-            let rest =
-                batches.iter().map(|batch| &batch.header).filter(|later| later.base_offset >= header.base_offset);
-            let last = rest.take_while(|later| !has_listed_epoch(later, &self.epochs)).last();
-            return Ok(RebuildStep::SourceLacks(last.unwrap_or(header).next_offset()));
-        }
-        let has_own_batch = self.old_batch()?.is_some_and(|old| old.first_offset <= self.next);
-        Ok(match has_own_batch && header.next_offset() <= matched_end {
-            true => RebuildStep::SourceLacks(header.next_offset()),
-            false => RebuildStep::SourceDiverges,
-        })
+    /// Returns the end of the batches from `first` on that the source has truncated into its quarantine, and that have other
+    /// leader epochs than this log.
+    fn end_of_diverged(&self, batches: &[Batch<'_>], first: &BatchHeader, report: &SourceReport) -> Option<i64> {
+        let is_truncated = report.is_suspect && first.base_offset >= report.log_end;
+        let rest = is_truncated.then_some(batches)?.iter().map(|batch| &batch.header);
+        let rest = rest.filter(|later| later.base_offset >= first.base_offset);
+        rest.take_while(|later| !has_listed_epoch(later, &self.epochs)).last().map(BatchHeader::next_offset)
     }
 
     /// Notes the markers among the source's placeholders that follow each other from this offset on, and returns their end.
@@ -455,10 +449,14 @@ impl Rebuild {
 
     /// Keeps a batch in a hole that no other replica has. It gets its listed leader epoch back if one flipped bit explains the
     /// difference or the log has never reached its own, because followers would refuse it or truncate it again and again.
+    /// Otherwise the list takes the batch's epoch.
     fn keep_last_copy(&mut self, found: &IntactBatch) -> io::Result<()> {
         let own = found.header.partition_leader_epoch;
         let is_wrong = |listed: &i32| (listed ^ own).count_ones() == 1 || self.epochs.iter().all(|e| e.epoch < own);
-        let Some(epoch) = listed_epoch(&found.header, &self.epochs).filter(is_wrong) else { return self.keep(found) };
+        let Some(epoch) = listed_epoch(&found.header, &self.epochs).filter(is_wrong) else {
+            self.has_other_epochs |= !has_listed_epoch(&found.header, &self.epochs);
+            return self.keep(found);
+        };
         let mut bytes = self.old.batch(found)?.bytes.to_vec();
         set_partition_leader_epoch(&mut bytes, epoch);
         self.add(&Batch::parse(&bytes).map_err(io::Error::other)?)

@@ -19,7 +19,7 @@ impl Log {
         let first = stored.first().copied();
         self.epochs.forget_from(rebuild_from.min(self.next_offset));
         let known = self.latest_epoch().unwrap_or(-1);
-        if let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch > known) {
+        if let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch > known) {
             self.read_later_epochs(&last, file)?;
             // Without these entries, a replica that has missed an election could fill the hole with its own records.
             let missing = [self.missing_offsets(), self.gaps.clone()].concat();
@@ -46,10 +46,25 @@ impl Log {
             .map_or(Ok(None), |segment| segment.last_batch())
     }
 
+    /// Returns the last batch. If it has a lower epoch than an entry that an earlier batch confirms, a bit has flipped in it, and it
+    /// gets that entry's epoch.
+    fn last_batch_with_epoch(&mut self, file: &[EpochEntry]) -> io::Result<Option<BatchHeader>> {
+        let Some(mut last) = self.last_batch()? else { return Ok(None) };
+        let entry = file.iter().rfind(|entry| entry.start_offset <= last.last_offset());
+        if let Some(entry) = entry.filter(|entry| entry.epoch > last.partition_leader_epoch && !last.is_old())
+            && self.epoch_of(entry.start_offset)? == Some(entry.epoch)
+        {
+            last.partition_leader_epoch = entry.epoch;
+        }
+        Ok(Some(last))
+    }
+
     /// Compares the latest entries with the batches around their starts, and drops all entries if one is wrong. A leader
     /// with wrong epochs would make its followers truncate.
-    pub(super) fn drop_contradicted_epochs(&mut self) -> io::Result<()> {
-        let Some(last) = self.last_batch()?.filter(|last| last.partition_leader_epoch >= 0) else { return Ok(()) };
+    pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry]) -> io::Result<()> {
+        let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
+            return Ok(());
+        };
         let entries = self.epochs.entries().iter().copied().enumerate().rev();
         let latest: Vec<_> =
             entries.filter(|(_, entry)| entry.start_offset < last.next_offset()).take(CHECKED_EPOCHS).collect();
@@ -99,7 +114,8 @@ impl Log {
                     next = scanner.header_at(at)?;
                     let epoch = header.partition_leader_epoch;
                     // One batch with a raised epoch must not hide the epoch of those behind it.
-                    let is_raised = next.is_some_and(|next| (previous..epoch).contains(&next.partition_leader_epoch));
+                    let is_raised = next.is_some_and(|next| (previous..epoch).contains(&next.partition_leader_epoch))
+                        && !file.contains(&EpochEntry { epoch, start_offset: header.base_offset });
                     if (previous..=last.partition_leader_epoch).contains(&epoch) && !is_raised {
                         self.epochs.note(epoch, header.base_offset.max(*base).min(last.base_offset));
                         previous = epoch;

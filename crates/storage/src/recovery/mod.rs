@@ -126,7 +126,7 @@ impl Log {
         }
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
-        self.drop_contradicted_epochs()?;
+        self.drop_contradicted_epochs(&stored_epochs)?;
         self.recover_log_start(options, deleted_end)?;
         self.remove_orphan_txn_indexes(&files)?;
         self.ends_before_recovery_point = self.next_offset < options.recovery_point;

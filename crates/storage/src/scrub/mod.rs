@@ -9,7 +9,7 @@ mod copy;
 #[cfg(test)]
 mod tests;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -48,6 +48,8 @@ pub(crate) struct ScrubState {
     fruitless: (i64, u32),
     ranges: BTreeMap<RangeId, KnownRange>,
     ignores_epochs: bool,
+    /// The first offsets of the ranges whose leader epochs have started a rebuild.
+    rebuilt_epochs: BTreeSet<i64>,
     /// Nothing runs this log's checks.
     is_exempt: bool,
 }
@@ -276,8 +278,13 @@ impl Log {
         range.to.offset > self.log_start && self.segments.contains_key(&range.segment)
     }
 
+    #[inline]
+    pub(crate) fn withheld_ranges(&self) -> impl Iterator<Item = &DamagedRange> {
+        self.scrub.ranges.values().filter(|known| known.is_withheld).map(|known| &known.range)
+    }
+
     pub(crate) fn withholds_ranges(&self) -> bool {
-        self.scrub.ranges.values().any(|known| known.is_withheld && self.is_in_log(&known.range))
+        self.withheld_ranges().any(|range| self.is_in_log(range))
     }
 
     /// Ends a read of a segment before the next damaged range. It refuses one that begins in such a range, or that would
@@ -289,8 +296,7 @@ impl Log {
         if self.scrub.ranges.is_empty() {
             return Ok(plan);
         }
-        let withheld = self.scrub.ranges.values().filter(|known| known.is_withheld);
-        for DamagedRange { segment, from, to, .. } in withheld.map(|known| &known.range) {
+        for DamagedRange { segment, from, to, .. } in self.withheld_ranges() {
             // A damaged header can send the search for an offset into the next segment.
             if (from.offset..to.offset).contains(&offset) || (*segment == base && (from.at..to.at).contains(&plan.at)) {
                 return Err(OutOfRange::Damaged);
@@ -330,7 +336,14 @@ impl Log {
     /// Asks for a rebuild, because the range cannot be repaired in place.
     pub fn give_up_range(&mut self, range: &DamagedRange) {
         let offsets = range.from.offset..range.to.offset.max(range.from.offset + 1);
-        self.note_hole(offsets, HoleKind::Missing, &format!("is damaged at position {}", range.from.at));
+        let kind = if range.defect == Defect::LeaderEpoch { HoleKind::Suspect } else { HoleKind::Missing };
+        self.scrub.rebuilt_epochs.extend((kind == HoleKind::Suspect).then_some(offsets.start));
+        self.note_hole(offsets, kind, &format!("is damaged at position {}", range.from.at));
+    }
+
+    /// Whether a rebuild has ended without settling the leader epoch of this range.
+    pub fn has_survived_rebuild(&self, range: &DamagedRange) -> bool {
+        self.damage.is_none() && self.scrub.rebuilt_epochs.contains(&range.from.offset)
     }
 
     /// Whether the cleaner may have removed batches, so that replicas need not have the same ones.
