@@ -118,6 +118,6 @@ fn partition_change(
         replicas_before: before.replicas.clone(),
         replicas: now.replicas.clone(),
         eligible: if before.leader == now.leader { Vec::new() } else { eligible },
-        unclean: now.is_recovering && !before.is_recovering,
+        unclean: now.is_recovering && now.has_leader() && (!before.is_recovering || before.has_forgotten_leadership()),
     })
 }

@@ -78,7 +78,7 @@ impl Controller {
             session.register_offset = register_offset;
             session.metadata_offset = -1;
         } else {
-            self.sessions.replace(broker, broker_epoch, register_offset, now);
+            self.sessions.replace(broker, broker_epoch, register_offset);
         }
         encoded.extend(self.emit(records));
         if is_restart {
@@ -189,7 +189,6 @@ impl Controller {
         let end_offset = offset_next + encoded.len() as i64 - 1;
         let session = self.sessions.get_mut(broker).expect("a registered broker has a session");
         session.metadata_offset = request.current_metadata_offset;
-        session.has_served |= !next.is_fenced();
         let is_caught_up = request.current_metadata_offset >= session.register_offset;
         if next == ControlState::ControlledShutdown {
             session.controlled_shutdown_offset.get_or_insert(end_offset);

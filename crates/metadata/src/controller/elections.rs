@@ -59,9 +59,9 @@ impl Controller {
         let mut change = PartitionChange::new(&self.image, topic, number, partition, rules.min_isr);
         change.recovery = Some(&self.recovery);
         change.reports = Some(&self.reports);
-        change.sessions = Some(&self.sessions);
         change.unfit = self.evacuations.unfit_leaders(partition, false);
-        change.election = rules.election;
+        // A topic that allows unclean elections accepts a loss only if its ISR is down. Here that ISR may be running or starting.
+        change.election = if partition.has_forgotten_leadership() { Election::Online } else { rules.election };
         change
     }
 
@@ -238,8 +238,7 @@ impl Controller {
             return Err(not_needed());
         }
         let mut change = self.change(found.id, number, partition);
-        // An operator's election does not wait for a broker that is still starting.
-        (change.election, change.sessions) = (election, None);
+        change.election = election;
         match change.build() {
             Some(record) => records.push(MetadataRecord::PartitionChange(record)),
             None if election == Election::Preferred => return Err(ErrorCode::PreferredLeaderNotAvailable.into()),

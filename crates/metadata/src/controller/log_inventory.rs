@@ -61,7 +61,12 @@ impl Partition {
         for list in [&mut self.isr, &mut self.elr, &mut self.last_known_elr, &mut self.adding, &mut self.removing] {
             list.clear();
         }
-        self.leader = NO_LEADER;
+        (self.leader, self.is_recovering) = (NO_LEADER, true);
+    }
+
+    /// Whether the partition has had no leader since [`Partition::forget_leadership`].
+    pub fn has_forgotten_leadership(&self) -> bool {
+        self.is_recovering && self.isr.is_empty() && self.elr.is_empty() && self.last_known_elr.is_empty()
     }
 
     /// Does the same in an epoch far beyond `log_epoch`. `holders` become replicas, each with its directory.

@@ -6,7 +6,6 @@ use protocol::messages::PartitionChangeRecord;
 use protocol::wire::Uuid;
 
 use super::replica_reports::{Impairment, ReplicaReports};
-use super::sessions::Sessions;
 use super::unclean_recovery::{Candidates, PartitionKey, UncleanRecovery};
 use crate::features::MetadataVersion;
 use crate::image::{DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, LEADER_UNCHANGED, MetadataImage, NO_LEADER, Partition};
@@ -53,8 +52,6 @@ pub(super) struct PartitionChange<'a> {
     pub recovery: Option<&'a UncleanRecovery>,
     /// Without them no replica counts as impaired.
     pub reports: Option<&'a ReplicaReports>,
-    /// Without them no broker counts as starting.
-    pub sessions: Option<&'a Sessions>,
 }
 
 impl<'a> PartitionChange<'a> {
@@ -88,7 +85,6 @@ impl<'a> PartitionChange<'a> {
             replaced: None,
             recovery: None,
             reports: None,
-            sessions: None,
         }
     }
 
@@ -333,13 +329,10 @@ impl<'a> PartitionChange<'a> {
             last_leader: last_leader.filter(|last| self.replaced != Some(*last)),
         };
         let key = (self.topic, self.number);
-        // After a recovery of the metadata, a running replica that has not reported yet may have been in sync all along. An available
-        // one that has not reported may be only an old registration.
-        let is_starting =
-            |r: &i32| !self.is_acceptable(*r) && self.sessions.is_some_and(|sessions| sessions.is_starting(*r));
+        // Without a last leader, a replica that has not reported yet may be the complete one, or only an old registration.
         let is_early = needs_recovery
             && candidates.last_leader.is_none()
-            && (recovery.awaits_report(key, old.leader_epoch, &candidates) || self.replicas.iter().any(is_starting));
+            && recovery.awaits_report(key, old.leader_epoch, &candidates);
         let may_elect = (is_allowed && !is_early) || recovery.can_decide(key, old.leader_epoch, &candidates);
         recovery.best(key, old.leader_epoch, &candidates).filter(|_| may_elect)
     }

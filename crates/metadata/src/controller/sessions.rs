@@ -15,13 +15,11 @@ pub(super) struct Session {
     pub epoch: i64,
     /// The offset of the registration record. The broker is caught up once it has applied that record.
     pub register_offset: i64,
-    /// The time of the registration or the last heartbeat, or `None` if the session ended or never began.
+    /// The time of the last heartbeat, or `None` if the session ended or never began.
     pub contact_ms: Option<i64>,
     /// This controller received a heartbeat. Otherwise the broker only counts as alive because the previous controller
     /// had not fenced it.
     pub has_heartbeat: bool,
-    /// This controller has seen the broker unfenced in this epoch.
-    pub has_served: bool,
     /// The last metadata offset that the broker reported as applied.
     pub metadata_offset: i64,
     /// The end of the log when the broker's controlled shutdown was granted.
@@ -40,7 +38,6 @@ impl Sessions {
         for broker in image.brokers.values() {
             let mut session = Session::new(broker.epoch, broker.epoch);
             session.contact_ms = (!broker.fenced).then_some(now.mono_ms);
-            session.has_served = !broker.fenced;
             brokers.insert(broker.id, session);
         }
         Self { brokers, timeout_ms }
@@ -55,13 +52,8 @@ impl Sessions {
     }
 
     /// Starts the session of a new incarnation and discards the old one.
-    pub fn replace(&mut self, broker: i32, epoch: i64, register_offset: i64, now: Now) {
-        self.brokers.insert(broker, Session { contact_ms: Some(now.mono_ms), ..Session::new(epoch, register_offset) });
-    }
-
-    /// Whether the broker runs, and has yet to open its logs or catch up with the metadata.
-    pub fn is_starting(&self, broker: i32) -> bool {
-        self.get(broker).is_some_and(|session| session.contact_ms.is_some() && !session.has_served)
+    pub fn replace(&mut self, broker: i32, epoch: i64, register_offset: i64) {
+        self.brokers.insert(broker, Session::new(epoch, register_offset));
     }
 
     pub fn remove(&mut self, broker: i32) {
@@ -135,7 +127,6 @@ impl Session {
             register_offset,
             contact_ms: None,
             has_heartbeat: false,
-            has_served: false,
             metadata_offset: -1,
             controlled_shutdown_offset: None,
         }

@@ -143,21 +143,25 @@ fn recovered() -> (Cluster, [i32; 3]) {
 }
 
 #[test]
-fn after_a_recovery_an_unclean_election_waits_for_the_running_replicas() {
-    let (mut cluster, [complete, stale, absent]) = recovered();
-    cluster.heartbeat(absent, |request| request.want_fence = true);
+fn after_a_recovery_a_topic_with_unclean_elections_waits_for_all_replicas() {
+    let (mut cluster, [complete, stale, other]) = recovered();
+    [other, complete].into_iter().for_each(|broker| cluster.kill(broker));
     assert_eq!(cluster.report(stale, Some((0, 5))), NO_LEADER);
+    [other, complete].into_iter().for_each(|broker| cluster.restart_with(broker, true, directory(broker)));
+    assert_eq!(cluster.report(other, Some((0, 5))), NO_LEADER);
     assert_eq!(cluster.report(complete, Some((0, 9))), complete);
 }
 
 #[test]
-fn after_a_recovery_an_unclean_election_waits_for_a_starting_broker() {
-    let (mut cluster, [complete, stale, absent]) = recovered();
-    [absent, complete].into_iter().for_each(|broker| cluster.kill(broker));
-    assert_eq!(cluster.partition("t").leader, NO_LEADER, "the only unfenced broker has not shown that it runs");
-    cluster.restart_with(complete, true, directory(complete));
+fn after_a_recovery_only_an_operator_passes_over_a_log_of_apache_kafka() {
+    let (mut cluster, [kafka, stale, other]) = recovered();
+    cluster.report(kafka, None);
+    cluster.report(other, Some((0, 4)));
     assert_eq!(cluster.report(stale, Some((0, 5))), NO_LEADER);
-    assert_eq!(cluster.report(complete, Some((0, 9))), complete);
+    let request = ElectLeadersRequest { election_type: 1, topic_partitions: None, ..Default::default() };
+    let result = cluster.controller.elect_leaders(&request);
+    cluster.append(result.records);
+    assert_eq!(cluster.partition("t").leader, stale);
 }
 
 #[test]

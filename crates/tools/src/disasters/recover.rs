@@ -179,7 +179,7 @@ fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], ter
     if count > 0 {
         terminal.line(format_args!(
             "Brokers without an intact copy here: {}. They may have led since, so their partitions ({count}) elect the most complete log.\n\
-             Such a partition has no leader until all its brokers run, unless it allows unclean elections.\n\
+             Such a partition has no leader until all its brokers run, and its reassignment ends with all replicas kept.\n\
              Unregister a broker that is gone for good with `zwirn cluster unregister`.",
             joined(unconfirmed.iter().copied())
         ));
