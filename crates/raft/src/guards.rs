@@ -144,7 +144,7 @@ impl Quorum {
     // DIFFERS: a Kafka node that has restarted follows any leader of its cluster id. It truncates committed metadata, or appends
     // another history to its own, and then deletes the partitions that this history does not have.
     pub(crate) fn on_other_history(&mut self, what: &str) {
-        let committed = self.memory.committed;
+        let committed = self.committed.max(self.memory.committed);
         self.fail(format!(
             "the active controller's metadata log {what}, but this node has committed records up to offset {committed}. Either the controllers have lost metadata, or this node has followed controllers that had. It has changed nothing. See docs/disasters.md"
         ));

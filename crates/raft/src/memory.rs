@@ -38,6 +38,8 @@ pub(crate) struct Memory {
     pub changed_end: i64,
     written_end: i64,
     written_ms: i64,
+    /// The time of a write that [`Memory::save`] has put off.
+    pub due_ms: i64,
 }
 
 impl Memory {
@@ -60,6 +62,7 @@ impl Memory {
             disk,
             dir,
             gap,
+            due_ms: i64::MAX,
             committed,
             stored_epoch,
             changed_end: committed,
@@ -98,8 +101,9 @@ impl Memory {
     /// Writes the committed offset at most once a second. A worker writes and syncs the file.
     pub fn save(&mut self, durable_end: i64, epoch_at: impl Fn(i64) -> i32, now_ms: i64, is_last_chance: bool) {
         let offset = self.changed_end.min(durable_end);
-        if offset > self.written_end && (is_last_chance || now_ms.saturating_sub(self.written_ms) >= WRITE_PERIOD_MS) {
-            (self.written_end, self.written_ms) = (offset, now_ms);
+        self.due_ms = if offset > self.written_end { self.written_ms + WRITE_PERIOD_MS } else { i64::MAX };
+        if offset > self.written_end && (is_last_chance || now_ms >= self.due_ms) {
+            (self.written_end, self.written_ms, self.due_ms) = (offset, now_ms, i64::MAX);
             let (path, line) = (self.dir.join(COMMITTED_FILE), format!("{offset} {}\n", epoch_at(offset - 1)));
             // A disk that cannot take this reports that with the log's next write.
             let _ = self.disk.replace_later(&path, line.repeat(2).into_bytes());

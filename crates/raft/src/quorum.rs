@@ -376,7 +376,8 @@ impl Quorum {
             (_, None) => role,
         };
         let waiters = self.waiters.values().map(|waiter| waiter.due_ms).min().unwrap_or(i64::MAX);
-        role.min(self.peers.next_deadline()).min(waiters).min(self.clean_due_ms).min(self.log.snapshots.next_deadline())
+        let files = self.clean_due_ms.min(self.log.snapshots.next_deadline()).min(self.memory.due_ms);
+        role.min(self.peers.next_deadline()).min(waiters).min(files)
     }
 
     fn follower_deadline(&self, follower: &Follower) -> i64 {

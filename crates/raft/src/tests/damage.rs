@@ -186,9 +186,11 @@ fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
 #[test]
 fn a_power_failure_takes_neither_the_committed_offset_nor_an_observers_copy() {
     for seed in 0..8 {
-        let (mut c, leader) = started(seed, 1, 1);
+        // Without an observer, no request wakes the leader.
+        let observers = i32::from(seed % 2 == 0);
+        let (mut c, leader) = started(seed, 1, observers);
         let end = c.quorum(leader).log_end();
-        for id in [1, 2] {
+        for id in 1..=1 + observers {
             c.kill(id, true);
             let disk: DiskRef = c.nodes[&id].disk.clone();
             let copy = MetadataCopy::read(&disk, dir()).expect("memory");
