@@ -291,7 +291,7 @@ impl Log {
     }
 
     pub fn on_high_watermark(&mut self, high_watermark: i64) {
-        self.producers.on_high_watermark(high_watermark);
+        self.producers.on_high_watermark(high_watermark, self.next_offset);
     }
 
     pub(crate) fn failed(&self, error: io::Error) -> StorageError {

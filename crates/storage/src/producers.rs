@@ -258,9 +258,13 @@ impl ProducerStates {
         [ongoing, ended].into_iter().flatten().min()
     }
 
-    pub fn on_high_watermark(&mut self, high_watermark: i64) {
+    pub fn on_high_watermark(&mut self, high_watermark: i64, log_end: i64) {
         if !self.unreplicated.is_empty() {
-            self.unreplicated.retain(|_, marker| *marker >= high_watermark);
+            self.unreplicated.retain(|_, marker| {
+                // A start may have read a marker whose offset a flipped bit has raised.
+                *marker = (*marker).min(log_end - 1);
+                *marker >= high_watermark
+            });
         }
     }
 

@@ -253,7 +253,7 @@ impl ProducerReplay {
             let marker =
                 if header.is_control() { Log::marker_of(scanner.bytes_at(self.at, header.size())?) } else { None };
             self.aborts.extend(self.states.update(&header, marker));
-            self.states.on_high_watermark(i64::MAX);
+            self.states.on_high_watermark(i64::MAX, i64::MAX);
             self.at += header.size() as u64;
         }
         if self.at >= size && !self.passed_ranges.is_empty() {

@@ -414,6 +414,29 @@ fn a_verification_keeps_the_leader_epochs_that_begin_in_a_hole() {
 }
 
 #[test]
+fn a_marker_whose_offset_was_raised_blocks_no_reader_after_the_rebuild() {
+    let mut pair = [Replica::new(false), Replica::new(false)];
+    let spec =
+        BatchSpec { producer_id: 7, producer_epoch: 0, base_sequence: 0, transactional: true, ..Default::default() };
+    let first = batch_of(spec, &[(0, Some(0))], at(0));
+    let last = batch_of(BatchSpec::default(), &[(0, Some(0))], at(0));
+    for batch in [&first, &end_txn_marker(7, 0, ControlRecordType::Commit, 0, at(0).wall_ms), &last] {
+        pair.iter_mut().for_each(|replica| replica.append(batch));
+    }
+    let [damaged, source] = &mut pair;
+    // Without a snapshot, the start replays the marker.
+    damaged.restart(|disk| {
+        disk.flip_bits(&Path::new(DIR).join("00000000000000000000.log"), first.len() + 2, 1);
+        let snapshots = disk.paths().into_iter().filter(|path| path.extension().is_some_and(|e| e == "snapshot"));
+        snapshots.for_each(|path| disk.remove_file(&path).expect("memory"));
+        disk.put(Path::new(DIR).join("zwirn-damage"), b"");
+    });
+    damaged.rebuild_from(&source.log, at(0));
+    damaged.log.on_high_watermark(3);
+    assert_eq!(damaged.log.last_stable_offset(3), 3);
+}
+
+#[test]
 fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_rebuild() {
     let mut pair = [Replica::new(false), Replica::new(false)];
     let spec =
