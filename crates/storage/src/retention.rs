@@ -25,7 +25,8 @@ impl AgeCheck {
         if let Some(known) = self.max_timestamp.get() {
             return Ok(*known);
         }
-        let (summary, _) = Scanner::new(disk.open(&self.path, OpenMode::Read)?, u64::from(self.size)).summarize(0)?;
+        let (summary, _) =
+            Scanner::new(disk.open(&self.path, OpenMode::Read)?, u64::from(self.size)).summarize(0, 0)?;
         Ok(*self.max_timestamp.get_or_init(|| summary.max_timestamp))
     }
 }

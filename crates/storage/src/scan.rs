@@ -56,6 +56,35 @@ impl Summary {
         Summary { first_offset: -1, last_offset: -1, first_epoch: -1, last_epoch: -1, max_timestamp: -1 };
 }
 
+/// Follows the offsets of a file's batches, and corrects one that a flipped bit has lowered. Its records would pass for deleted ones.
+pub struct OffsetChain {
+    /// The end of the last batch whose offset was confirmed.
+    expected: i64,
+    previous_end: Option<i64>,
+}
+
+impl OffsetChain {
+    pub fn new(first_offset: i64) -> OffsetChain {
+        OffsetChain { expected: first_offset, previous_end: None }
+    }
+
+    /// `header` belongs to the next intact batch, which lies at position `at`.
+    pub fn correct(&mut self, scanner: &mut Scanner, at: u64, mut header: BatchHeader) -> io::Result<BatchHeader> {
+        let is_lowered = header.base_offset < self.expected && (header.base_offset ^ self.expected).count_ones() == 1;
+        if is_lowered
+            && !header.is_old()
+            && scanner.header_at(at + header.size() as u64)?.is_none_or(|next| next.base_offset != header.next_offset())
+        {
+            header.base_offset = self.expected;
+        }
+        if header.base_offset == self.expected || Some(header.base_offset) == self.previous_end {
+            self.expected = header.next_offset();
+        }
+        self.previous_end = Some(header.next_offset());
+        Ok(header)
+    }
+}
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(crate) enum Checksums {
     Verify,
@@ -169,11 +198,12 @@ impl Scanner {
         Ok(is_short && self.next_intact(from)?.is_none())
     }
 
-    /// Summarizes everything from a position on, and counts the bytes of the intact batches.
-    pub fn summarize(&mut self, mut from: u64) -> io::Result<(Summary, u64)> {
-        let mut summary = Summary::EMPTY;
+    /// Summarizes everything from a position on, and counts the bytes of the intact batches. None of them belongs below `floor`.
+    pub fn summarize(&mut self, mut from: u64, floor: i64) -> io::Result<(Summary, u64)> {
+        let (mut summary, mut chain) = (Summary::EMPTY, OffsetChain::new(floor));
         let mut intact_bytes = 0;
         while let Some((at, header)) = self.next_intact(from)? {
+            let header = chain.correct(self, at, header)?;
             if intact_bytes == 0 || header.base_offset < summary.first_offset {
                 (summary.first_offset, summary.first_epoch) = (header.base_offset, header.partition_leader_epoch);
             }

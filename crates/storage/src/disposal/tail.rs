@@ -9,6 +9,7 @@ use crate::checkpoint::is_full;
 use crate::disk::{DiskRef, OpenMode};
 use crate::quarantine::Entry;
 use crate::scan::Scanner;
+use crate::segment::base_of;
 
 const COPY_BYTES: usize = 1 << 20;
 
@@ -98,7 +99,8 @@ impl TailCut {
         if scanner.is_zero_from(piece.from)? {
             return Ok(None);
         }
-        let (summary, intact_bytes) = scanner.summarize(piece.from)?;
+        let base = piece.path.file_name().and_then(|name| base_of(name.to_str()?, "log"));
+        let (summary, intact_bytes) = scanner.summarize(piece.from, base.unwrap_or(0))?;
         let mut entry = Entry { summary, time_ms: *time_ms, bytes: piece.end - piece.from, ..self.template.clone() };
         // The time makes the name unique.
         while self.disk.exists(&entry.path()) {

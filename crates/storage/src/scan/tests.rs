@@ -138,7 +138,7 @@ fn zeroed_bytes_hide_only_their_batches_from_reads_rebuilt_indexes_the_scrub_and
             if name != "format 2 with a batch as value" {
                 let (file, mut scanner) = (disk.read(Path::new(SEGMENT)).expect("memory"), scanner(&disk));
                 let intact = file.chunks(size).zip(&batches).filter(|(found, batch)| found == batch).count();
-                assert_eq!(scanner.summarize(0).expect("memory").1, (intact * size) as u64, "{place}");
+                assert_eq!(scanner.summarize(0, 0).expect("memory").1, (intact * size) as u64, "{place}");
             }
         }
     }

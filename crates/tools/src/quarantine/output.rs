@@ -96,7 +96,7 @@ pub fn show(
 ) -> io::Result<()> {
     let EntryInfo { topic, partition, broker, reason, .. } = entry;
     writeln!(out, "# Entry {}: {topic}-{partition} on broker {broker}, {reason}, {}", id(entry), time(entry.time_ms))?;
-    let (mut reader, mut scratch, mut deleted) = (EntryReader::new(file, entry.bytes), Scratch::default(), 0);
+    let (mut reader, mut scratch, mut deleted) = (EntryReader::new(file, entry), Scratch::default(), 0);
     while let Some(piece) = reader.next_piece()? {
         let batch = match piece {
             Piece::Batch(batch) if batch.header.is_control() => continue,

@@ -240,7 +240,7 @@ impl Replay<'_> {
         log_start: i64,
         filter: &mut BatchFilter<'_>,
     ) -> io::Result<()> {
-        let (mut reader, mut scratch) = (EntryReader::new(brokers.open(entry), entry.bytes), Scratch::default());
+        let (mut reader, mut scratch) = (EntryReader::new(brokers.open(entry), entry), Scratch::default());
         let mut previous_end = None;
         while let (following, Some(piece)) = (reader.following_offset()?, reader.next_piece()?) {
             let before = match &piece {

@@ -6,7 +6,7 @@ use std::io;
 use chronicle::quarantine::EntryInfo;
 use protocol::records::{Batch, BatchHeader, ControlRecordType, Scratch};
 use storage::FileRef;
-use storage::scan::Scanner;
+use storage::scan::{OffsetChain, Scanner};
 
 use super::is_expired_by_leader;
 
@@ -25,13 +25,15 @@ pub enum Piece<'a> {
 /// Splits an entry into intact batches and the bytes between them.
 pub struct EntryReader {
     scanner: Scanner,
+    chain: OffsetChain,
     position: u64,
     end: u64,
 }
 
 impl EntryReader {
-    pub fn new(file: FileRef, end: u64) -> EntryReader {
-        EntryReader { scanner: Scanner::new(file, end), position: 0, end }
+    pub fn new(file: FileRef, entry: &EntryInfo) -> EntryReader {
+        let chain = OffsetChain::new(entry.first_offset.max(0));
+        EntryReader { scanner: Scanner::new(file, entry.bytes), chain, position: 0, end: entry.bytes }
     }
 
     /// The base offset in the header behind the next piece, if that piece is a batch.
@@ -45,6 +47,7 @@ impl EntryReader {
         match self.scanner.next_intact(position)? {
             Some((at, header)) if at == position => {
                 self.position += header.size() as u64;
+                let header = self.chain.correct(&mut self.scanner, at, header)?;
                 Ok(Some(Piece::Batch(Batch { bytes: self.scanner.bytes_at(at, header.size())?, header })))
             }
             next => {
@@ -113,7 +116,7 @@ impl<'a> Transactions<'a> {
             {
                 open.clear();
             }
-            let mut reader = EntryReader::new((self.open_file)(entry), entry.bytes);
+            let mut reader = EntryReader::new((self.open_file)(entry), entry);
             while let Some(piece) = reader.next_piece()? {
                 let Piece::Batch(batch) = piece else {
                     open.clear();

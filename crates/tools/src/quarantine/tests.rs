@@ -62,7 +62,7 @@ impl Fixture {
         };
         let mut skips = Vec::new();
         for entry in &self.entries {
-            let mut reader = EntryReader::new(open(entry), entry.bytes);
+            let mut reader = EntryReader::new(open(entry), entry);
             while let Some(piece) = reader.next_piece().unwrap() {
                 match piece {
                     Piece::Batch(batch) if !batch.header.is_control() => {
@@ -124,6 +124,31 @@ fn replay_writes_a_batch_of_two_replicas_once() {
     let fixture = Fixture::default().with(1, 0, &[txn(0)]).with(2, 0, &[txn(0), marker(1, true)]);
     let fixture = fixture.with(3, 0, &[data(0, false, b"another history")]);
     assert_eq!(fixture.skips(false), [None, Some(Skip::Duplicate), None]);
+}
+
+#[test]
+fn a_lowered_offset_is_corrected_and_a_raised_one_moves_no_other_batch() {
+    for (stored, expected) in [
+        (&[16][..], &[80][..]),
+        (&[16, 81], &[80, 81]),
+        (&[80, 81, 18], &[80, 81, 82]),
+        (&[80, i64::MIN + 81, 82], &[80, 81, 82]),
+        (&[80, 81 + 128, 82], &[80, 81 + 128, 82]),
+        (&[16, 17], &[16, 17]),
+    ] {
+        let batches: Vec<_> = stored.iter().map(|offset| data(*offset, false, b"")).collect();
+        let fixture = Fixture::default().with(1, 0, &batches);
+        let file = fixture.open(&fixture.entries[0]);
+        let (summary, _) =
+            storage::scan::Scanner::new(file.clone(), fixture.entries[0].bytes).summarize(0, 80).unwrap();
+        assert_eq!(Some(&summary.last_offset), expected.iter().max());
+        let entry = EntryInfo { first_offset: summary.first_offset, ..fixture.entries[0].clone() };
+        let (mut reader, mut offsets) = (EntryReader::new(file, &entry), Vec::new());
+        while let Some(Piece::Batch(batch)) = reader.next_piece().unwrap() {
+            offsets.extend(batch.records(&mut Default::default()).unwrap().map(|record| record.unwrap().offset));
+        }
+        assert_eq!(offsets, expected);
+    }
 }
 
 #[test]
