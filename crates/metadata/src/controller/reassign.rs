@@ -134,7 +134,7 @@ impl Controller {
         let key = (topic.id, number);
         // Without ELR, the last member stays in the ISR even if it has lost records.
         if isr.is_empty() || self.recovery.is_isr_suspect(key, partition) {
-            if !self.unclean_election_is_enabled(&topic.name) {
+            if !self.unclean_election_is_enabled(&topic.name) || partition.has_forgotten_leadership() {
                 return invalid(format!(
                     "Unable to revert partition assignment for {}:{number} because it would require an unclean \
                      leader election.",

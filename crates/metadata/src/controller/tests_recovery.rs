@@ -147,6 +147,8 @@ fn after_a_recovery_a_topic_with_unclean_elections_waits_for_all_replicas() {
     let (mut cluster, [complete, stale, other]) = recovered();
     [other, complete].into_iter().for_each(|broker| cluster.kill(broker));
     assert_eq!(cluster.report(stale, Some((0, 5))), NO_LEADER);
+    assert_eq!(cluster.reassign("t", Some(&[stale, complete])), ErrorCode::None);
+    assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
     [other, complete].into_iter().for_each(|broker| cluster.restart_with(broker, true, directory(broker)));
     assert_eq!(cluster.report(other, Some((0, 5))), NO_LEADER);
     assert_eq!(cluster.report(complete, Some((0, 9))), complete);
