@@ -10,11 +10,11 @@ use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use protocol::messages::create_topics_response::CreatableTopicResult;
 use protocol::messages::delete_topics_response::DeletableTopicResult;
 use protocol::messages::*;
-use protocol::wire::{Str, Uuid};
+use protocol::wire::{DecodeError, Str, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::controller::{Caller, ControllerAccess, is_checked};
-use super::{Call, Handled};
+use super::{Call, Handled, Reply};
 use crate::authorization::{NOT_AUTHORIZED, Rights, config_resource, denial};
 
 const DENIED: ErrorCode = ErrorCode::TopicAuthorizationFailed;
@@ -75,6 +75,17 @@ pub(crate) fn delete_topics(call: &Call<'_>, body: &[u8], controller: &mut Contr
         result.response.responses.extend(denied);
         result
     })
+}
+
+/// The broker refuses a whole request that would widen a coordinator's topic, because a controller of Apache Kafka accepts it.
+pub(crate) fn refuse_internal(call: &Call<'_>, body: &[u8]) -> Result<Option<Reply>, DecodeError> {
+    let request: CreatePartitionsRequest<'_> = call.decode(body)?;
+    let is_widened = |name: &str, count| call.world.image.topic(name).is_some_and(|t| t.partition_count() < count);
+    let mut internal = request.topics.iter().filter(|topic| metadata::INTERNAL_TOPICS.contains(&&*topic.name));
+    let Some(topic) = internal.find(|topic| is_widened(&topic.name, topic.count)) else { return Ok(None) };
+    let why =
+        format!("{} cannot get more partitions, because their number decides where its state is stored.", topic.name);
+    call.refuse_raw(body, ErrorCode::InvalidTopicException, Some(&why)).map(Some)
 }
 
 pub(crate) fn create_partitions(call: &Call<'_>, body: &[u8], controller: &mut ControllerAccess<'_>) -> Handled {

@@ -119,6 +119,12 @@ impl Node {
             ApiKey::CreateDelegationToken | ApiKey::RenewDelegationToken | ApiKey::ExpireDelegationToken => {
                 tokens::check_and_forward(call, frame, body_at, &mut self.forwarder, &self.gateway)
             }
+            ApiKey::CreatePartitions
+                if let Some(refusal) =
+                    topic_changes::refuse_internal(call, frame.get(body_at..).unwrap_or_default())? =>
+            {
+                Ok(refusal)
+            }
             _ => {
                 self.forwarder.forward(cx, frame, Vec::new(), now);
                 Ok(Reply::Later)
