@@ -339,7 +339,7 @@ impl Quorum {
         if leader == Some(self.cfg.node_id) {
             if !self.is_leader() {
                 // Kafka stops here. The case is harmless when a former leader restarts with an empty disk.
-                tracing::error!(epoch, own_epoch = self.epoch, "a peer names this node as the leader, but it is not");
+                tracing::debug!(epoch, own_epoch = self.epoch, "a peer names this node as the leader, but it is not");
             }
             return;
         }
