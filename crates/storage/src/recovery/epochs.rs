@@ -34,7 +34,39 @@ impl Log {
         if let Some(first) = first.filter(|_| self.epochs.latest().is_none() && needs_entry) {
             self.epochs.note(first.epoch, self.log_start);
         }
+        self.read_earlier_epochs()?;
         self.epochs.forget_before(self.log_start);
+        Ok(())
+    }
+
+    /// Adds the epochs of the batches below the first entry. That entry moves with the log start at once, but the start's checkpoint
+    /// follows later, so a crash in between brings those batches back.
+    fn read_earlier_epochs(&mut self) -> io::Result<()> {
+        let known = self.epochs.entries().to_vec();
+        let Some(first) = known.first().filter(|first| first.start_offset > self.log_start) else { return Ok(()) };
+        let mut earlier = Vec::new();
+        for (base, segment) in self.segments.range_mut(..first.start_offset).rev() {
+            let mut entries: Vec<EpochEntry> = Vec::new();
+            let is_old = segment.last_batch()?.is_some_and(|last| last.is_old());
+            let (mut scanner, mut at) = (segment.scanner()?, 0);
+            while let Some(header) = scanner.header_at(at)?.filter(|h| !is_old && h.base_offset < first.start_offset) {
+                at += header.size() as u64;
+                let epoch = header.partition_leader_epoch;
+                if epoch <= first.epoch && entries.last().is_none_or(|last| last.epoch < epoch) {
+                    entries.push(EpochEntry { epoch, start_offset: header.base_offset.max(*base) });
+                }
+            }
+            drop(scanner);
+            if segment.is_retired() {
+                segment.close();
+            }
+            earlier.extend(entries.into_iter().rev());
+            if is_old || *base <= self.log_start {
+                break;
+            }
+        }
+        self.epochs.forget_from(i64::MIN);
+        earlier.iter().rev().chain(&known).for_each(|entry| self.epochs.note(entry.epoch, entry.start_offset));
         Ok(())
     }
 
@@ -85,7 +117,7 @@ impl Log {
     }
 
     /// The epoch of the batch that holds an offset, if that batch still exists.
-    fn epoch_of(&mut self, offset: i64) -> io::Result<Option<i32>> {
+    pub(super) fn epoch_of(&mut self, offset: i64) -> io::Result<Option<i32>> {
         let Some((base, segment)) = self.segments.range_mut(..=offset).next_back() else { return Ok(None) };
         let at = if *base == offset { 0 } else { segment.position_of(offset)? };
         let batch = segment.header_at(at)?.filter(|batch| !batch.is_old() && batch.base_offset <= offset);

@@ -48,7 +48,11 @@ impl Log {
         }
         let is_explained = checkpoint.max(0) >= first;
         // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
-        let has_lower_line = checkpoint == 0 || (checkpoint > 0 && epochs_start != Some(first));
+        let has_moved_epochs = match epochs_start {
+            Some(start) if !is_explained && start > first => self.epoch_of(first)?.is_some(),
+            start => start == Some(first),
+        };
+        let has_lower_line = checkpoint == 0 || (checkpoint > 0 && !has_moved_epochs);
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
             (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(0)),

@@ -279,6 +279,24 @@ fn a_start_stays_unconfirmed_until_another_replica_has_answered() {
 }
 
 #[test]
+fn a_crash_before_the_checkpoint_of_a_deletion_leaves_every_batch_its_epoch() {
+    let Replica { disk, mut log } = Replica::new(false);
+    for key in 0..40 {
+        let batch = batch_of(BatchSpec::default(), &[(0, Some(0))], at(0));
+        log.append_as_leader(&batch, key / 2, crate::AppendOrigin::Internal, at(0)).expect("accepted");
+    }
+    log.set_log_start(31, at(0)).expect("memory");
+    log.close().expect("memory");
+    let first = log.first_segment_base();
+    assert!((2..30).contains(&first));
+    let evidence = Evidence::SameBoot;
+    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: 1, now: at(0) };
+    let log = Log::open(Arc::new(disk), Path::new(DIR), log.config().clone(), &options).expect("opens");
+    assert_eq!((log.log_start_offset(), log.damage()), (first, None));
+    (first..40).for_each(|offset| assert_eq!(log.epochs().epoch_at(offset), Some(offset as i32 / 2)));
+}
+
+#[test]
 fn deleted_files_explain_a_missing_first_segment_only_without_a_cleaner() {
     for compact in [false, true] {
         let [Replica { disk, mut log }, _] = plain_pair(compact);
