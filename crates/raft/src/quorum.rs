@@ -192,10 +192,7 @@ impl Quorum {
         };
         self.set_role(epoch, role);
         let is_idle = matches!(self.role, Role::Unattached(_) | Role::Follower(_) | Role::Resigned(_));
-        // DIFFERS: A Kafka controller that is formatted as standalone founds a second quorum beside a running one. Here it first looks
-        // for a leader among its other bootstrap servers, for one election timeout.
-        let seeks_leader = self.log.end().offset == 0 && self.epoch == 0 && !bootstrap_peers(&self.cfg).is_empty();
-        if self.is_only_voter() && self.may_vote() && is_idle && !seeks_leader {
+        if self.is_only_voter() && self.may_vote() && is_idle {
             self.become_prospective(false, now);
         } else if let Role::Candidate(candidate) = &self.role
             && candidate.tally.is_granted()

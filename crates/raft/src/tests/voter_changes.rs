@@ -28,18 +28,6 @@ fn voters(c: &Cluster, id: i32) -> Vec<i32> {
 }
 
 #[test]
-fn a_controller_that_is_formatted_as_standalone_joins_a_running_quorum() {
-    for seed in 0..8 {
-        let mut c = dynamic(seed, 1, 2);
-        c.add(config(3, true, &[], &[1, 2, 3]));
-        format_dynamic(&mut c, &[3]);
-        c.start(3);
-        c.run_for(10_000);
-        assert_eq!((c.leader(), voters(&c, 3)), (Some(1), vec![1]));
-    }
-}
-
-#[test]
 fn an_observer_becomes_a_voter_and_its_vote_counts() {
     let mut c = dynamic(41, 3, 5);
     let leader = c.leader().expect("settled");

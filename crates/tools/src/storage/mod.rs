@@ -4,6 +4,7 @@ pub mod certificates;
 pub(crate) mod check;
 mod checkpoint;
 pub(crate) mod features;
+mod first_quorum;
 mod format;
 mod info;
 pub(crate) mod restore;
@@ -165,9 +166,7 @@ pub fn format_new(properties: &str, origin: &str, cluster_id: &str, users: &[(&s
     format(&formatting, &mut Terminal { out: &mut Vec::new(), err: &mut Vec::new() })
 }
 
-/// Formats the unformatted directories with extra `format` options and SCRAM `users`, keyed by mechanism. Unless an
-/// option defines the quorum, a controller that is the only bootstrap server becomes the sole voter of a dynamic
-/// quorum.
+/// Formats the unformatted directories with extra `format` options and SCRAM `users`, keyed by mechanism.
 pub(crate) fn format_first(
     config: &NodeConfig,
     cluster_id: &str,
@@ -185,8 +184,7 @@ pub(crate) fn format_first(
     let decided = ["standalone", "no-initial-controllers", "initial-controllers"];
     let parsed = match parsed {
         Some(parsed) if is_open && !decided.iter().any(|option| parsed.has(option)) => {
-            let is_alone = config.controller_quorum_bootstrap_servers.len() < 2;
-            args.push(if is_alone { "--standalone" } else { "--no-initial-controllers" }.to_owned());
+            args.push(first_quorum::format_option(config)?.to_owned());
             PROGRAM.parse(&args, &mut quiet).ok()
         }
         parsed => parsed,
