@@ -81,7 +81,9 @@ pub(crate) fn delete_topics(call: &Call<'_>, body: &[u8], controller: &mut Contr
 pub(crate) fn refuse_internal(call: &Call<'_>, body: &[u8]) -> Result<Option<Reply>, DecodeError> {
     let request: CreatePartitionsRequest<'_> = call.decode(body)?;
     let is_widened = |name: &str, count| call.world.image.topic(name).is_some_and(|t| t.partition_count() < count);
-    let mut internal = request.topics.iter().filter(|topic| metadata::INTERNAL_TOPICS.contains(&&*topic.name));
+    let may_alter = |name: &str| call.rights().may_quietly(Operation::Alter, ResourceType::Topic, name);
+    let mut internal =
+        request.topics.iter().filter(|t| metadata::INTERNAL_TOPICS.contains(&&*t.name) && may_alter(&t.name));
     let Some(topic) = internal.find(|topic| is_widened(&topic.name, topic.count)) else { return Ok(None) };
     let why =
         format!("{} cannot get more partitions, because their number decides where its state is stored.", topic.name);
