@@ -4,11 +4,12 @@
 //! DIFFERS: a restored Kafka controller repeats leader epochs and producer ids, and elects from ISRs that are out of date. A
 //! Zwirn controller continues behind the values in the logs, and elects the most complete log.
 
+use protocol::error::ErrorCode;
 use protocol::messages::{MetadataRecord, ProducerIdsRecord};
 use protocol::wire::{UnknownTags, Uuid};
 
 use super::unclean_recovery::PartitionKey;
-use super::{Controller, Record};
+use super::{ApiError, Controller, Record};
 use crate::image::{ConfigResource, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition, RESTORE_KEY};
 use crate::snapshot::partition_record;
 
@@ -94,6 +95,12 @@ impl MetadataImage {
 }
 
 impl Controller {
+    /// A new replica would get an empty log, which keeps its broker's stray log from being adopted.
+    pub(super) fn refuse_during_restore(&self) -> Result<(), ApiError> {
+        let why = "The cluster is being restored. Adopt the stray logs and run `zwirn metadata resume` first.";
+        if self.image.is_restoring() { Err(ApiError::new(ErrorCode::PolicyViolation, why)) } else { Ok(()) }
+    }
+
     /// Returns no records unless a log has values that this metadata has not handed out yet.
     pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory) -> Vec<Record> {
         let directory = if self.image.metadata_version().has_directories() { DIRECTORY_UNASSIGNED } else { Uuid::ZERO };

@@ -167,6 +167,7 @@ impl Controller {
             );
             return Err(ApiError::new(ErrorCode::InvalidTopicException, why));
         }
+        self.refuse_during_restore()?;
         let additional = count - existing;
         let factor = topic.partitions.values().next().map_or(1, |p| p.replicas.len());
         let assignments = match &wanted.assignments {

@@ -71,6 +71,7 @@ impl Controller {
         let found = self.image.topic(topic).ok_or_else(|| unknown(format!("Unable to find a topic named {topic}.")))?;
         let partition = found.partitions.get(&number);
         let partition = partition.ok_or_else(|| unknown(format!("Unable to find partition {topic}:{number}.")))?;
+        self.refuse_during_restore()?;
         match wanted {
             None => self.cancel_reassignment(found, number, partition),
             Some(wanted) => self.start_reassignment(found.id, number, partition, wanted, may_change_factor),

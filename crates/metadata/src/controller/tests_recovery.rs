@@ -155,6 +155,18 @@ fn after_a_recovery_a_topic_with_unclean_elections_waits_for_all_replicas() {
 }
 
 #[test]
+fn a_restore_gives_no_broker_a_new_replica() {
+    let (mut cluster, [a, b, _]) = recovered();
+    cluster.controller.image.begin_restore();
+    cluster.committed.begin_restore();
+    assert_eq!(cluster.reassign("t", Some(&[a, b])), ErrorCode::PolicyViolation);
+    let topic = create_partitions_request::CreatePartitionsTopic { name: "t".into(), count: 2, ..Default::default() };
+    let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
+    let result = cluster.controller.create_partitions(&request, &mut super::MutationQuota::unlimited());
+    assert_eq!(ErrorCode::from_i16(result.response.results[0].error_code), ErrorCode::PolicyViolation);
+}
+
+#[test]
 fn after_a_recovery_only_an_operator_passes_over_a_log_of_apache_kafka() {
     let (mut cluster, [kafka, stale, other]) = recovered();
     cluster.report(kafka, None);
