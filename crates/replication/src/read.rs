@@ -187,7 +187,7 @@ impl Partition {
     /// Whether a worker has to read the records for this request first.
     pub fn is_cold(&self, request: &ReadRequest, reader: Reader, now: Now) -> bool {
         (self.log.log_start_offset()..self.end_of_read(request)).contains(&request.offset)
-            && !(self.log.is_hot(request.offset, request.bytes_max, now) && self.knows_aborts(request))
+            && !(self.log.is_hot(request.offset, now) && self.knows_aborts(request))
             && self.check_reader(reader, request.leader_epoch).is_ok()
             && !self.diverges(request)
     }

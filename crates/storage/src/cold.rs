@@ -215,10 +215,10 @@ impl Log {
         }
     }
 
-    /// Whether [`Log::read`] can serve an offset from memory. That holds for the latest batches of the active segment, which
-    /// this process has checked when it appended or recovered them. See also [`Log::knows_aborts`].
-    pub fn is_hot(&self, offset: i64, bytes_max: u32, now: Now) -> bool {
-        self.segments.last_key_value().is_some_and(|(_, active)| active.is_hot(offset, bytes_max, now))
+    /// Whether [`Log::read`] can serve an offset from memory. That holds for the batches that this process has checked
+    /// and appended to the active segment in the last seconds. See also [`Log::knows_aborts`].
+    pub fn is_hot(&self, offset: i64, now: Now) -> bool {
+        self.segments.last_key_value().is_some_and(|(_, active)| active.is_hot(offset, now))
     }
 
     /// Whether the active segment knows the position of an offset without a read.

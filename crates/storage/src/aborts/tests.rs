@@ -57,7 +57,7 @@ fn cold_read(log: &mut Log, offset: i64, bytes_max: u32) -> Result<LoadedRecords
 fn consume(log: &mut Log, mut offset: i64, bytes_max: u32) -> (Vec<i64>, i64) {
     let mut seen = Vec::new();
     while offset < log.end_offset() {
-        let (plan, mut aborted) = if log.is_hot(offset, bytes_max, NOW) && log.knows_aborts(offset) {
+        let (plan, mut aborted) = if log.knows_position(offset) && log.knows_aborts(offset) {
             let plan = log.read(offset, bytes_max, true, None).expect("in memory");
             (plan, log.aborted_transactions(offset, i64::MAX).expect("in memory"))
         } else {

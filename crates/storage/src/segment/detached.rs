@@ -11,16 +11,15 @@ use crate::cold::{COPY_BYTES_MAX, RecordQuery};
 use crate::log::ReadPlan;
 use crate::writes::WriteQueue;
 
-/// A batch stays in the page cache for at least this long after its write.
+/// A batch stays in the page cache for at least this long after its write. Later, a cached page may be one that read-ahead has loaded
+/// from a damaged disk.
 const FRESH_SECONDS: u32 = 5;
 
 impl Segment {
     /// See [`crate::Log::is_hot`].
-    pub(crate) fn is_hot(&self, offset: i64, bytes_max: u32, now: Now) -> bool {
+    pub(crate) fn is_hot(&self, offset: i64, now: Now) -> bool {
         let (Some(first), Some(file)) = (self.cached_batch(offset), self.opened()) else { return false };
-        let is_fresh = ((now.wall_ms / 1_000) as u32).wrapping_sub(first.written_seconds) < FRESH_SECONDS;
-        let len = (self.size - first.at).min(bytes_max).max(1);
-        (is_fresh && file.is_local()) || file.is_in_memory(u64::from(first.at), u64::from(len))
+        ((now.wall_ms / 1_000) as u32).wrapping_sub(first.written_seconds) < FRESH_SECONDS && file.is_local()
     }
 
     /// A copy that can search for `offset`, or for `timestamp` from there. It takes only that part of a loaded index, and
