@@ -142,6 +142,7 @@ impl Log {
             first_dirty: range.first_dirty,
             sources: sources.map(|(_, segment)| source(segment)).collect(),
             later: self.segments.range(range.first_uncleanable..).map(|(_, segment)| source(segment)).collect(),
+            unflushed: self.overlapping(self.recovery_point, self.written_end()).map(|(base, _)| *base).collect(),
             cancelled,
             has_swapped: false,
             stats: super::CleanStats::default(),

@@ -432,3 +432,22 @@ fn a_crash_at_any_step_leaves_a_complete_log() {
     assert!(steps > 50, "only {steps} steps");
     println!("{steps} steps");
 }
+
+#[test]
+fn a_power_failure_keeps_the_marker_for_which_a_value_was_dropped() {
+    for seed in 0..16 {
+        let disk = MemDisk::new();
+        let mut log = Log::create(Arc::new(disk.clone()), Path::new(DIR), None, config(), at(0)).expect("memory");
+        put_one(&mut log, "k", Some("old"));
+        put(&mut log, Producer { id: 7, sequence: 0, transactional: true }, Compression::None, &[("k", Some("new"))]);
+        roll(&mut log);
+        log.begin_flush().expect("unflushed").run().expect("memory");
+        log.on_flushed(2);
+        end_transaction(&mut log, 7, ControlRecordType::Commit);
+        log.on_high_watermark(3);
+        assert!(clean(&mut log, at(0)).expect("memory"));
+        assert_eq!(records(&mut log).len(), 1);
+        disk.lose_power(&mut fastrand::Rng::with_seed(seed));
+        assert_eq!(open(Arc::new(disk), Evidence::Unknown).end_offset(), 3, "seed {seed}");
+    }
+}

@@ -15,7 +15,7 @@ use super::map::OffsetMap;
 use super::reader::{DamagedSegment, SegmentReader};
 use super::transactions::Transactions;
 use crate::LogConfig;
-use crate::disk::{DiskRef, OpenMode};
+use crate::disk::{DiskRef, OpenMode, unless_missing};
 use crate::disposal::SideFiles;
 use crate::index::Stamp;
 use crate::scan::{Scanner, Step};
@@ -84,6 +84,8 @@ pub struct CleanWork {
     pub(super) sources: Vec<Source>,
     /// The later segments, which may hold the markers of transactions that began earlier.
     pub(super) later: Vec<Source>,
+    /// The base offsets of the segments that may have records which are not on disk.
+    pub(super) unflushed: Vec<i64>,
     pub(super) cancelled: Arc<AtomicBool>,
     /// Files were renamed since the directory was last synced.
     pub(super) has_swapped: bool,
@@ -137,6 +139,7 @@ impl CleanWork {
     }
 
     fn step(&mut self, pass: &mut Option<Pass>, throttle: &mut dyn FnMut(u64)) -> io::Result<CleanStep> {
+        self.sync_unflushed()?;
         if std::mem::take(&mut self.has_swapped) {
             self.disk.sync_dir(&self.dir)?;
         }
@@ -157,6 +160,18 @@ impl CleanWork {
         };
         pass.groups.pop_front();
         Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
+    }
+
+    /// The files are opened anew, so that the log's own flush still gets the error of a failed write.
+    // DIFFERS: Kafka drops a flushed value for a later value or a commit marker that is not flushed, so a power failure loses both.
+    // Here those reach the disk first.
+    fn sync_unflushed(&mut self) -> io::Result<()> {
+        let bases = std::mem::take(&mut self.unflushed);
+        for base in &bases {
+            let file = self.disk.open(&self.dir.join(file_name(*base, "log")), OpenMode::Read);
+            unless_missing(file.and_then(|file| file.sync()))?;
+        }
+        if bases.is_empty() { Ok(()) } else { self.disk.sync_dir(&self.dir) }
     }
 
     /// Makes the pass begin behind the damaged bytes that lie below the log start offset. A user has deleted those records.
