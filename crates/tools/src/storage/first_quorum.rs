@@ -1,6 +1,6 @@
 //! Decides whether a container's new controller founds a dynamic quorum or joins one, if no format option says so.
 
-use std::net::{SocketAddr, ToSocketAddrs, UdpSocket};
+use std::net::{IpAddr, ToSocketAddrs, UdpSocket};
 
 use metadata::config::NodeConfig;
 
@@ -16,14 +16,23 @@ pub(super) fn format_option(config: &NodeConfig) -> Result<&'static str, String>
     ))
 }
 
+/// Whether the controller advertises this address, or listens on everything that it resolves to.
 fn is_own_address(config: &NodeConfig, host: &str, port: u16) -> bool {
-    let advertised = &config.advertised_listeners;
-    let has_port = config.listeners.iter().any(|listener| listener.kind_is_controller && listener.port == port)
-        || advertised.iter().any(|own| config.controller_listener_names.contains(&own.name) && own.port == port);
-    let is_local = |address: SocketAddr| address.ip().is_loopback() || UdpSocket::bind((address.ip(), 0)).is_ok();
-    has_port
-        && (advertised.iter().any(|own| own.host.eq_ignore_ascii_case(host))
-            || (host, port).to_socket_addrs().is_ok_and(|mut addresses| addresses.all(is_local)))
+    if config.controller_advertised.iter().any(|own| own.port == port && own.host.eq_ignore_ascii_case(host)) {
+        return true;
+    }
+    let Some(own) = config.listeners.iter().find(|own| own.kind_is_controller && own.port == port) else {
+        return false;
+    };
+    let (bound, named) = (resolve(own.host.as_deref().unwrap_or("0.0.0.0")), resolve(host));
+    let is_local = |ip: &IpAddr| ip.is_loopback() || UdpSocket::bind((*ip, 0)).is_ok();
+    let is_wildcard = bound.iter().any(IpAddr::is_unspecified);
+    // `localhost` stands for two addresses, of which a listener takes one.
+    named.iter().all(is_local) && named.iter().any(|ip| is_wildcard || bound.contains(ip))
+}
+
+fn resolve(host: &str) -> Vec<IpAddr> {
+    (host, 0).to_socket_addrs().into_iter().flatten().map(|address| address.ip()).collect()
 }
 
 #[cfg(test)]
@@ -32,18 +41,18 @@ mod tests {
 
     #[test]
     fn only_the_sole_bootstrap_server_founds_a_quorum() {
-        for (servers, option) in [
-            ("kafka:9093", Some("--standalone")),
-            ("127.0.0.1:9093", Some("--standalone")),
-            ("kafka:9093,other:9093", Some("--no-initial-controllers")),
-            ("127.0.0.1:9193", None),
-            ("kafka:9092", None),
-            ("192.0.2.1:9093", None),
+        for (listener, advertised, servers, option) in [
+            (":9093", "kafka:9193", "kafka:9193", Some("--standalone")),
+            (":9093", "kafka:9093", "127.0.0.1:9093", Some("--standalone")),
+            (":9093", "kafka:9093", "kafka:9093,other:9093", Some("--no-initial-controllers")),
+            (":9093", "kafka:9093", "127.0.0.1:9193", None),
+            (":9093", "192.0.2.1:9193", "192.0.2.1:9093", None),
+            ("127.0.0.2:9093", "127.0.0.2:9093", "127.0.0.1:9093", None),
         ] {
             let properties = format!(
-                "node.id=1\nprocess.roles=broker,controller\nlisteners=PLAINTEXT://:9092,CONTROLLER://:9093\n\
-                 advertised.listeners=PLAINTEXT://kafka:9092\ncontroller.listener.names=CONTROLLER\nlog.dirs=/nonexistent\n\
-                 controller.quorum.bootstrap.servers={servers}"
+                "node.id=1\nprocess.roles=broker,controller\nlisteners=PLAINTEXT://:9092,CONTROLLER://{listener}\n\
+                 advertised.listeners=PLAINTEXT://kafka:9092,CONTROLLER://{advertised}\ncontroller.listener.names=CONTROLLER\n\
+                 log.dirs=/nonexistent\ncontroller.quorum.bootstrap.servers={servers}"
             );
             let config = crate::storage::parse(&properties, "test").expect("valid");
             assert_eq!(format_option(&config).ok(), option, "{servers}");
