@@ -73,7 +73,10 @@ pub fn write_private(path: &Path, content: impl AsRef<[u8]>) -> io::Result<()> {
         let mut file = fs::OpenOptions::new().write(true).create_new(true).mode(0o600).open(&name)?;
         file.write_all(content.as_ref())?;
         file.sync_all()?;
-        fs::rename(&name, path)
+        fs::rename(&name, path)?;
+        // A directory that cannot be read cannot be synced either.
+        let dir = path.parent().filter(|dir| !dir.as_os_str().is_empty()).unwrap_or(Path::new("."));
+        fs::File::open(dir).map_or(Ok(()), |dir| dir.sync_all())
     };
     write().inspect_err(|_| drop(fs::remove_file(&name)))
 }
