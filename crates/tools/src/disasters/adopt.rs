@@ -13,7 +13,7 @@ use protocol::wire::Uuid;
 use super::{ask, registered_brokers, resume};
 use crate::argparse::Parsed;
 use crate::client::consumer::LATEST;
-use crate::client::{Client, ClientError, Target, Topics};
+use crate::client::{Client, ClientError, Resource, Target, Topics};
 use crate::progress::size;
 use crate::quorum::{connect, table};
 use crate::terminal::Terminal;
@@ -54,7 +54,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
                 "a newer topic has the name {name}. Delete it, or choose another name with --new-name"
             ));
         }
-        None => configs(parsed, name)?,
+        None => configs(&mut client, parsed, name)?,
     };
     let partitions = plan(&mut client, name, &logs, terminal)?;
     if partitions.is_empty() {
@@ -148,15 +148,31 @@ pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut T
 }
 
 /// The topic's own settings are lost, so it deletes nothing unless the operator says otherwise.
-fn configs(parsed: &Parsed, name: &str) -> Result<BTreeMap<String, String>, String> {
+fn configs(client: &mut Client, parsed: &Parsed, name: &str) -> Result<BTreeMap<String, String>, String> {
     let is_compacted = metadata::INTERNAL_TOPICS[..2].contains(&name);
     let policy = if is_compacted { "compact" } else { "delete" };
     let defaults = [("cleanup.policy", policy), ("retention.bytes", "-1"), ("retention.ms", "-1")].map(Ok);
+    let min_isr = coordinator_min_isr(client, name)?;
+    let min_isr = min_isr.as_deref().map(|value| Ok(("min.insync.replicas", value)));
     let given = parsed
         .all("topic-config")
         .iter()
         .map(|pair| pair.split_once('=').ok_or_else(|| format!("'{pair}' is not KEY=VALUE")));
-    defaults.into_iter().chain(given).map(|pair| pair.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
+    let all = defaults.into_iter().chain(min_isr).chain(given);
+    all.map(|pair| pair.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
+}
+
+/// The `min.insync.replicas` with which a broker would create this topic, if a broker setting names one.
+fn coordinator_min_isr(client: &mut Client, name: &str) -> Result<Option<String>, String> {
+    let key = match name {
+        "__transaction_state" => "transaction.state.log.min.isr",
+        "__share_group_state" => "share.coordinator.state.topic.min.isr",
+        _ => return Ok(None),
+    };
+    let Some(broker) = registered_brokers(client)?.into_iter().next() else { return Ok(None) };
+    let resource = Resource { kind: Resource::BROKER, name: broker.to_string() };
+    let settings = client.describe_configs(&resource).map_err(|error| error.to_string())?;
+    Ok(settings.into_iter().find(|setting| setting.name == key).and_then(|setting| setting.value))
 }
 
 /// Prints what happens to each partition, and returns those that change.
