@@ -55,7 +55,7 @@ impl Log {
         self.lost_end.as_ref().is_some_and(|lost| lost.written_after_ms > i64::MIN || lost.gaps.is_some())
     }
 
-    /// A rebuild brings in records. If this log lags, the leader may drop their tombstones before it has fetched them.
+    /// A rebuild or an adoption brings in records. If this log lags, the leader may drop their tombstones before it has fetched them.
     pub(crate) fn watch_for_gaps(&mut self) {
         let gaps = self.lost_end.take().and_then(|lost| lost.gaps);
         self.lost_end = Some(Box::new(LostEnd { written_after_ms: i64::MIN, gaps }));

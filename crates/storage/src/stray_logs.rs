@@ -17,9 +17,12 @@ const START_FILE: &str = "zwirn-stray-start";
 impl Log {
     /// Call this before the directory is set aside, so that an adoption brings back no deleted records.
     pub fn save_start_for_adoption(&self) {
-        let text = format!("{}\n", self.start_checkpoint().unwrap_or(-1));
+        let (path, start) = (self.dir.join(START_FILE), self.start_checkpoint());
         // A disk that cannot take this change reports that with its next write.
-        let _ = self.disk.replace_later(&self.dir.join(START_FILE), text.into_bytes());
+        let _ = self.disk.replace_later(&path, format!("{}\n", start.unwrap_or(-1)).into_bytes());
+        if start.is_some() {
+            let _ = self.disk.sync_file_later(&path).and_then(|()| self.disk.sync_dir_later(&self.dir));
+        }
     }
 }
 
@@ -48,8 +51,13 @@ impl StrayLog {
             let leader_epoch = LeaderEpochs::open(disk.clone(), &path).latest().map_or(-1, |latest| latest.epoch);
             strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes });
         }
-        strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
+        strays.sort_by_key(StrayLog::recency);
         Ok(strays)
+    }
+
+    /// Orders the logs of one partition.
+    pub fn recency(&self) -> (bool, i32, u64) {
+        (self.bytes > 0, self.leader_epoch, self.bytes)
     }
 
     /// Verifies every batch, because no checkpoint describes the log any more, and renames its directory.
@@ -66,6 +74,8 @@ impl StrayLog {
         if !log.gaps.is_empty() {
             log.set_cleaned_upto(Some(log.log_start_offset()));
         }
+        // The log may be much older than the other replicas, and the `delete.retention.ms` of that time is unknown.
+        log.watch_for_gaps();
         Ok(log)
     }
 }

@@ -251,6 +251,10 @@ impl Replicas {
         self.forget_log(&log);
         log.save_start_for_adoption();
         self.quarantine.stray_topics.extend(log.topic_id());
+        let dir = self.log_dirs.iter().position(|dir| log.dir().parent() == Some(&dir.path));
+        let name = log.dir().file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
+        let key = log.topic_id().zip(name.map(|(_, partition, _)| partition));
+        self.new.stray_dirs.extend(key.zip(dir).filter(|_| log.size_bytes() > 0));
         self.set_dir_aside(log.dir(), reason);
     }
 

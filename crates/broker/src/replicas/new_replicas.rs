@@ -22,6 +22,8 @@ pub(crate) struct NewReplicas {
     wanted: Vec<NewLog>,
     /// The chosen directory, by topic and partition.
     being_created: BTreeMap<(String, i32), usize>,
+    /// The directory of each partition's most recent stray log.
+    pub stray_dirs: BTreeMap<PartitionKey, usize>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The cached configuration of the most recent new replica's topic.
@@ -69,12 +71,16 @@ impl Replicas {
         if self.new.being_created.contains_key(&name) {
             return;
         }
-        let dir = self.choose_dir(topic, key.1, state, world);
-        self.new.being_created.insert(name, dir);
-        let parent = self.log_dirs[dir].path.clone();
+        let holders = || state.isr.iter().chain(&state.elr).chain(&state.last_known_elr);
         // An adoption leaves the partition like this, and so does the loss of all its logs. Any log is better than none then.
-        let adopts =
-            !state.has_leader() && state.isr.is_empty() && state.elr.is_empty() && state.last_known_elr.is_empty();
+        let is_waiting = !state.has_leader() && holders().next().is_none();
+        // Metadata that has come back counts on a log that other metadata has made a stray.
+        let is_holder = state.partition_epoch > 0 && holders().any(|id| *id == world.config.node_id);
+        let stray_dir =
+            self.new.stray_dirs.get(&key).copied().filter(|dir| (is_waiting || is_holder) && self.is_online(*dir));
+        let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.1, state, world));
+        self.new.being_created.insert(name, dir);
+        let (parent, adopts) = (self.log_dirs[dir].path.clone(), is_waiting || stray_dir.is_some());
         let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config, adopts };
         self.new.wanted.push(new);
     }

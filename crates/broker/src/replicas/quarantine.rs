@@ -101,21 +101,25 @@ impl Replicas {
                 self.add_to_ledger(entry, is_new, world);
             }
         }
-        if !self.quarantine.entries.is_empty() {
-            self.find_stray_topics(world);
-        }
+        self.find_strays(world);
     }
 
     /// A stray log may lie in another directory than the entries of its topic. While a directory cannot be listed, any topic may
     /// have one.
-    fn find_stray_topics(&mut self, world: &World<'_>) {
+    fn find_strays(&mut self, world: &World<'_>) {
         let online: Vec<usize> = self.online_dirs(world.config).collect();
         let mut is_complete = online.len() >= world.config.log_dirs.len();
+        let mut strays = Vec::new();
         for dir in online {
             match StrayLog::list(&self.disk, &self.log_dirs[dir].path) {
-                Ok(strays) => self.quarantine.stray_topics.extend(strays.iter().map(|stray| stray.topic_id)),
+                Ok(found) => strays.extend(found.into_iter().map(|stray| (stray, dir))),
                 Err(_) => is_complete = false,
             }
+        }
+        strays.sort_by_key(|(stray, _)| stray.recency());
+        for (stray, dir) in strays {
+            self.quarantine.stray_topics.insert(stray.topic_id);
+            self.new.stray_dirs.insert((stray.topic_id, stray.partition), dir);
         }
         if !is_complete {
             self.quarantine.stray_topics.extend(self.quarantine.entries.values().map(|(_, entry)| entry.topic_id));

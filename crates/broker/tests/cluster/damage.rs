@@ -30,6 +30,35 @@ fn a_sole_replica_serves_the_segments_that_a_cleanup_job_has_left() {
 }
 
 #[test]
+fn a_cached_batch_of_the_active_segment_is_verified_after_a_few_seconds() {
+    let (mut cluster, _, other) = filled(1);
+    cluster.run(6_000);
+    let (disk, path) = (cluster.members[&1].disk.clone(), Path::new("/data/other-0/00000000000000000000.log"));
+    disk.flip_bits(path, disk.read(path).expect("it exists").len() - 2, 1);
+    assert_eq!(cluster.fetch(1, other, 0).1, [""; 0]);
+}
+
+#[test]
+fn a_sole_replica_opens_its_stray_log_in_any_directory() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    cluster.run(500);
+    cluster.produce_somewhere((topic, 0), "kept");
+    cluster.restart_changed(&[1], |_, disk| {
+        let (from, to) = if disk.exists(Path::new("/data/t-0")) { ("/data", "/more") } else { ("/more", "/data") };
+        let log = Path::new(from).join("t-0");
+        for name in disk.paths().iter().filter_map(|path| path.strip_prefix(&log).ok()) {
+            let stray = Path::new(to).join(format!("t-0.{:032}-stray", 0));
+            disk.put(stray.join(name), &disk.read(&log.join(name)).expect("it exists"));
+        }
+        disk.remove_dir_all(&log).expect("it exists");
+    });
+    cluster.run(20_000);
+    assert_eq!(cluster.fetch(1, topic, 0).1, ["kept"]);
+}
+
+#[test]
 fn a_leader_that_misses_a_segment_hands_over_and_copies_it_again() {
     let (mut cluster, topic, _) = filled(3);
     let damaged = cluster.leader(topic);
