@@ -79,7 +79,7 @@ pub enum ReadAnswer {
 enum Query {
     Records {
         query: RecordQuery,
-        /// The base offsets of the segments from the first detached one on.
+        /// The base offsets of the segments from the first detached one on, and the log's end offset.
         bases: Vec<i64>,
         aborts: Option<Box<AbortSearch>>,
     },
@@ -242,7 +242,7 @@ impl Log {
         let with_records = self.segments.range(first..query.upto).filter(|(_, segment)| segment.size > 0).take(2);
         let segments: Vec<_> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
         let until = segments.last().map_or(i64::MAX, |last| self.segment_end(last.base_offset));
-        let bases = self.segments.range(first..=until).map(|(base, _)| *base).collect();
+        let bases = self.segments.range(first..=until).map(|(base, _)| *base).chain([self.next_offset]).collect();
         let aborts = query.with_aborted.then(|| Box::new(self.abort_search(first)));
         let read = self.cold(Query::Records { query, bases, aborts }, segments.into_iter());
         Some(ColdRead { epochs: self.epochs_for_read(query.offset, until), ..read })
