@@ -257,8 +257,8 @@ impl Replicas {
             return FetcherOutcome::Backoff { until_ms: world.now.mono_ms + wait_ms };
         }
         let (needs_flush, has_caught_up) = (partition.log().needs_flush(), replica.behind == 0);
-        // The high watermark of a restarted leader can be far behind its log end.
-        let has_all = has_caught_up && (chunk.end >= chunk.offset || chunk.bytes == 0);
+        // The high watermark of a restarted leader can be far behind its log end, and a full response leaves out its records.
+        let has_all = has_caught_up && chunk.end >= chunk.offset;
         if has_all && replica.partition.log_mut().on_caught_up(world.now) {
             self.check_damage(key, world);
         }
