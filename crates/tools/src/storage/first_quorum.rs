@@ -25,10 +25,16 @@ fn is_own_address(config: &NodeConfig, host: &str, port: u16) -> bool {
         return false;
     };
     let (bound, named) = (resolve(own.host.as_deref().unwrap_or("0.0.0.0")), resolve(host));
-    let is_local = |ip: &IpAddr| ip.is_loopback() || UdpSocket::bind((*ip, 0)).is_ok();
     let is_wildcard = bound.iter().any(IpAddr::is_unspecified);
     // `localhost` stands for two addresses, of which a listener takes one.
     named.iter().all(is_local) && named.iter().any(|ip| is_wildcard || bound.contains(ip))
+}
+
+/// A route to one of this machine's addresses starts at that address. The lookup sends nothing.
+fn is_local(ip: &IpAddr) -> bool {
+    let any = if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
+    let source = || UdpSocket::bind(any).and_then(|socket| socket.connect((*ip, 1)).and_then(|()| socket.local_addr()));
+    ip.is_loopback() || source().is_ok_and(|source| source.ip() == *ip)
 }
 
 fn resolve(host: &str) -> Vec<IpAddr> {
