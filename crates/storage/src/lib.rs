@@ -65,7 +65,7 @@ pub use payload::Payload;
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
 pub use segment::CachedBatch;
-pub use stray_logs::StrayLog;
+pub use stray_logs::{StrayKind, StrayLog};
 pub use truncation::{Truncation, TruncationWork};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};

@@ -49,7 +49,7 @@ impl NewLogs {
         let Self { disk, now, wanted } = self;
         // The backlog writes `partition.metadata` later, and reports no failure.
         let is_full = wanted.first().is_some_and(|new| disk.space(&new.parent).is_ok_and(|(free, _)| free == 0));
-        let strays = wanted.iter().find(|new| new.adopts).map(|new| StrayLog::list(&disk, &new.parent));
+        let strays = wanted.iter().find(|new| new.adopts).map(|new| StrayLog::list_adoptable(&disk, &new.parent));
         let make = |new: NewLog| {
             let dir = new.parent.join(partition_dir(&new.topic, new.partition));
             if is_full {

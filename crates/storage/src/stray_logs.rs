@@ -13,6 +13,40 @@ use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, dispos
 
 /// A stray's line of `log-start-offset-checkpoint`, as a decimal number.
 const START_FILE: &str = "zwirn-stray-start";
+/// The name of a stray's [`StrayKind`].
+const KIND_FILE: &str = "zwirn-stray-kind";
+
+/// Why a log has become a stray.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum StrayKind {
+    /// The partition has moved to other brokers. The log may have keys whose tombstones are gone, so nothing opens it again.
+    Outdated,
+    /// The metadata was lost or restored, and the broker has had no other log of the partition since.
+    Orphaned,
+    /// Any other reason, or none is known. Only an adoption, a restore or a recovery opens the log.
+    Other,
+}
+
+impl StrayKind {
+    fn name(self) -> &'static str {
+        match self {
+            StrayKind::Outdated => "outdated\n",
+            StrayKind::Orphaned => "orphaned\n",
+            StrayKind::Other => "",
+        }
+    }
+
+    /// A disk that cannot take this change reports that with its next write.
+    pub fn save(self, disk: &DiskRef, dir: &Path) {
+        let _ = disk.replace_later(&dir.join(KIND_FILE), self.name().into());
+    }
+
+    fn load(disk: &DiskRef, dir: &Path) -> StrayKind {
+        let name = disk.read_head(&dir.join(KIND_FILE), 32).unwrap_or_default();
+        let kind = [StrayKind::Outdated, StrayKind::Orphaned].into_iter().find(|kind| kind.name().as_bytes() == name);
+        kind.unwrap_or(StrayKind::Other)
+    }
+}
 
 impl Log {
     /// Call this before the directory is set aside, so that an adoption brings back no deleted records.
@@ -36,6 +70,7 @@ pub struct StrayLog {
     /// The latest epoch in `leader-epoch-checkpoint`, or −1.
     pub leader_epoch: i32,
     pub bytes: u64,
+    pub kind: StrayKind,
 }
 
 impl StrayLog {
@@ -49,9 +84,17 @@ impl StrayLog {
             let bytes =
                 disk.read_dir(&path)?.iter().filter(|file| file.name.ends_with(".log")).map(|file| file.len).sum();
             let leader_epoch = LeaderEpochs::open(disk.clone(), &path).latest().map_or(-1, |latest| latest.epoch);
-            strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes });
+            let kind = StrayKind::load(disk, &path);
+            strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, kind });
         }
         strays.sort_by_key(StrayLog::recency);
+        Ok(strays)
+    }
+
+    /// Like [`StrayLog::list`], but without the outdated logs.
+    pub fn list_adoptable(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<StrayLog>> {
+        let mut strays = StrayLog::list(disk, log_dir)?;
+        strays.retain(|stray| stray.kind != StrayKind::Outdated);
         Ok(strays)
     }
 

@@ -192,7 +192,7 @@ impl Job {
                 Output::Rebuild(work, step)
             }
             Job::ListStrays(disk, dirs) => {
-                Output::Strays(dirs.iter().map(|dir| storage::StrayLog::list(&disk, dir)).collect())
+                Output::Strays(dirs.iter().map(|dir| storage::StrayLog::list_adoptable(&disk, dir)).collect())
             }
             Job::QuarantineKept(work) => Output::Quarantined(work.run()),
             Job::ReadForRepair(read) => Output::ReadForRepair(read.run().map(Box::new)),

@@ -1,7 +1,7 @@
 //! Applies the metadata image to this broker's replicas.
 
 use std::collections::BTreeSet;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use metadata::config::TopicConfig;
@@ -9,7 +9,7 @@ use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::Uuid;
 use replication::{Fetcher, Partition, PartitionKey, PartitionState, Settings};
 use storage::disposal::{self, Deletion};
-use storage::{Log, LogConfig, StorageError};
+use storage::{Log, LogConfig, StorageError, StrayKind};
 
 use super::throttles::ThrottleState;
 use super::{Outcome, Replica, Replicas, UnclaimedLog, World, random_uuid};
@@ -247,24 +247,23 @@ impl Replicas {
         }
     }
 
-    pub(super) fn set_log_aside(&mut self, log: Log, reason: &str) {
+    pub(super) fn set_log_aside(&mut self, log: Log, kind: StrayKind, reason: &str) {
         self.forget_log(&log);
         log.save_start_for_adoption();
         self.quarantine.stray_topics.extend(log.topic_id());
-        let dir = self.log_dirs.iter().position(|dir| log.dir().parent() == Some(&dir.path));
-        let name = log.dir().file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
+        let Some(path) = self.set_dir_aside(log.dir(), kind, reason) else { return };
+        let name = path.file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
         let key = log.topic_id().zip(name.map(|(_, partition, _)| partition));
-        self.new.stray_dirs.extend(key.zip(dir).filter(|_| log.size_bytes() > 0));
-        self.set_dir_aside(log.dir(), reason);
+        self.new.strays.extend(key.filter(|_| kind == StrayKind::Orphaned).map(|key| (key, (path, kind))));
     }
 
-    pub(super) fn set_dir_aside(&mut self, dir: &Path, reason: &str) {
-        match disposal::set_aside(&*self.disk, dir, random_uuid(&mut self.rng)) {
-            Ok(to) => {
-                tracing::warn!(dir = %to.display(), reason, "the log is renamed to -stray and kept; delete it if you do not need its records")
-            }
-            Err(error) => self.failures.push(StorageError { path: dir.to_owned(), error }),
-        }
+    /// Returns the directory's new path.
+    pub(super) fn set_dir_aside(&mut self, dir: &Path, kind: StrayKind, reason: &str) -> Option<PathBuf> {
+        kind.save(&self.disk, dir);
+        let to = disposal::set_aside(&*self.disk, dir, random_uuid(&mut self.rng));
+        let to = to.map_err(|error| self.failures.push(StorageError { path: dir.to_owned(), error })).ok()?;
+        tracing::warn!(dir = %to.display(), reason, "the log is renamed to -stray and kept; delete it if you do not need its records");
+        Some(to)
     }
 
     /// `all` is set if this broker's own settings have changed, or if any setting may have.

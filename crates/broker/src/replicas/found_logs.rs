@@ -11,7 +11,7 @@ use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::checkpoint::has_too_many_files;
 use storage::disposal::{Deletion, PendingDeletion};
-use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError, StrayLog};
+use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError, StrayKind, StrayLog};
 
 use super::disk_space::is_served_elsewhere;
 use super::future_replicas::FutureReplica;
@@ -232,7 +232,11 @@ impl Replicas {
                     "the file names another topic id, so the replica starts empty. Unless the topic was recreated, stop the node, correct the file and rename the -stray directory back"
                 );
             }
-            self.set_log_aside(other.log, "its partition.metadata names another topic id");
+            self.set_log_aside(
+                other.log,
+                self.rollback.stray_kind(false),
+                "its partition.metadata names another topic id",
+            );
         }
         let (mut copies, mut logs): (Vec<_>, Vec<_>) = ours.into_iter().partition(|found| found.is_future);
         // DIFFERS: Kafka refuses to start if a replica exists in two log directories, which can happen when a directory
@@ -244,7 +248,7 @@ impl Replicas {
         });
         let mut log = logs.pop();
         for other in logs {
-            self.set_log_aside(other.log, "the replica exists in two log directories");
+            self.set_log_aside(other.log, StrayKind::Other, "the replica exists in two log directories");
         }
         if log.is_none() {
             let abandoned = copies.iter().position(|found| self.is_abandoned(found, state, world));
@@ -272,7 +276,9 @@ impl Replicas {
                 |log: &UnclaimedLog| log.log.damage().is_none() && log.log.end_offset() >= other.log.end_offset();
             match log.as_ref().is_some_and(is_complete) {
                 true => self.delete_log(other.log, Deletion::Duplicate, 0, world),
-                false => self.set_log_aside(other.log, "this copy may have records that the replica lacks"),
+                false => {
+                    self.set_log_aside(other.log, StrayKind::Other, "this copy may have records that the replica lacks")
+                }
             }
         }
         Ok((log, copy))
@@ -313,9 +319,11 @@ impl Replicas {
         for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
             for unclaimed in found {
                 let key = world.image.partition_key(&topic, partition);
+                let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.0));
+                let kind = self.rollback.stray_kind(has_moved);
                 match key.is_some_and(|key| self.is_offline(key)) {
                     true => self.unclaimed.entry((topic.clone(), partition)).or_default().push(unclaimed),
-                    false => self.set_log_aside(unclaimed.log, "the metadata does not assign it to this broker"),
+                    false => self.set_log_aside(unclaimed.log, kind, "the metadata does not assign it to this broker"),
                 }
             }
         }

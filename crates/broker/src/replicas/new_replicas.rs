@@ -1,6 +1,7 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
 use std::collections::BTreeMap;
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use metadata::config::TopicConfig;
@@ -8,7 +9,7 @@ use metadata::{MetadataImage, image};
 use replication::PartitionKey;
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
-use storage::{Log, LogConfig, NewLog, NewLogs, StorageError};
+use storage::{Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind};
 
 use super::{Outcome, Replica, Replicas, Task, UnclaimedLog, World};
 use crate::effect::Job;
@@ -22,8 +23,8 @@ pub(crate) struct NewReplicas {
     wanted: Vec<NewLog>,
     /// The chosen directory, by topic and partition.
     being_created: BTreeMap<(String, i32), usize>,
-    /// The directory of each partition's most recent stray log.
-    pub stray_dirs: BTreeMap<PartitionKey, usize>,
+    /// Each partition's most recent stray log that is not outdated.
+    pub strays: BTreeMap<PartitionKey, (PathBuf, StrayKind)>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The cached configuration of the most recent new replica's topic.
@@ -71,18 +72,26 @@ impl Replicas {
         if self.new.being_created.contains_key(&name) {
             return;
         }
-        let holders = || state.isr.iter().chain(&state.elr).chain(&state.last_known_elr);
-        // An adoption leaves the partition like this, and so does the loss of all its logs. Any log is better than none then.
-        let is_waiting = !state.has_leader() && holders().next().is_none();
-        // Metadata that has come back counts on a log that other metadata has made a stray.
-        let is_holder = state.partition_epoch > 0 && holders().any(|id| *id == world.config.node_id);
-        let stray_dir =
-            self.new.stray_dirs.get(&key).copied().filter(|dir| (is_waiting || is_holder) && self.is_online(*dir));
+        let stray_dir = self.stray_to_open(key, state, world);
         let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.1, state, world));
         self.new.being_created.insert(name, dir);
-        let (parent, adopts) = (self.log_dirs[dir].path.clone(), is_waiting || stray_dir.is_some());
+        // An adoption, a restore and a recovery leave the partition like this.
+        let adopts = state.has_forgotten_leadership() || stray_dir.is_some();
+        let parent = self.log_dirs[dir].path.clone();
         let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config, adopts };
         self.new.wanted.push(new);
+    }
+
+    /// Returns the directory of the stray log that becomes the replica. Metadata that has come back counts on an orphaned log, but a
+    /// new partition or replica does not.
+    fn stray_to_open(&mut self, key: PartitionKey, state: &image::Partition, world: &World<'_>) -> Option<usize> {
+        let (path, kind) = self.new.strays.remove(&key)?;
+        let is_new = state.partition_epoch == 0 || state.adding.contains(&world.config.node_id);
+        if state.has_forgotten_leadership() || (kind == StrayKind::Orphaned && !is_new) {
+            return self.online_dirs(world.config).find(|dir| path.parent() == Some(&self.log_dirs[*dir].path));
+        }
+        StrayKind::Other.save(&self.disk, &path);
+        None
     }
 
     /// Chooses the preferred directory, else the one that the controller assigned, else the one with the fewest
@@ -157,9 +166,11 @@ impl Replicas {
                 let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
                 self.unclaimed.entry(name.clone()).or_default().push(found);
             }
-            Ok(log) if log.size_bytes() > 0 => {
-                self.set_log_aside(log, "the metadata no longer assigns the adopted log to this broker")
-            }
+            Ok(log) if log.size_bytes() > 0 => self.set_log_aside(
+                log,
+                StrayKind::Other,
+                "the metadata no longer assigns the adopted log to this broker",
+            ),
             Ok(log) if world.image.topics.contains_key(&key.0) => self.delete_log(log, Deletion::Reassigned, 0, world),
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
             Err(error) => {

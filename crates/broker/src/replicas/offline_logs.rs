@@ -139,7 +139,7 @@ impl Replicas {
             .flatten();
         if let Some(found) = namesakes.find(|found| found.log.size_bytes() > 0 && self.log_dirs[found.dir].was_clean) {
             return Some(format!(
-                "{}/partition.metadata does not name the topic's id {}. Correct the file or move the directory away, then restart this node",
+                "{}/partition.metadata does not name the topic's id {}. Move the directory away if it belongs to another topic of that name, or else correct the file. Then restart this node",
                 found.log.dir().display(),
                 key.0
             ));
@@ -169,7 +169,8 @@ impl Replicas {
                     disposal::delete_log(&*self.disk, &log.path, Deletion::TopicDeleted, random_uuid(&mut self.rng));
                 self.pending_deletions.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
             } else {
-                self.set_dir_aside(&log.path, "the log was offline and is no longer assigned to this broker");
+                let kind = self.rollback.stray_kind(true);
+                self.set_dir_aside(&log.path, kind, "the log was offline and is no longer assigned to this broker");
             }
         }
     }

@@ -112,14 +112,16 @@ impl Replicas {
         let mut strays = Vec::new();
         for dir in online {
             match StrayLog::list(&self.disk, &self.log_dirs[dir].path) {
-                Ok(found) => strays.extend(found.into_iter().map(|stray| (stray, dir))),
+                Ok(found) => strays.extend(found),
                 Err(_) => is_complete = false,
             }
         }
-        strays.sort_by_key(|(stray, _)| stray.recency());
-        for (stray, dir) in strays {
+        strays.sort_by_key(StrayLog::recency);
+        for stray in strays {
             self.quarantine.stray_topics.insert(stray.topic_id);
-            self.new.stray_dirs.insert((stray.topic_id, stray.partition), dir);
+            if stray.kind != storage::StrayKind::Outdated {
+                self.new.strays.insert((stray.topic_id, stray.partition), (stray.path, stray.kind));
+            }
         }
         if !is_complete {
             self.quarantine.stray_topics.extend(self.quarantine.entries.values().map(|(_, entry)| entry.topic_id));

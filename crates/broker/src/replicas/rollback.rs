@@ -72,6 +72,15 @@ impl RollbackGuard {
         self.is_restoring || self.held.contains_key(&topic)
     }
 
+    /// The kind of a log that the metadata does not assign to this broker. `has_moved` is set if it has the log's partition.
+    pub fn stray_kind(&self, has_moved: bool) -> storage::StrayKind {
+        match has_moved {
+            _ if self.has_lost_metadata || self.is_restoring => storage::StrayKind::Orphaned,
+            true => storage::StrayKind::Outdated,
+            false => storage::StrayKind::Other,
+        }
+    }
+
     pub fn held_count(&self) -> usize {
         self.held.len()
     }

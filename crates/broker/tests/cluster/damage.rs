@@ -31,31 +31,35 @@ fn a_sole_replica_serves_the_segments_that_a_cleanup_job_has_left() {
 
 #[test]
 fn a_cached_batch_of_the_active_segment_is_verified_after_a_few_seconds() {
-    let (mut cluster, _, other) = filled(1);
-    cluster.run(6_000);
-    let (disk, path) = (cluster.members[&1].disk.clone(), Path::new("/data/other-0/00000000000000000000.log"));
-    disk.flip_bits(path, disk.read(path).expect("it exists").len() - 2, 1);
-    assert_eq!(cluster.fetch(1, other, 0).1, [""; 0]);
+    const BASE_OFFSET_BYTE: usize = 7;
+    for at in [BASE_OFFSET_BYTE, 67] {
+        let (mut cluster, _, other) = filled(1);
+        cluster.run(6_000);
+        cluster.members[&1].disk.flip_bits(Path::new("/data/other-0/00000000000000000000.log"), at, 1);
+        assert_eq!(cluster.fetch(1, other, 0).1, [""; 0]);
+    }
 }
 
 #[test]
-fn a_sole_replica_opens_its_stray_log_in_any_directory() {
-    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
-    cluster.run_until_ready();
-    let topic = cluster.create_topic(1, "t", 1, 1);
-    cluster.run(500);
-    cluster.produce_somewhere((topic, 0), "kept");
-    cluster.restart_changed(&[1], |_, disk| {
-        let (from, to) = if disk.exists(Path::new("/data/t-0")) { ("/data", "/more") } else { ("/more", "/data") };
-        let log = Path::new(from).join("t-0");
-        for name in disk.paths().iter().filter_map(|path| path.strip_prefix(&log).ok()) {
-            let stray = Path::new(to).join(format!("t-0.{:032}-stray", 0));
-            disk.put(stray.join(name), &disk.read(&log.join(name)).expect("it exists"));
-        }
-        disk.remove_dir_all(&log).expect("it exists");
-    });
-    cluster.run(20_000);
-    assert_eq!(cluster.fetch(1, topic, 0).1, ["kept"]);
+fn a_broker_opens_only_an_orphaned_stray_log_by_itself() {
+    for (kind, records) in [("orphaned\n", &["kept"][..]), ("outdated\n", &[]), ("", &[])] {
+        let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic(1, "t", 1, 1);
+        cluster.run(500);
+        cluster.produce_somewhere((topic, 0), "kept");
+        cluster.restart_changed(&[1], |_, disk| {
+            let (from, to) = if disk.exists(Path::new("/data/t-0")) { ("/data", "/more") } else { ("/more", "/data") };
+            let (log, stray) = (Path::new(from).join("t-0"), Path::new(to).join(format!("t-0.{:032}-stray", 0)));
+            for name in disk.paths().iter().filter_map(|path| path.strip_prefix(&log).ok()) {
+                disk.put(stray.join(name), &disk.read(&log.join(name)).expect("it exists"));
+            }
+            disk.put(stray.join("zwirn-stray-kind"), kind.as_bytes());
+            disk.remove_dir_all(&log).expect("it exists");
+        });
+        cluster.run(20_000);
+        assert_eq!(cluster.fetch(1, topic, 0).1, records, "{kind}");
+    }
 }
 
 #[test]

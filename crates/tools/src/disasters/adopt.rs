@@ -40,7 +40,8 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         print_list(&strays, terminal);
         return Err(format!("several topics had the name {topic}. Choose one with --topic-id"));
     }
-    let ((_, topic_id), logs) = strays.pop_first().ok_or_else(|| format!("no broker has a stray log of {topic}"))?;
+    let ((_, topic_id), logs) =
+        strays.pop_first().ok_or_else(|| format!("no broker has a stray log of {topic} to adopt"))?;
     client.refresh("metadata", Topics::All, false).map_err(|error| error.to_string())?;
     let known = client.metadata.topics.iter().find(|(_, known)| known.id == topic_id).map(|(name, _)| name.clone());
     let name = known.as_deref().or(parsed.get("new-name")).unwrap_or(topic);
@@ -142,7 +143,7 @@ pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut T
         ]
     };
     match topics.iter().map(row).collect::<Vec<_>>() {
-        rows if rows.is_empty() => terminal.line("No broker has a stray log."),
+        rows if rows.is_empty() => terminal.line("No broker has a stray log to adopt."),
         rows => terminal.line(table(&["TOPIC", "TOPIC-ID", "PARTITIONS", "BROKERS", "SIZE"], &rows)),
     }
 }
@@ -154,11 +155,12 @@ fn configs(client: &mut Client, parsed: &Parsed, name: &str) -> Result<BTreeMap<
     let defaults = [("cleanup.policy", policy), ("retention.bytes", "-1"), ("retention.ms", "-1")].map(Ok);
     let min_isr = coordinator_min_isr(client, name)?;
     let min_isr = min_isr.as_deref().map(|value| Ok(("min.insync.replicas", value)));
+    let clean = (name == "__transaction_state").then_some(Ok(("unclean.leader.election.enable", "false")));
     let given = parsed
         .all("topic-config")
         .iter()
         .map(|pair| pair.split_once('=').ok_or_else(|| format!("'{pair}' is not KEY=VALUE")));
-    let all = defaults.into_iter().chain(min_isr).chain(given);
+    let all = defaults.into_iter().chain(min_isr).chain(clean).chain(given);
     all.map(|pair| pair.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
 }
 
