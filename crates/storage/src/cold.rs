@@ -88,6 +88,8 @@ enum Query {
         timestamp: Option<i64>,
         /// From the log start to the written end.
         offsets: Range<i64>,
+        /// The end offset of each detached segment, by its base offset.
+        ends: BTreeMap<i64, i64>,
     },
     Age(Arc<AgeCheck>),
 }
@@ -181,8 +183,12 @@ impl ColdRead {
                 }
                 Ok(ReadAnswer::Nothing)
             }
-            Query::Timestamp { timestamp: Some(timestamp), offsets } => {
-                match times::find_timestamp(&mut self.segments, *timestamp, offsets.clone())? {
+            Query::Timestamp { timestamp, offsets, ends } => {
+                let search = match timestamp {
+                    Some(timestamp) => times::find_timestamp(&mut self.segments, ends, *timestamp, offsets.clone())?,
+                    None => times::find_latest(&mut self.segments, ends)?,
+                };
+                match search {
                     TimeSearch::Complete(found) => Ok(ReadAnswer::Offset(found)),
                     TimeSearch::Damaged { segment, offset } => {
                         self.damage = Some((segment, offset));
@@ -190,7 +196,6 @@ impl ColdRead {
                     }
                 }
             }
-            Query::Timestamp { timestamp: None, .. } => times::find_latest(&mut self.segments).map(ReadAnswer::Offset),
             Query::Age(check) => {
                 self.segments.values_mut().for_each(|segment| _ = segment.largest_timestamp());
                 check.run(&*self.disk).map(|_| ReadAnswer::Nothing)
@@ -265,7 +270,9 @@ impl Log {
             Some(timestamp) => segment.detach(segment.time_index.floor(timestamp).unwrap_or(0), Some(timestamp)),
             None => segment.detach(segment.max_timestamp.map_or(0, |max| max.offset), None),
         });
-        self.cold(Query::Timestamp { timestamp, offsets: self.log_start..self.written_end() }, segments)
+        let bases = written().filter(may_have).map(|segment| segment.base_offset);
+        let ends = bases.map(|base| (base, self.segment_end(base).min(self.next_offset))).collect();
+        self.cold(Query::Timestamp { timestamp, offsets: self.log_start..self.written_end(), ends }, segments)
     }
 
     pub(crate) fn cold_age(&self, base: i64, check: Arc<AgeCheck>) -> ColdRead {
@@ -319,7 +326,7 @@ impl Log {
 
     /// Whether a search by timestamp has ended directly behind missing records, one of which may be the wanted one.
     fn may_lie_in_hole(&self, query: &Query, found: Option<TimestampOffset>) -> bool {
-        let Query::Timestamp { timestamp: Some(wanted), offsets } = query else { return false };
+        let Query::Timestamp { timestamp: Some(wanted), offsets, .. } = query else { return false };
         let (offset, timestamp) = found.map_or((offsets.end, i64::MAX), |found| (found.offset, found.timestamp));
         let is_before = |hole: &Hole| hole.kind != HoleKind::Suspect && hole.offsets.end == offset;
         timestamp > *wanted && self.holes().iter().any(is_before)

@@ -192,6 +192,8 @@ pub struct Log {
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
     pub(crate) ends_before_recovery_point: bool,
+    /// See [`Log::plausible_end`]. The start has found the log's end at the end of this range, and suspects that it lies at its start.
+    pub(crate) raised_end: Option<Range<i64>>,
     pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
     /// See [`Log::requested_start`].
     pub(crate) requested_start: Option<i64>,
@@ -692,6 +694,7 @@ impl Log {
             scrub: ScrubState::default(),
             has_lost_records: false,
             ends_before_recovery_point: false,
+            raised_end: None,
             lost_end: None,
             requested_start: None,
             surplus_end: 0,

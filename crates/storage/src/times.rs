@@ -22,12 +22,13 @@ pub enum TimeSearch {
 }
 
 /// The first record at or after a timestamp. The search passes over damaged bytes, and fails only if the wanted time lies
-/// between those of the intact records around them.
+/// between those of the intact records around them. `ends` has each segment's end offset.
 // DIFFERS: A lookup by timestamp in Kafka searches only the first segment that is recent
 // enough. A segment of records without timestamps, such as old clients wrote, counts as recent
 // as its file, and Kafka then finds nothing. Here the search continues with the later segments.
 pub fn find_timestamp(
     segments: &mut BTreeMap<i64, Box<Segment>>,
+    ends: &BTreeMap<i64, i64>,
     timestamp: i64,
     Range { start: log_start, end: written_end }: Range<i64>,
 ) -> io::Result<TimeSearch> {
@@ -39,7 +40,7 @@ pub fn find_timestamp(
         // This is set while no intact record has followed the damage.
         let mut damage = None;
         while here.at < u64::from(segment.size) && here.offset < written_end {
-            here = match scanner.step(here, segment.offset_limit())? {
+            here = match scanner.step(here, ends[&segment.base_offset].min(segment.offset_limit()))? {
                 Step::Damaged(_, to) => {
                     let found = TimeSearch::Damaged { segment: segment.base_offset, offset: here.offset };
                     damage = (to.offset > log_start).then_some(found);
@@ -75,7 +76,7 @@ pub fn find_timestamp(
 
 /// The first record with the largest timestamp (ListOffsets −3). It may be below the log start offset as long as its
 /// segment exists.
-pub fn find_latest(segments: &mut BTreeMap<i64, Box<Segment>>) -> io::Result<Option<TimestampOffset>> {
+pub fn find_latest(segments: &mut BTreeMap<i64, Box<Segment>>, ends: &BTreeMap<i64, i64>) -> io::Result<TimeSearch> {
     let mut latest: Option<(Stamp, &mut Segment)> = None;
     for segment in segments.values_mut() {
         if let Some(stamp) = segment.largest_timestamp()
@@ -84,10 +85,17 @@ pub fn find_latest(segments: &mut BTreeMap<i64, Box<Segment>>) -> io::Result<Opt
             latest = Some((stamp, segment));
         }
     }
-    let Some((stamp, segment)) = latest else { return Ok(None) };
+    let Some((stamp, segment)) = latest else { return Ok(TimeSearch::Complete(None)) };
     let at = segment.position_of(stamp.offset)?;
-    let Some(header) = segment.header_at(at)? else { return Ok(None) };
-    record_in(segment, at, &header, |(timestamp, _)| timestamp == header.max_timestamp)
+    match segment.header_at(at)? {
+        Some(header) if header.next_offset() > ends[&segment.base_offset] => {
+            Ok(TimeSearch::Damaged { segment: segment.base_offset, offset: stamp.offset })
+        }
+        Some(header) => {
+            record_in(segment, at, &header, |(time, _)| time == header.max_timestamp).map(TimeSearch::Complete)
+        }
+        None => Ok(TimeSearch::Complete(None)),
+    }
 }
 
 /// The first record of a batch whose timestamp and offset satisfy `is_match`, or `None` if the

@@ -41,6 +41,33 @@ fn a_cached_batch_of_the_active_segment_is_verified_after_a_few_seconds() {
 }
 
 #[test]
+fn a_fetch_does_not_skip_a_sealed_batch_with_a_raised_offset() {
+    let (mut cluster, topic, _) = filled(1);
+    let disk = cluster.members[&1].disk.clone();
+    let last_batch = disk.read(Path::new(SECOND_SEGMENT)).expect("it exists").len() / 2;
+    disk.flip_bits(Path::new(SECOND_SEGMENT), last_batch + 5, 1);
+    assert_eq!(cluster.fetch(1, topic, 3).1, [""; 0]);
+}
+
+#[test]
+fn a_last_batch_with_a_raised_offset_wins_no_election() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &[("flush.messages", "1"), ("min.insync.replicas", "2")]);
+    cluster.run(500);
+    (0..2).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "x"));
+    let (leader, intact) = (cluster.leader(topic), cluster.segment_bytes(1));
+    (1..=3).for_each(|id| cluster.kill(id));
+    (1..=3).for_each(|id| cluster.members[&id].disk.lose_power(&mut fastrand::Rng::with_seed(1)));
+    let path = Path::new("/data/t-0/00000000000000000000.log");
+    cluster.members[&leader].disk.flip_bits(path, intact.len() / 2 + 6, 2);
+    (1..=3).for_each(|id| cluster.start(id));
+    cluster.run(40_000);
+    assert!((1..=3).all(|id| cluster.segment_bytes(id) == intact));
+    assert_eq!(cluster.produce_somewhere((topic, 0), "x"), 2);
+}
+
+#[test]
 fn a_broker_opens_only_an_orphaned_stray_log_by_itself() {
     for (kind, records) in [("orphaned\n", &["kept"][..]), ("outdated\n", &[]), ("", &[])] {
         let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::ops::Bound::{Excluded, Unbounded};
+use std::ops::Range;
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -48,7 +49,7 @@ impl Log {
         // A hole further down does not make the log shorter than it was, and the replica may lead while it fills it.
         self.has_lost_records |= self.holes().iter().any(|h| h.kind == HoleKind::Suspect && h.offsets.end > active);
         // The checksum does not cover a base offset, and only the recovery point can confirm that of the last batch.
-        match last.last_gap.filter(|_| last.next_offset != options.recovery_point) {
+        match last.last_gap.clone().filter(|_| last.next_offset != options.recovery_point) {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
                 self.has_lost_records |=
                     options.evidence == Evidence::CleanShutdown || (gap.start ^ gap.end).count_ones() == 1;
@@ -58,7 +59,19 @@ impl Log {
             Some(gap) if gap.end > options.recovery_point => self.note_gap(active, gap),
             _ => {}
         }
+        let is_flip = |gap: &Range<i64>| (gap.start ^ gap.end).count_ones() == 1;
+        let jump =
+            last.last_gap.filter(|gap| is_flip(gap) && last.last.is_some_and(|last| last.base_offset == gap.end));
+        self.raised_end = jump.map(|gap| last.next_offset - (gap.end - gap.start)..last.next_offset);
         Ok((from, last.next_offset))
+    }
+
+    /// The end offset with which this log competes in an election. A bit that seems to have flipped in its last batch does not count.
+    pub fn plausible_end(&self) -> i64 {
+        let is_suspect = |ends: &&Range<i64>| {
+            ends.end == self.next_offset && self.damage().is_some_and(|damage| damage.overlaps(ends))
+        };
+        self.raised_end.as_ref().filter(is_suspect).map_or(self.next_offset, |ends| ends.start)
     }
 
     /// A roll that failed half-way leaves an empty segment, and smaller batches may still have gone to the one before.

@@ -91,7 +91,8 @@ impl Segment {
         let bytes_max = if is_kept { kept_bytes_max.min(query.bytes_max as usize) } else { query.bytes_max as usize };
         let (from, size) = (u64::from(from), u64::from(self.size));
         let (mut at, mut expected, mut kept, mut damage) = (from, base_offset, Vec::new(), None);
-        while at < size && expected < query.upto {
+        // The first batch is checked in any case, because its own offset may be the damage.
+        while at < size && (at == from || expected < query.upto) {
             let header = scanner.header_at(at)?.filter(|h| h.base_offset >= expected && h.next_offset() <= next_base);
             let Some(header) = header else {
                 damage = Some(expected);
