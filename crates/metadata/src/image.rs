@@ -186,6 +186,7 @@ pub struct MetadataDelta {
     pub features_changed: bool,
     pub quotas_changed: bool,
     pub acls_changed: bool,
+    pub producer_ids_changed: bool,
     /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
     pub everything: bool,
@@ -201,6 +202,7 @@ impl MetadataDelta {
             && !self.features_changed
             && !self.quotas_changed
             && !self.acls_changed
+            && !self.producer_ids_changed
             && self.topics_deleted.is_empty()
             && self.topics_created.is_empty()
             && self.partitions.is_empty()
@@ -354,6 +356,7 @@ impl MetadataImage {
             MetadataRecord::ProducerIds(r) => {
                 self.producer_ids_next = r.next_producer_id;
                 self.producer_ids_owner = (r.broker_id, r.broker_epoch);
+                delta.producer_ids_changed = true;
             }
             MetadataRecord::ClientQuota(r) => {
                 delta.quotas_changed = true;

@@ -22,7 +22,7 @@ use crate::settings;
 const FILE_BYTES_MAX: usize = 64 << 20;
 /// A line of the file has a topic id, the four fields of [`Retention`], and this word if it applies.
 const HELD: &str = "held";
-/// The file's last line has this prefix and [`RollbackGuard::settings_offset`].
+/// The file's last line has this prefix and [`RollbackGuard::applied_offset`].
 const OFFSET_PREFIX: &str = "offset ";
 
 /// The settings that delete a topic's records.
@@ -59,8 +59,8 @@ impl Retention {
 pub(super) struct RollbackGuard {
     /// The stored settings. They are present from the start until the first publication outside a restore.
     before: Option<BTreeMap<Uuid, Retention>>,
-    /// The metadata offset at which this broker last applied a change of settings.
-    settings_offset: i64,
+    /// The metadata offset at which this broker last applied a change.
+    applied_offset: i64,
     has_lost_metadata: bool,
     is_restoring: bool,
     /// The topics that lose no records for as long as they have these settings.
@@ -144,8 +144,8 @@ impl Replicas {
         // Any change of the settings is the operator's decision.
         if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
             guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
-            guard.settings_offset = world.offset;
         }
+        guard.applied_offset = world.offset;
         let Some(before) = guard.before.take_if(|_| !guard.is_restoring) else { return };
         for (topic, before) in before.into_iter().filter(|_| was_restoring || guard.has_lost_metadata) {
             let stricter = Retention::in_image(topic, world).filter(|now| now.deletes_more_than(before));
@@ -178,7 +178,7 @@ impl Replicas {
             let _ =
                 writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", if is_held { HELD } else { "applied" });
         }
-        let _ = writeln!(text, "{OFFSET_PREFIX}{}", self.rollback.settings_offset);
+        let _ = writeln!(text, "{OFFSET_PREFIX}{}", self.rollback.applied_offset);
         Some((self.log_dirs[dir].path.join(RETENTION_FILE), text.into_bytes()))
     }
 }
