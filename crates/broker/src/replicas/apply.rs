@@ -9,7 +9,7 @@ use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::Uuid;
 use replication::{Fetcher, Partition, PartitionKey, PartitionState, Settings};
 use storage::disposal::{self, Deletion};
-use storage::{Log, LogConfig, StorageError, StrayKind};
+use storage::{Log, LogConfig, StorageError, StrayKind, StrayLog};
 
 use super::throttles::ThrottleState;
 use super::{Outcome, Replica, Replicas, UnclaimedLog, World, random_uuid};
@@ -253,8 +253,10 @@ impl Replicas {
         self.quarantine.stray_topics.extend(log.topic_id());
         let Some(path) = self.set_dir_aside(log.dir(), kind, reason) else { return };
         let name = path.file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
-        let key = log.topic_id().zip(name.map(|(_, partition, _)| partition));
-        self.new.strays.extend(key.filter(|_| kind == StrayKind::Orphaned).map(|key| (key, (path, kind))));
+        if let Some((topic_id, (topic, partition, _))) = log.topic_id().zip(name) {
+            let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(-1), log.size_bytes());
+            self.new.note_stray(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, kind });
+        }
     }
 
     /// Returns the directory's new path.

@@ -1,7 +1,6 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use metadata::config::TopicConfig;
@@ -9,7 +8,7 @@ use metadata::{MetadataImage, image};
 use replication::PartitionKey;
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
-use storage::{Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind};
+use storage::{Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind, StrayLog};
 
 use super::{Outcome, Replica, Replicas, Task, UnclaimedLog, World};
 use crate::effect::Job;
@@ -24,7 +23,7 @@ pub(crate) struct NewReplicas {
     /// The chosen directory, by topic and partition.
     being_created: BTreeMap<(String, i32), usize>,
     /// Each partition's most recent stray log that is not outdated.
-    pub strays: BTreeMap<PartitionKey, (PathBuf, StrayKind)>,
+    strays: BTreeMap<PartitionKey, StrayLog>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The cached configuration of the most recent new replica's topic.
@@ -39,6 +38,15 @@ impl NewReplicas {
 
     pub fn release_name(&mut self, name: &(String, i32)) {
         self.being_created.remove(name);
+    }
+
+    pub fn note_stray(&mut self, stray: StrayLog) {
+        let key = (stray.topic_id, stray.partition);
+        if stray.kind != StrayKind::Outdated
+            && self.strays.get(&key).is_none_or(|known| known.recency() < stray.recency())
+        {
+            self.strays.insert(key, stray);
+        }
     }
 
     /// Clears the caches after a metadata change.
@@ -85,12 +93,16 @@ impl Replicas {
     /// Returns the directory of the stray log that becomes the replica. Metadata that has come back counts on an orphaned log, but a
     /// new partition or replica does not.
     fn stray_to_open(&mut self, key: PartitionKey, state: &image::Partition, world: &World<'_>) -> Option<usize> {
-        let (path, kind) = self.new.strays.remove(&key)?;
-        let is_new = state.partition_epoch == 0 || state.adding.contains(&world.config.node_id);
-        if state.has_forgotten_leadership() || (kind == StrayKind::Orphaned && !is_new) {
-            return self.online_dirs(world.config).find(|dir| path.parent() == Some(&self.log_dirs[*dir].path));
+        let stray = self.new.strays.get(&key)?;
+        // At a start, a replica that is being added may already have been in sync.
+        let is_new = state.partition_epoch == 0 || (self.was_published && state.adding.contains(&world.config.node_id));
+        if state.has_forgotten_leadership() || (stray.kind == StrayKind::Orphaned && !is_new) {
+            return self.online_dirs(world.config).find(|dir| stray.path.parent() == Some(&self.log_dirs[*dir].path));
         }
-        StrayKind::Other.save(&self.disk, &path);
+        if stray.bytes > 0 {
+            tracing::warn!(stray = %stray.path.display(), "the replica starts empty beside a stray log of its partition; if no other replica has those records, see docs/disasters.md");
+        }
+        StrayKind::Other.save(&self.disk, &stray.path);
         None
     }
 
@@ -162,6 +174,7 @@ impl Replicas {
         match log {
             _ if !self.is_online(dir) => {}
             Ok(mut log) if is_wanted => {
+                self.new.strays.remove(&key);
                 self.on_quarantined(log.take_quarantined(), world);
                 let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
                 self.unclaimed.entry(name.clone()).or_default().push(found);

@@ -116,12 +116,9 @@ impl Replicas {
                 Err(_) => is_complete = false,
             }
         }
-        strays.sort_by_key(StrayLog::recency);
         for stray in strays {
             self.quarantine.stray_topics.insert(stray.topic_id);
-            if stray.kind != storage::StrayKind::Outdated {
-                self.new.strays.insert((stray.topic_id, stray.partition), (stray.path, stray.kind));
-            }
+            self.new.note_stray(stray);
         }
         if !is_complete {
             self.quarantine.stray_topics.extend(self.quarantine.entries.values().map(|(_, entry)| entry.topic_id));

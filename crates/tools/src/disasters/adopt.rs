@@ -143,7 +143,9 @@ pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut T
         ]
     };
     match topics.iter().map(row).collect::<Vec<_>>() {
-        rows if rows.is_empty() => terminal.line("No broker has a stray log to adopt."),
+        rows if rows.is_empty() => {
+            terminal.line("No broker has a stray log to adopt. Outdated logs are left out; see docs/disasters.md.")
+        }
         rows => terminal.line(table(&["TOPIC", "TOPIC-ID", "PARTITIONS", "BROKERS", "SIZE"], &rows)),
     }
 }

@@ -30,7 +30,7 @@ fn is_own_address(config: &NodeConfig, host: &str, port: u16) -> bool {
     named.iter().all(is_local) && named.iter().any(|ip| is_wildcard || bound.contains(ip))
 }
 
-/// A route to one of this machine's addresses starts at that address. The lookup sends nothing.
+/// A route to one of this machine's primary addresses starts at that address. The lookup sends nothing.
 fn is_local(ip: &IpAddr) -> bool {
     let any = if ip.is_ipv4() { "0.0.0.0:0" } else { "[::]:0" };
     let source = || UdpSocket::bind(any).and_then(|socket| socket.connect((*ip, 1)).and_then(|()| socket.local_addr()));
