@@ -144,7 +144,10 @@ impl Replicas {
     fn begin_due_repair(&mut self, world: &World<'_>) {
         let waiting = self.repairs.all.iter().filter_map(|(key, repair)| Some((repair.due_ms?, *key)));
         let (_, key) = waiting.min().expect("one is due");
-        if self.truncating.contains_key(&key) {
+        // A rebuild would confirm a raised log end, with which the replica would then win the election.
+        let awaits_election =
+            self.get(key).is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
+        if awaits_election || self.truncating.contains_key(&key) {
             return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
         }
         let quarantine = self.salvageable_entries(key);
