@@ -49,7 +49,7 @@ impl Log {
         // A hole further down does not make the log shorter than it was, and the replica may lead while it fills it.
         self.has_lost_records |= self.holes().iter().any(|h| h.kind == HoleKind::Suspect && h.offsets.end > active);
         // The checksum does not cover a base offset, and only the recovery point can confirm that of the last batch.
-        match last.last_gap.clone().filter(|_| last.next_offset != options.recovery_point) {
+        match last.last_gap.filter(|_| last.next_offset != options.recovery_point) {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
                 self.has_lost_records |=
                     options.evidence == Evidence::CleanShutdown || (gap.start ^ gap.end).count_ones() == 1;
@@ -59,11 +59,23 @@ impl Log {
             Some(gap) if gap.end > options.recovery_point => self.note_gap(active, gap),
             _ => {}
         }
-        let is_flip = |gap: &Range<i64>| (gap.start ^ gap.end).count_ones() == 1;
-        let jump =
-            last.last_gap.filter(|gap| is_flip(gap) && last.last.is_some_and(|last| last.base_offset == gap.end));
-        self.raised_end = jump.map(|gap| last.next_offset - (gap.end - gap.start)..last.next_offset);
+        self.raised_end = self.find_raised_end(last.next_offset)?;
         Ok((from, last.next_offset))
+    }
+
+    /// The hole of a jump outlasts a restart, while the index or a roll can hide the jump itself.
+    fn find_raised_end(&mut self, end: i64) -> io::Result<Option<Range<i64>>> {
+        let hole = self.holes().iter().rfind(|hole| hole.kind == HoleKind::Suspect && hole.offsets.end == end);
+        let Some(start) = hole.map(|hole| hole.offsets.start) else { return Ok(None) };
+        // A requested rebuild makes a hole of the whole log, which in a compacted one can begin with a gap.
+        let is_whole_log = start <= self.first_segment_base() && self.segments.len() > 1;
+        let Some((_, segment)) = self.segments.range_mut(..=start).next_back().filter(|_| !is_whole_log) else {
+            return Ok(None);
+        };
+        let at = segment.position_of(start)?;
+        let last = segment.header_at(at)?.filter(|batch| batch.next_offset() == end && batch.base_offset > start);
+        let raise = last.map(|last| last.base_offset ^ start).filter(|bits| bits.count_ones() == 1);
+        Ok(raise.map(|raise| end - raise..end))
     }
 
     /// The end offset with which this log competes in an election. A bit that seems to have flipped in its last batch does not count.

@@ -297,6 +297,25 @@ fn a_crash_before_the_checkpoint_of_a_deletion_leaves_every_batch_its_epoch() {
 }
 
 #[test]
+fn only_a_jump_lowers_the_plausible_end_and_restarts_keep_it() {
+    for is_flipped in [false, true] {
+        let mut replica = Replica::new(false);
+        let batch = batch_of(BatchSpec::default(), &[(0, Some(0))], at(0));
+        (0..3).for_each(|_| replica.append(&batch));
+        let file = replica.log.segment_path(0);
+        replica.restart(|disk| match is_flipped {
+            true => disk.flip_bits(&file, 2 * batch.len() + 6, 2),
+            false => disk.put(PathBuf::from(DIR).join("zwirn-damage"), b""),
+        });
+        if is_flipped {
+            replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
+        }
+        replica.restart(|_| {});
+        assert_eq!((replica.log.plausible_end(), replica.log.end_offset()), (3, if is_flipped { 515 } else { 3 }));
+    }
+}
+
+#[test]
 fn deleted_files_explain_a_missing_first_segment_only_without_a_cleaner() {
     for compact in [false, true] {
         let [Replica { disk, mut log }, _] = plain_pair(compact);
