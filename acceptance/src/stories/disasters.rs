@@ -68,13 +68,7 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     let has_jvm = is_dynamic && env.can_run("a controller of Apache Kafka", &env.kafka);
     cluster.start_as(env, if has_jvm { Side::Kafka } else { Side::Zwirn }, 1)?;
     [2, 3, 5].into_iter().try_for_each(|id| cluster.start_node(id))?;
-    for id in [2, 3].into_iter().filter(|_| is_dynamic) {
-        let add = format!(
-            "metadata-quorum --bootstrap-server {server} --command-config {} add-controller",
-            cluster.node(id).properties.display()
-        );
-        wait_until(SOON, "a further voter", || env.line(&add)?.good().map(drop))?;
-    }
+    [2, 3].into_iter().filter(|_| is_dynamic).try_for_each(|id| add_voter(env, &cluster, &server, id))?;
 
     wait_until(SOON, "a new topic", || {
         run("topics --create --if-not-exists --topic later --replica-assignment 4:5", "").map(drop)
@@ -112,4 +106,16 @@ fn recover(env: &Env, cluster: &Cluster, id: i32, flag: &str) -> Result<crate::p
     let [first, second] = [4, 5].map(|broker| cluster.node(broker).log_dir.display());
     let config = cluster.node(id).properties.display();
     env.line(format!("metadata recover --config {config} --from {first} --from {second} {flag}").trim_end())
+}
+
+/// A request that is sent while the leader starts can be repeated after it has succeeded, and then fails as a duplicate.
+fn add_voter(env: &Env, cluster: &Cluster, server: &str, id: i32) -> Result<(), String> {
+    let tool = format!("metadata-quorum --bootstrap-server {server}");
+    wait_until(SOON, "an observer", || {
+        let replicas = env.line(&format!("{tool} describe --replication"))?.good()?.stdout;
+        let is_listed = replicas.lines().any(|line| line.split_whitespace().next() == Some(&id.to_string()));
+        expect(is_listed, || replicas.clone())
+    })?;
+    let add = format!("{tool} --command-config {} add-controller", cluster.node(id).properties.display());
+    wait_until(SOON, "a further voter", || env.line(&add)?.good().map(drop)).map(drop)
 }
