@@ -192,7 +192,7 @@ pub struct Log {
     pub(crate) scrub: ScrubState,
     pub(crate) has_lost_records: bool,
     pub(crate) ends_before_recovery_point: bool,
-    /// See [`Log::plausible_end`]. The start has found the log's end at the end of this range, and suspects that it lies at its start.
+    /// The range reaches from the [plausible end](Log::plausible_end) to the end offset that recovery has read.
     pub(crate) raised_end: Option<Range<i64>>,
     pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
     /// See [`Log::requested_start`].

@@ -311,9 +311,8 @@ impl Replicas {
     /// Rule 17: the controller compares these log ends when no replica is known to be complete.
     pub fn leaderless_log_ends(&self) -> impl Iterator<Item = LogEndReport> {
         self.all.values().map(|replica| &replica.partition).filter(|p| p.leader().is_none()).map(|p| {
-            let (offset, _, epoch) = p.fetch_position();
-            let (end, deleted_end) =
-                (LogEnd { epoch, offset: offset.min(p.log().plausible_end()) }, p.log().user_deleted_end());
+            let ((_, _, epoch), offset) = (p.fetch_position(), p.log().plausible_end());
+            let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
             LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }
         })
     }

@@ -162,7 +162,7 @@ impl CleanWork {
         Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
     }
 
-    /// The files are opened anew, so that the log's own flush still gets the error of a failed write.
+    /// The cleaner syncs through its own file descriptors, so that the log's next flush still sees a writeback error.
     // DIFFERS: Kafka drops a flushed value for a later value or a commit marker that is not flushed, so a power failure loses both.
     // Here those reach the disk first.
     fn sync_unflushed(&mut self) -> io::Result<()> {
