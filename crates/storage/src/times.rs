@@ -86,16 +86,22 @@ pub fn find_latest(segments: &mut BTreeMap<i64, Box<Segment>>, ends: &BTreeMap<i
         }
     }
     let Some((stamp, segment)) = latest else { return Ok(TimeSearch::Complete(None)) };
-    let at = segment.position_of(stamp.offset)?;
-    match segment.header_at(at)? {
-        Some(header) if header.next_offset() > ends[&segment.base_offset] => {
-            Ok(TimeSearch::Damaged { segment: segment.base_offset, offset: stamp.offset })
-        }
-        Some(header) => {
-            record_in(segment, at, &header, |(time, _)| time == header.max_timestamp).map(TimeSearch::Complete)
-        }
-        None => Ok(TimeSearch::Complete(None)),
+    let (base, size) = (segment.base_offset, u64::from(segment.size));
+    let (mut here, mut scanner) = (segment.boundary_before(stamp.offset)?, segment.scanner()?);
+    while here.at < size {
+        here = match scanner.step(here, ends[&base].min(segment.offset_limit()))? {
+            Step::Damaged(_, to) if stamp.offset < to.offset => {
+                return Ok(TimeSearch::Damaged { segment: base, offset: here.offset });
+            }
+            Step::Damaged(_, to) => to,
+            Step::Intact(header) if header.last_offset() >= stamp.offset => {
+                let is_latest = |(time, _)| time == header.max_timestamp;
+                return record_in(segment, here.at as u32, &header, is_latest).map(TimeSearch::Complete);
+            }
+            Step::Intact(header) => here.after(&header),
+        };
     }
+    Ok(TimeSearch::Complete(None))
 }
 
 /// The first record of a batch whose timestamp and offset satisfy `is_match`, or `None` if the

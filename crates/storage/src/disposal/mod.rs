@@ -5,7 +5,8 @@
 //!
 //! - They delete what a user asked to have deleted, and state a [`Deletion`].
 //! - They take anything else out of a log with a [`TailCut`], which keeps the bytes in the quarantine.
-//! - They overwrite damaged bytes with a [`Patch`], which keeps the old ones in the quarantine too.
+//! - They overwrite damaged bytes with a [`Patch`], which keeps the old ones in the quarantine too. Only a flipped bit in a base
+//!   offset is corrected without one.
 //! - They swap in a rebuilt segment, after the quarantine has got the old one.
 //! - They change indexes, checkpoints and snapshots through [`SideFiles`], which refuses the paths of record data.
 
@@ -30,6 +31,7 @@ pub use head::{add_segment, quarantine_segments};
 pub use kept::KeptRecords;
 pub(crate) use kept::{HiddenRecords, is_kept_segment, keep_segment};
 pub(crate) use leftovers::finish_interrupted_work;
+pub(crate) use patch::restore_base_offset;
 pub use patch::{Patch, PatchResult};
 pub use side_files::SideFiles;
 pub(crate) use tail::{Piece, TailCut};

@@ -7,7 +7,7 @@ use protocol::records::{Batch, crc32c};
 
 use super::PERMIT;
 use crate::EpochEntry;
-use crate::disk::{DiskRef, OpenMode};
+use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::quarantine::Entry;
 use crate::scan::{Scanner, Summary};
 use crate::scrub::{DamagedRange, RangeCopy};
@@ -105,6 +105,13 @@ impl Patch {
             }
         }
     }
+}
+
+/// Overwrites the base offset of the batch at a position. No checksum covers that field, and no record changes.
+pub(crate) fn restore_base_offset(disk: &dyn Disk, path: &Path, at: u64, base_offset: i64) -> io::Result<()> {
+    let file = disk.open(path, OpenMode::ReadWrite)?;
+    file.write_at(&mut [IoSlice::new(&base_offset.to_be_bytes())], at)?;
+    file.sync()
 }
 
 /// The batches from the first to the last one that differs from `old`, and the number of bytes before them.

@@ -12,7 +12,7 @@ use super::{Evidence, OpenOptions};
 use crate::Log;
 use crate::damage::{Damage, HoleKind};
 use crate::disk::DirEntry;
-use crate::disposal::Piece;
+use crate::disposal::{self, Piece};
 use crate::flush::UNFLUSHED;
 use crate::quarantine::Reason;
 use crate::rebuild::BatchCursor;
@@ -33,6 +33,10 @@ impl Log {
             _ => flushed.unwrap_or(self.first_segment_base()),
         };
         let mut last = self.verify_from(from, options)?;
+        if self.restore_last_offset(&last, options.recovery_point)? {
+            let active = self.active().base_offset;
+            last = self.verify_from(active, options)?;
+        }
         // Such a recovery point is an earlier topic's, or older than a truncation.
         let is_outdated = options.evidence != Evidence::CleanShutdown && last.next_offset < options.recovery_point;
         if is_outdated {
@@ -61,6 +65,19 @@ impl Log {
         }
         self.raised_end = self.find_raised_end(last.next_offset)?;
         Ok((from, last.next_offset))
+    }
+
+    /// Corrects the last batch's offset if one bit has raised it, and both the batch before it and the recovery point give the true one.
+    // DIFFERS: Kafka keeps the raised offset and continues the log behind it.
+    fn restore_last_offset(&mut self, walk: &Walk, recovery_point: i64) -> io::Result<bool> {
+        let (Some(gap), Some(last)) = (&walk.last_gap, walk.last) else { return Ok(false) };
+        let is_flip = last.base_offset == gap.end && (gap.start ^ gap.end).count_ones() == 1;
+        if !is_flip || walk.next_offset - (gap.end - gap.start) != recovery_point {
+            return Ok(false);
+        }
+        let (file, position) = (self.active().path().to_owned(), walk.position - last.size() as u64);
+        tracing::warn!(file = %file.display(), position, found = gap.end, offset = gap.start, "a flipped bit in the last batch's offset is corrected; check the disk");
+        disposal::restore_base_offset(&*self.disk, &file, position, gap.start).map(|()| true)
     }
 
     /// The hole of a jump outlasts a restart, while the index or a roll can hide the jump itself.

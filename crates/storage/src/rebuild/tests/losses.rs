@@ -297,16 +297,48 @@ fn a_crash_before_the_checkpoint_of_a_deletion_leaves_every_batch_its_epoch() {
 }
 
 #[test]
+fn a_raised_last_offset_is_corrected_if_the_recovery_point_confirms_the_true_one() {
+    // The second flip passes the offsets that an index can address, and the large batches have index entries.
+    for ((byte, mask), records) in [(6, 2), (2, 1)].into_iter().flat_map(|flip| [(flip, 1), (flip, 1_000)]) {
+        let mut replica = Replica::new(false);
+        replica.log.update_config(crate::LogConfig::default());
+        let batch = batch_of(BatchSpec::default(), &vec![(0, Some(0)); records], at(0));
+        (0..3).for_each(|_| replica.append(&batch));
+        let (file, end) = (replica.log.segment_path(0), replica.log.end_offset());
+        replica.restart(|_| {});
+        let intact = replica.disk.read(&file).expect("memory");
+        replica.restart(|disk| disk.flip_bits(&file, 2 * batch.len() + byte, if records == 1 { mask } else { 8 }));
+        assert_eq!((replica.log.end_offset(), replica.log.damage().is_some()), (end, false));
+        assert!(replica.disk.read(&file).expect("memory") == intact);
+        assert_eq!(replica.log.search_now(None).expect("intact").map(|found| found.offset), Some(0));
+    }
+}
+
+#[test]
+fn a_lookup_of_the_largest_timestamp_trusts_no_damaged_header() {
+    // These are bytes of the base offset, the first timestamp and the largest timestamp.
+    for byte in [7, 34, 42] {
+        let mut replica = Replica::new(false);
+        let batches = [0, 0, 9, 0].map(|ms| batch_of(BatchSpec::default(), &[(0, Some(0))], at(ms)));
+        batches.iter().for_each(|batch| replica.append(batch));
+        replica.disk.flip_bits(&replica.log.segment_path(0), 2 * batches[0].len() + byte, 1);
+        assert!(matches!(replica.log.search_now(None), Err(crate::OutOfRange::Damaged)), "byte {byte}");
+    }
+}
+
+#[test]
 fn only_a_jump_lowers_the_plausible_end_and_restarts_keep_it() {
     for is_flipped in [false, true] {
         let mut replica = Replica::new(false);
         let batch = batch_of(BatchSpec::default(), &[(0, Some(0))], at(0));
         (0..3).for_each(|_| replica.append(&batch));
         let file = replica.log.segment_path(0);
-        replica.restart(|disk| match is_flipped {
-            true => disk.flip_bits(&file, 2 * batch.len() + 6, 2),
-            false => disk.put(PathBuf::from(DIR).join("zwirn-damage"), b""),
-        });
+        replica.log.close().expect("memory");
+        match is_flipped {
+            true => replica.disk.flip_bits(&file, 2 * batch.len() + 6, 2),
+            false => replica.disk.put(PathBuf::from(DIR).join("zwirn-damage"), b""),
+        }
+        replica.open(Evidence::SameBoot, 0);
         if is_flipped {
             replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
         }

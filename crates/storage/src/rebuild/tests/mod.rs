@@ -59,7 +59,10 @@ impl Replica {
     fn restart(&mut self, change_files: impl FnOnce(&MemDisk)) {
         self.log.close().expect("memory");
         change_files(&self.disk);
-        let (evidence, recovery_point) = (Evidence::CleanShutdown, self.log.end_offset());
+        self.open(Evidence::CleanShutdown, self.log.end_offset());
+    }
+
+    fn open(&mut self, evidence: Evidence, recovery_point: i64) {
         let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: -1, now: at(0) };
         let config = self.log.config().clone();
         self.log = Log::open(Arc::new(self.disk.clone()), Path::new(DIR), config, &options).expect("opens");
