@@ -186,6 +186,7 @@ pub struct MetadataDelta {
     pub features_changed: bool,
     pub quotas_changed: bool,
     pub acls_changed: bool,
+    pub credentials_changed: bool,
     pub producer_ids_changed: bool,
     /// The number of elections whose new leader was not in the ISR.
     pub unclean_elections: u64,
@@ -202,6 +203,7 @@ impl MetadataDelta {
             && !self.features_changed
             && !self.quotas_changed
             && !self.acls_changed
+            && !self.credentials_changed
             && !self.producer_ids_changed
             && self.topics_deleted.is_empty()
             && self.topics_created.is_empty()
@@ -375,7 +377,10 @@ impl MetadataImage {
                 delta.acls_changed = true;
                 self.acls.remove(r.id);
             }
-            other => self.apply_security(other),
+            other => {
+                delta.credentials_changed = true;
+                self.apply_security(other);
+            }
         }
         Ok(())
     }

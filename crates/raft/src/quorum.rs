@@ -297,6 +297,13 @@ impl Quorum {
         self.log.end()
     }
 
+    /// The append time of the batch with this offset, if the log has that batch intact.
+    pub fn append_time_at(&mut self, offset: i64) -> Option<i64> {
+        let end = Some(self.log.end().offset).filter(|_| offset >= self.log.start_offset())?;
+        let bytes = self.log.read(offset, end, 1).ok()?;
+        protocol::records::BatchHeader::parse(&bytes).ok().map(|header| header.max_timestamp)
+    }
+
     pub fn log_start_offset(&self) -> i64 {
         self.log.start_offset()
     }

@@ -12,7 +12,7 @@ use crate::recovery::read_topic_id;
 use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, disposal, parse_partition_dir};
 
 /// A stray's line of `log-start-offset-checkpoint`, as a decimal number.
-const START_FILE: &str = "zwirn-stray-start";
+pub(crate) const START_FILE: &str = "zwirn-stray-start";
 /// The name of a stray's [`StrayKind`].
 const KIND_FILE: &str = "zwirn-stray-kind";
 
@@ -57,6 +57,13 @@ impl Log {
         if start.is_some() {
             let _ = self.disk.sync_file_later(&path).and_then(|()| self.disk.sync_dir_later(&self.dir));
         }
+    }
+
+    /// The start that the log had as a stray, or −1 if it has since deleted that segment.
+    pub(crate) fn load_stray_start(&self) -> i64 {
+        let text = self.disk.read_head(&self.dir.join(START_FILE), 32).unwrap_or_default();
+        let start = String::from_utf8_lossy(&text).trim().parse().ok();
+        start.filter(|start| *start >= self.first_segment_base()).unwrap_or(-1)
     }
 }
 
@@ -108,10 +115,8 @@ impl StrayLog {
         tracing::warn!(dir = %self.path.display(), bytes = self.bytes, "the stray log is verified and becomes a replica again");
         let failed = |error| StorageError { path: self.path.clone(), error };
         disposal::restore_log(&**disk, &self.path, to).map_err(failed)?;
-        let start = disk.read_head(&to.join(START_FILE), 32).unwrap_or_default();
-        let log_start_offset = String::from_utf8_lossy(&start).trim().parse().unwrap_or(-1);
         let options =
-            OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: -1, log_start_offset, now };
+            OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: -1, log_start_offset: -1, now };
         let mut log = Log::open(disk.clone(), to, config, &options)?;
         // The topic's cleanup policy is lost. A repair would fill the cleaner's gaps with deleted keys.
         if !log.gaps.is_empty() {

@@ -3,6 +3,7 @@
 
 use std::collections::VecDeque;
 
+use metadata::controller::PRODUCER_ID_JUMP;
 use protocol::error::ErrorCode;
 use protocol::messages::{
     AllocateProducerIdsRequest, AllocateProducerIdsResponse, InitProducerIdRequest, InitProducerIdResponse,
@@ -79,6 +80,16 @@ impl Coordinators {
             None => self.refuse_producer_id(reply, ErrorCode::CoordinatorLoadInProgress),
         }
         self.poll_producer_ids(world);
+    }
+
+    /// Drops the blocks from before a jump of the controller's counter, because lost metadata may have handed them out too.
+    pub fn drop_outdated_producer_ids(&mut self, controller_next: i64) {
+        let ids = &mut self.producer_ids;
+        let is_outdated = |end: i64| controller_next.saturating_sub(end) >= PRODUCER_ID_JUMP;
+        ids.spare.take_if(|(_, end)| is_outdated(*end));
+        if is_outdated(ids.end) {
+            ids.next = ids.end;
+        }
     }
 
     fn grant_producer_id(&mut self, reply: ReplyTo, producer_id: i64) {

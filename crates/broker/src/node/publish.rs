@@ -93,10 +93,13 @@ impl Node {
         if delta.acls_changed && self.config.authorizer.is_some() {
             self.replicas.touch_all();
         }
-        self.replicas.review_retention(delta, &world!(self, now));
+        self.replicas.review_retention(delta, self.quorum.applied_time(), &world!(self, now));
         self.replicas.apply_topics(delta, &world!(self, now));
         self.settle_outcomes(now);
         self.coordinators.on_topics_changed(delta, &world!(self, now));
+        if delta.producer_ids_changed || delta.everything {
+            self.coordinators.drop_outdated_producer_ids(self.image.producer_ids_next);
+        }
         self.replicas.apply_configs(delta, self.concerns_settings(delta), &world!(self, now));
         self.replicas.apply_brokers(delta);
         self.shares.apply_delta(delta, &world!(self, now));

@@ -22,6 +22,8 @@ pub(super) struct Replay {
     pub next: i64,
     epoch: i32,
     timestamp: i64,
+    /// `timestamp` is that of a batch, and not the one that a snapshot states.
+    ends_with_batch: bool,
     /// The records of an open metadata transaction (KIP-868). They are applied when it ends.
     transaction: Option<Vec<(i64, Vec<u8>)>>,
     /// The records of `bootstrap.checkpoint` or snapshot 0-0, which the first controller of a new cluster writes.
@@ -39,6 +41,7 @@ impl Replay {
             next: 0,
             epoch: 0,
             timestamp: -1,
+            ends_with_batch: false,
             transaction: None,
             bootstrap,
             bytes_since_snapshot: 0,
@@ -74,6 +77,17 @@ impl MetadataQuorum {
             self.raft.on_state_changed(now);
         }
         replayed
+    }
+
+    /// The append time of the last batch in the image. With its offset, it identifies the metadata's history.
+    pub fn applied_time(&self) -> Option<i64> {
+        self.replay.ends_with_batch.then_some(self.replay.timestamp)
+    }
+
+    /// Whether this node's copy of the metadata reaches an offset, and has no batch of another append time there.
+    pub fn has_history(&mut self, offset: i64, time: Option<i64>) -> bool {
+        offset < self.raft.log_end().offset
+            && time.is_none_or(|time| self.raft.append_time_at(offset).is_none_or(|own| own == time))
     }
 
     fn replay_into(&mut self, target: &mut Target<'_>) -> Result<(), String> {
@@ -161,7 +175,7 @@ impl Replay {
         }
         self.next = snapshot.id.offset;
         self.epoch = snapshot.id.epoch;
-        self.timestamp = snapshot.last_contained_log_timestamp;
+        (self.timestamp, self.ends_with_batch) = (snapshot.last_contained_log_timestamp, false);
         self.bytes_since_snapshot = 0;
         Ok(())
     }
@@ -175,7 +189,7 @@ impl Replay {
         self.position = Some(batch.last_offset + 1);
         self.next = batch.last_offset + 1;
         self.epoch = batch.epoch;
-        self.timestamp = batch.append_timestamp;
+        (self.timestamp, self.ends_with_batch) = (batch.append_timestamp, true);
         Ok(())
     }
 

@@ -52,7 +52,7 @@ impl Replicas {
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
             (name, log.recovery_point, log.log_start).hash(&mut hasher);
         }
-        self.retention_in(index).hash(&mut hasher);
+        (self.retention_in(index), self.rollback.applied).hash(&mut hasher);
         hasher.finish()
     }
 

@@ -1,7 +1,7 @@
 //! Protects the logs from the retention of metadata that may have gone backwards (docs/disasters.md).
 //!
 //! Each log directory remembers its topics' retention in a file. After a restore, or a start with a copy of the metadata that is
-//! missing or older than that file, the broker deletes no records of a topic whose retention has become shorter. During a restore
+//! missing, or older than that file or of another history, the broker deletes no records of a topic whose retention has become shorter. During a restore
 //! it deletes none at all.
 //!
 //! DIFFERS: a Kafka broker applies whatever retention a restored controller has.
@@ -11,7 +11,7 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 
 use metadata::MetadataDelta;
-use metadata::config::TopicConfig;
+use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::{LogInventory, LogSummary};
 use protocol::wire::Uuid;
 use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
@@ -22,8 +22,9 @@ use crate::settings;
 const FILE_BYTES_MAX: usize = 64 << 20;
 /// A line of the file has a topic id, the four fields of [`Retention`], and this word if it applies.
 const HELD: &str = "held";
-/// The file's last line has this prefix and [`RollbackGuard::applied_offset`].
+/// The file's last lines have these prefixes and the fields of [`RollbackGuard::applied`].
 const OFFSET_PREFIX: &str = "offset ";
+const TIME_PREFIX: &str = "time ";
 
 /// The settings that delete a topic's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -59,8 +60,8 @@ impl Retention {
 pub(super) struct RollbackGuard {
     /// The stored settings. They are present from the start until the first publication outside a restore.
     before: Option<BTreeMap<Uuid, Retention>>,
-    /// The metadata offset at which this broker last applied a change.
-    applied_offset: i64,
+    /// The metadata offset at which this broker last applied a change, and the append time of that batch.
+    pub applied: (i64, Option<i64>),
     has_lost_metadata: bool,
     is_restoring: bool,
     /// The topics that lose no records for as long as they have these settings.
@@ -94,10 +95,10 @@ fn parse_line(line: &str) -> Option<(Uuid, Retention, bool)> {
 }
 
 impl Replicas {
-    /// Call this once the logs are loaded. `metadata_end` is the end offset of this node's metadata log.
-    pub fn load_retention(&mut self, metadata_end: i64, world: &World<'_>) {
+    /// Call this once the logs are loaded. `has_history` checks a stored [`RollbackGuard::applied`] against this node's metadata log.
+    pub fn load_retention(&mut self, config: &NodeConfig, mut has_history: impl FnMut(i64, Option<i64>) -> bool) {
         let paths: Vec<PathBuf> =
-            self.online_dirs(world.config).map(|index| self.log_dirs[index].path.join(RETENTION_FILE)).collect();
+            self.online_dirs(config).map(|index| self.log_dirs[index].path.join(RETENTION_FILE)).collect();
         let read = |path: &Path| {
             String::from_utf8_lossy(&self.disk.read_head(path, FILE_BYTES_MAX).unwrap_or_default()).into_owned()
         };
@@ -108,13 +109,14 @@ impl Replicas {
             stored().filter_map(|(topic, retention, is_held)| is_held.then_some((topic, retention))).collect();
         self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
-        let mut offsets = lines().filter_map(|line| line.strip_prefix(OFFSET_PREFIX)?.parse::<i64>().ok());
-        let is_current = metadata_end > 0 && !is_marked && offsets.all(|offset| offset < metadata_end);
+        let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
+        let is_current = !is_marked
+            && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
         if self.unclaimed.is_empty() || is_current {
             return;
         }
         tracing::warn!(
-            "this broker's copy of the metadata is missing or older than its logs, so it cannot tell whether the controllers have lost any"
+            "this broker's copy of the metadata is missing, or is not the one that its logs last ran with, so it cannot tell whether the controllers have lost any"
         );
         self.rollback.has_lost_metadata = true;
         for (path, text) in paths.iter().zip(&texts).filter(|_| !is_marked) {
@@ -137,15 +139,15 @@ impl Replicas {
         (self.rollback.has_lost_metadata && !self.was_published).then(|| LogInventory(summaries.collect()))
     }
 
-    /// Call this before the replicas apply a delta.
-    pub fn review_retention(&mut self, delta: &MetadataDelta, world: &World<'_>) {
+    /// Call this before the replicas apply a delta. `time` is the append time of the delta's last batch.
+    pub fn review_retention(&mut self, delta: &MetadataDelta, time: Option<i64>, world: &World<'_>) {
         let guard = &mut self.rollback;
         let was_restoring = std::mem::replace(&mut guard.is_restoring, world.image.is_restoring());
         // Any change of the settings is the operator's decision.
         if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
             guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
         }
-        guard.applied_offset = world.offset;
+        guard.applied = (world.offset, time);
         let Some(before) = guard.before.take_if(|_| !guard.is_restoring) else { return };
         for (topic, before) in before.into_iter().filter(|_| was_restoring || guard.has_lost_metadata) {
             let stricter = Retention::in_image(topic, world).filter(|now| now.deletes_more_than(before));
@@ -178,7 +180,9 @@ impl Replicas {
             let _ =
                 writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", if is_held { HELD } else { "applied" });
         }
-        let _ = writeln!(text, "{OFFSET_PREFIX}{}", self.rollback.applied_offset);
+        let (offset, time) = self.rollback.applied;
+        let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");
+        text.extend(time.map(|time| format!("{TIME_PREFIX}{time}\n")));
         Some((self.log_dirs[dir].path.join(RETENTION_FILE), text.into_bytes()))
     }
 }

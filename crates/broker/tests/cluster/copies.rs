@@ -49,3 +49,70 @@ fn an_older_copy_of_a_partition_does_not_lead() {
         assert_eq!(cluster.partition(topic, 0).isr.len(), 3);
     }
 }
+
+impl Cluster {
+    fn next_producer_id(&mut self, id: i32) -> i64 {
+        let request = InitProducerIdRequest { transactional_id: None, ..Default::default() };
+        let bytes = self.ask(id, ApiKey::InitProducerId, 5, &request);
+        let (_, response) = decode_response::<InitProducerIdRequest<'_>>(&bytes, 5).expect("decodes");
+        assert_eq!(response.error_code, 0);
+        response.producer_id
+    }
+
+    /// Restarts the node once it has written its checkpoints, on the metadata of `copy` if there is one. Returns its old disk.
+    fn restart_on_metadata(&mut self, id: i32, copy: Option<&MemDisk>) -> MemDisk {
+        self.run(10_000);
+        self.kill(id);
+        let before = self.members[&id].disk.copy();
+        copy.inspect(|copy| self.put_back(id, Path::new("/data/__cluster_metadata-0"), copy));
+        self.start(id);
+        self.run(15_000);
+        self.run_until_ready();
+        before
+    }
+}
+
+#[test]
+fn producer_ids_jump_after_a_start_on_older_metadata_or_another_history() {
+    let mut cluster = Cluster::new(1);
+    cluster.run_until_ready();
+    cluster.create_topic(1, "t", 1, 1);
+    assert_eq!(cluster.next_producer_id(1), 0);
+    let older = cluster.restart_on_metadata(1, None);
+    assert_eq!(cluster.next_producer_id(1), 1_000);
+    // The current copy becomes longer than the older one will ever be.
+    (0..3).for_each(|_| drop(cluster.restart_on_metadata(1, None)));
+    let current = cluster.restart_on_metadata(1, Some(&older));
+    let interim = cluster.next_producer_id(1);
+    assert!(interim > 1_000_000_000, "{interim}");
+    cluster.restart_on_metadata(1, Some(&current));
+    let last = cluster.next_producer_id(1);
+    assert!(last > interim + 1_000, "{last} follows {interim}");
+}
+
+#[test]
+fn a_broker_drops_its_producer_ids_when_another_one_reports_lost_metadata() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    cluster.create_topic(1, "t", 1, 3);
+    assert_eq!(cluster.next_producer_id(1), 0);
+    cluster.restart_on_metadata(3, Some(&MemDisk::new()));
+    assert!(cluster.next_producer_id(1) > 1_000_000_000);
+}
+
+#[test]
+fn a_stray_that_is_renamed_by_hand_keeps_its_log_start() {
+    let mut cluster = Cluster::new(1);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    ["a", "b"].iter().for_each(|value| assert_eq!(cluster.produce(1, topic, value).0, ErrorCode::None));
+    assert_eq!(cluster.delete_records(1, "t", 1), (ErrorCode::None, 1));
+    cluster.run(10_000);
+    cluster.kill(1);
+    let disk = &cluster.members[&1].disk;
+    disk.put("/data/log-start-offset-checkpoint", b"0\n0\n");
+    disk.put("/data/t-0/zwirn-stray-start", b"1\n");
+    cluster.start(1);
+    cluster.run(15_000);
+    assert_eq!(cluster.fetch(1, topic, 0).0, ErrorCode::OffsetOutOfRange);
+}

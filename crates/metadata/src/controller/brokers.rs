@@ -44,7 +44,7 @@ impl Controller {
         let inventory = LogInventory::decode(&request.unknown_tags).filter(|_| is_new);
         // These records lie below the broker epoch, so the broker has applied them when it opens its replicas.
         let mut encoded =
-            self.emit(inventory.iter().flat_map(|logs| self.reconciliation_records(broker, logs)).collect());
+            self.emit(inventory.iter().flat_map(|logs| self.reconciliation_records(broker, logs, now)).collect());
         let offset_next = offset_next + encoded.len() as i64;
         let existing = self.image.brokers.get(&broker);
         let same = existing.filter(|b| b.incarnation == request.incarnation_id);

@@ -6,6 +6,7 @@
 
 use protocol::error::ErrorCode;
 use protocol::messages::{MetadataRecord, ProducerIdsRecord};
+use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
 
 use super::unclean_recovery::PartitionKey;
@@ -19,6 +20,8 @@ const ENTRY_BYTES: usize = 32;
 /// Other brokers may have later values than those that are known, so the counters continue far behind them.
 pub const PARTITION_EPOCH_JUMP: i32 = 1_000;
 pub const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
+/// A jump also passes the time in microseconds. So it passes the ids of a lost history that has jumped from the same value.
+const PRODUCER_IDS_PER_MS: i64 = 1_000;
 /// A client can write any producer id. One that lies further ahead than this was never handed out.
 const PRODUCER_ID_LEAD_MAX: i64 = 1_000 * PRODUCER_ID_JUMP;
 
@@ -101,8 +104,8 @@ impl Controller {
         if self.image.is_restoring() { Err(ApiError::new(ErrorCode::PolicyViolation, why)) } else { Ok(()) }
     }
 
-    /// Returns no records unless a log has values that this metadata has not handed out yet.
-    pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory) -> Vec<Record> {
+    /// Producer ids jump in any case, because the brokers that have later ones may not have started yet.
+    pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory, now: Now) -> Vec<Record> {
         let directory = if self.image.metadata_version().has_directories() { DIRECTORY_UNASSIGNED } else { Uuid::ZERO };
         let reconcile = |log: &LogSummary| {
             let (topic, number) = log.partition;
@@ -115,12 +118,12 @@ impl Controller {
         let mut records: Vec<Record> = inventory.0.iter().filter_map(reconcile).collect();
         let (partitions, next) = (records.len(), self.image.producer_ids_next);
         let ids = inventory.0.iter().map(|log| log.producer_id);
-        let producer_id = ids.filter(|id| (next..next.saturating_add(PRODUCER_ID_LEAD_MAX)).contains(id)).max();
-        records.extend(producer_id.map(|id| {
-            let next_producer_id = id.saturating_add(PRODUCER_ID_JUMP);
-            MetadataRecord::ProducerIds(ProducerIdsRecord { broker_id: broker, next_producer_id, ..Default::default() })
-        }));
-        if !records.is_empty() {
+        let floor = next.max(now.wall_ms.saturating_mul(PRODUCER_IDS_PER_MS));
+        let producer_id = ids.filter(|id| (next..floor.saturating_add(PRODUCER_ID_LEAD_MAX)).contains(id)).max();
+        let next_producer_id = floor.max(producer_id.unwrap_or(0)).saturating_add(PRODUCER_ID_JUMP);
+        let jump = ProducerIdsRecord { broker_id: broker, next_producer_id, ..Default::default() };
+        records.push(MetadataRecord::ProducerIds(jump));
+        if partitions > 0 || producer_id.is_some() {
             tracing::error!(
                 broker,
                 partitions,

@@ -26,7 +26,7 @@ use crate::leader_start::REQUESTED_START_FILE;
 use crate::log::StorageError;
 use crate::rebuild::REPLAY_FILE;
 use crate::segment::{Segment, base_of};
-use crate::{Log, LogConfig};
+use crate::{Log, LogConfig, stray_logs};
 
 pub(crate) const PARTITION_METADATA: &str = "partition.metadata";
 const PARTITION_METADATA_BYTES_MAX: usize = 4096;
@@ -127,7 +127,9 @@ impl Log {
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
         self.drop_contradicted_epochs(&stored_epochs)?;
-        self.recover_log_start(options, deleted_end)?;
+        let was_stray = files.iter().any(|file| file.name == stray_logs::START_FILE);
+        let log_start_offset = options.log_start_offset.max(if was_stray { self.load_stray_start() } else { -1 });
+        self.recover_log_start(&OpenOptions { log_start_offset, ..*options }, deleted_end)?;
         self.remove_orphan_txn_indexes(&files)?;
         self.ends_before_recovery_point = self.next_offset < options.recovery_point;
         if is_clean && self.ends_before_recovery_point {
