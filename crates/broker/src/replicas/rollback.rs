@@ -116,7 +116,7 @@ impl Replicas {
             return;
         }
         tracing::warn!(
-            "this broker's copy of the metadata is missing, or is not the one that its logs last ran with, so it cannot tell whether the controllers have lost any"
+            "this broker's copy of the metadata is missing or older than its logs, or has another history, so the broker cannot tell whether the controllers have lost any"
         );
         self.rollback.has_lost_metadata = true;
         for (path, text) in paths.iter().zip(&texts).filter(|_| !is_marked) {
