@@ -90,6 +90,8 @@ enum Query {
         offsets: Range<i64>,
         /// The end offset of each detached segment, by its base offset.
         ends: BTreeMap<i64, i64>,
+        /// See [`Log::declare_unrepairable`].
+        unrepairable: Vec<Range<i64>>,
     },
     Age(Arc<AgeCheck>),
 }
@@ -183,9 +185,11 @@ impl ColdRead {
                 }
                 Ok(ReadAnswer::Nothing)
             }
-            Query::Timestamp { timestamp, offsets, ends } => {
+            Query::Timestamp { timestamp, offsets, ends, unrepairable } => {
                 let search = match timestamp {
-                    Some(timestamp) => times::find_timestamp(&mut self.segments, ends, *timestamp, offsets.clone())?,
+                    Some(timestamp) => {
+                        times::find_timestamp(&mut self.segments, ends, *timestamp, offsets.clone(), unrepairable)?
+                    }
                     None => times::find_latest(&mut self.segments, ends)?,
                 };
                 match search {
@@ -272,7 +276,8 @@ impl Log {
         });
         let bases = written().filter(may_have).map(|segment| segment.base_offset);
         let ends = bases.map(|base| (base, self.segment_end(base).min(self.next_offset))).collect();
-        self.cold(Query::Timestamp { timestamp, offsets: self.log_start..self.written_end(), ends }, segments)
+        let (offsets, unrepairable) = (self.log_start..self.written_end(), self.unrepairable_offsets());
+        self.cold(Query::Timestamp { timestamp, offsets, ends, unrepairable }, segments)
     }
 
     pub(crate) fn cold_age(&self, base: i64, check: Arc<AgeCheck>) -> ColdRead {
@@ -314,7 +319,9 @@ impl Log {
         }
         match read.answer {
             Ok(ReadAnswer::Nothing) if read.damage.is_some() || read.lacks_marker => Err(OutOfRange::Damaged),
-            Ok(ReadAnswer::Offset(found)) if self.may_lie_in_hole(&read.query, found) => Err(OutOfRange::Damaged),
+            Ok(ReadAnswer::Offset(found)) if self.may_change_with_repair(&read.query, found) => {
+                Err(OutOfRange::Damaged)
+            }
             Ok(ReadAnswer::Records(mut records)) => {
                 records.plan = self.withhold_damage(records.segment, records.offset, records.plan)?;
                 records.plan.loaded.iter_mut().for_each(|bytes| bytes.truncate(records.plan.len as usize));
@@ -324,12 +331,15 @@ impl Log {
         }
     }
 
-    /// Whether a search by timestamp has ended directly behind missing records, one of which may be the wanted one.
-    fn may_lie_in_hole(&self, query: &Query, found: Option<TimestampOffset>) -> bool {
-        let Query::Timestamp { timestamp: Some(wanted), offsets, .. } = query else { return false };
-        let (offset, timestamp) = found.map_or((offsets.end, i64::MAX), |found| (found.offset, found.timestamp));
-        let is_before = |hole: &Hole| hole.kind != HoleKind::Suspect && hole.offsets.end == offset;
-        timestamp > *wanted && self.holes().iter().any(is_before)
+    /// Whether a repair may still bring back the record that a search by timestamp should have found. The time indexes may have
+    /// been built without the damaged batches.
+    fn may_change_with_repair(&self, query: &Query, found: Option<TimestampOffset>) -> bool {
+        let Query::Timestamp { timestamp, offsets, unrepairable, .. } = query else { return false };
+        let passed = offsets.start..timestamp.and(found).map_or(offsets.end, |found| found.offset);
+        let is_open = |hole: &&Hole| !matches!(hole.kind, HoleKind::Suspect | HoleKind::Lost);
+        let mut ranges = self.withheld_ranges().filter(|range| !times::is_among(unrepairable, range.from.offset));
+        self.holes().iter().filter(is_open).any(|hole| hole.overlaps(&passed))
+            || ranges.any(|range| range.from.offset < passed.end && passed.start < range.to.offset)
     }
 
     /// Runs [`Log::cold_search`] on the calling thread.

@@ -21,8 +21,8 @@ pub enum TimeSearch {
     },
 }
 
-/// The first record at or after a timestamp. The search passes over damaged bytes, and fails only if the wanted time lies
-/// between those of the intact records around them. `ends` has each segment's end offset.
+/// The first record at or after a timestamp. Timestamps need not rise, so any damaged bytes on the way may have held it.
+/// The search passes over them only if they are deleted or `unrepairable`. `ends` has each segment's end offset.
 // DIFFERS: A lookup by timestamp in Kafka searches only the first segment that is recent
 // enough. A segment of records without timestamps, such as old clients wrote, counts as recent
 // as its file, and Kafka then finds nothing. Here the search continues with the later segments.
@@ -31,47 +31,37 @@ pub fn find_timestamp(
     ends: &BTreeMap<i64, i64>,
     timestamp: i64,
     Range { start: log_start, end: written_end }: Range<i64>,
+    unrepairable: &[Range<i64>],
 ) -> io::Result<TimeSearch> {
     for segment in segments.values_mut() {
         if segment.largest_timestamp().is_none_or(|max| max.timestamp < timestamp) {
             continue;
         }
         let (mut here, mut scanner) = (segment.boundary_before_timestamp(timestamp)?, segment.scanner()?);
-        // This is set while no intact record has followed the damage.
-        let mut damage = None;
         while here.at < u64::from(segment.size) && here.offset < written_end {
             here = match scanner.step(here, ends[&segment.base_offset].min(segment.offset_limit()))? {
-                Step::Damaged(_, to) => {
-                    let found = TimeSearch::Damaged { segment: segment.base_offset, offset: here.offset };
-                    damage = (to.offset > log_start).then_some(found);
-                    to
+                Step::Damaged(_, to) if to.offset <= log_start || is_among(unrepairable, here.offset) => to,
+                Step::Damaged(..) => {
+                    return Ok(TimeSearch::Damaged { segment: segment.base_offset, offset: here.offset });
                 }
                 // A batch that compaction has emptied keeps the timestamp of its former records.
                 Step::Intact(header) if header.max_timestamp >= timestamp => {
-                    let at = here.at as u32;
-                    if let Some(damage) = damage.take()
-                        && let Some(first) = record_in(segment, at, &header, |_| true)?
-                        && first.timestamp > timestamp
-                    {
-                        return Ok(damage);
-                    }
                     let is_match = |record: (i64, i64)| record.0 >= timestamp && record.1 >= log_start;
-                    if let Some(found) = record_in(segment, at, &header, is_match)? {
+                    if let Some(found) = record_in(segment, here.at as u32, &header, is_match)? {
                         return Ok(TimeSearch::Complete(Some(found)));
                     }
                     here.after(&header)
                 }
-                Step::Intact(header) => {
-                    damage = None;
-                    here.after(&header)
-                }
+                Step::Intact(header) => here.after(&header),
             };
-        }
-        if let Some(damage) = damage {
-            return Ok(damage);
         }
     }
     Ok(TimeSearch::Complete(None))
+}
+
+/// Whether one of the ranges has the offset.
+pub fn is_among(ranges: &[Range<i64>], offset: i64) -> bool {
+    ranges.iter().any(|range| range.contains(&offset))
 }
 
 /// The first record with the largest timestamp (ListOffsets −3). It may be below the log start offset as long as its

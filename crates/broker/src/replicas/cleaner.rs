@@ -95,6 +95,15 @@ impl Cleaner {
     }
 }
 
+/// Whether a replica outside the ISR runs or is being added. It may have copied values whose tombstones it has not reached yet.
+// DIFFERS: Kafka drops tombstones and transaction markers after `delete.retention.ms` in any case, so a replica whose copy takes
+// longer keeps deleted keys and aborted records. Here they stay until that replica is in sync.
+fn has_lagging_replica(key: PartitionKey, world: &World<'_>) -> bool {
+    let Some(state) = world.image.partition(key.0, key.1) else { return false };
+    let is_running = |id| world.image.brokers.get(id).is_some_and(|broker| !broker.fenced);
+    state.replicas.iter().any(|id| !state.isr.contains(id) && (state.adding.contains(id) || is_running(id)))
+}
+
 impl Replicas {
     /// Starts passes while a log needs one and a cleaner thread is free.
     pub(super) fn poll_cleaner(&mut self, world: &World<'_>) {
@@ -103,7 +112,7 @@ impl Replicas {
         }
         while self.cleaner.running.len() < self.cleaner.threads {
             match self.dirtiest_log(world) {
-                Ok(Some((key, what))) => self.begin_cleaning(key, &what, world),
+                Ok(Some((key, what))) => self.begin_cleaning(key, what, world),
                 Ok(None) => {
                     self.cleaner.due_ms = world.now.mono_ms + self.cleaner.backoff_ms;
                     return self.apply_retention_to_compacted(world);
@@ -144,8 +153,9 @@ impl Replicas {
         Ok(dirtiest)
     }
 
-    fn begin_cleaning(&mut self, key: PartitionKey, what: &Cleanable, world: &World<'_>) {
+    fn begin_cleaning(&mut self, key: PartitionKey, mut what: Cleanable, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
+        what.keeps_tombstones = has_lagging_replica(key, world);
         let threads = self.cleaner.threads.max(1);
         let limits = CleanLimits {
             map_bytes: world.config.log_cleaner_dedupe_buffer_size / threads as i64,
@@ -153,7 +163,7 @@ impl Replicas {
             io_bytes: world.config.log_cleaner_io_buffer_size.max(0) as usize / threads / 2,
         };
         tracing::debug!(topic = %replica.partition.topic, partition = key.1, dirty_bytes = what.dirty_bytes, clean_bytes = what.clean_bytes, "compaction begins");
-        let work = replica.partition.log_mut().begin_cleaning(what, limits, world.now);
+        let work = replica.partition.log_mut().begin_cleaning(&what, limits, world.now);
         let id = CleanId(self.cleaner.next);
         self.cleaner.next += 1;
         self.cleaner.running.insert(id, ActivePass { key, begun_ms: world.now.mono_ms });

@@ -47,3 +47,36 @@ fn a_copy_slows_down_for_delayed_producers_and_still_ends() {
     assert!((40_000..300_000).contains(&copies.bytes), "{copies:?}");
     cluster.run_until("the copy ends", |cluster| !cluster.partition(topic, 0).is_reassigning());
 }
+
+#[test]
+fn tombstones_stay_until_a_running_replica_has_caught_up() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let compaction = [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
+    let more = [("delete.retention.ms", "100"), ("follower.replication.throttled.replicas", "*")];
+    let topic = cluster.create_topic_with(1, "t", 1, 3, &[&compaction[..], &more].concat());
+    cluster.run(100);
+    let leader = cluster.leader(topic);
+    let late = leader % 3 + 1;
+    cluster.kill(late);
+    cluster.run_until("the ISR shrinks", |cluster| !cluster.partition(topic, 0).isr.contains(&late));
+    let rate = "follower.replication.throttled.rate";
+    assert_eq!(cluster.alter_broker(leader, "", rate, Some("1")).0, ErrorCode::None);
+    for key in ["gone", "a", "b"] {
+        assert_eq!(cluster.produce_with(leader, topic, Some(key), &"x".repeat(900_000)).0, ErrorCode::None);
+    }
+    cluster.start(late);
+    cluster.run_until_ready();
+    assert_eq!(cluster.produce_any(leader, (topic, 0), (Some("gone"), None), -1).0, ErrorCode::None);
+    let has_key_after_passes = |cluster: &mut Cluster, id: i32| {
+        for _ in 0..4 {
+            cluster.run(1_000);
+            assert_eq!(cluster.produce_with(leader, topic, Some("c"), "v").0, ErrorCode::None);
+        }
+        let files = cluster.members[&id].disk.files_with(Path::new("/data/t-0"), ".log");
+        files.iter().any(|file| file.windows(4).any(|bytes| bytes == b"gone"))
+    };
+    assert!(has_key_after_passes(&mut cluster, leader));
+    assert_eq!(cluster.alter_broker(leader, "", rate, None).0, ErrorCode::None);
+    assert!(!has_key_after_passes(&mut cluster, late) && !has_key_after_passes(&mut cluster, leader));
+}

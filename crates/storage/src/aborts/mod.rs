@@ -78,7 +78,7 @@ impl Log {
         Ok(txn_index::collect(&*self.disk, segments, &self.unwritten_aborts, from..upto))
     }
 
-    /// Declares that no replica can supply these offsets. Readers then stop waiting for the markers that they may have held.
+    /// Declares that no replica can supply these offsets. Readers then stop waiting for the markers and timestamps that they may have held.
     /// The declaration ends when a segment is repaired or rewritten.
     pub fn declare_unrepairable(&mut self, offsets: Range<i64>) {
         let generation = self.generation().clone();
@@ -87,6 +87,11 @@ impl Log {
         if known.len() < UNREPAIRABLE_MAX {
             known.push((generation, offsets));
         }
+    }
+
+    pub(crate) fn unrepairable_offsets(&self) -> Vec<Range<i64>> {
+        let declared = self.cold_aborts.unrepairable.iter().filter(|(of, _)| Arc::ptr_eq(of, self.generation()));
+        declared.map(|(_, range)| range.clone()).collect()
     }
 
     /// Prepares the part of a cold read that finds the aborted transactions, from the segment with this base offset on.
@@ -102,7 +107,6 @@ impl Log {
             let end = Boundary { at: u64::from(written.unwrap_or(segment.size)), offset };
             sources.push(Source { base, file: segment.shared_file().clone(), end });
         }
-        let unrepairable = self.cold_aborts.unrepairable.iter().filter(|(of, _)| Arc::ptr_eq(of, generation));
         AbortSearch {
             markers: MarkerSearch {
                 sources,
@@ -113,7 +117,7 @@ impl Log {
             },
             unwritten: self.unwritten_aborts.clone(),
             stale: self.stale_offsets().map(|offsets| StaleProducers::new(offsets, &self.producers)),
-            unrepairable: unrepairable.map(|(_, range)| range.clone()).collect(),
+            unrepairable: self.unrepairable_offsets(),
             ..AbortSearch::default()
         }
     }

@@ -32,6 +32,8 @@ pub(super) struct PassParams {
     pub upper_bound: i64,
     pub now_ms: i64,
     pub delete_retention_ms: i64,
+    /// See [`super::Cleanable::keeps_tombstones`].
+    pub keeps_tombstones: bool,
 }
 
 /// The result of filtering one batch.
@@ -63,8 +65,7 @@ impl PassParams {
         let (discards, is_orphan_marker) = if header.is_control() {
             let marker = transactions.on_marker(header, control_type(records.clone())?);
             result.aborted = marker.aborted;
-            let is_expired = header.delete_horizon_ms().is_some_and(|horizon| horizon <= self.now_ms);
-            (marker.is_orphan && is_expired, marker.is_orphan)
+            (marker.is_orphan && self.is_past_horizon(header), marker.is_orphan)
         } else {
             (transactions.on_data(header), false)
         };
@@ -113,8 +114,11 @@ impl PassParams {
         let is_latest = map.get(key).is_none_or(|latest| record.offset >= latest);
         // A tombstone stays for `delete.retention.ms` after the first pass over it, so that every
         // consumer sees it.
-        let is_unexpired = || header.delete_horizon_ms().is_none_or(|horizon| self.now_ms < horizon);
-        is_latest && (record.value.is_some() || is_unexpired())
+        is_latest && (record.value.is_some() || !self.is_past_horizon(header))
+    }
+
+    fn is_past_horizon(&self, header: &BatchHeader) -> bool {
+        !self.keeps_tombstones && header.delete_horizon_ms().is_some_and(|horizon| horizon <= self.now_ms)
     }
 
     fn is_last_of_producer(&self, header: &BatchHeader) -> bool {

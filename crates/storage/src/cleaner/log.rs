@@ -27,6 +27,8 @@ pub struct Cleanable {
     /// A record has waited for `max.compaction.lag.ms`, or the ratio exceeds
     /// `min.cleanable.dirty.ratio`.
     pub is_due: bool,
+    /// The caller sets this to keep tombstones and markers beyond their delete horizon.
+    pub keeps_tombstones: bool,
 }
 
 impl Log {
@@ -71,7 +73,15 @@ impl Log {
         let ratio = dirty_bytes as f64 / (clean_bytes + dirty_bytes) as f64;
         let has_waited = dirty_bytes > 0 && self.has_waited_too_long(first_dirty, active, now)?;
         let is_due = dirty_bytes > 0 && (has_waited || ratio > self.config.min_cleanable_ratio);
-        Ok(Some(Cleanable { first_dirty, first_uncleanable, clean_bytes, dirty_bytes, ratio, is_due }))
+        Ok(Some(Cleanable {
+            first_dirty,
+            first_uncleanable,
+            clean_bytes,
+            dirty_bytes,
+            ratio,
+            is_due,
+            keeps_tombstones: false,
+        }))
     }
 
     /// The segment that contains `from`, and the later ones that begin below `to`.
@@ -137,6 +147,7 @@ impl Log {
                 upper_bound: range.first_uncleanable,
                 now_ms: now.wall_ms,
                 delete_retention_ms: self.config.delete_retention_ms,
+                keeps_tombstones: range.keeps_tombstones,
             },
             log_start: self.log_start,
             first_dirty: range.first_dirty,

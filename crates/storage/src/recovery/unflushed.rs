@@ -33,7 +33,7 @@ impl Log {
             _ => flushed.unwrap_or(self.first_segment_base()),
         };
         let mut last = self.verify_from(from, options)?;
-        if self.restore_last_offset(&last, options.recovery_point)? {
+        if options.evidence == Evidence::CleanShutdown && self.restore_last_offset(&last, options.recovery_point)? {
             let active = self.active().base_offset;
             last = self.verify_from(active, options)?;
         }
@@ -67,7 +67,8 @@ impl Log {
         Ok((from, last.next_offset))
     }
 
-    /// Corrects the last batch's offset if one bit has raised it, and both the batch before it and the recovery point give the true one.
+    /// Corrects the last batch's offset if one bit has raised it, and both the batch before it and the end of the closed log give the
+    /// true one. After a crash, an outdated recovery point could fit a compaction gap by chance.
     // DIFFERS: Kafka keeps the raised offset and continues the log behind it.
     fn restore_last_offset(&mut self, walk: &Walk, recovery_point: i64) -> io::Result<bool> {
         let (Some(gap), Some(last)) = (&walk.last_gap, walk.last) else { return Ok(false) };

@@ -163,17 +163,23 @@ fn a_flipped_bit_in_a_header_hides_no_later_batch() {
 }
 
 #[test]
-fn a_timestamp_is_found_behind_damage_and_fails_within_it() {
+fn a_lookup_by_time_passes_only_damage_that_is_deleted_or_unrepairable() {
     for (name, batches) in formats().into_iter().filter(|(name, _)| !name.starts_with("format 0")) {
         let ((disk, mut log), size) = (open(&batches, false), batches[0].len());
         let per_batch = OFFSETS / batches.len() as i64;
         let (inside, behind) = (2 * per_batch, 3 * per_batch);
         zero(&disk, 2 * size..3 * size);
         let search = |log: &mut Log, offset| log.search_now(Some(time_of(offset))).map(|found| found.map(|f| f.offset));
-        for offset in (0..inside).chain(behind..OFFSETS) {
+        for offset in 0..inside {
             assert_eq!(search(&mut log, offset).expect("intact"), Some(offset), "{name}");
         }
         assert!(matches!(search(&mut log, inside), Err(OutOfRange::Damaged)), "{name}");
+        assert!(matches!(search(&mut log, behind), Err(OutOfRange::Damaged)), "{name}");
+        log.declare_unrepairable(inside..behind);
+        for offset in inside..OFFSETS {
+            assert_eq!(search(&mut log, offset).expect("given up"), Some(offset.max(behind)), "{name}");
+        }
+        log.invalidate_checks();
         log.set_log_start(behind, NOW).expect("memory");
         assert_eq!(search(&mut log, 0).expect("the damage is deleted"), Some(behind), "{name}");
     }

@@ -248,15 +248,16 @@ fn the_cleaner_keeps_a_placeholder() {
 }
 
 #[test]
-fn a_lookup_by_time_fails_only_if_its_record_may_lie_in_a_hole() {
+fn a_lookup_by_time_does_not_pass_a_hole() {
     let mut replica = Replica::new(false);
     (0..40).for_each(|key| replica.append(&batch_of(BatchSpec::default(), &[(key, Some(0))], at(i64::from(key)))));
     let (file, bases) = (replica.sealed_files().swap_remove(1), Vec::from_iter(replica.log.segments.keys().copied()));
     replica.restart(|disk| remove_segment(disk, &file));
-    for offset in (0..40).filter(|offset| *offset != bases[2]) {
-        let found = replica.log.search_now(Some(at(offset).wall_ms)).ok().flatten().map(|found| found.offset);
-        assert_eq!(found, Some(offset).filter(|offset| !(bases[1]..bases[2]).contains(offset)));
+    for offset in 0..=40 {
+        let found = replica.log.search_now(Some(at(offset).wall_ms)).ok().map(|found| found.map(|found| found.offset));
+        assert_eq!(found, (offset < bases[1]).then_some(Some(offset)));
     }
+    assert!(replica.log.search_now(None).is_err());
 }
 
 #[test]
