@@ -64,6 +64,8 @@ pub trait Shard {
         value: Option<&[u8]>,
         now: Now,
     ) -> Result<(), ReplayError>;
+    /// Reports that the replay leaves out records here, because no replica has them intact.
+    fn on_records_lost(&mut self) {}
     /// Reports that a replayed record lies above the high watermark.
     fn on_uncommitted(&mut self, _key: &[u8], _value: Option<&[u8]>) {}
     /// Called before [`Shard::on_loaded`]. Returns the tickets of writes that stand for those records, and are committed with them.

@@ -63,17 +63,16 @@ impl Quorum {
     // DIFFERS: a Kafka voter with a new disk votes at once, and can elect a voter that lacks committed records. Here it votes
     // only in a cluster that has no records yet, until it has caught up with a leader.
     pub(crate) fn may_vote(&self) -> bool {
+        let is_blank = self.log.end().offset == 0;
+        // A log that is incomplete may lack the addition of further voters.
+        let knows_voters = |gap| self.history.voters_offset().is_none() || (gap == Gap::Empty && is_blank);
         match self.memory.gap {
             None => true,
             Some(Gap::Superseded) => false,
-            // Of two voters, each has all committed records. A shortened log may lack the addition of a third.
-            Some(gap)
-                if self.history.voters().len() == 2
-                    && (gap == Gap::Empty || self.history.voters_offset().is_none()) =>
-            {
-                true
-            }
-            Some(Gap::Empty) => self.is_only_voter() || (self.log.end().offset == 0 && !self.guards.has_seen_history),
+            // Of two voters, each has all committed records.
+            Some(gap) if self.history.voters().len() == 2 && knows_voters(gap) => true,
+            Some(Gap::Empty) if self.is_only_voter() && knows_voters(Gap::Empty) => true,
+            Some(Gap::Empty) => is_blank && !self.guards.has_seen_history,
             Some(Gap::Damage) => false,
         }
     }

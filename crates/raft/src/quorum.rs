@@ -299,8 +299,7 @@ impl Quorum {
 
     /// The append time of the batch with this offset, if the log has that batch intact.
     pub fn append_time_at(&mut self, offset: i64) -> Option<i64> {
-        let end = Some(self.log.end().offset).filter(|_| offset >= self.log.start_offset())?;
-        let bytes = self.log.read(offset, end, 1).ok()?;
+        let bytes = self.log.read(offset, self.log.end().offset, 1).ok()?;
         protocol::records::BatchHeader::parse(&bytes).ok().map(|header| header.max_timestamp)
     }
 

@@ -42,12 +42,10 @@ pub(crate) fn prepare(
         has_other_records |= has_last && batch.header.partition_leader_epoch != memory.stored_epoch;
         Ok(())
     })?;
-    let is_alone = || -> io::Result<bool> {
+    let voters = || -> io::Result<VoterSet> {
         let mut history = VoterHistory::new(VoterSet::from_config(&cfg.listener_name, &cfg.static_voters));
         controls.iter().try_for_each(|(batch, at)| control::replay(batch, *at, &mut history))?;
-        let has_no_peer =
-            cfg.bootstrap_servers.iter().all(|server| Some(server) == cfg.listeners.get(&cfg.listener_name));
-        Ok(if history.voters().is_empty() { has_no_peer } else { history.voters().is_only_voter(&cfg.key()) })
+        Ok(history.voters().clone())
     };
     let is_empty = survey.end.offset == 0 && !disk.exists(&dir.join(state_file::FILE_NAME));
     let (end, committed) = (survey.end.offset, memory.committed);
@@ -58,7 +56,10 @@ pub(crate) fn prepare(
         memory.open_gap(Gap::Damage)?;
     } else if let Some(problem) = loss {
         // A dynamic quorum may have grown in the records that are lost.
-        if is_alone()? && cfg.bootstrap_servers.len() < 2 {
+        let (voters, own) = (voters()?, cfg.listeners.get(&cfg.listener_name));
+        let has_no_peer = cfg.bootstrap_servers.iter().all(|server| Some(server) == own);
+        let is_alone = if voters.is_empty() { has_no_peer } else { voters.is_only_voter(&cfg.key()) };
+        if is_alone && cfg.bootstrap_servers.len() < 2 {
             let remedy = "No other voter has these records. Restore the file, or run `zwirn metadata recover` with a broker's copy; see docs/disasters.md";
             return Err(io::Error::new(io::ErrorKind::InvalidData, format!("{problem}. {remedy}")));
         }
@@ -67,7 +68,7 @@ pub(crate) fn prepare(
             "the metadata log has lost committed records; this node fetches them again and does not vote until then"
         );
         memory.open_gap(Gap::Damage)?;
-    } else if is_empty && cfg.can_be_voter && memory.gap.is_none() && !is_alone()? {
+    } else if is_empty && cfg.can_be_voter && memory.gap.is_none() && !voters()?.is_only_voter(&cfg.key()) {
         memory.open_gap(Gap::Empty)?;
     }
     if committed > end || has_other_records {

@@ -84,12 +84,12 @@ impl Coordinators {
 
     /// Drops the blocks from before a jump of the controller's counter, because lost metadata may have handed them out too.
     pub fn drop_outdated_producer_ids(&mut self, controller_next: i64) {
-        let ids = &mut self.producer_ids;
-        let is_outdated = |end: i64| controller_next.saturating_sub(end) >= PRODUCER_ID_JUMP;
-        ids.spare.take_if(|(_, end)| is_outdated(*end));
-        if is_outdated(ids.end) {
+        let (ids, floor) = (&mut self.producer_ids, controller_next.saturating_sub(PRODUCER_ID_JUMP));
+        ids.spare.take_if(|(first, _)| *first < floor);
+        if ids.next < floor {
             ids.next = ids.end;
         }
+        self.transactions.runtime.for_each_loaded(|shard| shard.drop_id_below(floor));
     }
 
     fn grant_producer_id(&mut self, reply: ReplyTo, producer_id: i64) {

@@ -12,7 +12,7 @@ use protocol::records::{
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
-use storage::{AppendOrigin, Guard, ReadAnswer, RecordQuery, Verification};
+use storage::{AbortedTxn, AppendOrigin, Guard, ReadAnswer, RecordQuery, Verification};
 
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{ReadResults, Reader, Replicas};
@@ -64,11 +64,12 @@ struct ShardSlot<S> {
     /// A worker reads the records at `loading`.
     is_reading: bool,
     /// The records at `loading`, once they are read.
-    loaded: Option<Vec<u8>>,
+    loaded: Option<(Vec<u8>, Vec<AbortedTxn>)>,
     /// The last read has met a damaged batch.
     is_at_damage: bool,
-    /// The load has left out a batch that no replica had intact.
-    has_skipped: bool,
+    /// This is set if the load leaves out batches that no replica has intact. Markers may be among them, so the log's own view
+    /// decides the transactions below this offset, as it does for `read_committed` consumers.
+    decided_end: Option<i64>,
     /// The uncommitted batches, each with the high watermark that commits it.
     writes: VecDeque<(i64, Appended)>,
     /// The shard's next deadline, as stored in `due`.
@@ -92,6 +93,8 @@ pub(crate) struct Runtime<S: Shard, W> {
     token_next: u64,
     /// Partitions whose role may have changed.
     changed: BTreeSet<i32>,
+    /// The partitions among them whose load has met lost batches, and begins again with a [`ShardSlot::decided_end`].
+    reloading: BTreeSet<i32>,
     /// Shards that may have work, because they were called or their partition advanced.
     touched: BTreeSet<i32>,
     due: BTreeSet<(i64, i32)>,
@@ -115,6 +118,7 @@ impl<S: Shard, W> Runtime<S, W> {
             waiting: BTreeMap::new(),
             token_next: 0,
             changed: BTreeSet::new(),
+            reloading: BTreeSet::new(),
             touched: BTreeSet::new(),
             due: BTreeSet::new(),
             completions: Vec::new(),
@@ -284,7 +288,7 @@ impl<S: Shard, W> Runtime<S, W> {
         slot.is_reading = false;
         match results.remove(&key) {
             Some(Ok(ReadAnswer::Records(records))) if Some(records.offset) == slot.loading => {
-                slot.loaded = records.plan.loaded
+                slot.loaded = records.plan.loaded.map(|bytes| (bytes, records.aborted))
             }
             Some(Err(ErrorCode::CorruptMessage)) => slot.is_at_damage = true,
             // The partition is touched once it is repaired.
@@ -296,7 +300,7 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// A shard loads again if it may have been built without the records that a repair has restored.
     pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
-        if self.shards.get(&key.1).is_some_and(|slot| slot.key == key && (is_rebuilt || slot.has_skipped)) {
+        if self.shards.get(&key.1).is_some_and(|slot| slot.key == key && (is_rebuilt || slot.decided_end.is_some())) {
             tracing::info!(topic = S::TOPIC, partition = key.1, "the coordinator loads its repaired log again");
             self.drop_shard(key.1, ErrorCode::NotCoordinator);
             self.changed.insert(key.1);
@@ -316,6 +320,7 @@ impl<S: Shard, W> Runtime<S, W> {
         for partition in std::mem::take(&mut self.changed) {
             let key = self.topic.map(|topic| (topic, partition));
             let led = key.and_then(|key| replicas.get(key)).filter(|p| p.is_leader());
+            let decided_end = led.map(|p| p.last_stable_offset()).filter(|_| self.reloading.remove(&partition));
             let led = led.map(|p| (p.key, p.leader_epoch(), p.log().log_start_offset()));
             let known = self.shards.get(&partition).map(|s| (s.key, s.leader_epoch));
             if known == led.map(|(key, epoch, _)| (key, epoch)) {
@@ -334,7 +339,7 @@ impl<S: Shard, W> Runtime<S, W> {
                     is_reading: false,
                     loaded: None,
                     is_at_damage: false,
-                    has_skipped: false,
+                    decided_end,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
                 };
@@ -435,11 +440,7 @@ impl<S: Shard, W> Runtime<S, W> {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
         // The partition is touched when its repair has ended or has asked all replicas in vain.
         if std::mem::take(&mut slot.is_at_damage) {
-            if !replicas.may_regain_records(slot.key) {
-                (slot.loading, slot.has_skipped) = (Some(from + 1), true);
-                self.touched.insert(partition);
-            }
-            return slot.loading != Some(from);
+            return !replicas.may_regain_records(slot.key) && self.skip_lost_batch(partition, from);
         }
         let Some(replica) = replicas.get_mut(slot.key).filter(|p| p.log().damage().is_none()) else { return false };
         let end = match self.planted.load_to_high_watermark {
@@ -464,12 +465,13 @@ impl<S: Shard, W> Runtime<S, W> {
         if slot.is_reading || from >= replica.log().written_end() {
             return false;
         }
-        let Some(bytes) = slot.loaded.take() else {
+        let decided_end = slot.decided_end.filter(|decided_end| from < *decided_end);
+        let Some((bytes, aborted)) = slot.loaded.take() else {
             let query = RecordQuery {
                 offset: from,
-                upto: end,
+                upto: decided_end.unwrap_or(end),
                 bytes_max: LOAD_BYTES_PER_TURN,
-                with_aborted: false,
+                with_aborted: decided_end.is_some(),
                 with_bytes: true,
             };
             let Some(read) = replica.log().cold_read(query) else {
@@ -483,9 +485,24 @@ impl<S: Shard, W> Runtime<S, W> {
             return true;
         };
         self.touched.insert(partition);
-        let next = replay(&mut slot.shard, partition, (from, replica.high_watermark()), &bytes, now);
+        let aborted = decided_end.map(|_| &aborted[..]);
+        let next = replay(&mut slot.shard, partition, (from, replica.high_watermark()), (&bytes, aborted), now);
         // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
         slot.loading = Some(if next == from { end } else { next });
+        true
+    }
+
+    /// The first such batch restarts the load. Always returns true, because the shard has more work.
+    fn skip_lost_batch(&mut self, partition: i32, offset: i64) -> bool {
+        if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.decided_end.is_some()) {
+            slot.loading = Some(offset + 1);
+            slot.shard.on_records_lost();
+            self.touched.insert(partition);
+        } else {
+            self.drop_shard(partition, ErrorCode::CoordinatorLoadInProgress);
+            self.changed.insert(partition);
+            self.reloading.insert(partition);
+        }
         true
     }
 
@@ -570,8 +587,14 @@ impl<S: Shard, W> Runtime<S, W> {
     }
 }
 
-/// Replays batches into a shard. Returns the offset after the last batch.
-fn replay<S: Shard>(shard: &mut S, partition: i32, (from, high_watermark): (i64, i64), bytes: &[u8], now: Now) -> i64 {
+/// Replays batches into a shard. Returns the offset after the last batch. If `aborted` is given, all other transactions are committed.
+fn replay<S: Shard>(
+    shard: &mut S,
+    partition: i32,
+    (from, high_watermark): (i64, i64),
+    (bytes, aborted): (&[u8], Option<&[AbortedTxn]>),
+    now: Now,
+) -> i64 {
     let mut next = from;
     let mut scratch = Scratch::default();
     for batch in Batches::new(bytes).map_while(Result::ok) {
@@ -585,6 +608,16 @@ fn replay<S: Shard>(shard: &mut S, partition: i32, (from, high_watermark): (i64,
             }
             continue;
         }
+        if storage::placeholder::is_placeholder(&batch.header) {
+            shard.on_records_lost();
+        }
+        let has_batch = |txn: &AbortedTxn| {
+            Some(txn.producer_id) == producer_id
+                && (txn.first_offset..txn.last_offset).contains(&batch.header.base_offset)
+        };
+        if aborted.is_some_and(|aborted| aborted.iter().any(has_batch)) {
+            continue;
+        }
         let Ok(records) = batch.records(&mut scratch) else { continue };
         for record in records.map_while(Result::ok) {
             let Some(record_key) = record.key else { continue };
@@ -594,6 +627,9 @@ fn replay<S: Shard>(shard: &mut S, partition: i32, (from, high_watermark): (i64,
             if let Err(error) = shard.replay(producer_id, record_key, record.value, now) {
                 tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "skipping a record that cannot be read");
             }
+        }
+        if let Some(producer_id) = producer_id.filter(|_| aborted.is_some()) {
+            shard.on_transaction_end(producer_id, true, shard.next_ticket());
         }
     }
     next

@@ -84,10 +84,12 @@ impl MetadataQuorum {
         self.replay.ends_with_batch.then_some(self.replay.timestamp)
     }
 
-    /// Whether this node's copy of the metadata reaches an offset, and has no batch of another append time there.
+    /// Whether this node's copy of the metadata continues the batch that was appended at this offset and time. If a snapshot has
+    /// replaced that batch, the log's first one must not be older.
     pub fn has_history(&mut self, offset: i64, time: Option<i64>) -> bool {
-        offset < self.raft.log_end().offset
-            && time.is_none_or(|time| self.raft.append_time_at(offset).is_none_or(|own| own == time))
+        let start = self.raft.log_start_offset();
+        let fits = |(own, time)| if offset < start { own >= time } else { own == time };
+        offset < self.raft.log_end().offset && self.raft.append_time_at(offset.max(start)).zip(time).is_none_or(fits)
     }
 
     fn replay_into(&mut self, target: &mut Target<'_>) -> Result<(), String> {

@@ -74,7 +74,7 @@ fn results(cluster: &mut Cluster, conn: ConnId, ms: i64) -> Vec<ErrorCode> {
     cluster.answers.remove(&conn).into_iter().flatten().map(code).collect()
 }
 
-fn stop(cluster: &mut Cluster, id: i32) {
+pub(super) fn stop(cluster: &mut Cluster, id: i32) {
     let now = cluster.now;
     cluster.node(id).expect("runs").shutdown(now);
 }

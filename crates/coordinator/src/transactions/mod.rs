@@ -191,6 +191,11 @@ impl TransactionShard {
         self.spare_id = Some(id);
     }
 
+    /// Gives the unused producer id up if it is lower than `floor`.
+    pub fn drop_id_below(&mut self, floor: i64) {
+        self.spare_id.take_if(|id| *id < floor);
+    }
+
     fn respond(&mut self, token: Token, response: TransactionResponse) {
         self.outputs.push(Output::Respond(token, response));
     }
@@ -339,6 +344,19 @@ impl Shard for TransactionShard {
             }
         }
         Ok(())
+    }
+
+    /// Any id may have had a later state. An outdated one would take the end of a transaction for a retry, or miss partitions.
+    /// The ids without a later record therefore count as expired, unless their markers are due.
+    fn on_records_lost(&mut self) {
+        let before = self.entries.len();
+        self.entries.retain(|_, entry| entry.current.state.is_prepared());
+        self.ongoing.clear();
+        if self.entries.len() < before {
+            tracing::warn!(
+                "a record of {TRANSACTIONS_TOPIC} is lost; producers that have been idle since have to initialize again"
+            );
+        }
     }
 
     fn next_ticket(&self) -> Ticket {

@@ -1,6 +1,7 @@
 //! Tests of voter changes in a running cluster.
 
 use protocol::error::ErrorCode;
+use storage::Disk;
 
 use super::cluster::{Cluster, LISTENER, config, directory_id, endpoint};
 use super::scenarios::{format_dynamic, format_dynamic_at};
@@ -50,6 +51,31 @@ fn an_observer_becomes_a_voter_and_its_vote_counts() {
     c.start_all();
     c.settle_leader(10_000);
     c.expect_sound();
+}
+
+#[test]
+fn a_founder_with_a_part_of_the_log_does_not_act_on_its_old_voters() {
+    for (bootstrap, added) in [(&[1][..], 1), (&[1, 2, 3], 1), (&[1, 2, 3], 2)] {
+        let mut c = dynamic(43, 1, 3);
+        let mut parts = Vec::new();
+        for id in [2, 3] {
+            let segment = c.files(1, "log").remove(0);
+            parts.push((segment.clone(), c.nodes[&1].disk.read(&segment).expect("memory")));
+            assert_eq!(c.add_voter(1, id), Some(ErrorCode::None));
+            c.run_for(1_000);
+        }
+        (1..=3).for_each(|id| c.kill(id, false));
+        c.add(config(1, true, &[], bootstrap));
+        c.start(1);
+        c.run_for(100);
+        c.kill(1, false);
+        // The catch-up has ended before the next voter's addition.
+        let (segment, bytes) = &parts[added - 1];
+        c.nodes[&1].disk.put(segment, bytes);
+        c.start(1);
+        c.start(2);
+        assert!(!c.run_until(20_000, |c| c.leader().is_some()), "{bootstrap:?}, {added}");
+    }
 }
 
 #[test]
