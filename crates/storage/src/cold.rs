@@ -11,7 +11,7 @@ use protocol::records::BatchHeader;
 use protocol::time::Now;
 
 use crate::aborts::{AbortSearch, Obstacle};
-use crate::damage::{Hole, HoleKind};
+use crate::damage::HoleKind;
 use crate::disk::{DiskRef, OpenMode};
 use crate::log::{OutOfRange, ReadPlan, TimestampOffset};
 use crate::retention::AgeCheck;
@@ -92,6 +92,8 @@ enum Query {
         ends: BTreeMap<i64, i64>,
         /// See [`Log::declare_unrepairable`].
         unrepairable: Vec<Range<i64>>,
+        /// See [`Log::first_repairable_offset`].
+        repairable: Option<i64>,
     },
     Age(Arc<AgeCheck>),
 }
@@ -106,8 +108,8 @@ pub struct ColdRead {
     with_headers: bool,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
     damage: Option<(i64, i64)>,
-    /// The first batch belongs to a transaction whose marker may be lost.
-    lacks_marker: bool,
+    /// The answer depends on records that a repair may restore: a transaction's marker, or those that a search by timestamp has passed.
+    awaits_repair: bool,
     /// See [`Log::epochs_for_read`].
     epochs: Vec<EpochEntry>,
     answer: io::Result<ReadAnswer>,
@@ -166,7 +168,7 @@ impl ColdRead {
                         aborted = found.list;
                         if let Some((end, obstacle)) = found.limit {
                             plan.len = (end - plan.at) as u32;
-                            self.lacks_marker = obstacle != Obstacle::Distance;
+                            self.awaits_repair = obstacle != Obstacle::Distance;
                             self.damage = obstacle.damage().or(self.damage.filter(|_| plan.len > 0));
                         }
                     }
@@ -185,7 +187,7 @@ impl ColdRead {
                 }
                 Ok(ReadAnswer::Nothing)
             }
-            Query::Timestamp { timestamp, offsets, ends, unrepairable } => {
+            Query::Timestamp { timestamp, offsets, ends, unrepairable, repairable } => {
                 let search = match timestamp {
                     Some(timestamp) => {
                         times::find_timestamp(&mut self.segments, ends, *timestamp, offsets.clone(), unrepairable)?
@@ -193,7 +195,11 @@ impl ColdRead {
                     None => times::find_latest(&mut self.segments, ends)?,
                 };
                 match search {
-                    TimeSearch::Complete(found) => Ok(ReadAnswer::Offset(found)),
+                    TimeSearch::Complete(found) => {
+                        let passed_end = timestamp.and(found).map_or(offsets.end, |found| found.offset);
+                        self.awaits_repair = repairable.is_some_and(|offset| offset < passed_end);
+                        Ok(if self.awaits_repair { ReadAnswer::Nothing } else { ReadAnswer::Offset(found) })
+                    }
                     TimeSearch::Damaged { segment, offset } => {
                         self.damage = Some((segment, offset));
                         Ok(ReadAnswer::Nothing)
@@ -218,7 +224,7 @@ impl Log {
             query,
             with_headers: false,
             damage: None,
-            lacks_marker: false,
+            awaits_repair: false,
             epochs: Vec::new(),
             answer: Ok(ReadAnswer::Nothing),
         }
@@ -277,7 +283,8 @@ impl Log {
         let bases = written().filter(may_have).map(|segment| segment.base_offset);
         let ends = bases.map(|base| (base, self.segment_end(base).min(self.next_offset))).collect();
         let (offsets, unrepairable) = (self.log_start..self.written_end(), self.unrepairable_offsets());
-        self.cold(Query::Timestamp { timestamp, offsets, ends, unrepairable }, segments)
+        let repairable = self.first_repairable_offset(&unrepairable);
+        self.cold(Query::Timestamp { timestamp, offsets, ends, unrepairable, repairable }, segments)
     }
 
     pub(crate) fn cold_age(&self, base: i64, check: Arc<AgeCheck>) -> ColdRead {
@@ -318,10 +325,7 @@ impl Log {
             self.note_damage(base, &format!("is damaged near offset {offset}"));
         }
         match read.answer {
-            Ok(ReadAnswer::Nothing) if read.damage.is_some() || read.lacks_marker => Err(OutOfRange::Damaged),
-            Ok(ReadAnswer::Offset(found)) if self.may_change_with_repair(&read.query, found) => {
-                Err(OutOfRange::Damaged)
-            }
+            Ok(ReadAnswer::Nothing) if read.damage.is_some() || read.awaits_repair => Err(OutOfRange::Damaged),
             Ok(ReadAnswer::Records(mut records)) => {
                 records.plan = self.withhold_damage(records.segment, records.offset, records.plan)?;
                 records.plan.loaded.iter_mut().for_each(|bytes| bytes.truncate(records.plan.len as usize));
@@ -331,15 +335,12 @@ impl Log {
         }
     }
 
-    /// Whether a repair may still bring back the record that a search by timestamp should have found. The time indexes may have
-    /// been built without the damaged batches.
-    fn may_change_with_repair(&self, query: &Query, found: Option<TimestampOffset>) -> bool {
-        let Query::Timestamp { timestamp, offsets, unrepairable, .. } = query else { return false };
-        let passed = offsets.start..timestamp.and(found).map_or(offsets.end, |found| found.offset);
-        let is_open = |hole: &&Hole| !matches!(hole.kind, HoleKind::Suspect | HoleKind::Lost);
-        let mut ranges = self.withheld_ranges().filter(|range| !times::is_among(unrepairable, range.from.offset));
-        self.holes().iter().filter(is_open).any(|hole| hole.overlaps(&passed))
-            || ranges.any(|range| range.from.offset < passed.end && passed.start < range.to.offset)
+    /// The first offset whose record a repair may still restore. The time indexes may have been built without it.
+    fn first_repairable_offset(&self, unrepairable: &[Range<i64>]) -> Option<i64> {
+        let holes = self.holes().iter().filter(|hole| !matches!(hole.kind, HoleKind::Suspect | HoleKind::Lost));
+        let ranges = self.withheld_ranges().filter(|range| !times::is_among(unrepairable, range.from.offset));
+        let all = holes.map(|hole| hole.offsets.clone()).chain(ranges.map(|range| range.from.offset..range.to.offset));
+        all.filter(|offsets| offsets.end > self.log_start).map(|offsets| offsets.start.max(self.log_start)).min()
     }
 
     /// Runs [`Log::cold_search`] on the calling thread.

@@ -85,6 +85,7 @@ impl IndexEntry for Stamp {
     }
 }
 
+#[derive(Debug)]
 pub struct Index<E> {
     path: Box<Path>,
     base_offset: i64,
@@ -276,6 +277,13 @@ impl Index<Position> {
 }
 
 impl Index<Stamp> {
+    /// Drops the entries that claim to be the largest so far, although this batch precedes them. Returns whether there were any.
+    pub fn drop_contradicted(&mut self, batch: Stamp) -> bool {
+        let before = self.entries.len();
+        self.entries.retain(|e| e.offset < batch.offset || e.timestamp > batch.timestamp || *e == batch);
+        self.entries.len() < before
+    }
+
     /// The offset from which to scan for `timestamp`, or `None` for the segment's start.
     pub fn floor(&self, timestamp: i64) -> Option<i64> {
         let after = self.entries.partition_point(|e| e.timestamp < timestamp);

@@ -30,6 +30,7 @@ struct Backoff {
 struct ActivePass {
     key: PartitionKey,
     begun_ms: i64,
+    keeps_tombstones: bool,
 }
 
 /// Invariant: a partition has at most one pass in progress.
@@ -166,7 +167,9 @@ impl Replicas {
         let work = replica.partition.log_mut().begin_cleaning(&what, limits, world.now);
         let id = CleanId(self.cleaner.next);
         self.cleaner.next += 1;
-        self.cleaner.running.insert(id, ActivePass { key, begun_ms: world.now.mono_ms });
+        self.cleaner
+            .running
+            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, keeps_tombstones: what.keeps_tombstones });
         self.clean(id, Box::new(work));
     }
 
@@ -184,6 +187,10 @@ impl Replicas {
     ) {
         let Some(running) = self.cleaner.running.get(&id) else { return };
         let (key, begun_ms) = (running.key, running.begun_ms);
+        let is_overtaken = !running.keeps_tombstones && has_lagging_replica(key, world);
+        if let Some(partition) = self.get_mut(key).filter(|_| is_overtaken) {
+            partition.log_mut().cancel_cleaning();
+        }
         match result {
             Ok(CleanStep::Rewritten(new)) => match self.swap_in(key, &mut work, &new, world) {
                 Ok(true) => return self.clean(id, work),

@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use chronicle::EventKind;
 use replication::PartitionKey;
-use storage::scrub::{CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId};
+use storage::scrub::{
+    CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId, StoredTimes,
+};
 use storage::{Log, StorageError};
 
 use super::repair::{QUIET_ROUNDS, backoff_ms};
@@ -244,11 +246,11 @@ impl Replicas {
         let Some(mut round) = self.range_repairs.round.take() else { return };
         round.is_patching = false;
         self.range_repairs.reschedule();
-        if let PatchResult::Repaired(entry) | PatchResult::Failed(_, Some(entry)) = &result {
+        if let PatchResult::Repaired(entry, _) | PatchResult::Failed(_, Some(entry)) = &result {
             self.on_quarantined(vec![entry.clone()], world);
         }
-        if matches!(result, PatchResult::Repaired(_)) {
-            return self.on_range_repaired(&round, world);
+        if let PatchResult::Repaired(_, times) = result {
+            return self.on_range_repaired(&round, times, world);
         }
         let Some(log) = self.log_of_round(&round) else { return };
         let (key, range) = (round.key, &round.range);
@@ -269,7 +271,7 @@ impl Replicas {
                 self.failures.push(StorageError { path, error });
                 self.on_round_failed(&Round { can_rebuild: false, is_inconclusive: true, ..round }, world);
             }
-            PatchResult::Outdated | PatchResult::Repaired(_) => self.check_again(key, range),
+            PatchResult::Outdated | PatchResult::Repaired(..) => self.check_again(key, range),
         }
     }
 
@@ -282,7 +284,7 @@ impl Replicas {
         }
     }
 
-    fn on_range_repaired(&mut self, round: &Round, world: &World<'_>) {
+    fn on_range_repaired(&mut self, round: &Round, times: StoredTimes, world: &World<'_>) {
         let Round { key, range, source, .. } = round;
         if let Some(replica) = self.get(*key) {
             let (topic, partition, source) = (replica.topic.clone(), key.1, *source);
@@ -301,7 +303,8 @@ impl Replicas {
         self.scrub.status.ranges_repaired += 1;
         self.remove_range(*key, range.id());
         if let Some(partition) = self.get_mut(*key) {
-            partition.log_mut().on_patched(range, &round.copy);
+            let noted = partition.log_mut().on_patched(range, &round.copy, times);
+            self.failures.extend(noted.err());
             self.on_records_restored(*key, false, world);
         }
     }

@@ -8,6 +8,7 @@ use protocol::records::{Batch, crc32c};
 use super::PERMIT;
 use crate::EpochEntry;
 use crate::disk::{Disk, DiskRef, OpenMode};
+use crate::index::{Index, Stamp};
 use crate::quarantine::Entry;
 use crate::scan::{Scanner, Summary};
 use crate::scrub::{DamagedRange, RangeCopy};
@@ -23,12 +24,18 @@ pub struct Patch {
     pub(crate) template: Entry,
     /// A sealed segment keeps its modification time, which retention may use.
     pub(crate) modified_ms: Option<i64>,
+    /// The segment's time index, if the log has not loaded it.
+    pub(crate) time_index: Option<Index<Stamp>>,
 }
+
+/// The time index that a patch has loaded for [`crate::Log::on_patched`].
+#[derive(Debug)]
+pub struct StoredTimes(pub(crate) Option<Index<Stamp>>);
 
 #[derive(Debug)]
 pub enum PatchResult {
     /// The range is intact and on disk. The entry has the old bytes.
-    Repaired(Entry),
+    Repaired(Entry, StoredTimes),
     /// The copy equals the local bytes.
     Identical,
     /// The copy does not fit the range.
@@ -44,12 +51,12 @@ impl Patch {
         &self.path
     }
 
-    pub fn run(self) -> PatchResult {
+    pub fn run(mut self) -> PatchResult {
         let mut entry = None;
         self.apply(&mut entry).unwrap_or_else(|error| PatchResult::Failed(error, entry))
     }
 
-    fn apply(&self, quarantined: &mut Option<Entry>) -> io::Result<PatchResult> {
+    fn apply(&mut self, quarantined: &mut Option<Entry>) -> io::Result<PatchResult> {
         let range = &self.range;
         // The same descriptor reads and writes, because the path may meanwhile name another log's file.
         let file = match self.disk.open(&self.path, OpenMode::ReadWrite) {
@@ -76,7 +83,8 @@ impl Patch {
             // The segment may have been deleted meanwhile, and a new time only delays retention.
             let _ = self.disk.set_modified(&self.path, modified_ms);
         }
-        Ok(PatchResult::Repaired(entry.clone()))
+        let time_index = self.time_index.take().and_then(|mut index| index.load(&*self.disk).then_some(index));
+        Ok(PatchResult::Repaired(entry.clone(), StoredTimes(time_index)))
     }
 
     /// The entry's name describes the intact batches, because the old bytes cannot be trusted.

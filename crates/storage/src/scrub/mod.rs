@@ -21,11 +21,11 @@ pub(crate) use check::{has_listed_epoch, listed_epoch};
 pub use copy::{CopyProgress, RangeCopy};
 
 use crate::damage::HoleKind;
-pub use crate::disposal::{Patch, PatchResult};
+pub use crate::disposal::{Patch, PatchResult, StoredTimes};
 use crate::quarantine::Reason;
 use crate::scan::ReadMode;
 use crate::segment::{Segment, file_name};
-use crate::{EpochEntry, Log, OutOfRange, ReadPlan};
+use crate::{EpochEntry, Log, OutOfRange, ReadPlan, StorageError};
 
 /// Opening a file and seeking counts as reading this many bytes, so that many small files are paced too.
 pub const FILE_COST_BYTES: u64 = 32 << 10;
@@ -325,12 +325,21 @@ impl Log {
         self.invalidate_checks();
     }
 
-    /// A start may have taken the segment's largest timestamp and the producer state from the damaged bytes.
-    pub fn on_patched(&mut self, range: &DamagedRange, copy: &RangeCopy) {
-        if let Some(segment) = self.segments.get_mut(&range.segment).filter(|segment| segment.max_timestamp.is_some()) {
-            copy.headers_if_exact(range).for_each(|header| segment.note_time(&header));
-        }
+    /// The segment's time index and the producer state may have been built from the damaged bytes, or without them.
+    pub fn on_patched(
+        &mut self,
+        range: &DamagedRange,
+        copy: &RangeCopy,
+        times: StoredTimes,
+    ) -> Result<(), StorageError> {
         self.note_stale_producers(range.from.offset..range.to.offset);
+        let is_active = self.segment_end(range.segment) == i64::MAX;
+        let Some(segment) = self.segments.get_mut(&range.segment) else { return Ok(()) };
+        if !segment.restore_times(times.0, copy.headers_if_exact(range)) {
+            return Ok(());
+        }
+        let written = if is_active { segment.activate() } else { segment.seal() };
+        written.map_err(|e| self.failed(e))
     }
 
     /// Asks for a rebuild, because the range cannot be repaired in place.
@@ -362,6 +371,7 @@ impl Log {
             epochs: self.epochs_between(range.from.offset, range.to.offset),
             template: self.quarantine_template(Reason::Damaged, now),
             modified_ms: sealed.map(|segment| segment.modified_ms),
+            time_index: sealed.filter(|s| !s.time_index.is_loaded()).map(|s| s.time_index.excerpt(|_| false)),
         }
     }
 

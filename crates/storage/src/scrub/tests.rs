@@ -90,10 +90,47 @@ fn every_flipped_bit_is_found_and_only_its_batch_is_withheld_and_replaced() {
             let before = log.read(range.segment, 1 << 20, true, None).expect("intact");
             assert_eq!(u64::from(before.len), range.from.at, "{place}");
         }
-        let PatchResult::Repaired(entry) = patch(&log, range, &mut source).run() else { panic!("{place}") };
+        let PatchResult::Repaired(entry, _) = patch(&log, range, &mut source).run() else { panic!("{place}") };
         log.forget_range(range.id());
         assert_eq!((segments(&disk), disk.read(&entry.path()).ok()), (intact.clone(), Some(damaged)), "{place}");
         disk.remove_file(&entry.path()).expect("it exists");
+    }
+}
+
+#[test]
+fn a_patch_corrects_a_time_index_that_was_built_without_its_batch() {
+    let filled = || {
+        let disk = MemDisk::new();
+        let mut log = open(&disk, false);
+        log.update_config(LogConfig { segment_bytes: 40_000, ..LogConfig::default() });
+        for ms in [1, 9, 3, 4, 5, 6, 7, 8, 0] {
+            let mut batch = BatchBuilder::new(BatchSpec::default());
+            batch.append(NOW.wall_ms + ms, None, Some(&[0; 5_000]), &[]);
+            log.append_as_leader(&batch.build(), 0, AppendOrigin::Internal, NOW).expect("accepted");
+        }
+        (disk, log)
+    };
+    for is_loaded in [false, true] {
+        let ((disk, mut log), (_, mut source)) = (filled(), filled());
+        disk.flip_bits(&log.segment_path(0), 7_000, 1);
+        log.segments.get_mut(&0).expect("the first").rebuild_indexes().expect("memory");
+        if !is_loaded {
+            log.close().expect("memory");
+            log = open(&disk, false);
+        }
+        let range = scrub(&mut log, 1 << 20).pop().expect("a finding");
+        let patch = patch(&log, &range, &mut source);
+        let copy = patch.copy.clone();
+        let PatchResult::Repaired(_, times) = patch.run() else { panic!("the copy fits") };
+        log.forget_range(range.id());
+        log.on_patched(&range, &copy, times).expect("memory");
+        for _ in 0..2 {
+            for wanted in [Some(NOW.wall_ms + 6), Some(NOW.wall_ms + 9), None] {
+                assert_eq!(log.search_now(wanted).expect("intact").map(|found| found.offset), Some(1), "{wanted:?}");
+            }
+            log.close().expect("memory");
+            log = open(&disk, false);
+        }
     }
 }
 
@@ -109,7 +146,7 @@ fn a_compacted_log_takes_only_its_own_batches_from_a_replica_that_has_more() {
         disk.flip_bits(&log.segment_path(0), behind_gap + at, 1);
         let range = scrub(&mut log, 1).pop().expect("a finding");
         assert_eq!(log.cleanable(log.end_offset(), NOW).expect("memory"), None);
-        assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_)), "byte {at}");
+        assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(..)), "byte {at}");
         log.forget_range(range.id());
         assert_eq!(segments(&disk), intact);
     }
@@ -149,7 +186,7 @@ fn a_power_loss_during_a_patch_leaves_the_old_bytes_in_the_segment_or_in_the_qua
         disk.flip_bits(&log.segment_path(0), 70, 1);
         let (range, damaged) = (scrub(&mut log, 1).pop().expect("a finding"), segments(&disk));
         disk.fail_after(operations, io::ErrorKind::Other);
-        let is_repaired = matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_));
+        let is_repaired = matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(..));
         disk.lose_power(&mut fastrand::Rng::with_seed(seed));
         disk.heal();
         assert_eq!(is_repaired, operations == 7);
@@ -170,7 +207,7 @@ fn a_patch_on_a_full_disk_changes_nothing() {
     assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Failed(_, None)));
     assert_eq!((disk.paths(), segments(&disk)), (paths, damaged));
     disk.heal();
-    assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_)));
+    assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(..)));
 }
 
 #[test]
@@ -180,7 +217,7 @@ fn a_zeroed_stretch_and_a_shortened_file_are_repaired() {
     file(0).write_at(&mut [io::IoSlice::new(&[0; 100])], 50).expect("memory");
     file(6).set_len(100, crate::disposal::TEST_PERMIT).expect("memory");
     for range in scrub(&mut log, 1 << 20) {
-        assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(_)));
+        assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(..)));
     }
     assert_eq!(segments(&disk), segments(&healthy));
 }

@@ -269,11 +269,40 @@ impl Segment {
         Ok(())
     }
 
-    pub fn note_time(&mut self, header: &BatchHeader) {
+    fn note_time(&mut self, header: &BatchHeader) {
         let latest = self.max_timestamp.map_or(NO_TIMESTAMP, |max| max.timestamp);
         if header.max_timestamp > latest {
             self.max_timestamp = Some(Stamp { timestamp: header.max_timestamp, offset: header.last_offset() });
         }
+    }
+
+    /// Corrects the time index and the largest timestamp for batches that a patch has restored. `stored` replaces an index that is not
+    /// loaded. Returns whether the file has to be written again.
+    pub(crate) fn restore_times(
+        &mut self,
+        stored: Option<Index<Stamp>>,
+        batches: impl Iterator<Item = BatchHeader>,
+    ) -> bool {
+        if let Some(mut stored) = stored.filter(|_| !self.time_index.is_loaded()) {
+            stored.moved_to(self.path().parent().unwrap_or(self.path()));
+            self.time_index = stored;
+        }
+        if !self.time_index.is_loaded() {
+            return false;
+        }
+        self.max_timestamp = self.max_timestamp.or(self.last_stamp());
+        let mut is_changed = false;
+        for header in batches.filter(|header| header.max_timestamp > NO_TIMESTAMP) {
+            let stamp = Stamp { timestamp: header.max_timestamp, offset: header.last_offset() };
+            is_changed |= self.time_index.drop_contradicted(stamp);
+            if self.max_timestamp.is_none_or(|max| (max.timestamp, stamp.offset) < (stamp.timestamp, max.offset)) {
+                (self.max_timestamp, is_changed) = (Some(stamp), true);
+            }
+        }
+        if is_changed {
+            self.time_index.mark_unwritten();
+        }
+        is_changed
     }
 
     /// The last entry of the time index. Earlier versions also wrote entries of −1, which are
