@@ -59,22 +59,27 @@ impl Guards {
 }
 
 impl Quorum {
-    /// Whether this node may grant votes, and stand if it is a voter.
+    /// Whether this node's log counts in elections.
     // DIFFERS: a Kafka voter with a new disk votes at once, and can elect a voter that lacks committed records. Here it votes
     // only in a cluster that has no records yet, until it has caught up with a leader.
-    pub(crate) fn may_vote(&self) -> bool {
-        let is_blank = self.log.end().offset == 0;
-        // A log that is incomplete may lack the addition of further voters.
-        let knows_voters = |gap| self.history.voters_offset().is_none() || (gap == Gap::Empty && is_blank);
+    fn trusts_own_log(&self) -> bool {
         match self.memory.gap {
             None => true,
-            Some(Gap::Superseded) => false,
-            // Of two voters, each has all committed records.
-            Some(gap) if self.history.voters().len() == 2 && knows_voters(gap) => true,
-            Some(Gap::Empty) if self.is_only_voter() && knows_voters(Gap::Empty) => true,
-            Some(Gap::Empty) => is_blank && !self.guards.has_seen_history,
-            Some(Gap::Damage) => false,
+            Some(Gap::Empty) if self.has_static_voters(1) => true,
+            Some(Gap::Empty) => self.log.end().offset == 0 && !self.guards.has_seen_history,
+            Some(Gap::Damage | Gap::Superseded) => false,
         }
+    }
+
+    /// Only the configuration gives a reliable number, because an incomplete log may lack the addition of voters.
+    fn has_static_voters(&self, count: usize) -> bool {
+        self.history.voters_offset().is_none() && self.history.voters().len() == count
+    }
+
+    /// Of two voters, each has all committed records. So one that has lost some may still elect the other.
+    pub(crate) fn may_vote(&self) -> bool {
+        let has_heard_other = self.guards.has_seen_history && self.memory.gap != Some(Gap::Superseded);
+        self.trusts_own_log() || (self.has_static_voters(2) && has_heard_other)
     }
 
     /// The election state of a node that has no `quorum-state`.
@@ -90,7 +95,7 @@ impl Quorum {
     }
 
     pub(crate) fn may_stand(&self) -> bool {
-        self.is_voter() && self.may_vote()
+        self.is_voter() && self.trusts_own_log()
     }
 
     /// Whether this voter has to hear from all others that can answer before it founds a cluster.
@@ -108,7 +113,7 @@ impl Quorum {
 
     /// Builds the next fetch, which is the comparison if the leader may have been replaced unnoticed.
     pub(crate) fn next_fetch(&mut self, now: Now) -> Request {
-        if !self.may_vote() && self.cfg.can_be_voter && self.guards.should_complain(now) {
+        if !self.trusts_own_log() && self.cfg.can_be_voter && self.guards.should_complain(now) {
             tracing::error!(
                 "this voter may have lost metadata, so it waits for a leader and does not vote. Start the other voters, or see docs/disasters.md"
             );

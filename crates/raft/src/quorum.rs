@@ -192,7 +192,7 @@ impl Quorum {
         };
         self.set_role(epoch, role);
         let is_idle = matches!(self.role, Role::Unattached(_) | Role::Follower(_) | Role::Resigned(_));
-        if self.is_only_voter() && self.may_vote() && is_idle {
+        if self.is_only_voter() && self.may_stand() && is_idle {
             self.become_prospective(false, now);
         } else if let Role::Candidate(candidate) = &self.role
             && candidate.tally.is_granted()

@@ -33,9 +33,8 @@ impl StateFile {
             return Ok(None);
         }
         let bytes = self.disk.read(&self.path)?;
-        parse(&bytes)
-            .map(Some)
-            .map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, format!("{}: {reason}", self.path.display())))
+        let explain = |reason| format!("{}: {reason}. Move this file away and start again", self.path.display());
+        parse(&bytes).map(Some).map_err(|reason| io::Error::new(io::ErrorKind::InvalidData, explain(reason)))
     }
 
     /// The state is durable once the work has synced the file and its directory. The line ends with a newline, which

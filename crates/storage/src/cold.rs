@@ -138,6 +138,19 @@ impl ColdRead {
         }
     }
 
+    fn answer_search(
+        &mut self,
+        search: TimeSearch,
+        awaits_repair: impl Fn(Option<TimestampOffset>) -> bool,
+    ) -> ReadAnswer {
+        match search {
+            TimeSearch::Complete(found) if awaits_repair(found) => self.awaits_repair = true,
+            TimeSearch::Complete(found) => return ReadAnswer::Offset(found),
+            TimeSearch::Damaged { segment, offset } => self.damage = Some((segment, offset)),
+        }
+        ReadAnswer::Nothing
+    }
+
     fn run(&mut self) -> io::Result<ReadAnswer> {
         match &mut self.query {
             Query::Records { query, bases, aborts } => {
@@ -189,22 +202,15 @@ impl ColdRead {
             }
             Query::Timestamp { timestamp, offsets, ends, unrepairable, repairable } => {
                 let search = match timestamp {
-                    Some(timestamp) => {
-                        times::find_timestamp(&mut self.segments, ends, *timestamp, offsets.clone(), unrepairable)?
+                    Some(time) => {
+                        times::find_timestamp(&mut self.segments, ends, *time, offsets.clone(), unrepairable)?
                     }
                     None => times::find_latest(&mut self.segments, ends)?,
                 };
-                match search {
-                    TimeSearch::Complete(found) => {
-                        let passed_end = timestamp.and(found).map_or(offsets.end, |found| found.offset);
-                        self.awaits_repair = repairable.is_some_and(|offset| offset < passed_end);
-                        Ok(if self.awaits_repair { ReadAnswer::Nothing } else { ReadAnswer::Offset(found) })
-                    }
-                    TimeSearch::Damaged { segment, offset } => {
-                        self.damage = Some((segment, offset));
-                        Ok(ReadAnswer::Nothing)
-                    }
-                }
+                let (is_latest, end, repairable) = (timestamp.is_none(), offsets.end, *repairable);
+                Ok(self.answer_search(search, |found| {
+                    repairable.is_some_and(|offset| offset < found.filter(|_| !is_latest).map_or(end, |f| f.offset))
+                }))
             }
             Query::Age(check) => {
                 self.segments.values_mut().for_each(|segment| _ = segment.largest_timestamp());

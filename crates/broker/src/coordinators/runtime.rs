@@ -67,9 +67,9 @@ struct ShardSlot<S> {
     loaded: Option<(Vec<u8>, Vec<AbortedTxn>)>,
     /// The last read has met a damaged batch.
     is_at_damage: bool,
-    /// This is set if the load leaves out batches that no replica has intact. Markers may be among them, so the log's own view
-    /// decides the transactions below this offset, as it does for `read_committed` consumers.
-    decided_end: Option<i64>,
+    /// This is set if the load leaves out batches that no replica has intact. Markers may be among them, so the log decides the
+    /// transactions as it does for `read_committed` consumers. The map has the first offsets of the open ones, by producer id.
+    open_transactions: Option<BTreeMap<i64, i64>>,
     /// The uncommitted batches, each with the high watermark that commits it.
     writes: VecDeque<(i64, Appended)>,
     /// The shard's next deadline, as stored in `due`.
@@ -93,7 +93,7 @@ pub(crate) struct Runtime<S: Shard, W> {
     token_next: u64,
     /// Partitions whose role may have changed.
     changed: BTreeSet<i32>,
-    /// The partitions among them whose load has met lost batches, and begins again with a [`ShardSlot::decided_end`].
+    /// The partitions among them whose load has met lost batches, and begins again with [`ShardSlot::open_transactions`].
     reloading: BTreeSet<i32>,
     /// Shards that may have work, because they were called or their partition advanced.
     touched: BTreeSet<i32>,
@@ -300,7 +300,11 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// A shard loads again if it may have been built without the records that a repair has restored.
     pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
-        if self.shards.get(&key.1).is_some_and(|slot| slot.key == key && (is_rebuilt || slot.decided_end.is_some())) {
+        if self
+            .shards
+            .get(&key.1)
+            .is_some_and(|slot| slot.key == key && (is_rebuilt || slot.open_transactions.is_some()))
+        {
             tracing::info!(topic = S::TOPIC, partition = key.1, "the coordinator loads its repaired log again");
             self.drop_shard(key.1, ErrorCode::NotCoordinator);
             self.changed.insert(key.1);
@@ -320,7 +324,9 @@ impl<S: Shard, W> Runtime<S, W> {
         for partition in std::mem::take(&mut self.changed) {
             let key = self.topic.map(|topic| (topic, partition));
             let led = key.and_then(|key| replicas.get(key)).filter(|p| p.is_leader());
-            let decided_end = led.map(|p| p.last_stable_offset()).filter(|_| self.reloading.remove(&partition));
+            let is_reload = self.reloading.remove(&partition);
+            let open = led.filter(|_| is_reload).map(|p| p.log().producers().open_transactions());
+            let open_transactions = open.map(|open| open.map(|(first_offset, id, _)| (id, first_offset)).collect());
             let led = led.map(|p| (p.key, p.leader_epoch(), p.log().log_start_offset()));
             let known = self.shards.get(&partition).map(|s| (s.key, s.leader_epoch));
             if known == led.map(|(key, epoch, _)| (key, epoch)) {
@@ -339,7 +345,7 @@ impl<S: Shard, W> Runtime<S, W> {
                     is_reading: false,
                     loaded: None,
                     is_at_damage: false,
-                    decided_end,
+                    open_transactions,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
                 };
@@ -465,13 +471,12 @@ impl<S: Shard, W> Runtime<S, W> {
         if slot.is_reading || from >= replica.log().written_end() {
             return false;
         }
-        let decided_end = slot.decided_end.filter(|decided_end| from < *decided_end);
         let Some((bytes, aborted)) = slot.loaded.take() else {
             let query = RecordQuery {
                 offset: from,
-                upto: decided_end.unwrap_or(end),
+                upto: end,
                 bytes_max: LOAD_BYTES_PER_TURN,
-                with_aborted: decided_end.is_some(),
+                with_aborted: slot.open_transactions.is_some(),
                 with_bytes: true,
             };
             let Some(read) = replica.log().cold_read(query) else {
@@ -485,8 +490,8 @@ impl<S: Shard, W> Runtime<S, W> {
             return true;
         };
         self.touched.insert(partition);
-        let aborted = decided_end.map(|_| &aborted[..]);
-        let next = replay(&mut slot.shard, partition, (from, replica.high_watermark()), (&bytes, aborted), now);
+        let outcomes = slot.open_transactions.as_ref().map(|open| TransactionOutcomes { aborted: &aborted, open });
+        let next = replay(&mut slot.shard, partition, (from, replica.high_watermark()), (&bytes, outcomes), now);
         // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
         slot.loading = Some(if next == from { end } else { next });
         true
@@ -494,7 +499,7 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// The first such batch restarts the load. Always returns true, because the shard has more work.
     fn skip_lost_batch(&mut self, partition: i32, offset: i64) -> bool {
-        if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.decided_end.is_some()) {
+        if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.open_transactions.is_some()) {
             slot.loading = Some(offset + 1);
             slot.shard.on_records_lost();
             self.touched.insert(partition);
@@ -587,12 +592,30 @@ impl<S: Shard, W> Runtime<S, W> {
     }
 }
 
-/// Replays batches into a shard. Returns the offset after the last batch. If `aborted` is given, all other transactions are committed.
+/// What a log knows about its transactions without their markers. All others are committed.
+#[derive(Clone, Copy)]
+struct TransactionOutcomes<'a> {
+    aborted: &'a [AbortedTxn],
+    /// See [`ShardSlot::open_transactions`].
+    open: &'a BTreeMap<i64, i64>,
+}
+
+impl TransactionOutcomes<'_> {
+    /// Whether the batch at this offset is committed, or `None` if its transaction is open.
+    fn is_committed(self, producer_id: i64, offset: i64) -> Option<bool> {
+        let has_batch =
+            |txn: &AbortedTxn| txn.producer_id == producer_id && (txn.first_offset..txn.last_offset).contains(&offset);
+        let is_aborted = self.aborted.iter().any(has_batch);
+        (is_aborted || self.open.get(&producer_id).is_none_or(|first| offset < *first)).then_some(!is_aborted)
+    }
+}
+
+/// Replays batches into a shard. Returns the offset after the last batch.
 fn replay<S: Shard>(
     shard: &mut S,
     partition: i32,
     (from, high_watermark): (i64, i64),
-    (bytes, aborted): (&[u8], Option<&[AbortedTxn]>),
+    (bytes, outcomes): (&[u8], Option<TransactionOutcomes<'_>>),
     now: Now,
 ) -> i64 {
     let mut next = from;
@@ -611,11 +634,9 @@ fn replay<S: Shard>(
         if storage::placeholder::is_placeholder(&batch.header) {
             shard.on_records_lost();
         }
-        let has_batch = |txn: &AbortedTxn| {
-            Some(txn.producer_id) == producer_id
-                && (txn.first_offset..txn.last_offset).contains(&batch.header.base_offset)
-        };
-        if aborted.is_some_and(|aborted| aborted.iter().any(has_batch)) {
+        let is_committed =
+            outcomes.zip(producer_id).and_then(|(outcomes, id)| outcomes.is_committed(id, batch.header.base_offset));
+        if is_committed == Some(false) {
             continue;
         }
         let Ok(records) = batch.records(&mut scratch) else { continue };
@@ -628,7 +649,7 @@ fn replay<S: Shard>(
                 tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "skipping a record that cannot be read");
             }
         }
-        if let Some(producer_id) = producer_id.filter(|_| aborted.is_some()) {
+        if let Some(producer_id) = producer_id.filter(|_| is_committed.is_some()) {
             shard.on_transaction_end(producer_id, true, shard.next_ticket());
         }
     }

@@ -681,13 +681,14 @@ fn offsets_follow_their_transaction_if_its_marker_is_damaged() {
         let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, SINGLE);
         cluster.run_until_ready();
         cluster.create_topic(1, "t", 1, 1);
-        let mut p = cluster.init("x", 600_000);
+        cluster.create_topic(1, "u", 1, 1);
+        let (mut p, open) = (cluster.init("x", 600_000), cluster.init("y", 600_000));
+        cluster.commit_offset_of("u", "y", &open, 3);
         for (offset, commit) in [(10, true), (50, is_committed)] {
             cluster.commit_offset("x", &p, offset);
             assert_eq!(cluster.end("x", &mut p, commit), ErrorCode::None);
         }
         // The next transaction ends the other way, with an offset of another topic.
-        cluster.create_topic(1, "u", 1, 1);
         cluster.commit_offset_of("u", "x", &p, 7);
         assert_eq!(cluster.end("x", &mut p, !is_committed), ErrorCode::None);
         cluster.run(500);

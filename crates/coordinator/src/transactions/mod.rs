@@ -346,17 +346,17 @@ impl Shard for TransactionShard {
         Ok(())
     }
 
-    /// Any id may have had a later state. An outdated one would take the end of a transaction for a retry, or miss partitions.
-    /// The ids without a later record therefore count as expired, unless their markers are due.
+    /// Any id may have had a later state. An outdated one would take the end of a transaction for a retry, miss partitions, or end
+    /// the next transaction with its markers. The ids without a later record therefore count as expired.
     fn on_records_lost(&mut self) {
-        let before = self.entries.len();
-        self.entries.retain(|_, entry| entry.current.state.is_prepared());
-        self.ongoing.clear();
-        if self.entries.len() < before {
+        if !self.entries.is_empty() {
             tracing::warn!(
-                "a record of {TRANSACTIONS_TOPIC} is lost; producers that have been idle since have to initialize again"
+                ids = self.entries.len(),
+                "a record of {TRANSACTIONS_TOPIC} is lost, so transactional ids without a later one expire; see docs/repair.md"
             );
         }
+        self.entries.clear();
+        self.ongoing.clear();
     }
 
     fn next_ticket(&self) -> Ticket {

@@ -64,6 +64,26 @@ fn a_voter_with_a_new_disk_does_not_elect_one_that_lags() {
 }
 
 #[test]
+fn one_of_two_voters_may_lose_records_but_not_both() {
+    for (seed, is_other_wiped) in (0..10).flat_map(|seed| [(seed, false), (seed, true)]) {
+        let (mut c, leader) = started(seed, 2, 0);
+        let last = c.commit_some();
+        [1, 2].into_iter().for_each(|id| c.kill(id, false));
+        let segment = c.files(leader, "log").remove(0);
+        let disk = &c.nodes[&leader].disk;
+        disk.flip_bits(&segment, disk.read(&segment).expect("memory").len() / 2, 0xff);
+        if is_other_wiped {
+            wipe(&mut c, 3 - leader);
+        }
+        c.start_all();
+        match is_other_wiped {
+            true => assert!(!c.run_until(20_000, |c| c.leader().is_some()), "seed {seed}"),
+            false => assert!(c.run_until(20_000, |c| c.leader().is_some() && c.everyone_has_applied(last))),
+        }
+    }
+}
+
+#[test]
 fn the_only_voter_starts_after_kills_that_came_before_it_had_stored_its_epoch() {
     let (mut c, _) = started(1, 1, 0);
     let state = c.nodes[&1].disk.read(&Cluster::path("quorum-state")).expect("memory");
