@@ -283,7 +283,9 @@ impl Log {
             !segment.knows_largest_timestamp() || segment.max_timestamp.is_some_and(|max| max.timestamp >= wanted)
         };
         let segments = written().filter(may_have).map(|segment| match timestamp {
-            Some(timestamp) => segment.detach(segment.time_index.floor(timestamp).unwrap_or(0), Some(timestamp)),
+            Some(timestamp) => {
+                segment.detach(segment.time_index.floor_entry(timestamp).map_or(0, |e| e.offset), Some(timestamp))
+            }
             None => segment.detach(segment.max_timestamp.map_or(0, |max| max.offset), None),
         });
         let bases = written().filter(may_have).map(|segment| segment.base_offset);

@@ -284,9 +284,8 @@ impl Index<Stamp> {
         self.entries.len() < before
     }
 
-    /// The offset from which to scan for `timestamp`, or `None` for the segment's start.
-    pub fn floor(&self, timestamp: i64) -> Option<i64> {
-        let after = self.entries.partition_point(|e| e.timestamp < timestamp);
-        after.checked_sub(1).map(|i| self.entries[i].offset)
+    /// The last entry below `timestamp`. A search for it can begin at that entry's offset.
+    pub fn floor_entry(&self, timestamp: i64) -> Option<Stamp> {
+        self.entries[..self.entries.partition_point(|e| e.timestamp < timestamp)].last().copied()
     }
 }

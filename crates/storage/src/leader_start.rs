@@ -158,7 +158,7 @@ impl Log {
         let base = self.base_of_segment(self.log_start);
         let offsets = from.max(base).max(self.requested_start()?)..self.log_start;
         let segment = self.segments.get(&base).filter(|_| !offsets.is_empty())?;
-        let first = segment.time_index.floor(cutoff_ms).unwrap_or(0).max(offsets.start);
+        let first = segment.time_index.floor_entry(cutoff_ms).map_or(0, |entry| entry.offset).max(offsets.start);
         Some(HiddenRecords { segment: segment.detach(first, Some(cutoff_ms)), offsets, cutoff_ms })
     }
 

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use chronicle::EventKind;
 use replication::PartitionKey;
+use storage::checkpoint::{has_too_many_files, is_full};
 use storage::scrub::{
     CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId, StoredTimes,
 };
@@ -268,8 +269,10 @@ impl Replicas {
             }
             PatchResult::Failed(error, _) => {
                 round.failures.push(format!("the repair cannot be written: {error}"));
-                self.failures.push(StorageError { path, error });
-                self.on_round_failed(&Round { can_rebuild: false, is_inconclusive: true, ..round }, world);
+                // Any other error may concern only this sector, so it takes nothing offline. A rebuild writes new files.
+                let is_transient = is_full(&error) || has_too_many_files(&error);
+                self.failures.extend(is_transient.then_some(StorageError { path, error }));
+                self.on_round_failed(&Round { can_rebuild: !is_transient, is_inconclusive: true, ..round }, world);
             }
             PatchResult::Outdated | PatchResult::Repaired(..) => self.check_again(key, range),
         }

@@ -79,6 +79,10 @@ impl Repairs {
         self.reschedule();
     }
 
+    pub fn keys(&self) -> impl Iterator<Item = PartitionKey> {
+        self.all.keys().copied()
+    }
+
     fn running(&self) -> usize {
         self.all.values().filter(|repair| repair.due_ms.is_none()).count()
     }

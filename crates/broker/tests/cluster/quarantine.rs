@@ -252,6 +252,18 @@ fn a_nearly_full_disk_takes_only_the_space_that_it_needs() {
 }
 
 #[test]
+fn a_nearly_full_disk_takes_no_serious_entry_during_a_rebuild() {
+    let (mut cluster, topic) = start(3, "");
+    assert_eq!(cluster.produce(cluster.leader(topic), topic, "a").0, ErrorCode::None);
+    cluster.isolate_brokers();
+    cluster.members[&1].disk.put("/data/t-0/zwirn-damage", b"");
+    plant(&mut cluster, &two_serious_then_two_routine(topic));
+    cluster.members[&1].disk.limit_free_space("/", 100_000);
+    cluster.members[&1].disk.put("/filler", &[0; 99_000]);
+    assert_eq!(after_upkeep(&mut cluster), [0, 1]);
+}
+
+#[test]
 fn entries_survive_a_reassignment_and_keep_their_ids() {
     let (mut cluster, topic) = start(3, "");
     plant(&mut cluster, &[entry("t", topic, Reason::Diverged, 0)]);

@@ -104,6 +104,24 @@ fn damage_that_all_replicas_share_is_kept_and_withheld_across_a_restart_until_on
 }
 
 #[test]
+fn a_patch_that_cannot_be_written_does_not_stop_the_node() {
+    let (mut cluster, topic) = start(3, "");
+    cluster.run(11_000);
+    let (intact, disk) = (cluster.segment_bytes(1), cluster.members[&1].disk.clone());
+    cluster.flip(1, 5, LAST_BYTE);
+    disk.plant("/data/t-0/00000000000000000004.log", storage::mem::Op::Write, std::io::ErrorKind::Other);
+    let deadline_ms = cluster.now.mono_ms + MINUTE_MS;
+    while cluster.scrub(1).ranges_found == 0 && cluster.now.mono_ms < deadline_ms {
+        cluster.run(100);
+    }
+    cluster.run(1_000);
+    assert_eq!((cluster.scrub(1).ranges_found, cluster.partition(topic, 0).isr.len()), (1, 3));
+    disk.heal();
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.segment_bytes(1), intact);
+}
+
+#[test]
 fn damage_that_a_reader_meets_is_repaired_without_the_scrub() {
     let (mut cluster, topic) = start(3, "zwirn.scrub.enable=false\n");
     let leader = cluster.leader(topic);

@@ -135,6 +135,28 @@ fn a_patch_corrects_a_time_index_that_was_built_without_its_batch() {
 }
 
 #[test]
+fn no_flipped_bit_in_a_middle_entry_of_the_time_index_misleads_a_lookup() {
+    let disk = MemDisk::new();
+    let mut log = open(&disk, false);
+    log.update_config(LogConfig::default());
+    for number in 0..24 {
+        let mut batch = BatchBuilder::new(BatchSpec::default());
+        batch.append(NOW.wall_ms + 10 * number, None, Some(&[0; 1_000]), &[]);
+        log.append_as_leader(&batch.build(), 0, AppendOrigin::Internal, NOW).expect("accepted");
+    }
+    log.close().expect("memory");
+    for bit in 0..96 {
+        let disk = disk.copy();
+        disk.flip_bits(&Path::new(DIR).join(file_name(0, "timeindex")), 24 + bit / 8, 1 << (bit % 8));
+        let mut log = open(&disk, false);
+        for number in 0..24 {
+            let found = log.search_now(Some(NOW.wall_ms + 10 * number)).expect("intact");
+            assert_eq!(found.map(|found| found.offset), Some(number), "bit {bit}");
+        }
+    }
+}
+
+#[test]
 fn a_compacted_log_takes_only_its_own_batches_from_a_replica_that_has_more() {
     let ((disk, mut log), (_, mut source)) = (filled(true), filled(true));
     compact(&mut log);

@@ -136,9 +136,15 @@ impl Segment {
     /// A place before the first batch whose largest timestamp is at or above `timestamp`.
     pub(crate) fn boundary_before_timestamp(&mut self, timestamp: i64) -> io::Result<Boundary> {
         self.load_time_index()?;
-        match self.time_index.floor(timestamp) {
-            Some(offset) => self.boundary_before(offset),
-            None => Ok(Boundary { at: 0, offset: self.base_offset }),
+        let mut entry = self.time_index.floor_entry(timestamp);
+        while let Some(stamp) = entry {
+            // No checksum covers an entry, so its batch has to confirm it.
+            let at = self.position_of(stamp.offset)?;
+            if self.header_at(at)?.is_some_and(|header| header.max_timestamp == stamp.timestamp) {
+                return self.boundary_before(stamp.offset);
+            }
+            entry = self.time_index.floor_entry(stamp.timestamp);
         }
+        Ok(Boundary { at: 0, offset: self.base_offset })
     }
 }
