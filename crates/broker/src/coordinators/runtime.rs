@@ -446,7 +446,10 @@ impl<S: Shard, W> Runtime<S, W> {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
         // The partition is touched when its repair has ended or has asked all replicas in vain.
         if std::mem::take(&mut slot.is_at_damage) {
-            return !replicas.may_regain_records(slot.key) && self.skip_lost_batch(partition, from);
+            let mut ranges = replicas.get(slot.key).into_iter().flat_map(|replica| replica.log().damaged_ranges());
+            let range = ranges.find(|range| (range.from.offset..range.to.offset).contains(&from));
+            let end = range.map_or(from + 1, |range| range.to.offset);
+            return !replicas.may_regain_records(slot.key) && self.skip_lost_records(partition, end);
         }
         let Some(replica) = replicas.get_mut(slot.key).filter(|p| p.log().damage().is_none()) else { return false };
         let end = match self.planted.load_to_high_watermark {
@@ -497,10 +500,10 @@ impl<S: Shard, W> Runtime<S, W> {
         true
     }
 
-    /// The first such batch restarts the load. Always returns true, because the shard has more work.
-    fn skip_lost_batch(&mut self, partition: i32, offset: i64) -> bool {
+    /// Continues the load at `end`, or restarts it at its first loss. Always returns true, because the shard has more work.
+    fn skip_lost_records(&mut self, partition: i32, end: i64) -> bool {
         if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.open_transactions.is_some()) {
-            slot.loading = Some(offset + 1);
+            slot.loading = Some(end);
             slot.shard.on_records_lost();
             self.touched.insert(partition);
         } else {

@@ -216,7 +216,8 @@ impl ShareStateShard {
         })
     }
 
-    /// Deletes the state of all groups for the topics that `is_deleted` selects.
+    /// Deletes the state of all groups for the topics that `is_deleted` selects. A topic that the metadata merely lacks keeps its
+    /// state, because it may be adopted again.
     pub fn delete_topics(&mut self, is_deleted: impl Fn(Uuid) -> bool) {
         for (key, _) in self.states.extract_if(.., |key, _| is_deleted(key.topic)) {
             self.writes.append(snapshot_record(&key, None));
@@ -309,13 +310,10 @@ impl Shard for ShareStateShard {
         self.writes.next_deadline().min(self.prune_due_ms).min(self.cold_snapshot_due_ms)
     }
 
-    fn tick(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
+    fn tick(&mut self, _: &(dyn ClusterView + '_), now: Now) {
         self.writes.time_out(now.mono_ms);
         if now.mono_ms >= self.cold_snapshot_due_ms {
             self.cold_snapshot_due_ms = now.mono_ms + self.config.cold_snapshot_interval_ms;
-            // A topic may have been deleted while this partition had no coordinator. This broker knows every topic that
-            // an earlier coordinator knew, because its own election follows them in the metadata log.
-            self.delete_topics(|topic| cluster.partition_count(topic).is_none());
             self.snapshot_cold_states(now);
         }
         if now.mono_ms >= self.prune_due_ms {

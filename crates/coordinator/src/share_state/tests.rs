@@ -234,13 +234,13 @@ fn the_log_is_not_pruned_up_to_an_uncommitted_snapshot() {
 }
 
 #[test]
-fn the_state_of_a_topic_that_was_deleted_during_a_failover_is_removed() {
+fn a_topic_that_the_metadata_lacks_keeps_its_state_for_an_adoption() {
     let mut h = Harness::new();
     h.call(0, initialize(1, 0)).unwrap();
     h.cluster.topics.clear();
     h.fail_over();
     h.pass_intervals(3);
-    assert_eq!((h.log.len(), h.log_start, h.shard.states.len()), (2, 2, 0));
+    assert_eq!(h.shard.states.len(), 1);
 }
 
 /// Apache Kafka 4.3.1 wrote the file: an initialization, an update, a cold snapshot and a tombstone.
