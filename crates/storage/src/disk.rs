@@ -184,6 +184,8 @@ pub trait DiskFile: Send + Sync {
     fn release_blocks(&self) -> io::Result<()> {
         Ok(())
     }
+    /// Drops the file's clean pages from the page cache, if the system allows that.
+    fn drop_cache(&self) {}
     /// Whether reading what was just written cannot wait for a device or a server.
     fn is_local(&self) -> bool {
         true

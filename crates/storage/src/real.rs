@@ -213,6 +213,10 @@ impl DiskFile for RealFile {
         self.file.set_modified(modified)
     }
 
+    fn drop_cache(&self) {
+        platform::drop_cache(&self.file);
+    }
+
     fn is_local(&self) -> bool {
         self.is_local
     }

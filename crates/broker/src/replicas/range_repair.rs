@@ -272,7 +272,10 @@ impl Replicas {
                 // Any other error may concern only this sector, so it takes nothing offline. A rebuild writes new files.
                 let is_transient = is_full(&error) || has_too_many_files(&error);
                 self.failures.extend(is_transient.then_some(StorageError { path, error }));
-                self.on_round_failed(&Round { can_rebuild: !is_transient, is_inconclusive: true, ..round }, world);
+                self.on_round_failed(
+                    &Round { can_rebuild: !is_transient, is_inconclusive: is_transient, ..round },
+                    world,
+                );
             }
             PatchResult::Outdated | PatchResult::Repaired(..) => self.check_again(key, range),
         }

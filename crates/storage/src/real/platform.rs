@@ -49,6 +49,15 @@ pub fn is_cached(file: &File, at: u64) -> Option<bool> {
     None
 }
 
+/// Drops the file's clean pages. Linux also counts a page as clean whose writeback has failed.
+#[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
+pub fn drop_cache(file: &File) {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        let _ = rustix::fs::fadvise(file, 0, None, rustix::fs::Advice::DontNeed);
+    }
+}
+
 /// Whether the kernel serves the file's cached pages without asking a server or a process. Other systems are assumed to.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 pub fn is_local(file: &File) -> bool {

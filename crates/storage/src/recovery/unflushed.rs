@@ -69,7 +69,8 @@ impl Log {
 
     /// Corrects the last batch's offset if one bit has raised it, and both the batch before it and the end of the closed log give the
     /// true one. After a crash, an outdated recovery point could fit a compaction gap by chance.
-    // DIFFERS: Kafka keeps the raised offset and continues the log behind it.
+    // DIFFERS: If a flipped bit raises the offset of a log's last batch, Kafka continues the log behind it. Here a start after an orderly
+    // stop corrects the offset.
     fn restore_last_offset(&mut self, walk: &Walk, recovery_point: i64) -> io::Result<bool> {
         let (Some(gap), Some(last)) = (&walk.last_gap, walk.last) else { return Ok(false) };
         let is_flip = last.base_offset == gap.end && (gap.start ^ gap.end).count_ones() == 1;

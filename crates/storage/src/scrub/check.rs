@@ -133,7 +133,7 @@ impl SegmentCheck {
 
     fn walk(&self, here: &mut Boundary, ranges: &mut Vec<DamagedRange>) -> io::Result<()> {
         let file = self.disk.open(&self.path, OpenMode::Read)?;
-        let mut scanner = Scanner::with_mode(file, self.end.at, self.mode);
+        let mut scanner = Scanner::with_mode(file.clone(), self.end.at, self.mode);
         while here.at < self.stop_at && here.offset < self.stop_offset && ranges.len() < FINDINGS_MAX {
             let (defect, to) = match scanner.step(*here, self.end.offset)? {
                 Step::Intact(header) => {
@@ -149,15 +149,15 @@ impl SegmentCheck {
             // Bytes above the high watermark may not be in the file yet.
             if to.offset <= self.high_watermark {
                 let len = Some(to.at - here.at).filter(|len| *len <= RANGE_BYTES_MAX).unwrap_or(0);
-                let fingerprint = crc32c(scanner.bytes_at(here.at, len as usize)?);
-                ranges.push(DamagedRange {
-                    segment: self.segment,
-                    from: *here,
-                    to,
-                    defect,
-                    fingerprint,
-                    mode: self.mode,
-                });
+                // A patch reads only the range. The cache may have that part intact, although the walk has read the disk.
+                let mut alone = Scanner::with_mode(file.clone(), to.at, self.mode);
+                let is_cached_intact = defect != Defect::LeaderEpoch
+                    && len > 0
+                    && matches!(alone.step(*here, to.offset)?, Step::Intact(header) if here.after(&header) == to);
+                let mode = if is_cached_intact { ReadMode::Disk } else { self.mode };
+                let fingerprint =
+                    crc32c(Scanner::with_mode(file.clone(), to.at, mode).bytes_at(here.at, len as usize)?);
+                ranges.push(DamagedRange { segment: self.segment, from: *here, to, defect, fingerprint, mode });
             }
             *here = to;
         }
