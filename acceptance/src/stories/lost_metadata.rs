@@ -227,6 +227,7 @@ impl Site<'_> {
         self.good("metadata adopt --topic later")?
             .has("later-1: the logs on brokers 2,4")?
             .has("Nothing has changed")?;
+        self.good("metadata adopt --topic later --partitions 9")?.has("later-8: no broker has a log")?;
         for topic in ["later", "moved"] {
             self.good(&format!("metadata adopt --topic {topic} --execute"))?.has("Done.")?;
         }

@@ -12,7 +12,7 @@ use protocol::records::{
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
-use storage::{AbortedTxn, AppendOrigin, Guard, ReadAnswer, RecordQuery, Verification};
+use storage::{AbortedTxn, AppendOrigin, Guard, Log, ReadAnswer, RecordQuery, Verification};
 
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{ReadResults, Reader, Replicas};
@@ -300,11 +300,8 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// A shard loads again if it may have been built without the records that a repair has restored.
     pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
-        if self
-            .shards
-            .get(&key.1)
-            .is_some_and(|slot| slot.key == key && (is_rebuilt || slot.open_transactions.is_some()))
-        {
+        let is_affected = |slot: &ShardSlot<S>| slot.key == key && (is_rebuilt || slot.open_transactions.is_some());
+        if self.shards.get(&key.1).is_some_and(is_affected) {
             tracing::info!(topic = S::TOPIC, partition = key.1, "the coordinator loads its repaired log again");
             self.drop_shard(key.1, ErrorCode::NotCoordinator);
             self.changed.insert(key.1);
@@ -446,9 +443,7 @@ impl<S: Shard, W> Runtime<S, W> {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
         // The partition is touched when its repair has ended or has asked all replicas in vain.
         if std::mem::take(&mut slot.is_at_damage) {
-            let mut ranges = replicas.get(slot.key).into_iter().flat_map(|replica| replica.log().damaged_ranges());
-            let range = ranges.find(|range| (range.from.offset..range.to.offset).contains(&from));
-            let end = range.map_or(from + 1, |range| range.to.offset);
+            let end = replicas.get(slot.key).map_or(from + 1, |replica| end_of_damage(replica.log(), from));
             return !replicas.may_regain_records(slot.key) && self.skip_lost_records(partition, end);
         }
         let Some(replica) = replicas.get_mut(slot.key).filter(|p| p.log().damage().is_none()) else { return false };
@@ -592,6 +587,16 @@ impl<S: Shard, W> Runtime<S, W> {
         let due: BTreeSet<(i64, i32)> = scheduled.map(|(partition, slot)| (slot.due_ms, *partition)).collect();
         assert_eq!(due, self.due, "the timers are exactly the shards' deadlines");
         self.shards.values().filter(|slot| slot.loading.is_none()).for_each(|slot| slot.shard.check());
+    }
+}
+
+/// The next offset to try after a read of `offset` has failed.
+fn end_of_damage(log: &Log, offset: i64) -> i64 {
+    match log.damaged_ranges().find(|range| offset < range.to.offset) {
+        Some(range) if range.from.offset <= offset => range.to.offset,
+        // A compaction gap ends the segment, and the next batch is damaged.
+        Some(range) if range.from.at == 0 => log.segment_end(offset).min(range.from.offset),
+        _ => offset + 1,
     }
 }
 

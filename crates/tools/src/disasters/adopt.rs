@@ -46,8 +46,8 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let known = client.metadata.topics.iter().find(|(_, known)| known.id == topic_id).map(|(name, _)| name.clone());
     let name = known.as_deref().or(parsed.get("new-name")).unwrap_or(topic);
     let configs = match known {
-        Some(_) if parsed.has("new-name") || parsed.has("topic-config") => {
-            return Err(format!("the logs belong to the topic {name}, which keeps its name and settings"));
+        Some(_) if ["new-name", "topic-config", "partitions"].iter().any(|option| parsed.has(option)) => {
+            return Err(format!("the logs belong to the topic {name}, which keeps its name, settings and partitions"));
         }
         Some(_) => BTreeMap::new(),
         None if client.metadata.topics.contains_key(name) => {
@@ -57,11 +57,12 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         }
         None => configs(&mut client, parsed, name)?,
     };
-    let partitions = plan(&mut client, name, &logs, terminal)?;
+    let mut partitions = plan(&mut client, name, &logs, terminal)?;
     if partitions.is_empty() {
         return Err(format!("no partition of {name} can take a stray log"));
     }
     if known.is_none() {
+        add_last_partitions(&mut client, parsed, name, &mut partitions, terminal)?;
         let settings: Vec<String> = configs.iter().map(|(key, value)| format!("{key}={value}")).collect();
         terminal
             .line(format_args!("The topic is created with its old id {topic_id}, and with {}.", settings.join(", ")));
@@ -77,7 +78,16 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         let adoption = Adoption { topic_id, partitions: chunk.to_vec() };
         send(&mut client, name, &configs, &adoption).map_err(|error| error.to_string())?;
     }
-    let is_restoring = resume::is_restoring(&mut client)?;
+    await_leaders(&mut client, name, &partitions, terminal)
+}
+
+fn await_leaders(
+    client: &mut Client,
+    name: &str,
+    partitions: &[AdoptedPartition],
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let is_restoring = resume::is_restoring(client)?;
     let unready = |client: &Client| {
         let is_ready = |adopted: &&AdoptedPartition| {
             let has_holders = |replicas: &[i32]| adopted.holders.iter().all(|(broker, _)| replicas.contains(broker));
@@ -86,7 +96,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         };
         partitions.len() - partitions.iter().filter(is_ready).count()
     };
-    match await_partitions(&mut client, Topics::Named(&[name]), unready) {
+    match await_partitions(client, Topics::Named(&[name]), unready) {
         0 if is_restoring => terminal.line("Done. The partitions get their leaders with `zwirn metadata resume`."),
         0 => terminal.line("Done. Each partition has a leader with the most complete of its logs."),
         waiting => {
@@ -173,10 +183,55 @@ fn coordinator_min_isr(client: &mut Client, name: &str) -> Result<Option<String>
         "__share_group_state" => "share.coordinator.state.topic.min.isr",
         _ => return Ok(None),
     };
+    broker_setting(client, key)
+}
+
+fn broker_setting(client: &mut Client, key: &str) -> Result<Option<String>, String> {
     let Some(broker) = registered_brokers(client)?.into_iter().next() else { return Ok(None) };
     let resource = Resource { kind: Resource::BROKER, name: broker.to_string() };
     let settings = client.describe_configs(&resource).map_err(|error| error.to_string())?;
     Ok(settings.into_iter().find(|setting| setting.name == key).and_then(|setting| setting.value))
+}
+
+/// The logs of a topic's last partitions may be lost too, and the number of partitions decides where keys and groups belong.
+fn add_last_partitions(
+    client: &mut Client,
+    parsed: &Parsed,
+    name: &str,
+    partitions: &mut Vec<AdoptedPartition>,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), String> {
+    let Some(last) = partitions.last().cloned() else { return Ok(()) };
+    let found = partitions.len();
+    let Some(count) = parsed.number::<usize>("partitions")? else {
+        let key = match name {
+            "__consumer_offsets" => "offsets.topic.num.partitions",
+            "__transaction_state" => "transaction.state.log.num.partitions",
+            "__share_group_state" => "share.coordinator.state.topic.num.partitions",
+            _ => {
+                terminal.line(format_args!(
+                    "The topic ends with {name}-{}. If it had more partitions, pass --partitions.",
+                    last.number
+                ));
+                return Ok(());
+            }
+        };
+        return match broker_setting(client, key)?.and_then(|value| value.parse::<usize>().ok()) {
+            Some(configured) if configured > found => Err(format!(
+                "the last log is {name}-{}, but {key} is {configured}. A wrong number hides the state in all other logs, so pass the number that the topic had with --partitions",
+                last.number
+            )),
+            _ => Ok(()),
+        };
+    };
+    if !(found..=found + EMPTY_PARTITIONS_MAX).contains(&count) {
+        return Err(format!("--partitions must lie between {found} and {}", found + EMPTY_PARTITIONS_MAX));
+    }
+    for number in last.number + 1..count as i32 {
+        terminal.line(format_args!("{name}-{number}: no broker has a log, so the partition starts empty."));
+        partitions.push(AdoptedPartition { number, ..last.clone() });
+    }
+    Ok(())
 }
 
 /// Prints what happens to each partition, and returns those that change.

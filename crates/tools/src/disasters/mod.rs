@@ -74,6 +74,11 @@ pub(crate) const PROGRAM: Program = Program {
                 value("topic", "", "The topic whose logs are adopted."),
                 value("topic-id", "", "Chooses among several topics that had this name."),
                 value("new-name", "", "Adopts the logs under another name, if a new topic has taken theirs."),
+                value(
+                    "partitions",
+                    "",
+                    "The number of partitions that the topic had. By default it ends with its last log.",
+                ),
                 append(
                     "topic-config",
                     "",

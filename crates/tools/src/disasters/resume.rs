@@ -32,7 +32,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let brokers = adopt::joined(client.metadata.brokers.keys().copied());
     terminal.line(format_args!(
         "Each partition elects the most complete log on brokers {brokers}. Retention and compaction then apply the present settings.\n\
-         A broker pauses them for a topic whose settings delete more than before; see \"Paused retention\" in docs/disasters.md."
+         A broker pauses them for a topic whose retention.ms, retention.bytes or cleanup.policy deletes more than before; see \"Paused retention\" in docs/disasters.md."
     ));
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
