@@ -67,6 +67,8 @@ struct ShardSlot<S> {
     loaded: Option<(Vec<u8>, Vec<AbortedTxn>)>,
     /// The last read has met a damaged batch.
     is_at_damage: bool,
+    /// The offset of the last read that has failed although no repair could help.
+    failed_offset: Option<i64>,
     /// This is set if the load leaves out batches that no replica has intact. Markers may be among them, so the log decides the
     /// transactions as it does for `read_committed` consumers. The map has the first offsets of the open ones, by producer id.
     open_transactions: Option<BTreeMap<i64, i64>>,
@@ -342,6 +344,7 @@ impl<S: Shard, W> Runtime<S, W> {
                     is_reading: false,
                     loaded: None,
                     is_at_damage: false,
+                    failed_offset: None,
                     open_transactions,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
@@ -443,8 +446,15 @@ impl<S: Shard, W> Runtime<S, W> {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
         // The partition is touched when its repair has ended or has asked all replicas in vain.
         if std::mem::take(&mut slot.is_at_damage) {
-            let end = replicas.get(slot.key).map_or(from + 1, |replica| end_of_damage(replica.log(), from));
-            return !replicas.may_regain_records(slot.key) && self.skip_lost_records(partition, end);
+            if replicas.may_regain_records(slot.key) {
+                slot.failed_offset = None;
+                return false;
+            }
+            // The read may have begun before the repair gave up, and failed at an intact batch whose marker was in doubt.
+            if slot.failed_offset.replace(from) == Some(from) {
+                let end = replicas.get(slot.key).map_or(from + 1, |replica| end_of_damage(replica.log(), from));
+                return self.skip_lost_records(partition, end);
+            }
         }
         let Some(replica) = replicas.get_mut(slot.key).filter(|p| p.log().damage().is_none()) else { return false };
         let end = match self.planted.load_to_high_watermark {

@@ -151,9 +151,8 @@ impl SegmentCheck {
                 let len = Some(to.at - here.at).filter(|len| *len <= RANGE_BYTES_MAX).unwrap_or(0);
                 // A patch reads only the range. The cache may have that part intact, although the walk has read the disk.
                 let mut alone = Scanner::with_mode(file.clone(), to.at, self.mode);
-                let is_cached_intact = defect != Defect::LeaderEpoch
-                    && len > 0
-                    && matches!(alone.step(*here, to.offset)?, Step::Intact(header) if here.after(&header) == to);
+                let is_intact = |step| matches!(step, Step::Intact(header) if has_listed_epoch(&header, &self.epochs));
+                let is_cached_intact = len > 0 && is_intact(alone.step(*here, to.offset)?);
                 let mode = if is_cached_intact { ReadMode::Disk } else { self.mode };
                 let fingerprint =
                     crc32c(Scanner::with_mode(file.clone(), to.at, mode).bytes_at(here.at, len as usize)?);

@@ -217,7 +217,7 @@ fn add_last_partitions(
             }
         };
         return match broker_setting(client, key)?.and_then(|value| value.parse::<usize>().ok()) {
-            Some(configured) if configured > found => Err(format!(
+            Some(configured) if configured != found => Err(format!(
                 "the last log is {name}-{}, but {key} is {configured}. A wrong number hides the state in all other logs, so pass the number that the topic had with --partitions",
                 last.number
             )),
