@@ -102,7 +102,7 @@ pub fn run_share_state(data: &[u8]) {
         let mut shard = ShareStateShard::new(config, NOW);
         replay(&mut shard, data);
         shard.check();
-        shard.tick(&OneTopic, NOW);
+        shard.tick(&(), NOW);
         shard.check();
     });
 }

@@ -610,7 +610,7 @@ fn end_of_damage(log: &Log, offset: i64) -> i64 {
     }
 }
 
-/// What a log knows about its transactions without their markers. All others are committed.
+/// The log lists its aborted and open transactions even if their markers are lost. Any other transaction is committed.
 #[derive(Clone, Copy)]
 struct TransactionOutcomes<'a> {
     aborted: &'a [AbortedTxn],

@@ -309,7 +309,7 @@ impl Replicas {
             return;
         }
         self.quarantine.reclaim_ms.insert(dir, world.now.mono_ms + RECLAIM_PAUSE_MS);
-        // A rebuild that does not fit takes the space only until it notices.
+        // A rebuild that does not fit frees its space again, so the shortage may be temporary.
         let is_rebuilding = self.repairs.keys().any(|key| self.all.get(&key).is_some_and(|replica| replica.dir == dir));
         for candidate in self.eviction_order(dir, world).into_iter().filter(|c| !(is_rebuilding && c.is_serious)) {
             self.evict(candidate.id, "the disk was nearly full", world);

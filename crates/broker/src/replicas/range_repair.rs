@@ -269,7 +269,7 @@ impl Replicas {
             }
             PatchResult::Failed(error, _) => {
                 round.failures.push(format!("the repair cannot be written: {error}"));
-                // Any other error may concern only this sector, so it takes nothing offline. A rebuild writes new files.
+                // An I/O error may concern only this sector, so the directory stays online and a rebuild writes new files.
                 let is_transient = is_full(&error) || has_too_many_files(&error);
                 self.failures.extend(is_transient.then_some(StorageError { path, error }));
                 self.on_round_failed(

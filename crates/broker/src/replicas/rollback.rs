@@ -1,8 +1,8 @@
 //! Protects the logs from the retention of metadata that may have gone backwards (docs/disasters.md).
 //!
 //! Each log directory remembers its topics' retention in a file. After a restore, or a start with a copy of the metadata that is
-//! missing, or older than that file or of another history, the broker deletes no records of a topic whose retention has become shorter. During a restore
-//! it deletes none at all.
+//! missing, or older than that file or of another history, the broker deletes no records of a topic whose retention has become
+//! shorter. During a restore it deletes none at all.
 //!
 //! DIFFERS: a Kafka broker applies whatever retention a restored controller has.
 

@@ -253,7 +253,7 @@ impl ShareStateShard {
 
 impl Shard for ShareStateShard {
     type Response = StateResult;
-    type World<'a> = dyn ClusterView + 'a;
+    type World<'a> = ();
     const TOPIC: &'static str = SHARE_STATE_TOPIC;
     const BASE_SEQUENCE: i32 = 0;
 
@@ -289,7 +289,7 @@ impl Shard for ShareStateShard {
     /// No transaction writes to this topic.
     fn on_transaction_end(&mut self, _: i64, _: bool, _: Ticket) {}
 
-    fn on_loaded(&mut self, _: &(dyn ClusterView + '_), _: Now) {}
+    fn on_loaded(&mut self, (): &(), _: Now) {}
 
     fn on_committed(&mut self, ticket: Ticket, _: Now) {
         self.writes.on_committed(ticket);
@@ -310,7 +310,7 @@ impl Shard for ShareStateShard {
         self.writes.next_deadline().min(self.prune_due_ms).min(self.cold_snapshot_due_ms)
     }
 
-    fn tick(&mut self, _: &(dyn ClusterView + '_), now: Now) {
+    fn tick(&mut self, (): &(), now: Now) {
         self.writes.time_out(now.mono_ms);
         if now.mono_ms >= self.cold_snapshot_due_ms {
             self.cold_snapshot_due_ms = now.mono_ms + self.config.cold_snapshot_interval_ms;

@@ -78,7 +78,7 @@ impl Harness {
 
     fn advance(&mut self, ms: i64) {
         self.now = Now { mono_ms: self.now.mono_ms + ms, wall_ms: self.now.wall_ms + ms };
-        self.shard.tick(&self.cluster, self.now);
+        self.shard.tick(&(), self.now);
     }
 
     fn pass_intervals(&mut self, count: usize) {
@@ -240,7 +240,7 @@ fn a_topic_that_the_metadata_lacks_keeps_its_state_for_an_adoption() {
     h.cluster.topics.clear();
     h.fail_over();
     h.pass_intervals(3);
-    assert_eq!(h.shard.states.len(), 1);
+    assert_eq!((h.log.len(), h.log_start, h.shard.states.len()), (2, 1, 1));
 }
 
 /// Apache Kafka 4.3.1 wrote the file: an initialization, an update, a cold snapshot and a tombstone.

@@ -20,7 +20,7 @@ const ENTRY_BYTES: usize = 32;
 /// Other brokers may have later values than those that are known, so the counters continue far behind them.
 pub const PARTITION_EPOCH_JUMP: i32 = 1_000;
 pub const PRODUCER_ID_JUMP: i64 = 1_000_000_000;
-/// A jump also passes the time in microseconds. So it passes the ids of a lost history that has jumped from the same value.
+/// The next id is at least the time in microseconds, so two histories that jump from the same value get different ids.
 const PRODUCER_IDS_PER_MS: i64 = 1_000;
 /// A client can write any producer id. One that lies further ahead than this was never handed out.
 const PRODUCER_ID_LEAD_MAX: i64 = 1_000 * PRODUCER_ID_JUMP;

@@ -77,7 +77,7 @@ pub(crate) const PROGRAM: Program = Program {
                 value(
                     "partitions",
                     "",
-                    "The number of partitions that the topic had. By default it ends with its last log.",
+                    "The number of partitions that the topic had, if the logs of the last ones are lost.",
                 ),
                 append(
                     "topic-config",

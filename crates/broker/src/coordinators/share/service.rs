@@ -90,7 +90,7 @@ impl Coordinators {
         let topic = world.image.topic_ids.get(SHARE_STATE_TOPIC).copied();
         let StateService { config, runtime, .. } = &mut self.share.service;
         let mut make = |_epoch: i32| ShareStateShard::new(*config, world.now);
-        let busy = runtime.drive(topic, replicas, &mut make, world, world.now);
+        let busy = runtime.drive(topic, replicas, &mut make, &(), world.now);
         for (partition, shard) in runtime.take_driven() {
             let Some((key, offset)) = topic.map(|topic| (topic, partition)).zip(shard.take_prunable_offset()) else {
                 continue;
