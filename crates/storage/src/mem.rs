@@ -185,6 +185,11 @@ impl MemDisk {
         self.tree().files[path].lock().expect("not poisoned").flip_bits(at, mask);
     }
 
+    /// Flips bits in the page cache alone. Together with [`MemDisk::flip_bits`], it leaves intact pages over a damaged disk.
+    pub fn flip_cached_bits(&self, path: &Path, at: usize, mask: u8) {
+        self.tree().files[path].lock().expect("not poisoned").cached_flips.push((at, mask));
+    }
+
     /// Replaces the disk with an empty one.
     pub fn wipe(&self) {
         *self.tree() = Tree::default();
@@ -508,7 +513,7 @@ impl DiskFile for MemFile {
         if std::mem::take(&mut self.contents().is_cold) {
             self.disk.tree().record_blocking("read of", &self.path);
         }
-        Ok(self.contents().read(buf, at))
+        Ok(self.contents().read_cached(buf, at))
     }
 
     fn read_direct_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
@@ -556,6 +561,10 @@ impl DiskFile for MemFile {
         self.disk.tree().record_blocking(FSYNC, Path::new("a file"));
         self.contents().sync();
         Ok(())
+    }
+
+    fn drop_cache(&self) {
+        self.contents().cached_flips.clear();
     }
 
     fn is_in_memory(&self, _at: u64, _len: u64) -> bool {

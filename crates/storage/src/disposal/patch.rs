@@ -10,7 +10,7 @@ use crate::EpochEntry;
 use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::index::{Index, Stamp};
 use crate::quarantine::Entry;
-use crate::scan::{Scanner, Summary};
+use crate::scan::{ReadMode, Scanner, Summary};
 use crate::scrub::{DamagedRange, RangeCopy};
 
 /// The file keeps its length and every batch its position, so the indexes and running reads stay valid. The old bytes are on
@@ -63,7 +63,7 @@ impl Patch {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(PatchResult::Outdated),
             file => file?,
         };
-        let mut scanner = Scanner::with_mode(file.clone(), range.to.at, range.mode);
+        let mut scanner = Scanner::with_mode(file.clone(), range.to.at, ReadMode::Disk);
         let old = scanner.bytes_at(range.from.at, range.bytes() as usize)?;
         if crc32c(old) != range.fingerprint {
             return Ok(PatchResult::Outdated);
@@ -77,9 +77,8 @@ impl Patch {
         // A shortened file has fewer bytes than the range.
         let replaced = &old[skipped..old.len().min(skipped + new.len())];
         let entry = quarantined.insert(self.quarantine(replaced, changed)?);
-        // Bytes that have not reached the disk must not hide the damage from the next attempt and from a rebuild.
-        let written = file.write_at(&mut [IoSlice::new(&new)], range.from.at + skipped as u64);
-        written.and_then(|()| file.sync()).inspect_err(|_| file.drop_cache())?;
+        file.write_at(&mut [IoSlice::new(&new)], range.from.at + skipped as u64)?;
+        file.sync()?;
         if let Some(modified_ms) = self.modified_ms {
             // The segment may have been deleted meanwhile, and a new time only delays retention.
             let _ = self.disk.set_modified(&self.path, modified_ms);

@@ -12,6 +12,8 @@ pub struct Contents {
     pub modified_ms: i64,
     /// The file is not in the simulated page cache, so the next read blocks.
     pub is_cold: bool,
+    /// The positions and bits in which the page cache differs from `data`.
+    pub cached_flips: Vec<(usize, u8)>,
 }
 
 impl Contents {
@@ -28,12 +30,21 @@ impl Contents {
         n
     }
 
+    pub fn read_cached(&self, buf: &mut [u8], at: u64) -> usize {
+        let n = self.read(buf, at);
+        for (position, mask) in self.cached_flips.iter().filter(|(p, _)| (at..at + n as u64).contains(&(*p as u64))) {
+            buf[position - at as usize] ^= mask;
+        }
+        n
+    }
+
     pub fn write(&mut self, bytes: &[u8], at: usize) {
         let end = at + bytes.len();
         if bytes.is_empty() {
             return;
         }
         self.touch(at);
+        self.cached_flips.retain(|(position, _)| !(at..end).contains(position));
         if self.data.len() < end {
             self.data.resize(end, 0);
         }
@@ -84,5 +95,6 @@ impl Contents {
         self.touch(0);
         self.sync();
         self.is_cold = self.len > 0;
+        self.cached_flips.clear();
     }
 }

@@ -49,7 +49,7 @@ pub fn is_cached(file: &File, at: u64) -> Option<bool> {
     None
 }
 
-/// Drops the file's clean pages. Linux also counts a page as clean whose writeback has failed.
+/// Drops the file's clean pages, except those that a socket still sends from.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 pub fn drop_cache(file: &File) {
     #[cfg(target_os = "linux")]

@@ -7,7 +7,7 @@ use protocol::records::{Batch, BatchHeader, Compression};
 
 use crate::damage::HoleKind;
 use crate::disk::FileRef;
-use crate::scan::{Scanner, Step};
+use crate::scan::{ReadMode, Scanner, Step};
 use crate::scrub::{Boundary, Defect};
 
 /// A batch with a valid checksum, whose offsets no neighbour contradicts.
@@ -33,7 +33,15 @@ pub(crate) struct BatchCursor {
 
 impl BatchCursor {
     pub fn new(file: FileRef, bytes: Range<u64>, offsets: Range<i64>) -> BatchCursor {
-        let scanner = Scanner::new(file, bytes.end);
+        BatchCursor::with_scanner(Scanner::new(file, bytes.end), bytes, offsets)
+    }
+
+    /// A cursor that sees the disk and not the page cache. No other thread may use `file`.
+    pub fn direct(file: FileRef, bytes: Range<u64>, offsets: Range<i64>) -> BatchCursor {
+        BatchCursor::with_scanner(Scanner::with_mode(file, bytes.end, ReadMode::Disk), bytes, offsets)
+    }
+
+    fn with_scanner(scanner: Scanner, bytes: Range<u64>, offsets: Range<i64>) -> BatchCursor {
         BatchCursor { scanner, len: bytes.end, at: bytes.start, offsets, head: None, skipped: None }
     }
 

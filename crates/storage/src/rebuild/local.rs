@@ -1,4 +1,5 @@
-//! Reads the segments that a rebuild replaces, and notes the holes that it finds in them.
+//! Reads the segments that a rebuild replaces, and notes the holes that it finds in them. A segment that equals its replacement
+//! stays, so the reads bypass the page cache, which may hide damage.
 
 use std::io;
 use std::ops::Range;
@@ -49,10 +50,12 @@ impl OldSegments {
                 Some(cursor) => cursor,
                 None => {
                     let file = self.disk.open(&segment.path, OpenMode::Read)?;
-                    self.cursor.insert(BatchCursor::new(file, 0..segment.size, segment.offsets.clone()))
+                    self.cursor.insert(BatchCursor::direct(file, 0..segment.size, segment.offsets.clone()))
                 }
             };
-            let (found, skipped) = (cursor.seek(offset)?, cursor.skipped());
+            let name_file =
+                |error: io::Error| io::Error::new(error.kind(), format!("{}: {error}", segment.path.display()));
+            let (found, skipped) = (cursor.seek(offset).map_err(name_file)?, cursor.skipped());
             match found {
                 Some(found) if found.first_offset <= self.log_start => segment.deleted_bytes = found.at,
                 Some(_) => {}

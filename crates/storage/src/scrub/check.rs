@@ -1,5 +1,7 @@
 //! Verifies a part of a segment file on a worker, and bounds each damaged range by the intact batches around it.
 //!
+//! The page cache can have a page intact that the disk has damaged, and the reverse. Only the disk decides what is damaged.
+//!
 //! A batch's checksum does not cover its leader epoch, which is therefore compared with the log's epoch cache.
 
 use std::io;
@@ -66,9 +68,8 @@ pub struct DamagedRange {
     pub from: Boundary,
     pub to: Boundary,
     pub defect: Defect,
-    /// The CRC of the damaged bytes. A patch overwrites only what still has it.
+    /// The CRC of the damaged bytes on the disk. A patch overwrites only what still has it.
     pub(crate) fingerprint: u32,
-    pub(crate) mode: ReadMode,
 }
 
 impl DamagedRange {
@@ -98,6 +99,7 @@ pub struct SegmentCheck {
     pub(super) stop_offset: i64,
     pub(super) high_watermark: i64,
     pub(super) epochs: Vec<EpochEntry>,
+    /// The mode of the reads up to the first defect.
     pub(super) mode: ReadMode,
     pub(super) is_suspect: bool,
 }
@@ -133,7 +135,8 @@ impl SegmentCheck {
 
     fn walk(&self, here: &mut Boundary, ranges: &mut Vec<DamagedRange>) -> io::Result<()> {
         let file = self.disk.open(&self.path, OpenMode::Read)?;
-        let mut scanner = Scanner::with_mode(file.clone(), self.end.at, self.mode);
+        let mut mode = self.mode;
+        let mut scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
         while here.at < self.stop_at && here.offset < self.stop_offset && ranges.len() < FINDINGS_MAX {
             let (defect, to) = match scanner.step(*here, self.end.offset)? {
                 Step::Intact(header) => {
@@ -146,19 +149,21 @@ impl SegmentCheck {
                 }
                 Step::Damaged(defect, to) => (defect, to),
             };
+            if std::mem::replace(&mut mode, ReadMode::Disk) != ReadMode::Disk {
+                scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
+                continue;
+            }
             // Bytes above the high watermark may not be in the file yet.
             if to.offset <= self.high_watermark {
                 let len = Some(to.at - here.at).filter(|len| *len <= RANGE_BYTES_MAX).unwrap_or(0);
-                // A patch reads only the range. The cache may have that part intact, although the walk has read the disk.
-                let mut alone = Scanner::with_mode(file.clone(), to.at, self.mode);
-                let is_intact = |step| matches!(step, Step::Intact(header) if has_listed_epoch(&header, &self.epochs));
-                let is_cached_intact = len > 0 && is_intact(alone.step(*here, to.offset)?);
-                let mode = if is_cached_intact { ReadMode::Disk } else { self.mode };
-                let fingerprint =
-                    crc32c(Scanner::with_mode(file.clone(), to.at, mode).bytes_at(here.at, len as usize)?);
-                ranges.push(DamagedRange { segment: self.segment, from: *here, to, defect, fingerprint, mode });
+                let fingerprint = crc32c(scanner.bytes_at(here.at, len as usize)?);
+                ranges.push(DamagedRange { segment: self.segment, from: *here, to, defect, fingerprint });
             }
             *here = to;
+        }
+        if self.is_suspect && ranges.is_empty() {
+            // The reader that has failed may have met a damaged page of the cache.
+            file.drop_cache();
         }
         Ok(())
     }

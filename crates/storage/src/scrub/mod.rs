@@ -93,7 +93,7 @@ impl Log {
             let from = if *base == pass.segment { pass.next } else { Boundary::start_of(*base) };
             // A direct read of recent appends would force their writeback and delay the next append.
             let is_recent = (now.wall_ms - segment.modified_ms).abs() < WRITEBACK_MS;
-            let mode = if is_recent { ReadMode::CacheOrDisk } else { ReadMode::Disk };
+            let mode = if is_recent && !self.has_damaged_range(*base) { ReadMode::CacheOrDisk } else { ReadMode::Disk };
             let check = self.plan_check(segment, from, high_watermark, budget, mode);
             checks.extend(check.map(|check| SegmentCheck { stop_offset: until, ..check }));
             if *budget == 0 {
@@ -112,7 +112,7 @@ impl Log {
             return self.note_damaged_segment(offset, what);
         }
         let base = self.base_of_segment(offset);
-        if self.damaged_ranges().all(|range| range.segment != base) && !self.scrub.suspects.contains_key(&base) {
+        if !self.has_damaged_range(base) && !self.scrub.suspects.contains_key(&base) {
             tracing::debug!(file = %self.segment_path(base).display(), what, "the segment is checked ahead of the scrub");
             self.scrub.suspects.insert(base, Boundary::start_of(base));
         }
@@ -122,10 +122,10 @@ impl Log {
         !self.scrub.suspects.is_empty()
     }
 
-    /// Plans the next check of a suspect segment. It sees the bytes that readers see.
+    /// Plans the next check of a suspect segment.
     pub fn plan_suspect_check(&mut self, high_watermark: i64, mut budget: u64) -> Option<SegmentCheck> {
         while let Some((&base, &from)) = self.scrub.suspects.first_key_value() {
-            let plan = |segment| self.plan_check(segment, from, high_watermark, &mut budget, ReadMode::CacheOrDisk);
+            let plan = |segment| self.plan_check(segment, from, high_watermark, &mut budget, ReadMode::Disk);
             match self.segments.get(&base).map(Box::as_ref).and_then(plan) {
                 Some(check) => return Some(SegmentCheck { is_suspect: true, ..check }),
                 None => self.end_suspicion(base),
@@ -227,7 +227,7 @@ impl Log {
 
     fn end_suspicion(&mut self, base: i64) {
         self.scrub.suspects.remove(&base);
-        let is_explained = !self.segments.contains_key(&base) || self.damaged_ranges().any(|r| r.segment == base);
+        let is_explained = !self.segments.contains_key(&base) || self.has_damaged_range(base);
         let (last, count) = self.scrub.fruitless;
         self.scrub.fruitless = match (is_explained, last == base) {
             (true, _) => (base, 0),
@@ -272,6 +272,10 @@ impl Log {
 
     pub fn damaged_range(&self, id: RangeId) -> Option<&DamagedRange> {
         self.scrub.ranges.get(&id).map(|known| &known.range).filter(|range| self.is_in_log(range))
+    }
+
+    fn has_damaged_range(&self, segment: i64) -> bool {
+        self.damaged_ranges().any(|range| range.segment == segment)
     }
 
     fn is_in_log(&self, range: &DamagedRange) -> bool {

@@ -220,6 +220,36 @@ fn a_power_loss_during_a_patch_leaves_the_old_bytes_in_the_segment_or_in_the_qua
     }
 }
 
+fn check_suspect(log: &mut Log, offset: i64) -> Vec<DamagedRange> {
+    log.note_damage(offset, "has failed a reader");
+    let check = log.plan_suspect_check(log.end_offset(), 1 << 20).expect("a suspect");
+    log.on_checked(check.run()).expect("memory")
+}
+
+#[test]
+fn intact_pages_in_the_cache_hide_no_known_damage() {
+    let ((disk, mut log), (_, mut source)) = (filled(false), filled(false));
+    let (intact, path) = (segments(&disk), log.segment_path(0));
+    disk.flip_bits(&path, 160, 1);
+    disk.flip_cached_bits(&path, 160, 1);
+    assert!(scrub(&mut log, 1 << 20).is_empty(), "a pass reads a recent segment from the cache");
+    let range = check_suspect(&mut log, 0).pop().expect("a finding");
+    scrub(&mut log, 1 << 20);
+    assert_eq!(log.damaged_ranges().count(), 1);
+    assert!(matches!(patch(&log, &range, &mut source).run(), PatchResult::Repaired(..)));
+    assert_eq!(segments(&disk), intact);
+}
+
+#[test]
+fn a_damaged_page_over_an_intact_disk_is_dropped_from_the_cache() {
+    let (disk, mut log) = filled(false);
+    let (intact, path) = (segments(&disk), log.segment_path(0));
+    disk.flip_cached_bits(&path, 160, 1);
+    assert!(scrub(&mut log, 1 << 20).is_empty());
+    assert!(check_suspect(&mut log, 0).is_empty());
+    assert_eq!(disk.read(&path).expect("memory"), intact[0]);
+}
+
 #[test]
 fn a_patch_on_a_full_disk_changes_nothing() {
     let ((disk, mut log), (_, mut source)) = (filled(false), filled(false));
