@@ -10,6 +10,7 @@ mod conditions;
 mod groups;
 mod hanging_outcome;
 mod hanging_transactions;
+mod load;
 mod markers;
 mod outcome;
 mod producer_ids;

@@ -6,19 +6,15 @@ use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coordinator::{Output, Producer, Record, Shard, ShardEvent, Ticket, Token, VerificationGuard};
 use protocol::error::ErrorCode;
-use protocol::records::{
-    Batch, BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, RecordError, Scratch, end_txn_marker,
-};
+use protocol::records::{BatchBuilder, BatchSpec, Compression, ControlRecordType, end_txn_marker};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
-use storage::{AbortedTxn, AppendOrigin, Guard, Log, ReadAnswer, RecordQuery, Verification};
+use storage::{AppendOrigin, Guard, Verification};
 
+use super::load::{LoadStep, ShardLoad};
 use crate::planted::PlantedRuntimeFaults;
-use crate::replicas::{ReadResults, Reader, Replicas};
-
-/// The maximum number of bytes that a shard replays per turn, so that a large log does not stall the node.
-const LOAD_BYTES_PER_TURN: u32 = 1 << 20;
+use crate::replicas::{ReadResults, Replicas};
 
 /// A shard whose ISR is too small is dropped once this many of its writes wait.
 const UNCOMMITTED_WRITES_MAX: usize = 10_000;
@@ -59,19 +55,10 @@ struct ShardSlot<S> {
     shard: S,
     key: PartitionKey,
     leader_epoch: i32,
-    /// The next offset to replay, or `None` once the shard serves requests.
-    loading: Option<i64>,
-    /// A worker reads the records at `loading`.
-    is_reading: bool,
-    /// The records at `loading`, once they are read.
-    loaded: Option<(Vec<u8>, Vec<AbortedTxn>)>,
-    /// The last read has met a damaged batch.
-    is_at_damage: bool,
-    /// The offset of the last read that has failed although no repair could help.
-    failed_offset: Option<i64>,
-    /// This is set if the load leaves out batches that no replica has intact. Markers may be among them, so the log decides the
-    /// transactions as it does for `read_committed` consumers. The map has the first offsets of the open ones, by producer id.
-    open_transactions: Option<BTreeMap<i64, i64>>,
+    /// This is `None` once the shard serves requests.
+    loading: Option<ShardLoad>,
+    /// The load leaves out batches that no replica has intact.
+    skips_lost_records: bool,
     /// The uncommitted batches, each with the high watermark that commits it.
     writes: VecDeque<(i64, Appended)>,
     /// The shard's next deadline, as stored in `due`.
@@ -95,7 +82,7 @@ pub(crate) struct Runtime<S: Shard, W> {
     token_next: u64,
     /// Partitions whose role may have changed.
     changed: BTreeSet<i32>,
-    /// The partitions among them whose load has met lost batches, and begins again with [`ShardSlot::open_transactions`].
+    /// The partitions among them whose load has met lost batches, and begins again to leave them out.
     reloading: BTreeSet<i32>,
     /// Shards that may have work, because they were called or their partition advanced.
     touched: BTreeSet<i32>,
@@ -286,23 +273,15 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// Called when a worker has read for a loading shard. Without records, the shard reads again.
     pub fn on_read(&mut self, key: PartitionKey, results: &mut ReadResults) {
-        let Some(slot) = self.shards.get_mut(&key.1).filter(|slot| slot.key == key && slot.is_reading) else { return };
-        slot.is_reading = false;
-        match results.remove(&key) {
-            Some(Ok(ReadAnswer::Records(records))) if Some(records.offset) == slot.loading => {
-                slot.loaded = records.plan.loaded.map(|bytes| (bytes, records.aborted))
-            }
-            Some(Err(ErrorCode::CorruptMessage)) => slot.is_at_damage = true,
-            // The partition is touched once it is repaired.
-            Some(Err(_)) => return,
-            _ => {}
+        let load = self.shards.get_mut(&key.1).filter(|slot| slot.key == key).and_then(|slot| slot.loading.as_mut());
+        if load.is_some_and(|load| load.on_read(results)) {
+            self.touched.insert(key.1);
         }
-        self.touched.insert(key.1);
     }
 
     /// A shard loads again if it may have been built without the records that a repair has restored.
     pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
-        let is_affected = |slot: &ShardSlot<S>| slot.key == key && (is_rebuilt || slot.open_transactions.is_some());
+        let is_affected = |slot: &ShardSlot<S>| slot.key == key && (is_rebuilt || slot.skips_lost_records);
         if self.shards.get(&key.1).is_some_and(is_affected) {
             tracing::info!(topic = S::TOPIC, partition = key.1, "the coordinator loads its repaired log again");
             self.drop_shard(key.1, ErrorCode::NotCoordinator);
@@ -323,29 +302,22 @@ impl<S: Shard, W> Runtime<S, W> {
         for partition in std::mem::take(&mut self.changed) {
             let key = self.topic.map(|topic| (topic, partition));
             let led = key.and_then(|key| replicas.get(key)).filter(|p| p.is_leader());
-            let is_reload = self.reloading.remove(&partition);
-            let open = led.filter(|_| is_reload).map(|p| p.log().producers().open_transactions());
-            let open_transactions = open.map(|open| open.map(|(first_offset, id, _)| (id, first_offset)).collect());
-            let led = led.map(|p| (p.key, p.leader_epoch(), p.log().log_start_offset()));
+            let skips_lost_records = self.reloading.remove(&partition);
             let known = self.shards.get(&partition).map(|s| (s.key, s.leader_epoch));
-            if known == led.map(|(key, epoch, _)| (key, epoch)) {
+            if known == led.map(|p| (p.key, p.leader_epoch())) {
                 continue;
             }
             busy = true;
             if known.is_some() {
                 self.drop_shard(partition, ErrorCode::NotCoordinator);
             }
-            if let Some((key, leader_epoch, start)) = led {
+            if let Some(led) = led {
                 let slot = ShardSlot {
-                    shard: make(leader_epoch),
-                    key,
-                    leader_epoch,
-                    loading: Some(start),
-                    is_reading: false,
-                    loaded: None,
-                    is_at_damage: false,
-                    failed_offset: None,
-                    open_transactions,
+                    shard: make(led.leader_epoch()),
+                    key: led.key,
+                    leader_epoch: led.leader_epoch(),
+                    loading: Some(ShardLoad::new(led.key, led.log(), skips_lost_records)),
+                    skips_lost_records,
                     writes: VecDeque::new(),
                     due_ms: i64::MAX,
                 };
@@ -373,8 +345,8 @@ impl<S: Shard, W> Runtime<S, W> {
             self.changed.insert(partition);
             return true;
         };
-        if let Some(from) = slot.loading {
-            return self.load_shard(partition, from, replicas, world, now);
+        if slot.loading.is_some() {
+            return self.load_shard(partition, replicas, world, now);
         }
         self.driven.insert(partition);
         while let Some((_, written)) = slot.writes.pop_front_if(|(end, _)| *end <= high_watermark) {
@@ -433,89 +405,30 @@ impl<S: Shard, W> Runtime<S, W> {
         busy
     }
 
-    /// Replays the records of earlier coordinators. The shard serves requests once all of them are committed; see also
-    /// [`Shard::SERVES_UNCOMMITTED_LOG`].
-    fn load_shard(
-        &mut self,
-        partition: i32,
-        from: i64,
-        replicas: &mut Replicas,
-        world: &S::World<'_>,
-        now: Now,
-    ) -> bool {
+    /// Returns whether the load has advanced.
+    fn load_shard(&mut self, partition: i32, replicas: &mut Replicas, world: &S::World<'_>, now: Now) -> bool {
         let Some(slot) = self.shards.get_mut(&partition) else { return false };
-        // The partition is touched when its repair has ended or has asked all replicas in vain.
-        if std::mem::take(&mut slot.is_at_damage) {
-            if replicas.may_regain_records(slot.key) {
-                slot.failed_offset = None;
-                return false;
+        let Some(load) = &mut slot.loading else { return false };
+        match load.step(&mut slot.shard, replicas, self.planted, now) {
+            LoadStep::Blocked => return false,
+            LoadStep::Reading => return true,
+            LoadStep::Advanced => {}
+            LoadStep::MustRestart => {
+                self.drop_shard(partition, ErrorCode::CoordinatorLoadInProgress);
+                self.changed.insert(partition);
+                self.reloading.insert(partition);
+                return true;
             }
-            // The read may have begun before the repair gave up, and failed at an intact batch whose marker was in doubt.
-            if slot.failed_offset.replace(from) == Some(from) {
-                let end = replicas.get(slot.key).map_or(from + 1, |replica| end_of_damage(replica.log(), from));
-                return self.skip_lost_records(partition, end);
-            }
-        }
-        let Some(replica) = replicas.get_mut(slot.key).filter(|p| p.log().damage().is_none()) else { return false };
-        let end = match self.planted.load_to_high_watermark {
-            true => replica.high_watermark(),
-            false => replica.log().end_offset(),
-        };
-        if from >= end {
-            // If the log is not fully committed yet, the next advance of the high watermark retries this.
-            let is_settled =
-                replica.high_watermark() >= end || (S::SERVES_UNCOMMITTED_LOG && replica.is_under_min_isr());
-            if is_settled {
+            LoadStep::Complete { end } => {
                 slot.loading = None;
                 slot.writes
                     .extend(slot.shard.inherit_writes().into_iter().map(|ticket| (end, Appended::Ticket(ticket))));
                 slot.shard.on_position(end);
                 slot.shard.on_loaded(world, now);
-                self.touched.insert(partition);
                 tracing::info!(topic = S::TOPIC, partition, end, "coordinator has loaded");
             }
-            return is_settled;
         }
-        if slot.is_reading || from >= replica.log().written_end() {
-            return false;
-        }
-        let Some((bytes, aborted)) = slot.loaded.take() else {
-            let query = RecordQuery {
-                offset: from,
-                upto: end,
-                bytes_max: LOAD_BYTES_PER_TURN,
-                with_aborted: slot.open_transactions.is_some(),
-                with_bytes: true,
-            };
-            let Some(read) = replica.log().cold_read(query) else {
-                // Retention has advanced the log start offset.
-                slot.loading = Some(replica.log().log_start_offset().max(from + 1));
-                self.touched.insert(partition);
-                return true;
-            };
-            slot.is_reading = true;
-            replicas.read_for(vec![(slot.key, read)], Reader::Shard(slot.key), now);
-            return true;
-        };
         self.touched.insert(partition);
-        let outcomes = slot.open_transactions.as_ref().map(|open| TransactionOutcomes { aborted: &aborted, open });
-        let next = replay(&mut slot.shard, partition, (from, replica.high_watermark()), (&bytes, outcomes), now);
-        // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
-        slot.loading = Some(if next == from { end } else { next });
-        true
-    }
-
-    /// Continues the load at `end`, or restarts it at its first loss. Always returns true, because the shard has more work.
-    fn skip_lost_records(&mut self, partition: i32, end: i64) -> bool {
-        if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.open_transactions.is_some()) {
-            slot.loading = Some(end);
-            slot.shard.on_records_lost();
-            self.touched.insert(partition);
-        } else {
-            self.drop_shard(partition, ErrorCode::CoordinatorLoadInProgress);
-            self.changed.insert(partition);
-            self.reloading.insert(partition);
-        }
         true
     }
 
@@ -600,80 +513,6 @@ impl<S: Shard, W> Runtime<S, W> {
     }
 }
 
-/// The next offset to try after a read of `offset` has failed.
-fn end_of_damage(log: &Log, offset: i64) -> i64 {
-    match log.damaged_ranges().find(|range| offset < range.to.offset) {
-        Some(range) if range.from.offset <= offset => range.to.offset,
-        // A compaction gap ends the segment, and the next batch is damaged.
-        Some(range) if range.from.at == 0 => log.segment_end(offset).min(range.from.offset),
-        _ => offset + 1,
-    }
-}
-
-/// The log lists its aborted and open transactions even if their markers are lost. Any other transaction is committed.
-#[derive(Clone, Copy)]
-struct TransactionOutcomes<'a> {
-    aborted: &'a [AbortedTxn],
-    /// See [`ShardSlot::open_transactions`].
-    open: &'a BTreeMap<i64, i64>,
-}
-
-impl TransactionOutcomes<'_> {
-    /// Whether the batch at this offset is committed, or `None` if its transaction is open.
-    fn is_committed(self, producer_id: i64, offset: i64) -> Option<bool> {
-        let has_batch =
-            |txn: &AbortedTxn| txn.producer_id == producer_id && (txn.first_offset..txn.last_offset).contains(&offset);
-        let is_aborted = self.aborted.iter().any(has_batch);
-        (is_aborted || self.open.get(&producer_id).is_none_or(|first| offset < *first)).then_some(!is_aborted)
-    }
-}
-
-/// Replays batches into a shard. Returns the offset after the last batch.
-fn replay<S: Shard>(
-    shard: &mut S,
-    partition: i32,
-    (from, high_watermark): (i64, i64),
-    (bytes, outcomes): (&[u8], Option<TransactionOutcomes<'_>>),
-    now: Now,
-) -> i64 {
-    let mut next = from;
-    let mut scratch = Scratch::default();
-    for batch in Batches::new(bytes).map_while(Result::ok) {
-        shard.on_position(batch.header.base_offset);
-        next = batch.header.next_offset().max(next);
-        let producer_id = batch.header.is_transactional().then_some(batch.header.producer_id);
-        if batch.header.is_control() {
-            if let (Some(producer_id), Ok(Some(commit))) = (producer_id, marker_outcome(&batch, &mut scratch)) {
-                let before = shard.next_ticket();
-                shard.on_transaction_end(producer_id, commit, before);
-            }
-            continue;
-        }
-        if storage::placeholder::is_placeholder(&batch.header) {
-            shard.on_records_lost();
-        }
-        let is_committed =
-            outcomes.zip(producer_id).and_then(|(outcomes, id)| outcomes.is_committed(id, batch.header.base_offset));
-        if is_committed == Some(false) {
-            continue;
-        }
-        let Ok(records) = batch.records(&mut scratch) else { continue };
-        for record in records.map_while(Result::ok) {
-            let Some(record_key) = record.key else { continue };
-            if record.offset >= high_watermark {
-                shard.on_uncommitted(record_key, record.value);
-            }
-            if let Err(error) = shard.replay(producer_id, record_key, record.value, now) {
-                tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "skipping a record that cannot be read");
-            }
-        }
-        if let Some(producer_id) = producer_id.filter(|_| is_committed.is_some()) {
-            shard.on_transaction_end(producer_id, true, shard.next_ticket());
-        }
-    }
-    next
-}
-
 fn in_transaction(producer: Producer) -> BatchSpec {
     BatchSpec { producer_id: producer.id, producer_epoch: producer.epoch, transactional: true, ..Default::default() }
 }
@@ -681,14 +520,4 @@ fn in_transaction(producer: Producer) -> BatchSpec {
 /// Whether an error concerns the producer rather than the partition.
 fn is_producer_error(code: ErrorCode) -> bool {
     matches!(code, ErrorCode::InvalidTxnState | ErrorCode::InvalidProducerEpoch)
-}
-
-/// Returns true for a commit marker, false for an abort marker, and `None` for any other control batch.
-fn marker_outcome(batch: &Batch<'_>, scratch: &mut Scratch) -> Result<Option<bool>, RecordError> {
-    let Some(record) = batch.records(scratch)?.next() else { return Ok(None) };
-    Ok(match record?.key.and_then(ControlRecordType::parse) {
-        Some(ControlRecordType::Commit) => Some(true),
-        Some(ControlRecordType::Abort) => Some(false),
-        _ => None,
-    })
 }
