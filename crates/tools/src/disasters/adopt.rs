@@ -1,6 +1,7 @@
 //! `zwirn metadata adopt`: finds the brokers' stray logs, and asks the controller to make them partitions again.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use chronicle::disasters::{STRAYS_TAG, StrayInfo};
@@ -27,6 +28,40 @@ const ELECTION_WAIT: Duration = Duration::from_secs(60);
 /// The stray logs of one topic, by partition and broker.
 type TopicLogs = BTreeMap<i32, BTreeMap<i32, StrayInfo>>;
 
+/// The settings with which a broker creates an internal topic.
+struct InternalTopic {
+    name: &'static str,
+    cleanup_policy: &'static str,
+    partitions_key: &'static str,
+    min_isr_key: Option<&'static str>,
+}
+
+const TRANSACTION_TOPIC: &str = "__transaction_state";
+const INTERNAL_TOPICS: [InternalTopic; 3] = [
+    InternalTopic {
+        name: "__consumer_offsets",
+        cleanup_policy: "compact",
+        partitions_key: "offsets.topic.num.partitions",
+        min_isr_key: None,
+    },
+    InternalTopic {
+        name: "__share_group_state",
+        cleanup_policy: "delete",
+        partitions_key: "share.coordinator.state.topic.num.partitions",
+        min_isr_key: Some("share.coordinator.state.topic.min.isr"),
+    },
+    InternalTopic {
+        name: TRANSACTION_TOPIC,
+        cleanup_policy: "compact",
+        partitions_key: "transaction.state.log.num.partitions",
+        min_isr_key: Some("transaction.state.log.min.isr"),
+    },
+];
+
+fn internal_topic(name: &str) -> Option<&'static InternalTopic> {
+    INTERNAL_TOPICS.iter().find(|topic| topic.name == name)
+}
+
 pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let mut client = connect(parsed)?;
     let mut strays = list(&mut client, terminal)?;
@@ -34,6 +69,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         print_list(&strays, terminal);
         return Ok(());
     };
+    let earlier = earlier_topics(topic, strays.keys().map(|(name, _)| name.as_str()));
     strays
         .retain(|(name, id), _| name == topic && parsed.get("topic-id").is_none_or(|wanted| wanted == id.to_string()));
     if strays.len() > 1 {
@@ -67,8 +103,11 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         terminal
             .line(format_args!("The topic is created with its old id {topic_id}, and with {}.", settings.join(", ")));
     }
-    if known.is_none() && metadata::INTERNAL_TOPICS.contains(&name) {
-        terminal.line("Adopt all other topics first, because a coordinator forgets what it knows of missing topics.");
+    if known.is_none() && !earlier.is_empty() {
+        terminal.line(format_args!(
+            "Adopt these topics first if you want them, because a coordinator forgets the offsets and transactions of missing topics: {}.",
+            earlier.join(", ")
+        ));
     }
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
@@ -79,6 +118,14 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         send(&mut client, name, &configs, &adoption).map_err(|error| error.to_string())?;
     }
     await_leaders(&mut client, name, &partitions, terminal)
+}
+
+/// The topics with stray logs to which the state in this internal topic can refer.
+fn earlier_topics<'a>(topic: &str, strays: impl Iterator<Item = &'a str>) -> Vec<String> {
+    let rank = |name: &str| u8::from(internal_topic(name).is_some()) + u8::from(name == TRANSACTION_TOPIC);
+    let mut earlier: Vec<String> = strays.filter(|name| rank(name) < rank(topic)).map(str::to_owned).collect();
+    earlier.dedup();
+    earlier
 }
 
 fn await_leaders(
@@ -162,28 +209,18 @@ pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut T
 
 /// The topic's own settings are lost, so it deletes nothing unless the operator says otherwise.
 fn configs(client: &mut Client, parsed: &Parsed, name: &str) -> Result<BTreeMap<String, String>, String> {
-    let is_compacted = metadata::INTERNAL_TOPICS[..2].contains(&name);
-    let policy = if is_compacted { "compact" } else { "delete" };
+    let internal = internal_topic(name);
+    let policy = internal.map_or("delete", |topic| topic.cleanup_policy);
     let defaults = [("cleanup.policy", policy), ("retention.bytes", "-1"), ("retention.ms", "-1")].map(Ok);
-    let min_isr = coordinator_min_isr(client, name)?;
+    let min_isr = internal.and_then(|topic| topic.min_isr_key).map_or(Ok(None), |key| broker_setting(client, key))?;
     let min_isr = min_isr.as_deref().map(|value| Ok(("min.insync.replicas", value)));
-    let clean = (name == "__transaction_state").then_some(Ok(("unclean.leader.election.enable", "false")));
+    let clean = (name == TRANSACTION_TOPIC).then_some(Ok(("unclean.leader.election.enable", "false")));
     let given = parsed
         .all("topic-config")
         .iter()
         .map(|pair| pair.split_once('=').ok_or_else(|| format!("'{pair}' is not KEY=VALUE")));
     let all = defaults.into_iter().chain(min_isr).chain(clean).chain(given);
     all.map(|pair| pair.map(|(key, value)| (key.to_owned(), value.to_owned()))).collect()
-}
-
-/// The `min.insync.replicas` with which a broker would create this topic, if a broker setting names one.
-fn coordinator_min_isr(client: &mut Client, name: &str) -> Result<Option<String>, String> {
-    let key = match name {
-        "__transaction_state" => "transaction.state.log.min.isr",
-        "__share_group_state" => "share.coordinator.state.topic.min.isr",
-        _ => return Ok(None),
-    };
-    broker_setting(client, key)
 }
 
 fn broker_setting(client: &mut Client, key: &str) -> Result<Option<String>, String> {
@@ -204,17 +241,12 @@ fn add_last_partitions(
     let Some(last) = partitions.last().cloned() else { return Ok(()) };
     let found = partitions.len();
     let Some(count) = parsed.number::<usize>("partitions")? else {
-        let key = match name {
-            "__consumer_offsets" => "offsets.topic.num.partitions",
-            "__transaction_state" => "transaction.state.log.num.partitions",
-            "__share_group_state" => "share.coordinator.state.topic.num.partitions",
-            _ => {
-                terminal.line(format_args!(
-                    "The topic ends with {name}-{}. If it had more partitions, pass --partitions.",
-                    last.number
-                ));
-                return Ok(());
-            }
+        let Some(key) = internal_topic(name).map(|topic| topic.partitions_key) else {
+            terminal.line(format_args!(
+                "The topic ends with {name}-{}. If it had more partitions, pass --partitions.",
+                last.number
+            ));
+            return Ok(());
         };
         return match broker_setting(client, key)?.and_then(|value| value.parse::<usize>().ok()) {
             Some(configured) if configured != found => Err(format!(
@@ -227,11 +259,22 @@ fn add_last_partitions(
     if !(found..=found + EMPTY_PARTITIONS_MAX).contains(&count) {
         return Err(format!("--partitions must lie between {found} and {}", found + EMPTY_PARTITIONS_MAX));
     }
-    for number in last.number + 1..count as i32 {
-        terminal.line(format_args!("{name}-{number}: no broker has a log, so the partition starts empty."));
-        partitions.push(AdoptedPartition { number, ..last.clone() });
-    }
+    partitions.extend(empty_partitions(name, last.number + 1..count as i32, &last, terminal));
     Ok(())
+}
+
+/// The partitions get the brokers of `neighbour`.
+fn empty_partitions(
+    name: &str,
+    numbers: Range<i32>,
+    neighbour: &AdoptedPartition,
+    terminal: &mut Terminal<'_>,
+) -> Vec<AdoptedPartition> {
+    let empty = |number| {
+        terminal.line(format_args!("{name}-{number}: no broker has a log, so the partition starts empty."));
+        AdoptedPartition { number, ..neighbour.clone() }
+    };
+    numbers.map(empty).collect()
 }
 
 /// Prints what happens to each partition, and returns those that change.
@@ -276,10 +319,7 @@ fn plan(
                 "{name}-{number} would need more than {EMPTY_PARTITIONS_MAX} empty partitions before it"
             ));
         }
-        for missing in next..number {
-            terminal.line(format_args!("{name}-{missing}: no broker has a log, so the partition starts empty."));
-            partitions.push(AdoptedPartition { number: missing, ..adopted.clone() });
-        }
+        partitions.extend(empty_partitions(name, next..number, &adopted, terminal));
         next = next.max(number.saturating_add(1));
         let brokers = joined(adopted.holders.iter().map(|(broker, _)| *broker));
         terminal.line(format_args!(
