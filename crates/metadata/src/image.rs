@@ -11,6 +11,7 @@ use protocol::messages::*;
 use protocol::wire::{DecodeError, Uuid};
 
 use crate::acls::Acls;
+use crate::config::is_sensitive_broker_key;
 use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
 
 /// The leader id of a partition without a leader.
@@ -293,6 +294,13 @@ impl MetadataImage {
     /// While this holds, no restored partition gets a leader and no broker deletes records.
     pub fn is_restoring(&self) -> bool {
         self.config(&ConfigResource::all_brokers(), RESTORE_KEY) == Some("true")
+    }
+
+    /// Whether the image has credentials, delegation tokens or settings that DescribeConfigs hides.
+    pub fn has_secrets(&self) -> bool {
+        let of_brokers = self.configs.iter().filter(|(resource, _)| resource.kind == ConfigResource::BROKER);
+        let mut keys = of_brokers.flat_map(|(_, configs)| configs.keys());
+        !self.scram.is_empty() || !self.tokens.is_empty() || keys.any(|key| is_sensitive_broker_key(key))
     }
 
     pub fn topic(&self, name: &str) -> Option<&Topic> {

@@ -6,6 +6,7 @@ use chronicle::disasters::{BACKUP_TAG, STRAYS_TAG, StrayInfo};
 use protocol::error::ErrorCode;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::wire::UnknownTags;
+use security::Principal;
 
 use super::Call;
 use crate::authorization::NEEDS_SUPER_USER;
@@ -34,6 +35,16 @@ pub(crate) fn handle(call: &Call<'_>, tag: u32, quorum: &MetadataQuorum, replica
             Ok(()) => Reply::Later,
             Err(why) => refuse(reply, ErrorCode::KafkaStorageError, why),
         };
+    }
+    // Without an authorizer every client may change everything, but no other request returns a stored secret.
+    let is_listed = |caller: &Principal| {
+        call.world.config.super_users.iter().any(|user| (&user.kind, &user.name) == (&caller.kind, &caller.name))
+    };
+    if let Some(caller) =
+        call.cx.principal.as_deref().filter(|caller| !is_listed(caller) && call.world.image.has_secrets())
+    {
+        let why = format!("the metadata hold secrets, so this broker's super.users must list {caller}");
+        return refuse(reply, ErrorCode::ClusterAuthorizationFailed, why);
     }
     tracing::info!(by = call.cx.principal.as_ref().map(ToString::to_string), "a backup of the metadata is sent");
     match quorum.backup(call.world.image, call.cluster_id) {

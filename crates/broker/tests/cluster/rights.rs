@@ -82,6 +82,21 @@ fn only_a_super_user_gets_a_backup_or_adopts_logs() {
 }
 
 #[test]
+fn super_users_guards_the_secrets_in_a_backup_without_an_authorizer() {
+    let mut cluster = logins::secured_and(1, "super.users=User:node\n");
+    cluster.run_until_ready();
+    for (mechanism, user, password) in [("PLAIN", "bob", "b-secret"), ("SCRAM-SHA-512", "node", "node-secret")] {
+        cluster.clients.clear();
+        assert_eq!(cluster.log_in(1, mechanism, user, password).0, ErrorCode::None);
+        let unknown_tags = protocol::wire::UnknownTags::one(chronicle::disasters::BACKUP_TAG, &[]);
+        let bytes =
+            cluster.ask(1, ApiKey::DescribeCluster, 1, &DescribeClusterRequest { unknown_tags, ..Default::default() });
+        let (_, response) = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes");
+        assert_eq!((response.error_code == 0, !response.unknown_tags.is_empty()), (user == "node", user == "node"));
+    }
+}
+
+#[test]
 fn a_stopping_node_denies_no_authorized_request() {
     let mut cluster = unlocked(3);
     let stopping = cluster.active_controller();

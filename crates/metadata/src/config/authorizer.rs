@@ -19,8 +19,12 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) -
     let get = |key: &str| values.get(key).map_or("", |value| value.trim());
     let class = get(CLASS);
     if class.is_empty() {
-        for key in KEYS.iter().filter(|key| values.contains_key(*key)) {
-            problems.warn(key, &format!("has no effect: {CLASS} names no authorizer"));
+        for (key, effect) in
+            [(SUPER_USERS, "applies only to `zwirn metadata backup`"), (ALLOW_IF_NONE, "has no effect")]
+        {
+            if values.contains_key(key) {
+                problems.warn(key, &format!("{effect}: {CLASS} names no authorizer"));
+            }
         }
         return None;
     }
@@ -29,25 +33,25 @@ pub(super) fn read(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) -
             format!("names {class}, and Java classes cannot be loaded: {STANDARD} is built in, with ACLs as rules");
         problems.error(CLASS, &what);
     }
-    let mut super_users = Vec::new();
-    for user in get(SUPER_USERS).split(';').map(str::trim).filter(|user| !user.is_empty()) {
-        match Principal::parse(user) {
-            Some(principal) => {
-                if !user.starts_with("User:") || user.contains(",User:") {
-                    let what = format!("{user} matches no user: write User:name, and separate several with ;");
-                    problems.warn(SUPER_USERS, &what);
-                }
-                super_users.push(principal);
-            }
-            None => problems.error(
-                SUPER_USERS,
-                &format!("{user} is not a principal: write User:name, and separate several with ;"),
-            ),
+    let advice = "write User:name, and separate several with ;";
+    for user in listed_users(values) {
+        if Principal::parse(user).is_none() {
+            problems.error(SUPER_USERS, &format!("{user} is not a principal: {advice}"));
+        } else if !user.starts_with("User:") || user.contains(",User:") {
+            problems.warn(SUPER_USERS, &format!("{user} matches no user: {advice}"));
         }
     }
     let allows_if_none = get(ALLOW_IF_NONE);
     if !["", "true", "false"].iter().any(|known| allows_if_none.eq_ignore_ascii_case(known)) {
         problems.warn(ALLOW_IF_NONE, "is neither true nor false, and counts as false");
     }
-    Some(Authorizer::new(super_users, allows_if_none.eq_ignore_ascii_case("true")))
+    Some(Authorizer::new(super_users(values), allows_if_none.eq_ignore_ascii_case("true")))
+}
+
+pub(super) fn super_users(values: &BTreeMap<&str, &str>) -> Vec<Principal> {
+    listed_users(values).filter_map(Principal::parse).collect()
+}
+
+fn listed_users<'a>(values: &BTreeMap<&str, &'a str>) -> impl Iterator<Item = &'a str> {
+    values.get(SUPER_USERS).copied().unwrap_or_default().split(';').map(str::trim).filter(|user| !user.is_empty())
 }

@@ -103,11 +103,18 @@ pub fn describe_broker_defaults(cluster: &BTreeMap<String, String>) -> Vec<Confi
     entries.collect()
 }
 
+fn broker_key_of_any_listener(name: &str) -> Option<&'static ConfigKey> {
+    broker_key(name).or_else(|| broker_key(without_listener(name)?))
+}
+
+/// An unknown key may hold a plugin's secret.
+pub(crate) fn is_sensitive_broker_key(name: &str) -> bool {
+    broker_key_of_any_listener(name).is_none_or(ConfigKey::is_sensitive)
+}
+
 fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
-    let key = broker_key(name);
-    let kind = key.or_else(|| broker_key(without_listener(name)?));
-    // An unknown key may hold a plugin's secret.
-    let is_sensitive = kind.is_none_or(ConfigKey::is_sensitive);
+    let (key, kind) = (broker_key(name), broker_key_of_any_listener(name));
+    let is_sensitive = is_sensitive_broker_key(name);
     let chain = broker_chain(name, read, is_sensitive);
     let set = read.broker_value(name);
     let value = match (key, set) {

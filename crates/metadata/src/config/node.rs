@@ -63,6 +63,8 @@ pub struct NodeConfig {
     pub log_roll_jitter_ms: i64,
     /// `None` disables authorization.
     pub authorizer: Option<Authorizer>,
+    /// `super.users`, which guards the secrets in a backup even without an authorizer.
+    pub super_users: Vec<security::Principal>,
     /// `None` disables delegation tokens.
     pub token_secret: Option<TokenSecret>,
     /// `--check` and a directory's first start refuse these. Each is also among the warnings.
@@ -477,6 +479,7 @@ fn read(values: &BTreeMap<&str, &str>, logins: LoginFile, problems: &mut Problem
         log_roll_ms: roll_ms,
         log_roll_jitter_ms: roll_jitter_ms,
         authorizer: authorizer::read(values, problems),
+        super_users: authorizer::super_users(values),
         token_secret: get("delegation.token.secret.key")
             .filter(|secret| !secret.is_empty())
             .map(|secret| TokenSecret::new(secret.into())),
