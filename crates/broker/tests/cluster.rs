@@ -29,6 +29,8 @@ use testing::PORT_TAKEN;
 mod comparison;
 #[path = "cluster/completeness.rs"]
 mod completeness;
+#[path = "cluster/coordinator_loads.rs"]
+mod coordinator_loads;
 #[path = "cluster/copies.rs"]
 mod copies;
 #[path = "cluster/damage.rs"]

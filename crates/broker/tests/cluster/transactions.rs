@@ -1,7 +1,7 @@
 //! A transactional producer against clusters whose brokers die.
 
 use std::collections::BTreeMap;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::sync::Arc;
 
 use metadata::config::NodeConfig;
@@ -14,7 +14,7 @@ use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFe
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use protocol::messages::txn_offset_commit_request::{TxnOffsetCommitRequestPartition, TxnOffsetCommitRequestTopic};
 use protocol::messages::*;
-use protocol::records::{BatchBuilder, BatchHeader, BatchSpec, Batches, Compression, ControlRecordType, Scratch};
+use protocol::records::{BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, Scratch};
 use protocol::wire::{Records, Uuid};
 
 use storage::Disk;
@@ -25,8 +25,8 @@ use super::{Cluster, properties};
 const GROUP: i8 = 0;
 const TRANSACTION: i8 = 1;
 
-struct Producer {
-    id: i64,
+pub(super) struct Producer {
+    pub id: i64,
     epoch: i16,
     sequence: i32,
 }
@@ -150,7 +150,7 @@ impl Cluster {
         panic!("no answer for {key}");
     }
 
-    fn init(&mut self, transactional_id: &'static str, timeout_ms: i32) -> Producer {
+    pub(super) fn init(&mut self, transactional_id: &'static str, timeout_ms: i32) -> Producer {
         let request = InitProducerIdRequest {
             transactional_id: Some(transactional_id.into()),
             transaction_timeout_ms: timeout_ms,
@@ -167,7 +167,7 @@ impl Cluster {
         producer.expect("a producer")
     }
 
-    fn write(
+    pub(super) fn write(
         &mut self,
         transactional_id: &'static str,
         producer: &mut Producer,
@@ -216,11 +216,11 @@ impl Cluster {
         panic!("{value} is not written");
     }
 
-    fn commit_offset(&mut self, transactional_id: &'static str, producer: &Producer, offset: i64) {
+    pub(super) fn commit_offset(&mut self, transactional_id: &'static str, producer: &Producer, offset: i64) {
         self.commit_offset_of("t", transactional_id, producer, offset);
     }
 
-    fn commit_offset_of(
+    pub(super) fn commit_offset_of(
         &mut self,
         topic: &'static str,
         transactional_id: &'static str,
@@ -250,9 +250,37 @@ impl Cluster {
         assert_eq!(outcome, Ok(()));
     }
 
+    /// Commits outside any transaction.
+    pub(super) fn commit_plainly(
+        &mut self,
+        coordinator: i32,
+        partition_index: i32,
+        committed_offset: i64,
+    ) -> ErrorCode {
+        let partition = offset_commit_request::OffsetCommitRequestPartition {
+            partition_index,
+            committed_offset,
+            ..Default::default()
+        };
+        let topic = offset_commit_request::OffsetCommitRequestTopic {
+            name: "t".into(),
+            partitions: vec![partition],
+            ..Default::default()
+        };
+        let request = OffsetCommitRequest { group_id: "g".into(), topics: vec![topic], ..Default::default() };
+        let bytes = self.ask(coordinator, ApiKey::OffsetCommit, 9, &request);
+        let (_, response) = decode_response::<OffsetCommitRequest<'_>>(&bytes, 9).expect("decodes");
+        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
+    }
+
     /// Returns the group's stable offset, or an error while a commit is pending.
-    fn stable_offset(&mut self) -> Result<i64, ErrorCode> {
-        let topic = OffsetFetchRequestTopics { name: "t".into(), partition_indexes: vec![0], ..Default::default() };
+    pub(super) fn stable_offset(&mut self) -> Result<i64, ErrorCode> {
+        self.stable_offset_of(0)
+    }
+
+    pub(super) fn stable_offset_of(&mut self, partition: i32) -> Result<i64, ErrorCode> {
+        let topic =
+            OffsetFetchRequestTopics { name: "t".into(), partition_indexes: vec![partition], ..Default::default() };
         let group = OffsetFetchRequestGroup {
             group_id: "g".into(),
             member_epoch: -1,
@@ -273,7 +301,7 @@ impl Cluster {
         })
     }
 
-    fn end(&mut self, transactional_id: &'static str, producer: &mut Producer, commit: bool) -> ErrorCode {
+    pub(super) fn end(&mut self, transactional_id: &'static str, producer: &mut Producer, commit: bool) -> ErrorCode {
         let request = EndTxnRequest {
             transactional_id: transactional_id.into(),
             producer_id: producer.id,
@@ -466,7 +494,7 @@ fn a_fenced_producer_and_a_late_one_leave_nothing_behind() {
     cluster.run_until_committed(topic, &["e"]);
 }
 
-const SINGLE: &str =
+pub(super) const SINGLE: &str =
     "offsets.topic.replication.factor=1\ntransaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n";
 const SHORT: &str = "transaction.max.timeout.ms=5000\n";
 
@@ -580,18 +608,7 @@ fn a_coordinator_below_min_insync_replicas_refuses_commits_and_answers_reads() {
     cluster.run_until_ready();
     let offsets = cluster.create_topic_with(1, "__consumer_offsets", 1, 3, &[("min.insync.replicas", "3")]);
     cluster.create_topic(1, "t", 1, 3);
-    let commit = |cluster: &mut Cluster, committed_offset| {
-        let partition = offset_commit_request::OffsetCommitRequestPartition { committed_offset, ..Default::default() };
-        let topic = offset_commit_request::OffsetCommitRequestTopic {
-            name: "t".into(),
-            partitions: vec![partition],
-            ..Default::default()
-        };
-        let request = OffsetCommitRequest { group_id: "g".into(), topics: vec![topic], ..Default::default() };
-        let bytes = cluster.ask(cluster.leader(offsets), ApiKey::OffsetCommit, 9, &request);
-        let (_, response) = decode_response::<OffsetCommitRequest<'_>>(&bytes, 9).expect("decodes");
-        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
-    };
+    let commit = |cluster: &mut Cluster, offset| cluster.commit_plainly(cluster.leader(offsets), 0, offset);
     cluster.run(1_000);
     assert_eq!(commit(&mut cluster, 10), ErrorCode::None);
     let follower = cluster.partition(offsets, 0).replicas[1];
@@ -648,63 +665,4 @@ fn the_offsets_of_a_deleted_topic_do_not_apply_to_a_new_one() {
     cluster.start(coordinator);
     cluster.run(5_000);
     assert_eq!(cluster.stable_offset(), Ok(-1));
-}
-
-/// Flips a bit in the batch of an internal topic that has `from_end` batches behind it.
-fn damage_batch(disk: &MemDisk, topic: &str, from_end: usize) {
-    let is_segment =
-        |path: &&PathBuf| path.to_string_lossy().contains(topic) && path.ends_with("00000000000000000000.log");
-    for path in disk.paths().iter().filter(is_segment) {
-        let log = disk.read(path).expect("it exists");
-        let headers: Vec<BatchHeader> = Batches::new(&log).map(|batch| batch.expect("a batch").header).collect();
-        if let Some(index) = headers.len().checked_sub(from_end + 1) {
-            disk.flip_bits(path, headers[..index].iter().map(BatchHeader::size).sum::<usize>() + 30, 1);
-        }
-    }
-}
-
-impl Cluster {
-    /// Restarts a single node in order, so that its start keeps the damaged batch.
-    fn restart_with_damage(&mut self, topic: &str, from_end: usize) {
-        super::handover::stop(self, 1);
-        self.run(10_000);
-        self.kill(1);
-        damage_batch(&self.members[&1].disk, topic, from_end);
-        self.start(1);
-        self.run_until_ready();
-    }
-}
-
-#[test]
-fn offsets_follow_their_transaction_if_its_marker_is_damaged() {
-    for is_committed in [false, true] {
-        let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, SINGLE);
-        cluster.run_until_ready();
-        cluster.create_topic(1, "t", 1, 1);
-        cluster.create_topic(1, "u", 1, 1);
-        let (mut p, open) = (cluster.init("x", 600_000), cluster.init("y", 600_000));
-        cluster.commit_offset_of("u", "y", &open, 3);
-        for (offset, commit) in [(10, true), (50, is_committed)] {
-            cluster.commit_offset("x", &p, offset);
-            assert_eq!(cluster.end("x", &mut p, commit), ErrorCode::None);
-        }
-        // The next transaction ends the other way, with an offset of another topic.
-        cluster.commit_offset_of("u", "x", &p, 7);
-        assert_eq!(cluster.end("x", &mut p, !is_committed), ErrorCode::None);
-        cluster.run(500);
-        cluster.restart_with_damage("__consumer_offsets", 2);
-        assert_eq!(cluster.stable_offset(), Ok(if is_committed { 50 } else { 10 }));
-    }
-}
-
-#[test]
-fn a_commit_is_refused_if_its_transaction_is_lost_in_the_coordinators_log() {
-    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, SINGLE);
-    cluster.run_until_ready();
-    let topic = cluster.create_topic(1, "t", 1, 1);
-    let mut p = cluster.init("x", 600_000);
-    assert_eq!(cluster.write("x", &mut p, topic, "a"), ErrorCode::None);
-    cluster.restart_with_damage("__transaction_state", 0);
-    assert_eq!(cluster.end("x", &mut p, true), ErrorCode::InvalidProducerIdMapping);
-    assert_ne!(cluster.init("x", 600_000).id, p.id);
 }
