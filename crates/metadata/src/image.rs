@@ -300,7 +300,9 @@ impl MetadataImage {
     pub fn has_secrets(&self) -> bool {
         let of_brokers = self.configs.iter().filter(|(resource, _)| resource.kind == ConfigResource::BROKER);
         let mut keys = of_brokers.flat_map(|(_, configs)| configs.keys());
-        !self.scram.is_empty() || !self.tokens.is_empty() || keys.any(|key| is_sensitive_broker_key(key))
+        !self.scram.is_empty()
+            || !self.tokens.is_empty()
+            || keys.any(|key| key != RESTORE_KEY && is_sensitive_broker_key(key))
     }
 
     pub fn topic(&self, name: &str) -> Option<&Topic> {

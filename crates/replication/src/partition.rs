@@ -413,7 +413,7 @@ impl Partition {
 
     /// The quarantine reason for records from `offset` on that the leader does not have.
     pub fn divergence_reason(&self, offset: i64) -> Reason {
-        if offset < self.high_watermark { Reason::LostByLeader } else { Reason::Diverged }
+        if offset < self.high_watermark.max(self.log.adopted_end()) { Reason::LostByLeader } else { Reason::Diverged }
     }
 
     /// Rule 13: a log without leader epochs cannot be reconciled by epoch, so it keeps only its

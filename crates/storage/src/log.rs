@@ -210,6 +210,8 @@ pub struct Log {
     pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
+    /// The records below this offset come from an adopted stray log, and any of them may be committed.
+    pub(crate) adopted_end: i64,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
     /// Quarantine files that the next flush covers.
     pub(crate) unsynced_copies: Vec<PathBuf>,
@@ -704,6 +706,7 @@ impl Log {
             pending_replay: None,
             gaps: Vec::new(),
             has_copied_gap: false,
+            adopted_end: 0,
             prepared_cut: None,
             unsynced_copies: Vec::new(),
             quarantined: Vec::new(),

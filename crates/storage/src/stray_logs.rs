@@ -49,6 +49,10 @@ impl StrayKind {
 }
 
 impl Log {
+    pub fn adopted_end(&self) -> i64 {
+        self.adopted_end
+    }
+
     /// Call this before the directory is set aside, so that an adoption brings back no deleted records.
     pub fn save_start_for_adoption(&self) {
         let (path, start) = (self.dir.join(START_FILE), self.start_checkpoint());
@@ -124,6 +128,7 @@ impl StrayLog {
         }
         // The log may be much older than the other replicas, and the `delete.retention.ms` of that time is unknown.
         log.watch_for_gaps();
+        log.adopted_end = log.end_offset();
         Ok(log)
     }
 }

@@ -154,6 +154,7 @@ impl Log {
     fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {
         self.cancel_cleaning();
         self.on_segments_rewritten((base, u64::from(at)), i64::MAX);
+        self.adopted_end = self.adopted_end.min(offset);
         self.quarantined.extend(cut.commit()?);
         if at == 0 && base == self.first_segment_base() {
             return self.reset_to(offset.min(self.log_start), now);

@@ -6,23 +6,22 @@
 //!
 //! DIFFERS: a Kafka broker applies whatever retention a restored controller has.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Write;
+use std::io;
 use std::path::{Path, PathBuf};
 
 use metadata::MetadataDelta;
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::{LogInventory, LogSummary};
 use protocol::wire::Uuid;
-use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
+use storage::{RETENTION_FILE, StrayLog, UNCONFIRMED_LINE};
 
 use super::{Replicas, World};
 use crate::settings;
 
 const FILE_BYTES_MAX: usize = 64 << 20;
-/// A line of the file has a topic id, the four fields of [`Retention`], and this word if it applies.
-const HELD: &str = "held";
-/// The file's last lines have these prefixes and the fields of [`RollbackGuard::applied`].
+/// A line of the file has a topic id, the four fields of [`Retention`], and a [`LineKind`]. The last lines have these prefixes and the fields of [`RollbackGuard::applied`].
 const OFFSET_PREFIX: &str = "offset ";
 const TIME_PREFIX: &str = "time ";
 
@@ -35,7 +34,28 @@ pub(super) struct Retention {
     compacts: bool,
 }
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
+pub(super) enum LineKind {
+    Applied,
+    /// See [`RollbackGuard::held`].
+    Held,
+    /// See [`RollbackGuard::missing`].
+    Missing,
+}
+
+impl LineKind {
+    fn name(self) -> &'static str {
+        match self {
+            LineKind::Applied => "applied",
+            LineKind::Held => "held",
+            LineKind::Missing => "missing",
+        }
+    }
+}
+
 impl Retention {
+    const UNLIMITED: Retention = Retention { ms: -1, bytes: -1, deletes: false, compacts: false };
+
     fn of(config: &TopicConfig) -> Retention {
         let (deletes, compacts) = (config.cleanup_policy.delete, config.cleanup_policy.compact);
         Retention { ms: config.retention_ms, bytes: config.retention_bytes, deletes, compacts }
@@ -66,11 +86,13 @@ pub(super) struct RollbackGuard {
     is_restoring: bool,
     /// The topics that lose no records for as long as they have these settings.
     held: BTreeMap<Uuid, Retention>,
+    /// The settings from before a loss of metadata, until the metadata assign the topic to this broker again.
+    missing: BTreeMap<Uuid, Retention>,
 }
 
 impl RollbackGuard {
     pub fn holds(&self, topic: Uuid) -> bool {
-        self.is_restoring || self.held.contains_key(&topic)
+        self.is_restoring || self.held.contains_key(&topic) || self.missing.contains_key(&topic)
     }
 
     /// The kind of a log that the metadata does not assign to this broker. `has_moved` is set if it has the log's partition.
@@ -87,11 +109,13 @@ impl RollbackGuard {
     }
 }
 
-fn parse_line(line: &str) -> Option<(Uuid, Retention, bool)> {
+fn parse_line(line: &str) -> Option<(Uuid, Retention, LineKind)> {
     let mut words = line.split(' ');
     let (topic, ms, bytes) = (Uuid::parse(words.next()?)?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     let (deletes, compacts) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    Some((topic, Retention { ms, bytes, deletes, compacts }, words.next() == Some(HELD)))
+    let word = words.next();
+    let kind = [LineKind::Held, LineKind::Missing].into_iter().find(|kind| Some(kind.name()) == word);
+    Some((topic, Retention { ms, bytes, deletes, compacts }, kind.unwrap_or(LineKind::Applied)))
 }
 
 impl Replicas {
@@ -104,10 +128,18 @@ impl Replicas {
         };
         let texts: Vec<String> = paths.iter().map(|path| read(path)).collect();
         let lines = || texts.iter().flat_map(|text| text.lines());
-        let stored = || lines().filter_map(parse_line);
-        self.rollback.held =
-            stored().filter_map(|(topic, retention, is_held)| is_held.then_some((topic, retention))).collect();
-        self.rollback.before = Some(stored().map(|(topic, retention, _)| (topic, retention)).collect());
+        let stored =
+            |kind| lines().filter_map(parse_line).filter(move |line| line.2 == kind).map(|line| (line.0, line.1));
+        self.rollback.held = stored(LineKind::Held).collect();
+        // The settings from before a pause are unknown.
+        let before_pause = stored(LineKind::Held).map(|(topic, _)| (topic, Retention::UNLIMITED));
+        self.rollback.before = Some(stored(LineKind::Applied).chain(before_pause).collect());
+        self.rollback.missing = stored(LineKind::Missing).collect();
+        if !self.rollback.missing.is_empty()
+            && let Ok(topics) = self.topics_with_logs(config)
+        {
+            self.rollback.missing.retain(|topic, _| topics.contains(topic));
+        }
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
         let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
         let is_current = !is_marked
@@ -123,6 +155,16 @@ impl Replicas {
             // A disk that cannot take this change reports that with its next write.
             let _ = self.disk.write_atomically(path, format!("{UNCONFIRMED_LINE}\n{text}").as_bytes());
         }
+    }
+
+    /// Includes the stray logs.
+    fn topics_with_logs(&self, config: &NodeConfig) -> io::Result<BTreeSet<Uuid>> {
+        let mut topics: BTreeSet<Uuid> =
+            self.unclaimed.values().flatten().filter_map(|found| found.log.topic_id()).collect();
+        for index in self.online_dirs(config) {
+            topics.extend(StrayLog::list(&self.disk, &self.log_dirs[index].path)?.iter().map(|stray| stray.topic_id));
+        }
+        Ok(topics)
     }
 
     /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
@@ -146,14 +188,27 @@ impl Replicas {
         // Any change of the settings is the operator's decision.
         if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
             guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
+            self.checkpoint.hurry(world.now);
         }
         guard.applied = (world.offset, time);
-        let Some(before) = guard.before.take_if(|_| !guard.is_restoring) else { return };
-        for (topic, before) in before.into_iter().filter(|_| was_restoring || guard.has_lost_metadata) {
+        if guard.is_restoring {
+            return;
+        }
+        if let Some(before) = guard.before.take().filter(|_| was_restoring || guard.has_lost_metadata) {
+            guard.missing.extend(before);
+        }
+        let is_here = |topic: &Uuid| {
+            let mut partitions = world.image.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.values());
+            partitions.any(|partition| partition.replicas.contains(&world.config.node_id))
+        };
+        let held_before = guard.held.len();
+        for (topic, before) in guard.missing.extract_if(.., |topic, _| is_here(topic)) {
             let stricter = Retention::in_image(topic, world).filter(|now| now.deletes_more_than(before));
             guard.held.extend(stricter.map(|now| (topic, now)));
         }
-        self.report_held_retention(world);
+        if guard.held.len() > held_before {
+            self.report_held_retention(world);
+        }
     }
 
     /// Names the topics whose retention is paused.
@@ -167,18 +222,19 @@ impl Replicas {
     }
 
     /// The topics of a directory with their settings, for its checkpoints. The stored ones stay until they are reviewed.
-    pub(super) fn retention_in(&self, dir: usize) -> Option<BTreeMap<Uuid, (Retention, bool)>> {
+    pub(super) fn retention_in(&self, dir: usize) -> Option<BTreeMap<Uuid, (Retention, LineKind)>> {
+        let kind = |topic| if self.rollback.holds(topic) { LineKind::Held } else { LineKind::Applied };
         let replicas = self.all.iter().filter(|(_, replica)| replica.dir == dir);
-        let topics = replicas
-            .map(|((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), self.rollback.holds(*topic))));
-        (self.was_published && self.rollback.before.is_none()).then(|| topics.collect())
+        let topics =
+            replicas.map(|((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), kind(*topic))));
+        let missing = self.rollback.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
+        (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing).collect())
     }
 
     pub(super) fn retention_file(&self, dir: usize) -> Option<(PathBuf, Vec<u8>)> {
         let mut text = String::new();
-        for (topic, (Retention { ms, bytes, deletes, compacts }, is_held)) in self.retention_in(dir)? {
-            let _ =
-                writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", if is_held { HELD } else { "applied" });
+        for (topic, (Retention { ms, bytes, deletes, compacts }, kind)) in self.retention_in(dir)? {
+            let _ = writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", kind.name());
         }
         let (offset, time) = self.rollback.applied;
         let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");

@@ -23,6 +23,8 @@ use crate::terminal::Terminal;
 const PARTITIONS_PER_REQUEST: usize = 5_000;
 /// A directory's name is no reason to create more empty partitions than this.
 const EMPTY_PARTITIONS_MAX: usize = 10_000;
+/// The name of a stray directory has at least this much of its topic's name.
+const UNCUT_NAME_MAX: usize = 200;
 const ELECTION_WAIT: Duration = Duration::from_secs(60);
 
 /// The stray logs of one topic, by partition and broker.
@@ -103,6 +105,9 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         terminal
             .line(format_args!("The topic is created with its old id {topic_id}, and with {}.", settings.join(", ")));
     }
+    if partitions.iter().any(|adopted| client.metadata.partition(name, adopted.number).is_some()) {
+        terminal.line("The present replicas take part in the election. If one of them has taken records since the stray log was in use, it wins, and the quarantine gets the records that only the stray log has.");
+    }
     if known.is_none() && !earlier.is_empty() {
         terminal.line(format_args!(
             "Adopt these topics first if you want them, because a coordinator forgets the offsets and transactions of missing topics: {}.",
@@ -158,6 +163,8 @@ fn await_leaders(
 /// Every broker must answer, because the one that is missing may have the best log.
 pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap<(String, Uuid), TopicLogs>, String> {
     let mut topics: BTreeMap<(String, Uuid), TopicLogs> = BTreeMap::new();
+    // A directory has only the beginning of a long name, and less of it for a higher partition.
+    let mut names: BTreeMap<Uuid, String> = BTreeMap::new();
     for broker in registered_brokers(client)? {
         let bytes = match ask(client, broker, STRAYS_TAG) {
             Ok(bytes) => bytes,
@@ -173,7 +180,10 @@ pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap
         // Of a broker's logs of one partition, the most recent one stays.
         strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
         for stray in strays {
-            let logs = topics.entry((stray.topic.clone(), stray.topic_id)).or_default();
+            let known = names.entry(stray.topic_id).or_insert_with(|| stray.topic.clone());
+            let is_cut = known.len().min(stray.topic.len()) > UNCUT_NAME_MAX;
+            let name = if is_cut { known.clone() } else { stray.topic.clone() };
+            let logs = topics.entry((name, stray.topic_id)).or_default();
             logs.entry(stray.partition).or_default().insert(broker, stray);
         }
     }
