@@ -218,6 +218,7 @@ pub struct LogDir {
     pub last_use: LastUse,
     /// The logs that were offline at the last shutdown, if that shutdown closed all others.
     pub unclosed_logs: Option<Vec<(String, i32)>>,
+    is_unconfirmed: bool,
     witness: Witness,
     _lock: Box<dyn Send + Sync>,
 }
@@ -252,9 +253,9 @@ impl LogDir {
         meta.write(disk, path)
     }
 
-    /// The file that an operator deletes to confirm that the directory is a new disk.
+    /// The file that an operator deletes to confirm that the directory is a new disk, if it was there at the start.
     pub fn unconfirmed_mark(&self) -> Option<PathBuf> {
-        Some(self.path.join(UNCONFIRMED)).filter(|mark| self.disk.exists(mark))
+        self.is_unconfirmed.then(|| self.path.join(UNCONFIRMED))
     }
 
     /// Locks the directory and reads its identity. Only the lock file is written, so a broker that
@@ -303,6 +304,7 @@ impl LogDir {
         };
         let incarnations = same_boot.as_ref().map(|note| note.incarnations.clone()).unwrap_or_default();
         Ok(LogDir {
+            is_unconfirmed: disk.exists(&path.join(UNCONFIRMED)),
             disk,
             path: path.to_owned(),
             id,

@@ -30,6 +30,8 @@ const BUSY_MS: i64 = 50;
 /// The pause after a failure doubles between these bounds.
 const BACKOFF_MIN_MS: i64 = 500;
 const BACKOFF_MAX_MS: i64 = 30_000;
+/// A rebuild that keeps failing reports at most this many different reasons.
+const REPORTS_MAX: usize = 8;
 /// After this many failures in a row the operator is told.
 pub(super) const QUIET_ROUNDS: u32 = 4;
 /// A long attempt that fails is followed by a pause of this many times its duration.
@@ -54,6 +56,8 @@ struct Repair {
     /// The failures since the rebuild has last got further than before, and how far that was.
     failures: u32,
     furthest: i64,
+    /// The reasons of those failures that the operator has been told.
+    reported: Vec<String>,
     scope: RebuildScope,
     /// A worker has it during a step.
     work: Option<Box<Rebuild>>,
@@ -353,8 +357,12 @@ impl Replicas {
             repair.work.take().into_iter().for_each(|work| work.discard());
         }
         repair.due_ms = Some(now.mono_ms + pause_ms);
+        repair.reported.retain(|_| failures > QUIET_ROUNDS);
+        let is_news =
+            failures >= QUIET_ROUNDS && repair.reported.len() < REPORTS_MAX && !repair.reported.contains(&reasons);
+        repair.reported.extend(is_news.then(|| reasons.clone()));
         self.repairs.reschedule();
-        let Some(topic) = self.get(key).filter(|_| failures == QUIET_ROUNDS).map(|p| p.topic.clone()) else { return };
+        let Some(topic) = self.get(key).filter(|_| is_news).map(|p| p.topic.clone()) else { return };
         let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
         tracing::error!(
             topic,

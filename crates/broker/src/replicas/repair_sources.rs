@@ -76,6 +76,9 @@ pub(super) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, S
         }),
         ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError => Err("cannot read its replica".to_owned()),
         ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable => Err(NOT_SERVED.to_owned()),
+        ErrorCode::LogDirNotFound => {
+            Err("may have them on a disk that is not mounted (mount it or delete zwirn-unconfirmed-disk, and restart that broker)".to_owned())
+        }
         ErrorCode::NotLeaderOrFollower => Err("does not serve its replica".to_owned()),
         ErrorCode::TopicAuthorizationFailed => Err("does not give this broker Read on the topic".to_owned()),
         error => Err(format!("answered {}", error.name())),
@@ -167,6 +170,11 @@ impl Replicas {
         let answer = answer.inspect_err(|error| self.on_repair_error(key, error, world)).ok();
         let is_current = |answer: &SourceAnswer| self.get(key).is_some_and(|p| p.log().still_has_answer(answer));
         let mut answer = answer.filter(is_current).ok_or(ErrorCode::KafkaStorageError);
+        // This log may only stand in for a complete one on a disk that is not mounted.
+        let has_unconfirmed_disk = self.log_dirs.iter().any(|dir| dir.unconfirmed_mark().is_some());
+        if has_unconfirmed_disk && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
+            answer = Err(ErrorCode::LogDirNotFound);
+        }
         if let (Ok(answer), Some(replica)) = (&mut answer, self.all.get(&key)) {
             answer.report.rebuilds = replica.rebuilds;
         }

@@ -40,7 +40,10 @@ impl Replicas {
     fn damage_of(&self, key: PartitionKey) -> Option<Impairment> {
         match self.get(key).map(|partition| partition.log()) {
             Some(log) if log.damage().is_some() => Some(Impairment::DamagedLog),
-            Some(log) => log.damaged_ranges().next().map(|_| Impairment::DamagedRanges),
+            Some(log) => {
+                let has_ranges = log.damaged_ranges().next().is_some() || log.unreadable_segments().next().is_some();
+                has_ranges.then_some(Impairment::DamagedRanges)
+            }
             // A worker has the log, so the last result stands.
             None if self.truncating.contains_key(&key) => self.damage_list.local.get(&key).copied(),
             None => None,

@@ -171,7 +171,7 @@ impl Replicas {
             state.pause = Pause::Start { at_ms: world.now.mono_ms };
             for (key, segment) in state.lines.iter().filter_map(|line| parse_line(line, "damaged")) {
                 let Some(replica) = self.all.get_mut(&key) else { continue };
-                replica.partition.log_mut().note_damage(segment, "was damaged before the restart");
+                replica.partition.log_mut().note_earlier_damage(segment);
                 self.scrub.suspects.insert(key);
             }
         }
@@ -193,7 +193,9 @@ impl Replicas {
 
     /// Rewrites a directory's file in the background if its content has changed.
     pub(super) fn save_scrub(&mut self, dir: usize) {
-        let damaged = self.damaged_segments().filter(|(key, _)| self.all[key].dir == dir);
+        let unreadable = self.damage_reports().filter_map(|(key, _)| self.get(key));
+        let unreadable = unreadable.flat_map(|p| p.log().unreadable_segments().map(|segment| (p.key, segment)));
+        let damaged = self.damaged_segments().chain(unreadable).filter(|(key, _)| self.all[key].dir == dir);
         let mut lines: Vec<String> = damaged.map(|segment| format_line("damaged", segment)).collect();
         lines.dedup();
         lines.extend(self.scrub.dirs[dir].saved.map(|position| format_line("next", position)));
@@ -342,9 +344,13 @@ impl Replicas {
             self.scrub.status.bytes += result.bytes();
             let segment = result.segment();
             match replica.partition.log_mut().on_checked(result) {
-                Ok(ranges) if ranges.is_empty() => {}
+                Ok(ranges) if ranges.is_empty() => self.update_damage_report(key),
                 Ok(ranges) => self.on_ranges_found(key, &ranges, world),
-                Err(error) => self.on_scrub_error(key, segment, error),
+                Err(error) => {
+                    self.on_scrub_error(key, segment, error);
+                    self.update_damage_report(key);
+                    self.save_scrub(step.dir);
+                }
             }
         }
     }

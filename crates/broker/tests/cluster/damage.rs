@@ -171,6 +171,55 @@ fn a_hole_is_given_up_only_after_the_last_replica_has_answered() {
 }
 
 #[test]
+fn a_hole_is_not_given_up_while_a_disk_may_be_unmounted() {
+    let (mut cluster, topic, _) = filled(3);
+    let mark = "/data/zwirn-unconfirmed-disk";
+    cluster.kill(3);
+    cluster.run(12_000);
+    cluster.members[&3].disk.put(mark, b"");
+    cluster.members[&3].disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
+    cluster.restart_changed(&[1, 2], |_, disk| remove(disk, SECOND_SEGMENT));
+    cluster.start(3);
+    cluster.run(60_000);
+    cluster.expect_told(&about("t"), &["broker 3 may have them on a disk"]);
+    cluster.restart_changed(&[3], |_, disk| remove(disk, mark));
+    cluster.run(60_000);
+    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2), (ErrorCode::None, vec![]));
+}
+
+#[test]
+fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retention() {
+    use metadata::controller::{AdoptedPartition, Adoption};
+    let (mut cluster, topic_id, _) = filled(1);
+    cluster.run(10_000);
+    cluster
+        .restart_changed(&[1], |_, disk| disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory"));
+    cluster.run(20_000);
+    cluster.restart_changed(&[1], |_, _| {});
+    cluster.run(20_000);
+    let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
+    let topic = CreatableTopic {
+        name: "t".into(),
+        replication_factor: -1,
+        configs: vec![CreatableTopicConfig {
+            name: "retention.ms".into(),
+            value: Some("1".into()),
+            ..Default::default()
+        }],
+        unknown_tags: Adoption { topic_id, partitions }.to_tags(),
+        ..Default::default()
+    };
+    cluster.ask(
+        1,
+        ApiKey::CreateTopics,
+        7,
+        &CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() },
+    );
+    cluster.run(600_000);
+    assert_eq!(cluster.fetch(1, topic_id, 0).1, ["0", "1"]);
+}
+
+#[test]
 fn suspect_batches_count_only_if_no_replica_has_better_ones() {
     let cases = [
         ("suspect", "suspect", false),

@@ -122,6 +122,22 @@ fn a_patch_that_cannot_be_written_does_not_stop_the_node() {
 }
 
 #[test]
+fn an_unreadable_segment_counts_as_damage_until_a_pass_can_read_it() {
+    let (mut cluster, _) = start(3, "");
+    let disk = cluster.members[&1].disk.clone();
+    cluster.run(11_000);
+    disk.plant("/data/t-0/00000000000000000004.log", storage::mem::Op::Read, std::io::ErrorKind::Other);
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.broker_status(1).damaged_replicas, 1);
+    assert!(
+        disk.read(Path::new("/data/zwirn-scrub")).is_ok_and(|text| String::from_utf8_lossy(&text).contains("damaged"))
+    );
+    disk.heal();
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.broker_status(1).damaged_replicas, 0);
+}
+
+#[test]
 fn damage_that_a_reader_meets_is_repaired_without_the_scrub() {
     let (mut cluster, topic) = start(3, "zwirn.scrub.enable=false\n");
     let leader = cluster.leader(topic);

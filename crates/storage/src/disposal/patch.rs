@@ -77,8 +77,9 @@ impl Patch {
         // A shortened file has fewer bytes than the range.
         let replaced = &old[skipped..old.len().min(skipped + new.len())];
         let entry = quarantined.insert(self.quarantine(replaced, changed)?);
-        file.write_at(&mut [IoSlice::new(&new)], range.from.at + skipped as u64)?;
-        file.sync()?;
+        // On a file system without direct reads, bytes that have not reached the disk would hide the damage.
+        let written = file.write_at(&mut [IoSlice::new(&new)], range.from.at + skipped as u64);
+        written.and_then(|()| file.sync()).inspect_err(|_| file.drop_cache())?;
         if let Some(modified_ms) = self.modified_ms {
             // The segment may have been deleted meanwhile, and a new time only delays retention.
             let _ = self.disk.set_modified(&self.path, modified_ms);

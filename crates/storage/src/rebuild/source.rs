@@ -8,7 +8,9 @@ use std::sync::Arc;
 use super::cursor::BatchCursor;
 use super::strays::Strays;
 use crate::damage::Hole;
+use crate::disk::{DiskRef, OpenMode};
 use crate::quarantine::Entry;
+use crate::scan::ReadMode;
 use crate::scrub::has_listed_epoch;
 use crate::segment::Segment;
 use crate::{EpochEntry, Log};
@@ -67,8 +69,16 @@ pub struct SourceAnswer {
     generation: Arc<()>,
 }
 
+impl SourceAnswer {
+    /// Whether the source has nothing, because its log ends before the requested offset.
+    pub fn is_beyond_log(&self) -> bool {
+        self.batches.is_empty() && self.report.hole_end > self.report.end && self.report.end >= self.report.log_end
+    }
+}
+
 /// A worker runs this on detached segments.
 pub struct SourceRead {
+    disk: DiskRef,
     dir: PathBuf,
     offset: i64,
     bytes_max: usize,
@@ -106,6 +116,7 @@ impl Log {
         // The epochs say nothing about records beyond the log end, so the receiver checks those.
         let known_epochs = if offset < written_end { epochs.clone() } else { Vec::new() };
         Box::new(SourceRead {
+            disk: self.disk.clone(),
             dir: self.dir.clone(),
             offset,
             bytes_max,
@@ -142,7 +153,11 @@ impl SourceRead {
         let hole_end = match self.segments.is_empty() {
             _ if self.offset >= self.written_end => Some(i64::MAX),
             true => Some(self.written_end),
-            false => self.read_log()?,
+            false => match self.read_log(ReadMode::Cache)? {
+                // The other replica may give these offsets up, and the disk can be intact below a damaged page.
+                Some(_) if self.answer.report.end == self.offset => self.read_log(ReadMode::Disk)?,
+                hole_end => hole_end,
+            },
         };
         if let Some(hole_end) = hole_end.filter(|_| self.answer.report.end == self.offset) {
             self.read_quarantine(hole_end)?;
@@ -151,11 +166,16 @@ impl SourceRead {
     }
 
     /// Returns the end of the hole at which the answer ends, if it ends at one.
-    fn read_log(&mut self) -> io::Result<Option<i64>> {
+    fn read_log(&mut self, mode: ReadMode) -> io::Result<Option<i64>> {
         let SourceAnswer { batches, report, .. } = &mut self.answer;
         let is_damaged = |offsets| self.holes.iter().any(|hole| hole.overlaps(&offsets));
         for (segment, segment_end) in &mut self.segments {
-            let mut cursor = cursor_near(segment, report.end, *segment_end)?;
+            let (at, floor) = start_near(segment, report.end)?;
+            let (bytes, offsets) = (at..u64::from(segment.size), floor..*segment_end);
+            let mut cursor = match mode {
+                ReadMode::Disk => BatchCursor::direct(self.disk.open(segment.path(), OpenMode::Read)?, bytes, offsets),
+                _ => BatchCursor::new(segment.file()?, bytes, offsets),
+            };
             while report.end < *segment_end {
                 if report.end >= self.written_end || batches.len() >= self.bytes_max {
                     return Ok(None);
@@ -209,8 +229,8 @@ impl SourceRead {
     }
 }
 
-/// The cursor begins with a batch that is known to lie at `offset` or directly before it, or else with the segment's first.
-fn cursor_near(segment: &mut Segment, offset: i64, segment_end: i64) -> io::Result<BatchCursor> {
+/// The position and offset of a batch that is known to lie at `offset` or directly before it, or else of the segment's first.
+fn start_near(segment: &mut Segment, offset: i64) -> io::Result<(u64, i64)> {
     let (mut at, mut floor) = (0, segment.base_offset);
     for offset in [offset, offset - 1].into_iter().filter(|offset| *offset > segment.base_offset).collect::<Vec<_>>() {
         let position = segment.position_of(offset)?;
@@ -219,5 +239,5 @@ fn cursor_near(segment: &mut Segment, offset: i64, segment_end: i64) -> io::Resu
             (at, floor) = (position, header.base_offset);
         }
     }
-    Ok(BatchCursor::new(segment.file()?, u64::from(at)..u64::from(segment.size), floor..segment_end))
+    Ok((u64::from(at), floor))
 }

@@ -20,6 +20,7 @@ pub use check::{Boundary, CheckResult, DamagedRange, Defect, RANGE_BYTES_MAX, Ra
 pub(crate) use check::{has_listed_epoch, listed_epoch};
 pub use copy::{CopyProgress, RangeCopy};
 
+use crate::checkpoint::has_too_many_files;
 use crate::damage::HoleKind;
 pub use crate::disposal::{Patch, PatchResult, StoredTimes};
 use crate::quarantine::Reason;
@@ -36,7 +37,7 @@ const RANGES_MAX: usize = 1024;
 /// A segment that passes this many checks in a row while readers fail on it is rebuilt as a whole.
 const FRUITLESS_CHECKS_MAX: u32 = 3;
 
-/// Invariant: each range lies below the high watermark, in a segment that has not been rewritten since it was found.
+/// Invariant: each range lies in a segment that has not been rewritten since it was found.
 #[derive(Default)]
 pub(crate) struct ScrubState {
     /// Checks carry this token, and each rewrite of a segment replaces it.
@@ -44,6 +45,10 @@ pub(crate) struct ScrubState {
     pass: Option<Pass>,
     /// The segments that are checked ahead of the pass, by base offset.
     suspects: BTreeMap<i64, Boundary>,
+    /// Suspects are checked at least up to this offset, because a start may not know the earlier high watermark.
+    suspects_end: i64,
+    /// The segments whose last check has ended with an I/O error.
+    unreadable: BTreeSet<i64>,
     /// The last suspect in which nothing was found, and how often in a row.
     fruitless: (i64, u32),
     ranges: BTreeMap<RangeId, KnownRange>,
@@ -93,7 +98,8 @@ impl Log {
             let from = if *base == pass.segment { pass.next } else { Boundary::start_of(*base) };
             // A direct read of recent appends would force their writeback and delay the next append.
             let is_recent = (now.wall_ms - segment.modified_ms).abs() < WRITEBACK_MS;
-            let mode = if is_recent && !self.has_damaged_range(*base) { ReadMode::CacheOrDisk } else { ReadMode::Disk };
+            let is_damaged = self.has_damaged_range(*base) || self.scrub.unreadable.contains(base);
+            let mode = if is_recent && !is_damaged { ReadMode::CacheOrDisk } else { ReadMode::Disk };
             let check = self.plan_check(segment, from, high_watermark, budget, mode);
             checks.extend(check.map(|check| SegmentCheck { stop_offset: until, ..check }));
             if *budget == 0 {
@@ -118,19 +124,32 @@ impl Log {
         }
     }
 
+    /// Has a segment checked as a whole in which an earlier process knew of damage.
+    pub fn note_earlier_damage(&mut self, segment: i64) {
+        self.note_damage(segment, "was damaged before the restart");
+        self.scrub.suspects_end = self.scrub.suspects_end.max(self.segment_end(segment).min(self.next_offset));
+    }
+
+    /// The base offsets of the segments that the scrub cannot read. Nothing repairs them.
+    pub fn unreadable_segments(&self) -> impl Iterator<Item = i64> {
+        self.scrub.unreadable.iter().copied().filter(|base| self.segments.contains_key(base))
+    }
+
     pub fn has_suspects(&self) -> bool {
         !self.scrub.suspects.is_empty()
     }
 
     /// Plans the next check of a suspect segment.
     pub fn plan_suspect_check(&mut self, high_watermark: i64, mut budget: u64) -> Option<SegmentCheck> {
+        let end = high_watermark.max(self.scrub.suspects_end);
         while let Some((&base, &from)) = self.scrub.suspects.first_key_value() {
-            let plan = |segment| self.plan_check(segment, from, high_watermark, &mut budget, ReadMode::Disk);
+            let plan = |segment| self.plan_check(segment, from, end, &mut budget, ReadMode::Disk);
             match self.segments.get(&base).map(Box::as_ref).and_then(plan) {
                 Some(check) => return Some(SegmentCheck { is_suspect: true, ..check }),
                 None => self.end_suspicion(base),
             }
         }
+        self.scrub.suspects_end = 0;
         None
     }
 
@@ -193,6 +212,12 @@ impl Log {
         }
         let is_done = error.is_some() || reached.at >= check.end.at || reached.offset >= check.stop_offset;
         let found = self.replace_ranges(&check, reached, ranges);
+        match &error {
+            Some(error) if error.kind() == io::ErrorKind::NotFound || has_too_many_files(error) => {}
+            Some(_) => drop(self.scrub.unreadable.insert(base)),
+            None if is_done => drop(self.scrub.unreadable.remove(&base)),
+            None => {}
+        }
         match (check.is_suspect, &mut self.scrub.pass) {
             (true, _) if error.is_some() => drop(self.scrub.suspects.remove(&base)),
             (true, _) if is_done => self.end_suspicion(base),
@@ -249,6 +274,7 @@ impl Log {
             .ranges
             .retain(|_, known| !(first < (known.range.segment, known.range.to.at) && known.range.segment <= last));
         state.suspects.retain(|base, _| !(first.0..=last).contains(base));
+        state.unreadable.retain(|base| !(first <= (*base, 0) && *base <= last));
         if let Some(pass) = state.pass.as_mut().filter(|p| first < (p.segment, p.next.at) && p.segment <= last) {
             pass.segment += 1;
             pass.next = Boundary::start_of(pass.segment);

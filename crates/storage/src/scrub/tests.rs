@@ -241,6 +241,15 @@ fn intact_pages_in_the_cache_hide_no_known_damage() {
 }
 
 #[test]
+fn earlier_damage_is_found_again_without_a_high_watermark() {
+    let (disk, mut log) = filled(false);
+    disk.flip_bits(&log.segment_path(6), 160, 1);
+    log.note_earlier_damage(6);
+    let check = log.plan_suspect_check(0, 1 << 20).expect("a suspect");
+    assert_eq!(log.on_checked(check.run()).expect("memory").len(), 1);
+}
+
+#[test]
 fn a_damaged_page_over_an_intact_disk_is_dropped_from_the_cache() {
     let (disk, mut log) = filled(false);
     let (intact, path) = (segments(&disk), log.segment_path(0));

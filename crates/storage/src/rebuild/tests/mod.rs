@@ -237,9 +237,9 @@ fn two_logs_that_each_lack_other_records_end_up_complete() {
     }
 }
 
-/// The disk has rejected a patch, which is still in the page cache.
+/// The disk has rejected a patch, which is still in the page cache. The source has the same flip only in its cache.
 #[test]
-fn a_segment_is_replaced_although_its_cached_pages_are_intact() {
+fn a_rebuild_believes_the_disks_and_not_their_cached_pages() {
     let [mut damaged, mut source] = [Replica::new(false), Replica::new(false)];
     for number in 0..20 {
         let batch = batch_of(BatchSpec::default(), &[(number, Some(number))], at(0));
@@ -249,6 +249,7 @@ fn a_segment_is_replaced_although_its_cached_pages_are_intact() {
     let file = damaged.sealed_files().remove(0);
     damaged.disk.flip_bits(&file, 62, 1);
     damaged.disk.flip_cached_bits(&file, 62, 1);
+    source.disk.flip_cached_bits(&file, 62, 1);
     damaged.log.widen_damage(0..1);
     assert!(!damaged.rebuild_from(&source.log, at(0)));
     let segments = |replica: &Replica| replica.disk.files_with(Path::new(DIR), ".log");
