@@ -28,7 +28,7 @@ pub(crate) fn create_topics(call: &Call<'_>, body: &[u8], controller: &mut Contr
             && rights.is_super_user()
             && !request.validate_only
         {
-            return controller.adopt_topic(topic);
+            return controller.adopt_topic(topic, call.world.now);
         }
         if rights.are_all() {
             return controller.create_topics(&request, quota);

@@ -158,6 +158,9 @@ impl Replicas {
         let FetchResult { key, position: asked, data } = part;
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
         let backoff_ms = world.config.replica_fetch_backoff_ms;
+        if !data.unknown_tags.is_empty() {
+            self.follow_pause(key.0, &data.unknown_tags, world);
+        }
         let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
         let is_congested = replica.is_congested();
         let partition = &mut replica.partition;

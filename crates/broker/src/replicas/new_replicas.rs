@@ -49,6 +49,10 @@ impl NewReplicas {
         }
     }
 
+    pub fn strays(&self) -> impl Iterator<Item = &StrayLog> {
+        self.strays.values()
+    }
+
     /// Clears the caches after a metadata change.
     pub fn forget(&mut self) {
         self.counts.clear();

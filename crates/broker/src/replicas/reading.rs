@@ -134,6 +134,7 @@ impl Replicas {
         let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
         let tags =
             if requested_start >= 0 && is_news { self.log_start_tags(key, false) } else { UnknownTags::default() };
+        let tags = if is_follower { self.rollback.add_pause_tag(key.0, tags) } else { tags };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
     }
 

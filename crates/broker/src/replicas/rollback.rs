@@ -2,20 +2,19 @@
 //!
 //! Each log directory remembers its topics' retention in a file. After a restore, or a start with a copy of the metadata that is
 //! missing, or older than that file or of another history, the broker deletes no records of a topic whose retention has become
-//! shorter. During a restore it deletes none at all.
+//! shorter. Its followers adopt that pause. During a restore it deletes none at all.
 //!
 //! DIFFERS: a Kafka broker applies whatever retention a restored controller has.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write;
-use std::io;
+use std::fmt::{self, Write};
 use std::path::{Path, PathBuf};
 
 use metadata::MetadataDelta;
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::{LogInventory, LogSummary};
-use protocol::wire::Uuid;
-use storage::{RETENTION_FILE, StrayLog, UNCONFIRMED_LINE};
+use protocol::wire::{UnknownTags, Uuid};
+use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
 
 use super::{Replicas, World};
 use crate::settings;
@@ -24,6 +23,8 @@ const FILE_BYTES_MAX: usize = 64 << 20;
 /// A line of the file has a topic id, the four fields of [`Retention`], and a [`LineKind`]. The last lines have these prefixes and the fields of [`RollbackGuard::applied`].
 const OFFSET_PREFIX: &str = "offset ";
 const TIME_PREFIX: &str = "time ";
+/// This field of a partition in a fetch response has the settings under which the leader has paused retention.
+const PAUSE_TAG: u32 = chronicle::TAG + 14;
 
 /// The settings that delete a topic's records.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Hash)]
@@ -76,6 +77,12 @@ impl Retention {
     }
 }
 
+impl fmt::Display for Retention {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {} {} {}", self.ms, self.bytes, self.deletes, self.compacts)
+    }
+}
+
 #[derive(Default)]
 pub(super) struct RollbackGuard {
     /// The stored settings. They are present from the start until the first publication outside a restore.
@@ -101,6 +108,15 @@ impl RollbackGuard {
             _ if self.has_lost_metadata || self.is_restoring => storage::StrayKind::Orphaned,
             true => storage::StrayKind::Outdated,
             false => storage::StrayKind::Other,
+        }
+    }
+
+    /// Tells a follower of the topic's pause, if it has one.
+    #[inline]
+    pub fn add_pause_tag(&self, topic: Uuid, tags: UnknownTags) -> UnknownTags {
+        match self.held.get(&topic) {
+            Some(held) => tags.and(PAUSE_TAG, held.to_string().as_bytes()),
+            None => tags,
         }
     }
 
@@ -135,16 +151,14 @@ impl Replicas {
         let before_pause = stored(LineKind::Held).map(|(topic, _)| (topic, Retention::UNLIMITED));
         self.rollback.before = Some(stored(LineKind::Applied).chain(before_pause).collect());
         self.rollback.missing = stored(LineKind::Missing).collect();
-        if !self.rollback.missing.is_empty()
-            && let Ok(topics) = self.topics_with_logs(config)
-        {
-            self.rollback.missing.retain(|topic, _| topics.contains(topic));
-        }
+        let found = self.unclaimed.values().flatten().filter_map(|found| found.log.topic_id());
+        let topics: BTreeSet<Uuid> = found.chain(self.quarantine.stray_topics.iter().copied()).collect();
+        self.rollback.missing.retain(|topic, _| topics.contains(topic));
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
         let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
         let is_current = !is_marked
             && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
-        if self.unclaimed.is_empty() || is_current {
+        if is_current || (self.unclaimed.is_empty() && self.new.strays().next().is_none()) {
             return;
         }
         tracing::warn!(
@@ -155,16 +169,6 @@ impl Replicas {
             // A disk that cannot take this change reports that with its next write.
             let _ = self.disk.write_atomically(path, format!("{UNCONFIRMED_LINE}\n{text}").as_bytes());
         }
-    }
-
-    /// Includes the stray logs.
-    fn topics_with_logs(&self, config: &NodeConfig) -> io::Result<BTreeSet<Uuid>> {
-        let mut topics: BTreeSet<Uuid> =
-            self.unclaimed.values().flatten().filter_map(|found| found.log.topic_id()).collect();
-        for index in self.online_dirs(config) {
-            topics.extend(StrayLog::list(&self.disk, &self.log_dirs[index].path)?.iter().map(|stray| stray.topic_id));
-        }
-        Ok(topics)
     }
 
     /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
@@ -178,7 +182,18 @@ impl Replicas {
                 producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
             })
         });
-        (self.rollback.has_lost_metadata && !self.was_published).then(|| LogInventory(summaries.collect()))
+        if !self.rollback.has_lost_metadata || self.was_published {
+            return None;
+        }
+        let mut summaries: Vec<LogSummary> = summaries.collect();
+        let known: BTreeSet<_> = summaries.iter().map(|log| log.partition).collect();
+        let strays = self.new.strays().map(|stray| LogSummary {
+            partition: (stray.topic_id, stray.partition),
+            leader_epoch: stray.leader_epoch,
+            producer_id: -1,
+        });
+        summaries.extend(strays.filter(|stray| !known.contains(&stray.partition)));
+        Some(LogInventory(summaries))
     }
 
     /// Call this before the replicas apply a delta. `time` is the append time of the delta's last batch.
@@ -211,12 +226,27 @@ impl Replicas {
         }
     }
 
+    /// A new or emptied replica remembers no settings, and would delete the records that its leader keeps.
+    #[cold]
+    pub(super) fn follow_pause(&mut self, topic: Uuid, tags: &UnknownTags, world: &World<'_>) {
+        let field = tags.iter().find(|(tag, _)| *tag == PAUSE_TAG).filter(|_| !self.rollback.held.contains_key(&topic));
+        let Some((_, held)) = field else { return };
+        // Other settings mean that the operator has ended the pause.
+        let Some(now) = Retention::in_image(topic, world).filter(|now| now.to_string().as_bytes() == held) else {
+            return;
+        };
+        self.rollback.held.insert(topic, now);
+        self.checkpoint.hurry(world.now);
+        let keys: Vec<_> = self.all.range((topic, 0)..=(topic, i32::MAX)).map(|(key, _)| *key).collect();
+        keys.into_iter().for_each(|key| self.configure_replica(key, world));
+    }
+
     /// Names the topics whose retention is paused.
     pub(super) fn report_held_retention(&self, world: &World<'_>) {
         for topic in self.rollback.held.keys().filter_map(|id| world.image.topics.get(id)) {
             tracing::error!(
                 topic = %topic.name,
-                "the topic's retention and compaction are paused, because its settings delete more than those that this broker remembers. Change retention.ms, retention.bytes or cleanup.policy; see docs/disasters.md"
+                "the topic's retention and compaction are paused, because its settings delete more than those that this broker or its leader remembers. Change retention.ms, retention.bytes or cleanup.policy; see docs/disasters.md"
             );
         }
     }
@@ -233,8 +263,8 @@ impl Replicas {
 
     pub(super) fn retention_file(&self, dir: usize) -> Option<(PathBuf, Vec<u8>)> {
         let mut text = String::new();
-        for (topic, (Retention { ms, bytes, deletes, compacts }, kind)) in self.retention_in(dir)? {
-            let _ = writeln!(text, "{topic} {ms} {bytes} {deletes} {compacts} {}", kind.name());
+        for (topic, (retention, kind)) in self.retention_in(dir)? {
+            let _ = writeln!(text, "{topic} {retention} {}", kind.name());
         }
         let (offset, time) = self.rollback.applied;
         let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");

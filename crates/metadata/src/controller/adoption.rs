@@ -8,6 +8,7 @@ use std::collections::BTreeSet;
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::{MetadataRecord, TopicRecord};
+use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, UnknownTags, Uuid, Writer};
 
 use super::activation::config_record;
@@ -67,7 +68,7 @@ impl Adoption {
 
 impl Controller {
     /// Creates the topic with its old id, or extends the topic that has this id. No replica is removed.
-    pub(super) fn adoption_records(&self, topic: &CreatableTopic<'_>) -> Result<Vec<Record>, ApiError> {
+    pub(super) fn adoption_records(&self, topic: &CreatableTopic<'_>, now: Now) -> Result<Vec<Record>, ApiError> {
         let invalid = |why: &str| ApiError::new(ErrorCode::InvalidRequest, why);
         let Adoption { topic_id, partitions } =
             Adoption::decode(&topic.unknown_tags).map_err(|_| invalid("the adoption is malformed"))?;
@@ -88,6 +89,9 @@ impl Controller {
                 records.extend(configs.iter().map(|(name, value)| config_record(&resource, name, Some(value))));
             }
         }
+        // The logs have producer ids that these metadata may not have handed out yet.
+        let holder = partitions.iter().flat_map(|partition| &partition.holders).next();
+        records.extend(holder.map(|(broker, _)| self.producer_id_jump(*broker, 0, now)));
         if records.len() + partitions.len() > RECORDS_MAX_PER_OPERATION {
             return Err(invalid("the adoption has too many partitions"));
         }

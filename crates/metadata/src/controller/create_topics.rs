@@ -7,6 +7,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::create_topics_response::CreatableTopicResult;
 use protocol::messages::*;
+use protocol::time::Now;
 use protocol::wire::{Str, Uuid};
 
 use super::activation::config_record;
@@ -58,8 +59,12 @@ impl Controller {
     }
 
     /// Handles a request whose only topic has an [`Adoption`](super::Adoption). The caller checks for a super user.
-    pub fn adopt_topic(&mut self, topic: &CreatableTopic<'_>) -> ControllerResult<CreateTopicsResponse<'static>> {
-        let (records, result) = match self.adoption_records(topic) {
+    pub fn adopt_topic(
+        &mut self,
+        topic: &CreatableTopic<'_>,
+        now: Now,
+    ) -> ControllerResult<CreateTopicsResponse<'static>> {
+        let (records, result) = match self.adoption_records(topic, now) {
             Ok(records) => (self.emit(records), CreatableTopicResult { name: own(&topic.name), ..Default::default() }),
             Err(error) => (Vec::new(), refusal(&topic.name, error)),
         };

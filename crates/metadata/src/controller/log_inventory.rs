@@ -104,6 +104,16 @@ impl Controller {
         if self.image.is_restoring() { Err(ApiError::new(ErrorCode::PolicyViolation, why)) } else { Ok(()) }
     }
 
+    fn producer_id_floor(&self, now: Now) -> i64 {
+        self.image.producer_ids_next.max(now.wall_ms.saturating_mul(PRODUCER_IDS_PER_MS))
+    }
+
+    /// Moves the producer ids far behind `highest`, and behind those that any earlier history can have handed out.
+    pub(super) fn producer_id_jump(&self, broker_id: i32, highest: i64, now: Now) -> Record {
+        let next_producer_id = self.producer_id_floor(now).max(highest).saturating_add(PRODUCER_ID_JUMP);
+        MetadataRecord::ProducerIds(ProducerIdsRecord { broker_id, next_producer_id, ..Default::default() })
+    }
+
     /// Producer ids jump in any case, because the brokers that have later ones may not have started yet.
     pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory, now: Now) -> Vec<Record> {
         let directory = if self.image.metadata_version().has_directories() { DIRECTORY_UNASSIGNED } else { Uuid::ZERO };
@@ -118,11 +128,9 @@ impl Controller {
         let mut records: Vec<Record> = inventory.0.iter().filter_map(reconcile).collect();
         let (partitions, next) = (records.len(), self.image.producer_ids_next);
         let ids = inventory.0.iter().map(|log| log.producer_id);
-        let floor = next.max(now.wall_ms.saturating_mul(PRODUCER_IDS_PER_MS));
-        let producer_id = ids.filter(|id| (next..floor.saturating_add(PRODUCER_ID_LEAD_MAX)).contains(id)).max();
-        let next_producer_id = floor.max(producer_id.unwrap_or(0)).saturating_add(PRODUCER_ID_JUMP);
-        let jump = ProducerIdsRecord { broker_id: broker, next_producer_id, ..Default::default() };
-        records.push(MetadataRecord::ProducerIds(jump));
+        let limit = self.producer_id_floor(now).saturating_add(PRODUCER_ID_LEAD_MAX);
+        let producer_id = ids.filter(|id| (next..limit).contains(id)).max();
+        records.push(self.producer_id_jump(broker, producer_id.unwrap_or(0), now));
         if partitions > 0 || producer_id.is_some() {
             tracing::error!(
                 broker,
