@@ -57,6 +57,8 @@ mod moves;
 mod new_topics;
 #[path = "cluster/pacing.rs"]
 mod pacing;
+#[path = "cluster/paused_retention.rs"]
+mod paused_retention;
 #[path = "cluster/pipelining.rs"]
 mod pipelining;
 #[path = "cluster/quarantine.rs"]

@@ -166,7 +166,7 @@ fn lines(
     }
     if !verdict.only_damaged.is_empty() {
         let (count, names) = named(&verdict.only_damaged);
-        out.push(format!("{count} would have only damaged in-sync replicas; wait for their repair: {names}"));
+        out.push(format!("{count} would have only damaged in-sync replicas; they need a repair first: {names}"));
     }
     if let Some((left, majority)) = verdict.quorum {
         let left = if left == 1 { "1 controller".to_owned() } else { format!("{left} controllers") };

@@ -246,11 +246,10 @@ impl LogDir {
         }
     }
 
-    /// Formats a directory that was found empty at the start.
-    pub fn format_unconfirmed(disk: &dyn Disk, path: &Path, meta: &MetaProperties) -> io::Result<()> {
+    /// Call this before a directory is formatted that was found empty at the start.
+    pub fn mark_unconfirmed(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let text = "This directory was empty when the broker started. Delete this file if the disk is really new.\n";
-        disk.write_atomically(&path.join(UNCONFIRMED), text.as_bytes())?;
-        meta.write(disk, path)
+        disk.write_atomically(&path.join(UNCONFIRMED), text.as_bytes())
     }
 
     /// The file that an operator deletes to confirm that the directory is a new disk, if it was there at the start.

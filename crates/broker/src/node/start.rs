@@ -268,7 +268,8 @@ fn open_or_format(
             node_id: Some(config.node_id),
             directory_id: Some(random_uuid(rng)),
         };
-        LogDir::format_unconfirmed(&**disk, path, &meta).map_err(|error| DirError::Io(path.to_owned(), error))?;
+        let formatted = LogDir::mark_unconfirmed(&**disk, path).and_then(|()| meta.write(&**disk, path));
+        formatted.map_err(|error| DirError::Io(path.to_owned(), error))?;
     }
     LogDir::open(disk.clone(), path)
 }

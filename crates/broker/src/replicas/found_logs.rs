@@ -240,11 +240,11 @@ impl Replicas {
         }
         let (mut copies, mut logs): (Vec<_>, Vec<_>) = ours.into_iter().partition(|found| found.is_future);
         // DIFFERS: Kafka refuses to start if a replica exists in two log directories, which can happen when a directory
-        // fails during a move. Zwirn uses the log in the directory that the controller has assigned unless it is empty,
-        // and otherwise the longer one. It renames the other log to `-stray` and keeps it.
+        // fails during a move or was not mounted for a while. Zwirn uses the most complete log, by leader epoch and then by
+        // length. It renames the other log to `-stray` and keeps it.
         let assigned = state.directory_of(world.config.node_id);
-        logs.sort_by_key(|found| {
-            (assigned == Some(self.log_dirs[found.dir].id) && found.log.end_offset() > 0, found.log.end_offset())
+        logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
+            (log.end_offset() > 0, log.latest_epoch(), log.end_offset(), assigned == Some(self.log_dirs[*dir].id))
         });
         let mut log = logs.pop();
         for other in logs {

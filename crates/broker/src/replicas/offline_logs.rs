@@ -17,7 +17,7 @@ use super::availability::can_report_lost;
 use super::disk_space::is_served_elsewhere;
 use super::{Outcome, Replicas, World, random_uuid};
 
-const REMEDY: &str = "Fix the file and restart this node. If another replica is in sync, you can move the partition's directory away instead";
+const REMEDY: &str = "Fix the file and restart this node. If `zwirn why` shows another replica in sync and undamaged, you can move the partition's directory away instead";
 
 /// A log that cannot be used until the node restarts.
 pub(super) struct OfflineLog {

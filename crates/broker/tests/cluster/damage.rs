@@ -6,7 +6,7 @@ use super::*;
 const SECOND_SEGMENT: &str = "/data/t-0/00000000000000000002.log";
 
 /// Topic `t` has ten records in five segments, and `other` has one record.
-fn filled(size: i32) -> (Cluster, Uuid, Uuid) {
+pub(super) fn filled(size: i32) -> (Cluster, Uuid, Uuid) {
     let mut cluster = Cluster::new(size);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, size as i16, &[("internal.segment.bytes", "150")]);
@@ -87,6 +87,27 @@ fn a_broker_opens_only_an_orphaned_stray_log_by_itself() {
         cluster.run(20_000);
         assert_eq!(cluster.fetch(1, topic, 0).1, records, "{kind}");
     }
+}
+
+#[test]
+fn of_two_logs_of_a_replica_the_complete_one_wins() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &[("internal.segment.bytes", "150")]);
+    cluster.run(500);
+    for number in 0..4 {
+        cluster.produce_somewhere((topic, 0), &number.to_string());
+    }
+    cluster.restart_changed(&[1], |_, disk| {
+        let (from, to) = if disk.exists(Path::new("/data/t-0")) { ("/data", "/more") } else { ("/more", "/data") };
+        let (assigned, other) = (Path::new(from).join("t-0"), Path::new(to).join("t-0"));
+        for name in disk.paths().iter().filter_map(|path| path.strip_prefix(&assigned).ok()) {
+            disk.put(other.join(name), &disk.read(&assigned.join(name)).expect("it exists"));
+        }
+        disk.remove_file(&assigned.join("00000000000000000002.log")).expect("it exists");
+    });
+    cluster.run(20_000);
+    assert_eq!(cluster.fetch(1, topic, 2).1, ["2", "3"]);
 }
 
 #[test]
@@ -185,38 +206,6 @@ fn a_hole_is_not_given_up_while_a_disk_may_be_unmounted() {
     cluster.restart_changed(&[3], |_, disk| remove(disk, mark));
     cluster.run(60_000);
     assert_eq!(cluster.fetch(cluster.leader(topic), topic, 2), (ErrorCode::None, vec![]));
-}
-
-#[test]
-fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retention() {
-    use metadata::controller::{AdoptedPartition, Adoption};
-    let (mut cluster, topic_id, _) = filled(1);
-    cluster.run(10_000);
-    cluster
-        .restart_changed(&[1], |_, disk| disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory"));
-    cluster.run(20_000);
-    cluster.restart_changed(&[1], |_, _| {});
-    cluster.run(20_000);
-    let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
-    let topic = CreatableTopic {
-        name: "t".into(),
-        replication_factor: -1,
-        configs: vec![CreatableTopicConfig {
-            name: "retention.ms".into(),
-            value: Some("1".into()),
-            ..Default::default()
-        }],
-        unknown_tags: Adoption { topic_id, partitions }.to_tags(),
-        ..Default::default()
-    };
-    cluster.ask(
-        1,
-        ApiKey::CreateTopics,
-        7,
-        &CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() },
-    );
-    cluster.run(600_000);
-    assert_eq!(cluster.fetch(1, topic_id, 0).1, ["0", "1"]);
 }
 
 #[test]

@@ -47,7 +47,9 @@ impl Log {
     pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
         // Compaction would erase the signs of the damage, and may rely on records that are wrong.
         let has_new_gaps = self.lost_end.as_ref().is_some_and(|lost| lost.hole().is_some());
-        if self.damage.is_some() || self.withholds_ranges() || self.has_stale_producers() || has_new_gaps {
+        let is_damaged =
+            self.damage.is_some() || self.withholds_ranges() || self.unreadable_segments().next().is_some();
+        if is_damaged || self.has_stale_producers() || has_new_gaps {
             return Ok(None);
         }
         let end = self.next_offset;

@@ -15,8 +15,8 @@ use std::process::Command;
 use metadata::config::{
     NodeConfig, ProviderInputs, broker_key, decode_node_properties, nearest_broker_key, parse_properties,
 };
-use storage::MetaProperties;
 use storage::real::RealDisk;
+use storage::{LogDir, META_PROPERTIES, MetaProperties};
 
 use crate::storage::{self as format, directories};
 use crate::terminal::Terminal;
@@ -265,6 +265,11 @@ impl NodePlan {
         let mut terminal = Terminal { out: &mut output, err: &mut Vec::new() };
         if metas.iter().any(|meta| meta.directory_id.is_none()) {
             format::restore::run(&self.config, Some(id), &mut terminal)?;
+        }
+        // An empty directory beside formatted ones may be the mount point of a disk that is missing.
+        for dir in self.config.log_dirs.iter().filter(|dir| !metas.is_empty() && !dir.join(META_PROPERTIES).exists()) {
+            let marked = std::fs::create_dir_all(dir).and_then(|()| LogDir::mark_unconfirmed(&RealDisk, dir));
+            marked.map_err(|error| format!("{}: {error}", dir.display()))?;
         }
         format::format_first(&self.config, id, &self.format_options, &self.scram, &mut terminal)?;
         // The rest of the output lists the bootstrap records, which contain salted passwords.

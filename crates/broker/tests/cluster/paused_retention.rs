@@ -1,0 +1,54 @@
+//! Metadata that have gone backwards must not delete records with an older, shorter retention.
+
+use metadata::controller::{AdoptedPartition, Adoption};
+
+use super::damage::filled;
+use super::*;
+
+fn paused_topics(cluster: &Cluster, id: i32) -> usize {
+    let status = cluster.members[&id].node.as_ref().expect("alive").status();
+    status.broker.expect("a broker").topics_with_paused_retention
+}
+
+#[test]
+fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retention() {
+    let (mut cluster, topic_id, _) = filled(1);
+    cluster.run(10_000);
+    cluster
+        .restart_changed(&[1], |_, disk| disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory"));
+    cluster.run(20_000);
+    cluster.restart_changed(&[1], |_, _| {});
+    cluster.run(20_000);
+    let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
+    let topic = CreatableTopic {
+        name: "t".into(),
+        replication_factor: -1,
+        configs: vec![CreatableTopicConfig {
+            name: "retention.ms".into(),
+            value: Some("1".into()),
+            ..Default::default()
+        }],
+        unknown_tags: Adoption { topic_id, partitions }.to_tags(),
+        ..Default::default()
+    };
+    cluster.ask(
+        1,
+        ApiKey::CreateTopics,
+        7,
+        &CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() },
+    );
+    cluster.run(60_000);
+    assert_eq!((cluster.fetch(1, topic_id, 0).1, paused_topics(&cluster, 1)), (vec!["0".into(), "1".into()], 1));
+}
+
+#[test]
+fn followers_adopt_the_pause_of_their_leader() {
+    let (mut cluster, topic, _) = filled(3);
+    let line = format!("{topic} 604800000 -1 true false held\n");
+    cluster.restart_changed(&[1, 2], |_, disk| disk.put("/data/zwirn-retention", line.as_bytes()));
+    cluster.run(20_000);
+    cluster.restart_changed(&[3], |_, _| {});
+    cluster.run(20_000);
+    cluster.produce_somewhere((topic, 0), "more");
+    assert_eq!([1, 2, 3].map(|id| paused_topics(&cluster, id)), [1; 3]);
+}
