@@ -203,7 +203,9 @@ impl Replicas {
         // Any change of the settings is the operator's decision.
         if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
             guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
-            self.checkpoint.hurry(world.now);
+            if self.was_published {
+                self.checkpoint.hurry(world.now);
+            }
         }
         guard.applied = (world.offset, time);
         if guard.is_restoring {
