@@ -53,6 +53,8 @@ pub(super) struct Repairs {
 struct Repair {
     /// This is `None` while it runs.
     due_ms: Option<i64>,
+    /// A broker has come or gone during the running attempt.
+    is_hurried: bool,
     /// The failures since the rebuild has last got further than before, and how far that was.
     failures: u32,
     furthest: i64,
@@ -79,7 +81,9 @@ impl Repairs {
 
     /// A broker has come or gone, so a repair that waits for one may succeed now.
     pub fn hurry(&mut self) {
-        self.all.values_mut().filter_map(|repair| repair.due_ms.as_mut()).for_each(|due_ms| *due_ms = 0);
+        for repair in self.all.values_mut() {
+            (repair.is_hurried, repair.due_ms) = (repair.due_ms.is_none(), repair.due_ms.map(|_| 0));
+        }
         self.reschedule();
     }
 
@@ -356,7 +360,8 @@ impl Replicas {
             repair.scope.turn += 1;
             repair.work.take().into_iter().for_each(|work| work.discard());
         }
-        repair.due_ms = Some(now.mono_ms + pause_ms);
+        repair.due_ms =
+            Some(now.mono_ms + if std::mem::take(&mut repair.is_hurried) { BACKOFF_MIN_MS } else { pause_ms });
         repair.reported.retain(|_| failures > QUIET_ROUNDS);
         let is_news =
             failures >= QUIET_ROUNDS && repair.reported.len() < REPORTS_MAX && !repair.reported.contains(&reasons);
