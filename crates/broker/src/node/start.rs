@@ -193,8 +193,8 @@ struct OpenDirectories {
 /// remains. An existing empty directory, such as a new disk, is formatted.
 ///
 /// DIFFERS: Kafka creates a missing log directory and refuses to start with an empty one. Zwirn takes a missing
-/// directory offline, because it is usually an unmounted disk. It formats an empty one and places only those replicas
-/// there that another broker can restore.
+/// directory offline, because it is usually an unmounted disk. It formats an empty one, keeps the replicas offline
+/// that no other broker can restore, and places new sole replicas in other directories if there are any.
 fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Result<OpenDirectories, StartError> {
     let metadata = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(StartError::Dir)?;
     let cluster_id = check_identity(config, &metadata, None)?;

@@ -239,13 +239,8 @@ impl Replicas {
             );
         }
         let (mut copies, mut logs): (Vec<_>, Vec<_>) = ours.into_iter().partition(|found| found.is_future);
-        // DIFFERS: Kafka refuses to start if a replica exists in two log directories, which can happen when a directory
-        // fails during a move or was not mounted for a while. Zwirn uses the most complete log, by leader epoch and then by
-        // length. It renames the other log to `-stray` and keeps it.
         let assigned = state.directory_of(world.config.node_id);
-        logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
-            (log.end_offset() > 0, log.latest_epoch(), log.end_offset(), assigned == Some(self.log_dirs[*dir].id))
-        });
+        self.sort_by_completeness(&mut logs, assigned);
         let mut log = logs.pop();
         for other in logs {
             self.set_log_aside(other.log, StrayKind::Other, "the replica exists in two log directories");
@@ -282,6 +277,19 @@ impl Replicas {
             }
         }
         Ok((log, copy))
+    }
+
+    /// DIFFERS: Kafka refuses to start if a replica exists in two log directories, which can happen when a directory
+    /// fails during a move or was not mounted for a while. Zwirn uses the most complete log, by leader epoch and then by
+    /// length. It renames the other log to `-stray` and keeps it.
+    fn sort_by_completeness(&self, logs: &mut [UnclaimedLog], assigned: Option<Uuid>) {
+        let latest_start = logs.iter().map(|found| found.log.log_start_offset()).max().unwrap_or(0);
+        logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
+            // An emptied log has no leader epoch, but it is ahead of a log whose records are all deleted.
+            let is_current = log.end_offset() > latest_start || log.log_start_offset() == latest_start;
+            let is_assigned = assigned == Some(self.log_dirs[*dir].id);
+            (log.end_offset() > 0, is_current, log.latest_epoch(), log.end_offset(), is_assigned)
+        });
     }
 
     /// Resumes a move that the last shutdown interrupted.

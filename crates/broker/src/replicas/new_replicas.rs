@@ -10,6 +10,7 @@ use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
 use storage::{Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind, StrayLog};
 
+use super::offline_logs::can_start_empty;
 use super::{Outcome, Replica, Replicas, Task, UnclaimedLog, World};
 use crate::effect::Job;
 
@@ -98,8 +99,10 @@ impl Replicas {
     /// new partition or replica does not.
     fn stray_to_open(&mut self, key: PartitionKey, state: &image::Partition, world: &World<'_>) -> Option<usize> {
         let stray = self.new.strays.get(&key)?;
-        // At a start, a replica that is being added may already have been in sync.
-        let is_new = state.partition_epoch == 0 || (self.was_published && state.adding.contains(&world.config.node_id));
+        // At a start, a replica that is being added may already have been in sync, and so may have the last copy.
+        let is_added = state.adding.contains(&world.config.node_id);
+        let is_new =
+            state.partition_epoch == 0 || (is_added && (self.was_published || can_start_empty(key, state, world)));
         if state.has_forgotten_leadership() || (stray.kind == StrayKind::Orphaned && !is_new) {
             return self.online_dirs(world.config).find(|dir| stray.path.parent() == Some(&self.log_dirs[*dir].path));
         }
@@ -124,6 +127,11 @@ impl Replicas {
         let mut open: Vec<usize> = self.online_dirs(world.config).filter(is_open).collect();
         if open.is_empty() {
             open = self.online_dirs(world.config).collect();
+        }
+        // A mount would hide the only copy.
+        let is_confirmed = |index: &usize| self.log_dirs[*index].unconfirmed_mark().is_none();
+        if state.replicas.len() <= state.removing.len() + 1 && open.iter().any(is_confirmed) {
+            open.retain(is_confirmed);
         }
         if open.len() > 1 && self.new.counts.is_empty() {
             self.new.counts = self.count_replicas();

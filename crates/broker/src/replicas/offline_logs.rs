@@ -144,7 +144,7 @@ impl Replicas {
                 key.0
             ));
         }
-        let mark = self.log_dirs.iter().find_map(|dir| dir.unconfirmed_mark())?;
+        let mark = self.unconfirmed_mark()?;
         let assigned = state.directory_of(local);
         let was_here = self.log_dirs.iter().any(|dir| assigned == Some(dir.id));
         let is_new = state.partition_epoch == 0 && assigned.is_none_or(|id| id.is_reserved());
@@ -154,6 +154,11 @@ impl Replicas {
                 mark.display()
             )
         })
+    }
+
+    /// The file that marks one of the log directories as a possible mount point of a missing disk.
+    pub(super) fn unconfirmed_mark(&self) -> Option<PathBuf> {
+        self.log_dirs.iter().find_map(|dir| dir.unconfirmed_mark())
     }
 
     /// Frees the names of offline logs that the metadata no longer assigns to this broker.

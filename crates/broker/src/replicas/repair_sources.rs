@@ -171,8 +171,7 @@ impl Replicas {
         let is_current = |answer: &SourceAnswer| self.get(key).is_some_and(|p| p.log().still_has_answer(answer));
         let mut answer = answer.filter(is_current).ok_or(ErrorCode::KafkaStorageError);
         // This log may only stand in for a complete one on a disk that is not mounted.
-        let has_unconfirmed_disk = self.log_dirs.iter().any(|dir| dir.unconfirmed_mark().is_some());
-        if has_unconfirmed_disk && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
+        if self.unconfirmed_mark().is_some() && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
             answer = Err(ErrorCode::LogDirNotFound);
         }
         if let (Ok(answer), Some(replica)) = (&mut answer, self.all.get(&key)) {
