@@ -64,7 +64,7 @@ impl Log {
 
     /// Returns `None` if delete-records alone explains the start.
     pub fn start_as_leader(&self) -> Option<LeaderStart> {
-        Some(LeaderStart { offset: self.log_start, requested: self.requested_start()?, size: self.size })
+        Some(LeaderStart { offset: self.log_start, requested: self.requested_start()?, size: self.counted_size() })
     }
 
     /// Call this before the log start moves.
@@ -128,9 +128,10 @@ impl Log {
         let base = self.first_segment_base();
         let is_requested = self.requested_start().is_none_or(|requested| self.segment_end(base) <= requested);
         let is_surplus = self.segment_end(base) <= self.surplus_end;
-        let (cutoff_ms, limit, size) = (self.lenient_cutoff_ms(now), self.size_limit(), self.size);
+        let is_surplus = is_surplus
+            || self.size_limit().is_some_and(|limit| self.counted_size() - self.counted_size_of(base) >= limit);
+        let cutoff_ms = self.lenient_cutoff_ms(now);
         let segment = self.segments.get_mut(&base).expect("the first segment");
-        let is_surplus = is_surplus || limit.is_some_and(|limit| size - u64::from(segment.size) >= limit);
         let latest_ms = if segment.knows_largest_timestamp() { segment.latest_ms() } else { segment.modified_ms };
         !(is_requested || is_surplus || segment.size == 0 || latest_ms < cutoff_ms)
     }

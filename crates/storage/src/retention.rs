@@ -94,6 +94,19 @@ impl Log {
         u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete)
     }
 
+    /// The size that retention compares with its limit. A damaged segment may have foreign bytes, so it does not count.
+    pub(crate) fn counted_size(&self) -> u64 {
+        match self.damage.is_some() || self.damaged_ranges().next().is_some() {
+            true => self.segments.keys().map(|base| self.counted_size_of(*base)).sum(),
+            false => self.size,
+        }
+    }
+
+    pub(crate) fn counted_size_of(&self, base: i64) -> u64 {
+        let has_hole = self.damage().is_some_and(|damage| damage.overlaps(&(base..self.segment_end(base))));
+        if has_hole || self.has_damaged_range(base) { 0 } else { u64::from(self.segments[&base].size) }
+    }
+
     pub(crate) fn retention_cutoff_ms(&self, now: Now) -> Option<i64> {
         (self.config.delete && self.config.retention_ms >= 0)
             .then(|| now.wall_ms.saturating_sub(self.config.retention_ms))
@@ -122,13 +135,13 @@ impl Log {
         if end <= high_watermark && active.size > 0 && keeps_nothing {
             self.roll(end, now)?;
         }
-        let (mut base, mut size) = (oldest, self.size);
+        let (mut base, mut size) = (oldest, self.counted_size());
         while self.segment_end(base) <= high_watermark.max(self.log_start).min(end) {
             let next_base = self.segment_end(base);
             // Nothing shows the age of the records in a hole, and the followers would delete their copies.
             let is_held = self.damage().is_some_and(|damage| damage.overlaps(&(self.log_start..next_base)));
+            size -= self.counted_size_of(base);
             let segment = self.segments.get_mut(&base).expect("a base offset of this log");
-            size -= u64::from(segment.size);
             // A crash may have left segments below the log start. Size retention keeps at least the limit.
             if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
                 let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));

@@ -300,7 +300,7 @@ impl Log {
         self.scrub.ranges.get(&id).map(|known| &known.range).filter(|range| self.is_in_log(range))
     }
 
-    fn has_damaged_range(&self, segment: i64) -> bool {
+    pub(crate) fn has_damaged_range(&self, segment: i64) -> bool {
         self.damaged_ranges().any(|range| range.segment == segment)
     }
 

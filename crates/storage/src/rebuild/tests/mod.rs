@@ -256,6 +256,22 @@ fn a_rebuild_believes_the_disks_and_not_their_cached_pages() {
     assert!(segments(&damaged) == segments(&source));
 }
 
+#[test]
+fn foreign_bytes_make_size_retention_delete_no_records() {
+    let mut replica = Replica::new(false);
+    for number in 0..40 {
+        replica.append(&batch_of(BatchSpec::default(), &[(number, Some(number))], at(0)));
+    }
+    let retention_bytes = replica.log.size_bytes() as i64;
+    replica.log.update_config(LogConfig { retention_bytes, retention_ms: -1, ..replica.log.config().clone() });
+    let files = replica.sealed_files();
+    replica.restart(|disk| {
+        let overlapping: Vec<_> = files[2..].iter().map(|file| disk.read(file).expect("memory")).collect();
+        disk.put(&files[2], &overlapping.concat());
+    });
+    assert!(!replica.log.apply_retention(40, at(0)).expect("memory"));
+}
+
 /// The two cleaners run at other times, so each log has tombstones that the other has dropped.
 #[test]
 fn a_compacted_log_gets_neither_deleted_keys_nor_old_values_back() {
