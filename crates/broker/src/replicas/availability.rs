@@ -28,8 +28,7 @@ pub(super) enum Availability {
     /// The future replica in the directory with this index has caught up and is announced to the controller.
     Moving(usize),
     /// An empty log replaces one in a missing directory. A controller of Apache Kafka leaves such a replica in the ELR, so
-    /// it counts as lost until it has caught up or has left the ELR. If the directory may only be unmounted, it has to catch up, so that
-    /// an election waits for the earlier log.
+    /// it counts as lost until it has caught up or has left the ELR.
     Refilling,
     /// The replica's directory has no free space.
     Full(Assignment),
@@ -199,18 +198,11 @@ impl Replicas {
 
     /// Begins or ends [`Availability::Refilling`] after a change of the metadata. `is_new` is set if the log was just opened.
     pub(super) fn update_refilling(&mut self, key: PartitionKey, state: &image::Partition, is_new: bool, local: i32) {
-        if !is_new && self.restrictions.refilling.is_empty() {
-            return;
-        }
-        let may_be_unmounted = self.unconfirmed_mark().is_some() && !state.isr.contains(&local);
-        if !state.elr.contains(&local) && !may_be_unmounted {
+        if !state.elr.contains(&local) {
             self.restrictions.refilling.remove(&key);
         } else if is_new && state.replicas.len() > 1 {
-            let is_gone = |id: Uuid| match id {
-                DIRECTORY_LOST => may_be_unmounted,
-                id => !id.is_reserved() && self.log_dirs.iter().all(|dir| dir.id != id),
-            };
-            let is_replaced = state.directory_of(local).is_some_and(is_gone);
+            let assigned = state.directory_of(local).filter(|id| !id.is_reserved());
+            let is_replaced = assigned.is_some_and(|id| self.log_dirs.iter().all(|dir| dir.id != id));
             if is_replaced && self.get(key).is_some_and(|partition| partition.log().end_offset() == 0) {
                 self.restrictions.refilling.insert(key);
             }

@@ -283,12 +283,12 @@ impl Replicas {
     /// fails during a move or was not mounted for a while. Zwirn uses the most complete log, by leader epoch and then by
     /// length. It renames the other log to `-stray` and keeps it.
     fn sort_by_completeness(&self, logs: &mut [UnclaimedLog], assigned: Option<Uuid>) {
-        let latest_start = logs.iter().map(|found| found.log.log_start_offset()).max().unwrap_or(0);
+        let longest = logs.iter().map(|found| found.log.end_offset()).max();
         logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
-            // An emptied log has no leader epoch, but it is ahead of a log whose records are all deleted.
-            let is_current = log.end_offset() > latest_start || log.log_start_offset() == latest_start;
             let is_assigned = assigned == Some(self.log_dirs[*dir].id);
-            (log.end_offset() > 0, is_current, log.latest_epoch(), log.end_offset(), is_assigned)
+            // A follower that has begun again at its leader's start has no leader epoch until it gets a record.
+            let is_ahead = is_assigned && log.latest_epoch().is_none() && Some(log.end_offset()) == longest;
+            (log.end_offset() > 0, is_ahead, log.latest_epoch(), log.end_offset(), is_assigned)
         });
     }
 

@@ -129,7 +129,8 @@ impl Replicas {
             open = self.online_dirs(world.config).collect();
         }
         // A mount would hide the only copy.
-        let is_confirmed = |index: &usize| self.log_dirs[*index].unconfirmed_mark().is_none();
+        let is_confirmed =
+            |index: &usize| self.log_dirs[*index].unconfirmed_mark().is_none() && !self.space.is_full(*index);
         if state.replicas.len() <= state.removing.len() + 1 && open.iter().any(is_confirmed) {
             open.retain(is_confirmed);
         }
