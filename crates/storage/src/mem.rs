@@ -185,6 +185,11 @@ impl MemDisk {
         self.tree().files[path].lock().expect("not poisoned").flip_bits(at, mask);
     }
 
+    /// Makes the block around a position unreadable until one write replaces all of it.
+    pub fn break_sector(&self, path: &Path, at: u64) {
+        self.tree().files[path].lock().expect("not poisoned").bad_blocks.push(at - at % crate::scan::BLOCK_BYTES);
+    }
+
     /// Flips bits in the page cache alone. Together with [`MemDisk::flip_bits`], it leaves intact pages over a damaged disk.
     pub fn flip_cached_bits(&self, path: &Path, at: usize, mask: u8) {
         self.tree().files[path].lock().expect("not poisoned").cached_flips.push((at, mask));
@@ -513,12 +518,14 @@ impl DiskFile for MemFile {
         if std::mem::take(&mut self.contents().is_cold) {
             self.disk.tree().record_blocking("read of", &self.path);
         }
+        self.contents().check_blocks(at, buf.len())?;
         Ok(self.contents().read_cached(buf, at))
     }
 
     fn read_direct_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
         self.disk.check(&self.path, Op::Read)?;
         self.disk.tree().record_blocking("direct read of", Path::new("a file"));
+        self.contents().check_blocks(at, buf.len())?;
         Ok(self.contents().read(buf, at))
     }
 

@@ -16,6 +16,12 @@ pub(crate) use resync::Step;
 
 /// The read-ahead starts small, because most scans look at a few headers, and doubles with each read.
 const READ_BYTES: Range<usize> = 8 << 10..256 << 10;
+/// A disk fails in units of this size or less.
+pub(crate) const BLOCK_BYTES: u64 = 4096;
+/// A failing read can take seconds, so a scan gives up after this many.
+const BAD_BLOCKS_MAX: usize = 16;
+/// This text fills the blocks that the disk cannot read. Zeros could be the right content.
+const FILLER: &[u8; 16] = b"(cannot be read)";
 
 /// Where a scan takes its bytes from.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -25,6 +31,8 @@ pub(crate) enum ReadMode {
     /// The scan uses what the page cache has, and adds nothing to it.
     CacheOrDisk,
     Disk,
+    /// The scan reads the disk, and replaces a few unreadable blocks with [`FILLER`].
+    Salvage,
 }
 
 /// A buffered view of the bytes of a file below `end`.
@@ -39,6 +47,8 @@ pub struct Scanner {
     wasted_bytes: u64,
     /// The positions of runs that the last search has confirmed. They spare the next searches their lookahead.
     confirmed_runs: BTreeSet<u64>,
+    /// The numbers of the blocks that [`ReadMode::Salvage`] has replaced.
+    bad_blocks: BTreeSet<u64>,
 }
 
 /// A summary of the intact batches in a file range. Offsets, epochs and the timestamp are −1 if there are none.
@@ -104,8 +114,9 @@ pub(crate) struct Walk {
 
 impl Scanner {
     pub fn new(file: FileRef, end: u64) -> Scanner {
-        let (mode, read_bytes, confirmed_runs) = (ReadMode::Cache, READ_BYTES.start, BTreeSet::new());
-        Scanner { file, mode, end, buffer: Vec::new(), buffer_at: 0, read_bytes, wasted_bytes: 0, confirmed_runs }
+        let (buffer, confirmed_runs, bad_blocks) = Default::default();
+        let (mode, read_bytes) = (ReadMode::Cache, READ_BYTES.start);
+        Scanner { file, mode, end, buffer, buffer_at: 0, read_bytes, wasted_bytes: 0, confirmed_runs, bad_blocks }
     }
 
     /// A scanner for a caller that reads every byte, and that shares `file` with no other thread.
@@ -135,6 +146,7 @@ impl Scanner {
                     self.file.read_at(&mut self.buffer, at)
                 }
                 ReadMode::CacheOrDisk | ReadMode::Disk => self.file.read_direct_at(&mut self.buffer, at),
+                ReadMode::Salvage => self.read_blocks(at),
             };
             self.buffer.truncate(*read.as_ref().unwrap_or(&0));
             self.buffer_at = at;
@@ -142,6 +154,34 @@ impl Scanner {
         }
         let rest = &self.buffer[(at - self.buffer_at) as usize..];
         Ok(&rest[..len.min(rest.len())])
+    }
+
+    /// Fills the buffer one block at a time.
+    #[cold]
+    fn read_blocks(&mut self, from: u64) -> io::Result<usize> {
+        let mut filled = 0;
+        while filled < self.buffer.len() {
+            let at = from + filled as u64;
+            let (block, skipped) = (at / BLOCK_BYTES, (at % BLOCK_BYTES) as usize);
+            let len = (BLOCK_BYTES as usize - skipped).min(self.buffer.len() - filled);
+            let part = &mut self.buffer[filled..filled + len];
+            match (!self.bad_blocks.contains(&block)).then(|| self.file.read_direct_at(part, at)) {
+                Some(Ok(read)) if read < len => return Ok(filled + read),
+                Some(Ok(_)) => {}
+                Some(Err(error)) if self.bad_blocks.len() >= BAD_BLOCKS_MAX => return Err(error),
+                _ => {
+                    self.bad_blocks.insert(block);
+                    part.iter_mut().zip(FILLER.iter().cycle().skip(skipped)).for_each(|(byte, filler)| *byte = *filler);
+                }
+            }
+            filled += len;
+        }
+        Ok(filled)
+    }
+
+    /// Whether [`ReadMode::Salvage`] has replaced any of these bytes.
+    pub(crate) fn has_replaced(&self, bytes: Range<u64>) -> bool {
+        self.bad_blocks.range(bytes.start / BLOCK_BYTES..bytes.end.div_ceil(BLOCK_BYTES)).next().is_some()
     }
 
     /// The header at a position, if it is well formed and its batch fits into the file.

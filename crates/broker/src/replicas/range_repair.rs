@@ -267,6 +267,12 @@ impl Replicas {
                 round.can_rebuild |= is_in_sync(key, round.source, world);
                 self.on_source_failed(round, "has other batches at these offsets", world);
             }
+            // No rebuild follows, and each further attempt would add a quarantine entry. The next start tries again.
+            PatchResult::Failed(error, Some(_)) if range.defect == Defect::Unreadable && !is_full(&error) => {
+                self.range_repairs.pending.remove(&(key, range.id()));
+                self.range_repairs.reschedule();
+                self.on_scrub_error(key, range.segment, error);
+            }
             PatchResult::Failed(error, _) => {
                 round.failures.push(format!("the repair cannot be written: {error}"));
                 // An I/O error may concern only this sector, so the directory stays online and a rebuild writes new files.
@@ -312,6 +318,10 @@ impl Replicas {
             let noted = partition.log_mut().on_patched(range, &round.copy, times);
             self.failures.extend(noted.err());
             self.on_records_restored(*key, false, world);
+        }
+        if range.defect == Defect::Unreadable {
+            // The check has ended at this range.
+            self.check_again(*key, range);
         }
     }
 
@@ -364,7 +374,9 @@ impl Replicas {
             // The records are intact, and the only evidence against the batch is a side file.
             log.release_range(range.id());
         }
-        if can_rebuild && is_hopeless {
+        // Bytes that cannot be read now may be intact, so nothing may replace them but the same records.
+        let is_damaged = range.defect != Defect::Unreadable;
+        if can_rebuild && is_hopeless && is_damaged {
             // One round proves little: a source may have unnoticed damage in the same batch, or be repairing its own.
             if log.damage().is_none() {
                 tracing::warn!(topic, partition, file, reasons, "the damaged range cannot be repaired in place");
@@ -372,7 +384,7 @@ impl Replicas {
             log.give_up_range(range);
             return self.check_damage(key, world);
         }
-        if is_hopeless && !round.is_inconclusive {
+        if is_hopeless && is_damaged && !round.is_inconclusive {
             log.declare_unrepairable(range.from.offset..range.to.offset);
         }
         if is_hopeless && !was_reported {

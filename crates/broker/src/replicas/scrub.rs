@@ -357,7 +357,7 @@ impl Replicas {
 
     /// Only a missing file is handled like a reader's error. An unreadable sector that no reader needs must not take the
     /// whole directory offline.
-    fn on_scrub_error(&mut self, key: PartitionKey, segment: i64, error: io::Error) {
+    pub(super) fn on_scrub_error(&mut self, key: PartitionKey, segment: i64, error: io::Error) {
         let Some(partition) = self.get(key) else { return };
         let (topic, path) = (partition.topic.clone(), partition.log().segment_path(segment));
         if error.kind() == io::ErrorKind::NotFound {

@@ -129,12 +129,36 @@ fn an_unreadable_segment_counts_as_damage_until_a_pass_can_read_it() {
     disk.plant("/data/t-0/00000000000000000004.log", storage::mem::Op::Read, std::io::ErrorKind::Other);
     cluster.run(MINUTE_MS);
     assert_eq!(cluster.broker_status(1).damaged_replicas, 1);
+    let quarantined = cluster.quarantined_bytes(1);
+    cluster.run(5 * MINUTE_MS);
+    assert_eq!((cluster.scrub(1).ranges_repaired, cluster.quarantined_bytes(1)), (0, quarantined));
     assert!(
         disk.read(Path::new("/data/zwirn-scrub")).is_ok_and(|text| String::from_utf8_lossy(&text).contains("damaged"))
     );
     disk.heal();
     cluster.run(MINUTE_MS);
     assert_eq!(cluster.broker_status(1).damaged_replicas, 0);
+}
+
+#[test]
+fn unreadable_sectors_are_patched_once_another_replica_is_back() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "");
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 2);
+    (0..20).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &format!("{number:3000}")));
+    let [damaged, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let (intact, disk) = (cluster.segment_bytes(damaged), cluster.members[&damaged].disk.clone());
+    cluster.kill(other);
+    for at in [0, 20_000, 25_000, intact.len() as u64 - 1] {
+        disk.break_sector(Path::new("/data/t-0/00000000000000000000.log"), at);
+    }
+    cluster.run(2 * MINUTE_MS);
+    assert_eq!((cluster.broker_status(damaged).damaged_replicas, cluster.quarantined_bytes(damaged)), (1, 0));
+    cluster.expect_told(&about("t"), &["the disk cannot read a sector", &format!("broker {other} is down")]);
+    cluster.start(other);
+    cluster.run(10_000);
+    assert_eq!((cluster.broker_status(damaged).damaged_replicas, cluster.scrub(damaged).ranges_repaired), (0, 3));
+    assert_eq!(cluster.segment_bytes(damaged), intact);
 }
 
 #[test]

@@ -11,7 +11,7 @@ use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::index::{Index, Stamp};
 use crate::quarantine::Entry;
 use crate::scan::{ReadMode, Scanner, Summary};
-use crate::scrub::{DamagedRange, RangeCopy};
+use crate::scrub::{DamagedRange, Defect, RangeCopy};
 
 /// The file keeps its length and every batch its position, so the indexes and running reads stay valid. The old bytes are on
 /// disk in the quarantine before the first one changes. A crash during the write leaves the range damaged, as it was.
@@ -63,7 +63,8 @@ impl Patch {
             Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(PatchResult::Outdated),
             file => file?,
         };
-        let mut scanner = Scanner::with_mode(file.clone(), range.to.at, ReadMode::Disk);
+        let mode = if range.defect == Defect::Unreadable { ReadMode::Salvage } else { ReadMode::Disk };
+        let mut scanner = Scanner::with_mode(file.clone(), range.to.at, mode);
         let old = scanner.bytes_at(range.from.at, range.bytes() as usize)?;
         if crc32c(old) != range.fingerprint {
             return Ok(PatchResult::Outdated);
@@ -80,6 +81,10 @@ impl Patch {
         // On a file system without direct reads, bytes that have not reached the disk would hide the damage.
         let written = file.write_at(&mut [IoSlice::new(&new)], range.from.at + skipped as u64);
         written.and_then(|()| file.sync()).inspect_err(|_| file.drop_cache())?;
+        if mode == ReadMode::Salvage {
+            // A disk normally replaces a bad sector when it is written.
+            Scanner::with_mode(file, range.to.at, ReadMode::Disk).bytes_at(range.from.at, range.bytes() as usize)?;
+        }
         if let Some(modified_ms) = self.modified_ms {
             // The segment may have been deleted meanwhile, and a new time only delays retention.
             let _ = self.disk.set_modified(&self.path, modified_ms);

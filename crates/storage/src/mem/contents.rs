@@ -1,5 +1,9 @@
 //! The contents of an in-memory file, and the part of them that is synced.
 
+use std::io;
+
+use crate::scan::BLOCK_BYTES;
+
 /// Trailing zeros that were never written take no memory. An index file has megabytes of them.
 #[derive(Clone, Default)]
 pub struct Contents {
@@ -14,11 +18,20 @@ pub struct Contents {
     pub is_cold: bool,
     /// The positions and bits in which the page cache differs from `data`.
     pub cached_flips: Vec<(usize, u8)>,
+    /// The positions of the blocks that cannot be read until they are overwritten.
+    pub bad_blocks: Vec<u64>,
 }
 
 impl Contents {
     fn touch(&mut self, at: usize) {
         self.dirty_from = Some(self.dirty_from.map_or(at, |from| from.min(at)));
+    }
+
+    pub fn check_blocks(&self, at: u64, len: usize) -> io::Result<()> {
+        match self.bad_blocks.iter().any(|block| *block < at + len as u64 && at < block + BLOCK_BYTES) {
+            true => Err(io::Error::other("the sector cannot be read")),
+            false => Ok(()),
+        }
     }
 
     pub fn read(&self, buf: &mut [u8], at: u64) -> usize {
@@ -45,6 +58,7 @@ impl Contents {
         }
         self.touch(at);
         self.cached_flips.retain(|(position, _)| !(at..end).contains(position));
+        self.bad_blocks.retain(|block| *block < at as u64 || (end as u64) < self.len.min(block + BLOCK_BYTES));
         if self.data.len() < end {
             self.data.resize(end, 0);
         }

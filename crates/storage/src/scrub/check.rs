@@ -45,6 +45,8 @@ pub enum Defect {
     Checksum,
     Offset,
     LeaderEpoch,
+    /// The error may pass, so the records do not count as damaged. Only a patch uses such a range.
+    Unreadable,
 }
 
 impl Defect {
@@ -54,6 +56,7 @@ impl Defect {
             Defect::Checksum => "a batch fails its checksum",
             Defect::Offset => "a batch's offsets overlap those of its neighbour",
             Defect::LeaderEpoch => "a batch's leader epoch contradicts leader-epoch-checkpoint",
+            Defect::Unreadable => "the disk cannot read a sector",
         }
     }
 }
@@ -135,11 +138,11 @@ impl SegmentCheck {
 
     fn walk(&self, here: &mut Boundary, ranges: &mut Vec<DamagedRange>) -> io::Result<()> {
         let file = self.disk.open(&self.path, OpenMode::Read)?;
-        let mut mode = self.mode;
+        let (mut mode, mut read_error) = (self.mode, None);
         let mut scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
         while here.at < self.stop_at && here.offset < self.stop_offset && ranges.len() < FINDINGS_MAX {
-            let (defect, to) = match scanner.step(*here, self.end.offset)? {
-                Step::Intact(header) => {
+            let (defect, to) = match scanner.step(*here, self.end.offset) {
+                Ok(Step::Intact(header)) => {
                     let after = here.after(&header);
                     if has_listed_epoch(&header, &self.epochs) {
                         *here = after;
@@ -147,12 +150,21 @@ impl SegmentCheck {
                     }
                     (Defect::LeaderEpoch, after)
                 }
-                Step::Damaged(defect, to) => (defect, to),
+                Ok(Step::Damaged(defect, to)) => (defect, to),
+                Err(error) if mode == ReadMode::Salvage => return Err(error),
+                Err(error) => {
+                    (mode, read_error) = (ReadMode::Salvage, Some(error));
+                    scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
+                    continue;
+                }
             };
-            if std::mem::replace(&mut mode, ReadMode::Disk) != ReadMode::Disk {
+            if matches!(mode, ReadMode::Cache | ReadMode::CacheOrDisk) {
+                mode = ReadMode::Disk;
                 scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
                 continue;
             }
+            let error = read_error.take_if(|_| scanner.has_replaced(here.at..to.at));
+            let defect = if error.is_some() { Defect::Unreadable } else { defect };
             // Bytes above the high watermark may not be in the file yet.
             if to.offset <= self.high_watermark {
                 let len = Some(to.at - here.at).filter(|len| *len <= RANGE_BYTES_MAX).unwrap_or(0);
@@ -160,6 +172,7 @@ impl SegmentCheck {
                 ranges.push(DamagedRange { segment: self.segment, from: *here, to, defect, fingerprint });
             }
             *here = to;
+            error.map_or(Ok(()), Err)?;
         }
         if self.is_suspect && ranges.is_empty() {
             // The reader that has failed may have met a damaged page of the cache.

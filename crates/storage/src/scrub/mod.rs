@@ -130,7 +130,7 @@ impl Log {
         self.scrub.suspects_end = self.scrub.suspects_end.max(self.segment_end(segment).min(self.next_offset));
     }
 
-    /// The base offsets of the segments that the scrub cannot read. Nothing repairs them.
+    /// The base offsets of the segments that the scrub cannot read.
     pub fn unreadable_segments(&self) -> impl Iterator<Item = i64> {
         self.scrub.unreadable.iter().copied().filter(|base| self.segments.contains_key(base))
     }
@@ -243,7 +243,12 @@ impl Log {
         let is_ignored = |range: &DamagedRange| range.defect == Defect::LeaderEpoch && self.scrub.ignores_epochs;
         new.retain(|range| range.to.offset > start && !known.contains_key(&range.id()) && !is_ignored(range));
         new.truncate(RANGES_MAX.saturating_sub(known.len()));
-        known.extend(new.iter().map(|range| (range.id(), KnownRange { range: range.clone(), is_withheld: true })));
+        for range in &new {
+            known.insert(
+                range.id(),
+                KnownRange { range: range.clone(), is_withheld: range.defect != Defect::Unreadable },
+            );
+        }
         if !new.is_empty() {
             self.cancel_cleaning();
         }
@@ -291,9 +296,10 @@ impl Log {
         self.scrub.generation = Arc::default();
     }
 
-    /// The ranges that are damaged and still part of the log.
+    /// The ranges that are known to be damaged and are still part of the log.
     pub fn damaged_ranges(&self) -> impl Iterator<Item = &DamagedRange> {
-        self.scrub.ranges.values().map(|known| &known.range).filter(|range| self.is_in_log(range))
+        let ranges = self.scrub.ranges.values().map(|known| &known.range);
+        ranges.filter(|range| range.defect != Defect::Unreadable && self.is_in_log(range))
     }
 
     pub fn damaged_range(&self, id: RangeId) -> Option<&DamagedRange> {
