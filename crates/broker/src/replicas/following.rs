@@ -9,7 +9,7 @@ use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse}
 use protocol::wire::{Records, UnknownTags};
 use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
 use storage::quarantine::Reason;
-use storage::{AppendError, EpochEnd, LeaderStart, Payload, Truncation};
+use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Payload, Truncation};
 
 use super::pacing::Chunk;
 use super::throttles::RECHECK_MS;
@@ -116,12 +116,12 @@ impl Replicas {
                 return;
             }
         };
-        let (mut lost, mut is_denied) = (Vec::new(), false);
+        let (mut queries, mut is_denied) = (Vec::new(), false);
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
             self.outcomes.push(Outcome::BytesReplicated { topic: part.key.0, bytes });
-            self.on_fetched(part, body, &mut lost, world)
+            self.on_fetched(part, body, &mut queries, world)
         });
         if let Err(code) = outcome {
             tracing::debug!(leader, error = code.name(), "the fetch session is reset");
@@ -143,16 +143,17 @@ impl Replicas {
             let peer = self.leader_peer(leader, world);
             self.outcomes.extend(peer.map(Outcome::FetchDenied));
         }
-        for key in lost {
-            self.ask_offset(leader, key, true, world);
+        for (key, asks_latest) in queries {
+            self.ask_offset(leader, key, asks_latest, world);
         }
     }
 
+    /// `queries` gets the arguments for [`Replicas::ask_offset`].
     fn on_fetched(
         &mut self,
         part: FetchResult<'_>,
         body: Payload<'_>,
-        lost: &mut Vec<PartitionKey>,
+        queries: &mut Vec<(PartitionKey, bool)>,
         world: &World<'_>,
     ) -> FetcherOutcome {
         let FetchResult { key, position: asked, data } = part;
@@ -171,7 +172,7 @@ impl Replicas {
         match ErrorCode::from_i16(data.error_code) {
             ErrorCode::None => {}
             ErrorCode::OffsetOutOfRange => {
-                lost.push(key);
+                queries.push((key, true));
                 return later(world.config.request_timeout_ms);
             }
             error => return later(backoff_after(error, &partition.topic, key.1, backoff_ms)),
@@ -199,6 +200,9 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
+        if partition.log().lacks_epoch_at(data.log_start_offset) {
+            queries.push((key, false));
+        }
         if lacks_start {
             self.check_damage(key, world);
         }
@@ -352,6 +356,8 @@ impl Replicas {
             let start = tagged_start(part.offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(part.offset));
             self.truncate(key, Truncation::StartOver(start), world);
         } else {
+            let first = EpochEntry { epoch: part.leader_epoch, start_offset: part.offset };
+            self.failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
             self.resume_fetching(leader, key);
         }
     }

@@ -283,12 +283,8 @@ impl Replicas {
     /// fails during a move or was not mounted for a while. Zwirn uses the most complete log, by leader epoch and then by
     /// length. It renames the other log to `-stray` and keeps it.
     fn sort_by_completeness(&self, logs: &mut [UnclaimedLog], assigned: Option<Uuid>) {
-        let longest = logs.iter().map(|found| found.log.end_offset()).max();
         logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
-            let is_assigned = assigned == Some(self.log_dirs[*dir].id);
-            // A follower that has begun again at its leader's start has no leader epoch until it gets a record.
-            let is_ahead = is_assigned && log.latest_epoch().is_none() && Some(log.end_offset()) == longest;
-            (log.end_offset() > 0, is_ahead, log.latest_epoch(), log.end_offset(), is_assigned)
+            (log.end_offset() > 0, log.latest_epoch(), log.end_offset(), assigned == Some(self.log_dirs[*dir].id))
         });
     }
 

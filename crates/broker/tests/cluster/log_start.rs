@@ -197,3 +197,27 @@ fn followers_keep_the_expired_records_that_share_a_segment_with_later_ones() {
     assert_eq!((cluster.leader(topic), cluster.log_start(other)), (wrong, 5));
     assert_eq!([leader, other].map(|id| cluster.expired_by_leader(id)), [[2, 3, 4]; 2]);
 }
+
+/// One follower stops at offset 2. The other one returns after all six records are deleted, and begins again at that offset.
+#[test]
+fn an_unclean_recovery_prefers_an_emptied_follower_to_a_stale_one() {
+    let mut cluster = Cluster::configured(5, &["/data"], &|_| {}, "");
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 3);
+    (0..2).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+    let [leader, stale, emptied] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+    [stale, emptied].into_iter().for_each(|id| cluster.kill(id));
+    cluster.run(12_000);
+    (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+    assert_eq!(cluster.delete_records(leader, "t", 6), (ErrorCode::None, 6));
+    cluster.start(emptied);
+    cluster.run(5_000);
+    cluster.kill(emptied);
+    cluster.run(12_000);
+    cluster.kill(leader);
+    cluster.members[&leader].disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
+    [leader, stale, emptied].into_iter().for_each(|id| cluster.start(id));
+    cluster.run(30_000);
+    assert_eq!(cluster.produce_somewhere((topic, 0), "new"), 6);
+    assert_eq!([stale, emptied].map(|id| cluster.log_start(id)), [6, 6]);
+}

@@ -12,7 +12,7 @@ use crate::disk::{DirEntry, OpenMode};
 use crate::log::StorageError;
 use crate::scan::{Checksums, Scanner};
 use crate::segment::base_of;
-use crate::{EpochEnd, Log};
+use crate::{EpochEnd, EpochEntry, Log};
 
 impl Log {
     /// The offset up to which an interrupted deletion has come. Call this before its leftovers are removed.
@@ -108,6 +108,22 @@ impl Log {
             self.epochs.assign(leader_end.epoch, self.log_start).map_err(|e| self.failed(e))?;
         }
         Ok(adopts)
+    }
+
+    /// Whether the log has begun again at this offset and has had no record since. Its end cannot be compared with another log's.
+    #[inline]
+    pub fn lacks_epoch_at(&self, start: i64) -> bool {
+        self.size == 0 && start > 0 && start == self.log_start && self.latest_epoch().is_none() && self.damage.is_none()
+    }
+
+    /// Gives a log that [lacks one](Log::lacks_epoch_at) the epoch with which its leader's log starts.
+    // DIFFERS: A Kafka follower that has begun again at its leader's start has no epoch until it gets a record. An unclean recovery
+    // would rank it below every stale replica.
+    pub fn adopt_first_epoch(&mut self, first: EpochEntry) -> Result<(), StorageError> {
+        match self.lacks_epoch_at(first.start_offset) {
+            true => self.epochs.assign(first.epoch, first.start_offset).map_err(|e| self.failed(e)),
+            false => Ok(()),
+        }
     }
 
     /// A log without records and epochs cannot tell whether its leader's records below its start are those that were
