@@ -36,6 +36,10 @@ impl ClusterView for OneTopic {
         (id == Uuid::reserved(7)).then_some(PARTITIONS)
     }
 
+    fn leader_epoch(&self, _: Uuid, _: i32) -> Option<i32> {
+        Some(0)
+    }
+
     fn partition_racks(&self, _: Uuid, _: i32) -> Vec<&str> {
         Vec::new()
     }

@@ -26,6 +26,10 @@ impl ClusterView for World<'_> {
         self.image.topics.get(&id).map(|topic| topic.partition_count())
     }
 
+    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<i32> {
+        self.image.partition(id, partition).map(|partition| partition.leader_epoch)
+    }
+
     fn partition_racks(&self, id: Uuid, partition: i32) -> Vec<&str> {
         let replicas = self.image.partition(id, partition).into_iter().flat_map(|partition| &partition.replicas);
         replicas.filter_map(|broker| self.image.brokers.get(broker)?.rack.as_deref()).collect()
@@ -127,6 +131,10 @@ impl ClusterView for ClientClusterView<'_> {
 
     fn partition_count(&self, id: Uuid) -> Option<i32> {
         self.world.partition_count(id)
+    }
+
+    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<i32> {
+        self.world.leader_epoch(id, partition)
     }
 
     fn partition_racks(&self, id: Uuid, partition: i32) -> Vec<&str> {

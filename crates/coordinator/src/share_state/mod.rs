@@ -92,8 +92,24 @@ impl ShareStateShard {
         token: Token,
         now: Now,
     ) {
+        self.lower_replayed_fence(key, request, cluster);
         let result = self.validate(key, request, cluster).map(|()| self.apply(key, request, now));
         self.writes.respond_when_committed(token, result, now.mono_ms + self.config.write_timeout_ms);
+    }
+
+    // DIFFERS: After a loss of metadata, a partition can continue below a leader epoch that wrote no records. Kafka's share coordinator
+    // then fences its leader. Here an epoch from the log never fences the partition's current one.
+    fn lower_replayed_fence(&mut self, key: &SharePartitionKey, request: &StateRequest, cluster: &dyn ClusterView) {
+        let (StateRequest::Read { leader_epoch } | StateRequest::Write(StateWrite { leader_epoch, .. })) = *request
+        else {
+            return;
+        };
+        if let Some(state) = self.states.get_mut(key).filter(|state| state.is_fence_replayed)
+            && leader_epoch < state.fencing_epoch
+            && cluster.leader_epoch(key.topic, key.partition) == Some(leader_epoch)
+        {
+            (state.fencing_epoch, state.leader_epoch) = (leader_epoch, leader_epoch);
+        }
     }
 
     /// The checks are in Kafka's order.
@@ -169,6 +185,7 @@ impl ShareStateShard {
             delivery_complete_count: if start_offset == -1 { -1 } else { 0 },
             created_ms: now.wall_ms,
             fencing_epoch: known.map_or(0, |state| state.fencing_epoch),
+            is_fence_replayed: known.is_some_and(|state| state.is_fence_replayed),
             initial_offset: Some(start_offset),
             ..PartitionState::default()
         };
@@ -177,7 +194,8 @@ impl ShareStateShard {
     }
 
     fn read(&mut self, key: &SharePartitionKey, leader_epoch: i32, now: Now) -> StoredState {
-        let state = &self.states[key];
+        let state = self.states.get_mut(key).expect("the request was validated");
+        state.is_fence_replayed = false;
         let (start_offset, delivery_complete_count) = (state.start_offset, state.delivery_complete_count);
         let stored = StoredState { state_epoch: state.state_epoch, start_offset, batches: state.batches.clone() };
         if leader_epoch > state.fencing_epoch {

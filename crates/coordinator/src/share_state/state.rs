@@ -40,6 +40,8 @@ pub(super) struct PartitionState {
     pub written_ms: i64,
     /// The highest leader epoch so far. An initialization resets `leader_epoch`, but not this one.
     pub fencing_epoch: i32,
+    /// `fencing_epoch` comes from the log, and no leader has read the state from this coordinator since.
+    pub is_fence_replayed: bool,
     /// The number of updates since the last snapshot.
     pub updates: u32,
     /// The log is needed from this offset on to rebuild the state.
@@ -92,6 +94,7 @@ impl PartitionState {
             created_ms: value.create_timestamp,
             written_ms: value.write_timestamp,
             fencing_epoch: self.fencing_epoch.max(value.leader_epoch),
+            is_fence_replayed: true,
             updates: 0,
             needed_offset: offset,
             initial_offset: None,

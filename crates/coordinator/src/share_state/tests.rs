@@ -185,6 +185,22 @@ fn a_read_fences_the_previous_leader_at_every_later_coordinator() {
 }
 
 #[test]
+fn an_epoch_from_before_a_loss_of_metadata_does_not_fence_the_current_leader() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    h.read(0, 2_001);
+    h.cluster.leader_epoch = Some(1_001);
+    let stale = h.call(0, StateRequest::Read { leader_epoch: 1_001 });
+    assert_eq!(stale, Err(ErrorCode::FencedLeaderEpoch), "the coordinator's metadata may lag");
+    for start_offset in [3, 6] {
+        h.fail_over();
+        assert_eq!(h.call(0, StateRequest::Write(write(1_000, 9, &[]))), Err(ErrorCode::FencedLeaderEpoch));
+        h.call(0, StateRequest::Write(write(1_001, start_offset, &[]))).unwrap();
+        assert_eq!(h.read(0, 1_001).0, start_offset);
+    }
+}
+
+#[test]
 fn a_late_copy_of_an_initialization_undoes_nothing() {
     let mut h = Harness::new();
     h.call(0, initialize(1, -1)).unwrap();

@@ -17,6 +17,8 @@ pub struct TestTopic {
 pub struct TestCluster {
     pub version: i64,
     pub topics: BTreeMap<Uuid, TestTopic>,
+    /// All partitions have this one.
+    pub leader_epoch: Option<i32>,
     pub settings: GroupSettings,
     pub streams: StreamsSettings,
 }
@@ -45,6 +47,10 @@ impl ClusterView for TestCluster {
 
     fn partition_count(&self, id: Uuid) -> Option<i32> {
         self.topics.get(&id).map(|topic| topic.partitions)
+    }
+
+    fn leader_epoch(&self, _: Uuid, _: i32) -> Option<i32> {
+        self.leader_epoch
     }
 
     fn partition_racks(&self, id: Uuid, _: i32) -> Vec<&str> {
