@@ -81,6 +81,8 @@ mod share_fetch;
 mod suspect_leader;
 #[path = "cluster/transactions.rs"]
 mod transactions;
+#[path = "cluster/unmounted.rs"]
+mod unmounted;
 
 /// The configuration resource type of a broker.
 const BROKER: i8 = 4;

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
 use protocol::time::Now;
+use protocol::wire::Uuid;
 
 use crate::backlog::Lane;
 use crate::checkpoint::{is_full, replace_unless_full};
@@ -15,7 +16,7 @@ use crate::disposal::{SideFiles, TailCut};
 use crate::recovery::PARTITION_METADATA;
 use crate::segment::{FILE_SUFFIXES, file_name};
 use crate::writes::Write;
-use crate::{Evidence, Log, OpenOptions, StorageError};
+use crate::{Evidence, Log, LogDir, MetaProperties, OpenOptions, StorageError};
 
 /// With `flush.messages=1`, an empty file with this suffix marks a segment until the one before it is flushed. If recovery
 /// finds a gap before a marked segment, nothing behind the gap was acknowledged, and the log ends there.
@@ -36,6 +37,8 @@ pub struct FlushWork {
     pub(crate) cut: Option<Arc<TailCut>>,
     /// Small files to replace, each with its new content.
     pub(crate) replacements: Vec<(PathBuf, Vec<u8>)>,
+    /// The log directory of those files, and the id that it had at the start.
+    pub(crate) log_dir: Option<(PathBuf, Uuid)>,
     pub(crate) backlog: Option<Arc<Lane>>,
     /// Logs to close.
     pub(crate) closing: Mutex<Vec<Log>>,
@@ -61,10 +64,16 @@ impl FlushWork {
             dirs: Vec::new(),
             cut: None,
             replacements,
+            log_dir: None,
             backlog: None,
             closing: Mutex::new(Vec::new()),
             upto: 0,
         }
+    }
+
+    /// Like [`FlushWork::replace`], but it fails if another disk has been mounted on the directory, whose files describe other logs.
+    pub fn checkpoint(disk: DiskRef, dir: &LogDir, replacements: Vec<(PathBuf, Vec<u8>)>) -> Self {
+        Self { log_dir: Some((dir.path.clone(), dir.id)), ..Self::replace(disk, replacements) }
     }
 
     /// See [`Log::close`].
@@ -113,6 +122,12 @@ impl FlushWork {
             self.rename.as_ref().filter(|(from, to)| self.disk.exists(from) || !self.disk.exists(to))
         {
             self.disk.rename_side_file(from, to)?;
+        }
+        if let Some((dir, id)) = &self.log_dir
+            && let Ok(Some(meta)) = MetaProperties::read(&*self.disk, dir)
+            && meta.directory_id.is_some_and(|found| found != *id)
+        {
+            return Err(io::Error::other("another disk has been mounted here; restart the broker"));
         }
         for (path, content) in &self.replacements {
             self.disk.write_atomically(path, content)?;

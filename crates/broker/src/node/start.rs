@@ -247,7 +247,7 @@ fn open_dirs(config: &NodeConfig, disk: &DiskRef, rng: &mut fastrand::Rng) -> Re
     log_dirs.push(metadata);
     log_dirs.sort_by_key(place);
     for mark in log_dirs.iter().filter_map(LogDir::unconfirmed_mark) {
-        tracing::warn!(file = %mark.display(), "this log directory was once found empty. Mount its disk, or delete the file if the disk is new, and restart the broker");
+        tracing::warn!(file = %mark.display(), "this log directory was once found empty. Stop the broker and mount the disk, or delete the file if the disk is new");
     }
     Ok(OpenDirectories { log_dirs, missing, cluster_id })
 }

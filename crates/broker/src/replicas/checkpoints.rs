@@ -89,7 +89,7 @@ impl Replicas {
             let changed = self.changed_checkpoints(index, &self.checkpoints(index));
             if !changed.is_empty() {
                 self.checkpointing.insert(index);
-                let work = FlushWork::replace(self.disk.clone(), changed);
+                let work = FlushWork::checkpoint(self.disk.clone(), &self.log_dirs[index], changed);
                 self.flush(FlushOf::Checkpoints(index), work);
             }
         }
@@ -116,6 +116,7 @@ impl Replicas {
         offsets.recovery_points.extend(
             self.logs_in(index).map(|((topic, partition), log, _)| ((topic.to_owned(), partition), log.written_end())),
         );
-        FlushWork::replace(self.disk.clone(), self.changed_checkpoints(index, &offsets))
+        let changed = self.changed_checkpoints(index, &offsets);
+        FlushWork::checkpoint(self.disk.clone(), &self.log_dirs[index], changed)
     }
 }

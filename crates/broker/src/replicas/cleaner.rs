@@ -9,7 +9,7 @@ use protocol::time::Now;
 use replication::PartitionKey;
 use storage::{CleanLimits, CleanStep, CleanWork, Cleanable, RewrittenGroup, StorageError};
 
-use super::{Outcome, Replicas, Task, World};
+use super::{Outcome, Replica, Replicas, Task, World};
 use crate::effect::Job;
 use crate::status::CleanerStatus;
 
@@ -79,6 +79,26 @@ impl Cleaner {
         self.held.insert(key, until_ms);
     }
 
+    fn is_paused(&self, replica: &Replica, now: Now) -> bool {
+        let key = &replica.partition.key;
+        let rests = self.resting.get(key).is_some_and(|resting| now.mono_ms < resting.until_ms);
+        let is_held = self.held.get(key).is_some_and(|until_ms| now.mono_ms < *until_ms);
+        rests || is_held || replica.future.is_some() || replica.partition.log().is_compaction_paused()
+    }
+
+    /// Whether the log's compaction is paused or due. Size retention would then delete keys that fit into the compacted log.
+    pub(super) fn has_backlog(&self, replica: &mut Replica, now: Now) -> bool {
+        if !replica.topic_config.cleanup_policy.compact || self.threads == 0 {
+            return false;
+        }
+        let stable = replica.partition.last_stable_offset();
+        self.is_paused(replica, now)
+            || !matches!(
+                replica.partition.log_mut().cleanable(stable, now),
+                Ok(None | Some(Cleanable { is_due: false, .. }))
+            )
+    }
+
     // DIFFERS: after Kafka's log cleaner fails on a partition, it skips that partition until the broker restarts, and
     // the log keeps growing (KAFKA-19895). Zwirn retries the compaction with exponential backoff.
     fn rest(&mut self, key: PartitionKey, now: Now) -> i64 {
@@ -132,14 +152,13 @@ impl Replicas {
         let mut dirtiest: Option<(PartitionKey, Cleanable)> = None;
         let mut ratio_max: f64 = 0.0;
         for (key, replica) in &mut self.all {
-            let is_free = !replica.partition.log().is_being_cleaned() && replica.future.is_none();
+            let is_free = !replica.partition.log().is_being_cleaned();
             if !replica.topic_config.cleanup_policy.compact || !is_free || self.rollback.holds(key.0) {
                 continue;
             }
             // Its last pass may have been cancelled and still be running.
             let is_busy = self.cleaner.running.values().any(|running| running.key == *key);
-            let rests = self.cleaner.resting.get(key).is_some_and(|resting| world.now.mono_ms < resting.until_ms);
-            if is_busy || rests || self.cleaner.held.contains_key(key) {
+            if is_busy || self.cleaner.is_paused(replica, world.now) {
                 continue;
             }
             let stable = replica.partition.last_stable_offset();

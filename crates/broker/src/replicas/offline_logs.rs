@@ -150,7 +150,7 @@ impl Replicas {
         let is_new = state.partition_epoch == 0 && assigned.is_none_or(|id| id.is_reserved());
         (!was_here && !is_new).then(|| {
             format!(
-                "its log may be on a disk that is not mounted. Mount the disk, or delete {} to start with an empty log, then restart this node",
+                "its log may be on a disk that is not mounted. Stop this node. Then mount the disk, or delete {} to start with an empty log",
                 mark.display()
             )
         })

@@ -77,7 +77,7 @@ pub(super) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, S
         ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError => Err("cannot read its replica".to_owned()),
         ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable => Err(NOT_SERVED.to_owned()),
         ErrorCode::LogDirNotFound => {
-            Err("may have them on a disk that is not mounted (mount it or delete zwirn-unconfirmed-disk, and restart that broker)".to_owned())
+            Err("may have them on a disk that is not mounted (stop that broker, and mount it or delete zwirn-unconfirmed-disk)".to_owned())
         }
         ErrorCode::NotLeaderOrFollower => Err("does not serve its replica".to_owned()),
         ErrorCode::TopicAuthorizationFailed => Err("does not give this broker Read on the topic".to_owned()),

@@ -324,3 +324,67 @@ fn restore_before_tombstone(delete_retention_ms: &'static str) {
     write(&mut cluster, "other", Some("2"));
     assert!(!cluster.segment_bytes(restored).windows(7).any(|bytes| bytes == b"deleted"));
 }
+
+#[test]
+fn segments_behind_a_gap_at_the_end_of_a_closed_log_keep_it_offline() {
+    let (mut cluster, _, other) = filled(1);
+    let now = cluster.now;
+    cluster.node(1).expect("it runs").shutdown(now);
+    cluster.run_until("the node stops", |c| c.node(1).is_none());
+    let added = SECOND_SEGMENT.replace("t-0", "other-0");
+    cluster
+        .restart_changed(&[1], |_, disk| disk.put(&added, &disk.read(Path::new(SECOND_SEGMENT)).expect("it exists")));
+    cluster.restart_changed(&[1], |_, _| {});
+    cluster.run(12_000);
+    assert_eq!(cluster.fetch(1, other, 0).0, ErrorCode::KafkaStorageError);
+    cluster.restart_changed(&[1], |_, disk| {
+        [&added, "/data/other-0/zwirn-added-segments"].into_iter().for_each(|path| remove(disk, path));
+    });
+    assert_eq!(cluster.produce_somewhere((other, 0), "next"), 1);
+}
+
+#[test]
+fn size_retention_deletes_no_keys_while_damage_pauses_the_cleaner() {
+    let retention = "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=100\n";
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, retention);
+    cluster.run_until_ready();
+    let configs =
+        [("cleanup.policy", "compact,delete"), ("retention.bytes", "1000"), ("internal.segment.bytes", "150")];
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &configs);
+    cluster.run(500);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let write =
+        |cluster: &mut Cluster, key| assert_eq!(cluster.produce_with(leader, topic, Some(key), key).0, ErrorCode::None);
+    ["a", "b", "c", "d", "e"].into_iter().for_each(|key| write(&mut cluster, key));
+    cluster.run(2_000);
+    cluster.kill(follower);
+    cluster.members[&leader].disk.flip_bits(Path::new(SECOND_SEGMENT), 67, 1);
+    cluster.run(45_000);
+    (0..40).for_each(|_| write(&mut cluster, "hot"));
+    cluster.run(5_000);
+    cluster.start(follower);
+    cluster.run(20_000);
+    assert!(cluster.segment_bytes(leader).len() < 1_000);
+    assert_eq!([leader, follower].map(|id| cluster.log_start(id)), [0, 0]);
+}
+
+#[test]
+fn a_hole_does_not_hold_retention_back_on_a_full_disk() {
+    let retention = "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=500\n";
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, retention);
+    cluster.run_until_ready();
+    let topic =
+        cluster.create_topic_with(1, "t", 1, 2, &[("retention.ms", "40000"), ("internal.segment.bytes", "150")]);
+    (0..6).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    let [damaged, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.kill(other);
+    cluster.run(12_000);
+    cluster.restart_changed(&[damaged], |_, disk| remove(disk, SECOND_SEGMENT));
+    cluster.run(45_000);
+    assert_eq!(cluster.log_start(damaged), 0);
+    cluster.members[&damaged].disk.limit_free_space("/", 50_000);
+    cluster.run(1_500);
+    assert_eq!(cluster.produce(damaged, topic, &"x".repeat(100_000)).0, ErrorCode::KafkaStorageError);
+    cluster.run(10_000);
+    assert_eq!(cluster.log_start(damaged), 6);
+}

@@ -42,14 +42,18 @@ impl Log {
         self.cleaned_upto = offset;
     }
 
-    /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
-    /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
-    pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
-        // Compaction would erase the signs of the damage, and may rely on records that are wrong.
+    /// Compaction would erase the signs of damage, and may rely on records that are wrong.
+    pub fn is_compaction_paused(&self) -> bool {
         let has_new_gaps = self.lost_end.as_ref().is_some_and(|lost| lost.hole().is_some());
         let is_damaged =
             self.damage.is_some() || self.withholds_ranges() || self.unreadable_segments().next().is_some();
-        if is_damaged || self.has_stale_producers() || has_new_gaps {
+        is_damaged || self.has_stale_producers() || has_new_gaps
+    }
+
+    /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
+    /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
+    pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
+        if self.is_compaction_paused() {
             return Ok(None);
         }
         let end = self.next_offset;

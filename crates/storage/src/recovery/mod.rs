@@ -3,6 +3,7 @@
 //! The batches are the only primary source. Indexes, checkpoints and snapshots are caches: they are checked against the
 //! batches, and a wrong one costs time. Bytes that recovery takes out of a log go to the quarantine.
 
+mod added_segments;
 mod epochs;
 mod log_start;
 mod producers;
@@ -103,6 +104,7 @@ impl Log {
         // A clean shutdown has synced the names of the files, if the log had any record.
         self.dir_is_dirty = !is_clean;
         let mut files = self.disk.read_dir(&self.dir)?;
+        self.check_earlier_refusal(&files)?;
         // The epochs move before the segments are renamed, so only a power failure leaves them behind.
         let deleted_end = if options.evidence == Evidence::Unknown { self.deleted_end(&files) } else { -1 };
         if disposal::finish_interrupted_work(&*self.disk, &self.dir, &files)? {
@@ -120,6 +122,9 @@ impl Log {
         self.load_topic_id(options.topic_id)?;
         let (scanned_from, end) = self.recover_segments(options, &files)?;
         self.next_offset = end;
+        if is_clean {
+            self.refuse_added_segments(options.recovery_point)?;
+        }
         // A request is no evidence of a lost end, so the replica stays eligible for elections.
         if is_rebuild_requested {
             self.suspect_whole_log();

@@ -1,0 +1,92 @@
+//! A broker starts while the disk of `/more` is not mounted, and the disk returns later.
+
+use super::*;
+
+const MARK: &str = "/more/zwirn-unconfirmed-disk";
+
+/// Returns a cluster whose topic `t` has four records, and the broker that has its first replica in `/more`.
+fn with_log_on_second_disk(replicas: i16) -> (Cluster, Uuid, i32) {
+    let mut cluster = Cluster::with_dirs(3, &["/data", "/more"]);
+    cluster.run_until_ready();
+    cluster.create_topic(1, "first", 1, 3);
+    cluster.run(500);
+    let topic = cluster.create_topic(1, "t", 1, replicas);
+    (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+    let id = cluster.leader(topic);
+    assert!(cluster.members[&id].disk.exists(Path::new("/more/t-0")));
+    (cluster, topic, id)
+}
+
+fn unmount(_: i32, disk: &MemDisk) {
+    disk.rename(Path::new("/more"), Path::new("/away")).expect("it exists");
+    disk.create_dir_all(Path::new("/more")).expect("memory");
+}
+
+/// A replica that was created meanwhile ends up on the other disk, so that the broker finds both logs.
+fn mount(_: i32, disk: &MemDisk) {
+    if disk.exists(Path::new("/more/t-0")) {
+        disk.rename(Path::new("/more/t-0"), Path::new("/data/t-0")).expect("it exists");
+    }
+    disk.remove_dir_all(Path::new("/more")).expect("it exists");
+    disk.rename(Path::new("/away"), Path::new("/more")).expect("it exists");
+}
+
+#[test]
+fn a_sole_replica_waits_for_its_disk_and_new_ones_avoid_the_mount_point() {
+    let (mut cluster, topic, id) = with_log_on_second_disk(1);
+    cluster.restart_changed(&[id], unmount);
+    cluster.run(12_000);
+    let new = cluster.create_topic(1, "new", 9, 1);
+    (0..9).for_each(|index| _ = cluster.produce_somewhere((new, index), "new"));
+    assert_eq!((cluster.leader(topic), cluster.log_dirs(id)["/more"]), (-1, (ErrorCode::None, 0)));
+    cluster.restart_changed(&[id], mount);
+    cluster.run(12_000);
+    cluster.run_until("the replica leads", |c| c.leader(topic) == id);
+    assert_eq!(cluster.fetch(id, topic, 0).1.len(), 4);
+}
+
+#[test]
+fn a_returning_log_whose_records_are_deleted_does_not_replace_its_successor() {
+    let (mut cluster, topic, id) = with_log_on_second_disk(1);
+    assert_eq!(cluster.delete_records(id, "t", 4).0, ErrorCode::None);
+    cluster.restart_changed(&[id], unmount);
+    cluster.restart_changed(&[id], |_, disk| disk.remove_file(Path::new(MARK)).expect("it exists"));
+    assert_eq!(cluster.produce_somewhere((topic, 0), "new"), 0);
+    cluster.restart_changed(&[id], mount);
+    cluster.run(12_000);
+    cluster.run_until("the replica leads", |c| c.leader(topic) == id);
+    assert_eq!(cluster.fetch(id, topic, 0).1, ["new"]);
+}
+
+#[test]
+fn a_returning_log_does_not_replace_a_successor_that_begins_behind_it() {
+    let (mut cluster, topic, id) = with_log_on_second_disk(2);
+    cluster.kill(id);
+    cluster.run(12_000);
+    (0..2).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "deleted"));
+    let other = cluster.leader(topic);
+    assert_eq!(cluster.delete_records(other, "t", 6).0, ErrorCode::None);
+    cluster.restart_changed(&[id], unmount);
+    cluster.run_until("both replicas are in sync", |c| c.partition(topic, 0).isr.len() == 2);
+    cluster.run(1_000);
+    cluster.restart_changed(&[id], mount);
+    cluster.run(12_000);
+    assert!(
+        cluster.members[&id].disk.exists(Path::new("/data/t-0"))
+            && !cluster.members[&id].disk.exists(Path::new("/more/t-0"))
+    );
+}
+
+#[test]
+fn a_running_broker_writes_no_checkpoint_to_a_disk_that_is_mounted_late() {
+    let (mut cluster, _, id) = with_log_on_second_disk(1);
+    assert_eq!(cluster.delete_records(id, "t", 3).0, ErrorCode::None);
+    cluster.run(1_000);
+    cluster.restart_changed(&[id], unmount);
+    let (disk, file) = (cluster.members[&id].disk.clone(), "log-start-offset-checkpoint");
+    let starts = disk.read(&Path::new("/away").join(file)).expect("it exists");
+    mount(id, &disk);
+    cluster.run(70_000);
+    assert_eq!(disk.read(&Path::new("/more").join(file)).ok(), Some(starts));
+    assert_eq!(cluster.log_dirs(id)["/more"].0, ErrorCode::KafkaStorageError);
+}
