@@ -49,18 +49,22 @@ impl NewLogs {
         let Self { disk, now, wanted } = self;
         // The backlog writes `partition.metadata` later, and reports no failure.
         let is_full = wanted.first().is_some_and(|new| disk.space(&new.parent).is_ok_and(|(free, _)| free == 0));
-        let strays = wanted.iter().find(|new| new.adopts).map(|new| StrayLog::list_adoptable(&disk, &new.parent));
+        let strays = wanted
+            .iter()
+            .find(|new| new.adopts)
+            .map(|new| StrayLog::list_adoptable(&disk, std::slice::from_ref(&new.parent)));
         let make = |new: NewLog| {
             let dir = new.parent.join(partition_dir(&new.topic, new.partition));
             if is_full {
                 return (new, Err(StorageError { path: dir, error: std::io::ErrorKind::StorageFull.into() }));
             }
-            let is_ours = |stray: &&StrayLog| (stray.topic_id, stray.partition) == (new.topic_id, new.partition);
+            let is_ours =
+                |(_, stray): &&(usize, StrayLog)| (stray.topic_id, stray.partition) == (new.topic_id, new.partition);
             let log = match strays.as_ref().filter(|_| new.adopts) {
                 Some(Err(error)) => {
                     Err(StorageError { path: dir, error: std::io::Error::new(error.kind(), error.to_string()) })
                 }
-                Some(Ok(strays)) if let Some(stray) = strays.iter().rfind(is_ours) => {
+                Some(Ok(strays)) if let Some((_, stray)) = strays.iter().find(is_ours) => {
                     stray.adopt(&disk, &dir, new.config.clone(), now)
                 }
                 _ => Log::create(disk.clone(), &dir, Some(new.topic_id), new.config.clone(), now),

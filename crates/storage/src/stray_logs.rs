@@ -1,14 +1,17 @@
 //! Finds the logs that were renamed to `-stray`, and opens one again for `zwirn metadata adopt`.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::path::{Path, PathBuf};
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::disk::DiskRef;
+use crate::disk::{DiskRef, OpenMode};
 use crate::log::StorageError;
 use crate::recovery::read_topic_id;
+use crate::scan::{Checksums, Scanner};
+use crate::segment::{base_of, file_name};
 use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, disposal, parse_partition_dir};
 
 /// A stray's line of `log-start-offset-checkpoint`, as a decimal number.
@@ -81,37 +84,55 @@ pub struct StrayLog {
     /// The latest epoch in `leader-epoch-checkpoint`, or −1.
     pub leader_epoch: i32,
     pub bytes: u64,
+    /// The log has never had a record. One whose records are all deleted is not blank.
+    pub is_blank: bool,
     pub kind: StrayKind,
 }
 
 impl StrayLog {
-    /// Lists the strays of a log directory that name their topic's id. The most recent log of each partition comes last.
+    /// Lists the strays of a log directory that name their topic's id.
     pub fn list(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<StrayLog>> {
         let mut strays = Vec::new();
         for entry in disk.read_dir(log_dir)? {
             let Some((topic, partition, DirKind::Stray)) = parse_partition_dir(&entry.name) else { continue };
             let path = log_dir.join(&entry.name);
             let Some(topic_id) = read_topic_id(&**disk, &path)?.filter(|id| !id.is_reserved()) else { continue };
-            let bytes =
-                disk.read_dir(&path)?.iter().filter(|file| file.name.ends_with(".log")).map(|file| file.len).sum();
+            let segments = segments_in(disk, &path)?;
+            let (bytes, is_blank) = (segments.values().sum(), segments.iter().all(|segment| segment == (&0, &0)));
             let leader_epoch = LeaderEpochs::open(disk.clone(), &path).latest().map_or(-1, |latest| latest.epoch);
             let kind = StrayKind::load(disk, &path);
-            strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, kind });
+            strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind });
         }
-        strays.sort_by_key(StrayLog::recency);
         Ok(strays)
     }
 
-    /// Like [`StrayLog::list`], but without the outdated logs.
-    pub fn list_adoptable(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<StrayLog>> {
-        let mut strays = StrayLog::list(disk, log_dir)?;
-        strays.retain(|stray| stray.kind != StrayKind::Outdated);
-        Ok(strays)
+    /// Returns the most complete log of each partition that is not outdated, with the index of its directory.
+    pub fn list_adoptable(disk: &DiskRef, log_dirs: &[PathBuf]) -> io::Result<Vec<(usize, StrayLog)>> {
+        let mut best: BTreeMap<(Uuid, i32), (usize, StrayLog)> = BTreeMap::new();
+        for (index, log_dir) in log_dirs.iter().enumerate() {
+            for stray in StrayLog::list(disk, log_dir)? {
+                let key = (stray.topic_id, stray.partition);
+                if stray.replaces(best.get(&key).map(|(_, known)| known), disk) {
+                    best.insert(key, (index, stray));
+                }
+            }
+        }
+        Ok(best.into_values().collect())
     }
 
-    /// Orders the logs of one partition.
-    pub fn recency(&self) -> (bool, i32, u64) {
-        (self.bytes > 0, self.leader_epoch, self.bytes)
+    /// Whether this log may be adopted, and is more complete than another one of its partition. The sizes show nothing, because
+    /// retention and compaction shrink a log.
+    pub fn replaces(&self, other: Option<&StrayLog>, disk: &DiskRef) -> bool {
+        let rank = |stray: &StrayLog| (!stray.is_blank, stray.leader_epoch);
+        let end = |stray: &StrayLog| (stray.read_end_offset(disk).unwrap_or(0), stray.bytes);
+        let is_ahead = |other| rank(self).cmp(&rank(other)).then_with(|| end(self).cmp(&end(other))).is_gt();
+        self.kind != StrayKind::Outdated && other.is_none_or(is_ahead)
+    }
+
+    fn read_end_offset(&self, disk: &DiskRef) -> io::Result<i64> {
+        let Some((base, len)) = segments_in(disk, &self.path)?.pop_last() else { return Ok(0) };
+        let file = disk.open(&self.path.join(file_name(base, "log")), OpenMode::Read)?;
+        Ok(Scanner::new(file, len).walk(0, base, Checksums::Skip, |_| Ok(()))?.next_offset)
     }
 
     /// Verifies every batch, because no checkpoint describes the log any more, and renames its directory.
@@ -130,5 +151,49 @@ impl StrayLog {
         log.watch_for_gaps();
         log.adopted_end = log.end_offset();
         Ok(log)
+    }
+}
+
+/// The size of each segment, by base offset.
+fn segments_in(disk: &DiskRef, dir: &Path) -> io::Result<BTreeMap<i64, u64>> {
+    Ok(disk.read_dir(dir)?.iter().filter_map(|file| Some((base_of(&file.name, "log")?, file.len))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use protocol::records::{BatchBuilder, BatchSpec};
+
+    use super::*;
+    use crate::mem::MemDisk;
+
+    /// Writes a stray with one segment, whose last leader epoch is `epoch`.
+    fn put(disk: &MemDisk, log_dir: &str, epoch: i32, offsets: std::ops::Range<i64>) {
+        let dir = Path::new(log_dir).join(format!("t-0.{:032}-stray", 1));
+        let batch = |base_offset| {
+            let mut builder = BatchBuilder::new(BatchSpec { base_offset, ..BatchSpec::default() });
+            builder.append(0, None, Some(b"value"), &[]);
+            builder.build()
+        };
+        disk.put(dir.join(file_name(offsets.start, "log")), &offsets.clone().flat_map(batch).collect::<Vec<u8>>());
+        disk.put(dir.join("leader-epoch-checkpoint"), format!("0\n1\n{epoch} {}\n", offsets.start).as_bytes());
+        disk.put(dir.join("partition.metadata"), format!("version: 0\ntopic_id: {}", Uuid([7; 16])).as_bytes());
+    }
+
+    #[test]
+    fn the_most_complete_stray_is_adopted_whatever_its_size() {
+        for (loser, winner) in
+            [((0, 0..10), (0, 8..11)), ((0, 0..10), (0, 30..30)), ((0, 0..10), (1, 5..6)), ((2, 0..0), (0, 0..1))]
+        {
+            let disk = MemDisk::new();
+            put(&disk, "/loser", loser.0, loser.1);
+            put(&disk, "/winner", winner.0, winner.1);
+            for dirs in [["/loser", "/winner"], ["/winner", "/loser"]] {
+                let found = StrayLog::list_adoptable(&(Arc::new(disk.clone()) as DiskRef), &dirs.map(PathBuf::from));
+                let found: Vec<&str> = found.expect("memory").iter().map(|(dir, _)| dirs[*dir]).collect();
+                assert_eq!(found, ["/winner"]);
+            }
+        }
     }
 }

@@ -119,7 +119,7 @@ pub enum Output {
     Patch(Box<PatchResult>),
     Rebuild(Box<Rebuild>, io::Result<RebuildStep>),
     ReadForRepair(io::Result<Box<SourceAnswer>>),
-    Strays(io::Result<Vec<Vec<storage::StrayLog>>>),
+    Strays(io::Result<Vec<(usize, storage::StrayLog)>>),
     Quarantined(Vec<storage::quarantine::Entry>),
     Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
     Credential(Box<(CredentialWork, Credential)>),
@@ -191,9 +191,7 @@ impl Job {
                 let step = work.run();
                 Output::Rebuild(work, step)
             }
-            Job::ListStrays(disk, dirs) => {
-                Output::Strays(dirs.iter().map(|dir| storage::StrayLog::list_adoptable(&disk, dir)).collect())
-            }
+            Job::ListStrays(disk, dirs) => Output::Strays(storage::StrayLog::list_adoptable(&disk, &dirs)),
             Job::QuarantineKept(work) => Output::Quarantined(work.run()),
             Job::ReadForRepair(read) => Output::ReadForRepair(read.run().map(Box::new)),
             Job::Replay(mut replay) => {

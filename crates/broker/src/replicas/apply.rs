@@ -255,7 +255,11 @@ impl Replicas {
         let name = path.file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
         if let Some((topic_id, (topic, partition, _))) = log.topic_id().zip(name) {
             let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(-1), log.size_bytes());
-            self.new.note_stray(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, kind });
+            let is_blank = log.end_offset() == 0;
+            self.new.note_stray(
+                StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind },
+                &self.disk,
+            );
         }
     }
 

@@ -344,14 +344,15 @@ impl Replicas {
         Ok(())
     }
 
-    pub(super) fn on_strays_listed(&mut self, reply: ReplyTo, ids: &[Uuid], result: io::Result<Vec<Vec<StrayLog>>>) {
-        let describe =
-            |(strays, &directory): (Vec<StrayLog>, &Uuid)| {
-                strays.into_iter().map(move |StrayLog { topic, topic_id, partition, leader_epoch, bytes, .. }| {
-                    StrayInfo { topic, topic_id, partition, directory, leader_epoch, bytes }
-                })
-            };
-        self.outcomes
-            .push(Outcome::Strays(reply, result.map(|dirs| dirs.into_iter().zip(ids).flat_map(describe).collect())));
+    pub(super) fn on_strays_listed(
+        &mut self,
+        reply: ReplyTo,
+        ids: &[Uuid],
+        result: io::Result<Vec<(usize, StrayLog)>>,
+    ) {
+        let describe = |(dir, StrayLog { topic, topic_id, partition, leader_epoch, bytes, .. }): (usize, StrayLog)| {
+            StrayInfo { topic, topic_id, partition, directory: ids[dir], leader_epoch, bytes }
+        };
+        self.outcomes.push(Outcome::Strays(reply, result.map(|strays| strays.into_iter().map(describe).collect())));
     }
 }

@@ -8,7 +8,7 @@ use metadata::{MetadataImage, image};
 use replication::PartitionKey;
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
-use storage::{Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind, StrayLog};
+use storage::{DiskRef, Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind, StrayLog};
 
 use super::offline_logs::can_start_empty;
 use super::{Outcome, Replica, Replicas, Task, UnclaimedLog, World};
@@ -23,7 +23,7 @@ pub(crate) struct NewReplicas {
     wanted: Vec<NewLog>,
     /// The chosen directory, by topic and partition.
     being_created: BTreeMap<(String, i32), usize>,
-    /// Each partition's most recent stray log that is not outdated.
+    /// Each partition's most complete stray log that is not outdated.
     strays: BTreeMap<PartitionKey, StrayLog>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
@@ -41,11 +41,9 @@ impl NewReplicas {
         self.being_created.remove(name);
     }
 
-    pub fn note_stray(&mut self, stray: StrayLog) {
+    pub fn note_stray(&mut self, stray: StrayLog, disk: &DiskRef) {
         let key = (stray.topic_id, stray.partition);
-        if stray.kind != StrayKind::Outdated
-            && self.strays.get(&key).is_none_or(|known| known.recency() < stray.recency())
-        {
+        if stray.replaces(self.strays.get(&key), disk) {
             self.strays.insert(key, stray);
         }
     }

@@ -118,7 +118,7 @@ impl Replicas {
         }
         for stray in strays {
             self.quarantine.stray_topics.insert(stray.topic_id);
-            self.new.note_stray(stray);
+            self.new.note_stray(stray, &self.disk);
         }
         if !is_complete {
             self.quarantine.stray_topics.extend(self.quarantine.entries.values().map(|(_, entry)| entry.topic_id));

@@ -108,6 +108,11 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if partitions.iter().any(|adopted| client.metadata.partition(name, adopted.number).is_some()) {
         terminal.line("The present replicas take part in the election. If one of them has taken records since the stray log was in use, it wins, and the quarantine gets the records that only the stray log has.");
     }
+    if name != topic && known.is_none() {
+        terminal.line(format_args!(
+            "A transaction that is open in these logs gets no marker under the new name, and would end like its producer's next one. Before any producer writes to {name}, look for such transactions with `zwirn transactions describe-producers`; see docs/disasters.md."
+        ));
+    }
     if known.is_none() && !earlier.is_empty() {
         terminal.line(format_args!(
             "Adopt these topics first if you want them, because a coordinator forgets the offsets and transactions of missing topics: {}.",
@@ -177,7 +182,7 @@ pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap
         };
         let mut strays = StrayInfo::decode_all(&bytes).map_err(|error| format!("broker {broker}: {error}"))?;
         strays.retain(|stray| metadata::controller::topic_name_error(&stray.topic).is_none());
-        // Of a broker's logs of one partition, the most recent one stays.
+        // An earlier release lists all of a broker's logs of one partition, and opens the last one in this order.
         strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
         for stray in strays {
             let known = names.entry(stray.topic_id).or_insert_with(|| stray.topic.clone());
