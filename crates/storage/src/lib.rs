@@ -64,7 +64,6 @@ pub use new_logs::{NewLog, NewLogs};
 pub use payload::Payload;
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
-pub use retention::RetentionOptions;
 pub use segment::CachedBatch;
 pub use stray_logs::{StrayKind, StrayLog};
 pub use truncation::{Truncation, TruncationWork};

@@ -68,14 +68,6 @@ impl Segment {
     }
 }
 
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RetentionOptions {
-    /// `retention.bytes` does not apply.
-    pub ignores_size: bool,
-    /// Expired segments are deleted even behind a hole.
-    pub passes_holes: bool,
-}
-
 impl Log {
     /// Hides the records below `offset` from readers, and deletes the segments that hold no others.
     pub fn set_log_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
@@ -98,7 +90,7 @@ impl Log {
         Ok(())
     }
 
-    pub(crate) fn size_limit(&self) -> Option<u64> {
+    pub fn size_limit(&self) -> Option<u64> {
         u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete)
     }
 
@@ -134,17 +126,16 @@ impl Log {
     /// Applies time and size retention below the high watermark, and returns whether a segment was deleted. Only the oldest
     /// segment is read to learn its age, so another call may delete more.
     pub fn apply_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
-        self.apply_retention_with(high_watermark, RetentionOptions::default(), now)
+        self.expire(high_watermark, self.size_limit(), now)
     }
 
-    pub fn apply_retention_with(
-        &mut self,
-        high_watermark: i64,
-        options: RetentionOptions,
-        now: Now,
-    ) -> Result<bool, StorageError> {
+    /// Like [`Log::apply_retention`], but without `retention.bytes`.
+    pub fn apply_time_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
+        self.expire(high_watermark, None, now)
+    }
+
+    fn expire(&mut self, high_watermark: i64, limit: Option<u64>, now: Now) -> Result<bool, StorageError> {
         let cutoff_ms = self.retention_cutoff_ms(now);
-        let limit = self.size_limit().filter(|_| !options.ignores_size);
         let (end, oldest) = (self.next_offset, self.first_segment_base());
         // If the whole active segment has expired, it is rolled so that it can be deleted too.
         let active = self.active();
@@ -156,8 +147,7 @@ impl Log {
         while self.segment_end(base) <= high_watermark.max(self.log_start).min(end) {
             let next_base = self.segment_end(base);
             // Nothing shows the age of the records in a hole, and the followers would delete their copies.
-            let is_held = !options.passes_holes
-                && self.damage().is_some_and(|damage| damage.overlaps(&(self.log_start..next_base)));
+            let is_held = self.damage().is_some_and(|damage| damage.overlaps(&(self.log_start..next_base)));
             size -= self.counted_size_of(base);
             let segment = self.segments.get_mut(&base).expect("a base offset of this log");
             // A crash may have left segments below the log start. Size retention keeps at least the limit.

@@ -30,7 +30,8 @@ struct Backoff {
 struct ActivePass {
     key: PartitionKey,
     begun_ms: i64,
-    keeps_tombstones: bool,
+    /// The pass drops tombstones only because no replica lagged when it began.
+    assumes_full_isr: bool,
 }
 
 /// Invariant: a partition has at most one pass in progress.
@@ -146,6 +147,16 @@ impl Replicas {
         }
     }
 
+    /// Names the logs that exceed `retention.bytes` because their compaction is paused.
+    pub(super) fn report_suspended_size_retention(&self, now: Now) {
+        for replica in self.all.values().filter(|replica| replica.topic_config.cleanup_policy.compact) {
+            let (partition, bytes) = (&replica.partition, replica.partition.log().size_bytes());
+            if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.cleaner.is_paused(replica, now) {
+                tracing::warn!(topic = %partition.topic, partition = partition.key.1, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/disks.md");
+            }
+        }
+    }
+
     fn dirtiest_log(&mut self, world: &World<'_>) -> Result<Option<(PartitionKey, Cleanable)>, StorageError> {
         self.cleaner.resting.retain(|key, _| self.all.contains_key(key));
         self.cleaner.held.retain(|_, until_ms| world.now.mono_ms < *until_ms);
@@ -175,7 +186,9 @@ impl Replicas {
 
     fn begin_cleaning(&mut self, key: PartitionKey, mut what: Cleanable, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
-        what.keeps_tombstones = has_lagging_replica(key, world);
+        let (has_room, is_lagging) =
+            (replica.partition.log().has_room_for_tombstones(), has_lagging_replica(key, world));
+        what.keeps_tombstones = has_room && is_lagging;
         let threads = self.cleaner.threads.max(1);
         let limits = CleanLimits {
             map_bytes: world.config.log_cleaner_dedupe_buffer_size / threads as i64,
@@ -188,7 +201,7 @@ impl Replicas {
         self.cleaner.next += 1;
         self.cleaner
             .running
-            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, keeps_tombstones: what.keeps_tombstones });
+            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, assumes_full_isr: has_room && !is_lagging });
         self.clean(id, Box::new(work));
     }
 
@@ -206,7 +219,7 @@ impl Replicas {
     ) {
         let Some(running) = self.cleaner.running.get(&id) else { return };
         let (key, begun_ms) = (running.key, running.begun_ms);
-        let is_overtaken = !running.keeps_tombstones && has_lagging_replica(key, world);
+        let is_overtaken = running.assumes_full_isr && has_lagging_replica(key, world);
         if let Some(partition) = self.get_mut(key).filter(|_| is_overtaken) {
             partition.log_mut().cancel_cleaning();
         }

@@ -4,7 +4,7 @@ use chronicle::EventKind;
 use metadata::config::TopicConfig;
 use protocol::time::Now;
 use replication::PartitionKey;
-use storage::{Log, RetentionOptions, StorageError};
+use storage::{Log, StorageError};
 
 use super::availability::Availability;
 use super::cold_reads::Continuation;
@@ -27,20 +27,15 @@ impl ClockJump {
 }
 
 /// Applies retention, and returns whether it deleted a segment and whether only the clock's jump made it do so.
-fn expire(
-    log: &mut Log,
-    end: i64,
-    options: RetentionOptions,
-    jump_ms: i64,
-    now: Now,
-) -> Result<(bool, bool), StorageError> {
+fn expire(log: &mut Log, end: i64, has_backlog: bool, jump_ms: i64, now: Now) -> Result<(bool, bool), StorageError> {
+    let apply = if has_backlog { Log::apply_time_retention } else { Log::apply_retention };
     let without_jump = Now { wall_ms: now.wall_ms.saturating_sub(jump_ms), ..now };
     let can_compare = jump_ms > 0 && log.cold_retention(without_jump).is_none();
     // The next check deletes the rest, because the age of the next segment may have to be read first.
-    if can_compare && log.apply_retention_with(end, options, without_jump)? {
+    if can_compare && apply(log, end, without_jump)? {
         return Ok((true, false));
     }
-    Ok((log.apply_retention_with(end, options, now)?, can_compare))
+    Ok((apply(log, end, now)?, can_compare))
 }
 
 impl Replicas {
@@ -84,15 +79,13 @@ impl Replicas {
             if replica.partition.log().is_being_cleaned() {
                 continue;
             }
-            // A rebuild needs free space. The followers quarantine the records of a hole that have not expired.
-            let options =
-                RetentionOptions { ignores_size: self.cleaner.has_backlog(replica, world.now), passes_holes: is_full };
+            let has_backlog = self.cleaner.has_backlog(replica, world.now);
             let (partition, jump_ms) = (&mut replica.partition, self.clock_jump.recent_ms(world.now));
             // A full follower does not fetch, so its high watermark would never reach the end of its last segment.
             let is_stuck = is_full && !partition.is_leader();
             let end = if is_stuck { partition.log().written_end() } else { partition.high_watermark() };
             let from = partition.log().log_start_offset();
-            match partition.move_log_start(|log| expire(log, end, options, jump_ms, world.now)) {
+            match partition.move_log_start(|log| expire(log, end, has_backlog, jump_ms, world.now)) {
                 Ok((true, is_early)) => {
                     changed.push(*key);
                     let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());

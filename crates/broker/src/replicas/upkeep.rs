@@ -147,6 +147,7 @@ impl Replicas {
         if self.retention.is_due(world.now) {
             self.report_held_retention(world);
             self.apply_retention(|_| true, world);
+            self.report_suspended_size_retention(world.now);
         }
         if self.expiration.is_due(world.now) {
             for replica in self.all.values_mut() {

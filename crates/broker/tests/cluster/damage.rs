@@ -367,24 +367,3 @@ fn size_retention_deletes_no_keys_while_damage_pauses_the_cleaner() {
     assert!(cluster.segment_bytes(leader).len() < 1_000);
     assert_eq!([leader, follower].map(|id| cluster.log_start(id)), [0, 0]);
 }
-
-#[test]
-fn a_hole_does_not_hold_retention_back_on_a_full_disk() {
-    let retention = "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=500\n";
-    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, retention);
-    cluster.run_until_ready();
-    let topic =
-        cluster.create_topic_with(1, "t", 1, 2, &[("retention.ms", "40000"), ("internal.segment.bytes", "150")]);
-    (0..6).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
-    let [damaged, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
-    cluster.kill(other);
-    cluster.run(12_000);
-    cluster.restart_changed(&[damaged], |_, disk| remove(disk, SECOND_SEGMENT));
-    cluster.run(45_000);
-    assert_eq!(cluster.log_start(damaged), 0);
-    cluster.members[&damaged].disk.limit_free_space("/", 50_000);
-    cluster.run(1_500);
-    assert_eq!(cluster.produce(damaged, topic, &"x".repeat(100_000)).0, ErrorCode::KafkaStorageError);
-    cluster.run(10_000);
-    assert_eq!(cluster.log_start(damaged), 6);
-}

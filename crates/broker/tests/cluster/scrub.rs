@@ -149,7 +149,7 @@ fn unreadable_sectors_are_patched_once_another_replica_is_back() {
     let [damaged, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
     let (intact, disk) = (cluster.segment_bytes(damaged), cluster.members[&damaged].disk.clone());
     cluster.kill(other);
-    for at in [0, 20_000, 25_000, intact.len() as u64 - 1] {
+    for at in [0, 20_000, 25_000, 50_000] {
         disk.break_sector(Path::new("/data/t-0/00000000000000000000.log"), at);
     }
     cluster.run(2 * MINUTE_MS);

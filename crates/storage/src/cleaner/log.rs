@@ -50,6 +50,12 @@ impl Log {
         is_damaged || self.has_stale_producers() || has_new_gaps
     }
 
+    /// Whether the next pass would be due before the log reaches `retention.bytes`, even if this one removed nothing. Otherwise
+    /// expired tombstones could push out live keys.
+    pub fn has_room_for_tombstones(&self) -> bool {
+        self.size_limit().is_none_or(|limit| self.size as f64 <= limit as f64 * (1.0 - self.config.min_cleanable_ratio))
+    }
+
     /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
     /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
     pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {

@@ -58,7 +58,7 @@ impl Contents {
         }
         self.touch(at);
         self.cached_flips.retain(|(position, _)| !(at..end).contains(position));
-        self.bad_blocks.retain(|block| *block < at as u64 || (end as u64) < self.len.min(block + BLOCK_BYTES));
+        self.bad_blocks.retain(|block| *block < at as u64 || (end as u64) < block + BLOCK_BYTES);
         if self.data.len() < end {
             self.data.resize(end, 0);
         }
