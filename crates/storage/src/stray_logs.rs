@@ -10,7 +10,7 @@ use protocol::wire::Uuid;
 use crate::disk::{DiskRef, OpenMode};
 use crate::log::StorageError;
 use crate::recovery::read_topic_id;
-use crate::scan::{Checksums, Scanner};
+use crate::scan::Scanner;
 use crate::segment::{base_of, file_name};
 use crate::{DirKind, Evidence, LeaderEpochs, Log, LogConfig, OpenOptions, disposal, parse_partition_dir};
 
@@ -80,6 +80,7 @@ pub struct StrayLog {
     /// A name of more than 200 characters may be shortened.
     pub topic: String,
     pub partition: i32,
+    /// It is zero if `partition.metadata` is missing or damaged. Such a log is reported, but not adopted.
     pub topic_id: Uuid,
     /// The latest epoch in `leader-epoch-checkpoint`, or −1.
     pub leader_epoch: i32,
@@ -90,15 +91,18 @@ pub struct StrayLog {
 }
 
 impl StrayLog {
-    /// Lists the strays of a log directory that name their topic's id.
+    /// Lists the strays of a log directory, except those with neither a topic id nor records.
     pub fn list(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<StrayLog>> {
         let mut strays = Vec::new();
         for entry in disk.read_dir(log_dir)? {
             let Some((topic, partition, DirKind::Stray)) = parse_partition_dir(&entry.name) else { continue };
             let path = log_dir.join(&entry.name);
-            let Some(topic_id) = read_topic_id(&**disk, &path)?.filter(|id| !id.is_reserved()) else { continue };
+            let topic_id = read_topic_id(&**disk, &path)?.filter(|id| !id.is_reserved()).unwrap_or(Uuid::ZERO);
             let segments = segments_in(disk, &path)?;
             let (bytes, is_blank) = (segments.values().sum(), segments.iter().all(|segment| segment == (&0, &0)));
+            if topic_id == Uuid::ZERO && bytes == 0 {
+                continue;
+            }
             let leader_epoch = LeaderEpochs::open(disk.clone(), &path).latest().map_or(-1, |latest| latest.epoch);
             let kind = StrayKind::load(disk, &path);
             strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind });
@@ -108,10 +112,11 @@ impl StrayLog {
 
     /// Returns the most complete log of each partition that is not outdated, with the index of its directory.
     pub fn list_adoptable(disk: &DiskRef, log_dirs: &[PathBuf]) -> io::Result<Vec<(usize, StrayLog)>> {
-        let mut best: BTreeMap<(Uuid, i32), (usize, StrayLog)> = BTreeMap::new();
+        let mut best: BTreeMap<_, (usize, StrayLog)> = BTreeMap::new();
         for (index, log_dir) in log_dirs.iter().enumerate() {
             for stray in StrayLog::list(disk, log_dir)? {
-                let key = (stray.topic_id, stray.partition);
+                let key =
+                    (stray.topic_id, stray.partition, (stray.topic_id == Uuid::ZERO).then(|| stray.topic.clone()));
                 if stray.replaces(best.get(&key).map(|(_, known)| known), disk) {
                     best.insert(key, (index, stray));
                 }
@@ -124,7 +129,8 @@ impl StrayLog {
     /// retention and compaction shrink a log.
     pub fn replaces(&self, other: Option<&StrayLog>, disk: &DiskRef) -> bool {
         let rank = |stray: &StrayLog| (!stray.is_blank, stray.leader_epoch);
-        let end = |stray: &StrayLog| (stray.read_end_offset(disk).unwrap_or(0), stray.bytes);
+        // A log that cannot be read wins, so that its adoption fails instead of hiding it.
+        let end = |stray: &StrayLog| (stray.read_end_offset(disk).unwrap_or(i64::MAX), stray.bytes);
         let is_ahead = |other| rank(self).cmp(&rank(other)).then_with(|| end(self).cmp(&end(other))).is_gt();
         self.kind != StrayKind::Outdated && other.is_none_or(is_ahead)
     }
@@ -132,7 +138,7 @@ impl StrayLog {
     fn read_end_offset(&self, disk: &DiskRef) -> io::Result<i64> {
         let Some((base, len)) = segments_in(disk, &self.path)?.pop_last() else { return Ok(0) };
         let file = disk.open(&self.path.join(file_name(base, "log")), OpenMode::Read)?;
-        Ok(Scanner::new(file, len).walk(0, base, Checksums::Skip, |_| Ok(()))?.next_offset)
+        Ok(base.max(Scanner::uncached(file, len).summarize(0, base)?.0.last_offset.saturating_add(1)))
     }
 
     /// Verifies every batch, because no checkpoint describes the log any more, and renames its directory.
@@ -168,6 +174,8 @@ mod tests {
     use super::*;
     use crate::mem::MemDisk;
 
+    const LENGTH_BYTE: usize = 9;
+
     /// Writes a stray with one segment, whose last leader epoch is `epoch`.
     fn put(disk: &MemDisk, log_dir: &str, epoch: i32, offsets: std::ops::Range<i64>) {
         let dir = Path::new(log_dir).join(format!("t-0.{:032}-stray", 1));
@@ -182,13 +190,17 @@ mod tests {
     }
 
     #[test]
-    fn the_most_complete_stray_is_adopted_whatever_its_size() {
+    fn the_most_complete_stray_is_adopted_whatever_its_size_or_damage() {
         for (loser, winner) in
             [((0, 0..10), (0, 8..11)), ((0, 0..10), (0, 30..30)), ((0, 0..10), (1, 5..6)), ((2, 0..0), (0, 0..1))]
         {
             let disk = MemDisk::new();
             put(&disk, "/loser", loser.0, loser.1);
-            put(&disk, "/winner", winner.0, winner.1);
+            put(&disk, "/winner", winner.0, winner.1.clone());
+            if winner.1.end - winner.1.start > 1 {
+                let segment = format!("/winner/t-0.{:032}-stray/{}", 1, file_name(winner.1.start, "log"));
+                disk.flip_bits(Path::new(&segment), LENGTH_BYTE, 1);
+            }
             for dirs in [["/loser", "/winner"], ["/winner", "/loser"]] {
                 let found = StrayLog::list_adoptable(&(Arc::new(disk.clone()) as DiskRef), &dirs.map(PathBuf::from));
                 let found: Vec<&str> = found.expect("memory").iter().map(|(dir, _)| dirs[*dir]).collect();

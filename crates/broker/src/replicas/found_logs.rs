@@ -350,6 +350,7 @@ impl Replicas {
         ids: &[Uuid],
         result: io::Result<Vec<(usize, StrayLog)>>,
     ) {
+        self.new.on_strays_listed(result.iter().flatten().map(|(_, stray)| stray.clone()));
         let describe = |(dir, StrayLog { topic, topic_id, partition, leader_epoch, bytes, .. }): (usize, StrayLog)| {
             StrayInfo { topic, topic_id, partition, directory: ids[dir], leader_epoch, bytes }
         };

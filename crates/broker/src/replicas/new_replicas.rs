@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use metadata::config::TopicConfig;
 use metadata::{MetadataImage, image};
+use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
@@ -43,9 +44,15 @@ impl NewReplicas {
 
     pub fn note_stray(&mut self, stray: StrayLog, disk: &DiskRef) {
         let key = (stray.topic_id, stray.partition);
-        if stray.replaces(self.strays.get(&key), disk) {
+        if stray.topic_id != Uuid::ZERO && stray.replaces(self.strays.get(&key), disk) {
             self.strays.insert(key, stray);
         }
+    }
+
+    /// An operator may have changed the directories since the start, and adopts what this list shows.
+    pub fn on_strays_listed(&mut self, best: impl Iterator<Item = StrayLog>) {
+        let known = best.filter(|stray| stray.topic_id != Uuid::ZERO);
+        self.strays.extend(known.map(|stray| ((stray.topic_id, stray.partition), stray)));
     }
 
     pub fn strays(&self) -> impl Iterator<Item = &StrayLog> {

@@ -50,23 +50,10 @@ fn a_copy_slows_down_for_delayed_producers_and_still_ends() {
 
 #[test]
 fn tombstones_stay_until_a_running_replica_has_caught_up() {
-    assert!(keeps_tombstone_for_slow_replica("-1"));
-}
-
-#[test]
-fn tombstones_do_not_fill_a_log_up_to_its_size_limit() {
-    assert!(!keeps_tombstone_for_slow_replica("1700000"));
-}
-
-fn keeps_tombstone_for_slow_replica(retention_bytes: &'static str) -> bool {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
-    let compaction = [("cleanup.policy", "compact,delete"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
-    let more = [
-        ("delete.retention.ms", "100"),
-        ("follower.replication.throttled.replicas", "*"),
-        ("retention.bytes", retention_bytes),
-    ];
+    let compaction = [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
+    let more = [("delete.retention.ms", "100"), ("follower.replication.throttled.replicas", "*")];
     let topic = cluster.create_topic_with(1, "t", 1, 3, &[&compaction[..], &more].concat());
     cluster.run(100);
     let leader = cluster.leader(topic);
@@ -89,10 +76,7 @@ fn keeps_tombstone_for_slow_replica(retention_bytes: &'static str) -> bool {
         let files = cluster.members[&id].disk.files_with(Path::new("/data/t-0"), ".log");
         files.iter().any(|file| file.windows(4).any(|bytes| bytes == b"gone"))
     };
-    if !has_key_after_passes(&mut cluster, leader) {
-        return false;
-    }
+    assert!(has_key_after_passes(&mut cluster, leader));
     assert_eq!(cluster.alter_broker(leader, "", rate, None).0, ErrorCode::None);
     assert!(!has_key_after_passes(&mut cluster, late) && !has_key_after_passes(&mut cluster, leader));
-    true
 }

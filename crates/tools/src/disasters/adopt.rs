@@ -66,20 +66,13 @@ fn internal_topic(name: &str) -> Option<&'static InternalTopic> {
 
 pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let mut client = connect(parsed)?;
-    let mut strays = list(&mut client, terminal)?;
+    let strays = list(&mut client, terminal)?;
     let Some(topic) = parsed.get("topic") else {
         print_list(&strays, terminal);
         return Ok(());
     };
     let earlier = earlier_topics(topic, strays.keys().map(|(name, _)| name.as_str()));
-    strays
-        .retain(|(name, id), _| name == topic && parsed.get("topic-id").is_none_or(|wanted| wanted == id.to_string()));
-    if strays.len() > 1 {
-        print_list(&strays, terminal);
-        return Err(format!("several topics had the name {topic}. Choose one with --topic-id"));
-    }
-    let ((_, topic_id), logs) =
-        strays.pop_first().ok_or_else(|| format!("no broker has a stray log of {topic} to adopt"))?;
+    let (topic_id, logs) = select(strays, topic, parsed.get("topic-id"), terminal)?;
     client.refresh("metadata", Topics::All, false).map_err(|error| error.to_string())?;
     let known = client.metadata.topics.iter().find(|(_, known)| known.id == topic_id).map(|(name, _)| name.clone());
     let name = known.as_deref().or(parsed.get("new-name")).unwrap_or(topic);
@@ -108,7 +101,8 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if partitions.iter().any(|adopted| client.metadata.partition(name, adopted.number).is_some()) {
         terminal.line("The present replicas take part in the election. If one of them has taken records since the stray log was in use, it wins, and the quarantine gets the records that only the stray log has.");
     }
-    if name != topic && known.is_none() {
+    let is_own_name = name == topic || (topic.len() >= UNCUT_NAME_MAX && name.starts_with(topic));
+    if known.is_none() && !is_own_name {
         terminal.line(format_args!(
             "A transaction that is open in these logs gets no marker under the new name, and would end like its producer's next one. Before any producer writes to {name}, look for such transactions with `zwirn transactions describe-producers`; see docs/disasters.md."
         ));
@@ -128,6 +122,27 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         send(&mut client, name, &configs, &adoption).map_err(|error| error.to_string())?;
     }
     await_leaders(&mut client, name, &partitions, terminal)
+}
+
+/// Returns the id and the logs of the one topic that the options name.
+fn select(
+    mut strays: BTreeMap<(String, Uuid), TopicLogs>,
+    topic: &str,
+    topic_id: Option<&str>,
+    terminal: &mut Terminal<'_>,
+) -> Result<(Uuid, TopicLogs), String> {
+    let is_wanted = |id: &Uuid| *id == Uuid::ZERO || topic_id.is_none_or(|wanted| wanted == id.to_string());
+    strays.retain(|(name, id), _| name == topic && is_wanted(id));
+    if strays.contains_key(&(topic.to_owned(), Uuid::ZERO)) {
+        print_list(&strays, terminal);
+        return Err(format!("a log of {topic} has no topic id, and may be the most complete one"));
+    }
+    if strays.len() > 1 {
+        print_list(&strays, terminal);
+        return Err(format!("several topics had the name {topic}. Choose one with --topic-id"));
+    }
+    let ((_, id), logs) = strays.pop_first().ok_or_else(|| format!("no broker has a stray log of {topic} to adopt"))?;
+    Ok((id, logs))
 }
 
 /// The topics with stray logs to which the state in this internal topic can refer.
@@ -186,7 +201,7 @@ pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap
         strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
         for stray in strays {
             let known = names.entry(stray.topic_id).or_insert_with(|| stray.topic.clone());
-            let is_cut = known.len().min(stray.topic.len()) > UNCUT_NAME_MAX;
+            let is_cut = stray.topic_id != Uuid::ZERO && known.len().min(stray.topic.len()) > UNCUT_NAME_MAX;
             let name = if is_cut { known.clone() } else { stray.topic.clone() };
             let logs = topics.entry((name, stray.topic_id)).or_default();
             logs.entry(stray.partition).or_default().insert(broker, stray);
@@ -208,7 +223,7 @@ pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut T
         let brokers: BTreeSet<i32> = logs.values().flat_map(BTreeMap::keys).copied().collect();
         vec![
             name.clone(),
-            id.to_string(),
+            if *id == Uuid::ZERO { "missing".to_owned() } else { id.to_string() },
             logs.len().to_string(),
             joined(brokers),
             size(logs.values().map(largest).sum()),
@@ -219,6 +234,14 @@ pub fn print_list(topics: &BTreeMap<(String, Uuid), TopicLogs>, terminal: &mut T
             terminal.line("No broker has a stray log to adopt. Outdated logs are left out; see docs/disasters.md.")
         }
         rows => terminal.line(table(&["TOPIC", "TOPIC-ID", "PARTITIONS", "BROKERS", "SIZE"], &rows)),
+    }
+    for ((name, _), logs) in topics.iter().filter(|((_, id), _)| *id == Uuid::ZERO) {
+        for (number, holders) in logs {
+            terminal.line(format_args!(
+                "The stray log of {name}-{number} on brokers {} has no topic id. Write the lines `version: 0` and `topic_id: ID` to its partition.metadata, or move it away.",
+                joined(holders.keys().copied())
+            ));
+        }
     }
 }
 
