@@ -38,7 +38,7 @@ pub struct FlushWork {
     /// Small files to replace, each with its new content.
     pub(crate) replacements: Vec<(PathBuf, Vec<u8>)>,
     /// The log directory of those files, and the id that it had at the start.
-    pub(crate) log_dir: Option<(PathBuf, Uuid)>,
+    pub(crate) log_dir: Option<Box<(PathBuf, Uuid)>>,
     pub(crate) backlog: Option<Arc<Lane>>,
     /// Logs to close.
     pub(crate) closing: Mutex<Vec<Log>>,
@@ -73,7 +73,7 @@ impl FlushWork {
 
     /// Like [`FlushWork::replace`], but it fails if another disk has been mounted on the directory, whose files describe other logs.
     pub fn checkpoint(disk: DiskRef, dir: &LogDir, replacements: Vec<(PathBuf, Vec<u8>)>) -> Self {
-        Self { log_dir: Some((dir.path.clone(), dir.id)), ..Self::replace(disk, replacements) }
+        Self { log_dir: Some(Box::new((dir.path.clone(), dir.id))), ..Self::replace(disk, replacements) }
     }
 
     /// See [`Log::close`].
@@ -123,7 +123,7 @@ impl FlushWork {
         {
             self.disk.rename_side_file(from, to)?;
         }
-        if let Some((dir, id)) = &self.log_dir
+        if let Some((dir, id)) = self.log_dir.as_deref()
             && let Ok(Some(meta)) = MetaProperties::read(&*self.disk, dir)
             && meta.directory_id.is_some_and(|found| found != *id)
         {

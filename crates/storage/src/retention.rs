@@ -94,17 +94,28 @@ impl Log {
         u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete)
     }
 
+    pub(crate) fn has_reached_size_limit(&self) -> bool {
+        self.size_limit().is_some_and(|limit| self.size >= limit)
+    }
+
     /// The size that retention compares with its limit. A damaged segment may have foreign bytes, so it does not count.
     pub(crate) fn counted_size(&self) -> u64 {
-        match self.damage.is_some() || self.damaged_ranges().next().is_some() {
+        let is_damaged = self.damage.is_some() || self.damaged_ranges().next().is_some();
+        match is_damaged || (self.config.compact && self.has_reached_size_limit()) {
             true => self.segments.keys().map(|base| self.counted_size_of(*base)).sum(),
             false => self.size,
         }
     }
 
+    // DIFFERS: In Kafka, the tombstones of a compacted log count towards `retention.bytes`. Here those that the cleaner has kept do
+    // not, because a repair or a lagging replica keeps them for longer, and they would push out live keys.
     pub(crate) fn counted_size_of(&self, base: i64) -> u64 {
         let has_hole = self.damage().is_some_and(|damage| damage.overlaps(&(base..self.segment_end(base))));
-        if has_hole || self.has_damaged_range(base) { 0 } else { u64::from(self.segments[&base].size) }
+        match &self.segments[&base] {
+            _ if has_hole || self.has_damaged_range(base) => 0,
+            segment if self.config.compact => segment.live_bytes(),
+            segment => u64::from(segment.size),
+        }
     }
 
     pub(crate) fn retention_cutoff_ms(&self, now: Now) -> Option<i64> {

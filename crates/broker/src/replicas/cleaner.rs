@@ -30,8 +30,7 @@ struct Backoff {
 struct ActivePass {
     key: PartitionKey,
     begun_ms: i64,
-    /// The pass drops tombstones only because no replica lagged when it began.
-    assumes_full_isr: bool,
+    keeps_tombstones: bool,
 }
 
 /// Invariant: a partition has at most one pass in progress.
@@ -186,9 +185,7 @@ impl Replicas {
 
     fn begin_cleaning(&mut self, key: PartitionKey, mut what: Cleanable, world: &World<'_>) {
         let Some(replica) = self.all.get_mut(&key) else { return };
-        let (has_room, is_lagging) =
-            (replica.partition.log().has_room_for_tombstones(), has_lagging_replica(key, world));
-        what.keeps_tombstones = has_room && is_lagging;
+        what.keeps_tombstones = has_lagging_replica(key, world);
         let threads = self.cleaner.threads.max(1);
         let limits = CleanLimits {
             map_bytes: world.config.log_cleaner_dedupe_buffer_size / threads as i64,
@@ -201,7 +198,7 @@ impl Replicas {
         self.cleaner.next += 1;
         self.cleaner
             .running
-            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, assumes_full_isr: has_room && !is_lagging });
+            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, keeps_tombstones: what.keeps_tombstones });
         self.clean(id, Box::new(work));
     }
 
@@ -219,7 +216,7 @@ impl Replicas {
     ) {
         let Some(running) = self.cleaner.running.get(&id) else { return };
         let (key, begun_ms) = (running.key, running.begun_ms);
-        let is_overtaken = running.assumes_full_isr && has_lagging_replica(key, world);
+        let is_overtaken = !running.keeps_tombstones && has_lagging_replica(key, world);
         if let Some(partition) = self.get_mut(key).filter(|_| is_overtaken) {
             partition.log_mut().cancel_cleaning();
         }

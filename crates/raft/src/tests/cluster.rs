@@ -113,7 +113,7 @@ enum Event {
     Request { to: i32, from: i32, reply: Reply, bytes: Vec<u8> },
     Response { reply: Reply, from: i32, result: Result<Vec<u8>, Failure> },
     LinkDown { at: i32, incarnation: u32, peer: i32, refused: bool },
-    Flushed { at: i32, incarnation: u32, work: FlushWork, is_vote: bool },
+    Flushed { at: i32, incarnation: u32, work: Box<FlushWork>, is_vote: bool },
 }
 
 struct Queued {
@@ -615,7 +615,7 @@ impl Cluster {
     fn flush(&mut self, at: i32, work: FlushWork, is_vote: bool) {
         let incarnation = self.nodes[&at].incarnation;
         let delay = self.rng.i64(self.net.flush_ms.0..=self.net.flush_ms.1);
-        self.post(delay, Event::Flushed { at, incarnation, work, is_vote });
+        self.post(delay, Event::Flushed { at, incarnation, work: Box::new(work), is_vote });
     }
 
     #[allow(clippy::too_many_arguments)]

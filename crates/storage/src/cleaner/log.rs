@@ -25,7 +25,7 @@ pub struct Cleanable {
     /// The dirty ratio, from 0 to 1.
     pub ratio: f64,
     /// A record has waited for `max.compaction.lag.ms`, or the ratio exceeds
-    /// `min.cleanable.dirty.ratio`.
+    /// `min.cleanable.dirty.ratio`, or size retention needs the pass.
     pub is_due: bool,
     /// The caller sets this to keep tombstones and markers beyond their delete horizon.
     pub keeps_tombstones: bool,
@@ -48,12 +48,6 @@ impl Log {
         let is_damaged =
             self.damage.is_some() || self.withholds_ranges() || self.unreadable_segments().next().is_some();
         is_damaged || self.has_stale_producers() || has_new_gaps
-    }
-
-    /// Whether the next pass would be due before the log reaches `retention.bytes`, even if this one removed nothing. Otherwise
-    /// expired tombstones could push out live keys.
-    pub fn has_room_for_tombstones(&self) -> bool {
-        self.size_limit().is_none_or(|limit| self.size as f64 <= limit as f64 * (1.0 - self.config.min_cleanable_ratio))
     }
 
     /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
@@ -85,7 +79,7 @@ impl Log {
         let ratio = dirty_bytes as f64 / (clean_bytes + dirty_bytes) as f64;
         let has_waited = dirty_bytes > 0 && self.has_waited_too_long(first_dirty, active, now)?;
         let is_due = dirty_bytes > 0 && (has_waited || ratio > self.config.min_cleanable_ratio);
-        Ok(Some(Cleanable {
+        let found = Cleanable {
             first_dirty,
             first_uncleanable,
             clean_bytes,
@@ -93,7 +87,28 @@ impl Log {
             ratio,
             is_due,
             keeps_tombstones: false,
-        }))
+        };
+        Ok(Some(if !is_due && self.has_reached_size_limit() { self.before_size_retention(found) } else { found }))
+    }
+
+    /// Size retention waits for a pass that is due. Tombstones must not delay that pass, and retention has to know their size.
+    fn before_size_retention(&self, found: Cleanable) -> Cleanable {
+        let Cleanable { first_dirty, first_uncleanable, dirty_bytes, .. } = found;
+        let clean_end = self.base_of_segment(first_dirty).min(first_uncleanable);
+        let clean = || self.segments.range(..clean_end).map(|(_, segment)| segment);
+        if clean().any(|segment| segment.tombstone_bytes.is_none()) {
+            // The dirty section keeps its old values until it is due.
+            return Cleanable {
+                first_dirty: clean_end,
+                first_uncleanable: clean_end,
+                dirty_bytes: 0,
+                is_due: true,
+                ..found
+            };
+        }
+        let live_bytes: u64 = clean().map(|segment| segment.live_bytes()).sum();
+        let is_due = dirty_bytes as f64 > (live_bytes + dirty_bytes) as f64 * self.config.min_cleanable_ratio;
+        Cleanable { is_due, ..found }
     }
 
     /// The segment that contains `from`, and the later ones that begin below `to`.
@@ -220,6 +235,7 @@ impl Log {
         // The cleaned segment keeps the modification time of the originals.
         segment.modified_ms = modified_ms;
         (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);
+        segment.tombstone_bytes = Some(new.tombstone_bytes as u32);
         self.disk.set_modified_later(&dir.join(file_name(base, "log")), modified_ms).map_err(failed)?;
         self.size += u64::from(segment.size);
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);

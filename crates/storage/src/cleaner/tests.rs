@@ -217,6 +217,35 @@ fn a_tombstone_is_removed_delete_retention_ms_after_its_first_pass() {
 }
 
 #[test]
+fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
+    let config =
+        LogConfig { delete: true, retention_bytes: 3_000, retention_ms: -1, min_cleanable_ratio: 0.5, ..config() };
+    let disk: DiskRef = Arc::new(memory());
+    let mut log = open(disk.clone(), Evidence::Unknown);
+    log.update_config(config.clone());
+    // Each round does what the broker does, and returns the log start.
+    let write = |log: &mut Log, count: usize, key: &dyn Fn(usize) -> String, value: Option<&str>| {
+        (0..count).for_each(|number| put_one(log, &key(number), value));
+        roll(log);
+        while log.cleanable(i64::MAX, at(0)).expect("memory").is_some_and(|found| found.is_due) {
+            clean(log, at(0)).expect("memory");
+        }
+        log.apply_retention(log.end_offset(), at(0)).expect("memory");
+        log.log_start_offset()
+    };
+    assert_eq!(write(&mut log, 5, &|number| format!("live{number}"), Some("v")), 0);
+    assert_eq!(write(&mut log, 200, &|number| format!("gone{number}"), None), 0);
+    assert_eq!(write(&mut log, 100, &|_| "hot".to_owned(), Some("v")), 0, "the tombstones do not delay the next pass");
+    let cleaned_upto = log.cleaned_upto();
+    let mut log = open(disk, Evidence::SameBoot);
+    log.update_config(config);
+    log.set_cleaned_upto(cleaned_upto);
+    assert_eq!(write(&mut log, 2, &|_| "twice".to_owned(), Some("v")), 0, "a restart forgets their size");
+    assert_eq!(log.cleaned_upto(), cleaned_upto, "the pass that measures them leaves the dirty section alone");
+    assert!(write(&mut log, 100, &|number| format!("more{number}"), Some("v")) > 0, "values count");
+}
+
+#[test]
 fn a_checkpoint_that_is_ahead_of_a_restored_log_revives_no_key() {
     let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
     fill(&mut log);

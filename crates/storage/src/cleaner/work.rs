@@ -61,6 +61,7 @@ pub enum CleanStep {
 pub struct RewrittenGroup {
     pub(super) old: Vec<i64>,
     pub(super) size: u64,
+    pub(super) tombstone_bytes: u64,
     pub(super) max_timestamp: Option<Stamp>,
 }
 
@@ -150,16 +151,16 @@ impl CleanWork {
         let Some(group) = pass.groups.front() else {
             return Ok(CleanStep::Finished { end_offset: pass.map.latest_offset + 1 });
         };
-        let old: Vec<i64> = group.iter().map(|source| source.base).collect();
+        let group = group.clone();
         // DIFFERS: Kafka trusts `cleaner-offset-checkpoint`. If a partition's directory is restored from an older copy, it
         // drops the tombstones below that offset and keeps the values that they delete.
-        let Some((size, max_timestamp)) = self.rewrite(pass, throttle)? else {
+        let Some(rewritten) = self.rewrite(&group, pass, throttle)? else {
             tracing::warn!(dir = %self.dir.display(), "the log is not compacted as far as cleaner-offset-checkpoint says; the next pass covers all of it");
-            self.discard(old[0]);
+            self.discard(group[0].base);
             return Ok(CleanStep::Finished { end_offset: self.log_start });
         };
         pass.groups.pop_front();
-        Ok(CleanStep::Rewritten(RewrittenGroup { old, size, max_timestamp }))
+        Ok(CleanStep::Rewritten(rewritten))
     }
 
     /// The cleaner syncs through its own file descriptors, so that the log's next flush still sees a writeback error.
@@ -217,7 +218,10 @@ impl CleanWork {
         let keys = end.abs_diff(from);
         let mut map = OffsetMap::new(self.limits.map_bytes, self.limits.load_factor, keys);
         let first = self.sources.partition_point(|source| source.base <= from).saturating_sub(1);
-        let dirty: Vec<Source> = self.sources.get(first..).unwrap_or_default().to_vec();
+        let mut dirty: Vec<Source> = self.sources.get(first..).unwrap_or_default().to_vec();
+        if from >= end {
+            (dirty, map.latest_offset) = (Vec::new(), end - 1);
+        }
         let mut scratch = Scratch::default();
         let mut is_full = false;
         let lag_ms = self.config.min_compaction_lag_ms;
@@ -240,7 +244,7 @@ impl CleanWork {
             // Offsets whose records are already gone count as clean too.
             map.latest_offset = dirty.get(i + 1).map_or(end, |next| next.base) - 1;
         }
-        if map.latest_offset < from {
+        if map.latest_offset < from && from < end {
             let what = "log.cleaner.dedupe.buffer.size is too small for a single key";
             return Err(io::Error::new(io::ErrorKind::OutOfMemory, what));
         }
@@ -316,17 +320,19 @@ impl CleanWork {
         Ok(groups)
     }
 
-    /// Writes the retained records of the first group to a `.cleaned` segment and syncs it. Returns
-    /// its size and largest timestamp, or `None` if the clean section has a tombstone that no pass has seen.
-    fn rewrite(&mut self, pass: &mut Pass, throttle: &mut dyn FnMut(u64)) -> io::Result<Option<(u64, Option<Stamp>)>> {
-        let Pass { map, transactions, groups } = pass;
-        let Some((group, base)) = groups.front().and_then(|group| Some((group, group.first()?.base))) else {
-            return Ok(Some((0, None)));
-        };
+    /// Writes the retained records of a group to a `.cleaned` segment and syncs it. Returns `None` if the clean section has a
+    /// tombstone that no pass has seen.
+    fn rewrite(
+        &mut self,
+        group: &[Source],
+        pass: &mut Pass,
+        throttle: &mut dyn FnMut(u64),
+    ) -> io::Result<Option<RewrittenGroup>> {
+        let (Pass { map, transactions, .. }, base) = (pass, group[0].base);
         self.discard(base);
         let mut output = Output::create(self, base)?;
         let mut scratch = Scratch::default();
-        let (mut keyless, mut is_dirty) = (0, false);
+        let (mut keyless, mut tombstone_bytes, mut is_dirty) = (0, 0, false);
         let clean = self.log_start..self.first_dirty;
         for source in group {
             // The closure cannot borrow the parameters from `self`, so they are moved out for the
@@ -336,6 +342,7 @@ impl CleanWork {
                 let kept = params.filter(batch, map, transactions, &mut scratch, &mut output.bytes);
                 let kept = kept.map_err(io::Error::other)?;
                 keyless += kept.keyless;
+                tombstone_bytes += kept.tombstone_bytes();
                 output.note(kept.header, kept.aborted.as_ref())?;
                 is_dirty = kept.has_new_tombstone && clean.contains(&batch.header.last_offset());
                 Ok(!is_dirty)
@@ -350,7 +357,8 @@ impl CleanWork {
         let written = output.finish()?;
         self.stats.bytes_written += written;
         self.stats.keyless += keyless;
-        Ok(Some((written, output.segment.max_timestamp)))
+        let old = group.iter().map(|source| source.base).collect();
+        Ok(Some(RewrittenGroup { old, size: written, tombstone_bytes, max_timestamp: output.segment.max_timestamp }))
     }
 
     /// Has the backlog remove a cleaned segment that will not be swapped in.

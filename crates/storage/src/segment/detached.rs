@@ -31,6 +31,7 @@ impl Segment {
             index: self.index.excerpt(|entry| entry.offset <= offset),
             time_index: self.time_index.excerpt(|entry| timestamp.is_none_or(|wanted| entry.timestamp < wanted)),
             age_check: None,
+            tombstone_bytes: None,
             tail: VecDeque::from_iter(self.cached_batch(offset).filter(|_| timestamp.is_none())),
             ..*self
         })

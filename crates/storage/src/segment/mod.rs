@@ -67,6 +67,8 @@ pub struct Segment {
     pub time_source: TimeSource,
     /// A worker reads the batches before retention deletes the segment.
     pub age_check: Option<Arc<AgeCheck>>,
+    /// The share of tombstones and markers in `size`, if the cleaner of this process has written the segment.
+    pub tombstone_bytes: Option<u32>,
     /// When the segment was created or opened. Time-based rolling uses this if the first batch has
     /// no timestamp.
     pub created_ms: i64,
@@ -140,6 +142,7 @@ impl Segment {
             max_timestamp: None,
             time_source: TimeSource::Batches,
             age_check: None,
+            tombstone_bytes: None,
             created_ms: now_ms,
             modified_ms: now_ms,
             tail: VecDeque::new(),
@@ -174,6 +177,7 @@ impl Segment {
             max_timestamp: None,
             time_source: TimeSource::Index,
             age_check: None,
+            tombstone_bytes: None,
             created_ms: now_ms,
             tail: VecDeque::new(),
             transactions_end: 0,
@@ -517,6 +521,11 @@ impl Segment {
         }
     }
 
+    /// The size without the known tombstones and markers.
+    pub(crate) fn live_bytes(&self) -> u64 {
+        u64::from(self.size.saturating_sub(self.tombstone_bytes.unwrap_or(0)))
+    }
+
     pub(crate) fn knows_largest_timestamp(&self) -> bool {
         self.max_timestamp.is_some() || self.size == 0 || self.time_index.is_loaded()
     }
@@ -562,7 +571,7 @@ impl Segment {
     /// it. Returns the offset after its last batch.
     pub fn reopen(&mut self, size: u32, end_offset: i64) -> io::Result<i64> {
         self.load_index().and_then(|()| self.load_time_index())?;
-        (self.size, self.age_check) = (size, None);
+        (self.size, self.age_check, self.tombstone_bytes) = (size, None, None);
         self.tail.retain(|b| b.at < size);
         self.index.truncate(|e| e.offset < end_offset && e.at < size);
         self.time_index.truncate(|e| e.offset < end_offset);
