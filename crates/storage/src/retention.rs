@@ -94,14 +94,10 @@ impl Log {
         u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete)
     }
 
-    pub(crate) fn has_reached_size_limit(&self) -> bool {
-        self.size_limit().is_some_and(|limit| self.size >= limit)
-    }
-
     /// The size that retention compares with its limit. A damaged segment may have foreign bytes, so it does not count.
     pub(crate) fn counted_size(&self) -> u64 {
         let is_damaged = self.damage.is_some() || self.damaged_ranges().next().is_some();
-        match is_damaged || (self.config.compact && self.has_reached_size_limit()) {
+        match is_damaged || (self.config.compact && self.size_limit().is_some_and(|limit| self.size >= limit)) {
             true => self.segments.keys().map(|base| self.counted_size_of(*base)).sum(),
             false => self.size,
         }

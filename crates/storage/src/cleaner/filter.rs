@@ -47,16 +47,6 @@ pub(super) struct FilterResult {
     pub keyless: u64,
     /// The batch has a tombstone that no earlier pass has seen.
     pub has_new_tombstone: bool,
-    /// The uncompressed size of the retained tombstones and markers, and that of all retained records.
-    weights: (u64, u64),
-}
-
-impl FilterResult {
-    /// The part of the written batch that stays only until a delete horizon.
-    pub fn tombstone_bytes(&self) -> u64 {
-        let (size, (tombstones, all)) = (self.header.map_or(0, |header| header.size() as u64), self.weights);
-        (size * tombstones).checked_div(all).unwrap_or(0)
-    }
 }
 
 impl PassParams {
@@ -94,11 +84,6 @@ impl PassParams {
             keep.push(is_retained);
             count += u64::from(is_retained);
             has_tombstone |= is_retained && record.value.is_none();
-            if is_retained {
-                let weight = (record.key.map_or(0, <[u8]>::len) + record.value.map_or(0, <[u8]>::len) + 1) as u64;
-                result.weights.0 += if record.value.is_none() || header.is_control() { weight } else { 0 };
-                result.weights.1 += weight;
-            }
         }
         if count == 0 {
             result.header = if must_retain { Some(retain_empty(header, out)?) } else { None };
@@ -145,6 +130,25 @@ impl PassParams {
             None => header.is_control() && header.producer_epoch == last.epoch,
         }
     }
+}
+
+/// The bytes by which a filtered batch shrinks once its tombstones or its marker are dropped.
+pub(super) fn tombstone_bytes(filtered: &[u8], scratch: &mut Scratch) -> Result<u64, RecordError> {
+    let batch = Batch::parse(filtered)?;
+    let horizon = batch.header.delete_horizon_ms();
+    if batch.header.is_control() {
+        return Ok(filtered.len() as u64);
+    } else if horizon.is_none() {
+        return Ok(0);
+    }
+    let records = batch.records(scratch)?;
+    let has_value: Vec<bool> =
+        records.clone().map(|record| Ok(record?.value.is_some())).collect::<Result<_, RecordError>>()?;
+    let mut values = Vec::new();
+    if has_value.contains(&true) {
+        retain(&batch.header, records, &has_value, horizon, &mut values)?;
+    }
+    Ok(filtered.len().saturating_sub(values.len()) as u64)
 }
 
 pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<ControlRecordType>, RecordError> {

@@ -88,7 +88,8 @@ impl Log {
             is_due,
             keeps_tombstones: false,
         };
-        Ok(Some(if !is_due && self.has_reached_size_limit() { self.before_size_retention(found) } else { found }))
+        let is_at_limit = !is_due && self.size_limit().is_some_and(|limit| self.counted_size() >= limit);
+        Ok(Some(if is_at_limit { self.before_size_retention(found) } else { found }))
     }
 
     /// Size retention waits for a pass that is due. Tombstones must not delay that pass, and retention has to know their size.
@@ -235,7 +236,7 @@ impl Log {
         // The cleaned segment keeps the modification time of the originals.
         segment.modified_ms = modified_ms;
         (segment.max_timestamp, segment.time_source) = (new.max_timestamp, TimeSource::Batches);
-        segment.tombstone_bytes = Some(new.tombstone_bytes as u32);
+        segment.tombstone_bytes = new.tombstone_bytes.map(|bytes| bytes as u32);
         self.disk.set_modified_later(&dir.join(file_name(base, "log")), modified_ms).map_err(failed)?;
         self.size += u64::from(segment.size);
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);

@@ -225,7 +225,16 @@ fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
     log.update_config(config.clone());
     // Each round does what the broker does, and returns the log start.
     let write = |log: &mut Log, count: usize, key: &dyn Fn(usize) -> String, value: Option<&str>| {
-        (0..count).for_each(|number| put_one(log, &key(number), value));
+        let keys: Vec<String> = (0..count).map(key).collect();
+        // Tombstones come in batches with one large value, which compresses to nothing.
+        for keys in keys.chunks(if value.is_some() { 1 } else { 20 }) {
+            let (anchor, large) = (format!("beside {}", keys[0]), "x".repeat(10_000));
+            let records = keys.iter().map(|key| (key.as_str(), value));
+            let records: Vec<_> =
+                records.chain(value.is_none().then_some((anchor.as_str(), Some(large.as_str())))).collect();
+            let compression = if value.is_some() { Compression::None } else { Compression::Gzip };
+            put(log, Producer { id: -1, sequence: -1, transactional: false }, compression, &records);
+        }
         roll(log);
         while log.cleanable(i64::MAX, at(0)).expect("memory").is_some_and(|found| found.is_due) {
             clean(log, at(0)).expect("memory");
@@ -234,7 +243,15 @@ fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
         log.log_start_offset()
     };
     assert_eq!(write(&mut log, 5, &|number| format!("live{number}"), Some("v")), 0);
-    assert_eq!(write(&mut log, 200, &|number| format!("gone{number}"), None), 0);
+    assert_eq!(
+        write(
+            &mut log,
+            200,
+            &|number| format!("{:x}", (number as u128 + 1).wrapping_mul(u128::MAX / 997).wrapping_pow(3)),
+            None
+        ),
+        0
+    );
     assert_eq!(write(&mut log, 100, &|_| "hot".to_owned(), Some("v")), 0, "the tombstones do not delay the next pass");
     let cleaned_upto = log.cleaned_upto();
     let mut log = open(disk, Evidence::SameBoot);

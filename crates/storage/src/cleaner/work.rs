@@ -61,7 +61,8 @@ pub enum CleanStep {
 pub struct RewrittenGroup {
     pub(super) old: Vec<i64>,
     pub(super) size: u64,
-    pub(super) tombstone_bytes: u64,
+    /// Only a log with a size limit needs it.
+    pub(super) tombstone_bytes: Option<u64>,
     pub(super) max_timestamp: Option<Stamp>,
 }
 
@@ -332,17 +333,21 @@ impl CleanWork {
         self.discard(base);
         let mut output = Output::create(self, base)?;
         let mut scratch = Scratch::default();
-        let (mut keyless, mut tombstone_bytes, mut is_dirty) = (0, 0, false);
+        let (mut keyless, mut is_dirty) = (0, false);
+        let mut tombstone_bytes = (self.config.delete && self.config.retention_bytes >= 0).then_some(0);
         let clean = self.log_start..self.first_dirty;
         for source in group {
             // The closure cannot borrow the parameters from `self`, so they are moved out for the
             // call.
             let params = std::mem::take(&mut self.params);
             let result = self.each_batch(source, throttle, &mut |batch| {
+                let at = output.bytes.len();
                 let kept = params.filter(batch, map, transactions, &mut scratch, &mut output.bytes);
                 let kept = kept.map_err(io::Error::other)?;
                 keyless += kept.keyless;
-                tombstone_bytes += kept.tombstone_bytes();
+                if let Some(sum) = tombstone_bytes.as_mut().filter(|_| kept.header.is_some()) {
+                    *sum += filter::tombstone_bytes(&output.bytes[at..], &mut scratch).map_err(io::Error::other)?;
+                }
                 output.note(kept.header, kept.aborted.as_ref())?;
                 is_dirty = kept.has_new_tombstone && clean.contains(&batch.header.last_offset());
                 Ok(!is_dirty)

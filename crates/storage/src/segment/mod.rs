@@ -67,7 +67,7 @@ pub struct Segment {
     pub time_source: TimeSource,
     /// A worker reads the batches before retention deletes the segment.
     pub age_check: Option<Arc<AgeCheck>>,
-    /// The share of tombstones and markers in `size`, if the cleaner of this process has written the segment.
+    /// The share of tombstones and markers in `size`, if a pass of this process has measured it.
     pub tombstone_bytes: Option<u32>,
     /// When the segment was created or opened. Time-based rolling uses this if the first batch has
     /// no timestamp.
