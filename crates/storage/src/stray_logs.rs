@@ -22,7 +22,8 @@ const KIND_FILE: &str = "zwirn-stray-kind";
 /// Why a log has become a stray.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum StrayKind {
-    /// The partition has moved to other brokers. The log may have keys whose tombstones are gone, so nothing opens it again.
+    /// The partition has moved to other brokers, or the log is a move's copy of another stray. It may have keys whose tombstones are
+    /// gone, so nothing opens it again.
     Outdated,
     /// The metadata was lost or restored, and the broker has had no other log of the partition since.
     Orphaned,
@@ -82,7 +83,7 @@ pub struct StrayLog {
     pub partition: i32,
     /// It is zero if `partition.metadata` is missing or damaged. Such a log is reported, but not adopted.
     pub topic_id: Uuid,
-    /// The latest epoch in `leader-epoch-checkpoint`, or −1.
+    /// The latest epoch in `leader-epoch-checkpoint` or else in the batches, or −1.
     pub leader_epoch: i32,
     pub bytes: u64,
     /// The log has never had a record. One whose records are all deleted is not blank.
@@ -97,17 +98,23 @@ impl StrayLog {
         for entry in disk.read_dir(log_dir)? {
             let Some((topic, partition, DirKind::Stray)) = parse_partition_dir(&entry.name) else { continue };
             let path = log_dir.join(&entry.name);
-            let topic_id = read_topic_id(&**disk, &path)?.filter(|id| !id.is_reserved()).unwrap_or(Uuid::ZERO);
-            let segments = segments_in(disk, &path)?;
-            let (bytes, is_blank) = (segments.values().sum(), segments.iter().all(|segment| segment == (&0, &0)));
-            if topic_id == Uuid::ZERO && bytes == 0 {
-                continue;
-            }
-            let leader_epoch = LeaderEpochs::open(disk.clone(), &path).latest().map_or(-1, |latest| latest.epoch);
-            let kind = StrayKind::load(disk, &path);
-            strays.push(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind });
+            let stray = StrayLog::read(disk, &path, topic, partition)
+                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
+            strays.extend(Some(stray).filter(|stray| stray.topic_id != Uuid::ZERO || stray.bytes > 0));
         }
         Ok(strays)
+    }
+
+    fn read(disk: &DiskRef, dir: &Path, topic: String, partition: i32) -> io::Result<StrayLog> {
+        let topic_id = read_topic_id(&**disk, dir)?.filter(|id| !id.is_reserved()).unwrap_or(Uuid::ZERO);
+        let segments = segments_in(disk, dir)?;
+        let (bytes, is_blank) = (segments.values().sum(), segments.iter().all(|segment| segment == (&0, &0)));
+        let leader_epoch = match LeaderEpochs::open(disk.clone(), dir).latest() {
+            Some(latest) => latest.epoch,
+            None => read_end(disk, dir).map_or(-1, |(epoch, _)| epoch),
+        };
+        let (path, kind) = (dir.to_owned(), StrayKind::load(disk, dir));
+        Ok(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind })
     }
 
     /// Returns the most complete log of each partition that is not outdated, with the index of its directory.
@@ -130,15 +137,9 @@ impl StrayLog {
     pub fn replaces(&self, other: Option<&StrayLog>, disk: &DiskRef) -> bool {
         let rank = |stray: &StrayLog| (!stray.is_blank, stray.leader_epoch);
         // A log that cannot be read wins, so that its adoption fails instead of hiding it.
-        let end = |stray: &StrayLog| (stray.read_end_offset(disk).unwrap_or(i64::MAX), stray.bytes);
+        let end = |stray: &StrayLog| (read_end(disk, &stray.path).map_or(i64::MAX, |(_, end)| end), stray.bytes);
         let is_ahead = |other| rank(self).cmp(&rank(other)).then_with(|| end(self).cmp(&end(other))).is_gt();
         self.kind != StrayKind::Outdated && other.is_none_or(is_ahead)
-    }
-
-    fn read_end_offset(&self, disk: &DiskRef) -> io::Result<i64> {
-        let Some((base, len)) = segments_in(disk, &self.path)?.pop_last() else { return Ok(0) };
-        let file = disk.open(&self.path.join(file_name(base, "log")), OpenMode::Read)?;
-        Ok(base.max(Scanner::uncached(file, len).summarize(0, base)?.0.last_offset.saturating_add(1)))
     }
 
     /// Verifies every batch, because no checkpoint describes the log any more, and renames its directory.
@@ -158,6 +159,16 @@ impl StrayLog {
         log.adopted_end = log.end_offset();
         Ok(log)
     }
+}
+
+/// The leader epoch of a log's last intact batch, and the log's end offset.
+fn read_end(disk: &DiskRef, dir: &Path) -> io::Result<(i32, i64)> {
+    let segments = segments_in(disk, dir)?;
+    let active = segments.keys().next_back().copied().unwrap_or(0);
+    let Some((base, len)) = segments.into_iter().rfind(|(_, len)| *len > 0) else { return Ok((-1, active)) };
+    let file = disk.open(&dir.join(file_name(base, "log")), OpenMode::Read)?;
+    let (summary, _) = Scanner::uncached(file, len).summarize(0, base)?;
+    Ok((summary.last_epoch, active.max(summary.last_offset.saturating_add(1))))
 }
 
 /// The size of each segment, by base offset.
@@ -180,7 +191,8 @@ mod tests {
     fn put(disk: &MemDisk, log_dir: &str, epoch: i32, offsets: std::ops::Range<i64>) {
         let dir = Path::new(log_dir).join(format!("t-0.{:032}-stray", 1));
         let batch = |base_offset| {
-            let mut builder = BatchBuilder::new(BatchSpec { base_offset, ..BatchSpec::default() });
+            let mut builder =
+                BatchBuilder::new(BatchSpec { base_offset, partition_leader_epoch: epoch, ..BatchSpec::default() });
             builder.append(0, None, Some(b"value"), &[]);
             builder.build()
         };
@@ -200,6 +212,7 @@ mod tests {
             if winner.1.end - winner.1.start > 1 {
                 let segment = format!("/winner/t-0.{:032}-stray/{}", 1, file_name(winner.1.start, "log"));
                 disk.flip_bits(Path::new(&segment), LENGTH_BYTE, 1);
+                disk.put(Path::new(&segment).with_file_name("leader-epoch-checkpoint"), b"");
             }
             for dirs in [["/loser", "/winner"], ["/winner", "/loser"]] {
                 let found = StrayLog::list_adoptable(&(Arc::new(disk.clone()) as DiskRef), &dirs.map(PathBuf::from));

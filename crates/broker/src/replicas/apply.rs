@@ -250,10 +250,11 @@ impl Replicas {
     pub(super) fn set_log_aside(&mut self, log: Log, kind: StrayKind, reason: &str) {
         self.forget_log(&log);
         log.save_start_for_adoption();
-        self.quarantine.stray_topics.extend(log.topic_id());
+        self.quarantine.stray_topics.extend(log.topic_id().or((log.size_bytes() > 0).then_some(Uuid::ZERO)));
         let Some(path) = self.set_dir_aside(log.dir(), kind, reason) else { return };
         let name = path.file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
-        if let Some((topic_id, (topic, partition, _))) = log.topic_id().zip(name) {
+        if let Some((topic, partition, _)) = name {
+            let topic_id = log.topic_id().unwrap_or(Uuid::ZERO);
             let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(-1), log.size_bytes());
             let is_blank = log.end_offset() == 0;
             self.new.note_stray(

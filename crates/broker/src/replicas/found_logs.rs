@@ -321,10 +321,14 @@ impl Replicas {
     /// the metadata may be wrong. Logs with the name of an offline replica stay untouched.
     pub(super) fn set_strays_aside(&mut self, world: &World<'_>) {
         for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
+            let is_intact = |log: &Log| log.damage().is_none() && !log.has_lost_records();
+            let originals = found.iter().filter(|found| !found.is_future && is_intact(&found.log));
+            let originals: Vec<Uuid> = originals.filter_map(|found| found.log.topic_id()).collect();
             for unclaimed in found {
                 let key = world.image.partition_key(&topic, partition);
                 let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.0));
-                let kind = self.rollback.stray_kind(has_moved);
+                let is_copy = unclaimed.is_future && unclaimed.log.topic_id().is_some_and(|id| originals.contains(&id));
+                let kind = if is_copy { StrayKind::Outdated } else { self.rollback.stray_kind(has_moved) };
                 match key.is_some_and(|key| self.is_offline(key)) {
                     true => self.unclaimed.entry((topic.clone(), partition)).or_default().push(unclaimed),
                     false => self.set_log_aside(unclaimed.log, kind, "the metadata does not assign it to this broker"),

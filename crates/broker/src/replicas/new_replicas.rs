@@ -1,6 +1,7 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use metadata::config::TopicConfig;
@@ -26,6 +27,8 @@ pub(crate) struct NewReplicas {
     being_created: BTreeMap<(String, i32), usize>,
     /// Each partition's most complete stray log that is not outdated.
     strays: BTreeMap<PartitionKey, StrayLog>,
+    /// The strays that have no topic id, by topic and partition.
+    strays_without_id: BTreeMap<(String, i32), PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The cached configuration of the most recent new replica's topic.
@@ -44,15 +47,19 @@ impl NewReplicas {
 
     pub fn note_stray(&mut self, stray: StrayLog, disk: &DiskRef) {
         let key = (stray.topic_id, stray.partition);
-        if stray.topic_id != Uuid::ZERO && stray.replaces(self.strays.get(&key), disk) {
+        if stray.topic_id == Uuid::ZERO {
+            self.strays_without_id.extend((stray.bytes > 0).then_some(((stray.topic, stray.partition), stray.path)));
+        } else if stray.replaces(self.strays.get(&key), disk) {
             self.strays.insert(key, stray);
         }
     }
 
     /// An operator may have changed the directories since the start, and adopts what this list shows.
     pub fn on_strays_listed(&mut self, best: impl Iterator<Item = StrayLog>) {
-        let known = best.filter(|stray| stray.topic_id != Uuid::ZERO);
-        self.strays.extend(known.map(|stray| ((stray.topic_id, stray.partition), stray)));
+        let (without_id, known): (Vec<_>, Vec<_>) = best.partition(|stray| stray.topic_id == Uuid::ZERO);
+        self.strays.extend(known.into_iter().map(|stray| ((stray.topic_id, stray.partition), stray)));
+        self.strays_without_id =
+            without_id.into_iter().map(|stray| ((stray.topic, stray.partition), stray.path)).collect();
     }
 
     pub fn strays(&self) -> impl Iterator<Item = &StrayLog> {
@@ -64,6 +71,10 @@ impl NewReplicas {
         self.counts.clear();
         self.config = None;
     }
+}
+
+fn warn_of_stray(path: &Path) {
+    tracing::warn!(stray = %path.display(), "the replica starts empty beside a stray log of its partition; if no other replica has those records, see docs/disasters.md");
 }
 
 impl Replicas {
@@ -91,6 +102,7 @@ impl Replicas {
             return;
         }
         let stray_dir = self.stray_to_open(key, state, world);
+        self.new.strays_without_id.get(&name).filter(|_| stray_dir.is_none()).inspect(|stray| warn_of_stray(stray));
         let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.1, state, world));
         self.new.being_created.insert(name, dir);
         // An adoption, a restore and a recovery leave the partition like this.
@@ -112,7 +124,7 @@ impl Replicas {
             return self.online_dirs(world.config).find(|dir| stray.path.parent() == Some(&self.log_dirs[*dir].path));
         }
         if stray.bytes > 0 {
-            tracing::warn!(stray = %stray.path.display(), "the replica starts empty beside a stray log of its partition; if no other replica has those records, see docs/disasters.md");
+            warn_of_stray(&stray.path);
         }
         StrayKind::Other.save(&self.disk, &stray.path);
         None

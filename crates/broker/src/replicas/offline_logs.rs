@@ -168,13 +168,14 @@ impl Replicas {
                 world.image.partition_key(topic, *partition).and_then(|key| world.image.partition(key.0, key.1));
             is_deleted(topic) || state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
         };
-        for (_, log) in self.offline.logs.extract_if(.., is_released).collect::<Vec<_>>() {
+        for ((topic, partition), log) in self.offline.logs.extract_if(.., is_released).collect::<Vec<_>>() {
             if log.topic_id.is_some_and(|id| !world.image.topics.contains_key(&id)) {
                 let pending =
                     disposal::delete_log(&*self.disk, &log.path, Deletion::TopicDeleted, random_uuid(&mut self.rng));
                 self.pending_deletions.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
             } else {
-                let kind = self.rollback.stray_kind(true);
+                let kind = self.rollback.stray_kind(world.image.partition_key(&topic, partition).is_some());
+                self.quarantine.stray_topics.insert(log.topic_id.unwrap_or(Uuid::ZERO));
                 self.set_dir_aside(&log.path, kind, "the log was offline and is no longer assigned to this broker");
             }
         }

@@ -36,7 +36,8 @@ pub(super) struct Ledger {
     reclaim_ms: BTreeMap<usize, i64>,
     /// A worker moves a log's kept segments here. It reads them in full, so only one runs at a time.
     is_moving_segments: bool,
-    /// The topics that have a stray log here. An adoption can bring them back, so their entries stay.
+    /// The topics that have a stray log here. An adoption can bring them back, so their entries stay. A zero stands for a log
+    /// whose topic is unknown, and keeps all entries.
     pub stray_topics: BTreeSet<Uuid>,
 }
 
@@ -268,7 +269,8 @@ impl Replicas {
 
     /// `retentions` caches each topic's `retention.ms`, or −1 if its records do not expire.
     fn expiry(&self, entry: &Entry, retentions: &mut BTreeMap<Uuid, i64>, world: &World<'_>) -> Option<Deletion> {
-        let is_adoptable = world.image.is_restoring() || self.quarantine.stray_topics.contains(&entry.topic_id);
+        let has_stray = [entry.topic_id, Uuid::ZERO].iter().any(|id| self.quarantine.stray_topics.contains(id));
+        let is_adoptable = world.image.is_restoring() || has_stray;
         if is_topic_unknown(entry, world) && !is_adoptable {
             return Some(Deletion::TopicDeleted);
         }

@@ -158,7 +158,9 @@ impl Replicas {
         let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
         let is_current = !is_marked
             && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
-        if is_current || (self.unclaimed.is_empty() && self.new.strays().next().is_none()) {
+        if is_current
+            || (self.unclaimed.is_empty() && self.offline.logs.is_empty() && self.new.strays().next().is_none())
+        {
             return;
         }
         tracing::warn!(
