@@ -57,14 +57,9 @@ impl Log {
         self.adopted_end
     }
 
-    /// Call this before the directory is set aside, so that an adoption brings back no deleted records.
+    /// Call this before the directory is set aside.
     pub fn save_start_for_adoption(&self) {
-        let (path, start) = (self.dir.join(START_FILE), self.start_checkpoint());
-        // A disk that cannot take this change reports that with its next write.
-        let _ = self.disk.replace_later(&path, format!("{}\n", start.unwrap_or(-1)).into_bytes());
-        if start.is_some() {
-            let _ = self.disk.sync_file_later(&path).and_then(|()| self.disk.sync_dir_later(&self.dir));
-        }
+        StrayLog::save_start(&self.disk, &self.dir, self.start_checkpoint());
     }
 
     /// The start that the log had as a stray, or −1 if it has since deleted that segment.
@@ -92,15 +87,27 @@ pub struct StrayLog {
 }
 
 impl StrayLog {
+    /// Stores a log's line of `log-start-offset-checkpoint` in its directory, so that an adoption brings back no deleted records.
+    pub fn save_start(disk: &DiskRef, dir: &Path, start: Option<i64>) {
+        let path = dir.join(START_FILE);
+        // A disk that cannot take this change reports that with its next write.
+        let _ = disk.replace_later(&path, format!("{}\n", start.unwrap_or(-1)).into_bytes());
+        if start.is_some() {
+            let _ = disk.sync_file_later(&path).and_then(|()| disk.sync_dir_later(dir));
+        }
+    }
+
     /// Lists the strays of a log directory, except those with neither a topic id nor records.
-    pub fn list(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<StrayLog>> {
+    pub fn list(disk: &DiskRef, log_dir: &Path) -> io::Result<Vec<io::Result<StrayLog>>> {
         let mut strays = Vec::new();
         for entry in disk.read_dir(log_dir)? {
             let Some((topic, partition, DirKind::Stray)) = parse_partition_dir(&entry.name) else { continue };
             let path = log_dir.join(&entry.name);
             let stray = StrayLog::read(disk, &path, topic, partition)
-                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())))?;
-            strays.extend(Some(stray).filter(|stray| stray.topic_id != Uuid::ZERO || stray.bytes > 0));
+                .map_err(|error| io::Error::new(error.kind(), format!("{}: {error}", path.display())));
+            strays.extend(
+                Some(stray).filter(|stray| !matches!(stray, Ok(StrayLog { topic_id: Uuid::ZERO, bytes: 0, .. }))),
+            );
         }
         Ok(strays)
     }
@@ -122,6 +129,7 @@ impl StrayLog {
         let mut best: BTreeMap<_, (usize, StrayLog)> = BTreeMap::new();
         for (index, log_dir) in log_dirs.iter().enumerate() {
             for stray in StrayLog::list(disk, log_dir)? {
+                let stray = stray?;
                 let key =
                     (stray.topic_id, stray.partition, (stray.topic_id == Uuid::ZERO).then(|| stray.topic.clone()));
                 if stray.replaces(best.get(&key).map(|(_, known)| known), disk) {

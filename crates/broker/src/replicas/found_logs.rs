@@ -323,11 +323,16 @@ impl Replicas {
         for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
             let is_intact = |log: &Log| log.damage().is_none() && !log.has_lost_records();
             let originals = found.iter().filter(|found| !found.is_future && is_intact(&found.log));
-            let originals: Vec<Uuid> = originals.filter_map(|found| found.log.topic_id()).collect();
+            let originals: Vec<_> =
+                originals.filter_map(|found| Some((found.log.topic_id()?, found.log.end_offset()))).collect();
             for unclaimed in found {
                 let key = world.image.partition_key(&topic, partition);
                 let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.0));
-                let is_copy = unclaimed.is_future && unclaimed.log.topic_id().is_some_and(|id| originals.contains(&id));
+                let log = &unclaimed.log;
+                let covers = |(id, end): &(Uuid, i64)| {
+                    log.topic_id() == Some(*id) && (log.end_offset() <= *end || !is_intact(log))
+                };
+                let is_copy = unclaimed.is_future && originals.iter().any(covers);
                 let kind = if is_copy { StrayKind::Outdated } else { self.rollback.stray_kind(has_moved) };
                 match key.is_some_and(|key| self.is_offline(key)) {
                     true => self.unclaimed.entry((topic.clone(), partition)).or_default().push(unclaimed),

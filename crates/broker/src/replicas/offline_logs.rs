@@ -11,7 +11,7 @@ use metadata::image::{self, DIRECTORY_LOST};
 use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
-use storage::{DirKind, StorageError};
+use storage::{DirKind, StorageError, StrayLog};
 
 use super::availability::can_report_lost;
 use super::disk_space::is_served_elsewhere;
@@ -176,6 +176,7 @@ impl Replicas {
             } else {
                 let kind = self.rollback.stray_kind(world.image.partition_key(&topic, partition).is_some());
                 self.quarantine.stray_topics.insert(log.topic_id.unwrap_or(Uuid::ZERO));
+                StrayLog::save_start(&self.disk, &log.path, log.log_start);
                 self.set_dir_aside(&log.path, kind, "the log was offline and is no longer assigned to this broker");
             }
         }

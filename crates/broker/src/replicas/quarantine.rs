@@ -112,14 +112,20 @@ impl Replicas {
         let mut is_complete = online.len() >= world.config.log_dirs.len();
         let mut strays = Vec::new();
         for dir in online {
-            match StrayLog::list(&self.disk, &self.log_dirs[dir].path) {
-                Ok(found) => strays.extend(found),
-                Err(_) => is_complete = false,
-            }
+            strays
+                .extend(StrayLog::list(&self.disk, &self.log_dirs[dir].path).unwrap_or_else(|error| vec![Err(error)]));
         }
         for stray in strays {
-            self.quarantine.stray_topics.insert(stray.topic_id);
-            self.new.note_stray(stray, &self.disk);
+            match stray {
+                Ok(stray) => {
+                    self.quarantine.stray_topics.insert(stray.topic_id);
+                    self.new.note_stray(stray, &self.disk);
+                }
+                Err(error) => {
+                    tracing::error!(%error, "a stray log cannot be read, so no stray of its directory can be adopted; fix it or move it away, and restart");
+                    is_complete = false;
+                }
+            }
         }
         if !is_complete {
             self.quarantine.stray_topics.extend(self.quarantine.entries.values().map(|(_, entry)| entry.topic_id));

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
+use std::io;
 use std::path::{Path, PathBuf};
 
 use metadata::MetadataDelta;
@@ -134,13 +135,22 @@ fn parse_line(line: &str) -> Option<(Uuid, Retention, LineKind)> {
     Some((topic, Retention { ms, bytes, deletes, compacts }, kind.unwrap_or(LineKind::Applied)))
 }
 
+fn is_valid_line(line: &str) -> bool {
+    line == UNCONFIRMED_LINE
+        || line.starts_with(OFFSET_PREFIX)
+        || line.starts_with(TIME_PREFIX)
+        || parse_line(line).is_some()
+}
+
 impl Replicas {
     /// Call this once the logs are loaded. `has_history` checks a stored [`RollbackGuard::applied`] against this node's metadata log.
     pub fn load_retention(&mut self, config: &NodeConfig, mut has_history: impl FnMut(i64, Option<i64>) -> bool) {
         let paths: Vec<PathBuf> =
             self.online_dirs(config).map(|index| self.log_dirs[index].path.join(RETENTION_FILE)).collect();
-        let read = |path: &Path| {
-            String::from_utf8_lossy(&self.disk.read_head(path, FILE_BYTES_MAX).unwrap_or_default()).into_owned()
+        let read = |path: &Path| match self.disk.read_head(path, FILE_BYTES_MAX) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(_) => "unreadable\n".to_owned(),
         };
         let texts: Vec<String> = paths.iter().map(|path| read(path)).collect();
         let lines = || texts.iter().flat_map(|text| text.lines());
@@ -149,11 +159,16 @@ impl Replicas {
         self.rollback.held = stored(LineKind::Held).collect();
         // The settings from before a pause are unknown.
         let before_pause = stored(LineKind::Held).map(|(topic, _)| (topic, Retention::UNLIMITED));
-        self.rollback.before = Some(stored(LineKind::Applied).chain(before_pause).collect());
-        self.rollback.missing = stored(LineKind::Missing).collect();
         let found = self.unclaimed.values().flatten().filter_map(|found| found.log.topic_id());
         let topics: BTreeSet<Uuid> = found.chain(self.quarantine.stray_topics.iter().copied()).collect();
-        self.rollback.missing.retain(|topic, _| topics.contains(topic));
+        // So are those whose lines are damaged.
+        let is_damaged = !lines().all(is_valid_line);
+        let unknown = topics.iter().filter(|_| is_damaged).map(|topic| (*topic, Retention::UNLIMITED));
+        self.rollback.before = Some(unknown.chain(stored(LineKind::Applied)).chain(before_pause).collect());
+        // The topic ids of offline logs and of some strays are unknown.
+        let may_be_here =
+            |topic: &Uuid| topics.contains(topic) || topics.contains(&Uuid::ZERO) || !self.offline.logs.is_empty();
+        self.rollback.missing = stored(LineKind::Missing).filter(|(topic, _)| may_be_here(topic)).collect();
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
         let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
         let is_current = !is_marked
@@ -261,6 +276,8 @@ impl Replicas {
         let replicas = self.all.iter().filter(|(_, replica)| replica.dir == dir);
         let topics =
             replicas.map(|((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), kind(*topic))));
+        let offline = self.restrictions.offline().filter_map(|(topic, _)| self.rollback.held.get_key_value(&topic));
+        let topics = offline.map(|(topic, held)| (*topic, (*held, LineKind::Held))).chain(topics);
         let missing = self.rollback.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
         (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing).collect())
     }

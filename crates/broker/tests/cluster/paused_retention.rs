@@ -39,6 +39,12 @@ fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retent
     );
     cluster.run(60_000);
     assert_eq!((cluster.fetch(1, topic_id, 0).1, paused_topics(&cluster, 1)), (vec!["0".into(), "1".into()], 1));
+    cluster.restart_changed(&[1], |_, disk| disk.plant("/data/t-0", Op::Open, std::io::ErrorKind::PermissionDenied));
+    cluster.run(20_000);
+    assert_eq!(cluster.fetch(1, topic_id, 0).0, ErrorCode::KafkaStorageError);
+    cluster.restart_changed(&[1], |_, disk| disk.heal());
+    cluster.run(60_000);
+    assert_eq!(cluster.fetch(1, topic_id, 0).1, ["0", "1"], "the pause outlasts a start with an offline log");
 }
 
 #[test]
