@@ -114,6 +114,14 @@ impl Log {
         }
     }
 
+    /// The size of a compacted log's sealed segments that the cleaner cannot reach, because they end above the last stable offset.
+    // DIFFERS: In Kafka, an open transaction stops compaction, and size retention then deletes live keys. Here the segments behind it do not count.
+    fn unstable_size(&self, high_watermark: i64) -> u64 {
+        let first = self.base_of_segment(self.last_stable_offset(high_watermark));
+        let sealed = self.segments.range(first..).rev().skip(1).filter(|_| self.config.compact);
+        sealed.map(|(base, _)| self.counted_size_of(*base)).sum()
+    }
+
     pub(crate) fn retention_cutoff_ms(&self, now: Now) -> Option<i64> {
         (self.config.delete && self.config.retention_ms >= 0)
             .then(|| now.wall_ms.saturating_sub(self.config.retention_ms))
@@ -150,12 +158,12 @@ impl Log {
         if end <= high_watermark && active.size > 0 && keeps_nothing {
             self.roll(end, now)?;
         }
-        let (mut base, mut size) = (oldest, self.counted_size());
+        let (mut base, mut size) = (oldest, self.counted_size().saturating_sub(self.unstable_size(high_watermark)));
         while self.segment_end(base) <= high_watermark.max(self.log_start).min(end) {
             let next_base = self.segment_end(base);
             // Nothing shows the age of the records in a hole, and the followers would delete their copies.
             let is_held = self.damage().is_some_and(|damage| damage.overlaps(&(self.log_start..next_base)));
-            size -= self.counted_size_of(base);
+            size = size.saturating_sub(self.counted_size_of(base));
             let segment = self.segments.get_mut(&base).expect("a base offset of this log");
             // A crash may have left segments below the log start. Size retention keeps at least the limit.
             if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {

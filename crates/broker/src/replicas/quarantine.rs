@@ -243,15 +243,16 @@ impl Replicas {
         Some(entry)
     }
 
-    /// Deletes the entries without a topic id whose topic is being deleted. The upkeep finds all others by their id.
+    /// Deletes the entries of the topics that are being deleted. An entry without a topic id is matched by name.
     pub(super) fn drop_quarantine_of_deleted_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         for topic in delta.topics_deleted.values() {
             self.quarantine.stray_topics.remove(&topic.id);
             // The first delta replays history: the deleted topic may be a predecessor of the entry's topic.
-            if !self.is_published && world.image.topic_ids.contains_key(&topic.name) {
-                continue;
-            }
-            let named = self.ledger(0).filter(|(_, entry)| entry.topic_id.is_zero() && entry.topic == topic.name);
+            let owns_name = self.is_published || !world.image.topic_ids.contains_key(&topic.name);
+            let is_named = |entry: &Entry| owns_name && entry.topic_id.is_zero() && entry.topic == topic.name;
+            // An adoption may have brought the id back since.
+            let owns_id = !world.image.topics.contains_key(&topic.id);
+            let named = self.ledger(0).filter(|(_, entry)| (owns_id && entry.topic_id == topic.id) || is_named(entry));
             for id in named.map(|(id, _)| id).collect::<Vec<_>>() {
                 self.delete_quarantined(id, Deletion::TopicDeleted);
             }

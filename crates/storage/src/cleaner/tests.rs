@@ -263,6 +263,17 @@ fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
 }
 
 #[test]
+fn an_open_transaction_does_not_push_live_keys_out_of_a_log_with_a_size_limit() {
+    let mut log = open(Arc::new(memory()), Evidence::Unknown);
+    log.update_config(LogConfig { delete: true, retention_bytes: 3_000, retention_ms: -1, ..config() });
+    put_one(&mut log, "live", Some("v"));
+    roll(&mut log);
+    put(&mut log, Producer { id: 7, sequence: 0, transactional: true }, Compression::None, &[("open", Some("v"))]);
+    (0..100).for_each(|_| put_one(&mut log, "hot", Some("v")));
+    assert!(log.size_bytes() > 6_000 && !log.apply_retention(log.end_offset(), at(0)).expect("memory"));
+}
+
+#[test]
 fn a_checkpoint_that_is_ahead_of_a_restored_log_revives_no_key() {
     let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
     fill(&mut log);
