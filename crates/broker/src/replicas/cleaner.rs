@@ -86,9 +86,10 @@ impl Cleaner {
         rests || is_held || replica.future.is_some() || replica.partition.log().is_compaction_paused()
     }
 
-    /// Whether the log's compaction is paused or due. Size retention would then delete keys that fit into the compacted log.
+    /// Whether a log with a size limit waits for compaction. Size retention would then delete keys that fit into the compacted log.
     pub(super) fn has_backlog(&self, replica: &mut Replica, now: Now) -> bool {
-        if !replica.topic_config.cleanup_policy.compact || self.threads == 0 {
+        let has_limit = replica.partition.log().size_limit().is_some();
+        if !replica.topic_config.cleanup_policy.compact || !has_limit || self.threads == 0 {
             return false;
         }
         let stable = replica.partition.last_stable_offset();
