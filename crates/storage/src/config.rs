@@ -64,6 +64,11 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// `retention.bytes`, if it applies.
+    pub(crate) fn size_limit(&self) -> Option<u64> {
+        u64::try_from(self.retention_bytes).ok().filter(|_| self.delete)
+    }
+
     /// The age at which a segment is rolled. In a compacted log, `max.compaction.lag.ms` can
     /// shorten it.
     pub fn segment_ms_max(&self) -> i64 {

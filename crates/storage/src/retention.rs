@@ -91,7 +91,7 @@ impl Log {
     }
 
     pub fn size_limit(&self) -> Option<u64> {
-        u64::try_from(self.config.retention_bytes).ok().filter(|_| self.config.delete)
+        self.config.size_limit()
     }
 
     /// The size that retention compares with its limit. A damaged segment may have foreign bytes, so it does not count.

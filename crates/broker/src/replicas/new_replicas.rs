@@ -102,7 +102,9 @@ impl Replicas {
             return;
         }
         let stray_dir = self.stray_to_open(key, state, world);
-        self.new.strays_without_id.get(&name).filter(|_| stray_dir.is_none()).inspect(|stray| warn_of_stray(stray));
+        if let (None, Some(stray)) = (stray_dir, self.new.strays_without_id.get(&name)) {
+            warn_of_stray(stray);
+        }
         let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.1, state, world));
         self.new.being_created.insert(name, dir);
         // An adoption, a restore and a recovery leave the partition like this.

@@ -334,7 +334,7 @@ impl CleanWork {
         let mut output = Output::create(self, base)?;
         let mut scratch = Scratch::default();
         let (mut keyless, mut is_dirty) = (0, false);
-        let mut tombstone_bytes = (self.config.delete && self.config.retention_bytes >= 0).then_some(0);
+        let mut tombstone_bytes = self.config.size_limit().map(|_| 0);
         let clean = self.log_start..self.first_dirty;
         for source in group {
             // The closure cannot borrow the parameters from `self`, so they are moved out for the

@@ -197,8 +197,6 @@ pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap
         };
         let mut strays = StrayInfo::decode_all(&bytes).map_err(|error| format!("broker {broker}: {error}"))?;
         strays.retain(|stray| metadata::controller::topic_name_error(&stray.topic).is_none());
-        // An earlier release lists all of a broker's logs of one partition, and opens the last one in this order.
-        strays.sort_by_key(|stray| (stray.bytes > 0, stray.leader_epoch, stray.bytes));
         for stray in strays {
             let known = names.entry(stray.topic_id).or_insert_with(|| stray.topic.clone());
             let is_cut = stray.topic_id != Uuid::ZERO && known.len().min(stray.topic.len()) > UNCUT_NAME_MAX;
