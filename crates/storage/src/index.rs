@@ -181,10 +181,15 @@ impl<E: IndexEntry> Index<E> {
 
     /// Drops all entries. A file that cannot be opened is removed, so that a new one can take its place.
     pub fn reset(&mut self, disk: &dyn Disk) -> io::Result<()> {
+        self.clear();
+        disk.open(&self.path, OpenMode::ReadWrite).map(drop).or_else(|_| disk.remove_side_file(&self.path))
+    }
+
+    /// Drops all entries, in memory only.
+    pub fn clear(&mut self) {
         self.entries.clear();
         self.written = 0;
         self.is_loaded = true;
-        disk.open(&self.path, OpenMode::ReadWrite).map(drop).or_else(|_| disk.remove_side_file(&self.path))
     }
 
     pub fn last(&self) -> Option<&E> {

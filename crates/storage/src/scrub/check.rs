@@ -10,6 +10,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchHeader, crc32c};
 
+use super::times::TimeCheck;
 use crate::EpochEntry;
 use crate::disk::{DiskRef, OpenMode};
 use crate::scan::{ReadMode, Scanner, Step};
@@ -105,6 +106,7 @@ pub struct SegmentCheck {
     /// The mode of the reads up to the first defect.
     pub(super) mode: ReadMode,
     pub(super) is_suspect: bool,
+    pub(super) times: Option<TimeCheck>,
 }
 
 pub struct CheckResult {
@@ -130,13 +132,16 @@ impl SegmentCheck {
         &self.path
     }
 
-    pub fn run(self) -> CheckResult {
+    pub fn run(mut self) -> CheckResult {
         let (mut reached, mut ranges) = (self.from, Vec::new());
         let error = self.walk(&mut reached, &mut ranges).err();
+        if let Some(times) = self.times.as_mut().filter(|_| reached.at == self.end.at) {
+            times.load_if_wrong(&*self.disk);
+        }
         CheckResult { check: self, reached, ranges, error }
     }
 
-    fn walk(&self, here: &mut Boundary, ranges: &mut Vec<DamagedRange>) -> io::Result<()> {
+    fn walk(&mut self, here: &mut Boundary, ranges: &mut Vec<DamagedRange>) -> io::Result<()> {
         let file = self.disk.open(&self.path, OpenMode::Read)?;
         let (mut mode, mut read_error) = (self.mode, None);
         let mut scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
@@ -145,6 +150,7 @@ impl SegmentCheck {
                 Ok(Step::Intact(header)) => {
                     let after = here.after(&header);
                     if has_listed_epoch(&header, &self.epochs) {
+                        self.times.iter_mut().for_each(|times| times.latest.note(&header, here.offset..after.offset));
                         *here = after;
                         continue;
                     }
@@ -163,6 +169,7 @@ impl SegmentCheck {
                 scanner = Scanner::with_mode(file.clone(), self.end.at, mode);
                 continue;
             }
+            self.times = None;
             let error = read_error.take_if(|_| scanner.has_replaced(here.at..to.at));
             let defect = if error.is_some() { Defect::Unreadable } else { defect };
             // Bytes above the high watermark may not be in the file yet.

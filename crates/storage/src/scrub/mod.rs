@@ -8,6 +8,7 @@ mod check;
 mod copy;
 #[cfg(test)]
 mod tests;
+mod times;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -19,6 +20,7 @@ use protocol::time::Now;
 pub use check::{Boundary, CheckResult, DamagedRange, Defect, RANGE_BYTES_MAX, RangeId, SegmentCheck};
 pub(crate) use check::{has_listed_epoch, listed_epoch};
 pub use copy::{CopyProgress, RangeCopy};
+use times::{LatestBatch, TimeCheck};
 
 use crate::checkpoint::has_too_many_files;
 use crate::damage::HoleKind;
@@ -65,6 +67,14 @@ struct Pass {
     next: Boundary,
     /// The high watermark at the start of the pass. Without this bound a pass could chase a growing log for ever.
     until: i64,
+    /// This describes the segment's batches before `next`. It is `None` if one of them is damaged.
+    latest: Option<LatestBatch>,
+}
+
+impl Pass {
+    fn at_start_of(segment: i64, until: i64) -> Pass {
+        Pass { segment, next: Boundary::start_of(segment), until, latest: Some(LatestBatch::default()) }
+    }
 }
 
 struct KnownRange {
@@ -80,8 +90,7 @@ impl Log {
 
     /// Starts a pass over the segment that holds `from` and all later ones.
     pub fn begin_scrub(&mut self, from: i64, high_watermark: i64) {
-        let segment = self.base_of_segment(from);
-        self.scrub.pass = Some(Pass { segment, next: Boundary::start_of(segment), until: high_watermark });
+        self.scrub.pass = Some(Pass::at_start_of(self.base_of_segment(from), high_watermark));
     }
 
     /// The base offset of the segment that the pass has reached, or `None` after the pass.
@@ -95,13 +104,15 @@ impl Log {
         let Some(pass) = self.scrub.pass else { return Vec::new() };
         let (until, mut checks) = (pass.until.min(high_watermark), Vec::new());
         for (base, segment) in self.segments.range(pass.segment..).take_while(|(base, _)| **base < until) {
-            let from = if *base == pass.segment { pass.next } else { Boundary::start_of(*base) };
+            let Pass { next: from, latest, .. } =
+                if *base == pass.segment { pass } else { Pass::at_start_of(*base, until) };
             // A direct read of recent appends would force their writeback and delay the next append.
             let is_recent = (now.wall_ms - segment.modified_ms).abs() < WRITEBACK_MS;
             let is_damaged = self.has_damaged_range(*base) || self.scrub.unreadable.contains(base);
             let mode = if is_recent && !is_damaged { ReadMode::CacheOrDisk } else { ReadMode::Disk };
             let check = self.plan_check(segment, from, high_watermark, budget, mode);
-            checks.extend(check.map(|check| SegmentCheck { stop_offset: until, ..check }));
+            let times = latest.and_then(|latest| TimeCheck::plan(segment, latest));
+            checks.extend(check.map(|check| SegmentCheck { stop_offset: until, times, ..check }));
             if *budget == 0 {
                 break;
             }
@@ -183,6 +194,7 @@ impl Log {
             epochs: if self.scrub.ignores_epochs { Vec::new() } else { self.epochs_between(from.offset, end.offset) },
             mode,
             is_suspect: false,
+            times: None,
         })
     }
 
@@ -222,9 +234,18 @@ impl Log {
             (true, _) if error.is_some() => drop(self.scrub.suspects.remove(&base)),
             (true, _) if is_done => self.end_suspicion(base),
             (true, _) => drop(self.scrub.suspects.insert(base, reached)),
-            (false, Some(pass)) if is_done => (pass.segment, pass.next) = (base + 1, Boundary::start_of(base + 1)),
-            (false, Some(pass)) => (pass.segment, pass.next) = (base, reached),
+            (false, Some(pass)) if is_done => *pass = Pass::at_start_of(base + 1, pass.until),
+            (false, Some(pass)) => {
+                let latest = check.times.as_ref().map(|times| times.latest);
+                *pass = Pass { segment: base, next: reached, latest, until: pass.until };
+            }
             (false, None) => {}
+        }
+        let segment = self.segments.get_mut(&base).filter(|segment| u64::from(segment.size) == reached.at);
+        if let Some((times, segment)) = check.times.zip(segment)
+            && times.apply(segment)?
+        {
+            self.write_indexes(base)?;
         }
         error.filter(|_| found.is_empty()).map_or(Ok(found), Err)
     }
@@ -281,8 +302,7 @@ impl Log {
         state.suspects.retain(|base, _| !(first.0..=last).contains(base));
         state.unreadable.retain(|base| !(first <= (*base, 0) && *base <= last));
         if let Some(pass) = state.pass.as_mut().filter(|p| first < (p.segment, p.next.at) && p.segment <= last) {
-            pass.segment += 1;
-            pass.next = Boundary::start_of(pass.segment);
+            *pass = Pass::at_start_of(pass.segment + 1, pass.until);
         }
     }
 
@@ -369,13 +389,17 @@ impl Log {
         times: StoredTimes,
     ) -> Result<(), StorageError> {
         self.note_stale_producers(range.from.offset..range.to.offset);
-        let is_active = self.segment_end(range.segment) == i64::MAX;
         let Some(segment) = self.segments.get_mut(&range.segment) else { return Ok(()) };
-        if !segment.restore_times(times.0, copy.headers_if_exact(range)) {
-            return Ok(());
+        if segment.adopt_time_index(times.0) && segment.restore_times(copy.headers_if_exact(range)) {
+            self.write_indexes(range.segment).map_err(|e| self.failed(e))?;
         }
-        let written = if is_active { segment.activate() } else { segment.seal() };
-        written.map_err(|e| self.failed(e))
+        Ok(())
+    }
+
+    fn write_indexes(&mut self, base: i64) -> io::Result<()> {
+        let is_active = self.segment_end(base) == i64::MAX;
+        let segment = self.segments.get_mut(&base).expect("the caller has changed it");
+        if is_active { segment.activate() } else { segment.seal() }
     }
 
     /// Asks for a rebuild, because the range cannot be repaired in place.

@@ -135,6 +135,36 @@ fn a_patch_corrects_a_time_index_that_was_built_without_its_batch() {
 }
 
 #[test]
+fn the_scrub_corrects_every_flipped_bit_in_the_last_entry_of_a_time_index() {
+    let disk = MemDisk::new();
+    let mut log = open(&disk, false);
+    log.update_config(LogConfig { segment_bytes: 26_000, ..LogConfig::default() });
+    // The start reads only each segment's last batches, and those do not have its largest timestamp.
+    for number in 0..48 {
+        let mut batch = BatchBuilder::new(BatchSpec::default());
+        let ms = if number % 24 < 12 { 10 * number } else { 0 };
+        batch.append(NOW.wall_ms + ms, None, Some(&[0; 1_000]), &[]);
+        log.append_as_leader(&batch.build(), 0, AppendOrigin::Internal, NOW).expect("accepted");
+    }
+    log.close().expect("memory");
+    for (base, bit) in [0, 24].into_iter().flat_map(|base| (0..96).map(move |bit| (base, bit))) {
+        let (disk, index) = (disk.copy(), Path::new(DIR).join(file_name(base, "timeindex")));
+        disk.flip_bits(&index, disk.read(&index).expect("memory").len() - 12 + bit / 8, 1 << (bit % 8));
+        let mut log = open(&disk, false);
+        assert!(scrub(&mut log, if bit % 2 == 0 { 1 } else { 1 << 20 }).is_empty());
+        for _ in 0..2 {
+            let found = [Some(NOW.wall_ms + 110), Some(NOW.wall_ms + 111), Some(NOW.wall_ms + 350), None]
+                .map(|wanted| log.search_now(wanted).expect("intact").map(|found| found.offset));
+            assert_eq!(found, [11, 24, 35, 35].map(Some), "bit {bit} of segment {base}");
+            let latest: Vec<_> = log.segments.values_mut().map(|segment| segment.latest_ms() - NOW.wall_ms).collect();
+            assert_eq!(latest, [110, 350], "bit {bit} of segment {base}");
+            log.close().expect("memory");
+            log = open(&disk, false);
+        }
+    }
+}
+
+#[test]
 fn no_flipped_bit_in_a_middle_entry_of_the_time_index_misleads_a_lookup() {
     let disk = MemDisk::new();
     let mut log = open(&disk, false);

@@ -280,21 +280,19 @@ impl Segment {
         }
     }
 
-    /// Corrects the time index and the largest timestamp for batches that a patch has restored. `stored` replaces an index that is not
-    /// loaded. Returns whether the file has to be written again.
-    pub(crate) fn restore_times(
-        &mut self,
-        stored: Option<Index<Stamp>>,
-        batches: impl Iterator<Item = BatchHeader>,
-    ) -> bool {
+    /// Takes a time index that a worker has read, unless the segment has loaded its own. Returns whether it has one now.
+    pub(crate) fn adopt_time_index(&mut self, stored: Option<Index<Stamp>>) -> bool {
         if let Some(mut stored) = stored.filter(|_| !self.time_index.is_loaded()) {
             stored.moved_to(self.path().parent().unwrap_or(self.path()));
             self.time_index = stored;
         }
-        if !self.time_index.is_loaded() {
-            return false;
-        }
         self.max_timestamp = self.max_timestamp.or(self.last_stamp());
+        self.time_index.is_loaded()
+    }
+
+    /// Corrects the loaded time index and the largest timestamp for batches that a patch has restored. Returns whether the file
+    /// has to be written again.
+    pub(crate) fn restore_times(&mut self, batches: impl Iterator<Item = BatchHeader>) -> bool {
         let mut is_changed = false;
         for header in batches.filter(|header| header.max_timestamp > NO_TIMESTAMP) {
             let stamp = Stamp { timestamp: header.max_timestamp, offset: header.last_offset() };
@@ -307,6 +305,13 @@ impl Segment {
             self.time_index.mark_unwritten();
         }
         is_changed
+    }
+
+    /// Makes this the last entry of the loaded time index.
+    pub(crate) fn set_largest_timestamp(&mut self, largest: Option<Stamp>) -> io::Result<()> {
+        self.max_timestamp = largest;
+        self.time_index.truncate(|e| largest.is_some_and(|max| e.timestamp < max.timestamp && e.offset < max.offset));
+        largest.map_or(Ok(()), |max| self.time_index.maybe_append(&self.writes, max))
     }
 
     /// The last entry of the time index. Earlier versions also wrote entries of −1, which are
