@@ -219,8 +219,9 @@ impl Scope<'_> {
                     shell_word(id)
                 ),
                 None => format!(
-                    "No coordinator that answered has an open transaction of producer id {producer_id}. If that lasts, \
-                     `zwirn transactions find-hanging` and `abort` end it."
+                    "No coordinator that answered has an open transaction of producer id {producer_id}. Its coordinator may be \
+                     down or wait for a repair, and may have committed it. Before you abort it, read \"Hanging transactions\" in \
+                     docs/guarantees.md."
                 ),
             };
             format!(
