@@ -85,6 +85,7 @@ mod transactions;
 mod unmounted;
 
 /// The configuration resource type of a broker.
+const TOPIC: i8 = 2;
 const BROKER: i8 = 4;
 const CLUSTER: &str = "wR7lI2ZkRAChZZZZZZZZZQ";
 
@@ -292,6 +293,16 @@ impl Cluster {
     /// Asks broker `id` to set a key, or to delete it if there is no value, for broker `of`. An empty `of` means all
     /// brokers.
     fn alter_broker(&mut self, id: i32, of: &str, key: &'static str, value: Option<&str>) -> (ErrorCode, String) {
+        self.alter_config(id, (BROKER, of), key, value)
+    }
+
+    fn alter_config(
+        &mut self,
+        id: i32,
+        (resource_type, of): (i8, &str),
+        key: &'static str,
+        value: Option<&str>,
+    ) -> (ErrorCode, String) {
         let config = AlterableConfig {
             name: key.into(),
             config_operation: i8::from(value.is_none()),
@@ -299,7 +310,7 @@ impl Cluster {
             ..Default::default()
         };
         let resource = AlterConfigsResource {
-            resource_type: BROKER,
+            resource_type,
             resource_name: of.to_owned().into(),
             configs: vec![config],
             ..Default::default()

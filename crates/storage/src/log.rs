@@ -210,6 +210,8 @@ pub struct Log {
     pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
+    /// The leader's last response has said that its log was compacted.
+    pub(crate) is_leader_compacted: bool,
     /// The records below this offset come from an adopted stray log, and any of them may be committed.
     pub(crate) adopted_end: i64,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
@@ -706,6 +708,7 @@ impl Log {
             pending_replay: None,
             gaps: Vec::new(),
             has_copied_gap: false,
+            is_leader_compacted: false,
             adopted_end: 0,
             prepared_cut: None,
             unsynced_copies: Vec::new(),

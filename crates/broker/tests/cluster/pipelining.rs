@@ -8,7 +8,6 @@ use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFe
 
 use super::*;
 
-const TOPIC: i8 = 2;
 
 impl Cluster {
     /// Runs the cluster for `ms` and returns the connection's responses.

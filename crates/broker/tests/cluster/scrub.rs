@@ -203,6 +203,30 @@ fn a_range_that_the_others_have_compacted_away_is_rebuilt_with_the_rest_of_the_l
 }
 
 #[test]
+fn a_new_replica_of_a_topic_that_is_no_longer_compacted_copies_its_gaps_and_does_not_take_them_for_damage() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.fill(3, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
+    let leader = cluster.leader(topic);
+    let follower = leader % 3 + 1;
+    // The second segment keeps only offset 6, which differs in one bit from the 4 that a follower expects.
+    ["4", "5", "7", "c", "d"].iter().for_each(|key| _ = cluster.produce_with(leader, topic, Some(key), "x"));
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.fetch(leader, topic, 4).1, ["6"]);
+    assert_eq!(cluster.alter_config(1, (TOPIC, "t"), "cleanup.policy", Some("delete")).0, ErrorCode::None);
+    cluster.restart_changed(&[follower], |_, disk| {
+        disk.remove_dir_all(Path::new("/data/t-0")).expect("memory");
+        disk.remove_file(Path::new("/data/cleaner-offset-checkpoint")).expect("memory");
+    });
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.segment_bytes(follower), cluster.segment_bytes(leader));
+    cluster.restart_changed(&[follower], |_, _| {});
+    cluster.run(MINUTE_MS);
+    assert_eq!(cluster.segment_bytes(follower), cluster.segment_bytes(leader));
+    assert_eq!((cluster.partition(topic, 0).isr.len(), cluster.broker_status(follower).damaged_replicas), (3, 0));
+}
+
+#[test]
 fn a_restart_continues_the_pass_and_a_shorter_period_hurries_it() {
     let (mut cluster, _) = start(1, "zwirn.scrub.bytes.per.second=40000\n");
     let big = cluster.create_topic_with(1, "big", 1, 1, &[("internal.segment.bytes", "100")]);
