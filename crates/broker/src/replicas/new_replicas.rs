@@ -120,8 +120,9 @@ impl Replicas {
         let stray = self.new.strays.get(&key)?;
         // At a start, a replica that is being added may already have been in sync, and so may have the last copy.
         let is_added = state.adding.contains(&world.config.node_id);
-        let is_new =
-            state.partition_epoch == 0 || (is_added && (self.was_published || can_start_empty(key, state, world)));
+        let is_new = state.partition_epoch == 0
+            || state.was_added_after(stray.leader_epoch)
+            || (is_added && (self.was_published || can_start_empty(key, state, world)));
         if state.has_forgotten_leadership() || (stray.kind == StrayKind::Orphaned && !is_new) {
             return self.online_dirs(world.config).find(|dir| stray.path.parent() == Some(&self.log_dirs[*dir].path));
         }

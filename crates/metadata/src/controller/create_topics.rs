@@ -98,7 +98,7 @@ impl Controller {
         let resource = ConfigResource::topic(&topic.name);
         records.extend(configs.iter().map(|(name, value)| config_record(&resource, name, Some(value))));
         for (number, replicas) in partitions.iter().enumerate() {
-            records.push(self.partition_record(id, number as i32, replicas.clone())?);
+            records.push(self.partition_record((id, number as i32), replicas.clone(), 0)?);
         }
         if records_before + records.len() > RECORDS_MAX_PER_OPERATION {
             let why = "Excessively large number of partitions per request.";

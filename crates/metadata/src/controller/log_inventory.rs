@@ -11,7 +11,7 @@ use protocol::wire::{UnknownTags, Uuid};
 
 use super::unclean_recovery::PartitionKey;
 use super::{ApiError, Controller, Record};
-use crate::image::{ConfigResource, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition, RESTORE_KEY};
+use crate::image::{ConfigResource, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition, RESTORE_KEY, Topic};
 use crate::snapshot::partition_record;
 
 /// A tagged field of BrokerRegistration, which Kafka ignores.
@@ -73,7 +73,13 @@ impl Partition {
         self.is_recovering && self.isr.is_empty() && self.elr.is_empty() && self.last_known_elr.is_empty()
     }
 
-    /// Does the same in an epoch far beyond `log_epoch`. `holders` become replicas, each with its directory.
+    /// Whether a log that ends in this leader epoch belongs to an earlier partition with the same number. Each new leader epoch raises
+    /// the partition epoch too, so their difference is at most the partition's first leader epoch.
+    pub fn was_added_after(&self, log_epoch: i32) -> bool {
+        log_epoch.max(0) < self.leader_epoch.saturating_sub(self.partition_epoch)
+    }
+
+    /// Forgets the leadership, and moves to an epoch far beyond `log_epoch`. `holders` become replicas, each with its directory.
     pub(super) fn await_recovery(&mut self, log_epoch: i32, holders: &[(i32, Uuid)]) {
         for (broker, directory) in holders {
             if !self.replicas.contains(broker) {
@@ -84,6 +90,17 @@ impl Partition {
         self.forget_leadership();
         self.leader_epoch = self.leader_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
         self.partition_epoch = self.partition_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
+    }
+}
+
+impl Topic {
+    /// The leader epoch at which an added partition starts. Metadata that were lost may have had a partition with the same number,
+    /// and only the epochs tell its logs from the new ones.
+    // DIFFERS: Kafka starts every partition at leader epoch 0. Here an added one starts at its topic's highest leader epoch if that is
+    // at least 1,000, as it is after a recovery, a restore or an adoption.
+    pub(super) fn first_leader_epoch(&self) -> i32 {
+        let epochs = self.partitions.values().map(|partition| partition.leader_epoch);
+        epochs.filter(|epoch| *epoch >= PARTITION_EPOCH_JUMP).max().unwrap_or(0)
     }
 }
 

@@ -28,7 +28,12 @@ impl Controller {
     }
 
     /// Builds the record of a new partition. Its ISR is the active replicas, and the first of them leads.
-    pub(super) fn partition_record(&self, topic: Uuid, number: i32, replicas: Vec<i32>) -> Result<Record, ApiError> {
+    pub(super) fn partition_record(
+        &self,
+        (topic, number): (Uuid, i32),
+        replicas: Vec<i32>,
+        leader_epoch: i32,
+    ) -> Result<Record, ApiError> {
         let isr: Vec<i32> = replicas.iter().copied().filter(|r| self.image.is_active_broker(*r)).collect();
         let Some(leader) = isr.first().copied() else {
             let why = format!(
@@ -48,7 +53,7 @@ impl Controller {
             isr,
             leader,
             leader_recovery_state: leader_recovery_state::RECOVERED,
-            leader_epoch: 0,
+            leader_epoch,
             partition_epoch: 0,
             directories,
             ..Default::default()
@@ -145,7 +150,7 @@ impl Controller {
         quota: &mut MutationQuota,
     ) -> Result<Vec<Record>, ApiError> {
         let topic = self.image.topic(&wanted.name).ok_or(ErrorCode::UnknownTopicOrPartition)?;
-        let id = topic.id;
+        let (id, leader_epoch) = (topic.id, topic.first_leader_epoch());
         let existing = topic.partitions.len();
         let count = usize::try_from(wanted.count).unwrap_or(0);
         if count == existing {
@@ -191,6 +196,8 @@ impl Controller {
         };
         quota.take(additional)?;
         let numbered = assignments.into_iter().enumerate();
-        numbered.map(|(i, replicas)| self.partition_record(id, (existing + i) as i32, replicas)).collect()
+        numbered
+            .map(|(i, replicas)| self.partition_record((id, (existing + i) as i32), replicas, leader_epoch))
+            .collect()
     }
 }

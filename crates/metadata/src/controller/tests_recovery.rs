@@ -155,6 +155,28 @@ fn after_a_recovery_a_topic_with_unclean_elections_waits_for_all_replicas() {
 }
 
 #[test]
+fn a_partition_that_is_added_after_a_recovery_repeats_no_leader_epoch_of_a_lost_one() {
+    let (mut cluster, _) = recovered();
+    let wanted = create_partitions_request::CreatePartitionsTopic {
+        name: "t".into(),
+        count: 2,
+        assignments: None,
+        ..Default::default()
+    };
+    let request = CreatePartitionsRequest { topics: vec![wanted], ..Default::default() };
+    let result = cluster.controller.create_partitions(&request, &mut super::MutationQuota::unlimited());
+    cluster.append(result.records);
+    let topic = cluster.committed.topic_ids["t"];
+    let [old, added] = [0, 1].map(|number| cluster.committed.partition(topic, number).expect("it exists"));
+    assert_eq!([old, added].map(|partition| partition.was_added_after(2)), [false, true]);
+    assert!(!added.was_added_after(added.leader_epoch));
+    let lost = super::LogSummary { partition: (topic, 1), leader_epoch: 2, producer_id: -1 };
+    let now = protocol::time::Now { mono_ms: 0, wall_ms: 0 };
+    let records = cluster.controller.reconciliation_records(1, &super::LogInventory(vec![lost]), now);
+    assert!(matches!(records[..], [MetadataRecord::ProducerIds(_)]), "the lost log starts no election");
+}
+
+#[test]
 fn a_restore_gives_no_broker_a_new_replica() {
     let (mut cluster, [a, b, _]) = recovered();
     cluster.controller.image.begin_restore();
