@@ -191,7 +191,7 @@ mod tests {
     use protocol::records::{BatchBuilder, BatchSpec};
 
     use super::*;
-    use crate::mem::MemDisk;
+    use crate::mem::{MemDisk, Op};
 
     const LENGTH_BYTE: usize = 9;
 
@@ -207,6 +207,20 @@ mod tests {
         disk.put(dir.join(file_name(offsets.start, "log")), &offsets.clone().flat_map(batch).collect::<Vec<u8>>());
         disk.put(dir.join("leader-epoch-checkpoint"), format!("0\n1\n{epoch} {}\n", offsets.start).as_bytes());
         disk.put(dir.join("partition.metadata"), format!("version: 0\ntopic_id: {}", Uuid([7; 16])).as_bytes());
+    }
+
+    #[test]
+    fn a_stray_without_a_topic_id_is_listed_beside_its_rival_and_an_unreadable_one_fails_the_list() {
+        let (disk, dirs) = (MemDisk::new(), ["/a", "/b"].map(PathBuf::from));
+        put(&disk, "/a", 0, 0..1);
+        put(&disk, "/b", 0, 0..5);
+        let stray = format!("/b/t-0.{:032}-stray", 1);
+        disk.put(Path::new(&stray).join("partition.metadata"), b"");
+        let list = || StrayLog::list_adoptable(&(Arc::new(disk.clone()) as DiskRef), &dirs);
+        let found: Vec<_> = list().expect("memory").iter().map(|(dir, stray)| (*dir, stray.topic_id)).collect();
+        assert_eq!(found, [(1, Uuid::ZERO), (0, Uuid([7; 16]))]);
+        disk.plant(&stray, Op::Open, io::ErrorKind::PermissionDenied);
+        assert!(list().is_err_and(|error| error.to_string().contains(&stray)));
     }
 
     #[test]

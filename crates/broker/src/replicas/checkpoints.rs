@@ -59,7 +59,8 @@ impl Replicas {
     /// Returns the directory's checkpoint files whose content has changed.
     fn changed_checkpoints(&mut self, index: usize, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
         let mut changed = Vec::new();
-        for (path, content) in self.log_dirs[index].checkpoints(offsets).into_iter().chain(self.retention_file(index)) {
+        for (path, content) in self.log_dirs[index].checkpoints(offsets).into_iter().chain(self.retention_files(index))
+        {
             if self.written.get(&path) != Some(&content) {
                 self.written.insert(path.clone(), content.clone());
                 changed.push((path, content));

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use metadata::MetadataDelta;
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::{LogInventory, LogSummary};
+use protocol::records::crc32c;
 use protocol::wire::{UnknownTags, Uuid};
 use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
 
@@ -21,7 +22,9 @@ use super::{Replicas, World};
 use crate::settings;
 
 const FILE_BYTES_MAX: usize = 64 << 20;
-/// A line of the file has a topic id, the four fields of [`Retention`], and a [`LineKind`]. The last lines have these prefixes and the fields of [`RollbackGuard::applied`].
+/// This file is not empty while [`RETENTION_FILE`] has a pause or may lead to one. Without it, damage there needs no remedy.
+const PAUSE_FILE: &str = "zwirn-retention-paused";
+/// A line of the file has a topic id, the four fields of [`Retention`], a [`LineKind`] and their checksum. The last lines have these prefixes and the fields of [`RollbackGuard::applied`].
 const OFFSET_PREFIX: &str = "offset ";
 const TIME_PREFIX: &str = "time ";
 /// This field of a partition in a fetch response has the settings under which the leader has paused retention.
@@ -92,6 +95,8 @@ pub(super) struct RollbackGuard {
     pub applied: (i64, Option<i64>),
     has_lost_metadata: bool,
     is_restoring: bool,
+    /// The start has found a [`PAUSE_FILE`] that is not empty.
+    had_pause: bool,
     /// The topics that lose no records for as long as they have these settings.
     held: BTreeMap<Uuid, Retention>,
     /// The settings from before a loss of metadata, until the metadata assign the topic to this broker again.
@@ -130,9 +135,16 @@ fn parse_line(line: &str) -> Option<(Uuid, Retention, LineKind)> {
     let mut words = line.split(' ');
     let (topic, ms, bytes) = (Uuid::parse(words.next()?)?, words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     let (deletes, compacts) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    let word = words.next();
-    let kind = [LineKind::Held, LineKind::Missing].into_iter().find(|kind| Some(kind.name()) == word);
-    Some((topic, Retention { ms, bytes, deletes, compacts }, kind.unwrap_or(LineKind::Applied)))
+    let word = words.next()?;
+    let kind = [LineKind::Applied, LineKind::Held, LineKind::Missing].into_iter().find(|kind| kind.name() == word)?;
+    let parsed = (topic, Retention { ms, bytes, deletes, compacts }, kind);
+    // Earlier versions wrote no checksum.
+    (words.next().is_none() || format_line(parsed) == line).then_some(parsed)
+}
+
+fn format_line((topic, retention, kind): (Uuid, Retention, LineKind)) -> String {
+    let fields = format!("{topic} {retention} {}", kind.name());
+    format!("{fields} {:08x}", crc32c(fields.as_bytes()))
 }
 
 fn is_valid_line(line: &str) -> bool {
@@ -162,13 +174,22 @@ impl Replicas {
         let found = self.unclaimed.values().flatten().filter_map(|found| found.log.topic_id());
         let topics: BTreeSet<Uuid> = found.chain(self.quarantine.stray_topics.iter().copied()).collect();
         // So are those whose lines are damaged.
-        let is_damaged = !lines().all(is_valid_line);
-        let unknown = topics.iter().filter(|_| is_damaged).map(|topic| (*topic, Retention::UNLIMITED));
-        self.rollback.before = Some(unknown.chain(stored(LineKind::Applied)).chain(before_pause).collect());
+        let had_pause = paths.iter().any(|path| !read(&path.with_file_name(PAUSE_FILE)).is_empty());
+        let is_damaged = |text: &String| !text.lines().all(is_valid_line) || (had_pause && text.is_empty());
+        let mut unknown: BTreeMap<Uuid, Retention> = BTreeMap::new();
+        for (path, _) in paths.iter().zip(&texts).filter(|(_, text)| is_damaged(text)) {
+            tracing::warn!(file = %path.display(), "the file is damaged; if the metadata was lost or restored, retention pauses for the topics that it no longer lists");
+            unknown.extend(topics.iter().map(|topic| (*topic, Retention::UNLIMITED)));
+        }
+        lines().filter_map(parse_line).for_each(|(topic, ..)| _ = unknown.remove(&topic));
+        self.rollback.before =
+            Some(unknown.clone().into_iter().chain(stored(LineKind::Applied)).chain(before_pause).collect());
         // The topic ids of offline logs and of some strays are unknown.
         let may_be_here =
             |topic: &Uuid| topics.contains(topic) || topics.contains(&Uuid::ZERO) || !self.offline.logs.is_empty();
         self.rollback.missing = stored(LineKind::Missing).filter(|(topic, _)| may_be_here(topic)).collect();
+        self.rollback.missing.extend(unknown.into_iter().filter(|_| had_pause));
+        self.rollback.had_pause = had_pause;
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
         let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
         let is_current = !is_marked
@@ -282,14 +303,20 @@ impl Replicas {
         (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing).collect())
     }
 
-    pub(super) fn retention_file(&self, dir: usize) -> Option<(PathBuf, Vec<u8>)> {
+    /// The directory's [`RETENTION_FILE`], and its [`PAUSE_FILE`] if it has ever needed one.
+    pub(super) fn retention_files(&self, dir: usize) -> Vec<(PathBuf, Vec<u8>)> {
+        let Some(topics) = self.retention_in(dir) else { return Vec::new() };
+        let is_paused = topics.values().any(|(_, kind)| *kind != LineKind::Applied);
         let mut text = String::new();
-        for (topic, (retention, kind)) in self.retention_in(dir)? {
-            let _ = writeln!(text, "{topic} {retention} {}", kind.name());
+        for (topic, (retention, kind)) in topics {
+            let _ = writeln!(text, "{}", format_line((topic, retention, kind)));
         }
         let (offset, time) = self.rollback.applied;
         let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");
         text.extend(time.map(|time| format!("{TIME_PREFIX}{time}\n")));
-        Some((self.log_dirs[dir].path.join(RETENTION_FILE), text.into_bytes()))
+        let [path, pause_path] = [RETENTION_FILE, PAUSE_FILE].map(|name| self.log_dirs[dir].path.join(name));
+        let has_pause_file = is_paused || self.rollback.had_pause || self.written.contains_key(&pause_path);
+        let pause = has_pause_file.then(|| (pause_path, if is_paused { b"paused\n".to_vec() } else { Vec::new() }));
+        pause.into_iter().chain([(path, text.into_bytes())]).collect()
     }
 }

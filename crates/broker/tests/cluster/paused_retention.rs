@@ -10,15 +10,7 @@ fn paused_topics(cluster: &Cluster, id: i32) -> usize {
     status.broker.expect("a broker").topics_with_paused_retention
 }
 
-#[test]
-fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retention() {
-    let (mut cluster, topic_id, _) = filled(1);
-    cluster.run(10_000);
-    cluster
-        .restart_changed(&[1], |_, disk| disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory"));
-    cluster.run(20_000);
-    cluster.restart_changed(&[1], |_, _| {});
-    cluster.run(20_000);
+fn adopt_with_short_retention(cluster: &mut Cluster, topic_id: Uuid) {
     let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
     let topic = CreatableTopic {
         name: "t".into(),
@@ -38,6 +30,18 @@ fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retent
         &CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() },
     );
     cluster.run(60_000);
+}
+
+#[test]
+fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retention() {
+    let (mut cluster, topic_id, _) = filled(1);
+    cluster.run(10_000);
+    cluster
+        .restart_changed(&[1], |_, disk| disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory"));
+    cluster.run(20_000);
+    cluster.restart_changed(&[1], |_, _| {});
+    cluster.run(20_000);
+    adopt_with_short_retention(&mut cluster, topic_id);
     assert_eq!((cluster.fetch(1, topic_id, 0).1, paused_topics(&cluster, 1)), (vec!["0".into(), "1".into()], 1));
     cluster.restart_changed(&[1], |_, disk| disk.plant("/data/t-0", Op::Open, std::io::ErrorKind::PermissionDenied));
     cluster.run(20_000);
@@ -45,6 +49,30 @@ fn a_topic_that_returns_after_several_starts_is_compared_with_its_earlier_retent
     cluster.restart_changed(&[1], |_, disk| disk.heal());
     cluster.run(60_000);
     assert_eq!(cluster.fetch(1, topic_id, 0).1, ["0", "1"], "the pause outlasts a start with an offline log");
+}
+
+#[test]
+fn damage_in_the_retention_file_neither_prevents_nor_ends_a_pause() {
+    let (mut cluster, topic_id, _) = filled(1);
+    let damage = |disk: &MemDisk| {
+        let text = String::from_utf8(disk.read(Path::new("/data/zwirn-retention")).expect("it exists")).expect("text");
+        disk.put("/data/zwirn-retention", text.replace(&topic_id.to_string(), &Uuid([9; 16]).to_string()).as_bytes());
+    };
+    cluster.run(10_000);
+    cluster.restart_changed(&[1], |_, disk| damage(disk));
+    cluster.run(20_000);
+    assert_eq!(paused_topics(&cluster, 1), 0, "damage alone pauses nothing");
+    cluster.restart_changed(&[1], |_, disk| {
+        disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory");
+        damage(disk);
+    });
+    cluster.run(20_000);
+    adopt_with_short_retention(&mut cluster, topic_id);
+    for change in [&damage as &dyn Fn(&MemDisk), &|disk| disk.put("/data/zwirn-retention", b"")] {
+        cluster.restart_changed(&[1], |_, disk| change(disk));
+        cluster.run(60_000);
+        assert_eq!((cluster.fetch(1, topic_id, 0).1, paused_topics(&cluster, 1)), (vec!["0".into(), "1".into()], 1));
+    }
 }
 
 #[test]
