@@ -293,14 +293,14 @@ impl Log {
                 true
             });
         }
-        if !self.is_compacted() {
-            if has_leftovers {
-                // A disk that cannot take this change reports that with its next write.
-                let _ = self.start_at_first_segment();
-                self.trim_damage();
-            }
-            let start = self.log_start;
-            for gap in gaps.into_iter().filter(|gap| gap.end > start) {
+        if has_leftovers && !self.is_compacted() {
+            // A disk that cannot take this change reports that with its next write.
+            let _ = self.start_at_first_segment();
+            self.trim_damage();
+        }
+        self.review_compacted_end();
+        for gap in gaps {
+            if gap.end > self.log_start && !self.may_have_gap_before(gap.end) {
                 let what = format!("is not followed by offsets {} to {}", gap.start, gap.end - 1);
                 self.note_skipped_offsets(gap, &what);
             }

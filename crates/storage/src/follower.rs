@@ -78,16 +78,6 @@ impl Log {
         }
     }
 
-    /// Whether a follower has to be told that this log can have gaps, because the topic's settings no longer show that.
-    pub fn was_once_compacted(&self) -> bool {
-        self.cleaned_upto.is_some() && !self.config.compact
-    }
-
-    /// Takes the leader's [`Log::was_once_compacted`] for the next append.
-    pub fn set_leader_compacted(&mut self, is_compacted: bool) {
-        self.is_leader_compacted = is_compacted;
-    }
-
     /// If the leader's log starts in the middle of a batch, it sends the whole batch to a follower
     /// that starts over there, or that has lost everything from there on. This moves the empty log's
     /// segment to the batch's base offset. The log start offset stays.
@@ -120,13 +110,12 @@ impl Log {
         let is_explained = match rest.first_chunk().map(|offset| i64::from_be_bytes(*offset)) {
             Some(next_base) => next_base >= header.next_offset(),
             None if !is_first => return Ok(false),
-            None if self.may_be_compacted() || self.is_leader_compacted => true,
+            None if self.may_be_compacted() || self.leaders_compacted_end >= Some(header.base_offset) => true,
             None => is_thinned(header) || (header.base_offset ^ expected).count_ones() > 1,
         };
         self.has_copied_gap |= is_explained;
-        if is_explained && self.is_leader_compacted {
-            // The checkpoint then tells a later start that the gap is no damage.
-            self.cleaned_upto.get_or_insert(self.log_start);
+        if is_explained {
+            self.on_gaps_copied(header.base_offset);
         }
         is_explained.then_some(true).ok_or(AppendError::Unexpected { expected, got: header.base_offset })
     }

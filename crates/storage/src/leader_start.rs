@@ -24,7 +24,7 @@ pub struct LeaderStart {
     pub offset: i64,
     /// Users have deleted the records below this offset, and the leader's retention has deleted the others.
     pub requested: i64,
-    /// The size of the leader's log in bytes, or 0 if it is unknown.
+    /// The size in bytes that the leader's size retention counts, or 0 if it is unknown.
     pub size: u64,
 }
 
@@ -62,13 +62,19 @@ impl Log {
         self.requested_start().unwrap_or(self.log_start)
     }
 
-    /// Returns `None` if delete-records alone explains the start.
+    /// Returns `None` if delete-records alone explains the start. A compacted log's present size explains nothing, because its
+    /// cleaner may be behind.
     pub fn start_as_leader(&self) -> Option<LeaderStart> {
-        Some(LeaderStart { offset: self.log_start, requested: self.requested_start()?, size: self.counted_size() })
+        let requested = self.requested_start()?;
+        let size = if self.config.compact { self.size_at_start } else { self.counted_size() };
+        Some(LeaderStart { offset: self.log_start, requested, size })
     }
 
     /// Call this before the log start moves.
     pub(crate) fn note_new_start(&mut self, start: LeaderStart) {
+        if start.offset > self.log_start {
+            self.size_at_start = start.size;
+        }
         let requested = self.user_deleted_end().max(start.requested.min(start.offset));
         if self.requested_start.is_some() || requested < start.offset {
             self.set_requested_start(requested);
@@ -105,7 +111,7 @@ impl Log {
     pub fn follow_start(&mut self, start: LeaderStart, now: Now) -> Result<(), StorageError> {
         self.note_new_start(start);
         if self.size_limit().is_some_and(|limit| start.size >= limit) {
-            self.surplus_end = start.offset;
+            self.surplus_end = self.surplus_end.max(start.offset);
         }
         let offset = start.offset.min(self.next_offset);
         if offset <= self.log_start {
@@ -127,9 +133,9 @@ impl Log {
     pub(crate) fn keeps_first_segment(&mut self, now: Now) -> bool {
         let base = self.first_segment_base();
         let is_requested = self.requested_start().is_none_or(|requested| self.segment_end(base) <= requested);
-        let is_surplus = self.segment_end(base) <= self.surplus_end;
-        let is_surplus = is_surplus
-            || self.size_limit().is_some_and(|limit| self.counted_size() - self.counted_size_of(base) >= limit);
+        let own_limit = self.size_limit().filter(|_| !self.config.compact);
+        let is_surplus = self.segment_end(base) <= self.surplus_end
+            || own_limit.is_some_and(|limit| self.counted_size() - self.counted_size_of(base) >= limit);
         let cutoff_ms = self.lenient_cutoff_ms(now);
         let segment = self.segments.get_mut(&base).expect("the first segment");
         let latest_ms = if segment.knows_largest_timestamp() { segment.latest_ms() } else { segment.modified_ms };

@@ -8,6 +8,7 @@ mod backlog;
 pub mod checkpoint;
 mod cleaner;
 mod cold;
+mod compacted_end;
 pub mod compare;
 mod config;
 mod damage;

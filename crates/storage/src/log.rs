@@ -197,8 +197,10 @@ pub struct Log {
     pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
     /// See [`Log::requested_start`].
     pub(crate) requested_start: Option<i64>,
-    /// The leader's log has reached this log's `retention.bytes` with the records from this offset on.
+    /// This log or the leader's has reached this log's `retention.bytes` with the records from this offset on.
     pub(crate) surplus_end: i64,
+    /// The size that size retention has counted behind the log start when it moved it there, here or on the leader. Otherwise 0.
+    pub(crate) size_at_start: u64,
     /// The log start before the leader's retention moved it, and the timestamp from which this log's retention kept records then.
     pub(crate) unjudged_start: Option<(i64, i64)>,
     /// The directory has `.kept` segments for which no work was handed out yet.
@@ -210,8 +212,8 @@ pub struct Log {
     pub(crate) gaps: Vec<Range<i64>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
-    /// The leader's last response has said that its log was compacted.
-    pub(crate) is_leader_compacted: bool,
+    pub(crate) compacted_end: Option<i64>,
+    pub(crate) leaders_compacted_end: Option<i64>,
     /// The records below this offset come from an adopted stray log, and any of them may be committed.
     pub(crate) adopted_end: i64,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
@@ -702,13 +704,15 @@ impl Log {
             lost_end: None,
             requested_start: None,
             surplus_end: 0,
+            size_at_start: 0,
             unjudged_start: None,
             has_kept_segments: false,
             has_deletion_leftovers: false,
             pending_replay: None,
             gaps: Vec::new(),
             has_copied_gap: false,
-            is_leader_compacted: false,
+            compacted_end: None,
+            leaders_compacted_end: None,
             adopted_end: 0,
             prepared_cut: None,
             unsynced_copies: Vec::new(),

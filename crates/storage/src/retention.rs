@@ -159,6 +159,7 @@ impl Log {
             self.roll(end, now)?;
         }
         let (mut base, mut size) = (oldest, self.counted_size().saturating_sub(self.unstable_size(high_watermark)));
+        let mut size_at_start = 0;
         while self.segment_end(base) <= high_watermark.max(self.log_start).min(end) {
             let next_base = self.segment_end(base);
             // Nothing shows the age of the records in a hole, and the followers would delete their copies.
@@ -166,18 +167,22 @@ impl Log {
             size = size.saturating_sub(self.counted_size_of(base));
             let segment = self.segments.get_mut(&base).expect("a base offset of this log");
             // A crash may have left segments below the log start. Size retention keeps at least the limit.
-            if next_base > self.log_start && limit.is_none_or(|limit| size < limit) {
+            let is_surplus = limit.is_some_and(|limit| size >= limit);
+            if next_base > self.log_start && !is_surplus {
                 let expired = cutoff_ms.map_or(Ok(false), |ms| segment.has_expired(&*self.disk, ms, base == oldest));
                 if !expired.map_err(|e| self.failed(e))? || is_held {
                     break;
                 }
             }
-            base = next_base;
+            if is_surplus {
+                self.surplus_end = self.surplus_end.max(next_base);
+            }
+            (base, size_at_start) = (next_base, if is_surplus { size } else { 0 });
         }
         if base > oldest {
             let segments = self.segments.range(..base).count();
             let offset = base.max(self.log_start);
-            self.note_new_start(LeaderStart::unrequested(offset));
+            self.note_new_start(LeaderStart { size: size_at_start, ..LeaderStart::unrequested(offset) });
             self.delete_below(offset, Deletion::Retention, now)?;
             tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
         }

@@ -309,6 +309,7 @@ impl Replicas {
             future.log.update_config(log_config.clone());
         }
         replica.partition.log_mut().update_config(log_config);
+        replica.partition.log_mut().review_compacted_end();
         replica.topic_config = Arc::new(config);
         replica.throttled = throttled;
         self.touched.push(key);

@@ -23,8 +23,13 @@ const REFUSED_BACKOFF_MS: i64 = 50;
 /// A follower whose disk is behind drops the fetched records and asks again after this time.
 const CONGESTION_BACKOFF_MS: i64 = 50;
 
-/// This empty field comes with the records of a log that was compacted, in a topic that no longer is.
-pub(super) const ONCE_COMPACTED_TAG: u32 = chronicle::TAG + 15;
+/// This field of a partition in a fetch response has the leader's [`storage::Log::compacted_end`].
+pub(super) const COMPACTED_END_TAG: u32 = chronicle::TAG + 15;
+
+fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
+    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == COMPACTED_END_TAG)?;
+    bytes.first_chunk().map(|offset| i64::from_be_bytes(*offset))
+}
 
 fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
     tags.iter().find(|(tag, _)| *tag == LOG_START_TAG).and_then(|(_, bytes)| LeaderStart::from_tag(offset, bytes))
@@ -195,7 +200,7 @@ impl Replicas {
         let lacks_start = partition.log_mut().lower_start_if_empty(data.log_start_offset);
         let start = tagged_start(data.log_start_offset, &data.unknown_tags);
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
-        partition.log_mut().set_leader_compacted(data.unknown_tags.iter().any(|(tag, _)| tag == ONCE_COMPACTED_TAG));
+        partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
         let fed = partition.append_as_follower(
             asked.offset,
             records,

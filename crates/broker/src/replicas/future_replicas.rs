@@ -378,6 +378,7 @@ impl Replicas {
         let Some(future) = &mut replica.future else { return false };
         let before = future.log.end_offset();
         let bytes = std::sync::Arc::new(bytes);
+        future.log.set_leaders_compacted_end(replica.partition.log().compacted_end());
         let appended = future.log.append_as_follower(storage::Payload::shared(&bytes), i32::MAX, world.now);
         let has_grown = future.log.end_offset() > before;
         self.throttles.copied(bytes.len(), world.now);
@@ -447,7 +448,8 @@ impl Replicas {
         let Some(replica) = self.all.get_mut(&key) else { return };
         let Some(future) = replica.future.take() else { return };
         self.futures.forget(key);
-        let FutureReplica { log, dir, .. } = *future;
+        let FutureReplica { mut log, dir, .. } = *future;
+        log.review_compacted_end();
         let to = self.log_dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.1));
         let mut failed = Vec::new();
         let mut old = match replica.partition.replace_log(log) {

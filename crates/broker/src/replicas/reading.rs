@@ -10,7 +10,7 @@ use security::acl::{Operation, ResourceType};
 use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 
 use super::fetch_plan::{Action, PlannedPartition, ReadyFetch, read_request};
-use super::following::ONCE_COMPACTED_TAG;
+use super::following::COMPACTED_END_TAG;
 use super::purgatory::{FetchSource, FetchWait};
 use super::{Replicas, World};
 use crate::effect::Region;
@@ -131,13 +131,13 @@ impl Replicas {
         self.pacer.on_sent(&replica.partition, (wait.reader, entry.offset), records.len(), world);
         let preferred_replica = if let Action::Redirect(id) = action { Some(id) } else { None };
         let is_follower = matches!(wait.reader, Reader::Follower { .. });
-        let may_have_gaps = is_follower && !records.is_empty() && replica.partition.log().was_once_compacted();
+        let compacted_end = replica.partition.log().compacted_end().filter(|end| is_follower && entry.offset < *end);
         let requested_start = replica.partition.log().requested_start().filter(|_| is_follower).unwrap_or(-1);
         let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
         let tags =
             if requested_start >= 0 && is_news { self.log_start_tags(key, false) } else { UnknownTags::default() };
         let tags = if is_follower { self.rollback.add_pause_tag(key.0, tags) } else { tags };
-        let tags = if may_have_gaps { tags.and(ONCE_COMPACTED_TAG, &[]) } else { tags };
+        let tags = if let Some(end) = compacted_end { tags.and(COMPACTED_END_TAG, &end.to_be_bytes()) } else { tags };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
     }
 

@@ -8,7 +8,6 @@ use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFe
 
 use super::*;
 
-
 impl Cluster {
     /// Runs the cluster for `ms` and returns the connection's responses.
     fn answers_within(&mut self, ms: i64, conn: ConnId) -> Vec<Vec<u8>> {

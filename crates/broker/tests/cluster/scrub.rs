@@ -203,7 +203,7 @@ fn a_range_that_the_others_have_compacted_away_is_rebuilt_with_the_rest_of_the_l
 }
 
 #[test]
-fn a_new_replica_of_a_topic_that_is_no_longer_compacted_copies_its_gaps_and_does_not_take_them_for_damage() {
+fn a_new_replica_of_a_topic_that_is_no_longer_compacted_copies_its_gaps_and_repairs_a_later_one() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let topic = cluster.fill(3, &[("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]);
@@ -220,7 +220,18 @@ fn a_new_replica_of_a_topic_that_is_no_longer_compacted_copies_its_gaps_and_does
     });
     cluster.run(MINUTE_MS);
     assert_eq!(cluster.segment_bytes(follower), cluster.segment_bytes(leader));
-    cluster.restart_changed(&[follower], |_, _| {});
+    // A segment that is written after the change is no work of a cleaner if it disappears.
+    (0..12).for_each(|_| _ = cluster.produce_with(leader, topic, Some("e"), "x"));
+    cluster.run(MINUTE_MS);
+    cluster.restart_changed(&[follower], |_, disk| {
+        let files = disk.paths().into_iter().filter(|path| path.starts_with("/data/t-0"));
+        let mut segments: Vec<_> = files.filter(|path| path.extension().is_some_and(|name| name == "log")).collect();
+        segments.sort();
+        let middle = &segments[segments.len() - 2];
+        ["log", "index", "timeindex"]
+            .iter()
+            .for_each(|name| disk.remove_file(&middle.with_extension(name)).expect("memory"));
+    });
     cluster.run(MINUTE_MS);
     assert_eq!(cluster.segment_bytes(follower), cluster.segment_bytes(leader));
     assert_eq!((cluster.partition(topic, 0).isr.len(), cluster.broker_status(follower).damaged_replicas), (3, 0));

@@ -191,6 +191,9 @@ impl Log {
     /// replaces one segment as a whole, and the holes stay on record until the last one is on disk.
     pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, now: Now) -> Result<bool, StorageError> {
         assert!(self.is_rebuilt_by(rebuild), "{}: the rebuild is outdated", self.dir.display());
+        let Output { end, gap_end, .. } = rebuild.output;
+        let gap_end = if end < rebuild.offsets.end { Some(rebuild.offsets.end) } else { gap_end };
+        gap_end.filter(|_| rebuild.is_compacted).into_iter().for_each(|end| self.on_gaps_copied(end));
         // After such a failure the files no longer match this value.
         let failed = |error| io::Error::new(io::ErrorKind::InvalidData, format!("a rebuild did not finish: {error}"));
         let is_changed = self.replace_rebuilt_segments(rebuild, now).map_err(|error| self.failed(failed(error)))?;

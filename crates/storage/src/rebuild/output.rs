@@ -41,6 +41,8 @@ pub(super) struct Output {
     start: i64,
     /// No further batch may begin below this offset.
     pub end: i64,
+    /// The end of the last gap between the batches.
+    pub gap_end: Option<i64>,
     pub last: Option<BatchHeader>,
     pub records: i64,
     /// The offsets at which the batches change their leader epoch.
@@ -68,6 +70,7 @@ impl Output {
             headers: Vec::new(),
             start,
             end,
+            gap_end: None,
             last: None,
             records: 0,
             epochs: Vec::new(),
@@ -106,6 +109,9 @@ impl Output {
         self.records += i64::from(header.records_count);
         if self.epochs.last().is_none_or(|last| last.epoch < header.partition_leader_epoch) {
             self.epochs.push(EpochEntry { epoch: header.partition_leader_epoch, start_offset: first_offset });
+        }
+        if first_offset > self.end {
+            self.gap_end = Some(first_offset);
         }
         (self.end, self.last) = (header.next_offset(), Some(header));
         if self.buffer.len() >= BUFFER_BYTES { self.write() } else { Ok(()) }

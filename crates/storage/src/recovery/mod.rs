@@ -19,6 +19,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::compacted_end::COMPACTED_END_FILE;
 use crate::damage::{DAMAGE_FILE, Hole, HoleKind};
 use crate::disk::{DirEntry, Disk, DiskRef};
 use crate::disposal::{self, SideFiles};
@@ -113,6 +114,9 @@ impl Log {
         let is_rebuild_requested = files.iter().any(|file| file.name == DAMAGE_FILE) && !self.load_damage();
         if files.iter().any(|file| file.name == REQUESTED_START_FILE) {
             self.load_requested_start();
+        }
+        if files.iter().any(|file| file.name == COMPACTED_END_FILE) {
+            self.load_compacted_end();
         }
         self.has_kept_segments = files.iter().any(|file| disposal::is_kept_segment(&file.name));
         if files.iter().any(|file| file.name == REPLAY_FILE) {
