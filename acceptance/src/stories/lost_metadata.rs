@@ -281,7 +281,7 @@ impl Site<'_> {
         self.write(&topic, "a\n")?;
         self.stop(&[4, 1])?;
         self.erase_metadata(&[CONTROLLER])?;
-        self.recover_from(&[2, 3])?;
+        self.recover_from(&[2, 3], "")?;
         self.start(&[1, 2, 3])?;
         self.expect_stop(4)?;
         if keeps_recovered {
@@ -290,11 +290,13 @@ impl Site<'_> {
             self.good(&format!("metadata adopt --topic {topic} --execute"))?;
         } else {
             self.stop(&[2, 3, 1])?;
-            self.recover_from(&[4])?;
+            self.recover_from(&[4], " --hold")?;
             self.start(&[1, 4])?;
             [2, 3].into_iter().try_for_each(|id| self.expect_stop(id))?;
             self.erase_metadata(&[2, 3])?;
             self.start(&[2, 3])?;
+            self.good(&format!("topics --describe --topic {topic}"))?.has("Leader: none")?;
+            self.good("metadata resume --execute")?.has("Done.")?;
         }
         self.has_records(&topic, "a\n")?;
         self.cluster.wait_for_isr(&shared, 3, SOON)?;
@@ -302,10 +304,10 @@ impl Site<'_> {
         self.check_orders()
     }
 
-    fn recover_from(&self, ids: &[i32]) -> Result<(), String> {
+    fn recover_from(&self, ids: &[i32], flags: &str) -> Result<(), String> {
         let copies: String =
             ids.iter().map(|id| format!(" --from {}", self.cluster.node(*id).log_dir.display())).collect();
-        self.on_controller(&format!("recover --execute{copies}"))?.good().map(drop)
+        self.on_controller(&format!("recover --execute{copies}{flags}"))?.good().map(drop)
     }
 
     fn expect_stop(&mut self, id: i32) -> Result<(), String> {

@@ -175,7 +175,11 @@ impl Replicas {
         let topics: BTreeSet<Uuid> = found.chain(self.quarantine.stray_topics.iter().copied()).collect();
         // So are those whose lines are damaged.
         let had_pause = paths.iter().any(|path| !read(&path.with_file_name(PAUSE_FILE)).is_empty());
-        let is_damaged = |text: &String| !text.lines().all(is_valid_line) || (had_pause && text.is_empty());
+        let is_damaged = |text: &String| {
+            let has_end = text.lines().any(|line| line.starts_with(OFFSET_PREFIX));
+            let is_expected = had_pause || text.lines().any(|line| line != UNCONFIRMED_LINE);
+            !text.lines().all(is_valid_line) || (is_expected && !has_end)
+        };
         let mut unknown: BTreeMap<Uuid, Retention> = BTreeMap::new();
         for (path, _) in paths.iter().zip(&texts).filter(|(_, text)| is_damaged(text)) {
             tracing::warn!(file = %path.display(), "the file is damaged; if the metadata was lost or restored, retention pauses for the topics that it no longer lists");

@@ -68,7 +68,10 @@ fn damage_in_the_retention_file_neither_prevents_nor_ends_a_pause() {
     });
     cluster.run(20_000);
     adopt_with_short_retention(&mut cluster, topic_id);
-    for change in [&damage as &dyn Fn(&MemDisk), &|disk| disk.put("/data/zwirn-retention", b"")] {
+    let other = format!("{} -1 -1 true false applied\n", Uuid([9; 16]));
+    for change in [&damage as &dyn Fn(&MemDisk), &|disk| disk.put("/data/zwirn-retention", b""), &|disk| {
+        disk.put("/data/zwirn-retention", other.as_bytes())
+    }] {
         cluster.restart_changed(&[1], |_, disk| change(disk));
         cluster.run(60_000);
         assert_eq!((cluster.fetch(1, topic_id, 0).1, paused_topics(&cluster, 1)), (vec!["0".into(), "1".into()], 1));
@@ -78,7 +81,7 @@ fn damage_in_the_retention_file_neither_prevents_nor_ends_a_pause() {
 #[test]
 fn followers_adopt_the_pause_of_their_leader() {
     let (mut cluster, topic, _) = filled(3);
-    let line = format!("{topic} 604800000 -1 true false held\n");
+    let line = format!("{topic} 604800000 -1 true false held\noffset 0\n");
     cluster.restart_changed(&[1, 2], |_, disk| disk.put("/data/zwirn-retention", line.as_bytes()));
     cluster.run(20_000);
     cluster.restart_changed(&[3], |_, _| {});

@@ -307,7 +307,9 @@ fn empty_partitions(
     terminal: &mut Terminal<'_>,
 ) -> Vec<AdoptedPartition> {
     let empty = |number| {
-        terminal.line(format_args!("{name}-{number}: no broker has a log, so the partition starts empty."));
+        terminal.line(format_args!(
+            "{name}-{number}: no broker has a log, so the partition starts empty. Reset the groups' offsets for it."
+        ));
         AdoptedPartition { number, ..neighbour.clone() }
     };
     numbers.map(empty).collect()

@@ -51,6 +51,7 @@ pub(crate) const PROGRAM: Program = Program {
                     "",
                     "A node's metadata.log.dir, or a copy of its meta.properties and __cluster_metadata-0. May be repeated.",
                 ),
+                flag("hold", "", "Treats the copy like a backup: no partition has a leader until the resume command."),
                 EXECUTE,
             ],
             exclusive: &[],
@@ -90,7 +91,7 @@ pub(crate) const PROGRAM: Program = Program {
         },
         Command {
             name: "resume",
-            about: "Ends a restore. The partitions elect their leaders, and retention applies again.",
+            about: "Ends a restore, or a recovery with --hold. The partitions elect their leaders, and retention applies again.",
             options: &[bootstrap::SERVER, CLIENT_CONFIG, EXECUTE],
             exclusive: &[],
         },

@@ -63,7 +63,8 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     }
     let committed = sources.iter().map(|source| source.copy.committed).max().unwrap_or(0);
     print_plan(&config, (from, newest), &image, committed, terminal);
-    match is_restore {
+    let is_held = is_restore || parsed.has("hold");
+    match is_held {
         true => image.begin_restore(),
         false => forget_unconfirmed_leaders(&mut image, &sources, terminal),
     }
@@ -71,8 +72,11 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
     let earlier = earlier.filter(|earlier| earlier.has_log);
     if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.end > newest.end) {
-        terminal
-            .line(format_args!("This controller's own copy is newer, and is set aside: it is {}.", describe(earlier)));
+        terminal.line(format_args!(
+            "This controller's own copy is newer, and is set aside: it is {}.\n\
+             Records that were written under it stay, and win against older ones at the same offsets.",
+            describe(earlier)
+        ));
     }
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
@@ -94,7 +98,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         true => "Done. Start this controller. On each other one, move only __cluster_metadata-0 away, start it, and add it with `zwirn metadata-quorum add-controller`.",
         false => "Done. Run the same command on every other controller, then start them all.",
     });
-    if is_restore {
+    if is_held {
         terminal.line("Start all brokers too. No partition has a leader until you run `zwirn metadata resume`.");
     }
     Ok(())
@@ -184,6 +188,9 @@ fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], ter
             joined(unconfirmed.iter().copied())
         ));
     }
+    if !unconfirmed.is_empty() {
+        terminal.line("Add --hold if the cluster has run on after this copy, and a broker will start without its own. A partition that has moved since would otherwise start empty.");
+    }
 }
 
 /// A metadata transaction that has not ended is left out.
@@ -240,6 +247,8 @@ fn print_plan(
         "Changes of the metadata after {} UTC are lost, if there were any.",
         timestamp(copy.timestamp)
     ));
+    terminal
+        .line("Adopt a partition that was added later. If you add it again instead, reset the groups' offsets for it.");
     if committed > copy.end.offset {
         terminal.line(format_args!(
             "There were: a damaged copy had committed changes up to offset {committed}. Look for a better copy first."
