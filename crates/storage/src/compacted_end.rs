@@ -17,6 +17,12 @@ impl Log {
         self.leaders_compacted_end = offset;
     }
 
+    /// Gives a move's new copy what its original knows of compaction.
+    pub fn inherit_compaction(&mut self, original: &Log) {
+        self.cleaned_upto = original.cleaned_upto;
+        self.set_compacted_end(original.compacted_end);
+    }
+
     /// Call this once the log has its topic's cleanup policy, and after each change of it.
     pub fn review_compacted_end(&mut self) {
         if self.compacted_end.is_some() {

@@ -349,6 +349,14 @@ impl Log {
         }
         true
     }
+
+    /// Whether a segment that is already known to be missing explains an error. Several reads can fail before the first error is handled.
+    pub fn explains_error(&self, error: &io::Error) -> bool {
+        let mut created = self.segments.range(..=self.first_unsealed());
+        error.kind() == io::ErrorKind::NotFound
+            && self.holes().iter().any(|hole| hole.kind == HoleKind::Gap)
+            && created.all(|(_, segment)| self.disk.exists(segment.path()))
+    }
 }
 
 /// Whether an error is about one file or name, and says nothing about the health of the disk.

@@ -316,6 +316,17 @@ fn a_gap_between_segments_costs_no_record_and_is_damage_unless_the_topic_is_comp
     }
 }
 
+#[test]
+fn a_gap_behind_a_damaged_segment_is_a_hole_too() {
+    let (disk, config) = (MemDisk::new(), LogConfig::default());
+    let path = |base_offset: i64| Path::new(DIR).join(format!("{base_offset:020}.log"));
+    disk.put(path(0), &[batch_at(0), vec![0; batch_at(2).len()], batch_at(4)].concat());
+    disk.put(path(10), &batch_at(10));
+    let mut log = open(&disk, &config, Evidence::CleanShutdown);
+    log.check_against_metadata(0);
+    assert_eq!(log.holes().iter().map(|hole| hole.offsets.clone()).collect::<Vec<_>>(), [2..4, 6..10]);
+}
+
 fn batch_at(base_offset: i64) -> Vec<u8> {
     let mut bytes = batch(-1, -1, 2, 10);
     protocol::records::set_base_offset(&mut bytes, base_offset);

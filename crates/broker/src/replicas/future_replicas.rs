@@ -204,7 +204,7 @@ impl Replicas {
         let config = original.config().clone();
         let begun = Log::create(self.disk.clone(), &path, Some(key.0), config, world.now);
         let begun = begun.and_then(|mut log| {
-            log.set_cleaned_upto(original.cleaned_upto());
+            log.inherit_compaction(original);
             replica.partition.align_copy(&mut log, world.now).map(|_| log)
         });
         match begun {
@@ -449,7 +449,7 @@ impl Replicas {
         let Some(future) = replica.future.take() else { return };
         self.futures.forget(key);
         let FutureReplica { mut log, dir, .. } = *future;
-        log.review_compacted_end();
+        log.inherit_compaction(replica.partition.log());
         let to = self.log_dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.1));
         let mut failed = Vec::new();
         let mut old = match replica.partition.replace_log(log) {

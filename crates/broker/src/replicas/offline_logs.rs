@@ -45,7 +45,8 @@ impl Replicas {
         let key = world.image.partition_key(&topic, partition);
         match (key.and_then(|key| Some((key, self.all.get_mut(&key)?))), kind) {
             (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir == dir => {
-                if replica.partition.log_mut().forget_missing_segments() {
+                let log = replica.partition.log_mut();
+                if log.forget_missing_segments() || log.explains_error(&error.error) {
                     self.check_damage(key, world);
                 } else if can_report_lost(world) || !is_served_elsewhere(key, world) {
                     self.take_offline(key, error, world);

@@ -30,6 +30,16 @@ fn a_sole_replica_serves_the_segments_that_a_cleanup_job_has_left() {
 }
 
 #[test]
+fn a_replica_stays_online_when_the_scrub_misses_several_segments_at_once() {
+    let (mut cluster, topic, _) = filled(1);
+    for base in [2, 4] {
+        remove(&cluster.members[&1].disk, &format!("/data/t-0/{base:020}.log"));
+    }
+    cluster.run(60_000);
+    assert_eq!(cluster.fetch(1, topic, 6), (ErrorCode::None, vec!["6".into(), "7".into()]));
+}
+
+#[test]
 fn a_cached_batch_of_the_active_segment_is_verified_after_a_few_seconds() {
     const BASE_OFFSET_BYTE: usize = 7;
     for at in [BASE_OFFSET_BYTE, 67] {

@@ -250,6 +250,23 @@ fn a_move_ends_when_its_target_directory_fails() {
 }
 
 #[test]
+fn a_move_keeps_the_offset_below_which_a_log_was_once_compacted() {
+    let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic(1, "t", 1, 1);
+    cluster.run(500);
+    ["a", "b", "c"].iter().for_each(|value| _ = cluster.produce(1, topic, value));
+    let from = cluster.place(1, "t", 0).expect("it rests");
+    cluster.restart_changed(&[1], |_, disk| disk.put(format!("{from}/t-0/zwirn-compacted-end"), b"1\n"));
+    let to = other(&from);
+    assert_eq!(cluster.alter_dir(1, "t", 0, to), ErrorCode::None);
+    cluster.run_until("the replica is there", |c| c.place(1, "t", 0).as_deref() == Some(to));
+    cluster.run(1_000);
+    let stored = cluster.members[&1].disk.read(&Path::new(to).join("t-0/zwirn-compacted-end"));
+    assert_eq!(stored.expect("it exists"), b"1\n");
+}
+
+#[test]
 fn a_copy_that_has_missed_a_compaction_starts_again() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     cluster.run_until_ready();

@@ -66,10 +66,14 @@ impl Log {
         let segment = self.segments.get_mut(&base).expect("listed by the caller");
         let mut cursor = BatchCursor::new(segment.file()?, 0..u64::from(segment.size), offsets);
         segment.close();
-        let (mut places, mut next) = (Vec::new(), Some(base));
+        let (mut places, mut next, mut end) = (Vec::new(), Some(base), base);
         while let Some(offset) = next.filter(|_| places.len() <= PLACES_MAX) {
             next = cursor.seek(offset)?.map(|found| found.header.next_offset());
             places.extend(cursor.skipped());
+            end = next.or(places.last().map(|(offsets, _)| offsets.end)).map_or(end, |reached| reached.max(end));
+        }
+        if next.is_none() {
+            self.note_gap(base, end..self.segment_end(base));
         }
         let is_exact = |(offsets, kind): &(Range<i64>, HoleKind)| *kind == HoleKind::Missing && !offsets.is_empty();
         match (1..=PLACES_MAX).contains(&places.len()) && places.iter().all(is_exact) {
