@@ -64,7 +64,7 @@ fn explain(args: &[&str]) -> Result<String, String> {
         None => None,
     };
     let none = DynamicConfigs::default();
-    let brokers = node.as_ref().map(|node| describe_broker_configs(none, node)).unwrap_or_default();
+    let brokers = node.as_ref().map(|node| describe_broker_configs(none, node, |_| true)).unwrap_or_default();
     let topics = node.as_ref().map(|node| describe_topic_configs(None, none, node)).unwrap_or_default();
     match key {
         Some(name) => explain_key(name, &brokers, &topics),
@@ -321,7 +321,8 @@ mod tests {
                     listener.security.protocol.map=C:PLAINTEXT,PLAINTEXT:PLAINTEXT\n";
         let node = crate::storage::parse(text, "f").expect("valid");
         let none = DynamicConfigs::default();
-        let (brokers, topics) = (describe_broker_configs(none, &node), describe_topic_configs(None, none, &node));
+        let (brokers, topics) =
+            (describe_broker_configs(none, &node, |_| true), describe_topic_configs(None, none, &node));
         let text = explain_key("retention.ms", &brokers, &topics).unwrap();
         assert!(text.contains("Value       7200000") && text.contains("log.retention.hours"), "{text}");
         let text = explain_key("log.retention.hours", &brokers, &topics).unwrap();

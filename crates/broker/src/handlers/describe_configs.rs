@@ -45,11 +45,7 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, 
         };
         match found {
             Ok(entries) => {
-                let wanted = |e: &ConfigEntry| {
-                    let named = resource.configuration_keys.as_ref().filter(|keys| !keys.is_empty());
-                    named.is_none_or(|keys| keys.iter().any(|k| *k == e.name))
-                };
-                let shown = entries.into_iter().filter(wanted);
+                let shown = entries.into_iter().filter(|entry| is_wanted(resource, &entry.name));
                 result.configs = shown.map(|e| config_result(e, &request)).collect();
             }
             Err((code, message)) => {
@@ -67,6 +63,10 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, 
     // Unauthorized resources come last.
     results.sort_by_key(|result| is_denial(result.error_code));
     Ok(call.respond(&DescribeConfigsResponse { results, ..Default::default() }))
+}
+
+fn is_wanted(resource: &DescribeConfigsResource<'_>, key: &str) -> bool {
+    resource.configuration_keys.as_ref().is_none_or(|keys| keys.is_empty() || keys.iter().any(|wanted| wanted == key))
 }
 
 pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
@@ -116,7 +116,9 @@ fn configs_of(
         TOPIC if call.world.image.topic(name).is_none() => Err((ErrorCode::UnknownTopicOrPartition, String::new())),
         TOPIC => Ok(describe_topic_configs(call.world.image.topic_configs(name), dynamic, call.world.config)),
         BROKER if name.is_empty() => Ok(describe_broker_defaults(dynamic.cluster.unwrap_or(&BTreeMap::new()))),
-        BROKER if name == own_id => Ok(describe_broker_configs(dynamic, call.world.config)),
+        BROKER if name == own_id => {
+            Ok(describe_broker_configs(dynamic, call.world.config, |key| is_wanted(resource, key)))
+        }
         BROKER => Err((
             ErrorCode::InvalidRequest,
             format!("Unexpected broker id, expected {own_id} or empty string, but received {name}"),

@@ -80,11 +80,16 @@ fn topic_entry(key: &'static ConfigKey, read: Resolver<'_>) -> ConfigEntry {
 }
 
 /// Describes this broker's configs, sorted by name, including unknown keys. Internal keys appear only if they are set.
-pub fn describe_broker_configs(dynamic: DynamicConfigs<'_>, node: &NodeConfig) -> Vec<ConfigEntry> {
+pub fn describe_broker_configs(
+    dynamic: DynamicConfigs<'_>,
+    node: &NodeConfig,
+    is_wanted: impl Fn(&str) -> bool,
+) -> Vec<ConfigEntry> {
     let read = Resolver::new(None, dynamic, node);
     let set = read.broker_layers().flat_map(|(_, layer)| layer.keys());
     let mut names: Vec<&str> = set.map(String::as_str).collect();
     names.extend(broker_keys().iter().filter(|key| !key.internal).map(|key| key.name));
+    names.retain(|name| is_wanted(name));
     names.sort_unstable();
     names.dedup();
     names.into_iter().map(|name| broker_entry(name, read)).collect()
@@ -230,7 +235,7 @@ mod tests {
             let name = expected.split_once('=').expect("a key").0;
             assert_eq!(line(&topic, name), expected);
         }
-        let of_broker = describe_broker_configs(dynamic, &node);
+        let of_broker = describe_broker_configs(dynamic, &node, |_| true);
         let expected = [
             "broker.id=1 sensitive=false synonyms={STATIC_BROKER_CONFIG:broker.id=1, DEFAULT_CONFIG:broker.id=-1}",
             "log.cleaner.threads=2 sensitive=false synonyms={DYNAMIC_BROKER_CONFIG:log.cleaner.threads=2, \
