@@ -82,12 +82,19 @@ impl Tree {
             self.synced_names.remove(&from);
             self.synced_names.insert(to, file);
         }
-        let gone: Vec<PathBuf> = Tree::files_in(&self.synced_names, dir).map(|(path, _)| path.clone()).collect();
-        for path in gone {
-            self.synced_names.remove(&path);
-        }
-        let now: Vec<_> = Tree::files_in(&self.files, dir).map(|(path, file)| (path.clone(), file.clone())).collect();
-        self.synced_names.extend(now);
+        // Few names change between two syncs, and comparing paths by their components is slow.
+        let [synced, current] = [&self.synced_names, &self.files].map(|names| {
+            let files =
+                Tree::files_in(names, dir).map(|(path, file)| ((path.as_os_str(), Arc::as_ptr(file)), (path, file)));
+            files.collect::<BTreeMap<_, _>>()
+        });
+        let only_in = |these: &BTreeMap<_, (&PathBuf, &File)>, those: &BTreeMap<_, _>| -> Vec<(PathBuf, File)> {
+            let changed = these.iter().filter(|(key, _)| !those.contains_key(*key));
+            changed.map(|(_, (path, file))| (path.to_path_buf(), Arc::clone(file))).collect()
+        };
+        let (gone, new) = (only_in(&synced, &current), only_in(&current, &synced));
+        gone.iter().for_each(|(path, _)| _ = self.synced_names.remove(path));
+        self.synced_names.extend(new);
     }
 
     fn record_blocking(&mut self, what: &str, path: &Path) {
