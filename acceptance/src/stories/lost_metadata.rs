@@ -36,6 +36,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     site.restore_from_backup()?;
     site.put_directory_back()?;
     [true, false].into_iter().try_for_each(|keeps_recovered| site.miss_a_recovery(keeps_recovered))?;
+    site.recover_after_a_format()?;
     site.cluster.stop_all(SOON)?;
     site.cluster.done();
     restore_combined_node_twice(env)?;
@@ -301,6 +302,26 @@ impl Site<'_> {
         self.has_records(&topic, "a\n")?;
         self.cluster.wait_for_isr(&shared, 3, SOON)?;
         self.has_records(&shared, "a\nb\n")?;
+        self.check_orders()
+    }
+
+    /// Brokers 2 and 3 run under a formatted controller when broker 4 brings the earlier, longer metadata back.
+    fn recover_after_a_format(&mut self) -> Result<(), String> {
+        self.stop(&[4, 2, 3, 1])?;
+        self.erase_metadata(&[1, 2, 3])?;
+        self.start(&[1, 2, 3])?;
+        self.good("topics --create --topic interim --replica-assignment 2:3")?;
+        self.write("interim", "a\n")?;
+        self.stop(&[CONTROLLER])?;
+        self.recover_from(&[4], " --hold")?;
+        self.cluster.start_node(CONTROLLER)?;
+        for id in [2, 3] {
+            self.cluster.wait_for_refusal(id, "metadata that this broker has not followed")?;
+        }
+        self.start(&BROKERS)?;
+        self.good("metadata adopt --topic interim --execute")?;
+        self.good("metadata resume --execute")?;
+        self.has_records("interim", "a\n")?;
         self.check_orders()
     }
 

@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use metadata::{ConfigResource, MetadataDelta};
 use protocol::time::Now;
+use protocol::wire::Uuid;
 
 use super::Node;
 use crate::registration::lifecycle::State;
@@ -12,6 +13,7 @@ use crate::settings;
 
 /// Applying this many records takes milliseconds.
 const LARGE_COMMIT_RECORDS: i64 = 500;
+const OTHER_HISTORY: &str = "the quorum was recovered from metadata that this broker has not followed. The broker has deleted nothing. Start it again and adopt its stray logs; see docs/disasters.md";
 
 impl Node {
     /// The active controller applies a large commit in its next turn. The other nodes then learn of the commit first and
@@ -56,6 +58,10 @@ impl Node {
     /// incarnation, and acting on them could make the broker lead in a stale epoch.
     fn publish(&mut self, now: Now) {
         self.unclean_elections += std::mem::take(&mut self.delta.unclean_elections);
+        let incarnation = self.registration.broker_mut().map(|broker| broker.incarnation);
+        if self.delta.everything && incarnation.is_some_and(|incarnation| self.is_of_other_history(incarnation)) {
+            return self.fail(OTHER_HISTORY.to_owned());
+        }
         let Some(broker) = self.registration.broker_mut() else {
             self.gateway.apply_delta(&std::mem::take(&mut self.delta), &self.image);
             return;
@@ -84,6 +90,16 @@ impl Node {
         self.replicas.on_published(&world!(self, now));
         self.answer_early(now);
         tracing::trace!(offset = self.quorum.applied(), "published");
+    }
+
+    /// Whether a running broker has loaded the result of a recovery that lacks its registration. The offsets of that history say nothing
+    /// about this broker's, and the broker would delete the logs of all topics and replicas that the result lacks.
+    fn is_of_other_history(&self, incarnation: Uuid) -> bool {
+        let applied = self.replicas.applied_offset();
+        let is_recovered = self.quorum.raft().skipped_offsets().last().is_some_and(|skipped| applied < skipped.end);
+        let own = self.image.brokers.get(&self.config.node_id);
+        let is_registered = own.is_some_and(|own| own.incarnation == incarnation && own.epoch <= applied);
+        self.replicas.is_published() && is_recovered && !is_registered
     }
 
     fn apply_delta(&mut self, delta: &MetadataDelta, now: Now) {

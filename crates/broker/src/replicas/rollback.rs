@@ -213,6 +213,11 @@ impl Replicas {
         }
     }
 
+    /// The metadata offset of the last change that the replicas have applied.
+    pub fn applied_offset(&self) -> i64 {
+        self.rollback.applied.0
+    }
+
     /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
     pub fn log_inventory(&self) -> Option<LogInventory> {
         let logs =
@@ -297,7 +302,7 @@ impl Replicas {
 
     /// The topics of a directory with their settings, for its checkpoints. The stored ones stay until they are reviewed.
     pub(super) fn retention_in(&self, dir: usize) -> Option<BTreeMap<Uuid, (Retention, LineKind)>> {
-        let kind = |topic| if self.rollback.holds(topic) { LineKind::Held } else { LineKind::Applied };
+        let kind = |topic| if self.rollback.held.contains_key(&topic) { LineKind::Held } else { LineKind::Applied };
         let replicas = self.all.iter().filter(|(_, replica)| replica.dir == dir);
         let topics =
             replicas.map(|((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), kind(*topic))));

@@ -71,10 +71,12 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
     let earlier = earlier.filter(|earlier| earlier.has_log);
-    if let Some(earlier) = earlier.as_ref().filter(|earlier| earlier.end > newest.end) {
+    let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
+    if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
         terminal.line(format_args!(
-            "This controller's own copy is newer, and is set aside: it is {}.\n\
+            "This controller's own copy {}, and is set aside: it is {}.\n\
              Records that were written under it stay, and win against older ones at the same offsets.",
+            if earlier.end > newest.end { "is newer" } else { "has another history" },
             describe(earlier)
         ));
     }
