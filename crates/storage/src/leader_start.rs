@@ -100,9 +100,10 @@ impl Log {
         self.requested_start = Some(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0));
     }
 
-    /// Takes note of a delete-records call that has not moved the leader's start, because retention had already passed its offset.
+    /// Takes note of a delete-records call that has not moved the leader's start, because retention had already passed its offset. A
+    /// log that has lost its own value gets it back here.
     pub fn follow_requested_start(&mut self, offset: i64) {
-        if self.requested_start.is_some_and(|known| known < offset) {
+        if self.requested_start.map_or(offset < self.log_start, |known| known < offset) {
             self.set_requested_start(offset);
         }
     }

@@ -327,6 +327,16 @@ fn a_gap_behind_a_damaged_segment_is_a_hole_too() {
     assert_eq!(log.holes().iter().map(|hole| hole.offsets.clone()).collect::<Vec<_>>(), [2..4, 6..10]);
 }
 
+#[test]
+fn a_flushed_segment_that_ends_within_a_batch_does_not_make_the_log_incomplete() {
+    let disk = MemDisk::new();
+    let path = |base_offset: i64| Path::new(DIR).join(format!("{base_offset:020}.log"));
+    disk.put(path(0), &[&batch_at(0), &batch_at(2)[..70]].concat());
+    disk.put(path(4), &batch_at(4));
+    let log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
+    assert!(log.damage().is_some() && !log.has_lost_records());
+}
+
 fn batch_at(base_offset: i64) -> Vec<u8> {
     let mut bytes = batch(-1, -1, 2, 10);
     protocol::records::set_base_offset(&mut bytes, base_offset);

@@ -4,7 +4,8 @@
 //! those of the hole. A pass therefore takes every offset from one state of one *primary* source, and asks the others only
 //! where that one has holes. A replica that lags comes last, because it has values whose tombstones it has never fetched.
 //!
-//! In any log, batches that their source suspects count only once all replicas have answered and none has better ones.
+//! In any log, batches that their source suspects count only once all replicas have answered and none has better ones. The same holds
+//! for a compacted source of a log that was never compacted, because that source's settings may be the wrong ones.
 
 use super::{Rebuild, RebuildInput, SourceReport};
 
@@ -36,7 +37,7 @@ struct Source {
     id: i32,
     /// It has said that it has nothing for the offsets below this.
     lacks_until: i64,
-    /// It has offered suspect batches for the offsets below this.
+    /// It has offered suspect batches for the offsets below this. `i64::MAX` stands for a log that is compacted, unlike the local one.
     suspect_until: i64,
     /// Its log end if that lies within a compacted rebuild, or else `i64::MAX`.
     end: i64,
@@ -121,9 +122,13 @@ impl SourceSelection {
         let lags = work.is_compacted() && report.log_end < work.offsets().end;
         let (id, end) = (self.current(), if lags { report.log_end } else { i64::MAX });
         let is_suspect = report.has_suspect_batches(offset);
-        (self.sources[0].end, self.sources[0].suspect_until) = (end, if is_suspect { report.end } else { i64::MIN });
-        // Any answer can show that the log is compacted.
-        if self.best_source(offset) != Some(0) && (work.is_compacted() || !report.is_compacted) {
+        let suspect_until = match is_suspect {
+            _ if report.is_compacted && !work.is_compacted() => i64::MAX,
+            true => report.end,
+            false => i64::MIN,
+        };
+        (self.sources[0].end, self.sources[0].suspect_until) = (end, suspect_until);
+        if self.best_source(offset) != Some(0) {
             return AnswerVerdict::Skip;
         }
         if !work.is_compacted() {
@@ -166,6 +171,7 @@ impl SourceSelection {
         let reason = |source: &Source| {
             let why = match source.suspect_until > source.lacks_until {
                 _ if self.has_to_wait(source) => "lags behind",
+                true if source.suspect_until == i64::MAX => "has compacted its log",
                 true => "has only suspect batches",
                 false => "lacks them too",
             };

@@ -30,6 +30,7 @@ pub struct SourceReport {
     pub log_end: i64,
     /// The batches come from the quarantine or from a damaged part of the log.
     pub is_suspect: bool,
+    /// A cleaner may have removed records at the wanted offset.
     pub is_compacted: bool,
     /// The source's broker counts how often it has swapped in a rebuild of this log.
     pub rebuilds: u32,
@@ -110,7 +111,7 @@ impl Log {
             confirmed_end: high_watermark,
             log_end: written_end,
             is_suspect: false,
-            is_compacted: self.is_compacted(),
+            is_compacted: self.may_have_gap_before(offset.saturating_add(1)),
             rebuilds: 0,
         };
         // The epochs say nothing about records beyond the log end, so the receiver checks those.

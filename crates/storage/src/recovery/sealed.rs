@@ -39,7 +39,10 @@ impl Log {
                 segment.rebuild_indexes()?;
             } else if is_cut {
                 // Readers can skip the hole once the unreadable rest is removed.
+                let had_lost_records = self.has_lost_records;
                 self.cut_segment(base, walk.position, Reason::Damaged, now)?.rebuild_indexes()?;
+                // The log still has its end, so the replica may lead while it fills the hole.
+                self.has_lost_records = had_lost_records;
             }
         }
         self.segments.get_mut(&base).expect("listed by the caller").close();

@@ -237,6 +237,22 @@ fn two_logs_that_each_lack_other_records_end_up_complete() {
     }
 }
 
+#[test]
+fn a_log_that_was_never_compacted_prefers_a_source_that_was_not_either() {
+    let mut all = [false, true, false].map(Replica::new);
+    for number in 0..40 {
+        let batch = batch_of(BatchSpec::default(), &[(number % 3, Some(number))], at(0));
+        all.iter_mut().for_each(|replica| replica.append(&batch));
+    }
+    let [damaged, misconfigured, intact] = &mut all;
+    misconfigured.compact(at(0));
+    let middle = damaged.sealed_files().remove(2);
+    damaged.restart(|disk| remove_segment(disk, &middle));
+    assert!(damaged.swap_in_from(&[Some(&misconfigured.log), None], at(0)).is_blocked);
+    damaged.swap_in_from(&[Some(&misconfigured.log), Some(&intact.log)], at(0));
+    assert_eq!(damaged.records(), intact.records());
+}
+
 /// The disk has rejected a patch, which is still in the page cache. The source has the same flip only in its cache.
 #[test]
 fn a_rebuild_believes_the_disks_and_not_their_cached_pages() {
