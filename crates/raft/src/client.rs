@@ -307,7 +307,7 @@ impl Quorum {
         match self.take_fetched(partition, now) {
             Ok(action) => {
                 if action == PeerAction::Ready {
-                    self.guards.on_contact(now);
+                    self.guards.on_contact(self.epoch, now);
                     self.on_fetch_success(now);
                 }
                 action

@@ -30,8 +30,8 @@ pub(crate) const SUPERSEDED: &str = "the quorum was recovered without this contr
 pub(crate) struct Guards {
     /// A peer has shown records, so an empty directory does not mean that the cluster is new.
     pub has_seen_history: bool,
-    /// The time of the last fetch that has succeeded.
-    contact_ms: Option<i64>,
+    /// The time and the epoch of the last fetch that has succeeded.
+    contact: Option<(i64, i32)>,
     /// The fetch in flight asks for this batch.
     comparing: Option<BatchHeader>,
     complaint_due_ms: i64,
@@ -41,14 +41,14 @@ impl Guards {
     pub fn new(now: Now) -> Guards {
         Guards {
             has_seen_history: false,
-            contact_ms: None,
+            contact: None,
             comparing: None,
             complaint_due_ms: now.mono_ms + FIRST_COMPLAINT_MS,
         }
     }
 
-    pub fn on_contact(&mut self, now: Now) {
-        (self.contact_ms, self.complaint_due_ms) = (Some(now.mono_ms), now.mono_ms + FIRST_COMPLAINT_MS);
+    pub fn on_contact(&mut self, epoch: i32, now: Now) {
+        (self.contact, self.complaint_due_ms) = (Some((now.mono_ms, epoch)), now.mono_ms + FIRST_COMPLAINT_MS);
     }
 
     fn should_complain(&mut self, now: Now) -> bool {
@@ -111,14 +111,17 @@ impl Quorum {
         self.gap_closing = self.gap_closing.take().or(self.memory.close_gap());
     }
 
-    /// Builds the next fetch, which is the comparison if the leader may have been replaced unnoticed.
+    /// Builds the next fetch, which is the comparison if the leader is new or may have been replaced unnoticed.
     pub(crate) fn next_fetch(&mut self, now: Now) -> Request {
         if !self.trusts_own_log() && self.cfg.can_be_voter && self.guards.should_complain(now) {
             tracing::error!(
                 "this voter may have lost metadata, so it waits for a leader and does not vote. Start the other voters, or see docs/disasters.md"
             );
         }
-        let is_current = self.guards.contact_ms.is_some_and(|ms| now.mono_ms - ms <= self.cfg.fetch_timeout_ms);
+        let is_current = self
+            .guards
+            .contact
+            .is_some_and(|(ms, epoch)| epoch == self.epoch && now.mono_ms - ms <= self.cfg.fetch_timeout_ms);
         let last = self.memory.committed - 1;
         self.guards.comparing = None;
         if !is_current && last >= self.log.start_offset() {

@@ -13,7 +13,7 @@ use crate::settings;
 
 /// Applying this many records takes milliseconds.
 const LARGE_COMMIT_RECORDS: i64 = 500;
-const OTHER_HISTORY: &str = "the quorum was recovered from metadata that this broker has not followed. The broker has deleted nothing. Start it again and adopt its stray logs; see docs/disasters.md";
+const OTHER_HISTORY: &str = "the quorum has metadata that this broker has not followed, or the broker was unregistered. The broker has deleted nothing. Start it again and adopt its stray logs; see docs/disasters.md";
 
 impl Node {
     /// The active controller applies a large commit in its next turn. The other nodes then learn of the commit first and
@@ -92,14 +92,15 @@ impl Node {
         tracing::trace!(offset = self.quorum.applied(), "published");
     }
 
-    /// Whether a running broker has loaded the result of a recovery that lacks its registration. The offsets of that history say nothing
-    /// about this broker's, and the broker would delete the logs of all topics and replicas that the result lacks.
+    /// Whether a running broker has loaded a snapshot that lacks its registration. The offsets of that history say nothing about this
+    /// broker's, and the broker would delete the logs of all topics and replicas that the snapshot lacks.
+    // DIFFERS: A running Kafka broker applies any snapshot of its cluster id. Here it stops at one that lacks its registration.
     fn is_of_other_history(&self, incarnation: Uuid) -> bool {
         let applied = self.replicas.applied_offset();
         let is_recovered = self.quorum.raft().skipped_offsets().last().is_some_and(|skipped| applied < skipped.end);
-        let own = self.image.brokers.get(&self.config.node_id);
-        let is_registered = own.is_some_and(|own| own.incarnation == incarnation && own.epoch <= applied);
-        self.replicas.is_published() && is_recovered && !is_registered
+        // The broker may already have registered again with the recovered quorum.
+        let own = self.image.brokers.get(&self.config.node_id).filter(|own| !is_recovered || own.epoch <= applied);
+        self.replicas.is_published() && own.is_none_or(|own| own.incarnation != incarnation)
     }
 
     fn apply_delta(&mut self, delta: &MetadataDelta, now: Now) {

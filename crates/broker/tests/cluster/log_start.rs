@@ -130,7 +130,7 @@ impl Cluster {
     }
 }
 
-/// The broker deletes its own copy as a follower, restarts without its requested start, and leads later. One follower has all records by then, and the other
+/// The broker deletes its own copy as a follower, restarts, and leads later. One follower has all records by then, and the other
 /// one is down and lacks the last.
 #[test]
 fn followers_keep_the_records_that_only_their_leader_has_expired() {
@@ -142,7 +142,7 @@ fn followers_keep_the_records_that_only_their_leader_has_expired() {
     cluster.run(12_000);
     cluster.produce_somewhere((topic, 0), "10");
     cluster.run(5_000);
-    cluster.restart_changed(&[wrong], |_, disk| _ = disk.remove_file(Path::new("/data/t-0/zwirn-requested-start")));
+    cluster.restart_changed(&[wrong], |_, _| {});
     cluster.run(15_000);
     cluster.restart_changed(&[leader], |_, _| {});
     cluster.run(15_000);
