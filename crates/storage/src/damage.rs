@@ -210,6 +210,12 @@ impl Log {
         (self.damage, self.dir_is_dirty) = (damage, true);
     }
 
+    /// Recovery asks this before it removes the signs of damage, which a full disk may leave as its only record.
+    pub(crate) fn is_damage_stored(&self) -> bool {
+        let stored = || self.disk.read_head(&self.dir.join(DAMAGE_FILE), DAMAGE_FILE_BYTES_MAX).ok();
+        self.damage.as_ref().is_none_or(|damage| stored() == Some(damage.format()))
+    }
+
     /// Recovery calls this for damage that it leaves in the log, so that the next start does not take it for a torn write.
     pub(crate) fn sync_damage(&self) -> io::Result<()> {
         self.disk.sync_file_later(&self.dir.join(DAMAGE_FILE))?;

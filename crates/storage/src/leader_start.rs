@@ -137,10 +137,30 @@ impl Log {
         let own_limit = self.size_limit().filter(|_| !self.config.compact);
         let is_surplus = self.segment_end(base) <= self.surplus_end
             || own_limit.is_some_and(|limit| self.counted_size() - self.counted_size_of(base) >= limit);
+        !(is_requested || is_surplus) && self.is_younger_than(base, self.lenient_cutoff_ms(now))
+    }
+
+    /// The part of another replica's log start that counts as a deletion. If this log has records below it that its own retention
+    /// keeps, that replica's settings or clock may be wrong, and only what users have deleted counts.
+    pub fn explained_start(&mut self, start: i64, user_deleted_end: Option<i64>, now: Now) -> i64 {
+        let Some(requested) = user_deleted_end.filter(|_| self.size_limit().is_none()) else { return start };
         let cutoff_ms = self.lenient_cutoff_ms(now);
-        let segment = self.segments.get_mut(&base).expect("the first segment");
+        let from = self.base_of_segment(requested.max(self.log_start));
+        let below: Vec<i64> = self
+            .segments
+            .range(from..)
+            .map(|(base, _)| *base)
+            .take_while(|base| self.segment_end(*base) <= start)
+            .collect();
+        let is_kept = below.iter().any(|base| self.is_younger_than(*base, cutoff_ms));
+        if is_kept { requested.min(start) } else { start }
+    }
+
+    /// It reads no file, so a segment whose largest timestamp is not in memory has the age of its last write.
+    fn is_younger_than(&mut self, base: i64, cutoff_ms: i64) -> bool {
+        let segment = self.segments.get_mut(&base).expect("a base offset of this log");
         let latest_ms = if segment.knows_largest_timestamp() { segment.latest_ms() } else { segment.modified_ms };
-        !(is_requested || is_surplus || segment.size == 0 || latest_ms < cutoff_ms)
+        segment.size > 0 && latest_ms >= cutoff_ms
     }
 
     fn lenient_cutoff_ms(&self, now: Now) -> i64 {

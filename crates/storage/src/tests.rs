@@ -337,6 +337,47 @@ fn a_flushed_segment_that_ends_within_a_batch_does_not_make_the_log_incomplete()
     assert!(log.damage().is_some() && !log.has_lost_records());
 }
 
+#[test]
+fn a_start_that_cannot_record_a_hole_leaves_its_signs_for_the_next_one() {
+    for kept_bytes in [None, Some(0), Some(70)] {
+        let (disk, config) = (MemDisk::new(), LogConfig { compact: true, segment_bytes: 100, ..LogConfig::default() });
+        let mut log = create(&disk, config.clone());
+        for _ in 0..3 {
+            log.append_as_leader(&batch(-1, -1, 2, 10), 0, AppendOrigin::Internal, NOW).expect("accepted");
+        }
+        log.close().expect("memory");
+        let middle = log.segment_path(2);
+        match kept_bytes {
+            Some(len) => disk.put(&middle, &disk.read(&middle).expect("it exists")[..len]),
+            None => disk.remove_file(&middle).expect("it exists"),
+        }
+        disk.plant(Path::new(DIR).join("zwirn-damage.tmp"), crate::mem::Op::Open, std::io::ErrorKind::StorageFull);
+        drop(open(&disk, &config, Evidence::CleanShutdown));
+        disk.heal();
+        assert!(open(&disk, &config, Evidence::CleanShutdown).damage().is_some(), "{kept_bytes:?}");
+    }
+}
+
+#[test]
+fn another_replicas_start_is_no_deletion_where_this_logs_retention_keeps_records() {
+    let mut log = create(&MemDisk::new(), LogConfig { segment_bytes: 100, retention_ms: -1, ..LogConfig::default() });
+    for _ in 0..3 {
+        log.append_as_leader(&batch(-1, -1, 2, 10), 0, AppendOrigin::Internal, NOW).expect("accepted");
+    }
+    assert_eq!([Some(0), Some(4), None].map(|requested| log.explained_start(4, requested, NOW)), [0, 4, 4]);
+    log.update_config(LogConfig { retention_ms: 0, ..log.config().clone() });
+    assert_eq!(log.explained_start(4, Some(0), Now { wall_ms: i64::MAX / 2, ..NOW }), 4);
+}
+
+#[test]
+fn a_follower_without_a_requested_start_takes_its_leaders() {
+    let mut log = create(&MemDisk::new(), LogConfig::default());
+    log.append_as_leader(&batch(-1, -1, 5, 10), 0, AppendOrigin::Internal, NOW).expect("accepted");
+    log.set_log_start(4, NOW).expect("memory");
+    log.follow_requested_start(1);
+    assert_eq!(log.user_deleted_end(), 1);
+}
+
 fn batch_at(base_offset: i64) -> Vec<u8> {
     let mut bytes = batch(-1, -1, 2, 10);
     protocol::records::set_base_offset(&mut bytes, base_offset);

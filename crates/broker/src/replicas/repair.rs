@@ -67,7 +67,7 @@ struct Repair {
     /// The time at which a source last answered.
     answered_ms: i64,
     sources: SourceSelection,
-    /// Another replica has deleted the records below this offset.
+    /// Another replica has deleted the records below this offset, for a reason that holds here too.
     deleted_end: i64,
     /// The offsets of the segments that were swapped in so far, and whether any records were lost or are in doubt.
     rebuilt: Option<Range<i64>>,
@@ -263,8 +263,10 @@ impl Replicas {
             Err(why) => return self.on_source_unavailable(key, why, world),
         };
         let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
+        let requested = report.and_then(|report| report.user_deleted_end);
+        let deleted_end = self.get_mut(key).map_or(0, |p| p.log_mut().explained_start(log_start, requested, world.now));
         let repair = self.repairs.get(key);
-        (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(log_start));
+        (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(deleted_end));
         let report = report.unwrap_or(SourceReport { log_end: high_watermark, ..SourceReport::default() });
         let work = repair.work.as_mut().expect("it describes the log");
         match repair.sources.on_answer(

@@ -34,6 +34,8 @@ pub struct SourceReport {
     pub is_compacted: bool,
     /// The source's broker counts how often it has swapped in a rebuild of this log.
     pub rebuilds: u32,
+    /// See [`Log::user_deleted_end`]. Earlier releases do not send it.
+    pub user_deleted_end: Option<i64>,
 }
 
 impl SourceReport {
@@ -45,7 +47,8 @@ impl SourceReport {
     pub fn encode(&self) -> Vec<u8> {
         let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
         let flags = [self.is_suspect, self.is_compacted].map(u8::from);
-        offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(self.log_end.to_be_bytes()).collect()
+        let ends = std::iter::once(self.log_end).chain(self.user_deleted_end).flat_map(i64::to_be_bytes);
+        offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(ends).collect()
     }
 
     pub fn decode(bytes: &[u8]) -> Option<SourceReport> {
@@ -56,6 +59,7 @@ impl SourceReport {
             end: offset(8)?,
             confirmed_end: offset(16)?,
             log_end: offset(30)?,
+            user_deleted_end: offset(38),
             is_suspect,
             is_compacted,
             rebuilds: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
@@ -113,6 +117,7 @@ impl Log {
             is_suspect: false,
             is_compacted: self.may_have_gap_before(offset.saturating_add(1)),
             rebuilds: 0,
+            user_deleted_end: Some(self.user_deleted_end()),
         };
         // The epochs say nothing about records beyond the log end, so the receiver checks those.
         let known_epochs = if offset < written_end { epochs.clone() } else { Vec::new() };

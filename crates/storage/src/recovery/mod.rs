@@ -187,7 +187,9 @@ impl Log {
                 if base > self.first_segment_base() && self.segment_end(base) < i64::MAX {
                     self.note_missing_segment(base);
                 }
-                self.disk.remove_side_file_later(&self.dir.join(&file.name))?;
+                if self.is_damage_stored() {
+                    self.disk.remove_side_file_later(&self.dir.join(&file.name))?;
+                }
             }
         }
         if self.segments.is_empty() {

@@ -35,17 +35,8 @@ impl Log {
             let mut scanner = segment.scanner()?;
             walk = scanner.walk(0, base, Checksums::Verify, |_| Ok(()))?;
             is_cut = !walk.is_complete && scanner.next_intact(walk.position)?.is_none();
-            if walk.is_complete && walk.next_offset <= next_base {
-                segment.rebuild_indexes()?;
-            } else if is_cut {
-                // Readers can skip the hole once the unreadable rest is removed.
-                let had_lost_records = self.has_lost_records;
-                self.cut_segment(base, walk.position, Reason::Damaged, now)?.rebuild_indexes()?;
-                // The log still has its end, so the replica may lead while it fills the hole.
-                self.has_lost_records = had_lost_records;
-            }
         }
-        self.segments.get_mut(&base).expect("listed by the caller").close();
+        segment.close();
         let what = || format!("is damaged at position {}", walk.position);
         if is_cut && walk.next_offset < next_base {
             // In a compacted log, the gap would otherwise pass for the cleaner's work.
@@ -59,6 +50,20 @@ impl Log {
         } else {
             self.note_gap(base, walk.next_offset..next_base);
         }
+        let needs_indexes = is_cut || (!is_usable && walk.is_complete && walk.next_offset <= next_base);
+        if !needs_indexes || (walk.next_offset < next_base && !self.is_damage_stored()) {
+            return Ok(());
+        }
+        if is_cut {
+            // Readers can skip the hole once the unreadable rest is removed.
+            let had_lost_records = self.has_lost_records;
+            self.cut_segment(base, walk.position, Reason::Damaged, now)?;
+            // The log still has its end, so the replica may lead while it fills the hole.
+            self.has_lost_records = had_lost_records;
+        }
+        let segment = self.segments.get_mut(&base).expect("listed by the caller");
+        segment.rebuild_indexes()?;
+        segment.close();
         Ok(())
     }
 
