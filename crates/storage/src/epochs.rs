@@ -177,12 +177,15 @@ impl LeaderEpochs {
         true
     }
 
-    /// Replaces the entries of these offsets with those of the batches that a rebuild has put there.
-    pub(crate) fn splice(&mut self, offsets: Range<i64>, new: &[EpochEntry]) -> io::Result<()> {
+    /// Replaces the entries of these offsets with those of the batches that a rebuild has put there. The batches from there to `log_end`
+    /// keep their epochs.
+    pub(crate) fn splice(&mut self, offsets: Range<i64>, new: &[EpochEntry], log_end: i64) -> io::Result<()> {
         let old = std::mem::take(&mut self.entries);
         let before = old.iter().filter(|entry| entry.start_offset < offsets.start);
+        let continued = old.iter().rfind(|entry| entry.start_offset <= offsets.end).filter(|_| offsets.end < log_end);
+        let continued = continued.map(|entry| EpochEntry { start_offset: offsets.end, ..*entry });
         let after = old.iter().filter(|entry| entry.start_offset >= offsets.end);
-        before.chain(new).chain(after).for_each(|entry| self.note(entry.epoch, entry.start_offset));
+        before.chain(new).chain(&continued).chain(after).for_each(|entry| self.note(entry.epoch, entry.start_offset));
         // The first entry confirms the log start, which may lie in a gap.
         if let Some(first) = self.entries.first_mut() {
             first.start_offset = first.start_offset.min(offsets.start);

@@ -378,6 +378,14 @@ fn a_follower_without_a_requested_start_takes_its_leaders() {
     assert_eq!(log.user_deleted_end(), 1);
 }
 
+#[test]
+fn an_epoch_that_began_in_a_rebuilt_range_still_covers_the_batches_behind_it() {
+    let mut log = create(&MemDisk::new(), LogConfig::default());
+    [(0, 0), (2, 60)].into_iter().for_each(|(epoch, offset)| log.epochs.note(epoch, offset));
+    log.epochs.splice(60..80, &[crate::EpochEntry { epoch: 0, start_offset: 60 }], 140).expect("memory");
+    assert_eq!([79, 80].map(|offset| log.epochs().epoch_at(offset)), [Some(0), Some(2)]);
+}
+
 fn batch_at(base_offset: i64) -> Vec<u8> {
     let mut bytes = batch(-1, -1, 2, 10);
     protocol::records::set_base_offset(&mut bytes, base_offset);

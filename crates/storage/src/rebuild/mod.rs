@@ -228,7 +228,7 @@ impl Log {
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
         self.on_segments_rewritten((offsets.start.min(end), 0), offsets.end - 1);
         if rebuild.has_other_epochs {
-            self.epochs.splice(offsets.start..rebuild.output.end, &rebuild.output.epochs)?;
+            self.epochs.splice(offsets.start..rebuild.output.end, &rebuild.output.epochs, self.next_offset)?;
         }
         let lost = if rebuild.is_giving_up() { &[][..] } else { &rebuild.lost };
         if offsets.start <= self.log_start && lost.first().is_none_or(|lost| lost.start > self.log_start) {

@@ -10,13 +10,15 @@ use super::cursor::{BatchCursor, IntactBatch};
 use crate::EpochEntry;
 use crate::disk::{DiskRef, OpenMode};
 use crate::placeholder::is_placeholder;
-use crate::quarantine::Entry;
+use crate::quarantine::{Entry, Reason};
 use crate::scrub::has_listed_epoch;
 
 struct StrayFile {
     path: PathBuf,
     len: u64,
     offsets: Range<i64>,
+    /// A leader has had other records at these offsets, or none.
+    is_truncated: bool,
     cursor: Option<BatchCursor>,
 }
 
@@ -35,19 +37,25 @@ impl Strays {
             // Damaged bytes before the first intact batch count as at least one offset.
             let offsets =
                 entry.summary.first_offset.saturating_sub(1).max(0)..entry.summary.last_offset.saturating_add(1);
-            strays.add(entry.path(), entry.bytes, offsets);
+            let is_truncated = matches!(entry.reason, Reason::Diverged | Reason::LostByLeader);
+            strays.files.push(StrayFile { path: entry.path(), len: entry.bytes, offsets, is_truncated, cursor: None });
         }
         strays
     }
 
     pub fn add(&mut self, path: PathBuf, len: u64, offsets: Range<i64>) {
-        self.files.push(StrayFile { path, len, offsets, cursor: None });
+        self.files.push(StrayFile { path, len, offsets, is_truncated: false, cursor: None });
     }
 
     /// The first batch that ends within `wanted` and does not begin below `floor`, and the number of its file.
     pub fn find(&mut self, wanted: &Range<i64>, floor: i64) -> io::Result<Option<(usize, IntactBatch)>> {
         let mut best: Option<(usize, IntactBatch)> = None;
+        // Epochs that were read from the remaining batches change right behind the hole, although the election may lie within it.
+        let may_hide_election = self.epochs.iter().any(|entry| entry.start_offset == wanted.end);
         for (number, file) in self.files.iter_mut().enumerate() {
+            if file.is_truncated && may_hide_election {
+                continue;
+            }
             if file.offsets.end <= wanted.start || file.offsets.start >= wanted.end {
                 file.cursor = None;
                 continue;
