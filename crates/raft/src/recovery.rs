@@ -146,7 +146,7 @@ impl MetadataCopy {
         let skipped = self.skipped.iter().find(|range| range.contains(&(other.changed_end - 1)));
         // Logs that do not overlap have no batch to compare. In one history, the later offset also has the later time.
         let start = self.checksums.keys().next().map_or(self.end.offset, |offset| *offset);
-        let is_apart = other.end.offset < start && other.timestamp > self.timestamp;
+        let is_apart = (1..start).contains(&other.end.offset) && other.timestamp > self.timestamp;
         (first.or(skipped.map(|range| range.start)))
             .or((committed_end > self.end.offset).then_some(self.end.offset))
             .or(is_apart.then_some(other.end.offset))

@@ -60,6 +60,7 @@ impl Node {
         self.unclean_elections += std::mem::take(&mut self.delta.unclean_elections);
         let incarnation = self.registration.broker_mut().map(|broker| broker.incarnation);
         if self.delta.everything && incarnation.is_some_and(|incarnation| self.is_of_other_history(incarnation)) {
+            self.replicas.mark_metadata_unconfirmed(&self.config);
             return self.fail(OTHER_HISTORY.to_owned());
         }
         let Some(broker) = self.registration.broker_mut() else {

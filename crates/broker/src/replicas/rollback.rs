@@ -22,6 +22,8 @@ use super::{Replicas, World};
 use crate::settings;
 
 const FILE_BYTES_MAX: usize = 64 << 20;
+/// This damaged line stands for a file that cannot be read.
+const UNREADABLE: &str = "unreadable\n";
 /// This file is not empty while [`RETENTION_FILE`] has a pause or may lead to one. Without it, damage there needs no remedy.
 const PAUSE_FILE: &str = "zwirn-retention-paused";
 /// A line of the file has a topic id, the four fields of [`Retention`], a [`LineKind`] and their checksum. The last lines have these prefixes and the fields of [`RollbackGuard::applied`].
@@ -162,7 +164,7 @@ impl Replicas {
         let read = |path: &Path| match self.disk.read_head(path, FILE_BYTES_MAX) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(_) => "unreadable\n".to_owned(),
+            Err(_) => UNREADABLE.to_owned(),
         };
         let texts: Vec<String> = paths.iter().map(|path| read(path)).collect();
         let lines = || texts.iter().flat_map(|text| text.lines());
@@ -207,9 +209,22 @@ impl Replicas {
             "this broker's copy of the metadata is missing or older than its logs, or has another history, so the broker cannot tell whether the controllers have lost any"
         );
         self.rollback.has_lost_metadata = true;
-        for (path, text) in paths.iter().zip(&texts).filter(|_| !is_marked) {
+        if !is_marked {
+            self.mark_metadata_unconfirmed(config);
+        }
+    }
+
+    /// Makes the next start treat the metadata as lost, unless this process compares the settings first.
+    pub fn mark_metadata_unconfirmed(&mut self, config: &NodeConfig) {
+        self.rollback.before.get_or_insert_default();
+        for index in self.online_dirs(config) {
+            let path = self.log_dirs[index].path.join(RETENTION_FILE);
+            let stored = match self.disk.read_head(&path, FILE_BYTES_MAX) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => UNREADABLE.into(),
+                stored => stored.unwrap_or_default(),
+            };
             // A disk that cannot take this change reports that with its next write.
-            let _ = self.disk.write_atomically(path, format!("{UNCONFIRMED_LINE}\n{text}").as_bytes());
+            let _ = self.disk.write_atomically(&path, &[UNCONFIRMED_LINE.as_bytes(), b"\n", &stored].concat());
         }
     }
 

@@ -196,6 +196,8 @@ pub fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<BTreeMap
             Err(error) => return Err(format!("broker {broker} does not answer: {error}. Start it, or unregister it")),
         };
         let mut strays = StrayInfo::decode_all(&bytes).map_err(|error| format!("broker {broker}: {error}"))?;
+        // A recovery sets the earlier metadata aside under such a name too.
+        strays.retain(|stray| stray.topic != raft::METADATA_TOPIC);
         strays.retain(|stray| metadata::controller::topic_name_error(&stray.topic).is_none());
         for stray in strays {
             let known = names.entry(stray.topic_id).or_insert_with(|| stray.topic.clone());
