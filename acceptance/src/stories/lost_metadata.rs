@@ -316,8 +316,9 @@ impl Site<'_> {
         self.recover_from(&[4], " --hold")?;
         self.cluster.start_node(CONTROLLER)?;
         for id in [2, 3] {
-            self.cluster.wait_for_refusal(id, "metadata that this broker has not followed")?;
+            self.cluster.wait_for_refusal(id, "comes from another format of the controllers")?;
         }
+        self.erase_metadata(&[2, 3])?;
         self.start(&BROKERS)?;
         self.good("metadata adopt --topic interim --execute")?;
         self.good("metadata resume --execute")?;

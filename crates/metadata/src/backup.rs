@@ -22,6 +22,8 @@ pub struct Backup {
     pub skipped: Vec<Range<i64>>,
     /// The records of a snapshot.
     pub records: Vec<Vec<u8>>,
+    /// The file ends without this field if the node does not know it.
+    pub history_id: Option<u32>,
 }
 
 impl Backup {
@@ -41,6 +43,7 @@ impl Backup {
         self.skipped.iter().flat_map(|range| [range.start, range.end]).for_each(|offset| w.i64(offset));
         w.i64(self.records.len() as i64);
         self.records.iter().for_each(|record| w.bytes(true, record));
+        self.history_id.iter().for_each(|id| w.i32(id.cast_signed()));
         let mut bytes = w.finish_inline()?;
         bytes.extend(hashing::sha256(&bytes));
         Ok(bytes)
@@ -48,12 +51,13 @@ impl Backup {
 
     /// An error completes a sentence about the file.
     pub fn decode(bytes: &[u8]) -> Result<Backup, &'static str> {
-        let rest = bytes.strip_prefix(MAGIC.as_bytes()).ok_or("is no backup of the metadata")?;
-        let is_intact = bytes.split_last_chunk().is_some_and(|(body, checksum)| hashing::sha256(body) == *checksum);
-        if !is_intact {
-            return Err("is damaged or cut short");
+        if !bytes.starts_with(MAGIC.as_bytes()) {
+            return Err("is no backup of the metadata");
         }
-        let fields = rest.strip_prefix(VERSION_LINE.as_bytes()).ok_or("was written by a newer release")?;
+        let intact = bytes.split_last_chunk().filter(|(body, checksum)| hashing::sha256(body) == **checksum);
+        let (body, _) = intact.ok_or("is damaged or cut short")?;
+        let fields =
+            body.strip_prefix([MAGIC, VERSION_LINE].concat().as_bytes()).ok_or("was written by a newer release")?;
         Backup::read(&mut Reader::new(fields)).map_err(|_| "is malformed")
     }
 
@@ -66,6 +70,7 @@ impl Backup {
             voter_addresses: r.array(true, 3, |r| Ok((r.string(true)?.into_owned(), r.u16()?)))?,
             skipped: r.array(true, 16, |r| Ok(r.i64()?..r.i64()?))?,
             records: (0..r.i64()?).map(|_| Ok(r.bytes(true)?.into_owned())).collect::<Result<_, _>>()?,
+            history_id: (r.left() > 0).then(|| r.i32()).transpose()?.map(i32::cast_unsigned),
         })
     }
 }
@@ -84,7 +89,10 @@ mod tests {
             voter_addresses: vec![("a".to_owned(), 9093)],
             skipped: vec![5..20, 30..40],
             records: vec![vec![1, 2], vec![3]],
+            history_id: Some(u32::MAX),
         };
+        let without_id = Backup { history_id: None, ..backup.clone() };
+        assert_eq!(Backup::decode(&without_id.encode().unwrap()), Ok(without_id));
         let bytes = backup.encode().unwrap();
         assert_eq!(Backup::decode(&bytes), Ok(backup));
         for at in 0..bytes.len() {

@@ -304,6 +304,10 @@ impl Quorum {
         if !matches!(self.role, Role::Follower(_)) {
             return PeerAction::Ready;
         }
+        if self.is_of_other_history(&response.unknown_tags) {
+            self.on_other_history("comes from another format of the controllers");
+            return PeerAction::BackOff;
+        }
         match self.take_fetched(partition, now) {
             Ok(action) => {
                 if action == PeerAction::Ready {
@@ -485,14 +489,14 @@ impl Quorum {
             return Ok(());
         }
         if let Some(part) = follower.download.take() {
-            let skipped = match part.read() {
-                Ok(bytes) => control::skipped_offsets(&bytes),
+            let lineage = match part.read() {
+                Ok(bytes) => control::snapshot_lineage(&bytes),
                 Err(error) => {
                     part.discard();
                     return Err(error);
                 }
             };
-            if let Some(range) = skipped.iter().find(|range| range.contains(&(self.memory.changed_end - 1))) {
+            if let Some(range) = lineage.gap_at(self.memory.changed_end - 1) {
                 part.discard();
                 self.on_other_history(&format!("was recovered from a copy that ends at offset {}", range.start));
                 return Ok(());

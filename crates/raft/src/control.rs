@@ -1,7 +1,6 @@
 //! The quorum's control records: leader changes, voter sets, and the header and footer of a snapshot.
 
 use std::io;
-use std::ops::Range;
 
 use protocol::codec::{Decode, Message, decode_all, encode_all};
 use protocol::messages::{
@@ -10,16 +9,14 @@ use protocol::messages::{
 };
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, ControlRecordType, Scratch, control_key};
 use protocol::time::Now;
-use protocol::wire::UnknownTags;
 
+use crate::lineage::Lineage;
 use crate::records::damaged;
 use crate::types::{Endpoint, Endpoints, KRaftVersions, ReplicaKey};
 use crate::voters::{Voter, VoterHistory, VoterSet};
 
 /// Kafka writes LeaderChange in version 0, though the schema has 1.
 const VERSION: i16 = 0;
-/// Apache Kafka ignores this field of a snapshot's header.
-const SKIPPED_TAG: u32 = 0x5a57;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControlRecord {
@@ -57,12 +54,8 @@ impl ControlRecord {
         Self::new(ControlRecordType::KRaftVoters, &to_record(voters))
     }
 
-    /// `skipped` has the offsets that recoveries have left out. A node with committed changes among them has another history.
-    pub fn snapshot_header(last_contained_log_timestamp: i64, skipped: &[Range<i64>]) -> Self {
-        let bytes: Vec<u8> =
-            skipped.iter().flat_map(|range| [range.start, range.end]).flat_map(i64::to_be_bytes).collect();
-        let unknown_tags =
-            if skipped.is_empty() { UnknownTags::default() } else { UnknownTags::one(SKIPPED_TAG, &bytes) };
+    pub fn snapshot_header(last_contained_log_timestamp: i64, lineage: &Lineage) -> Self {
+        let unknown_tags = lineage.header_tags();
         Self::new(
             ControlRecordType::SnapshotHeader,
             &SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, unknown_tags },
@@ -179,12 +172,8 @@ pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
     Ok(snapshot_header(snapshot)?.last_contained_log_timestamp)
 }
 
-/// See [`ControlRecord::snapshot_header`].
-pub fn skipped_offsets(snapshot: &[u8]) -> Vec<Range<i64>> {
-    let header = snapshot_header(snapshot).unwrap_or_default();
-    let value = header.unknown_tags.iter().find(|(tag, _)| *tag == SKIPPED_TAG).map_or(&[][..], |(_, value)| value);
-    let offsets: Vec<i64> = value.as_chunks().0.iter().copied().map(i64::from_be_bytes).collect();
-    offsets.as_chunks().0.iter().map(|[start, end]| *start..*end).collect()
+pub fn snapshot_lineage(snapshot: &[u8]) -> Lineage {
+    Lineage::from_header_tags(&snapshot_header(snapshot).unwrap_or_default().unknown_tags)
 }
 
 /// Whether a control batch begins the epoch of a quorum's only voter.

@@ -1,8 +1,9 @@
 //! Keeps a node with a forgetful disk from losing committed metadata (docs/disasters.md).
 //!
 //! - A voter that may lack records which it has acknowledged takes no part in elections until it has caught up with a leader.
-//! - A node that has been out of contact compares its last committed batch with the leader's before it fetches again. Offsets
-//!   and epochs cannot show the difference, because both repeat after a controller is formatted or restored.
+//! - A node neither elects nor follows a controller with another history id.
+//! - A node that has been out of contact compares its last committed batch with the leader's before it fetches again. Offsets,
+//!   epochs and the history id are the same in a controller's directory that was restored from an older copy.
 //! - A voter that a recovery has left out stops for good as soon as a recovered node answers it.
 
 use protocol::messages::fetch_response::PartitionData;
@@ -12,6 +13,7 @@ use protocol::wire::UnknownTags;
 
 use crate::effect::Request;
 use crate::election::ElectionState;
+use crate::lineage;
 use crate::memory::Gap;
 use crate::quorum::Quorum;
 use crate::requests;
@@ -23,8 +25,6 @@ const FIRST_COMPLAINT_MS: i64 = 15_000;
 
 /// A voter that has lost `quorum-state` continues this many epochs behind its log.
 const FORGOTTEN_EPOCHS: i32 = 100;
-/// A response has the offset at which the latest recovery has started its sender's quorum.
-const RECOVERY_TAG: u32 = 0x5a57;
 pub(crate) const SUPERSEDED: &str = "the quorum was recovered without this controller, which must not form a second one with other old voters. Move __cluster_metadata-0 away and start it again; see docs/disasters.md";
 
 pub(crate) struct Guards {
@@ -85,7 +85,7 @@ impl Quorum {
     /// The election state of a node that has no `quorum-state`.
     // DIFFERS: a Kafka voter then continues in its log's epoch, and can vote twice in a later one. Here it skips those epochs.
     pub(crate) fn state_without_file(&self) -> ElectionState {
-        let has_run = self.log.end().offset > self.recovered_start();
+        let has_run = self.log.end().offset > self.log.lineage().recovered_start();
         match has_run && self.may_stand() && !self.is_only_voter() {
             true => {
                 ElectionState { epoch: self.log.last_epoch().saturating_add(FORGOTTEN_EPOCHS), ..Default::default() }
@@ -157,24 +157,18 @@ impl Quorum {
         ));
     }
 
-    /// The offset at which the latest recovery has started this node's history, or 0.
-    fn recovered_start(&self) -> i64 {
-        self.log.snapshots.skipped.last().map_or(0, |skipped| skipped.end + 1)
-    }
-
-    pub(crate) fn recovery_tags(&self) -> UnknownTags {
-        match self.recovered_start() {
-            0 => UnknownTags::default(),
-            start => UnknownTags::one(RECOVERY_TAG, &start.to_be_bytes()),
-        }
+    /// Whether the sender has another first batch than the one that this node knows to be committed.
+    // DIFFERS: after a format, Kafka's voters elect an old voter that returns, and lose all changes since. Here that voter stops.
+    pub(crate) fn is_of_other_history(&self, tags: &UnknownTags) -> bool {
+        let has_committed = self.memory.committed > 0 || self.log.snapshots.lineage.history_id.is_some();
+        has_committed && self.log.lineage().has_other_id(lineage::history_id_in(tags))
     }
 
     /// Stops this node if it is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
     /// formatted or recovered belongs to no quorum yet.
     pub(crate) fn check_recovery(&mut self, tags: &UnknownTags) {
-        let field = tags.iter().find(|(tag, _)| *tag == RECOVERY_TAG).and_then(|(_, bytes)| bytes.first_chunk());
-        let start = field.map_or(0, |bytes| i64::from_be_bytes(*bytes));
-        if (self.recovered_start() + 1..start).contains(&self.log.end().offset) && self.is_voter() {
+        let replaced = self.log.lineage().recovered_start() + 1..lineage::recovered_start_in(tags);
+        if replaced.contains(&self.log.end().offset) && self.is_voter() {
             if let Err(error) = self.memory.open_gap(Gap::Superseded) {
                 tracing::error!(%error, "the metadata directory cannot be marked as superseded");
             }

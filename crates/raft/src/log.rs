@@ -4,7 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use protocol::records::{Batch, Batches, set_base_offset, set_partition_leader_epoch};
+use protocol::records::{Batch, BatchHeader, Batches, set_base_offset, set_partition_leader_epoch};
 use protocol::time::Now;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Reason};
@@ -15,6 +15,7 @@ use storage::{
 
 use crate::config::{BATCH_BYTES_MAX, QuorumConfig};
 use crate::control;
+use crate::lineage::Lineage;
 use crate::recent::RecentBatches;
 use crate::records::check_fetched;
 use crate::scrub::{FileCheck, FileEnd};
@@ -43,6 +44,8 @@ pub struct MetadataLog {
     /// This log's routine entries in the quarantine, oldest first.
     quarantined: Vec<quarantine::Entry>,
     pub snapshots: Snapshots,
+    /// The checksum of the batch at offset 0, if this process has seen it and has not truncated it.
+    first_checksum: Option<u32>,
     /// The offset up to which the running flush makes the log durable. Truncation lowers it.
     flushing: Option<i64>,
     /// A batch or a snapshot below this offset is damaged, so the log should start at a newer snapshot.
@@ -76,6 +79,7 @@ impl MetadataLog {
             recent: RecentBatches::default(),
             quarantined,
             snapshots,
+            first_checksum: None,
             flushing: None,
             damaged_end: None,
         };
@@ -83,7 +87,19 @@ impl MetadataLog {
         // The node may have crashed between downloading a snapshot and truncating the log.
         out.restart_at_latest_snapshot(now)?;
         out.trim_quarantine()?;
+        let first = out.read(0, out.log.end_offset(), 1).unwrap_or_default();
+        out.note_first_batch(&first);
         Ok(out)
+    }
+
+    fn note_first_batch(&mut self, batches: &[u8]) {
+        let first = BatchHeader::parse(batches).ok().filter(|header| header.base_offset == 0);
+        self.first_checksum = first.map(|header| header.crc).or(self.first_checksum);
+    }
+
+    pub fn lineage(&self) -> Lineage {
+        let Lineage { history_id, skipped } = self.snapshots.lineage.clone();
+        Lineage { history_id: history_id.or(self.first_checksum), skipped }
     }
 
     /// The metadata log cannot have holes. [`crate::salvage`] has decided that it may end at its first one.
@@ -222,6 +238,7 @@ impl MetadataLog {
         self.log.truncate_to(offset, Reason::Diverged, now)?;
         self.trim_quarantine()?;
         let end = self.log.end_offset();
+        self.first_checksum = self.first_checksum.filter(|_| end > 0);
         self.flushing = self.flushing.map(|upto| upto.min(end));
         Ok(())
     }
@@ -235,7 +252,7 @@ impl MetadataLog {
         if id == end || (id.offset < end.offset && id.epoch <= end.epoch) {
             return Ok(());
         }
-        self.recent = RecentBatches::default();
+        (self.recent, self.first_checksum) = (RecentBatches::default(), None);
         self.log.truncate_fully_and_start_at(id.offset, now)?;
         self.flushing = self.flushing.map(|upto| upto.min(id.offset));
         self.snapshots.remove_before(id, self.delete_due_ms(now))?;
@@ -255,6 +272,7 @@ impl MetadataLog {
         set_base_offset(&mut batch, self.log.end_offset());
         set_partition_leader_epoch(&mut batch, epoch);
         self.log.append_as_leader(&batch, epoch, AppendOrigin::Internal, now).map_err(not_appended)?;
+        self.note_first_batch(&batch);
         self.recent.push(&batch, self.log.written_end());
         Ok(())
     }
@@ -264,6 +282,7 @@ impl MetadataLog {
         let (good, fault) = check_fetched(records, self.log.end_offset(), epoch);
         let good = records.get(..good).unwrap_or_default();
         self.log.append_as_follower(good, epoch, now).map_err(not_appended)?;
+        self.note_first_batch(good);
         self.recent.push(good, self.log.written_end());
         Ok(fault.map_or(Ok(()), Err))
     }

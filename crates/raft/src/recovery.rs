@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Range;
 use std::path::Path;
 
 use protocol::enums::kraft_version;
@@ -11,6 +10,7 @@ use protocol::time::Now;
 use storage::DiskRef;
 
 use crate::control::{self, ControlRecord};
+use crate::lineage::Lineage;
 use crate::memory::{Gap, Memory};
 use crate::quorum::Quorum;
 use crate::records::read_batches;
@@ -44,7 +44,7 @@ pub struct MetadataCopy {
     pub has_log: bool,
     /// See [`Memory::changed_end`].
     changed_end: i64,
-    skipped: Vec<Range<i64>>,
+    lineage: Lineage,
     /// The checksum of each batch by its offset.
     checksums: BTreeMap<i64, u32>,
 }
@@ -63,16 +63,15 @@ impl Quorum {
         dynamic_voter_addresses(&self.history)
     }
 
-    /// The offsets that recoveries have left out.
-    pub fn skipped_offsets(&self) -> &[Range<i64>] {
-        &self.log.snapshots.skipped
+    pub fn lineage(&self) -> Lineage {
+        self.log.lineage()
     }
 }
 
 impl MetadataCopy {
     pub fn read(disk: &DiskRef, dir: &Path) -> io::Result<MetadataCopy> {
         let (mut records, mut checksums, mut timestamp) = (Vec::new(), BTreeMap::new(), 0);
-        let mut skipped = Vec::new();
+        let mut lineage = Lineage::default();
         let mut history = VoterHistory::new(VoterSet::default());
         let survey = Survey::of(&**disk, dir, &mut |batch, survey, is_snapshot| {
             if survey.tail_damage.is_some() {
@@ -86,13 +85,14 @@ impl MetadataCopy {
                 }
             }
             if is_snapshot && batch.header.base_offset == 0 {
-                skipped = control::skipped_offsets(batch.bytes);
+                lineage = control::snapshot_lineage(batch.bytes);
             }
             if !is_snapshot || survey.snapshot != Some(BOOTSTRAP_SNAPSHOT_ID) {
                 records.extend(read_batches(batch.bytes)?.into_iter().flat_map(|batch| batch.records));
             }
             control::replay(batch.bytes, is_snapshot.then(|| survey.start() - 1), &mut history)
         })?;
+        lineage.history_id = lineage.history_id.or(checksums.get(&0).copied());
         let Memory { changed_end, gap, .. } = Memory::read(disk.clone(), dir);
         let earlier_loss =
             gap.filter(|gap| *gap != Gap::Superseded).map(|_| "its node had lost records, and had not caught up yet");
@@ -102,7 +102,7 @@ impl MetadataCopy {
             committed: changed_end.max(survey.start()),
             has_log: !checksums.is_empty(),
             changed_end,
-            skipped,
+            lineage,
             problem: survey.loss(storage::Evidence::SameBoot).or(earlier_loss.map(str::to_owned)),
             records,
             voter_addresses: dynamic_voter_addresses(&history),
@@ -115,7 +115,7 @@ impl MetadataCopy {
         (end, timestamp): (OffsetAndEpoch, i64),
         records: Vec<Vec<u8>>,
         voter_addresses: Vec<(String, u16)>,
-        skipped: Vec<Range<i64>>,
+        lineage: Lineage,
     ) -> MetadataCopy {
         let (committed, checksums) = (end.offset, BTreeMap::new());
         MetadataCopy {
@@ -127,7 +127,7 @@ impl MetadataCopy {
             voter_addresses,
             has_log: false,
             changed_end: 0,
-            skipped,
+            lineage,
             checksums,
         }
     }
@@ -139,11 +139,14 @@ impl MetadataCopy {
     /// An offset at which `other` has a committed record that this copy lacks.
     pub fn contradiction(&self, other: &MetadataCopy) -> Option<i64> {
         let committed_end = other.committed.min(other.end.offset);
+        if committed_end > 0 && self.lineage.has_other_id(other.lineage.history_id) {
+            return Some(0);
+        }
         let differs = |(offset, crc): &(&i64, &u32)| {
             self.checksums.range(..=**offset).next_back().is_some_and(|ours| ours != (offset, crc))
         };
         let first = other.checksums.range(..committed_end).find(differs).map(|(offset, _)| *offset);
-        let skipped = self.skipped.iter().find(|range| range.contains(&(other.changed_end - 1)));
+        let skipped = self.lineage.gap_at(other.changed_end - 1);
         // Logs that do not overlap have no batch to compare. In one history, the later offset also has the later time.
         let start = self.checksums.keys().next().map_or(self.end.offset, |offset| *offset);
         let is_apart = (1..start).contains(&other.end.offset) && other.timestamp > self.timestamp;
@@ -174,9 +177,9 @@ impl MetadataCopy {
         records: Vec<Vec<u8>>,
         now: Now,
     ) -> io::Result<()> {
-        let skipped: Vec<Range<i64>> =
-            self.skipped.iter().cloned().chain(std::iter::once(self.end.offset..id.offset - 1)).collect();
-        let mut head = vec![ControlRecord::snapshot_header(self.timestamp, &skipped)];
+        let mut lineage = self.lineage.clone();
+        lineage.skipped.push(self.end.offset..id.offset - 1);
+        let mut head = vec![ControlRecord::snapshot_header(self.timestamp, &lineage)];
         if self.is_dynamic() {
             head.push(ControlRecord::kraft_version(kraft_version::DYNAMIC_VOTERS));
             head.push(ControlRecord::voters(&VoterSet::new([voter])));

@@ -37,7 +37,12 @@ pub fn vote(q: &Quorum, voter: ReplicaKey, pre_vote: bool) -> VoteRequest<'stati
         partitions: vec![partition],
         ..Default::default()
     };
-    VoteRequest { cluster_id: cluster_id(q), voter_id: voter.id, topics: vec![topic], ..Default::default() }
+    VoteRequest {
+        cluster_id: cluster_id(q),
+        voter_id: voter.id,
+        topics: vec![topic],
+        unknown_tags: q.log.lineage().message_tags(),
+    }
 }
 
 pub fn begin_quorum_epoch(q: &Quorum, voter: ReplicaKey) -> BeginQuorumEpochRequest<'static> {

@@ -69,7 +69,8 @@ impl Quorum {
             pre_vote: partition.pre_vote,
             log_is_up_to_date: end >= self.log.end() || self.cfg.planted.vote_ignores_log,
         };
-        let granted = self.may_vote() && self.can_grant(&ballot, now);
+        let granted =
+            self.may_vote() && !self.is_of_other_history(&request.unknown_tags) && self.can_grant(&ballot, now);
         if granted && ballot.pre_vote {
             self.delay_own_election(now);
         } else if granted {
@@ -137,7 +138,12 @@ impl Quorum {
             ..Default::default()
         };
         let node_endpoints = self.leader_for(ctx, VoteResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
-        VoteResponse { topics: vec![topic], node_endpoints, unknown_tags: self.recovery_tags(), ..Default::default() }
+        VoteResponse {
+            topics: vec![topic],
+            node_endpoints,
+            unknown_tags: self.log.lineage().message_tags(),
+            ..Default::default()
+        }
     }
 
     pub fn on_begin_quorum_epoch(
@@ -203,7 +209,7 @@ impl Quorum {
         BeginQuorumEpochResponse {
             topics: vec![topic],
             node_endpoints,
-            unknown_tags: self.recovery_tags(),
+            unknown_tags: self.log.lineage().message_tags(),
             ..Default::default()
         }
     }

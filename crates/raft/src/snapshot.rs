@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
-use std::ops::Range;
 use std::path::{Path, PathBuf};
 
 use protocol::records::Batch;
@@ -13,6 +12,7 @@ use storage::disposal::SideFiles;
 use storage::{DiskRef, FileRef, FlushWork, OpenMode};
 
 use crate::control;
+use crate::lineage::Lineage;
 use crate::types::OffsetAndEpoch;
 
 /// The snapshot that `kafka-storage format` writes for a dynamic voter. It precedes the log and is never sent to other
@@ -86,8 +86,8 @@ pub struct Snapshots {
     complete: BTreeMap<OffsetAndEpoch, u64>,
     /// The timestamp of each snapshot whose header is readable, so that retention does not wait for the disk.
     timestamps: BTreeMap<OffsetAndEpoch, i64>,
-    /// The offsets that recoveries have left out. Each snapshot passes them on to the next.
-    pub skipped: Vec<Range<i64>>,
+    /// That of the latest snapshot.
+    pub lineage: Lineage,
     deleted: Vec<(i64, PathBuf)>,
     part_next: u64,
 }
@@ -101,7 +101,7 @@ impl Snapshots {
             dir: dir.to_owned(),
             complete,
             timestamps,
-            skipped: Vec::new(),
+            lineage: Lineage::default(),
             deleted: Vec::new(),
             part_next: 0,
         };
@@ -186,11 +186,11 @@ impl Snapshots {
     pub fn add(&mut self, id: OffsetAndEpoch, size: u64) {
         self.complete.insert(id, size);
         let head = self.read_chunk(id, 0, FIRST_BATCH_BYTES_MAX);
-        match head.and_then(|head| Ok((control::snapshot_timestamp(&head)?, control::skipped_offsets(&head)))) {
-            Ok((timestamp, skipped)) => {
+        match head.and_then(|head| Ok((control::snapshot_timestamp(&head)?, control::snapshot_lineage(&head)))) {
+            Ok((timestamp, lineage)) => {
                 self.timestamps.insert(id, timestamp);
                 if self.latest() == Some(id) {
-                    self.skipped = skipped;
+                    self.lineage = lineage;
                 }
             }
             Err(error) => tracing::warn!(

@@ -5,7 +5,7 @@ use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::time::Now;
 use protocol::wire::EncodeError;
-use raft::{CommittedRead, FrozenSnapshot, OffsetAndEpoch};
+use raft::{CommittedRead, FrozenSnapshot, Lineage, OffsetAndEpoch};
 
 use super::notes::{self, Note};
 use super::{FlushOf, MetadataQuorum, Outcome};
@@ -87,7 +87,7 @@ impl MetadataQuorum {
     /// Whether this node's copy of the metadata continues the batch that was appended at this offset and time. If a snapshot has
     /// replaced that batch, the log's first one must not be older, and no recovery or restore may have followed it.
     pub fn has_history(&mut self, offset: i64, time: Option<i64>) -> bool {
-        if self.raft.skipped_offsets().iter().any(|skipped| (1..skipped.end).contains(&offset)) {
+        if self.raft.lineage().skipped.iter().any(|skipped| (1..skipped.end).contains(&offset)) {
             return false;
         }
         let start = self.raft.log_start_offset();
@@ -138,14 +138,16 @@ impl MetadataQuorum {
 
     /// Returns the content of a backup file.
     pub fn backup(&self, image: &MetadataImage, cluster_id: &str) -> Result<Vec<u8>, EncodeError> {
+        let Lineage { history_id, skipped } = self.raft.lineage();
         let backup = Backup {
             cluster_id: cluster_id.to_owned(),
             end_offset: self.replay.next,
             epoch: self.replay.epoch,
             timestamp: self.replay.timestamp,
             voter_addresses: self.raft.dynamic_voter_addresses(),
-            skipped: self.raft.skipped_offsets().to_vec(),
+            skipped,
             records: image.to_records()?,
+            history_id,
         };
         backup.encode()
     }

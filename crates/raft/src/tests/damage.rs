@@ -127,6 +127,67 @@ fn an_observer_does_not_follow_a_controller_that_was_formatted() {
     }
 }
 
+/// Replaces the node's whole log with a snapshot.
+fn compact(c: &mut Cluster, id: i32) {
+    let (snapshot, now) = (c.snapshot(id).expect("a state to keep"), c.now);
+    c.run_for(100);
+    let size = c.quorum(id).log.snapshots.size(snapshot).expect("it is written");
+    c.with(id, |quorum| {
+        quorum.log.damaged_end = Some(0);
+        quorum.log.add_snapshot(snapshot, size, now).expect("memory");
+    });
+    assert_eq!(c.quorum(id).log.start_offset(), snapshot.offset);
+}
+
+fn stops_at_format(c: &Cluster) -> Vec<&String> {
+    c.truth.violations.iter().filter(|why| why.contains("another format of the controllers")).collect()
+}
+
+#[test]
+fn an_observer_does_not_load_the_snapshot_of_a_controller_that_was_formatted() {
+    let (mut c, _) = started(2, 1, 1);
+    compact(&mut c, 2);
+    c.kill(2, false);
+    wipe(&mut c, 1);
+    c.start(1);
+    c.settle_leader(5_000);
+    (0..3).for_each(|_| _ = c.commit_some());
+    compact(&mut c, 1);
+    let before = c.files(2, "checkpoint");
+    c.start(2);
+    c.run_for(5_000);
+    assert_eq!(stops_at_format(&c).len(), 1, "{:?}", c.truth.violations);
+    assert_eq!(c.files(2, "checkpoint"), before);
+}
+
+#[test]
+fn formatted_voters_do_not_elect_an_old_voter_that_returns() {
+    for seed in 0..10 {
+        let (mut c, _) = started(seed, 3, 0);
+        // The old history gets the higher epoch and the longer log.
+        for _ in 0..3 {
+            (1..=3).for_each(|id| c.kill(id, false));
+            c.start_all();
+            c.settle_leader(10_000);
+            c.commit_some();
+        }
+        compact(&mut c, 3);
+        c.kill(3, false);
+        [1, 2].into_iter().for_each(|id| wipe(&mut c, id));
+        [1, 2].into_iter().for_each(|id| c.start(id));
+        c.settle_leader(10_000);
+        c.commit_some();
+        let id = c.quorum(1).lineage().history_id;
+        [1, 2].into_iter().for_each(|id| c.kill(id, false));
+        [3, 1].into_iter().for_each(|id| c.start(id));
+        assert!(!c.run_until(10_000, |c| c.leader().is_some()), "seed {seed}");
+        c.start(2);
+        c.run_for(20_000);
+        assert_eq!(stops_at_format(&c).len(), 1, "seed {seed}: {:?}", c.truth.violations);
+        assert_eq!(c.quorum(c.leader().expect("a leader")).lineage().history_id, id);
+    }
+}
+
 #[test]
 fn the_only_voter_refuses_damage_unless_its_snapshot_covers_it() {
     for is_covered in [false, true] {
@@ -195,7 +256,8 @@ fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
         let (end, now) = (c.quorum(2).log_end(), c.now);
         let id = OffsetAndEpoch::new(end.offset + distance, end.epoch - 1);
         let part = c.with(2, |quorum| quorum.log.snapshots.begin(id)).expect("it runs").expect("memory");
-        let writer = SnapshotWriter::new(part, &[ControlRecord::snapshot_header(0, &[])], now).expect("memory");
+        let writer =
+            SnapshotWriter::new(part, &[ControlRecord::snapshot_header(0, &Default::default())], now).expect("memory");
         writer.finish(now).expect("memory").work.run().expect("memory");
         c.kill(2, false);
         c.start(2);

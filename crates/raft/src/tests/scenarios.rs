@@ -21,7 +21,11 @@ pub(super) fn format_dynamic_at(cluster: &mut Cluster, voters: &[i32], endpoint:
         endpoints: Endpoints::one(LISTENER, endpoint(id)),
         kraft_versions: KRaftVersions::SUPPORTED,
     }));
-    let head = [ControlRecord::snapshot_header(0, &[]), ControlRecord::kraft_version(1), ControlRecord::voters(&set)];
+    let head = [
+        ControlRecord::snapshot_header(0, &Default::default()),
+        ControlRecord::kraft_version(1),
+        ControlRecord::voters(&set),
+    ];
     let mut bytes = control::batch(0, 0, &head, cluster.now);
     bytes.extend(control::batch(3, 0, &[ControlRecord::snapshot_footer()], cluster.now));
     for id in voters {

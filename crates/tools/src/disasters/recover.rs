@@ -14,7 +14,9 @@ use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::records::crc32c;
 use protocol::time::Now;
-use raft::{Endpoint, Endpoints, KRaftVersions, METADATA_TOPIC, MetadataCopy, OffsetAndEpoch, ReplicaKey, Voter};
+use raft::{
+    Endpoint, Endpoints, KRaftVersions, Lineage, METADATA_TOPIC, MetadataCopy, OffsetAndEpoch, ReplicaKey, Voter,
+};
 use storage::real::RealDisk;
 use storage::{Disk, DiskRef, LogDir, MetaProperties, RETENTION_FILE, UNCONFIRMED_LINE, partition_dir};
 
@@ -128,8 +130,8 @@ fn read_backup(path: &str, own: &MetaProperties) -> Result<Source, String> {
     let backup = Backup::decode(&bytes).map_err(|why| format!("the file {why}"))?;
     check_cluster(Some(backup.cluster_id), own)?;
     let end = OffsetAndEpoch::new(backup.end_offset, backup.epoch);
-    let copy =
-        MetadataCopy::of_snapshot((end, backup.timestamp), backup.records, backup.voter_addresses, backup.skipped);
+    let lineage = Lineage { history_id: backup.history_id, skipped: backup.skipped };
+    let copy = MetadataCopy::of_snapshot((end, backup.timestamp), backup.records, backup.voter_addresses, lineage);
     Ok(Source { path: path.to_owned(), copy, node: None })
 }
 
