@@ -8,6 +8,9 @@ use coordinator::transactions::TransactionState;
 /// In a DescribeTransactions request this field asks for more. In each state of the response it says whether the producer's last
 /// transaction had an epoch of its own (transaction version 2). Apache Kafka ignores it.
 pub(crate) const OWN_EPOCH_TAG: u32 = chronicle::TAG + 10;
+/// In a ListTransactions or DescribeTransactions request this field asks the coordinator to hide nothing from a caller with ClusterAction.
+/// In the response it confirms that.
+pub(crate) const UNFILTERED_TAG: u32 = chronicle::TAG + 16;
 
 /// A coordinator's present state of a producer id.
 #[derive(Clone, Copy)]

@@ -14,6 +14,8 @@
 //!   describes one unused probe id per partition, which proves that the leader serves all its partitions. The first
 //!   round thus proves that the coordinators were loaded when the second round asked them.
 //!
+//! - No ACL can have filtered their responses. Otherwise the transaction is only reported.
+//!
 //! The marker carries the producer epoch of the transaction's batches and the epoch of its last coordinator, so it
 //! fences nobody. It is appended in the same turn in which the transaction was last seen, so it cannot affect a later
 //! transaction of the producer. Apache Kafka's coordinators answer these requests in the same way.
@@ -32,7 +34,7 @@ use protocol::wire::UnknownTags;
 use replication::PartitionKey;
 
 use super::Coordinators;
-use super::hanging_outcome::{CoordinatorState, LogEvidence, OWN_EPOCH_TAG, outcome};
+use super::hanging_outcome::{CoordinatorState, LogEvidence, OWN_EPOCH_TAG, UNFILTERED_TAG, outcome};
 use super::runtime::EndMarker;
 use super::transactions::CoordinatorOp;
 use crate::links::Outgoing;
@@ -81,6 +83,17 @@ struct Round {
     /// The producer id, topic and partition of each open transaction that a coordinator reported.
     known: BTreeSet<(i64, String, i32)>,
     states: BTreeMap<i64, CoordinatorState>,
+    /// A coordinator whose ACLs may have hidden transactions or topics.
+    filtered_by: Option<i32>,
+}
+
+impl Round {
+    /// Brokers of Apache Kafka and of earlier releases confirm nothing. They have an authorizer if this broker has one.
+    fn note_filter(&mut self, broker: i32, tags: &UnknownTags, world: &World<'_>) {
+        if world.config.authorizer.is_some() && !tags.iter().any(|(tag, _)| tag == UNFILTERED_TAG) {
+            self.filtered_by = Some(broker);
+        }
+    }
 }
 
 /// One request of a round to one broker.
@@ -218,13 +231,16 @@ impl Coordinators {
             awaited: brokers.clone(),
             known: BTreeSet::new(),
             states: BTreeMap::new(),
+            filtered_by: None,
         });
         tracing::info!(
             producers = filters.len(),
             "open transactions exceed the maximum timeout; checking them with the coordinators"
         );
         for broker in brokers {
-            let request = ListTransactionsRequest { producer_id_filters: filters.clone(), ..Default::default() };
+            let unknown_tags = UnknownTags::one(UNFILTERED_TAG, &[]);
+            let request =
+                ListTransactionsRequest { producer_id_filters: filters.clone(), unknown_tags, ..Default::default() };
             let op = CoordinatorOp::Hanging(HangingQuery::List { round: number, broker });
             self.ask_broker(broker, op, Outgoing::within((0, 1), request));
         }
@@ -242,9 +258,9 @@ impl Coordinators {
             HangingQuery::List { round, .. } | HangingQuery::Describe { round, .. } => *round,
         };
         let accepted = match op {
-            HangingQuery::List { broker, .. } => self.on_listed(number, broker, version, body),
+            HangingQuery::List { broker, .. } => self.on_listed((number, broker), (version, body), world),
             HangingQuery::Describe { broker, ids, probe_ids, .. } => {
-                self.on_described((number, broker), &ids, probe_ids, version, body)
+                self.on_described((number, broker), &ids, probe_ids, (version, body), world)
             }
         };
         if accepted.is_none() {
@@ -261,12 +277,18 @@ impl Coordinators {
     }
 
     /// Returns `None` if the response invalidates the round.
-    fn on_listed(&mut self, number: u64, broker: i32, version: i16, body: &[u8]) -> Option<()> {
+    fn on_listed(
+        &mut self,
+        (number, broker): (u64, i32),
+        (version, body): (i16, &[u8]),
+        world: &World<'_>,
+    ) -> Option<()> {
         let response: ListTransactionsResponse<'_> = decode_all(body, version).ok()?;
         let round = self.hanging.round(number)?;
         if response.error_code != 0 || response.transaction_states.len() > IDS_MAX {
             return None;
         }
+        round.note_filter(broker, &response.unknown_tags, world);
         let listed = response.transaction_states.iter();
         let ids: BTreeMap<String, i64> =
             listed.map(|t| (t.transactional_id.clone().into_owned(), t.producer_id)).collect();
@@ -276,7 +298,7 @@ impl Coordinators {
         let asked = ids.keys().chain(&probe_ids).map(|id| id.clone().into()).collect();
         let request = DescribeTransactionsRequest {
             transactional_ids: asked,
-            unknown_tags: UnknownTags::one(OWN_EPOCH_TAG, &[]),
+            unknown_tags: UnknownTags::one(OWN_EPOCH_TAG, &[]).and(UNFILTERED_TAG, &[]),
         };
         let op = CoordinatorOp::Hanging(HangingQuery::Describe { round: number, broker, ids, probe_ids });
         self.ask_broker(broker, op, Outgoing::within((0, 0), request));
@@ -288,15 +310,17 @@ impl Coordinators {
         (number, broker): (u64, i32),
         ids: &BTreeMap<String, i64>,
         mut probe_ids: BTreeSet<String>,
-        version: i16,
-        body: &[u8],
+        (version, body): (i16, &[u8]),
+        world: &World<'_>,
     ) -> Option<()> {
         let response: DescribeTransactionsResponse<'_> = decode_all(body, version).ok()?;
         let round = self.hanging.round(number)?;
+        round.note_filter(broker, &response.unknown_tags, world);
         let mut described = 0;
         for state in &response.transaction_states {
             match ErrorCode::from_i16(state.error_code) {
                 ErrorCode::None | ErrorCode::TransactionalIdNotFound => {}
+                ErrorCode::TransactionalIdAuthorizationFailed => round.filtered_by = Some(broker),
                 _ => return None,
             }
             if probe_ids.remove(state.transactional_id.as_ref()) {
@@ -353,7 +377,8 @@ impl Coordinators {
                 continue;
             }
             let OpenTransaction { epoch, first_offset, began_under_this_leader, .. } = suspect.transaction;
-            match outcome(LogEvidence { epoch, began_under_this_leader }, round.states.get(id).copied()) {
+            let outcome = outcome(LogEvidence { epoch, began_under_this_leader }, round.states.get(id).copied());
+            match outcome.filter(|_| round.filtered_by.is_none()) {
                 Some(commit) => found.push((topic.name.clone(), key.1, *id, suspect.transaction, commit)),
                 None if std::mem::replace(&mut suspect.is_reported, true) => {
                     (suspect.rounds, suspect.since_ms) = (0, next_check_ms)
@@ -363,6 +388,7 @@ impl Coordinators {
                     partition = key.1,
                     producer = id,
                     first_offset,
+                    may_be_hidden_by_broker = round.filtered_by,
                     "a hanging transaction blocks read_committed consumers, and stays open because it may be committed in other partitions. See docs/guarantees.md"
                 ),
             }

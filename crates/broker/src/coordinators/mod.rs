@@ -48,7 +48,7 @@ use verification::Verification;
 
 pub(crate) use cluster_view::{ClientClusterView, group_setting};
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
-pub(crate) use hanging_outcome::OWN_EPOCH_TAG;
+pub(crate) use hanging_outcome::{OWN_EPOCH_TAG, UNFILTERED_TAG};
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
 pub(crate) use share::parse_state_request;

@@ -13,11 +13,11 @@ use protocol::messages::add_partitions_to_txn_response::{
 use protocol::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
 use protocol::messages::list_transactions_response::TransactionState as Listed;
 use protocol::messages::*;
-use security::acl::{Operation, ResourceType};
+use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
-use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::{Coordinators, OWN_EPOCH_TAG, Waiting};
+use crate::authorization::{NOT_AUTHORIZED, Rights};
+use crate::coordinators::{Coordinators, OWN_EPOCH_TAG, UNFILTERED_TAG, Waiting};
 use crate::gateway::{Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -233,8 +233,19 @@ pub(crate) fn end_txn(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinat
     Ok(Reply::Later)
 }
 
+/// Returns the rights that filter the response, and its tags. A broker may read the coordinators' logs anyway.
+fn rights_to_describe<'a>(call: &Call<'a>, asked: &UnknownTags) -> (Rights<'a>, UnknownTags) {
+    let rights = call.rights();
+    let is_asked = asked.iter().any(|(tag, _)| tag == UNFILTERED_TAG);
+    match is_asked && rights.may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME) {
+        true => (Rights::of(call.world.image, call.world.config, None), UnknownTags::one(UNFILTERED_TAG, &[])),
+        false => (rights, UnknownTags::default()),
+    }
+}
+
 pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
     let request: DescribeTransactionsRequest<'_> = call.decode(body)?;
+    let (rights, unknown_tags) = rights_to_describe(call, &request.unknown_tags);
     let describe = |id: &protocol::wire::Str<'_>| {
         let refused = |code: ErrorCode| describe_transactions_response::TransactionState {
             transactional_id: id.clone().into_owned().into(),
@@ -242,7 +253,6 @@ pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: 
             ..Default::default()
         };
         let world = call.world;
-        let rights = call.rights();
         if !rights.may(Operation::Describe, ResourceType::TransactionalId, id) {
             return refused(ErrorCode::TransactionalIdAuthorizationFailed);
         }
@@ -259,7 +269,7 @@ pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: 
         described
     };
     let transaction_states = request.transactional_ids.iter().map(describe).collect();
-    Ok(call.respond(&DescribeTransactionsResponse { transaction_states, ..Default::default() }))
+    Ok(call.respond(&DescribeTransactionsResponse { transaction_states, unknown_tags, ..Default::default() }))
 }
 
 pub(crate) fn list_transactions(call: &Call<'_>, body: &[u8], coordinators: &Coordinators) -> Handled {
@@ -279,7 +289,7 @@ pub(crate) fn list_transactions(call: &Call<'_>, body: &[u8], coordinators: &Coo
             Some(pattern) => matching(pattern, listed).ok_or(ErrorCode::InvalidRegularExpression),
         }
     });
-    let rights = call.rights();
+    let (rights, unknown_tags) = rights_to_describe(call, &request.unknown_tags);
     let is_seen = |id: &str| rights.may_quietly(Operation::Describe, ResourceType::TransactionalId, id);
     let listed = listed.map(|mut listed: Vec<Listed<'static>>| {
         listed.retain(|transaction| is_seen(&transaction.transactional_id));
@@ -290,6 +300,7 @@ pub(crate) fn list_transactions(call: &Call<'_>, body: &[u8], coordinators: &Coo
         Ok(transaction_states) => ListTransactionsResponse {
             unknown_state_filters: unknown.iter().map(|name| (*name).clone().into_owned().into()).collect(),
             transaction_states,
+            unknown_tags,
             ..Default::default()
         },
     };

@@ -20,12 +20,16 @@ fn unlocked(size: i32) -> Cluster {
 
 /// Builds an ACL that hides this topic from all users.
 fn closing(name: &'static str) -> CreateAclsRequest<'static> {
+    denying(Operation::All, ResourceType::Topic, name)
+}
+
+pub(super) fn denying(operation: Operation, kind: ResourceType, name: &'static str) -> CreateAclsRequest<'static> {
     let creation = create_acls_request::AclCreation {
-        resource_type: ResourceType::Topic as i8,
+        resource_type: kind as i8,
         resource_name: name.into(),
         principal: EVERYBODY.into(),
         host: WILDCARD.into(),
-        operation: Operation::All as i8,
+        operation: operation as i8,
         permission_type: Permission::Deny as i8,
         ..Default::default()
     };

@@ -17,6 +17,7 @@ use protocol::messages::*;
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, Scratch};
 use protocol::wire::{Records, Uuid};
 
+use security::acl::{Operation, ResourceType};
 use storage::Disk;
 use storage::mem::MemDisk;
 
@@ -501,10 +502,14 @@ const SHORT: &str = "transaction.max.timeout.ms=5000\n";
 impl Cluster {
     /// Restarts all nodes with additional settings. `meanwhile` runs on each stopped node's disk.
     pub(super) fn restart_with(&mut self, settings: &str, meanwhile: impl Fn(&MemDisk)) {
+        self.restart_each_with(|_| settings.to_owned(), meanwhile);
+    }
+
+    fn restart_each_with(&mut self, settings: impl Fn(i32) -> String, meanwhile: impl Fn(&MemDisk)) {
         let ids = self.ids();
         ids.iter().for_each(|id| self.kill(*id));
         for id in ids {
-            let text = properties(id, self.members.len() as i32, &["/data"]) + settings;
+            let text = properties(id, self.members.len() as i32, &["/data"]) + &settings(id);
             let (config, _) = NodeConfig::from_text(&text, "test.properties", &[]).expect("valid configuration");
             let member = self.members.get_mut(&id).expect("a member");
             member.config = Arc::new(config);
@@ -550,6 +555,48 @@ fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_n
     cluster.restart_with(SHORT, |_| {});
     cluster.run(60_000);
     assert_eq!(cluster.committed(topic), expected);
+}
+
+#[test]
+fn a_transaction_that_acls_hide_from_the_brokers_is_not_aborted() {
+    const AUTHORIZER: &str = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                              allow.everyone.if.no.acl.found=true\nsuper.users=User:c\n\
+                              listener.security.protocol.map=PLAINTEXT:PLAINTEXT,CONTROLLER:SASL_PLAINTEXT\n\
+                              sasl.enabled.mechanisms=PLAIN\nsasl.mechanism.controller.protocol=PLAIN\n\
+                              listener.name.controller.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule \
+                              required username=\"c\" password=\"s\" user_c=\"s\";\n";
+    for kind in [ResourceType::Topic, ResourceType::TransactionalId] {
+        let mut cluster = Cluster::new(3);
+        cluster.run_until_ready();
+        let topic = cluster.create_topic(1, "t", 1, 1);
+        cluster.run(100);
+        // The transaction outlasts the leader's maximum timeout, but not its coordinator's.
+        let leader = cluster.leader(topic);
+        cluster.restart_each_with(|id| [AUTHORIZER, if id == leader { SHORT } else { "" }].concat(), |_| {});
+        cluster.run(5_000);
+        let mut ids = ["u", "v", "w", "x", "y", "z"].into_iter();
+        let id = ids.find(|id| cluster.coordinator(TRANSACTION, id) != leader).expect("another broker");
+        let mut p = cluster.init(id, 600_000);
+        assert_eq!(cluster.write(id, &mut p, topic, "a"), ErrorCode::None);
+        let name = if kind == ResourceType::Topic { "t" } else { id };
+        cluster.ask(1, ApiKey::CreateAcls, 3, &super::rights::denying(Operation::Describe, kind, name));
+        cluster.run(60_000);
+        // The value 1 matches any ACL.
+        let all = delete_acls_request::DeleteAclsFilter {
+            resource_type_filter: 1,
+            pattern_type_filter: 1,
+            operation: 1,
+            permission_type: 1,
+            resource_name_filter: None,
+            principal_filter: None,
+            host_filter: None,
+            ..Default::default()
+        };
+        cluster.ask(1, ApiKey::DeleteAcls, 3, &DeleteAclsRequest { filters: vec![all], ..Default::default() });
+        cluster.run(1_000);
+        assert_eq!(cluster.end(id, &mut p, true), ErrorCode::None);
+        cluster.run_until_committed(topic, &["a"]);
+    }
 }
 
 #[test]
