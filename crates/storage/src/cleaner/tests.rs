@@ -309,6 +309,25 @@ fn a_checkpoint_that_is_ahead_of_a_restored_log_revives_no_key() {
 }
 
 #[test]
+fn a_checkpoint_inside_a_batch_revives_no_key() {
+    let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
+    put_one(&mut log, "a", Some("1"));
+    put(
+        &mut log,
+        Producer { id: 1, sequence: 0, transactional: false },
+        Compression::None,
+        &[("a", None), ("b", Some("1"))],
+    );
+    log.set_cleaned_upto(Some(2));
+    for now in [0, 0, 1000] {
+        put_one(&mut log, "c", Some("1"));
+        roll(&mut log);
+        assert!(clean(&mut log, at(now)).expect("clean"));
+    }
+    assert_eq!(latest(&records(&mut log)).get("a"), None);
+}
+
+#[test]
 fn aborted_records_are_removed_before_their_markers() {
     let mut log = open(Arc::new(memory()), Evidence::CleanShutdown);
     let txn = |id, sequence| Producer { id, sequence, transactional: true };

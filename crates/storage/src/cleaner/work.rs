@@ -349,7 +349,9 @@ impl CleanWork {
                     *sum += filter::tombstone_bytes(&output.bytes[at..], &mut scratch).map_err(io::Error::other)?;
                 }
                 output.note(kept.header, kept.aborted.as_ref())?;
-                is_dirty = kept.has_new_tombstone && clean.contains(&batch.header.last_offset());
+                let has_clean_part =
+                    clean.start.max(batch.header.base_offset) < clean.end.min(batch.header.next_offset());
+                is_dirty = kept.has_new_tombstone && has_clean_part;
                 Ok(!is_dirty)
             });
             self.params = params;

@@ -22,6 +22,11 @@ struct StrayFile {
     cursor: Option<BatchCursor>,
 }
 
+/// Epochs that were read from the remaining batches change right behind a hole, although the election may lie within it.
+pub(super) fn may_hide_election(hole: &Range<i64>, epochs: &[EpochEntry]) -> bool {
+    epochs.iter().any(|entry| entry.start_offset == hole.end)
+}
+
 /// Searches must have rising offsets.
 pub(super) struct Strays {
     disk: DiskRef,
@@ -50,8 +55,7 @@ impl Strays {
     /// The first batch that ends within `wanted` and does not begin below `floor`, and the number of its file.
     pub fn find(&mut self, wanted: &Range<i64>, floor: i64) -> io::Result<Option<(usize, IntactBatch)>> {
         let mut best: Option<(usize, IntactBatch)> = None;
-        // Epochs that were read from the remaining batches change right behind the hole, although the election may lie within it.
-        let may_hide_election = self.epochs.iter().any(|entry| entry.start_offset == wanted.end);
+        let may_hide_election = may_hide_election(wanted, &self.epochs);
         for (number, file) in self.files.iter_mut().enumerate() {
             if file.is_truncated && may_hide_election {
                 continue;

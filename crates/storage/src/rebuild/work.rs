@@ -14,7 +14,7 @@ use super::local::OldSegments;
 use super::lost_markers::{LostMarkerSearch, PeerMarker};
 use super::output::Output;
 use super::source::SourceReport;
-use super::strays::Strays;
+use super::strays::{Strays, may_hide_election};
 use crate::damage::{Hole, HoleKind};
 use crate::disk::DiskRef;
 use crate::disposal::{Piece, TailCut};
@@ -78,6 +78,8 @@ pub struct Rebuild {
     pub(super) answer_limit: Option<Range<i64>>,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
+    /// The operator has asked for the rebuild, or the log may be another topic's.
+    pub(super) is_whole_log_suspect: bool,
     pub(super) old: OldSegments,
     pub(super) strays: Strays,
     pub(super) output: Output,
@@ -299,10 +301,14 @@ impl Rebuild {
         stop(self, RebuildStep::SourceLacks(if is_whole { report.end.max(begun + 1) } else { begun + 1 }))
     }
 
-    /// Returns the end of the batches from `first` on that the source has truncated into its quarantine, and that have other
-    /// leader epochs than this log.
+    /// Returns the end of the batches from `first` on that the source has truncated into its quarantine, and that may belong to another
+    /// history than this log's.
     fn end_of_diverged(&self, batches: &[Batch<'_>], first: &BatchHeader, report: &SourceReport) -> Option<i64> {
         let is_truncated = report.is_suspect && first.base_offset >= report.log_end;
+        let hole = self.hole_at(self.next);
+        if is_truncated && may_hide_election(&hole, &self.epochs) {
+            return Some(hole.end);
+        }
         let rest = is_truncated.then_some(batches)?.iter().map(|batch| &batch.header);
         let rest = rest.filter(|later| later.base_offset >= first.base_offset);
         rest.take_while(|later| !has_listed_epoch(later, &self.epochs)).last().map(BatchHeader::next_offset)
@@ -371,13 +377,14 @@ impl Rebuild {
         };
         let is_listed = has_listed_epoch(header, &self.epochs);
         let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
-        self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
+        let is_newer = same_place.is_some_and(|old| self.is_of_later_leader(&old.header, header));
+        self.has_other_epochs |= ((is_trusted || is_identical) && !is_listed) || is_below_epochs || is_newer;
         let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
         if is_thinned(header) && (is_in_hole || !is_identical) {
             self.note_vanished(header.base_offset..header.next_offset());
         }
         match same_place {
-            Some(found) if is_identical || is_suspect => self.keep(&found)?,
+            Some(found) if is_identical || is_suspect || is_newer => self.keep(&found)?,
             Some(found) if !is_in_hole && !is_listed => self.keep(&found)?,
             _ if !is_listed && !is_trusted => return Ok(false),
             _ if is_in_hole || old.is_some() != same_place.is_some() => self.add(batch)?,
@@ -385,6 +392,17 @@ impl Rebuild {
         }
         self.next = header.next_offset();
         Ok(true)
+    }
+
+    /// Whether the local batch may have replaced the source's in an election. The source has then kept abandoned records, because a
+    /// wrong list of epochs has told it where to truncate.
+    fn is_of_later_leader(&self, local: &BatchHeader, source: &BatchHeader) -> bool {
+        let next = self.epochs.iter().find(|entry| entry.start_offset > local.last_offset());
+        let is_plausible = match has_listed_epoch(local, &self.epochs) {
+            true => !self.is_whole_log_suspect,
+            false => next.is_some_and(|next| local.partition_leader_epoch <= next.epoch),
+        };
+        is_plausible && local.crc != source.crc && local.partition_leader_epoch > source.partition_leader_epoch
     }
 
     /// Both logs are compacted and intact here, and their batches differ.

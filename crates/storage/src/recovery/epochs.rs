@@ -8,9 +8,10 @@ use protocol::records::BatchHeader;
 use crate::Log;
 use crate::epochs::EpochEntry;
 
-/// Returning followers ask only about the latest epochs. Checking an older one could make the start
-/// read another index.
-const CHECKED_EPOCHS: usize = 2;
+/// A start checks this many entries in any case. Most returning followers ask about these.
+const CHECKED_EPOCHS_MIN: usize = 2;
+/// It checks older ones up to this number while that needs no further index.
+const CHECKED_EPOCHS_MAX: usize = 8;
 
 impl Log {
     /// Entries from `rebuild_from` on are read from the batches in any case. `file` has the entries that the start has found.
@@ -93,14 +94,22 @@ impl Log {
 
     /// Compares the latest entries with the batches around their starts, and drops all entries if one is wrong. A leader
     /// with wrong epochs would make its followers truncate.
-    pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry]) -> io::Result<()> {
-        let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
+    pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry], is_clean: bool) -> io::Result<()> {
+        let Some(mut last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
             return Ok(());
         };
         let entries = self.epochs.entries().iter().copied().enumerate().rev();
-        let latest: Vec<_> =
-            entries.filter(|(_, entry)| entry.start_offset < last.next_offset()).take(CHECKED_EPOCHS).collect();
-        for (number, EpochEntry { epoch, start_offset }) in latest {
+        let entries = entries.filter(|(_, entry)| entry.start_offset < last.next_offset());
+        let mut latest: Vec<_> = entries.take(CHECKED_EPOCHS_MAX).collect();
+        if let Some((_, oldest)) = latest.get(CHECKED_EPOCHS_MIN - 1) {
+            let base = self.base_of_segment(oldest.start_offset);
+            latest.retain(|(_, entry)| entry.start_offset >= base);
+        }
+        for (number, entry @ EpochEntry { epoch, start_offset }) in latest {
+            if self.may_have_lowered_epoch(entry, is_clean)? {
+                last.partition_leader_epoch = last.partition_leader_epoch.max(epoch);
+                continue;
+            }
             let starts_late =
                 number > 0 && self.epoch_of(start_offset.saturating_sub(1))?.is_some_and(|before| before >= epoch);
             // If the latest epoch wrote nothing, it may not have been replaced in the file yet.
@@ -116,12 +125,27 @@ impl Log {
         Ok(())
     }
 
+    /// Whether one flipped bit in the entry's first batch explains that it has an earlier epoch. The entry then stays until the scrub has
+    /// asked the other replicas, because a later start would let a returning follower keep an abandoned batch. After a crash, an entry
+    /// at the last batch may be left from before a truncation.
+    fn may_have_lowered_epoch(&mut self, entry: EpochEntry, is_clean: bool) -> io::Result<bool> {
+        let is_lowered = |first: &BatchHeader| {
+            let epoch = first.partition_leader_epoch;
+            first.base_offset == entry.start_offset && epoch < entry.epoch && (epoch ^ entry.epoch).count_ones() == 1
+        };
+        let Some(first) = self.header_of(entry.start_offset)?.filter(is_lowered) else { return Ok(false) };
+        Ok(self.epoch_of(first.next_offset())?.map_or(is_clean, |next| next >= entry.epoch))
+    }
+
     /// The epoch of the batch that holds an offset, if that batch still exists.
     pub(super) fn epoch_of(&mut self, offset: i64) -> io::Result<Option<i32>> {
+        Ok(self.header_of(offset)?.map(|batch| batch.partition_leader_epoch))
+    }
+
+    fn header_of(&mut self, offset: i64) -> io::Result<Option<BatchHeader>> {
         let Some((base, segment)) = self.segments.range_mut(..=offset).next_back() else { return Ok(None) };
         let at = if *base == offset { 0 } else { segment.position_of(offset)? };
-        let batch = segment.header_at(at)?.filter(|batch| !batch.is_old() && batch.base_offset <= offset);
-        Ok(batch.map(|batch| batch.partition_leader_epoch))
+        Ok(segment.header_at(at)?.filter(|batch| !batch.is_old() && batch.base_offset <= offset))
     }
 
     /// Adds the epochs after the latest known one.

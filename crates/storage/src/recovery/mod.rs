@@ -135,7 +135,7 @@ impl Log {
         }
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
-        self.drop_contradicted_epochs(&stored_epochs)?;
+        self.drop_contradicted_epochs(&stored_epochs, is_clean)?;
         let was_stray = files.iter().any(|file| file.name == stray_logs::START_FILE);
         let log_start_offset = options.log_start_offset.max(if was_stray { self.load_stray_start() } else { -1 });
         self.recover_log_start(&OpenOptions { log_start_offset, ..*options }, deleted_end)?;
