@@ -316,7 +316,7 @@ impl Site<'_> {
         self.recover_from(&[4], " --hold")?;
         self.cluster.start_node(CONTROLLER)?;
         for id in [2, 3] {
-            self.cluster.wait_for_refusal(id, "comes from another format of the controllers")?;
+            self.cluster.wait_for_refusal(id, "comes from another format, restore or recovery")?;
         }
         self.erase_metadata(&[2, 3])?;
         self.start(&BROKERS)?;

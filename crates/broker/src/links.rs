@@ -13,7 +13,7 @@ use protocol::codec::{Decode, Request};
 use protocol::header::{decode_response_header, encode_request};
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use protocol::time::Now;
-use protocol::wire::{EncodeError, Reader};
+use protocol::wire::{EncodeError, Reader, UnknownTags};
 use security::Nonces;
 use security::sasl::{self, Login};
 
@@ -122,10 +122,27 @@ impl Outgoing {
         Outgoing::within((i16::MIN, i16::MAX), message)
     }
 
-    pub fn within<M: Request + Send + 'static>((min, max): (i16, i16), message: M) -> Outgoing {
+    pub fn within<M: Request + Send + 'static>(versions: (i16, i16), message: M) -> Outgoing {
+        Outgoing::for_version(versions, |_| message)
+    }
+
+    /// Leaves out the request's own tagged fields if the peer's version has none.
+    pub fn with_optional_tags<M: Request + Send + 'static>(
+        mut message: M,
+        tags: fn(&mut M) -> &mut UnknownTags,
+    ) -> Outgoing {
+        Outgoing::for_version((i16::MIN, i16::MAX), move |version| {
+            if version < M::FLEXIBLE_FROM {
+                *tags(&mut message) = UnknownTags::default();
+            }
+            message
+        })
+    }
+
+    fn for_version<M: Request>((min, max): (i16, i16), message: impl FnOnce(i16) -> M + Send + 'static) -> Outgoing {
         let versions = (min.max(*M::VERSIONS.start()), max.min(*M::VERSIONS.end()));
         let build: Build =
-            Box::new(move |version, id, client| encode_request(M::KEY, version, id, Some(client), &message));
+            Box::new(move |version, id, client| encode_request(M::KEY, version, id, Some(client), &message(version)));
         Outgoing { key: M::KEY, versions, build }
     }
 

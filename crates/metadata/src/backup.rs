@@ -1,5 +1,6 @@
 //! The file of `zwirn metadata backup`: a first line with the format's version, the fields of [`Backup`], and the SHA-256 of all that.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use protocol::wire::{DecodeError, EncodeError, Reader, Writer};
@@ -22,8 +23,8 @@ pub struct Backup {
     pub skipped: Vec<Range<i64>>,
     /// The records of a snapshot.
     pub records: Vec<Vec<u8>>,
-    /// The file ends without this field if the node does not know it.
-    pub history_id: Option<u32>,
+    /// The history ids by offset, which fill the rest of the file.
+    pub history_ids: BTreeMap<i64, u32>,
 }
 
 impl Backup {
@@ -43,7 +44,10 @@ impl Backup {
         self.skipped.iter().flat_map(|range| [range.start, range.end]).for_each(|offset| w.i64(offset));
         w.i64(self.records.len() as i64);
         self.records.iter().for_each(|record| w.bytes(true, record));
-        self.history_id.iter().for_each(|id| w.i32(id.cast_signed()));
+        for (offset, id) in &self.history_ids {
+            w.i64(*offset);
+            w.i32(id.cast_signed());
+        }
         let mut bytes = w.finish_inline()?;
         bytes.extend(hashing::sha256(&bytes));
         Ok(bytes)
@@ -70,7 +74,9 @@ impl Backup {
             voter_addresses: r.array(true, 3, |r| Ok((r.string(true)?.into_owned(), r.u16()?)))?,
             skipped: r.array(true, 16, |r| Ok(r.i64()?..r.i64()?))?,
             records: (0..r.i64()?).map(|_| Ok(r.bytes(true)?.into_owned())).collect::<Result<_, _>>()?,
-            history_id: (r.left() > 0).then(|| r.i32()).transpose()?.map(i32::cast_unsigned),
+            history_ids: (0..r.left() / 12)
+                .map(|_| Ok((r.i64()?, r.i32()?.cast_unsigned())))
+                .collect::<Result<_, _>>()?,
         })
     }
 }
@@ -89,10 +95,8 @@ mod tests {
             voter_addresses: vec![("a".to_owned(), 9093)],
             skipped: vec![5..20, 30..40],
             records: vec![vec![1, 2], vec![3]],
-            history_id: Some(u32::MAX),
+            history_ids: [(0, u32::MAX), (21, 7)].into(),
         };
-        let without_id = Backup { history_id: None, ..backup.clone() };
-        assert_eq!(Backup::decode(&without_id.encode().unwrap()), Ok(without_id));
         let bytes = backup.encode().unwrap();
         assert_eq!(Backup::decode(&bytes), Ok(backup));
         for at in 0..bytes.len() {

@@ -6,6 +6,7 @@ use protocol::messages::{
     VoteResponse, fetch_response, fetch_snapshot_response,
 };
 use protocol::time::Now;
+use protocol::wire::UnknownTags;
 
 use crate::control;
 use crate::effect::{Failure, Response};
@@ -80,12 +81,18 @@ impl Quorum {
     }
 
     fn handle(&mut self, from: i32, response: Response<'_>, now: Now) -> PeerAction {
-        match &response {
-            Response::Vote(response) => self.check_recovery(&response.unknown_tags),
-            Response::BeginQuorumEpoch(response) => self.check_recovery(&response.unknown_tags),
-            Response::Fetch(response) => self.check_recovery(&response.unknown_tags),
-            _ => {}
+        let tags = match &response {
+            Response::Vote(response) => &response.unknown_tags,
+            Response::BeginQuorumEpoch(response) => &response.unknown_tags,
+            Response::EndQuorumEpoch(response) => &response.unknown_tags,
+            Response::Fetch(response) => &response.unknown_tags,
+            _ => &UnknownTags::default(),
+        };
+        if self.refuses_history(tags, now) {
+            self.count_vote(from, false, now);
+            return PeerAction::BackOff;
         }
+        self.check_recovery(tags);
         match response {
             _ if self.has_failed() => PeerAction::BackOff,
             Response::Vote(response) => self.on_vote_response(from, &response, now),
@@ -303,10 +310,6 @@ impl Quorum {
         }
         if !matches!(self.role, Role::Follower(_)) {
             return PeerAction::Ready;
-        }
-        if self.is_of_other_history(&response.unknown_tags) {
-            self.on_other_history("comes from another format of the controllers");
-            return PeerAction::BackOff;
         }
         match self.take_fetched(partition, now) {
             Ok(action) => {

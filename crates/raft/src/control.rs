@@ -55,7 +55,7 @@ impl ControlRecord {
     }
 
     pub fn snapshot_header(last_contained_log_timestamp: i64, lineage: &Lineage) -> Self {
-        let unknown_tags = lineage.header_tags();
+        let unknown_tags = lineage.to_tags(false);
         Self::new(
             ControlRecordType::SnapshotHeader,
             &SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, unknown_tags },
@@ -173,7 +173,7 @@ pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
 }
 
 pub fn snapshot_lineage(snapshot: &[u8]) -> Lineage {
-    Lineage::from_header_tags(&snapshot_header(snapshot).unwrap_or_default().unknown_tags)
+    Lineage::from_tags(&snapshot_header(snapshot).unwrap_or_default().unknown_tags)
 }
 
 /// Whether a control batch begins the epoch of a quorum's only voter.

@@ -237,7 +237,7 @@ impl Quorum {
         FetchResponse {
             responses: vec![topic],
             node_endpoints,
-            unknown_tags: self.log.lineage().message_tags(),
+            unknown_tags: self.lineage_tags_in::<FetchResponse<'_>>(fetch.version),
             ..Default::default()
         }
     }

@@ -1,11 +1,12 @@
 //! Keeps a node with a forgetful disk from losing committed metadata (docs/disasters.md).
 //!
 //! - A voter that may lack records which it has acknowledged takes no part in elections until it has caught up with a leader.
-//! - A node neither elects nor follows a controller with another history id.
+//! - A node ignores the messages of a separate history, and stops if only that history has a leader.
 //! - A node that has been out of contact compares its last committed batch with the leader's before it fetches again. Offsets,
-//!   epochs and the history id are the same in a controller's directory that was restored from an older copy.
+//!   epochs and history ids are the same in a controller's directory that was restored from an older copy.
 //! - A voter that a recovery has left out stops for good as soon as a recovered node answers it.
 
+use protocol::codec::Message;
 use protocol::messages::fetch_response::PartitionData;
 use protocol::records::{BatchHeader, Batches};
 use protocol::time::Now;
@@ -13,10 +14,11 @@ use protocol::wire::UnknownTags;
 
 use crate::effect::Request;
 use crate::election::ElectionState;
-use crate::lineage;
+use crate::lineage::{Lineage, is_from_leader};
 use crate::memory::Gap;
 use crate::quorum::Quorum;
 use crate::requests;
+use crate::role::Role;
 
 /// A node that cannot go on says so this often.
 const COMPLAINT_PERIOD_MS: i64 = 60_000;
@@ -35,6 +37,7 @@ pub(crate) struct Guards {
     /// The fetch in flight asks for this batch.
     comparing: Option<BatchHeader>,
     complaint_due_ms: i64,
+    fork_report_due_ms: i64,
 }
 
 impl Guards {
@@ -44,6 +47,7 @@ impl Guards {
             contact: None,
             comparing: None,
             complaint_due_ms: now.mono_ms + FIRST_COMPLAINT_MS,
+            fork_report_due_ms: now.mono_ms,
         }
     }
 
@@ -85,7 +89,7 @@ impl Quorum {
     /// The election state of a node that has no `quorum-state`.
     // DIFFERS: a Kafka voter then continues in its log's epoch, and can vote twice in a later one. Here it skips those epochs.
     pub(crate) fn state_without_file(&self) -> ElectionState {
-        let has_run = self.log.end().offset > self.log.lineage().recovered_start();
+        let has_run = self.log.end().offset > self.lineage().recovered_start();
         match has_run && self.may_stand() && !self.is_only_voter() {
             true => {
                 ElectionState { epoch: self.log.last_epoch().saturating_add(FORGOTTEN_EPOCHS), ..Default::default() }
@@ -157,17 +161,40 @@ impl Quorum {
         ));
     }
 
-    /// Whether the sender has another first batch than the one that this node knows to be committed.
-    // DIFFERS: after a format, Kafka's voters elect an old voter that returns, and lose all changes since. Here that voter stops.
-    pub(crate) fn is_of_other_history(&self, tags: &UnknownTags) -> bool {
-        let has_committed = self.memory.committed > 0 || self.log.snapshots.lineage.history_id.is_some();
-        has_committed && self.log.lineage().has_other_id(lineage::history_id_in(tags))
+    pub(crate) fn lineage_tags(&self) -> UnknownTags {
+        self.lineage().to_tags(matches!(self.role, Role::Leader(_)))
+    }
+
+    /// The old versions of some responses have no tagged fields.
+    pub(crate) fn lineage_tags_in<M: Message>(&self, version: i16) -> UnknownTags {
+        if version >= M::FLEXIBLE_FROM { self.lineage_tags() } else { UnknownTags::default() }
+    }
+
+    /// Whether a message comes from a separate history, whose epochs and leaders mean nothing here. Nobody can tell which of the two is
+    /// the later one, so this node stops only if the sender leads and its own history has no leader.
+    // DIFFERS: after a format or a restore, Kafka's voters elect an old voter that returns, and lose all changes since. Here they ignore it.
+    pub(crate) fn refuses_history(&mut self, tags: &UnknownTags, now: Now) -> bool {
+        let Some(offset) = self.lineage().fork(&Lineage::from_tags(tags)) else { return false };
+        let has_leader = match &self.role {
+            Role::Follower(follower) => follower.has_fetched && now.mono_ms < follower.fetch_due_ms,
+            role => matches!(role, Role::Leader(_)),
+        };
+        if is_from_leader(tags) && !has_leader {
+            self.on_other_history(&format!("comes from another format, restore or recovery at offset {offset}"));
+        } else if now.mono_ms >= self.guards.fork_report_due_ms {
+            self.guards.fork_report_due_ms = now.mono_ms + COMPLAINT_PERIOD_MS;
+            tracing::error!(
+                offset,
+                "another controller has a separate history of the metadata, and this node ignores it. See docs/disasters.md"
+            );
+        }
+        true
     }
 
     /// Stops this node if it is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
     /// formatted or recovered belongs to no quorum yet.
     pub(crate) fn check_recovery(&mut self, tags: &UnknownTags) {
-        let replaced = self.log.lineage().recovered_start() + 1..lineage::recovered_start_in(tags);
+        let replaced = self.lineage().recovered_start() + 1..Lineage::from_tags(tags).recovered_start();
         if replaced.contains(&self.log.end().offset) && self.is_voter() {
             if let Err(error) = self.memory.open_gap(Gap::Superseded) {
                 tracing::error!(%error, "the metadata directory cannot be marked as superseded");

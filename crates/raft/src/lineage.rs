@@ -1,74 +1,111 @@
-//! Tells the histories of one cluster id apart. Offsets and epochs cannot, because both repeat after all controllers are formatted.
+//! Tells the histories of one cluster id apart. Offsets and epochs cannot, because both repeat after all controllers are formatted,
+//! or restored from the same backup.
 //!
-//! Snapshots, votes and responses carry these values in tagged fields, which Apache Kafka ignores.
+//! Snapshots and the quorum's messages carry a [`Lineage`] in tagged fields, which Apache Kafka ignores.
 
+use std::collections::BTreeMap;
 use std::ops::Range;
 
 use protocol::wire::UnknownTags;
 
-/// A snapshot's header has [`Lineage::skipped`] here, and a response has [`Lineage::recovered_start`].
-const RECOVERY_TAG: u32 = 0x5a57;
-const HISTORY_ID_TAG: u32 = 0x5a58;
+const SKIPPED_TAG: u32 = 0x5a57;
+const IDS_TAG: u32 = 0x5a58;
+/// A message has this field if its sender leads.
+const LEADER_TAG: u32 = 0x5a59;
+/// A field's further entries are ignored.
+const RECOVERIES_MAX: usize = 1024;
 
-/// The origin of a node's metadata. Each snapshot passes it on to the next.
+/// The origin of a node's metadata. Each snapshot passes it on to the next, except one of Apache Kafka or of an earlier release.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Lineage {
-    /// The checksum of the batch at offset 0, which includes the time of the first election. It is unknown if a snapshot of
-    /// Apache Kafka or of an earlier release has replaced that batch.
-    pub history_id: Option<u32>,
     /// The offsets that recoveries have left out. A node with committed changes among them has another history.
     pub skipped: Vec<Range<i64>>,
+    /// The history ids by offset. An id is the checksum of the first committed batch after a format or a recovery, which has the time of
+    /// that election.
+    pub ids: BTreeMap<i64, u32>,
 }
 
-fn field(tags: &UnknownTags, wanted: u32) -> &[u8] {
-    tags.iter().find(|(tag, _)| *tag == wanted).map_or(&[], |(_, value)| value)
+fn pairs_in(tags: &UnknownTags, wanted: u32) -> impl Iterator<Item = (i64, i64)> {
+    let bytes = tags.iter().find(|(tag, _)| *tag == wanted).map_or(&[][..], |(_, value)| value);
+    let pairs = bytes.as_chunks::<8>().0.as_chunks::<2>().0.iter().take(RECOVERIES_MAX);
+    pairs.map(|[first, second]| (i64::from_be_bytes(*first), i64::from_be_bytes(*second)))
 }
 
-/// The sender's [`Lineage::history_id`].
-pub(crate) fn history_id_in(tags: &UnknownTags) -> Option<u32> {
-    field(tags, HISTORY_ID_TAG).first_chunk().copied().map(u32::from_be_bytes)
+fn with_pairs(tags: UnknownTags, tag: u32, pairs: impl Iterator<Item = [i64; 2]>) -> UnknownTags {
+    let bytes: Vec<u8> = pairs.flatten().flat_map(i64::to_be_bytes).collect();
+    if bytes.is_empty() { tags } else { tags.and(tag, &bytes) }
 }
 
-/// The sender's [`Lineage::recovered_start`].
-pub(crate) fn recovered_start_in(tags: &UnknownTags) -> i64 {
-    field(tags, RECOVERY_TAG).first_chunk().copied().map_or(0, i64::from_be_bytes)
+pub(crate) fn is_from_leader(tags: &UnknownTags) -> bool {
+    tags.iter().any(|(tag, _)| tag == LEADER_TAG)
 }
 
 impl Lineage {
-    pub(crate) fn from_header_tags(tags: &UnknownTags) -> Lineage {
-        let offsets: Vec<i64> =
-            field(tags, RECOVERY_TAG).as_chunks().0.iter().copied().map(i64::from_be_bytes).collect();
-        let skipped = offsets.as_chunks().0.iter().map(|[start, end]| *start..*end).collect();
-        Lineage { history_id: history_id_in(tags), skipped }
+    pub(crate) fn from_tags(tags: &UnknownTags) -> Lineage {
+        Lineage {
+            skipped: pairs_in(tags, SKIPPED_TAG).map(|(start, end)| start..end).collect(),
+            ids: pairs_in(tags, IDS_TAG).map(|(offset, id)| (offset, id as u32)).collect(),
+        }
     }
 
-    pub(crate) fn header_tags(&self) -> UnknownTags {
-        let offsets = self.skipped.iter().flat_map(|range| [range.start, range.end]);
-        self.tags(&offsets.flat_map(i64::to_be_bytes).collect::<Vec<u8>>())
-    }
-
-    pub(crate) fn message_tags(&self) -> UnknownTags {
-        self.tags(&self.recovered_start().to_be_bytes())
-    }
-
-    fn tags(&self, recoveries: &[u8]) -> UnknownTags {
-        let tags =
-            if self.skipped.is_empty() { UnknownTags::default() } else { UnknownTags::one(RECOVERY_TAG, recoveries) };
-        self.history_id.iter().fold(tags, |tags, id| tags.and(HISTORY_ID_TAG, &id.to_be_bytes()))
+    pub(crate) fn to_tags(&self, is_leader: bool) -> UnknownTags {
+        let tags = with_pairs(UnknownTags::default(), SKIPPED_TAG, self.skipped.iter().map(|gap| [gap.start, gap.end]));
+        let tags = with_pairs(tags, IDS_TAG, self.ids.iter().map(|(offset, id)| [*offset, (*id).into()]));
+        if is_leader { tags.and(LEADER_TAG, &[]) } else { tags }
     }
 
     /// The offset at which the latest recovery has started this history, or 0.
     pub(crate) fn recovered_start(&self) -> i64 {
-        self.skipped.last().map_or(0, |skipped| skipped.end + 1)
+        self.skipped.last().map_or(0, |gap| gap.end.saturating_add(1))
     }
 
     /// The recovery's gap that contains this offset.
     pub(crate) fn gap_at(&self, offset: i64) -> Option<&Range<i64>> {
-        self.skipped.iter().find(|range| range.contains(&offset))
+        self.skipped.iter().find(|gap| gap.contains(&offset))
     }
 
-    /// Whether both ids are known and differ.
-    pub(crate) fn has_other_id(&self, id: Option<u32>) -> bool {
-        self.history_id.zip(id).is_some_and(|(ours, theirs)| ours != theirs)
+    /// An offset from which the two have separate histories, so that neither continues the other.
+    pub(crate) fn fork(&self, other: &Lineage) -> Option<i64> {
+        let differing = self.ids.iter().find(|(offset, id)| other.ids.get(offset).is_some_and(|theirs| theirs != *id));
+        differing.map(|(offset, _)| *offset).or(self.skipped_by(other)).or(other.skipped_by(self))
+    }
+
+    /// Finds a recovery that has committed records here, and that `other` has left out. A recovery that has not run yet gives way.
+    fn skipped_by(&self, other: &Lineage) -> Option<i64> {
+        let has_run = |gap: &&Range<i64>| self.ids.contains_key(&gap.end.saturating_add(1));
+        let is_left_out = |gap: &&Range<i64>| other.gap_at(gap.end).is_some();
+        self.skipped.iter().filter(has_run).find(is_left_out).map(|gap| gap.start)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn lineage(skipped: &[(i64, i64)], ids: &[(i64, u32)]) -> Lineage {
+        Lineage {
+            skipped: skipped.iter().map(|(start, end)| *start..*end).collect(),
+            ids: ids.iter().copied().collect(),
+        }
+    }
+
+    #[test]
+    fn histories_fork_only_if_neither_continues_the_other() {
+        let restored = lineage(&[(50, 999)], &[(0, 7), (1000, u32::MAX)]);
+        assert_eq!(Lineage::from_tags(&restored.to_tags(true)), restored);
+        for (case, other, fork) in [
+            ("an empty node", lineage(&[], &[]), None),
+            ("before the restore", lineage(&[], &[(0, 7)]), None),
+            ("restored, and not started yet", lineage(&[(50, 999)], &[(0, 7)]), None),
+            ("restored to a lower offset, and not started yet", lineage(&[(40, 990)], &[(0, 7)]), None),
+            ("recovered again", lineage(&[(50, 999), (1100, 1999)], &[(0, 7), (1000, u32::MAX), (2000, 9)]), None),
+            ("recovered from a copy of Apache Kafka", lineage(&[(1100, 1999)], &[(2000, 9)]), None),
+            ("formatted", lineage(&[], &[(0, 8)]), Some(0)),
+            ("restored from the same backup", lineage(&[(50, 999)], &[(0, 7), (1000, 9)]), Some(1000)),
+            ("restored from an older backup", lineage(&[(40, 990)], &[(0, 7), (991, 9)]), Some(40)),
+            ("restored over this one", lineage(&[(50, 1999)], &[(0, 7)]), Some(50)),
+        ] {
+            assert_eq!((restored.fork(&other), other.fork(&restored)), (fork, fork), "{case}");
+        }
     }
 }

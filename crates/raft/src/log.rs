@@ -44,8 +44,8 @@ pub struct MetadataLog {
     /// This log's routine entries in the quarantine, oldest first.
     quarantined: Vec<quarantine::Entry>,
     pub snapshots: Snapshots,
-    /// The checksum of the batch at offset 0, if this process has seen it and has not truncated it.
-    first_checksum: Option<u32>,
+    /// The offset and checksum of the first batch after the format or the latest recovery, if this process has seen it.
+    first_batch: Option<(i64, u32)>,
     /// The offset up to which the running flush makes the log durable. Truncation lowers it.
     flushing: Option<i64>,
     /// A batch or a snapshot below this offset is damaged, so the log should start at a newer snapshot.
@@ -63,8 +63,14 @@ impl MetadataLog {
         now: Now,
     ) -> io::Result<Self> {
         let evidence = intact_end.map_or(evidence, |_| Evidence::Unknown);
-        let options =
-            OpenOptions { topic_id: Some(METADATA_TOPIC_ID), evidence, recovery_point: 0, log_start_offset: -1, now };
+        let options = OpenOptions {
+            topic_id: Some(METADATA_TOPIC_ID),
+            evidence,
+            recovery_point: 0,
+            log_start_offset: -1,
+            epochs_checksum: None,
+            now,
+        };
         let quarantined = quarantine::list(&*disk, dir.parent().unwrap_or(dir))?;
         let mut log = Log::open(disk.clone(), dir, config, &options)?;
         log.exempt_from_scrub();
@@ -79,7 +85,7 @@ impl MetadataLog {
             recent: RecentBatches::default(),
             quarantined,
             snapshots,
-            first_checksum: None,
+            first_batch: None,
             flushing: None,
             damaged_end: None,
         };
@@ -87,19 +93,22 @@ impl MetadataLog {
         // The node may have crashed between downloading a snapshot and truncating the log.
         out.restart_at_latest_snapshot(now)?;
         out.trim_quarantine()?;
-        let first = out.read(0, out.log.end_offset(), 1).unwrap_or_default();
+        let first = out.read(out.snapshots.lineage.recovered_start(), out.log.end_offset(), 1).unwrap_or_default();
         out.note_first_batch(&first);
         Ok(out)
     }
 
     fn note_first_batch(&mut self, batches: &[u8]) {
-        let first = BatchHeader::parse(batches).ok().filter(|header| header.base_offset == 0);
-        self.first_checksum = first.map(|header| header.crc).or(self.first_checksum);
+        let start = self.snapshots.lineage.recovered_start();
+        let first = BatchHeader::parse(batches).ok().filter(|header| header.base_offset == start);
+        self.first_batch = first.map(|header| (start, header.crc)).or(self.first_batch);
     }
 
-    pub fn lineage(&self) -> Lineage {
-        let Lineage { history_id, skipped } = self.snapshots.lineage.clone();
-        Lineage { history_id: history_id.or(self.first_checksum), skipped }
+    /// Several leaders may write a first batch, so only the committed one counts.
+    pub fn lineage(&self, committed: i64) -> Lineage {
+        let mut lineage = self.snapshots.lineage.clone();
+        lineage.ids.extend(self.first_batch.filter(|(offset, _)| *offset < committed));
+        lineage
     }
 
     /// The metadata log cannot have holes. [`crate::salvage`] has decided that it may end at its first one.
@@ -238,7 +247,7 @@ impl MetadataLog {
         self.log.truncate_to(offset, Reason::Diverged, now)?;
         self.trim_quarantine()?;
         let end = self.log.end_offset();
-        self.first_checksum = self.first_checksum.filter(|_| end > 0);
+        self.first_batch = self.first_batch.filter(|(offset, _)| *offset < end);
         self.flushing = self.flushing.map(|upto| upto.min(end));
         Ok(())
     }
@@ -252,7 +261,7 @@ impl MetadataLog {
         if id == end || (id.offset < end.offset && id.epoch <= end.epoch) {
             return Ok(());
         }
-        (self.recent, self.first_checksum) = (RecentBatches::default(), None);
+        (self.recent, self.first_batch) = (RecentBatches::default(), None);
         self.log.truncate_fully_and_start_at(id.offset, now)?;
         self.flushing = self.flushing.map(|upto| upto.min(id.offset));
         self.snapshots.remove_before(id, self.delete_due_ms(now))?;

@@ -64,7 +64,7 @@ impl Quorum {
     }
 
     pub fn lineage(&self) -> Lineage {
-        self.log.lineage()
+        self.log.lineage(self.committed.max(self.memory.committed))
     }
 }
 
@@ -92,14 +92,16 @@ impl MetadataCopy {
             }
             control::replay(batch.bytes, is_snapshot.then(|| survey.start() - 1), &mut history)
         })?;
-        lineage.history_id = lineage.history_id.or(checksums.get(&0).copied());
         let Memory { changed_end, gap, .. } = Memory::read(disk.clone(), dir);
+        let committed = changed_end.max(survey.start());
+        let first = checksums.get_key_value(&lineage.recovered_start()).filter(|(offset, _)| **offset < committed);
+        lineage.ids.extend(first);
         let earlier_loss =
             gap.filter(|gap| *gap != Gap::Superseded).map(|_| "its node had lost records, and had not caught up yet");
         Ok(MetadataCopy {
             end: survey.end,
             timestamp,
-            committed: changed_end.max(survey.start()),
+            committed,
             has_log: !checksums.is_empty(),
             changed_end,
             lineage,
@@ -139,9 +141,6 @@ impl MetadataCopy {
     /// An offset at which `other` has a committed record that this copy lacks.
     pub fn contradiction(&self, other: &MetadataCopy) -> Option<i64> {
         let committed_end = other.committed.min(other.end.offset);
-        if committed_end > 0 && self.lineage.has_other_id(other.lineage.history_id) {
-            return Some(0);
-        }
         let differs = |(offset, crc): &(&i64, &u32)| {
             self.checksums.range(..=**offset).next_back().is_some_and(|ours| ours != (offset, crc))
         };
@@ -151,6 +150,7 @@ impl MetadataCopy {
         let start = self.checksums.keys().next().map_or(self.end.offset, |offset| *offset);
         let is_apart = (1..start).contains(&other.end.offset) && other.timestamp > self.timestamp;
         (first.or(skipped.map(|range| range.start)))
+            .or(self.lineage.fork(&other.lineage))
             .or((committed_end > self.end.offset).then_some(self.end.offset))
             .or(is_apart.then_some(other.end.offset))
     }

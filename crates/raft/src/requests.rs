@@ -37,12 +37,7 @@ pub fn vote(q: &Quorum, voter: ReplicaKey, pre_vote: bool) -> VoteRequest<'stati
         partitions: vec![partition],
         ..Default::default()
     };
-    VoteRequest {
-        cluster_id: cluster_id(q),
-        voter_id: voter.id,
-        topics: vec![topic],
-        unknown_tags: q.log.lineage().message_tags(),
-    }
+    VoteRequest { cluster_id: cluster_id(q), voter_id: voter.id, topics: vec![topic], unknown_tags: q.lineage_tags() }
 }
 
 pub fn begin_quorum_epoch(q: &Quorum, voter: ReplicaKey) -> BeginQuorumEpochRequest<'static> {
@@ -69,7 +64,7 @@ pub fn begin_quorum_epoch(q: &Quorum, voter: ReplicaKey) -> BeginQuorumEpochRequ
         voter_id: voter.id,
         topics: vec![topic],
         leader_endpoints: q.cfg.listeners.iter().map(endpoint).collect(),
-        ..Default::default()
+        unknown_tags: q.lineage_tags(),
     }
 }
 
@@ -96,7 +91,12 @@ pub fn end_quorum_epoch(q: &Quorum) -> EndQuorumEpochRequest<'static> {
         partitions: vec![partition],
         ..Default::default()
     };
-    EndQuorumEpochRequest { cluster_id: cluster_id(q), topics: vec![topic], ..Default::default() }
+    EndQuorumEpochRequest {
+        cluster_id: cluster_id(q),
+        topics: vec![topic],
+        unknown_tags: q.lineage_tags(),
+        ..Default::default()
+    }
 }
 
 pub fn fetch(q: &Quorum) -> FetchRequest<'static> {

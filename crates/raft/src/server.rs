@@ -53,6 +53,9 @@ impl Quorum {
         if partition.last_offset < 0 || last_epoch < 0 || is_illegal_epoch {
             return self.vote_response(ctx, ErrorCode::InvalidRequest, false);
         }
+        if self.refuses_history(&request.unknown_tags, now) {
+            return self.vote_response(ctx, ErrorCode::None, false);
+        }
         self.guards.has_seen_history |= partition.last_offset > 0 && self.memory.gap.is_some();
         if let Some(error) = self.refuse_voter_request(partition.replica_id, epoch) {
             return self.vote_response(ctx, error, false);
@@ -69,8 +72,7 @@ impl Quorum {
             pre_vote: partition.pre_vote,
             log_is_up_to_date: end >= self.log.end() || self.cfg.planted.vote_ignores_log,
         };
-        let granted =
-            self.may_vote() && !self.is_of_other_history(&request.unknown_tags) && self.can_grant(&ballot, now);
+        let granted = self.may_vote() && self.can_grant(&ballot, now);
         if granted && ballot.pre_vote {
             self.delay_own_election(now);
         } else if granted {
@@ -138,12 +140,7 @@ impl Quorum {
             ..Default::default()
         };
         let node_endpoints = self.leader_for(ctx, VoteResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
-        VoteResponse {
-            topics: vec![topic],
-            node_endpoints,
-            unknown_tags: self.log.lineage().message_tags(),
-            ..Default::default()
-        }
+        VoteResponse { topics: vec![topic], node_endpoints, unknown_tags: self.lineage_tags(), ..Default::default() }
     }
 
     pub fn on_begin_quorum_epoch(
@@ -176,7 +173,8 @@ impl Quorum {
             return top_level(ErrorCode::InvalidRequest);
         };
         let (leader, epoch) = (partition.leader_id, partition.leader_epoch);
-        if let Some(error) = self.refuse_voter_request(leader, epoch) {
+        let other_history = self.refuses_history(&request.unknown_tags, now).then_some(ErrorCode::InvalidVoterKey);
+        if let Some(error) = other_history.or_else(|| self.refuse_voter_request(leader, epoch)) {
             return self.begin_response(ctx, error);
         }
         let mut endpoints = Endpoints::default();
@@ -209,7 +207,7 @@ impl Quorum {
         BeginQuorumEpochResponse {
             topics: vec![topic],
             node_endpoints,
-            unknown_tags: self.log.lineage().message_tags(),
+            unknown_tags: self.lineage_tags_in::<BeginQuorumEpochResponse<'_>>(ctx.version),
             ..Default::default()
         }
     }
@@ -244,7 +242,8 @@ impl Quorum {
             return top_level(ErrorCode::InvalidRequest);
         };
         let (leader, epoch) = (partition.leader_id, partition.leader_epoch);
-        if let Some(error) = self.refuse_voter_request(leader, epoch) {
+        let other_history = self.refuses_history(&request.unknown_tags, now).then_some(ErrorCode::InvalidVoterKey);
+        if let Some(error) = other_history.or_else(|| self.refuse_voter_request(leader, epoch)) {
             return self.end_response(ctx, error);
         }
         let mut endpoints = Endpoints::default();
@@ -290,7 +289,8 @@ impl Quorum {
         };
         let node_endpoints =
             self.leader_for(ctx, EndQuorumEpochResponse::NODE_ENDPOINTS_SINCE).map(node).into_iter().collect();
-        EndQuorumEpochResponse { topics: vec![topic], node_endpoints, ..Default::default() }
+        let unknown_tags = self.lineage_tags_in::<EndQuorumEpochResponse<'_>>(ctx.version);
+        EndQuorumEpochResponse { topics: vec![topic], node_endpoints, unknown_tags, ..Default::default() }
     }
 
     // Checks and views that the requests share.

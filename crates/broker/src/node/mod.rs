@@ -127,8 +127,8 @@ pub struct Node {
     inspection: Inspection,
     /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
     unclean_elections: u64,
-    /// The [`raft::Lineage::history_id`] of the metadata that the broker has published.
-    history_id: Option<u32>,
+    /// The last of the [`raft::Lineage::ids`] when the broker published a whole image.
+    history_id: Option<(i64, u32)>,
     shutdown: Shutdown,
     has_failed: bool,
 }

@@ -80,7 +80,7 @@ impl Node {
             return;
         }
         if delta.everything {
-            self.history_id = self.quorum.raft().lineage().history_id;
+            self.history_id = self.quorum.raft().lineage().ids.pop_last();
         }
         self.gateway.apply_delta(&delta, &self.image);
         let has_left = |id: &i32| self.image.brokers.get(id).is_none_or(|broker| broker.fenced);
@@ -102,7 +102,7 @@ impl Node {
     // DIFFERS: A running Kafka broker applies any snapshot of its cluster id. Here it stops at one of another history.
     fn is_of_other_history(&self, incarnation: Uuid) -> bool {
         let (applied, lineage) = (self.replicas.applied_offset(), self.quorum.raft().lineage());
-        if self.history_id.is_some() && self.history_id == lineage.history_id {
+        if self.history_id.is_some_and(|(offset, id)| lineage.ids.get(&offset) == Some(&id)) {
             return false;
         }
         let is_recovered = lineage.skipped.last().is_some_and(|skipped| applied < skipped.end);

@@ -83,8 +83,7 @@ impl Node {
         let disk: DiskRef = backlog.clone();
         let new_disks = unformatted_dirs(&config, &disk);
         let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk, &mut rng)?;
-        let is_metadata = |dir: &&LogDir| dir.path == config.metadata_log_dir;
-        let metadata_dir = log_dirs.iter().find(is_metadata).expect("open_dirs opens the metadata directory");
+        let metadata_dir = log_dirs.iter().find(|dir| dir.path == config.metadata_log_dir).expect("it is open");
         let quorum = quorum_config(&config, metadata_dir, &cluster_id, planted.raft);
         let (quorum, bootstrap) = open_metadata(quorum, metadata_dir, &config, &disk, rng.u64(..), now)?;
         let recorder = Recorder::open(disk.clone(), &metadata_dir.path, now);

@@ -138,7 +138,7 @@ impl MetadataQuorum {
 
     /// Returns the content of a backup file.
     pub fn backup(&self, image: &MetadataImage, cluster_id: &str) -> Result<Vec<u8>, EncodeError> {
-        let Lineage { history_id, skipped } = self.raft.lineage();
+        let Lineage { skipped, ids: history_ids } = self.raft.lineage();
         let backup = Backup {
             cluster_id: cluster_id.to_owned(),
             end_offset: self.replay.next,
@@ -147,7 +147,7 @@ impl MetadataQuorum {
             voter_addresses: self.raft.dynamic_voter_addresses(),
             skipped,
             records: image.to_records()?,
-            history_id,
+            history_ids,
         };
         backup.encode()
     }

@@ -69,8 +69,8 @@ impl MetadataQuorum {
                 Outgoing::within((vote_request::PartitionData::PRE_VOTE_SINCE, i16::MAX), m)
             }
             Request::Vote(m) => Outgoing::new(m),
-            Request::BeginQuorumEpoch(m) => Outgoing::new(m),
-            Request::EndQuorumEpoch(m) => Outgoing::new(m),
+            Request::BeginQuorumEpoch(m) => Outgoing::with_optional_tags(m, |m| &mut m.unknown_tags),
+            Request::EndQuorumEpoch(m) => Outgoing::with_optional_tags(m, |m| &mut m.unknown_tags),
             Request::Fetch(m) => Outgoing::new(m),
             Request::FetchSnapshot(m) => Outgoing::new(m),
             Request::UpdateRaftVoter(m) => Outgoing::new(m),

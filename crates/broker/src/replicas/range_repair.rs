@@ -349,7 +349,7 @@ impl Replicas {
         retry.due_ms = world.now.mono_ms + backoff_ms(retry.failed_rounds);
         retry.is_inconclusive = round.is_inconclusive;
         retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
-        let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS || round.is_confirmed;
+        let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
         self.range_repairs.reschedule();
         self.touched.push(key);
         let (topic, partition, log) = (replica.partition.topic.clone(), key.1, replica.partition.log_mut());
@@ -357,7 +357,7 @@ impl Replicas {
         let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };
         let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
         let is_epoch = range.defect == Defect::LeaderEpoch;
-        if is_epoch && (is_sole || log.has_survived_rebuild(range)) {
+        if is_epoch && (round.is_confirmed || is_sole || log.has_survived_rebuild(range)) {
             tracing::warn!(
                 topic,
                 partition,
@@ -368,8 +368,8 @@ impl Replicas {
             log.ignore_epochs();
             return self.remove_range(key, range.id());
         }
-        // A rebuild corrects the epoch of a batch that no other replica has, and the list of epochs if one confirms the batch.
-        let can_rebuild = if is_epoch { round.is_confirmed || !round.is_inconclusive } else { round.can_rebuild };
+        // A rebuild corrects the epoch of a batch that no other replica has.
+        let can_rebuild = if is_epoch { !round.is_inconclusive } else { round.can_rebuild };
         if is_epoch && is_hopeless {
             // The records are intact, and the only evidence against the batch is a side file.
             log.release_range(range.id());

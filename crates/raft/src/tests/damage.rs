@@ -2,11 +2,12 @@
 
 use std::path::PathBuf;
 
+use protocol::codec::encode_all;
 use storage::{Disk, DiskRef};
 
 use super::cluster::{Cluster, dir};
 use crate::control::ControlRecord;
-use crate::{MetadataCopy, OffsetAndEpoch, SnapshotWriter};
+use crate::{MetadataCopy, OffsetAndEpoch, RequestContext, SnapshotWriter, requests};
 
 impl Cluster {
     pub(super) fn files(&self, id: i32, extension: &str) -> Vec<PathBuf> {
@@ -140,7 +141,7 @@ fn compact(c: &mut Cluster, id: i32) {
 }
 
 fn stops_at_format(c: &Cluster) -> Vec<&String> {
-    c.truth.violations.iter().filter(|why| why.contains("another format of the controllers")).collect()
+    c.truth.violations.iter().filter(|why| why.contains("another format, restore or recovery")).collect()
 }
 
 #[test]
@@ -177,15 +178,27 @@ fn formatted_voters_do_not_elect_an_old_voter_that_returns() {
         [1, 2].into_iter().for_each(|id| c.start(id));
         c.settle_leader(10_000);
         c.commit_some();
-        let id = c.quorum(1).lineage().history_id;
+        let id = c.quorum(1).lineage();
         [1, 2].into_iter().for_each(|id| c.kill(id, false));
         [3, 1].into_iter().for_each(|id| c.start(id));
         assert!(!c.run_until(10_000, |c| c.leader().is_some()), "seed {seed}");
         c.start(2);
         c.run_for(20_000);
         assert_eq!(stops_at_format(&c).len(), 1, "seed {seed}: {:?}", c.truth.violations);
-        assert_eq!(c.quorum(c.leader().expect("a leader")).lineage().history_id, id);
+        assert_eq!(c.quorum(c.leader().expect("a leader")).lineage(), id);
     }
+}
+
+/// Old releases of Apache Kafka use such a version.
+#[test]
+fn a_response_without_tagged_fields_leaves_the_lineage_out() {
+    let (mut c, _) = started(1, 1, 0);
+    let (ctx, now) = (RequestContext { version: 0, listener: "CONTROLLER" }, c.now);
+    let mut request = requests::begin_quorum_epoch(c.quorum(1), c.quorum(1).cfg.key());
+    assert!(!request.unknown_tags.is_empty());
+    request.topics[0].partitions[0].leader_epoch = 0;
+    let response = c.with(1, |quorum| quorum.on_begin_quorum_epoch(ctx, &request, now)).expect("it runs");
+    assert!(response.topics.len() == 1 && encode_all(&response, 0).is_ok());
 }
 
 #[test]

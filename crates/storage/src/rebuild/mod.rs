@@ -161,10 +161,6 @@ impl Log {
             answer_limit: None,
             epochs,
             has_other_epochs: false,
-            is_whole_log_suspect: self
-                .holes()
-                .iter()
-                .any(|hole| hole.kind == HoleKind::Suspect && hole.offsets.start <= self.log_start),
             old,
             strays,
             output: Output::new(self.disk.clone(), &self.dir, &self.config, bases, (offsets.start, floor)),

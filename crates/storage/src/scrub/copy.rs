@@ -65,13 +65,11 @@ impl RangeCopy {
     /// The batches that belong in the place of `old`, the damaged bytes, or `None` unless they fill it exactly.
     ///
     /// Batches that no cleaner has touched are the same on every replica, so their offsets and their size identify them.
-    /// Any other batch must share its checksum or its content with the damaged one at its position. So must the replacement of a
-    /// batch whose only fault is its leader epoch, because the list of epochs may be wrong instead.
+    /// Any other batch must share its checksum or its content with the damaged one at its position.
     pub(crate) fn fit(&self, range: &DamagedRange, old: &[u8]) -> Option<Vec<Batch<'_>>> {
         let batches: Vec<Batch<'_>> = Batches::new(&self.bytes).flatten().collect();
         let records: i64 = batches.iter().map(|batch| i64::from(batch.header.records_count)).sum();
-        let is_whole = records == range.to.offset - range.from.offset && self.bytes.len() as u64 == range.bytes();
-        if is_whole && range.defect != Defect::LeaderEpoch {
+        if records == range.to.offset - range.from.offset && self.bytes.len() as u64 == range.bytes() {
             return Some(batches);
         }
         let (mut at, mut fitting) = (0, Vec::new());

@@ -130,7 +130,7 @@ fn read_backup(path: &str, own: &MetaProperties) -> Result<Source, String> {
     let backup = Backup::decode(&bytes).map_err(|why| format!("the file {why}"))?;
     check_cluster(Some(backup.cluster_id), own)?;
     let end = OffsetAndEpoch::new(backup.end_offset, backup.epoch);
-    let lineage = Lineage { history_id: backup.history_id, skipped: backup.skipped };
+    let lineage = Lineage { ids: backup.history_ids, skipped: backup.skipped };
     let copy = MetadataCopy::of_snapshot((end, backup.timestamp), backup.records, backup.voter_addresses, lineage);
     Ok(Source { path: path.to_owned(), copy, node: None })
 }
