@@ -88,9 +88,10 @@ struct Round {
 }
 
 impl Round {
-    /// Brokers of Apache Kafka and of earlier releases confirm nothing. They have an authorizer if this broker has one.
+    /// Brokers of Apache Kafka and of earlier releases confirm nothing. They may have an authorizer before this broker has one.
     fn note_filter(&mut self, broker: i32, tags: &UnknownTags, world: &World<'_>) {
-        if world.config.authorizer.is_some() && !tags.iter().any(|(tag, _)| tag == UNFILTERED_TAG) {
+        let is_secured = world.config.authorizer.is_some() || !world.image.acls.is_empty();
+        if is_secured && !tags.iter().any(|(tag, _)| tag == UNFILTERED_TAG) {
             self.filtered_by = Some(broker);
         }
     }
