@@ -79,7 +79,8 @@ pub fn run(data: &[u8]) {
         file.write_at(&mut [IoSlice::new(bytes)], 0).expect("memory");
     }
     damage(&disk, &mut input);
-    let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset, now: NOW };
+    let options =
+        OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset, epochs_checksum: None, now: NOW };
     BOUND.enforce(data.len(), || {
         let Some(end) = open_and_use(&disk, &options) else { return };
         // After a clean shutdown the log must reopen with the same end.

@@ -48,6 +48,11 @@ pub fn format_lines(lines: impl ExactSizeIterator<Item = String>) -> String {
     text
 }
 
+/// Reads a file that has one offset on one line. Returns `None` if it is missing, unreadable or cut short.
+pub(crate) fn read_offset(disk: &dyn Disk, path: &Path) -> Option<i64> {
+    String::from_utf8(disk.read_head(path, 32).ok()?).ok()?.strip_suffix('\n')?.trim().parse().ok()
+}
+
 /// Reads the `topic partition offset` lines of a log directory's offset checkpoint.
 pub fn read_offsets(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(String, i32, i64)>> {
     let bad =

@@ -1,6 +1,7 @@
 //! Bounds the gaps of a log whose topic is no longer compacted, so that a segment that is missing above them counts as damage.
 
 use crate::Log;
+use crate::checkpoint::read_offset;
 
 /// This file has [`Log::compacted_end`] as a decimal number, or nothing. Apache Kafka ignores it.
 pub(crate) const COMPACTED_END_FILE: &str = "zwirn-compacted-end";
@@ -57,7 +58,6 @@ impl Log {
 
     /// An unreadable file bounds nothing, and the review then takes the log's end.
     pub(crate) fn load_compacted_end(&mut self) {
-        let bytes = self.disk.read_head(&self.dir.join(COMPACTED_END_FILE), 32).unwrap_or_default();
-        self.compacted_end = String::from_utf8_lossy(&bytes).strip_suffix('\n').and_then(|text| text.parse().ok());
+        self.compacted_end = read_offset(&*self.disk, &self.dir.join(COMPACTED_END_FILE));
     }
 }

@@ -266,6 +266,7 @@ impl Log {
             evidence: Evidence::SameBoot,
             recovery_point: self.recovery_point,
             log_start_offset: self.log_start,
+            epochs_checksum: None,
             now: Now { mono_ms: 0, wall_ms: self.active().modified_ms },
         };
         *self = Log::open(self.disk.clone(), &self.dir, self.config.clone(), &options)?;

@@ -9,6 +9,7 @@ use std::io;
 use protocol::time::Now;
 
 use crate::Log;
+use crate::checkpoint::read_offset;
 use crate::disposal::{Deletion, HiddenRecords, KeptRecords};
 use crate::log::StorageError;
 use crate::quarantine::Reason;
@@ -96,8 +97,7 @@ impl Log {
 
     /// An unreadable file explains no deletion.
     pub(crate) fn load_requested_start(&mut self) {
-        let bytes = self.disk.read_head(&self.dir.join(REQUESTED_START_FILE), 32).unwrap_or_default();
-        self.requested_start = Some(String::from_utf8_lossy(&bytes).trim().parse().unwrap_or(0));
+        self.requested_start = Some(read_offset(&*self.disk, &self.dir.join(REQUESTED_START_FILE)).unwrap_or(0));
     }
 
     /// Takes note of a delete-records call that has not moved the leader's start, because retention had already passed its offset. A

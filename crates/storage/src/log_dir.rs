@@ -6,12 +6,13 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::checkpoint;
 use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::disposal::SideFiles;
-use crate::recovery::Evidence;
+use crate::recovery::{Evidence, OpenOptions};
 use crate::witness::{BootNote, LogEnd, LogKey, Witness};
 
 /// The file in which a broker keeps its topics' retention settings. Apache Kafka ignores it.
@@ -30,6 +31,7 @@ const BOOT_ID: &str = ".zwirn_boot_id";
 const UNCONFIRMED: &str = "zwirn-unconfirmed-disk";
 const PROBE: &str = ".zwirn_probe";
 const CLEANER_OFFSETS: &str = "cleaner-offset-checkpoint";
+const EPOCHS_CHECKSUMS: &str = "zwirn-epoch-checksums";
 const RECOVERY_POINTS: &str = "recovery-point-offset-checkpoint";
 const LOG_STARTS: &str = "log-start-offset-checkpoint";
 const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
@@ -226,7 +228,7 @@ pub struct LogDir {
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<(String, i32), i64>;
 
-/// The contents of a log directory's four offset checkpoints.
+/// The contents of a log directory's checkpoints.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Checkpoints {
     pub high_watermarks: Offsets,
@@ -234,6 +236,16 @@ pub struct Checkpoints {
     pub recovery_points: Offsets,
     /// The offsets up to which logs are compacted.
     pub cleaned: Offsets,
+    /// See [`crate::Log::epochs_checksum`]. Apache Kafka ignores this file.
+    pub epochs_checksums: Offsets,
+}
+
+impl Checkpoints {
+    pub fn open_options(&self, name: &(String, i32), evidence: Evidence, recovery_point: i64, now: Now) -> OpenOptions {
+        let log_start_offset = self.log_starts.get(name).copied().unwrap_or(-1);
+        let epochs_checksum = self.epochs_checksums.get(name).copied();
+        OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset, epochs_checksum, now }
+    }
 }
 
 impl LogDir {
@@ -412,6 +424,7 @@ impl LogDir {
             log_starts: self.read_offsets(LOG_STARTS).unwrap_or_default(),
             recovery_points: recovery_points.unwrap_or_default(),
             cleaned: self.read_offsets(CLEANER_OFFSETS).unwrap_or_default(),
+            epochs_checksums: self.read_offsets(EPOCHS_CHECKSUMS).unwrap_or_default(),
         };
         (checkpoints, has_recovery_points)
     }
@@ -457,6 +470,7 @@ impl LogDir {
             file(LOG_STARTS, &offsets.log_starts),
             file(RECOVERY_POINTS, &offsets.recovery_points),
             file(CLEANER_OFFSETS, &offsets.cleaned),
+            file(EPOCHS_CHECKSUMS, &offsets.epochs_checksums),
         ]
     }
 

@@ -64,8 +64,7 @@ impl Log {
 
     /// The start that the log had as a stray, or −1 if it has since deleted that segment.
     pub(crate) fn load_stray_start(&self) -> i64 {
-        let text = self.disk.read_head(&self.dir.join(START_FILE), 32).unwrap_or_default();
-        let start = String::from_utf8_lossy(&text).trim().parse().ok();
+        let start = crate::checkpoint::read_offset(&*self.disk, &self.dir.join(START_FILE));
         start.filter(|start| *start >= self.first_segment_base()).unwrap_or(-1)
     }
 }
@@ -155,8 +154,14 @@ impl StrayLog {
         tracing::warn!(dir = %self.path.display(), bytes = self.bytes, "the stray log is verified and becomes a replica again");
         let failed = |error| StorageError { path: self.path.clone(), error };
         disposal::restore_log(&**disk, &self.path, to).map_err(failed)?;
-        let options =
-            OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: -1, log_start_offset: -1, now };
+        let options = OpenOptions {
+            topic_id: None,
+            evidence: Evidence::Unknown,
+            recovery_point: -1,
+            log_start_offset: -1,
+            epochs_checksum: None,
+            now,
+        };
         let mut log = Log::open(disk.clone(), to, config, &options)?;
         // The topic's cleanup policy is lost. A repair would fill the cleaner's gaps with deleted keys.
         if !log.gaps.is_empty() {

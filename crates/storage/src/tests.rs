@@ -30,7 +30,8 @@ fn open_at(disk: &MemDisk, config: &LogConfig, evidence: Evidence, now: Now) -> 
 }
 
 fn open_on(disk: DiskRef, config: &LogConfig, evidence: Evidence, now: Now) -> Log {
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now };
+    let options =
+        OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, epochs_checksum: None, now };
     Log::open(disk, Path::new(DIR), config.clone(), &options).expect("opens")
 }
 
@@ -176,8 +177,14 @@ fn a_log_that_starts_over_within_a_batch_accepts_the_whole_batch() {
     assert!(log.append_as_follower(&sent, 0, NOW).is_err(), "not twice");
     log.close().expect("memory");
     let disk: DiskRef = std::sync::Arc::new(disk.clone());
-    let options =
-        OpenOptions { topic_id: None, evidence: Evidence::SameBoot, recovery_point: 0, log_start_offset: 3, now: NOW };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence: Evidence::SameBoot,
+        recovery_point: 0,
+        log_start_offset: 3,
+        epochs_checksum: None,
+        now: NOW,
+    };
     let log = Log::open(disk, Path::new(DIR), LogConfig::default(), &options).expect("opens");
     assert_eq!((log.log_start_offset(), log.end_offset()), (3, 5));
 }
@@ -509,8 +516,14 @@ fn a_copied_gap_is_no_damage() {
     assert!(log.segment_count() > 1, "a segment for each batch");
     log.flush_now().expect("memory");
     drop(log);
-    let options =
-        OpenOptions { topic_id: None, evidence: Evidence::Unknown, recovery_point: 22, log_start_offset: -1, now: NOW };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence: Evidence::Unknown,
+        recovery_point: 22,
+        log_start_offset: -1,
+        epochs_checksum: None,
+        now: NOW,
+    };
     let mut log = Log::open(Arc::new(disk), Path::new(DIR), config, &options).expect("opens");
     assert_eq!((log.end_offset(), log.damage()), (22, None));
     assert_eq!(read_all(&mut log), written);

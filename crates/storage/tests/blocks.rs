@@ -47,7 +47,14 @@ fn a_start_frees_reserved_blocks_and_keeps_the_bytes_and_the_time() {
         }
         let state = || (fs::read(&path).expect("a segment"), file.metadata().and_then(|meta| meta.modified()).ok());
         let before = state();
-        let options = OpenOptions { topic_id: None, evidence, recovery_point: 1, log_start_offset: -1, now: NOW };
+        let options = OpenOptions {
+            topic_id: None,
+            evidence,
+            recovery_point: 1,
+            log_start_offset: -1,
+            epochs_checksum: None,
+            now: NOW,
+        };
         Log::open(Arc::new(RealDisk), log.dir(), LogConfig::default(), &options).expect("opens");
         assert!(allocated_bytes(&path) < 8 << 20, "{evidence:?}");
         assert!(state() == before, "{evidence:?}");

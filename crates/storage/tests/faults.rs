@@ -23,7 +23,8 @@ fn config() -> LogConfig {
 }
 
 fn open(disk: &MemDisk, evidence: Evidence, recovery_point: i64) -> Result<Log, StorageError> {
-    let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: -1, now: NOW };
+    let options =
+        OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: -1, epochs_checksum: None, now: NOW };
     Log::open(Arc::new(disk.clone()), Path::new(DIR), config(), &options)
 }
 

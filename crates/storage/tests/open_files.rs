@@ -12,7 +12,14 @@ const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_100_000 };
 
 fn open(dir: &Path, config: &LogConfig, evidence: Evidence) -> Log {
     std::fs::create_dir_all(dir).expect("a directory");
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: NOW };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: 0,
+        log_start_offset: -1,
+        epochs_checksum: None,
+        now: NOW,
+    };
     Log::open(Arc::new(RealDisk), dir, config.clone(), &options).expect("opens")
 }
 

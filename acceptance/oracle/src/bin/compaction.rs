@@ -227,8 +227,14 @@ fn clean(
     checkpoint: Option<i64>,
 ) -> Result<Pass, String> {
     let now = Now { mono_ms: 0, wall_ms: now_ms };
-    let options =
-        OpenOptions { topic_id: None, evidence: Evidence::CleanShutdown, recovery_point: 0, log_start_offset: 0, now };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence: Evidence::CleanShutdown,
+        recovery_point: 0,
+        log_start_offset: 0,
+        epochs_checksum: None,
+        now,
+    };
     let mut log =
         Log::open(Arc::new(RealDisk), dir, settings.log.clone(), &options).map_err(|e| format!("opening: {e}"))?;
     log.set_cleaned_upto(checkpoint);

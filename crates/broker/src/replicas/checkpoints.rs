@@ -24,7 +24,6 @@ impl Replicas {
         claimed.chain(found.map(|(name, found)| ((name.0.as_str(), name.1), &found.log, found.high_watermark)))
     }
 
-    /// High watermarks, log starts, recovery points and cleaned offsets of one directory.
     fn checkpoints(&self, index: usize) -> Checkpoints {
         let mut out = Checkpoints::default();
         for ((topic, partition), log, high_watermark) in self.logs_in(index) {
@@ -32,6 +31,7 @@ impl Replicas {
             out.high_watermarks.insert(name.clone(), high_watermark.min(log.end_offset()));
             out.recovery_points.insert(name.clone(), log.recovery_point());
             out.cleaned.extend(log.cleaned_upto().map(|offset| (name.clone(), offset)));
+            out.epochs_checksums.extend(log.epochs_checksum().map(|checksum| (name.clone(), checksum)));
             out.log_starts.extend(log.start_checkpoint().map(|offset| (name, offset)));
         }
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
@@ -45,8 +45,8 @@ impl Replicas {
     fn checkpoints_hash(&self, index: usize) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (name, log, high_watermark) in self.logs_in(index) {
-            let start = log.start_checkpoint();
-            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), start)
+            let (start, epochs) = (log.start_checkpoint(), log.epochs_checksum());
+            (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), start, epochs)
                 .hash(&mut hasher);
         }
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {

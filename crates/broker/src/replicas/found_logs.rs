@@ -11,7 +11,7 @@ use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::checkpoint::has_too_many_files;
 use storage::disposal::{Deletion, PendingDeletion};
-use storage::{DirKind, Log, LogDir, LogEnd, LogKey, OpenOptions, StorageError, StrayKind, StrayLog};
+use storage::{DirKind, Log, LogDir, LogEnd, LogKey, StorageError, StrayKind, StrayLog};
 
 use super::disk_space::is_served_elsewhere;
 use super::future_replicas::FutureReplica;
@@ -148,10 +148,7 @@ impl Replicas {
             }
             let (id, is_future) = ((topic, partition), kind == DirKind::Future);
             let recovery_point = expected.remove(&id).unwrap_or(if has_recovery_points { 0 } else { -1 });
-            let log_start = checkpoints.log_starts.get(&id).copied().unwrap_or(-1);
-            let options =
-                OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: log_start, now: world.now };
-            logs.push((path, options));
+            logs.push((path, checkpoints.open_options(&id, evidence, recovery_point, world.now)));
             names.push((id, is_future));
         }
         let opened =

@@ -93,7 +93,6 @@ fn a_flipped_leader_epoch_does_not_stop_a_follower_that_has_the_batch() {
 
 #[test]
 fn a_wrong_epoch_file_does_not_stop_a_follower() {
-    // The start checks only the entries in the latest segments.
     for shift in [1, -1] {
         let (mut cluster, topic, [leader, follower]) = with_lagging_follower(2);
         for _ in 0..2 {
@@ -115,10 +114,10 @@ fn a_wrong_epoch_file_does_not_stop_a_follower() {
 
 /// The leader dies with offsets 3 to 5, which no follower has. The follower writes other records there, and then three in each of `elections` epochs.
 /// Returns the cluster, the topic, the new leader and the old one.
-fn with_abandoned_records(elections: usize, segment_bytes: &'static str) -> (Cluster, Uuid, [i32; 2]) {
+fn with_abandoned_records(elections: usize) -> (Cluster, Uuid, [i32; 2]) {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
-    let settings = [("internal.segment.bytes", segment_bytes), ("unclean.leader.election.enable", "true")];
+    let settings = [("internal.segment.bytes", "300"), ("unclean.leader.election.enable", "true")];
     let topic = cluster.create_topic_with(1, "t", 1, 2, &settings);
     cluster.run(500);
     let old = cluster.leader(topic);
@@ -141,37 +140,53 @@ fn with_abandoned_records(elections: usize, segment_bytes: &'static str) -> (Clu
     (cluster, topic, [new, old])
 }
 
-fn has_abandoned_records(cluster: &Cluster, id: i32) -> bool {
-    cluster.segment_bytes(id).windows(3).any(|bytes| bytes == b"old")
+fn expect_no_abandoned_records(cluster: &mut Cluster, topic: Uuid, [new, old]: [i32; 2]) {
+    cluster.produce_somewhere((topic, 0), "new");
+    cluster.start(old);
+    cluster.run(60_000);
+    assert_eq!(cluster.partition(topic, 0).isr.len(), 2);
+    assert!([new, old].iter().all(|id| !cluster.segment_bytes(*id).windows(3).any(|bytes| bytes == b"old")));
 }
 
 #[test]
 fn a_misplaced_epoch_does_not_make_abandoned_records_win() {
-    for (segment_bytes, is_checked) in [("300", false), ("100000", true)] {
-        let (mut cluster, topic, [new, old]) = with_abandoned_records(3, segment_bytes);
-        let path = Path::new("/data/t-0/leader-epoch-checkpoint");
-        let text = |disk: &MemDisk| String::from_utf8(disk.read(path).expect("a file")).expect("text");
-        let before = text(&cluster.members[&new].disk);
-        assert!(before.contains(" 3\n"), "{before}");
-        cluster.restart_changed(&[new], |_, disk| disk.put(path, before.replace(" 3\n", " 5\n").as_bytes()));
-        cluster.produce_somewhere((topic, 0), "new");
-        cluster.start(old);
-        cluster.run(120_000);
-        assert!(!has_abandoned_records(&cluster, new) && text(&cluster.members[&new].disk).contains(" 3\n"));
-        assert!(!(is_checked && has_abandoned_records(&cluster, old)));
-    }
+    let (mut cluster, topic, [new, old]) = with_abandoned_records(3);
+    let path = Path::new("/data/t-0/leader-epoch-checkpoint");
+    cluster.restart_changed(&[new], |_, disk| {
+        let text = String::from_utf8(disk.read(path).expect("a file")).expect("text");
+        assert!(text.contains(" 3\n"), "{text}");
+        disk.put(path, text.replace(" 3\n", " 5\n").as_bytes());
+    });
+    expect_no_abandoned_records(&mut cluster, topic, [new, old]);
 }
 
 #[test]
 fn a_lowered_epoch_in_an_epochs_first_batch_leaves_no_abandoned_record() {
-    let (mut cluster, topic, [new, old]) = with_abandoned_records(1, "100000");
+    let (mut cluster, topic, [new, old]) = with_abandoned_records(1);
     let batches = cluster.segment_bytes(new);
     let epoch = Batches::new(&batches).nth(3).expect("a batch").expect("intact").header.partition_leader_epoch;
     cluster.restart_changed(&[new], |_, disk| flip_epoch(disk, 3, 1 << epoch.ilog2()));
+    expect_no_abandoned_records(&mut cluster, topic, [new, old]);
+}
+
+/// The leader would otherwise make its followers truncate the epoch's only batch.
+#[test]
+fn a_raised_entry_is_not_taken_for_a_lowered_batch() {
+    let (mut cluster, topic, [new, _]) = with_abandoned_records(0);
+    cluster.restart_changed(&[new], |_, _| {});
+    let offset = cluster.produce_somewhere((topic, 0), "new");
+    cluster.restart_changed(&[new], |_, _| {});
     cluster.produce_somewhere((topic, 0), "new");
-    cluster.start(old);
-    cluster.run(60_000);
-    assert!(cluster.partition(topic, 0).isr.len() == 2 && !has_abandoned_records(&cluster, old));
+    cluster.run(6_000);
+    let path = Path::new("/data/t-0/leader-epoch-checkpoint");
+    let text = |disk: &MemDisk| String::from_utf8(disk.read(path).expect("a file")).expect("text");
+    let before = text(&cluster.members[&new].disk);
+    let entry = before.lines().find_map(|line| line.strip_suffix(&format!(" {offset}")));
+    let epoch: i32 = entry.expect("an entry").parse().expect("a number");
+    let raised = before.replace(&format!("{epoch} {offset}\n"), &format!("{} {offset}\n", epoch | 1));
+    assert_ne!(raised, before);
+    cluster.restart_changed(&[new], |_, disk| disk.put(path, raised.as_bytes()));
+    assert!(text(&cluster.members[&new].disk).contains(&format!("\n{epoch} {offset}\n")));
 }
 
 /// The log would otherwise end in an older epoch, and lose an election against a longer log that has diverged.

@@ -37,7 +37,14 @@ fn config() -> LogConfig {
 }
 
 fn open(disk: DiskRef, evidence: Evidence) -> Log {
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: at(0) };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: 0,
+        log_start_offset: -1,
+        epochs_checksum: None,
+        now: at(0),
+    };
     Log::open(disk, Path::new(DIR), config(), &options).expect("opens")
 }
 

@@ -33,11 +33,14 @@ pub enum AnswerVerdict {
     Fail,
 }
 
+/// All batches of a source are suspect if its log is compacted and the local one is not.
+const COMPACTED_SOURCE: i64 = i64::MAX;
+
 struct Source {
     id: i32,
     /// It has said that it has nothing for the offsets below this.
     lacks_until: i64,
-    /// It has offered suspect batches for the offsets below this. `i64::MAX` stands for a log that is compacted, unlike the local one.
+    /// It has offered suspect batches for the offsets below this, or [`COMPACTED_SOURCE`].
     suspect_until: i64,
     /// Its log end if that lies within a compacted rebuild, or else `i64::MAX`.
     end: i64,
@@ -123,7 +126,7 @@ impl SourceSelection {
         let (id, end) = (self.current(), if lags { report.log_end } else { i64::MAX });
         let is_suspect = report.has_suspect_batches(offset);
         let suspect_until = match is_suspect {
-            _ if report.is_compacted && !work.is_compacted() => i64::MAX,
+            _ if report.is_compacted && !work.is_compacted() => COMPACTED_SOURCE,
             true => report.end,
             false => i64::MIN,
         };
@@ -171,7 +174,7 @@ impl SourceSelection {
         let reason = |source: &Source| {
             let why = match source.suspect_until > source.lacks_until {
                 _ if self.has_to_wait(source) => "lags behind",
-                true if source.suspect_until == i64::MAX => "has compacted its log",
+                true if source.suspect_until == COMPACTED_SOURCE => "has compacted its log",
                 true => "has only suspect batches",
                 false => "lacks them too",
             };

@@ -78,8 +78,6 @@ pub struct Rebuild {
     pub(super) answer_limit: Option<Range<i64>>,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
-    /// The operator has asked for the rebuild, or the log may be another topic's.
-    pub(super) is_whole_log_suspect: bool,
     pub(super) old: OldSegments,
     pub(super) strays: Strays,
     pub(super) output: Output,
@@ -377,14 +375,13 @@ impl Rebuild {
         };
         let is_listed = has_listed_epoch(header, &self.epochs);
         let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
-        let is_newer = same_place.is_some_and(|old| self.is_of_later_leader(&old.header, header));
-        self.has_other_epochs |= ((is_trusted || is_identical) && !is_listed) || is_below_epochs || is_newer;
+        self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
         let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
         if is_thinned(header) && (is_in_hole || !is_identical) {
             self.note_vanished(header.base_offset..header.next_offset());
         }
         match same_place {
-            Some(found) if is_identical || is_suspect || is_newer => self.keep(&found)?,
+            Some(found) if is_identical || is_suspect => self.keep(&found)?,
             Some(found) if !is_in_hole && !is_listed => self.keep(&found)?,
             _ if !is_listed && !is_trusted => return Ok(false),
             _ if is_in_hole || old.is_some() != same_place.is_some() => self.add(batch)?,
@@ -392,17 +389,6 @@ impl Rebuild {
         }
         self.next = header.next_offset();
         Ok(true)
-    }
-
-    /// Whether the local batch may have replaced the source's in an election. The source has then kept abandoned records, because a
-    /// wrong list of epochs has told it where to truncate.
-    fn is_of_later_leader(&self, local: &BatchHeader, source: &BatchHeader) -> bool {
-        let next = self.epochs.iter().find(|entry| entry.start_offset > local.last_offset());
-        let is_plausible = match has_listed_epoch(local, &self.epochs) {
-            true => !self.is_whole_log_suspect,
-            false => next.is_some_and(|next| local.partition_leader_epoch <= next.epoch),
-        };
-        is_plausible && local.crc != source.crc && local.partition_leader_epoch > source.partition_leader_epoch
     }
 
     /// Both logs are compacted and intact here, and their batches differ.

@@ -3,17 +3,31 @@
 
 use std::io;
 
-use protocol::records::BatchHeader;
+use protocol::records::{BatchHeader, crc32c};
 
+use super::{Evidence, OpenOptions};
 use crate::Log;
 use crate::epochs::EpochEntry;
 
-/// A start checks this many entries in any case. Most returning followers ask about these.
-const CHECKED_EPOCHS_MIN: usize = 2;
-/// It checks older ones up to this number while that needs no further index.
-const CHECKED_EPOCHS_MAX: usize = 8;
+/// A crash can leave this many entries behind the batches, whatever their checksum says. Checking an older one could make the start read
+/// another index.
+const CHECKED_EPOCHS: usize = 2;
+
+/// The high half is the last entry's epoch. The first entry's offset does not count, because it moves with the log start.
+fn checksum(entries: &[EpochEntry]) -> Option<i64> {
+    let fields = entries.iter().flat_map(|entry| [entry.start_offset, entry.epoch.into()]).skip(1);
+    let crc = crc32c(&fields.flat_map(i64::to_be_bytes).collect::<Vec<u8>>());
+    entries.last().map(|last| i64::from(last.epoch) << 32 | i64::from(crc))
+}
 
 impl Log {
+    /// Covers the epochs that have records, because Kafka's format of their file has no checksum. Truncations and repairs rely on that file.
+    pub fn epochs_checksum(&self) -> Option<i64> {
+        let entries = self.epochs.entries();
+        let used = &entries[..entries.partition_point(|entry| entry.start_offset < self.next_offset)];
+        checksum(used).filter(|_| !self.scrub.ignores_epochs)
+    }
+
     /// Entries from `rebuild_from` on are read from the batches in any case. `file` has the entries that the start has found.
     pub(super) fn recover_epochs(&mut self, rebuild_from: i64, file: &[EpochEntry]) -> io::Result<()> {
         let stored = self.epochs.entries().to_vec();
@@ -92,26 +106,28 @@ impl Log {
         Ok(Some(last))
     }
 
-    /// Compares the latest entries with the batches around their starts, and drops all entries if one is wrong. A leader
-    /// with wrong epochs would make its followers truncate.
-    pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry], is_clean: bool) -> io::Result<()> {
+    /// Compares the latest entries, and all that the stored checksum does not confirm, with the batches around their starts. Drops all
+    /// entries if one is wrong. A leader with wrong epochs would make its followers truncate.
+    pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry], options: &OpenOptions) -> io::Result<()> {
         let Some(mut last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
             return Ok(());
         };
-        let entries = self.epochs.entries().iter().copied().enumerate().rev();
-        let entries = entries.filter(|(_, entry)| entry.start_offset < last.next_offset());
-        let mut latest: Vec<_> = entries.take(CHECKED_EPOCHS_MAX).collect();
-        if let Some((_, oldest)) = latest.get(CHECKED_EPOCHS_MIN - 1) {
-            let base = self.base_of_segment(oldest.start_offset);
-            latest.retain(|(_, entry)| entry.start_offset >= base);
-        }
-        for (number, entry @ EpochEntry { epoch, start_offset }) in latest {
-            if self.may_have_lowered_epoch(entry, is_clean)? {
+        let stored = options.epochs_checksum;
+        let covered = file.partition_point(|entry| stored.is_some_and(|stored| i64::from(entry.epoch) <= stored >> 32));
+        let is_changed = checksum(&file[..covered]) != stored;
+        let confirmed = if is_changed { 0 } else { covered };
+        let used = file.partition_point(|entry| entry.start_offset < last.next_offset());
+        for number in (confirmed.min(used.saturating_sub(CHECKED_EPOCHS))..used).rev() {
+            let entry @ EpochEntry { epoch, start_offset } = file[number];
+            if number < confirmed && self.has_lowered_epoch(entry, options.evidence)? {
                 last.partition_leader_epoch = last.partition_leader_epoch.max(epoch);
                 continue;
             }
-            let starts_late =
-                number > 0 && self.epoch_of(start_offset.saturating_sub(1))?.is_some_and(|before| before >= epoch);
+            // Behind a gap, no batch shows whether a changed entry is right.
+            let starts_late = number > 0
+                && self
+                    .epoch_of(start_offset.saturating_sub(1))?
+                    .map_or(is_changed && start_offset > self.first_segment_base(), |before| before >= epoch);
             // If the latest epoch wrote nothing, it may not have been replaced in the file yet.
             let is_wrong = self
                 .epoch_of(start_offset)?
@@ -125,16 +141,16 @@ impl Log {
         Ok(())
     }
 
-    /// Whether one flipped bit in the entry's first batch explains that it has an earlier epoch. The entry then stays until the scrub has
+    /// Whether one flipped bit in a confirmed entry's first batch explains that it has an earlier epoch. The entry then stays until the scrub has
     /// asked the other replicas, because a later start would let a returning follower keep an abandoned batch. After a crash, an entry
     /// at the last batch may be left from before a truncation.
-    fn may_have_lowered_epoch(&mut self, entry: EpochEntry, is_clean: bool) -> io::Result<bool> {
+    fn has_lowered_epoch(&mut self, entry: EpochEntry, evidence: Evidence) -> io::Result<bool> {
         let is_lowered = |first: &BatchHeader| {
             let epoch = first.partition_leader_epoch;
             first.base_offset == entry.start_offset && epoch < entry.epoch && (epoch ^ entry.epoch).count_ones() == 1
         };
         let Some(first) = self.header_of(entry.start_offset)?.filter(is_lowered) else { return Ok(false) };
-        Ok(self.epoch_of(first.next_offset())?.map_or(is_clean, |next| next >= entry.epoch))
+        Ok(self.epoch_of(first.next_offset())?.map_or(evidence == Evidence::CleanShutdown, |next| next >= entry.epoch))
     }
 
     /// The epoch of the batch that holds an offset, if that batch still exists.

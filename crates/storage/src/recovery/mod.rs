@@ -55,6 +55,8 @@ pub struct OpenOptions {
     pub recovery_point: i64,
     /// It is −1 if the checkpoint has no line for the log.
     pub log_start_offset: i64,
+    /// The stored [`Log::epochs_checksum`].
+    pub epochs_checksum: Option<i64>,
     pub now: Now,
 }
 
@@ -69,7 +71,12 @@ impl Log {
     ) -> Result<Log, StorageError> {
         let evidence = if disk.exists(dir) { Evidence::Unknown } else { Evidence::CleanShutdown };
         disk.create_dir_all(dir).map_err(|error| StorageError { path: dir.to_owned(), error })?;
-        Log::open(disk, dir, config, &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: -1, now })
+        Log::open(
+            disk,
+            dir,
+            config,
+            &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: -1, epochs_checksum: None, now },
+        )
     }
 
     /// Opens and recovers a log. A directory without segments becomes an empty log.
@@ -135,7 +142,7 @@ impl Log {
         }
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
-        self.drop_contradicted_epochs(&stored_epochs, is_clean)?;
+        self.drop_contradicted_epochs(&stored_epochs, options)?;
         let was_stray = files.iter().any(|file| file.name == stray_logs::START_FILE);
         let log_start_offset = options.log_start_offset.max(if was_stray { self.load_stray_start() } else { -1 });
         self.recover_log_start(&OpenOptions { log_start_offset, ..*options }, deleted_end)?;

@@ -79,7 +79,14 @@ fn open(batches: &[Vec<u8>], compact: bool) -> (MemDisk, Log) {
     disk.put(format!("/logs/t-0/{OFFSETS:020}.log"), &batch(OFFSETS, b"active"));
     let config = LogConfig { compact, index_interval_bytes: 1_000, min_cleanable_ratio: 0.0, ..LogConfig::default() };
     let evidence = Evidence::Unknown;
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: NOW };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: 0,
+        log_start_offset: -1,
+        epochs_checksum: None,
+        now: NOW,
+    };
     let log = Log::open(Arc::new(disk.clone()), Path::new("/logs/t-0"), config, &options).expect("opens");
     (disk, log)
 }

@@ -54,7 +54,7 @@ pub(crate) struct ScrubState {
     /// The last suspect in which nothing was found, and how often in a row.
     fruitless: (i64, u32),
     ranges: BTreeMap<RangeId, KnownRange>,
-    ignores_epochs: bool,
+    pub ignores_epochs: bool,
     /// The first offsets of the ranges whose leader epochs have started a rebuild.
     rebuilt_epochs: BTreeSet<i64>,
     /// Nothing runs this log's checks.

@@ -14,7 +14,14 @@ const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_000_000 };
 fn open(disk: &MemDisk, compact: bool) -> Log {
     let config = LogConfig { segment_bytes: 300, compact, min_cleanable_ratio: 0.0, ..LogConfig::default() };
     let evidence = Evidence::CleanShutdown;
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: NOW };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: 0,
+        log_start_offset: -1,
+        epochs_checksum: None,
+        now: NOW,
+    };
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     Log::open(Arc::new(disk.clone()), Path::new(DIR), config, &options).expect("opens")
 }

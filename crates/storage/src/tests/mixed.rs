@@ -81,7 +81,14 @@ fn only_its_checkpoint_shows_that_a_log_of_old_messages_has_lost_its_oldest_segm
         let disk = MemDisk::new();
         disk.put(Path::new(DIR).join("00000000000000000100.log"), OLD[1]);
         let evidence = Evidence::CleanShutdown;
-        let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset, now: NOW };
+        let options = OpenOptions {
+            topic_id: None,
+            evidence,
+            recovery_point: 0,
+            log_start_offset,
+            epochs_checksum: None,
+            now: NOW,
+        };
         let log = Log::open(std::sync::Arc::new(disk), Path::new(DIR), LogConfig::default(), &options).expect("opens");
         assert_eq!(log.unconfirmed_offsets(), unconfirmed);
         assert_eq!(log.start_checkpoint(), Some(log.log_start_offset()));
@@ -106,6 +113,7 @@ fn an_unreadable_batch_after_a_clean_shutdown_is_quarantined() {
         evidence: Evidence::CleanShutdown,
         recovery_point: 0,
         log_start_offset: -1,
+        epochs_checksum: None,
         now: NOW,
     };
     let opened = Log::open(std::sync::Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options);
@@ -205,8 +213,14 @@ fn run_mixed_operations(seed: u64) {
                     log.close().expect("memory");
                 }
                 let disk: DiskRef = std::sync::Arc::new(disk.clone());
-                let options =
-                    OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: start, now: NOW };
+                let options = OpenOptions {
+                    topic_id: None,
+                    evidence,
+                    recovery_point: 0,
+                    log_start_offset: start,
+                    epochs_checksum: None,
+                    now: NOW,
+                };
                 log = Log::open(disk, Path::new(DIR), config.clone(), &options).expect("opens");
                 assert_eq!((log.log_start_offset(), log.end_offset()), (start, end), "seed {seed} step {step}");
                 // Recovery may forget only those records of a transaction that are below the log

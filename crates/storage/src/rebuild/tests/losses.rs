@@ -201,7 +201,14 @@ fn a_follower_that_ends_below_its_start_continues_within_a_batch() {
     let file = log.segment_path(log.first_segment_base());
     let bytes = disk.read(&file).expect("memory");
     disk.put(&file, &bytes[..bytes.len() - 1]);
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 42, log_start_offset: 41, now: at(0) };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: 42,
+        log_start_offset: 41,
+        epochs_checksum: None,
+        now: at(0),
+    };
     let log = Log::open(Arc::new(disk.clone()), Path::new(DIR), log.config().clone(), &options).expect("opens");
     assert!(log.size_bytes() > 0 && log.end_offset() == 41);
     let mut follower = Replica { disk, log };
@@ -291,7 +298,14 @@ fn a_crash_before_the_checkpoint_of_a_deletion_leaves_every_batch_its_epoch() {
     let first = log.first_segment_base();
     assert!((2..30).contains(&first));
     let evidence = Evidence::SameBoot;
-    let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: 1, now: at(0) };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: 0,
+        log_start_offset: 1,
+        epochs_checksum: None,
+        now: at(0),
+    };
     let log = Log::open(Arc::new(disk), Path::new(DIR), log.config().clone(), &options).expect("opens");
     assert_eq!((log.log_start_offset(), log.damage()), (first, None));
     (first..40).for_each(|offset| assert_eq!(log.epochs().epoch_at(offset), Some(offset as i32 / 2)));
@@ -356,7 +370,14 @@ fn deleted_files_explain_a_missing_first_segment_only_without_a_cleaner() {
         log.close().expect("memory");
         disk.rename(&file, &file.with_extension("log.deleted")).expect("memory");
         let evidence = Evidence::Unknown;
-        let options = OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, now: at(0) };
+        let options = OpenOptions {
+            topic_id: None,
+            evidence,
+            recovery_point: 0,
+            log_start_offset: -1,
+            epochs_checksum: None,
+            now: at(0),
+        };
         let mut log = Log::open(Arc::new(disk), Path::new(DIR), log.config().clone(), &options).expect("opens");
         log.check_against_metadata(0);
         assert_eq!((log.log_start_offset(), log.damage().is_some()), (if compact { 0 } else { second }, compact));

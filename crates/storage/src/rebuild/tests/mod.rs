@@ -63,7 +63,14 @@ impl Replica {
     }
 
     fn open(&mut self, evidence: Evidence, recovery_point: i64) {
-        let options = OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset: -1, now: at(0) };
+        let options = OpenOptions {
+            topic_id: None,
+            evidence,
+            recovery_point,
+            log_start_offset: -1,
+            epochs_checksum: None,
+            now: at(0),
+        };
         let config = self.log.config().clone();
         self.log = Log::open(Arc::new(self.disk.clone()), Path::new(DIR), config, &options).expect("opens");
         self.log.check_against_metadata(0);
