@@ -155,8 +155,20 @@ impl MetadataCopy {
             .or(is_apart.then_some(other.end.offset))
     }
 
-    /// The id of the snapshot that continues this copy. It lies beyond `other_end`, which may belong to an earlier recovery.
-    pub fn successor(&self, other_end: OffsetAndEpoch) -> OffsetAndEpoch {
+    /// Whether a recovery has written this copy, and no quorum has run on it yet.
+    pub fn is_unused_recovery(&self) -> bool {
+        !self.lineage.skipped.is_empty() && self.end.offset == self.lineage.recovered_start()
+    }
+
+    /// The id of the snapshot that continues this copy. It lies beyond the controller's `own` copy, which may have run after an earlier
+    /// recovery. A repeated run goes as far as the first one.
+    pub fn successor(&self, own: Option<&MetadataCopy>) -> OffsetAndEpoch {
+        let other_end = match own {
+            Some(own) if own.is_unused_recovery() => {
+                OffsetAndEpoch::new(own.end.offset - OFFSET_STEP as i64, own.end.epoch.saturating_sub(EPOCH_MARGIN))
+            }
+            own => own.filter(|own| own.has_log).map(|own| own.end).unwrap_or_default(),
+        };
         let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).unsigned_abs();
         let epoch = self.end.epoch.max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
         let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).unwrap_or(i64::MAX);

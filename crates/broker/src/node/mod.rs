@@ -127,8 +127,6 @@ pub struct Node {
     inspection: Inspection,
     /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
     unclean_elections: u64,
-    /// The last of the [`raft::Lineage::ids`] when the broker published a whole image.
-    history_id: Option<(i64, u32)>,
     shutdown: Shutdown,
     has_failed: bool,
 }

@@ -79,9 +79,6 @@ impl Node {
         } else if delta.is_empty() {
             return;
         }
-        if delta.everything {
-            self.history_id = self.quorum.raft().lineage().ids.pop_last();
-        }
         self.gateway.apply_delta(&delta, &self.image);
         let has_left = |id: &i32| self.image.brokers.get(id).is_none_or(|broker| broker.fenced);
         if delta.everything || delta.brokers.iter().any(has_left) {
@@ -97,15 +94,11 @@ impl Node {
     }
 
     /// Whether a running broker has loaded a snapshot that lacks its registration. The offsets of that history say nothing about this
-    /// broker's, and the broker would delete the logs of all topics and replicas that the snapshot lacks. An unchanged history id
-    /// shows that the broker was only unregistered.
-    // DIFFERS: A running Kafka broker applies any snapshot of its cluster id. Here it stops at one of another history.
+    /// broker's, and the broker would delete the logs of all topics and replicas that the snapshot lacks.
+    // DIFFERS: A running Kafka broker applies any snapshot of its cluster id. Here it stops at one that lacks its registration.
     fn is_of_other_history(&self, incarnation: Uuid) -> bool {
-        let (applied, lineage) = (self.replicas.applied_offset(), self.quorum.raft().lineage());
-        if self.history_id.is_some_and(|(offset, id)| lineage.ids.get(&offset) == Some(&id)) {
-            return false;
-        }
-        let is_recovered = lineage.skipped.last().is_some_and(|skipped| applied < skipped.end);
+        let applied = self.replicas.applied_offset();
+        let is_recovered = self.quorum.raft().lineage().skipped.last().is_some_and(|skipped| applied < skipped.end);
         // The broker may already have registered again with the recovered quorum.
         let own = self.image.brokers.get(&self.config.node_id).filter(|own| !is_recovered || own.epoch <= applied);
         self.replicas.is_published() && own.is_none_or(|own| own.incarnation != incarnation)

@@ -115,7 +115,6 @@ impl Node {
             stop_check: Default::default(),
             schedule: super::TurnSchedule::FULL,
             unclean_elections: 0,
-            history_id: None,
             recorder,
             scratch: Scratch::default(),
             inspection: Inspection::default(),

@@ -72,6 +72,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     }
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
+    let id = newest.successor(earlier.as_ref());
     let earlier = earlier.filter(|earlier| earlier.has_log);
     let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
     if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
@@ -93,7 +94,6 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             disk.write_atomically(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;
         }
     }
-    let id = newest.successor(earlier.map(|earlier| earlier.end).unwrap_or_default());
     let old = install(&disk, &own, &config, (newest, id), image)
         .map_err(|error| format!("{}: {error}", own.path.display()))?;
     old.into_iter()
@@ -160,6 +160,11 @@ fn describe(copy: &MetadataCopy) -> String {
 fn choose(sources: &[Source]) -> Result<(&str, &MetadataCopy), String> {
     let Source { path: from, copy: newest, .. } =
         sources.iter().max_by_key(|source| source.copy.end).expect("the option is required");
+    if newest.is_unused_recovery() {
+        return Err(format!(
+            "{from} is the result of a recovery and has not run yet. Start its controller, or pass the same copies as before; that controller's earlier one ends with -stray"
+        ));
+    }
     for Source { path: other, copy, .. } in sources {
         if let Some(offset) = newest.contradiction(copy) {
             return Err(format!(
