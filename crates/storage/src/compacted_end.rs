@@ -1,7 +1,8 @@
-//! Bounds the gaps of a log whose topic is no longer compacted, so that a segment that is missing above them counts as damage.
+//! Keeps what the gaps of a compacted log do not show: where they end once the topic is no longer compacted, so that a segment that is
+//! missing above them counts as damage, and which leader epochs begin in them.
 
-use crate::Log;
 use crate::checkpoint::read_offset;
+use crate::{EpochEntry, Log, StorageError};
 
 /// This file has [`Log::compacted_end`] as a decimal number, or nothing. Apache Kafka ignores it.
 pub(crate) const COMPACTED_END_FILE: &str = "zwirn-compacted-end";
@@ -22,6 +23,23 @@ impl Log {
     pub fn inherit_compaction(&mut self, original: &Log) {
         self.cleaned_upto = original.cleaned_upto;
         self.set_compacted_end(original.compacted_end);
+    }
+
+    /// The epochs from this offset on, if a copy of the batches may not show their starts.
+    #[inline]
+    pub fn epochs_for_copy(&self, from: i64) -> &[EpochEntry] {
+        let entries = if self.may_be_compacted() { self.epochs.entries() } else { &[] };
+        &entries[entries.partition_point(|entry| entry.start_offset < from)..]
+    }
+
+    /// Takes the source's [`Log::epochs_for_copy`] after an append that has begun at `from`.
+    // DIFFERS: A Kafka replica that copies a compacted log starts each epoch at the first batch that is left. When it leads, a returning
+    // replica keeps its abandoned records in the gap before that batch. Here the leader sends the true starts.
+    pub fn adopt_epoch_starts(&mut self, from: i64, source: &[EpochEntry]) -> Result<(), StorageError> {
+        let (before, appended) = (self.epochs.entries().to_vec(), from.max(self.log_start)..self.next_offset);
+        let begun = source.iter().filter(|entry| appended.contains(&entry.start_offset));
+        begun.rev().for_each(|entry| self.epochs.restore(*entry));
+        if self.epochs.entries() == before { Ok(()) } else { self.epochs.save().map_err(|e| self.failed(e)) }
     }
 
     /// Call this once the log has its topic's cleanup policy, and after each change of it.

@@ -31,6 +31,25 @@ fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
     bytes.first_chunk().map(|offset| i64::from_be_bytes(*offset))
 }
 
+/// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`].
+const EPOCHS_TAG: u32 = chronicle::TAG + 17;
+/// A response rarely spans more epochs.
+const TAGGED_EPOCHS_MAX: usize = 256;
+
+pub(super) fn add_epochs_tag(tags: UnknownTags, epochs: &[EpochEntry]) -> UnknownTags {
+    let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.into(), entry.start_offset]);
+    if epochs.is_empty() { tags } else { tags.and(EPOCHS_TAG, &fields.flat_map(i64::to_be_bytes).collect::<Vec<u8>>()) }
+}
+
+fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
+    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == EPOCHS_TAG)?;
+    let entry = |[epoch, start]: &[[u8; 8]; 2]| {
+        let epoch = u32::try_from(i64::from_be_bytes(*epoch)).ok()?.try_into().ok()?;
+        Some(EpochEntry { epoch, start_offset: i64::from_be_bytes(*start) })
+    };
+    bytes.as_chunks().0.as_chunks().0.iter().take(TAGGED_EPOCHS_MAX).map(entry).collect()
+}
+
 fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
     tags.iter().find(|(tag, _)| *tag == LOG_START_TAG).and_then(|(_, bytes)| LeaderStart::from_tag(offset, bytes))
 }
@@ -209,6 +228,9 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
+        if let Some(epochs) = tagged_epochs(&data.unknown_tags) {
+            self.failures.extend(partition.log_mut().adopt_epoch_starts(asked.offset, &epochs).err());
+        }
         if partition.log().lacks_epoch_at(data.log_start_offset) {
             queries.push((key, false));
         }

@@ -380,6 +380,8 @@ impl Replicas {
         let bytes = std::sync::Arc::new(bytes);
         future.log.set_leaders_compacted_end(replica.partition.log().compacted_end());
         let appended = future.log.append_as_follower(storage::Payload::shared(&bytes), i32::MAX, world.now);
+        self.failures
+            .extend(future.log.adopt_epoch_starts(before, replica.partition.log().epochs_for_copy(before)).err());
         let has_grown = future.log.end_offset() > before;
         self.throttles.copied(bytes.len(), world.now);
         match appended {

@@ -15,7 +15,7 @@ use storage::{DirKind, StorageError, StrayLog};
 
 use super::availability::can_report_lost;
 use super::disk_space::is_served_elsewhere;
-use super::{Outcome, Replicas, World, random_uuid};
+use super::{Outcome, Replicas, UnclaimedLog, World, random_uuid};
 
 const REMEDY: &str = "Fix the file and restart this node. If `zwirn why` shows another replica in sync and undamaged, you can move the partition's directory away instead";
 
@@ -30,6 +30,11 @@ pub(super) struct OfflineLog {
     /// The checkpoints keep these two for the next start.
     pub log_start: Option<i64>,
     pub recovery_point: i64,
+}
+
+/// Random ids never differ in so few bits, but one wrong character in `partition.metadata` changes up to six.
+fn is_misspelt(found: Uuid, expected: Uuid) -> bool {
+    (u128::from_be_bytes(found.0) ^ u128::from_be_bytes(expected.0)).count_ones() <= 6
 }
 
 impl Replicas {
@@ -138,7 +143,10 @@ impl Replicas {
             .filter(|_| !world.image.is_restoring())
             .into_iter()
             .flatten();
-        if let Some(found) = namesakes.find(|found| found.log.size_bytes() > 0 && self.log_dirs[found.dir].was_clean) {
+        let is_likely_ours = |found: &&UnclaimedLog| {
+            self.log_dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.0))
+        };
+        if let Some(found) = namesakes.find(|found| found.log.size_bytes() > 0 && is_likely_ours(found)) {
             return Some(format!(
                 "{}/partition.metadata does not name the topic's id {}. Move the directory away if it belongs to another topic of that name, or else correct the file. Then restart this node",
                 found.log.dir().display(),

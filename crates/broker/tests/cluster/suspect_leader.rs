@@ -169,6 +169,40 @@ fn a_lowered_epoch_in_an_epochs_first_batch_leaves_no_abandoned_record() {
     expect_no_abandoned_records(&mut cluster, topic, [new, old]);
 }
 
+#[test]
+fn a_copy_of_a_compacted_log_knows_where_its_epochs_begin() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let settings =
+        [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01"), ("internal.segment.bytes", "300")];
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &settings);
+    cluster.run(500);
+    let leader = cluster.leader(topic);
+    let follower = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != leader).expect("two replicas");
+    cluster.produce_with(leader, topic, Some("kept"), "x");
+    cluster.run(6_000);
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.restart_changed(&[leader], |_, _| {});
+    cluster.run(30_000);
+    (0..12).for_each(|_| _ = cluster.produce_with(leader, topic, Some("key"), "x"));
+    cluster.run(60_000);
+    assert!(Batches::new(&cluster.segment_bytes(leader)).flatten().all(|batch| batch.header.base_offset != 1));
+    cluster.start(follower);
+    cluster.run(6_000);
+    // Without its witness and its recovery point, the next start reads all epochs from the batches.
+    cluster.kill(follower);
+    let disk = cluster.members[&follower].disk.clone();
+    disk.remove_file(&disk.witness_path(Path::new("/data")).expect("a witness")).expect("a file");
+    disk.put("/data/recovery-point-offset-checkpoint", b"");
+    cluster.kill(leader);
+    cluster.start(follower);
+    cluster.run(1_000);
+    let text =
+        String::from_utf8(disk.read(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("a file")).expect("text");
+    assert!(text.lines().nth(3).is_some_and(|line| line.ends_with(" 1")), "{text}");
+}
+
 /// The leader would otherwise make its followers truncate the epoch's only batch.
 #[test]
 fn a_raised_entry_is_not_taken_for_a_lowered_batch() {

@@ -28,18 +28,37 @@ impl Log {
         checksum(used).filter(|_| !self.scrub.ignores_epochs)
     }
 
+    /// Whether the file and the log's end are as a clean shutdown has left them. A batch that contradicts the file is then the damaged
+    /// one, and the scrub repairs it.
+    pub(super) fn has_confirmed_epochs(&self, options: &OpenOptions) -> bool {
+        let is_closed = options.evidence == Evidence::CleanShutdown && options.recovery_point == self.next_offset;
+        is_closed && options.epochs_checksum.is_some() && options.epochs_checksum == self.epochs_checksum()
+    }
+
     /// Entries from `rebuild_from` on are read from the batches in any case. `file` has the entries that the start has found.
-    pub(super) fn recover_epochs(&mut self, rebuild_from: i64, file: &[EpochEntry]) -> io::Result<()> {
+    pub(super) fn recover_epochs(
+        &mut self,
+        rebuild_from: i64,
+        file: &[EpochEntry],
+        is_confirmed: bool,
+    ) -> io::Result<()> {
         let stored = self.epochs.entries().to_vec();
         let first = stored.first().copied();
         self.epochs.forget_from(rebuild_from.min(self.next_offset));
         let known = self.latest_epoch().unwrap_or(-1);
-        if let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch > known) {
+        if let Some(last) =
+            self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch > known && !is_confirmed)
+        {
             self.read_later_epochs(&last, file)?;
             // Without these entries, a replica that has missed an election could fill the hole with its own records.
             let missing = [self.missing_offsets(), self.gaps.clone()].concat();
-            let is_missing = |entry: &&EpochEntry| missing.iter().any(|gap| gap.contains(&entry.start_offset));
-            stored.iter().rev().filter(is_missing).for_each(|entry| self.epochs.restore(*entry));
+            for entry in stored.iter().rev() {
+                if missing.iter().any(|gap| gap.contains(&entry.start_offset))
+                    || (entry.epoch > known && self.begins_in_gap(*entry)?)
+                {
+                    self.epochs.restore(*entry);
+                }
+            }
         }
         // Without any entry, nothing would confirm the log start offset at the next start.
         // DIFFERS: A Kafka log that retention has emptied loses its epoch at a restart. It then cannot notice that an unclean
@@ -52,6 +71,12 @@ impl Log {
         self.read_earlier_epochs()?;
         self.epochs.forget_before(self.log_start);
         Ok(())
+    }
+
+    /// Whether the cleaner has removed the epoch's first batch, so that only the entry shows where returning followers have to truncate.
+    fn begins_in_gap(&mut self, entry: EpochEntry) -> io::Result<bool> {
+        let next = self.batch_from(entry.start_offset)?;
+        Ok(next.is_none_or(|next| next.base_offset > entry.start_offset && next.partition_leader_epoch >= entry.epoch))
     }
 
     /// Adds the epochs of the batches below the first entry. That entry moves with the log start at once, but the start's checkpoint
@@ -109,25 +134,20 @@ impl Log {
     /// Compares the latest entries, and all that the stored checksum does not confirm, with the batches around their starts. Drops all
     /// entries if one is wrong. A leader with wrong epochs would make its followers truncate.
     pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry], options: &OpenOptions) -> io::Result<()> {
-        let Some(mut last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
+        let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
             return Ok(());
         };
         let stored = options.epochs_checksum;
         let covered = file.partition_point(|entry| stored.is_some_and(|stored| i64::from(entry.epoch) <= stored >> 32));
-        let is_changed = checksum(&file[..covered]) != stored;
-        let confirmed = if is_changed { 0 } else { covered };
+        let confirmed = if checksum(&file[..covered]) == stored { covered } else { 0 };
         let used = file.partition_point(|entry| entry.start_offset < last.next_offset());
         for number in (confirmed.min(used.saturating_sub(CHECKED_EPOCHS))..used).rev() {
             let entry @ EpochEntry { epoch, start_offset } = file[number];
-            if number < confirmed && self.has_lowered_epoch(entry, options.evidence)? {
-                last.partition_leader_epoch = last.partition_leader_epoch.max(epoch);
+            if number < confirmed && self.has_lowered_epoch(entry)? {
                 continue;
             }
-            // Behind a gap, no batch shows whether a changed entry is right.
-            let starts_late = number > 0
-                && self
-                    .epoch_of(start_offset.saturating_sub(1))?
-                    .map_or(is_changed && start_offset > self.first_segment_base(), |before| before >= epoch);
+            let starts_late =
+                number > 0 && self.epoch_of(start_offset.saturating_sub(1))?.is_some_and(|before| before >= epoch);
             // If the latest epoch wrote nothing, it may not have been replaced in the file yet.
             let is_wrong = self
                 .epoch_of(start_offset)?
@@ -141,27 +161,24 @@ impl Log {
         Ok(())
     }
 
-    /// Whether one flipped bit in a confirmed entry's first batch explains that it has an earlier epoch. The entry then stays until the scrub has
-    /// asked the other replicas, because a later start would let a returning follower keep an abandoned batch. After a crash, an entry
-    /// at the last batch may be left from before a truncation.
-    fn has_lowered_epoch(&mut self, entry: EpochEntry, evidence: Evidence) -> io::Result<bool> {
-        let is_lowered = |first: &BatchHeader| {
-            let epoch = first.partition_leader_epoch;
-            first.base_offset == entry.start_offset && epoch < entry.epoch && (epoch ^ entry.epoch).count_ones() == 1
-        };
-        let Some(first) = self.header_of(entry.start_offset)?.filter(is_lowered) else { return Ok(false) };
-        Ok(self.epoch_of(first.next_offset())?.map_or(evidence == Evidence::CleanShutdown, |next| next >= entry.epoch))
+    /// Whether only the entry's first batch has an earlier epoch. A later start would let a returning follower keep an abandoned batch.
+    fn has_lowered_epoch(&mut self, entry: EpochEntry) -> io::Result<bool> {
+        let is_lowered = |first: &BatchHeader| first.partition_leader_epoch < entry.epoch;
+        let Some(first) = self.batch_from(entry.start_offset)?.filter(is_lowered) else { return Ok(false) };
+        Ok(self.epoch_of(first.next_offset())?.is_some_and(|next| next >= entry.epoch))
     }
 
     /// The epoch of the batch that holds an offset, if that batch still exists.
     pub(super) fn epoch_of(&mut self, offset: i64) -> io::Result<Option<i32>> {
-        Ok(self.header_of(offset)?.map(|batch| batch.partition_leader_epoch))
+        let batch = self.batch_from(offset)?.filter(|batch| batch.base_offset <= offset);
+        Ok(batch.map(|batch| batch.partition_leader_epoch))
     }
 
-    fn header_of(&mut self, offset: i64) -> io::Result<Option<BatchHeader>> {
+    /// The batch that holds an offset, or else the next one in that segment.
+    fn batch_from(&mut self, offset: i64) -> io::Result<Option<BatchHeader>> {
         let Some((base, segment)) = self.segments.range_mut(..=offset).next_back() else { return Ok(None) };
         let at = if *base == offset { 0 } else { segment.position_of(offset)? };
-        Ok(segment.header_at(at)?.filter(|batch| !batch.is_old() && batch.base_offset <= offset))
+        Ok(segment.header_at(at)?.filter(|batch| !batch.is_old()))
     }
 
     /// Adds the epochs after the latest known one.

@@ -142,7 +142,10 @@ impl Log {
         }
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
         let stored_epochs = self.epochs.entries().to_vec();
-        self.drop_contradicted_epochs(&stored_epochs, options)?;
+        let has_confirmed_epochs = self.has_confirmed_epochs(options);
+        if !has_confirmed_epochs {
+            self.drop_contradicted_epochs(&stored_epochs, options)?;
+        }
         let was_stray = files.iter().any(|file| file.name == stray_logs::START_FILE);
         let log_start_offset = options.log_start_offset.max(if was_stray { self.load_stray_start() } else { -1 });
         self.recover_log_start(&OpenOptions { log_start_offset, ..*options }, deleted_end)?;
@@ -159,7 +162,7 @@ impl Log {
         };
         // The epoch file and the indexes of aborted transactions do not show whether a power failure has shortened them.
         let rebuild_from = if options.evidence == Evidence::Unknown { scanned_from } else { i64::MAX };
-        self.recover_epochs(rebuild_from, &stored_epochs)?;
+        self.recover_epochs(rebuild_from, &stored_epochs, has_confirmed_epochs)?;
         if self.epochs.entries() != stored_epochs {
             self.epochs.save()?;
         }
