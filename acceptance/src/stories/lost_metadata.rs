@@ -37,6 +37,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     site.put_directory_back()?;
     [true, false].into_iter().try_for_each(|keeps_recovered| site.miss_a_recovery(keeps_recovered))?;
     site.recover_after_a_format()?;
+    site.restore_twice()?;
     site.cluster.stop_all(SOON)?;
     site.cluster.done();
     restore_combined_node_twice(env)?;
@@ -324,6 +325,23 @@ impl Site<'_> {
         self.good("metadata resume --execute")?;
         self.has_records("interim", "a\n")?;
         self.check_orders()
+    }
+
+    /// Both restores start at the same offset and epoch, and broker 2 has followed the first.
+    fn restore_twice(&mut self) -> Result<(), String> {
+        let restore = format!("restore --execute --backup {}", self.cluster.dir.join("cluster.backup").display());
+        self.stop(&[2, 3, 4, 1])?;
+        self.erase_metadata(&[1, 2])?;
+        self.on_controller(&restore)?.good()?;
+        let own = format!("recover --execute --from {}", self.cluster.node(CONTROLLER).log_dir.display());
+        self.on_controller(&own)?.code_is(1)?;
+        self.start(&[1, 2])?;
+        self.stop(&[2, 1])?;
+        self.erase_metadata(&[1, 3])?;
+        self.on_controller(&restore)?.good()?;
+        self.start(&[1, 3])?;
+        self.cluster.start_node(2)?;
+        self.cluster.wait_for_refusal(2, "comes from another format, restore or recovery")
     }
 
     fn recover_from(&self, ids: &[i32], flags: &str) -> Result<(), String> {

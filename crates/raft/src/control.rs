@@ -12,11 +12,14 @@ use protocol::time::Now;
 
 use crate::lineage::Lineage;
 use crate::records::damaged;
-use crate::types::{Endpoint, Endpoints, KRaftVersions, ReplicaKey};
+use crate::snapshot;
+use crate::types::{Endpoint, Endpoints, KRaftVersions, OffsetAndEpoch, ReplicaKey};
 use crate::voters::{Voter, VoterHistory, VoterSet};
 
 /// Kafka writes LeaderChange in version 0, though the schema has 1.
 const VERSION: i16 = 0;
+/// This field of a snapshot's header repeats the file's name, which no checksum covers. Apache Kafka ignores it.
+const FILE_NAME_TAG: u32 = 0x5a5a;
 
 #[derive(Clone, Debug, PartialEq)]
 pub struct ControlRecord {
@@ -54,8 +57,8 @@ impl ControlRecord {
         Self::new(ControlRecordType::KRaftVoters, &to_record(voters))
     }
 
-    pub fn snapshot_header(last_contained_log_timestamp: i64, lineage: &Lineage) -> Self {
-        let unknown_tags = lineage.to_tags(false);
+    pub fn snapshot_header(id: OffsetAndEpoch, last_contained_log_timestamp: i64, lineage: &Lineage) -> Self {
+        let unknown_tags = lineage.to_tags(false).and(FILE_NAME_TAG, snapshot::file_name(id).as_bytes());
         Self::new(
             ControlRecordType::SnapshotHeader,
             &SnapshotHeaderRecord { version: VERSION, last_contained_log_timestamp, unknown_tags },
@@ -170,6 +173,12 @@ pub fn is_snapshot_footer(batch: &Batch<'_>) -> bool {
 /// Returns the timestamp in a snapshot's header record.
 pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
     Ok(snapshot_header(snapshot)?.last_contained_log_timestamp)
+}
+
+/// The name under which a snapshot was written, if its header has one.
+pub fn snapshot_file_name(snapshot: &[u8]) -> Option<String> {
+    let tags = snapshot_header(snapshot).ok()?.unknown_tags;
+    tags.iter().find(|(tag, _)| *tag == FILE_NAME_TAG).map(|(_, name)| String::from_utf8_lossy(name).into_owned())
 }
 
 pub fn snapshot_lineage(snapshot: &[u8]) -> Lineage {

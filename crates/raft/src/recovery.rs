@@ -191,7 +191,7 @@ impl MetadataCopy {
     ) -> io::Result<()> {
         let mut lineage = self.lineage.clone();
         lineage.skipped.push(self.end.offset..id.offset - 1);
-        let mut head = vec![ControlRecord::snapshot_header(self.timestamp, &lineage)];
+        let mut head = vec![ControlRecord::snapshot_header(id, self.timestamp, &lineage)];
         if self.is_dynamic() {
             head.push(ControlRecord::kraft_version(kraft_version::DYNAMIC_VOTERS));
             head.push(ControlRecord::voters(&VoterSet::new([voter])));

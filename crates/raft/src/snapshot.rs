@@ -56,7 +56,7 @@ pub fn id_of(name: &str) -> Option<OffsetAndEpoch> {
 }
 
 /// Returns the batches of a snapshot that is intact from its header to its footer. An error completes a sentence about the file.
-pub fn verify(bytes: &[u8]) -> Result<Vec<Batch<'_>>, String> {
+pub fn verify(bytes: &[u8], id: OffsetAndEpoch) -> Result<Vec<Batch<'_>>, String> {
     let (mut batches, mut at) = (Vec::<Batch<'_>>::new(), 0);
     while at < bytes.len() {
         let next = batches.last().map_or(0, |last| last.header.next_offset());
@@ -65,12 +65,16 @@ pub fn verify(bytes: &[u8]) -> Result<Vec<Batch<'_>>, String> {
         at += batches[batches.len() - 1].bytes.len();
     }
     control::snapshot_timestamp(bytes).map_err(|_| "has no header".to_owned())?;
+    if let Some(name) = control::snapshot_file_name(bytes).filter(|name| *name != file_name(id)) {
+        return Err(format!("was written as {name:?}"));
+    }
     batches.last().is_some_and(control::is_snapshot_footer).then_some(batches).ok_or_else(|| "is cut short".to_owned())
 }
 
-fn read_verified(disk: &DiskRef, path: &Path) -> io::Result<Vec<u8>> {
+fn read_verified(disk: &DiskRef, path: &Path, id: OffsetAndEpoch) -> io::Result<Vec<u8>> {
     let bytes = disk.read(path)?;
-    verify(&bytes).map_err(|why| io::Error::new(io::ErrorKind::InvalidData, format!("{} {why}", path.display())))?;
+    verify(&bytes, id)
+        .map_err(|why| io::Error::new(io::ErrorKind::InvalidData, format!("{} {why}", path.display())))?;
     Ok(bytes)
 }
 
@@ -160,7 +164,7 @@ impl Snapshots {
     }
 
     pub fn read(&self, id: OffsetAndEpoch) -> io::Result<Vec<u8>> {
-        read_verified(&self.disk, &self.path(id))
+        read_verified(&self.disk, &self.path(id), id)
     }
 
     /// Up to `len` bytes from `position`.
@@ -260,7 +264,7 @@ impl SnapshotPart {
     }
 
     pub fn read(&self) -> io::Result<Vec<u8>> {
-        read_verified(&self.disk, &self.path)
+        read_verified(&self.disk, &self.path, self.id)
     }
 
     /// Ends the writing. The returned work makes the file durable under its final name.

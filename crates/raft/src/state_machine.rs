@@ -203,7 +203,7 @@ impl Quorum {
             return Err(SnapshotError::NotInLog);
         }
         let last = id.offset - 1;
-        let mut head = vec![ControlRecord::snapshot_header(last_timestamp, &self.lineage())];
+        let mut head = vec![ControlRecord::snapshot_header(id, last_timestamp, &self.lineage())];
         let kraft_version = self.history.kraft_version_at(last);
         if kraft_version >= kraft_version::DYNAMIC_VOTERS {
             head.push(ControlRecord::kraft_version(kraft_version));

@@ -98,7 +98,7 @@ impl Survey {
         while let Some(id) = snapshots.pop().filter(|_| survey.snapshot.is_none()) {
             let path = dir.join(snapshot::file_name(id));
             let bytes = disk.read(&path)?;
-            match snapshot::verify(&bytes) {
+            match snapshot::verify(&bytes, id) {
                 Ok(batches) => {
                     (survey.snapshot, survey.end) = (Some(id), id);
                     batches.iter().try_for_each(|batch| visit(batch, &survey, true))?;

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use protocol::codec::encode_all;
+use storage::disposal::SideFiles;
 use storage::{Disk, DiskRef};
 
 use super::cluster::{Cluster, dir};
@@ -231,6 +232,23 @@ fn the_only_voter_refuses_damage_unless_its_snapshot_covers_it() {
 }
 
 #[test]
+fn a_snapshot_with_another_name_does_not_replace_the_log() {
+    let (mut c, _) = started(3, 1, 0);
+    let id = c.snapshot(1).expect("a state to keep");
+    let last = c.commit_some();
+    c.kill(1, true);
+    let (disk, file) = (c.nodes[&1].disk.clone(), c.files(1, "checkpoint").remove(0));
+    let name = crate::snapshot::file_name(OffsetAndEpoch::new(id.offset + 200, id.epoch));
+    disk.put(Cluster::path(&name), &disk.read(&file).expect("memory"));
+    c.start(1);
+    assert!(std::mem::take(&mut c.truth.violations).iter().any(|why| why.contains("was written as")));
+    disk.remove_side_file(&Cluster::path(&name)).expect("memory");
+    c.start(1);
+    assert!(c.run_until(5_000, |c| c.has_applied(1, last)));
+    c.expect_sound();
+}
+
+#[test]
 fn a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() {
     let (mut c, leader) = started(4, 3, 1);
     c.snapshot(leader).expect("a state to keep");
@@ -269,8 +287,8 @@ fn a_snapshot_replaces_a_shorter_log_of_a_later_epoch() {
         let (end, now) = (c.quorum(2).log_end(), c.now);
         let id = OffsetAndEpoch::new(end.offset + distance, end.epoch - 1);
         let part = c.with(2, |quorum| quorum.log.snapshots.begin(id)).expect("it runs").expect("memory");
-        let writer =
-            SnapshotWriter::new(part, &[ControlRecord::snapshot_header(0, &Default::default())], now).expect("memory");
+        let writer = SnapshotWriter::new(part, &[ControlRecord::snapshot_header(id, 0, &Default::default())], now)
+            .expect("memory");
         writer.finish(now).expect("memory").work.run().expect("memory");
         c.kill(2, false);
         c.start(2);

@@ -22,7 +22,7 @@ pub(super) fn format_dynamic_at(cluster: &mut Cluster, voters: &[i32], endpoint:
         kraft_versions: KRaftVersions::SUPPORTED,
     }));
     let head = [
-        ControlRecord::snapshot_header(0, &Default::default()),
+        ControlRecord::snapshot_header(crate::BOOTSTRAP_SNAPSHOT_ID, 0, &Default::default()),
         ControlRecord::kraft_version(1),
         ControlRecord::voters(&set),
     ];

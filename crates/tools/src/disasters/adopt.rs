@@ -170,7 +170,9 @@ fn await_leaders(
     };
     match await_partitions(client, Topics::Named(&[name]), unready) {
         0 if is_restoring => terminal.line("Done. The partitions get their leaders with `zwirn metadata resume`."),
-        0 => terminal.line("Done. Each partition has a leader with the most complete of its logs."),
+        0 => terminal.line(
+            "Done. Each partition has a leader: the log with the latest leader epoch, and then the highest offset.",
+        ),
         waiting => {
             return Err(format!(
                 "the logs are adopted, but {waiting} partitions have no leader yet. The brokers verify each log first; see `zwirn why {name}`"
