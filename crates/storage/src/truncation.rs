@@ -168,8 +168,12 @@ impl Log {
         segment.modified_ms = now.wall_ms;
         txn_index::truncate(&*self.disk, &self.dir.join(file_name(last, "txnindex")), end)?;
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
-        self.next_offset = end;
+        let old_end = std::mem::replace(&mut self.next_offset, end);
         self.trim_damage();
+        // The copy of a move has its original's offset, which can lie beyond its end.
+        if self.cleaned_upto.is_some_and(|upto| (end + 1..=old_end).contains(&upto)) {
+            self.suspect_compaction();
+        }
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);
         self.flushing_upto = self.flushing_upto.min(end);

@@ -33,8 +33,8 @@ fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
 
 /// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`].
 const EPOCHS_TAG: u32 = chronicle::TAG + 17;
-/// A response rarely spans more epochs.
-const TAGGED_EPOCHS_MAX: usize = 256;
+/// One response can span all epochs of an old, small log. This many take 1 MiB.
+const TAGGED_EPOCHS_MAX: usize = 1 << 16;
 
 pub(super) fn add_epochs_tag(tags: UnknownTags, epochs: &[EpochEntry]) -> UnknownTags {
     let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.into(), entry.start_offset]);
@@ -228,9 +228,8 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
-        if let Some(epochs) = tagged_epochs(&data.unknown_tags) {
-            self.failures.extend(partition.log_mut().adopt_epoch_starts(asked.offset, &epochs).err());
-        }
+        let epochs = tagged_epochs(&data.unknown_tags);
+        self.failures.extend(epochs.and_then(|all| partition.log_mut().adopt_epoch_starts(asked.offset, &all).err()));
         if partition.log().lacks_epoch_at(data.log_start_offset) {
             queries.push((key, false));
         }

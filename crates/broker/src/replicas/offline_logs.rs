@@ -146,7 +146,7 @@ impl Replicas {
         let is_likely_ours = |found: &&UnclaimedLog| {
             self.log_dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.0))
         };
-        if let Some(found) = namesakes.find(|found| found.log.size_bytes() > 0 && is_likely_ours(found)) {
+        if let Some(found) = namesakes.find(|found| found.log.end_offset() > 0 && is_likely_ours(found)) {
             return Some(format!(
                 "{}/partition.metadata does not name the topic's id {}. Move the directory away if it belongs to another topic of that name, or else correct the file. Then restart this node",
                 found.log.dir().display(),

@@ -7,6 +7,8 @@ use super::*;
 const RECORDS: usize = 9;
 /// The last byte of a batch's leader epoch.
 const EPOCH_AT: usize = 15;
+const COMPACTED: [(&str, &str); 3] =
+    [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01"), ("internal.segment.bytes", "300")];
 
 /// Two replicas, and a new leader epoch after every third record. The follower stops after `copied` records.
 fn with_lagging_follower(copied: usize) -> (Cluster, Uuid, [i32; 2]) {
@@ -173,9 +175,7 @@ fn a_lowered_epoch_in_an_epochs_first_batch_leaves_no_abandoned_record() {
 fn a_copy_of_a_compacted_log_knows_where_its_epochs_begin() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
-    let settings =
-        [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01"), ("internal.segment.bytes", "300")];
-    let topic = cluster.create_topic_with(1, "t", 1, 2, &settings);
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &COMPACTED);
     cluster.run(500);
     let leader = cluster.leader(topic);
     let follower = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != leader).expect("two replicas");
@@ -201,6 +201,32 @@ fn a_copy_of_a_compacted_log_knows_where_its_epochs_begin() {
     let text =
         String::from_utf8(disk.read(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("a file")).expect("text");
     assert!(text.lines().nth(3).is_some_and(|line| line.ends_with(" 1")), "{text}");
+}
+
+#[test]
+fn a_replica_that_truncates_compacted_records_gets_the_earlier_values_back() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let unclean = ("unclean.leader.election.enable", "true");
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[&COMPACTED[..], &[unclean]].concat());
+    cluster.run(500);
+    let old = cluster.leader(topic);
+    let new = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != old).expect("two replicas");
+    let has_first_value = |cluster: &Cluster| cluster.segment_bytes(old).windows(5).any(|bytes| bytes == b"first");
+    cluster.produce_with(old, topic, Some("key"), "first");
+    cluster.produce_with(old, topic, Some("other"), "x");
+    cluster.run(6_000);
+    cluster.kill(new);
+    cluster.run(12_000);
+    (0..12).for_each(|_| _ = cluster.produce_with(old, topic, Some("key"), "x"));
+    cluster.run(60_000);
+    assert!(!has_first_value(&cluster));
+    cluster.kill(old);
+    cluster.start(new);
+    cluster.run(30_000);
+    cluster.start(old);
+    cluster.run(60_000);
+    assert!(has_first_value(&cluster));
 }
 
 /// The leader would otherwise make its followers truncate the epoch's only batch.
