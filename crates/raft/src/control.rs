@@ -28,7 +28,7 @@ pub struct ControlRecord {
 }
 
 impl ControlRecord {
-    fn new<M: Message>(kind: ControlRecordType, message: &M) -> Self {
+    pub(crate) fn new<M: Message>(kind: ControlRecordType, message: &M) -> Self {
         let value = encode_all(message, VERSION).expect("our control records fit version 0");
         Self { kind, value }
     }

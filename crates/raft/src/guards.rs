@@ -161,6 +161,13 @@ impl Quorum {
         ));
     }
 
+    /// Takes the owner's own evidence of a committed change if `zwirn-committed` is missing or damaged. All guards need that bound.
+    pub fn assume_committed(&mut self, end: i64) {
+        if self.memory.committed == 0 {
+            (self.memory.committed, self.memory.changed_end) = (end, end);
+        }
+    }
+
     pub(crate) fn lineage_tags(&self) -> UnknownTags {
         self.lineage().to_tags(matches!(self.role, Role::Leader(_)))
     }

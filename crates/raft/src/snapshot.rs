@@ -65,7 +65,9 @@ pub fn verify(bytes: &[u8], id: OffsetAndEpoch) -> Result<Vec<Batch<'_>>, String
         at += batches[batches.len() - 1].bytes.len();
     }
     control::snapshot_timestamp(bytes).map_err(|_| "has no header".to_owned())?;
-    if let Some(name) = control::snapshot_file_name(bytes).filter(|name| *name != file_name(id)) {
+    // The format's snapshot does not state its name. No other has offset 0 or epoch 0.
+    let of_format = || (id.offset == 0 || id.epoch == 0).then(|| file_name(BOOTSTRAP_SNAPSHOT_ID));
+    if let Some(name) = control::snapshot_file_name(bytes).or_else(of_format).filter(|name| *name != file_name(id)) {
         return Err(format!("was written as {name:?}"));
     }
     batches.last().is_some_and(control::is_snapshot_footer).then_some(batches).ok_or_else(|| "is cut short".to_owned())

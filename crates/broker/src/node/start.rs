@@ -132,7 +132,7 @@ impl Node {
         events.into_iter().for_each(|what| node.record(what, now));
         if node.config.roles.broker {
             node.replicas.load_all_logs(&world!(node, now)).map_err(StartError::Log)?;
-            node.replicas.load_retention(&node.config, |offset, time| node.quorum.has_history(offset, time));
+            node.replicas.load_retention(&node.config, |offset, time| node.quorum.confirm_history(offset, time));
         }
         // The start is recorded after recovery, so a crash during the damage scan makes the next start scan again.
         node.replicas.note_start(incarnation);

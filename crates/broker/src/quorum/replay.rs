@@ -85,14 +85,20 @@ impl MetadataQuorum {
     }
 
     /// Whether this node's copy of the metadata continues the batch that was appended at this offset and time. If a snapshot has
-    /// replaced that batch, the log's first one must not be older, and no recovery or restore may have followed it.
-    pub fn has_history(&mut self, offset: i64, time: Option<i64>) -> bool {
+    /// replaced that batch, the log's first one must not be older, and no recovery or restore may have followed it. A batch that the
+    /// copy has counts as committed from then on.
+    pub fn confirm_history(&mut self, offset: i64, time: Option<i64>) -> bool {
         if self.raft.lineage().skipped.iter().any(|skipped| (1..skipped.end).contains(&offset)) {
             return false;
         }
         let start = self.raft.log_start_offset();
         let fits = |(own, time)| if offset < start { own >= time } else { own == time };
-        offset < self.raft.log_end().offset && self.raft.append_time_at(offset.max(start)).zip(time).is_none_or(fits)
+        let own = self.raft.append_time_at(offset.max(start));
+        let has_history = offset < self.raft.log_end().offset && own.zip(time).is_none_or(fits);
+        if has_history && offset >= start && own.is_some() && own == time {
+            self.raft.assume_committed(offset + 1);
+        }
+        has_history
     }
 
     fn replay_into(&mut self, target: &mut Target<'_>) -> Result<(), String> {

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use protocol::codec::encode_all;
+use protocol::records::ControlRecordType;
 use storage::disposal::SideFiles;
 use storage::{Disk, DiskRef};
 
@@ -246,6 +247,16 @@ fn a_snapshot_with_another_name_does_not_replace_the_log() {
     c.start(1);
     assert!(c.run_until(5_000, |c| c.has_applied(1, last)));
     c.expect_sound();
+}
+
+#[test]
+fn the_snapshot_of_a_format_has_only_one_name() {
+    let (c, _) = started(3, 1, 0);
+    let header = protocol::messages::SnapshotHeaderRecord::default();
+    let records = [ControlRecord::new(ControlRecordType::SnapshotHeader, &header), ControlRecord::snapshot_footer()];
+    let bytes = crate::control::batch(0, 0, &records, c.now);
+    let is_valid = |(offset, epoch)| crate::snapshot::verify(&bytes, OffsetAndEpoch::new(offset, epoch)).is_ok();
+    assert_eq!([(0, 0), (0, 10), (10, 0)].map(is_valid), [true, false, false]);
 }
 
 #[test]
