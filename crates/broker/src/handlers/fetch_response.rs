@@ -1,5 +1,6 @@
 //! Encodes what the replicas have read for a fetch.
 
+use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchResponse;
 use protocol::messages::fetch_response::{
@@ -32,7 +33,7 @@ pub(crate) fn respond(
         let bytes = read.as_ref().map_or(0, |read| read.records.len());
         gateway.count_fetched(key.0, world.image, by_follower, (bytes, read.is_err()));
         let data = match read {
-            Ok(read) => partition_data(key.1, read, wait.isolation),
+            Ok(read) => partition_data(key.1, read, wait.isolation, wait.reply.version),
             Err(code) => failed_read(key, code, (wait, gateway), &mut response.node_endpoints, world),
         };
         match response.responses.last_mut().filter(|_| last_topic == Some(key.0)) {
@@ -65,7 +66,12 @@ fn topic_response(name: String, topic_id: Uuid, first: PartitionData<'static>) -
     FetchableTopicResponse { topic: name.into(), topic_id, partitions: vec![first], ..Default::default() }
 }
 
-fn partition_data(partition_index: i32, read: PartitionRead, isolation: Isolation) -> PartitionData<'static> {
+fn partition_data(
+    partition_index: i32,
+    read: PartitionRead,
+    isolation: Isolation,
+    version: i16,
+) -> PartitionData<'static> {
     let aborted = read.state.aborted.iter().map(|transaction| AbortedTransaction {
         producer_id: transaction.producer_id,
         first_offset: transaction.first_offset,
@@ -83,7 +89,7 @@ fn partition_data(partition_index: i32, read: PartitionRead, isolation: Isolatio
         aborted_transactions: (isolation == Isolation::Committed).then(|| aborted.collect()),
         preferred_read_replica: read.preferred_replica.unwrap_or(-1),
         records: Some(read.records),
-        unknown_tags: read.tags,
+        unknown_tags: if version < FetchResponse::FLEXIBLE_FROM { Default::default() } else { read.tags },
         ..Default::default()
     }
 }
