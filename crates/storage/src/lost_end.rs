@@ -40,7 +40,6 @@ impl Log {
         let is_reset = self.cleaned_upto.is_some_and(|upto| upto > self.next_offset);
         if is_reset {
             self.cleaned_upto = Some(self.log_start);
-            self.suspect_compaction();
         }
         let is_shortened = is_incomplete || is_reset || self.has_lost_records || self.ends_before_recovery_point;
         if is_shortened && self.is_compacted() && self.next_offset > self.log_start {
@@ -49,16 +48,6 @@ impl Log {
             self.lost_end = Some(Box::new(LostEnd { written_after_ms, gaps: None }));
         }
         is_reset
-    }
-
-    /// The log has lost records that its cleaner has seen, and so may lack the earlier values of their keys.
-    // DIFFERS: A Kafka replica that truncates compacted records keeps neither value of their keys. Here a rebuild gets the earlier ones back.
-    pub(crate) fn suspect_compaction(&mut self) {
-        if self.next_offset > self.log_start {
-            let problem =
-                format!("{} has lost records for which its cleaner has removed earlier values", self.dir.display());
-            self.add_hole(Hole { offsets: self.log_start..self.next_offset, kind: HoleKind::Suspect }, problem);
-        }
     }
 
     /// Whether the log may still turn out to need a rebuild once it has caught up.

@@ -7,6 +7,7 @@ use std::sync::Arc;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::damage::{Hole, HoleKind};
 use crate::disposal::{Piece, TailCut};
 use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
@@ -170,9 +171,15 @@ impl Log {
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
         let old_end = std::mem::replace(&mut self.next_offset, end);
         self.trim_damage();
+        // DIFFERS: A Kafka replica that truncates records which its cleaner has seen keeps neither value of their keys. Here a rebuild gets
+        // the earlier ones back.
         // The copy of a move has its original's offset, which can lie beyond its end.
-        if self.cleaned_upto.is_some_and(|upto| (end + 1..=old_end).contains(&upto)) {
-            self.suspect_compaction();
+        if end > self.log_start && self.cleaned_upto.is_some_and(|upto| (end + 1..=old_end).contains(&upto)) {
+            let problem = format!(
+                "{} has truncated records for which its cleaner has removed earlier values",
+                self.dir.display()
+            );
+            self.add_hole(Hole { offsets: self.log_start..end, kind: HoleKind::Suspect }, problem);
         }
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);
