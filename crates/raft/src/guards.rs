@@ -89,7 +89,7 @@ impl Quorum {
     /// The election state of a node that has no `quorum-state`.
     // DIFFERS: a Kafka voter then continues in its log's epoch, and can vote twice in a later one. Here it skips those epochs.
     pub(crate) fn state_without_file(&self) -> ElectionState {
-        let has_run = self.log.end().offset > self.lineage().recovered_start();
+        let has_run = self.log.end().offset > self.log.snapshots.lineage.recovered_start();
         match has_run && self.may_stand() && !self.is_only_voter() {
             true => {
                 ElectionState { epoch: self.log.last_epoch().saturating_add(FORGOTTEN_EPOCHS), ..Default::default() }
@@ -201,7 +201,7 @@ impl Quorum {
     /// Stops this node if it is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
     /// formatted or recovered belongs to no quorum yet.
     pub(crate) fn check_recovery(&mut self, tags: &UnknownTags) {
-        let replaced = self.lineage().recovered_start() + 1..Lineage::from_tags(tags).recovered_start();
+        let replaced = self.log.snapshots.lineage.recovered_start() + 1..Lineage::from_tags(tags).recovered_start();
         if replaced.contains(&self.log.end().offset) && self.is_voter() {
             if let Err(error) = self.memory.open_gap(Gap::Superseded) {
                 tracing::error!(%error, "the metadata directory cannot be marked as superseded");

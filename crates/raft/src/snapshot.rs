@@ -92,7 +92,7 @@ pub struct Snapshots {
     complete: BTreeMap<OffsetAndEpoch, u64>,
     /// The timestamp of each snapshot whose header is readable, so that retention does not wait for the disk.
     timestamps: BTreeMap<OffsetAndEpoch, i64>,
-    /// That of the latest snapshot.
+    /// The latest snapshot states this.
     pub lineage: Lineage,
     deleted: Vec<(i64, PathBuf)>,
     part_next: u64,

@@ -32,13 +32,13 @@ fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
 }
 
 /// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`].
-const EPOCHS_TAG: u32 = chronicle::TAG + 17;
+pub(super) const EPOCHS_TAG: u32 = chronicle::TAG + 17;
 /// One response can span all epochs of an old, small log. This many take 1 MiB.
 const TAGGED_EPOCHS_MAX: usize = 1 << 16;
 
-pub(super) fn add_epochs_tag(tags: UnknownTags, epochs: &[EpochEntry]) -> UnknownTags {
+pub(super) fn encode_epochs(epochs: &[EpochEntry]) -> Option<Vec<u8>> {
     let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.into(), entry.start_offset]);
-    if epochs.is_empty() { tags } else { tags.and(EPOCHS_TAG, &fields.flat_map(i64::to_be_bytes).collect::<Vec<u8>>()) }
+    (!epochs.is_empty()).then(|| fields.flat_map(i64::to_be_bytes).collect())
 }
 
 fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {

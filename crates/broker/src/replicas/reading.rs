@@ -10,7 +10,7 @@ use security::acl::{Operation, ResourceType};
 use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 
 use super::fetch_plan::{Action, PlannedPartition, ReadyFetch, read_request};
-use super::following::{COMPACTED_END_TAG, add_epochs_tag};
+use super::following::{COMPACTED_END_TAG, EPOCHS_TAG, encode_epochs};
 use super::purgatory::{FetchSource, FetchWait};
 use super::{Replicas, World};
 use crate::effect::Region;
@@ -134,14 +134,14 @@ impl Replicas {
         let compacted_end = replica.partition.log().compacted_end().filter(|end| is_follower && entry.offset < *end);
         let is_copied = is_follower && !records.is_empty();
         let epochs =
-            if is_copied { replica.partition.log().epochs_for_copy(entry.offset).to_vec() } else { Vec::new() };
+            if is_copied { encode_epochs(replica.partition.log().epochs_for_copy(entry.offset)) } else { None };
         let requested_start = replica.partition.log().requested_start().filter(|_| is_follower).unwrap_or(-1);
         let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
         let tags =
             if requested_start >= 0 && is_news { self.log_start_tags(key, false) } else { UnknownTags::default() };
         let tags = if is_follower { self.rollback.add_pause_tag(key.0, tags) } else { tags };
         let tags = if let Some(end) = compacted_end { tags.and(COMPACTED_END_TAG, &end.to_be_bytes()) } else { tags };
-        let tags = add_epochs_tag(tags, &epochs);
+        let tags = if let Some(epochs) = epochs { tags.and(EPOCHS_TAG, &epochs) } else { tags };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
     }
 

@@ -114,16 +114,22 @@ fn a_wrong_epoch_file_does_not_stop_a_follower() {
     }
 }
 
+/// Returns the cluster, the topic, its leader and its follower.
+fn with_two_replicas(settings: &[(&'static str, &'static str)]) -> (Cluster, Uuid, [i32; 2]) {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 2, settings);
+    cluster.run(500);
+    let leader = cluster.leader(topic);
+    let follower = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != leader).expect("two replicas");
+    (cluster, topic, [leader, follower])
+}
+
 /// The leader dies with offsets 3 to 5, which no follower has. The follower writes other records there, and then three in each of `elections` epochs.
 /// Returns the cluster, the topic, the new leader and the old one.
 fn with_abandoned_records(elections: usize) -> (Cluster, Uuid, [i32; 2]) {
-    let mut cluster = Cluster::new(3);
-    cluster.run_until_ready();
     let settings = [("internal.segment.bytes", "300"), ("unclean.leader.election.enable", "true")];
-    let topic = cluster.create_topic_with(1, "t", 1, 2, &settings);
-    cluster.run(500);
-    let old = cluster.leader(topic);
-    let new = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != old).expect("two replicas");
+    let (mut cluster, topic, [old, new]) = with_two_replicas(&settings);
     let write = |cluster: &mut Cluster, value| (0..3).for_each(|_| _ = cluster.produce_somewhere((topic, 0), value));
     write(&mut cluster, "new");
     cluster.run(6_000);
@@ -173,12 +179,7 @@ fn a_lowered_epoch_in_an_epochs_first_batch_leaves_no_abandoned_record() {
 
 #[test]
 fn a_copy_of_a_compacted_log_knows_where_its_epochs_begin() {
-    let mut cluster = Cluster::new(3);
-    cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 1, 2, &COMPACTED);
-    cluster.run(500);
-    let leader = cluster.leader(topic);
-    let follower = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != leader).expect("two replicas");
+    let (mut cluster, topic, [leader, follower]) = with_two_replicas(&COMPACTED);
     cluster.produce_with(leader, topic, Some("kept"), "x");
     cluster.run(6_000);
     cluster.kill(follower);
@@ -205,13 +206,8 @@ fn a_copy_of_a_compacted_log_knows_where_its_epochs_begin() {
 
 #[test]
 fn a_replica_that_truncates_compacted_records_gets_the_earlier_values_back() {
-    let mut cluster = Cluster::new(3);
-    cluster.run_until_ready();
     let unclean = ("unclean.leader.election.enable", "true");
-    let topic = cluster.create_topic_with(1, "t", 1, 2, &[&COMPACTED[..], &[unclean]].concat());
-    cluster.run(500);
-    let old = cluster.leader(topic);
-    let new = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != old).expect("two replicas");
+    let (mut cluster, topic, [old, new]) = with_two_replicas(&[&COMPACTED[..], &[unclean]].concat());
     let has_first_value = |cluster: &Cluster| cluster.segment_bytes(old).windows(5).any(|bytes| bytes == b"first");
     cluster.produce_with(old, topic, Some("key"), "first");
     cluster.produce_with(old, topic, Some("other"), "x");
