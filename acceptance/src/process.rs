@@ -83,7 +83,7 @@ pub struct Output {
 impl Output {
     /// The command must have exited with 0.
     pub fn good(self) -> Result<Output, String> {
-        if self.code == Some(0) { Ok(self) } else { Err(self.complaint("it should exit with 0")) }
+        self.code_is(0)
     }
 
     pub fn has(self, text: &str) -> Result<Output, String> {
@@ -95,7 +95,12 @@ impl Output {
     }
 
     pub fn code_is(self, code: i32) -> Result<Output, String> {
-        if self.code == Some(code) { Ok(self) } else { Err(self.complaint(&format!("it should exit with {code}"))) }
+        if self.code == Some(code) {
+            return Ok(self);
+        }
+        // The table of stages shows only a failure's first line.
+        let last: String = self.stderr.lines().next_back().unwrap_or_default().chars().take(300).collect();
+        Err(self.complaint(&format!("the command should exit with {code}; its last error line is {last:?}")))
     }
 
     pub fn complaint(&self, what: &str) -> String {

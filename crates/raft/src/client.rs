@@ -92,7 +92,7 @@ impl Quorum {
             self.count_vote(from, false, now);
             return PeerAction::BackOff;
         }
-        self.check_recovery(tags);
+        self.stop_if_superseded(tags);
         match response {
             _ if self.has_failed() => PeerAction::BackOff,
             Response::Vote(response) => self.on_vote_response(from, &response, now),

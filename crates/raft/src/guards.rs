@@ -4,7 +4,7 @@
 //! - A node ignores the messages of a separate history, and stops if only that history has a leader.
 //! - A node that has been out of contact compares its last committed batch with the leader's before it fetches again. Offsets,
 //!   epochs and history ids are the same in a controller's directory that was restored from an older copy.
-//! - A voter that a recovery has left out stops for good as soon as a recovered node answers it.
+//! - A voter that a recovery has left out elects no recovered node, and stops for good as soon as one answers it.
 
 use protocol::codec::Message;
 use protocol::messages::fetch_response::PartitionData;
@@ -198,11 +198,15 @@ impl Quorum {
         true
     }
 
-    /// Stops this node if it is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
+    /// Whether this node is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
     /// formatted or recovered belongs to no quorum yet.
-    pub(crate) fn check_recovery(&mut self, tags: &UnknownTags) {
+    pub(crate) fn is_superseded_by(&self, tags: &UnknownTags) -> bool {
         let replaced = self.log.snapshots.lineage.recovered_start() + 1..Lineage::from_tags(tags).recovered_start();
-        if replaced.contains(&self.log.end().offset) && self.is_voter() {
+        replaced.contains(&self.log.end().offset) && self.is_voter()
+    }
+
+    pub(crate) fn stop_if_superseded(&mut self, tags: &UnknownTags) {
+        if self.is_superseded_by(tags) {
             if let Err(error) = self.memory.open_gap(Gap::Superseded) {
                 tracing::error!(%error, "the metadata directory cannot be marked as superseded");
             }

@@ -15,6 +15,7 @@ use crate::memory::{Gap, Memory};
 use crate::quorum::Quorum;
 use crate::records::read_batches;
 use crate::snapshot::{BOOTSTRAP_SNAPSHOT_ID, Snapshots};
+use crate::state_file::StateFile;
 use crate::state_machine::SnapshotWriter;
 use crate::survey::Survey;
 use crate::types::OffsetAndEpoch;
@@ -44,6 +45,8 @@ pub struct MetadataCopy {
     pub has_log: bool,
     /// See [`Memory::changed_end`].
     changed_end: i64,
+    /// The epoch in `quorum-state`, or 0.
+    quorum_epoch: i32,
     lineage: Lineage,
     /// The checksum of each batch by its offset.
     checksums: BTreeMap<i64, u32>,
@@ -104,6 +107,7 @@ impl MetadataCopy {
             committed,
             has_log: !checksums.is_empty(),
             changed_end,
+            quorum_epoch: StateFile::new(disk.clone(), dir).read().ok().flatten().map_or(0, |state| state.epoch),
             lineage,
             problem: survey.loss(storage::Evidence::SameBoot).or(earlier_loss.map(str::to_owned)),
             records,
@@ -129,6 +133,7 @@ impl MetadataCopy {
             voter_addresses,
             has_log: false,
             changed_end: 0,
+            quorum_epoch: 0,
             lineage,
             checksums,
         }
@@ -155,8 +160,13 @@ impl MetadataCopy {
             .or(is_apart.then_some(other.end.offset))
     }
 
-    /// Whether a recovery has written this copy, and no quorum has run on it yet.
+    /// Whether a recovery has written this copy, and no quorum has run on it yet. A node that has downloaded the same snapshot knows
+    /// of an election.
     pub fn is_unused_recovery(&self) -> bool {
+        self.ends_at_recovery() && self.quorum_epoch <= self.end.epoch
+    }
+
+    fn ends_at_recovery(&self) -> bool {
         !self.lineage.skipped.is_empty() && self.end.offset == self.lineage.recovered_start()
     }
 
@@ -164,7 +174,7 @@ impl MetadataCopy {
     /// recovery. A repeated run goes as far as the first one.
     pub fn successor(&self, own: Option<&MetadataCopy>) -> OffsetAndEpoch {
         let other_end = match own {
-            Some(own) if own.is_unused_recovery() => {
+            Some(own) if own.ends_at_recovery() => {
                 OffsetAndEpoch::new(own.end.offset - OFFSET_STEP as i64, own.end.epoch.saturating_sub(EPOCH_MARGIN))
             }
             own => own.filter(|own| own.has_log).map(|own| own.end).unwrap_or_default(),

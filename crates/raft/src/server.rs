@@ -53,7 +53,7 @@ impl Quorum {
         if partition.last_offset < 0 || last_epoch < 0 || is_illegal_epoch {
             return self.vote_response(ctx, ErrorCode::InvalidRequest, false);
         }
-        if self.refuses_history(&request.unknown_tags, now) {
+        if self.refuses_history(&request.unknown_tags, now) || self.is_superseded_by(&request.unknown_tags) {
             return self.vote_response(ctx, ErrorCode::None, false);
         }
         self.guards.has_seen_history |= partition.last_offset > 0 && self.memory.gap.is_some();

@@ -7,9 +7,9 @@ use protocol::records::ControlRecordType;
 use storage::disposal::SideFiles;
 use storage::{Disk, DiskRef};
 
-use super::cluster::{Cluster, dir};
+use super::cluster::{Cluster, LISTENER, dir, directory_id};
 use crate::control::ControlRecord;
-use crate::{MetadataCopy, OffsetAndEpoch, RequestContext, SnapshotWriter, requests};
+use crate::{MetadataCopy, OffsetAndEpoch, ReplicaKey, RequestContext, SnapshotWriter, requests};
 
 impl Cluster {
     pub(super) fn files(&self, id: i32, extension: &str) -> Vec<PathBuf> {
@@ -321,4 +321,40 @@ fn a_power_failure_takes_neither_the_committed_offset_nor_an_observers_copy() {
             assert_eq!((copy.end, copy.committed), (end, end.offset), "seed {seed}, node {id}");
         }
     }
+}
+
+/// Replaces the node's directory with a recovery from its own copy.
+fn recover(c: &mut Cluster, id: i32) {
+    let (voter, disk): (_, DiskRef) =
+        (c.quorum(id).history.voters().iter().next().expect("a voter").clone(), c.nodes[&id].disk.clone());
+    let copy = MetadataCopy::read(&disk, dir()).expect("memory");
+    wipe(c, id);
+    disk.create_dir_all(dir()).expect("memory");
+    copy.write_successor(&disk, (dir(), copy.successor(None)), voter, copy.records.clone(), c.now).expect("memory");
+}
+
+#[test]
+fn old_voters_do_not_elect_a_recovered_controller() {
+    let (mut c, _) = started(1, 3, 0);
+    recover(&mut c, 1);
+    c.start(1);
+    let request = requests::vote(c.quorum(1), ReplicaKey::new(2, directory_id(2)), true);
+    let (context, now) = (RequestContext { listener: LISTENER, version: 2 }, c.now);
+    c.kill(2, false);
+    c.start(2);
+    let response = c.with(2, |quorum| quorum.on_vote(context, &request, now)).expect("it runs");
+    assert!(!response.topics[0].partitions[0].vote_granted);
+}
+
+#[test]
+fn a_recovery_counts_as_used_once_a_node_has_downloaded_it() {
+    let (mut c, _) = started(1, 1, 1);
+    recover(&mut c, 1);
+    let copy =
+        |c: &Cluster, id: i32| MetadataCopy::read(&(c.nodes[&id].disk.clone() as DiskRef), dir()).expect("memory");
+    let recovered = copy(&c, 1);
+    assert!(recovered.is_unused_recovery());
+    c.start(1);
+    assert!(c.run_until(10_000, |c| c.quorum(2).log_end() == recovered.end));
+    assert!(!copy(&c, 2).is_unused_recovery());
 }
