@@ -27,7 +27,7 @@ pub fn reports(session: &mut Session, flags: u8) -> Result<BTreeMap<i32, LoadRep
             |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, &[flags]), ..Default::default() };
         let answer = client.once(Target::Broker(node), build).ok()?;
         let response = answer.get().ok()?;
-        LoadReport::decode(response.unknown_tags.iter().find(|(tag, _)| *tag == TAG)?.1).ok()
+        LoadReport::decode(response.unknown_tags.get(TAG)?).ok()
     }))
 }
 

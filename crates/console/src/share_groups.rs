@@ -29,7 +29,7 @@ fn report(client: &mut Client, node: i32, group: &str) -> Option<QueueReport> {
         |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, group.as_bytes()), ..Default::default() };
     let answer = client.once(Target::Broker(node), build).ok()?;
     let response = answer.get().ok()?;
-    QueueReport::decode(response.unknown_tags.iter().find(|(tag, _)| *tag == TAG)?.1).ok()
+    QueueReport::decode(response.unknown_tags.get(TAG)?).ok()
 }
 
 /// Returns a group's records in flight and its latest dead letters. The client's metadata must have the partitions.

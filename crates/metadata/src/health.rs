@@ -213,7 +213,7 @@ fn read_evacuations(r: &mut Reader<'_>, now: Now) -> Result<Vec<Evacuation>, Dec
 
 /// Returns a reader for the content of [`HEALTH_TAG`].
 pub fn health_field(tags: &UnknownTags) -> Option<Reader<'_>> {
-    tags.iter().find(|(tag, _)| *tag == HEALTH_TAG).map(|(_, bytes)| Reader::new(bytes))
+    tags.get(HEALTH_TAG).map(Reader::new)
 }
 
 pub fn finish(w: Writer) -> Vec<u8> {

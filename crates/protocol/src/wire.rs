@@ -253,6 +253,14 @@ impl UnknownTags {
         self.len() == 0
     }
 
+    pub fn get(&self, tag: u32) -> Option<&[u8]> {
+        self.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| bytes)
+    }
+
+    pub fn contains(&self, tag: u32) -> bool {
+        self.get(tag).is_some()
+    }
+
     pub fn iter(&self) -> impl Iterator<Item = (u32, &[u8])> {
         self.0.iter().flat_map(|tags| tags.iter()).map(|(tag, bytes)| (*tag, bytes.as_slice()))
     }

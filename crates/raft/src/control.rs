@@ -178,7 +178,7 @@ pub fn snapshot_timestamp(snapshot: &[u8]) -> io::Result<i64> {
 /// The name under which a snapshot was written, if its header has one.
 pub fn snapshot_file_name(snapshot: &[u8]) -> Option<String> {
     let tags = snapshot_header(snapshot).ok()?.unknown_tags;
-    tags.iter().find(|(tag, _)| *tag == FILE_NAME_TAG).map(|(_, name)| String::from_utf8_lossy(name).into_owned())
+    tags.get(FILE_NAME_TAG).map(|name| String::from_utf8_lossy(name).into_owned())
 }
 
 pub fn snapshot_lineage(snapshot: &[u8]) -> Lineage {

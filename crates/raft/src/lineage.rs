@@ -26,7 +26,7 @@ pub struct Lineage {
 }
 
 fn pairs_in(tags: &UnknownTags, wanted: u32) -> impl Iterator<Item = (i64, i64)> {
-    let bytes = tags.iter().find(|(tag, _)| *tag == wanted).map_or(&[][..], |(_, value)| value);
+    let bytes = tags.get(wanted).unwrap_or_default();
     let pairs = bytes.as_chunks::<8>().0.as_chunks::<2>().0.iter().take(RECOVERIES_MAX);
     pairs.map(|[first, second]| (i64::from_be_bytes(*first), i64::from_be_bytes(*second)))
 }
@@ -37,7 +37,7 @@ fn with_pairs(tags: UnknownTags, tag: u32, pairs: impl Iterator<Item = [i64; 2]>
 }
 
 pub(crate) fn is_from_leader(tags: &UnknownTags) -> bool {
-    tags.iter().any(|(tag, _)| tag == LEADER_TAG)
+    tags.contains(LEADER_TAG)
 }
 
 impl Lineage {

@@ -91,7 +91,7 @@ impl Round {
     /// Brokers of Apache Kafka and of earlier releases confirm nothing. They may have an authorizer before this broker has one.
     fn note_filter(&mut self, broker: i32, tags: &UnknownTags, world: &World<'_>) {
         let is_secured = world.config.authorizer.is_some() || !world.image.acls.is_empty();
-        if is_secured && !tags.iter().any(|(tag, _)| tag == UNFILTERED_TAG) {
+        if is_secured && !tags.contains(UNFILTERED_TAG) {
             self.filtered_by = Some(broker);
         }
     }
@@ -333,7 +333,7 @@ impl Coordinators {
             if state.producer_id != *producer_id || state.error_code != 0 {
                 return None;
             }
-            let has_own_epoch = state.unknown_tags.iter().any(|field| field == (OWN_EPOCH_TAG, &[1]));
+            let has_own_epoch = state.unknown_tags.get(OWN_EPOCH_TAG) == Some(&[1]);
             let (name, epoch) = (&state.transaction_state, state.producer_epoch);
             round.states.insert(
                 *producer_id,

@@ -124,7 +124,7 @@ pub struct LocalId(pub u64);
 
 /// Returns `None` for a controller of Apache Kafka, which does not send the field.
 pub(crate) fn applied_offset_of(envelope: &EnvelopeResponse<'_>) -> Option<i64> {
-    let (_, bytes) = envelope.unknown_tags.iter().find(|(tag, _)| *tag == APPLIED_OFFSET_TAG)?;
+    let bytes = envelope.unknown_tags.get(APPLIED_OFFSET_TAG)?;
     bytes.try_into().ok().map(i64::from_be_bytes)
 }
 

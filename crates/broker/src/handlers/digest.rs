@@ -14,8 +14,7 @@ use crate::replicas::Replicas;
 /// Returns `None` unless the DescribeCluster request asks for a digest.
 pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas) -> Result<Option<Reply>, DecodeError> {
     let tags = call.decode::<DescribeClusterRequest>(body)?.unknown_tags;
-    let field = tags.iter().find(|(tag, _)| *tag == DIGEST_TAG && call.cx.kind == ListenerKind::Broker);
-    let Some((_, bytes)) = field else { return Ok(None) };
+    let Some(bytes) = tags.get(DIGEST_TAG).filter(|_| call.cx.kind == ListenerKind::Broker) else { return Ok(None) };
     let request = DigestRequest::decode(bytes).filter(|_| call.authorize_cluster(Operation::ClusterAction));
     let served = request
         .ok_or(DigestRefusal::Unsupported)

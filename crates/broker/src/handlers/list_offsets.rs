@@ -57,7 +57,7 @@ pub(crate) fn handle(
                     (replicas, &searched),
                 ),
             };
-            let has_tag = p.unknown_tags.iter().any(|(tag, _)| tag == chronicle::LOG_START_TAG);
+            let has_tag = p.unknown_tags.contains(chronicle::LOG_START_TAG);
             let asks_start = (request.replica_id >= 0 || has_tag) && p.timestamp == list_offsets_timestamp::EARLIEST;
             let key = asks_start.then(|| call.world.image.partition_key(&topic.name, id)).flatten();
             let unknown_tags = key.map(|key| replicas.log_start_tags(key, has_tag)).unwrap_or_default();

@@ -14,8 +14,7 @@ use crate::replicas::Replicas;
 /// Returns the request's flags if it asks for a report.
 pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
     let tags = call.decode::<DescribeClusterRequest>(body).ok()?.unknown_tags;
-    let (_, field) = tags.iter().find(|(tag, _)| *tag == TAG && call.cx.kind == ListenerKind::Broker)?;
-    field.first().copied()
+    tags.get(TAG).filter(|_| call.cx.kind == ListenerKind::Broker)?.first().copied()
 }
 
 /// Traffic and sizes need DESCRIBE on the cluster, as DescribeLogDirs does. A topic or group appears only with DESCRIBE on it.

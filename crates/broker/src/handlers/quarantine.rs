@@ -19,9 +19,9 @@ type Failure = (ErrorCode, String);
 /// Returns `None` unless the DescribeCluster request carries a quarantine request.
 pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas) -> Result<Option<Reply>, DecodeError> {
     let tags = call.decode::<DescribeClusterRequest>(body)?.unknown_tags;
-    let request = tags.iter().find(|(tag, _)| *tag == TAG && call.cx.kind == ListenerKind::Broker);
+    let request = tags.get(TAG).filter(|_| call.cx.kind == ListenerKind::Broker);
     let refuse = |(code, message)| respond(call.cx.reply, &Response::Error(code, message));
-    Ok(request.map(|(_, request)| serve(call, request, replicas).unwrap_or_else(refuse)))
+    Ok(request.map(|request| serve(call, request, replicas).unwrap_or_else(refuse)))
 }
 
 fn serve(call: &Call<'_>, request: &[u8], replicas: &mut Replicas) -> Result<Reply, Failure> {

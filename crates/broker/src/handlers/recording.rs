@@ -70,11 +70,10 @@ pub(crate) fn handle(
         ApiKey::DescribeCluster => call.decode::<DescribeClusterRequest>(body)?.unknown_tags,
         _ => call.decode::<DescribeQuorumRequest<'_>>(body)?.unknown_tags,
     };
-    let field = |wanted: u32| tags.iter().find(|(tag, _)| *tag == wanted).map(|(_, bytes)| bytes);
-    if let Some(announcement) = field(ANNOUNCEMENT_TAG).and_then(|bytes| read_announcement(call, bytes)) {
+    if let Some(announcement) = tags.get(ANNOUNCEMENT_TAG).and_then(|bytes| read_announcement(call, bytes)) {
         recorder.record(announcement, call.world.offset, call.world.now);
     }
-    let Some(query) = field(chronicle::TAG).map(Query::decode) else { return Ok(UnknownTags::default()) };
+    let Some(query) = tags.get(chronicle::TAG).map(Query::decode) else { return Ok(UnknownTags::default()) };
     if !call.authorize_cluster(Operation::Describe) {
         return Ok(UnknownTags::one(chronicle::TAG, &[]));
     }

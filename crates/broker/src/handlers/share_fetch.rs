@@ -351,7 +351,7 @@ fn respond_to_fetch(
 /// Returns the group whose records in flight the web page asks for, in a tagged field of DescribeCluster.
 pub(crate) fn requested_report(call: &Call<'_>, body: &[u8]) -> Option<String> {
     let tags = call.decode::<DescribeClusterRequest>(body).ok()?.unknown_tags;
-    let (_, field) = tags.iter().find(|(tag, _)| *tag == queues::TAG && call.cx.kind == ListenerKind::Broker)?;
+    let field = tags.get(queues::TAG).filter(|_| call.cx.kind == ListenerKind::Broker)?;
     Some(String::from_utf8_lossy(field).into_owned())
 }
 

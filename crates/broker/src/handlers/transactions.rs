@@ -258,7 +258,7 @@ pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: 
         }
         let mut described = match coordinators.transaction_shard(id, &world) {
             _ if id.is_empty() => refused(ErrorCode::InvalidRequest),
-            Ok(shard) if request.unknown_tags.iter().any(|(tag, _)| tag == OWN_EPOCH_TAG) => {
+            Ok(shard) if request.unknown_tags.contains(OWN_EPOCH_TAG) => {
                 let unknown_tags = UnknownTags::one(OWN_EPOCH_TAG, &[u8::from(shard.has_epoch_per_transaction(id))]);
                 describe_transactions_response::TransactionState { unknown_tags, ..shard.describe(id) }
             }

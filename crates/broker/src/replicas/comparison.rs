@@ -380,8 +380,7 @@ impl Replicas {
         let result = answer.ok_or(DigestRefusal::NotReady).and_then(|(version, body)| {
             let response: DescribeClusterResponse<'_> =
                 decode_all(body, version).map_err(|_| DigestRefusal::Unsupported)?;
-            let field = response.unknown_tags.iter().find(|(tag, _)| *tag == chronicle::DIGEST_TAG);
-            Digest::decode_response(field.ok_or(DigestRefusal::Unsupported)?.1)
+            Digest::decode_response(response.unknown_tags.get(chronicle::DIGEST_TAG).ok_or(DigestRefusal::Unsupported)?)
         });
         self.on_digest(result, world);
     }

@@ -27,7 +27,7 @@ const CONGESTION_BACKOFF_MS: i64 = 50;
 pub(super) const COMPACTED_END_TAG: u32 = chronicle::TAG + 15;
 
 fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
-    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == COMPACTED_END_TAG)?;
+    let bytes = tags.get(COMPACTED_END_TAG)?;
     bytes.first_chunk().map(|offset| i64::from_be_bytes(*offset))
 }
 
@@ -42,7 +42,7 @@ pub(super) fn encode_epochs(epochs: &[EpochEntry]) -> Option<Vec<u8>> {
 }
 
 fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
-    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == EPOCHS_TAG)?;
+    let bytes = tags.get(EPOCHS_TAG)?;
     let entry = |[epoch, start]: &[[u8; 8]; 2]| {
         let epoch = u32::try_from(i64::from_be_bytes(*epoch)).ok()?.try_into().ok()?;
         Some(EpochEntry { epoch, start_offset: i64::from_be_bytes(*start) })
@@ -51,7 +51,7 @@ fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
 }
 
 fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
-    tags.iter().find(|(tag, _)| *tag == LOG_START_TAG).and_then(|(_, bytes)| LeaderStart::from_tag(offset, bytes))
+    tags.get(LOG_START_TAG).and_then(|bytes| LeaderStart::from_tag(offset, bytes))
 }
 
 impl Replicas {

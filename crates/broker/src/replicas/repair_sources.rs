@@ -86,7 +86,7 @@ pub(super) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, S
 }
 
 fn repair_field(tags: &UnknownTags) -> Option<&[u8]> {
-    tags.iter().find(|(tag, _)| *tag == REPAIR_TAG).map(|(_, bytes)| bytes)
+    tags.get(REPAIR_TAG)
 }
 
 /// The other replicas of a partition, with those in the ISR first. An operator unregisters a broker that is gone for good, so

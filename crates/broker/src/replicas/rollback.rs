@@ -293,8 +293,7 @@ impl Replicas {
     /// A new or emptied replica remembers no settings, and would delete the records that its leader keeps.
     #[cold]
     pub(super) fn follow_pause(&mut self, topic: Uuid, tags: &UnknownTags, world: &World<'_>) {
-        let field = tags.iter().find(|(tag, _)| *tag == PAUSE_TAG).filter(|_| !self.rollback.held.contains_key(&topic));
-        let Some((_, held)) = field else { return };
+        let Some(held) = tags.get(PAUSE_TAG).filter(|_| !self.rollback.held.contains_key(&topic)) else { return };
         // Other settings mean that the operator has ended the pause.
         let Some(now) = Retention::in_image(topic, world).filter(|now| now.to_string().as_bytes() == held) else {
             return;

@@ -53,11 +53,11 @@ impl Adoption {
     }
 
     pub fn is_requested(topic: &CreatableTopic<'_>) -> bool {
-        topic.unknown_tags.iter().any(|(tag, _)| tag == ADOPTION_TAG)
+        topic.unknown_tags.contains(ADOPTION_TAG)
     }
 
     fn decode(tags: &UnknownTags) -> Result<Adoption, DecodeError> {
-        let r = &mut Reader::new(tags.iter().find(|(tag, _)| *tag == ADOPTION_TAG).map_or(&[], |(_, bytes)| bytes));
+        let r = &mut Reader::new(tags.get(ADOPTION_TAG).unwrap_or_default());
         let partition = |r: &mut Reader<'_>| {
             let (number, leader_epoch) = (r.i32()?, r.i32()?);
             Ok(AdoptedPartition { number, leader_epoch, holders: r.array(true, 20, |r| Ok((r.i32()?, r.uuid()?)))? })

@@ -40,7 +40,7 @@ impl CapacityReport {
     }
 
     pub(super) fn decode(tags: &UnknownTags) -> Option<Self> {
-        let (_, bytes) = tags.iter().find(|(tag, _)| *tag == CAPACITY_TAG)?;
+        let bytes = tags.get(CAPACITY_TAG)?;
         let long = |bytes: &[u8], at: usize| Some(u64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
         let size = |entry: &[u8]| {
             let number = i32::from_be_bytes(*entry.get(16..)?.first_chunk()?);

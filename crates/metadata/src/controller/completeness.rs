@@ -110,12 +110,12 @@ impl IncompleteReplicas {
     /// listing its previous incarnation as intact. A loss report needs the same proof for the replicas that it omits.
     pub fn of(request: &BrokerRegistrationRequest<'_>, image: &MetadataImage) -> IncompleteReplicas {
         let Some(previous) = image.brokers.get(&request.broker_id) else { return IncompleteReplicas::All };
-        let field = |wanted: u32| request.unknown_tags.iter().find(|(tag, _)| *tag == wanted).map(|(_, bytes)| bytes);
+        let tags = &request.unknown_tags;
         let is_listed = |ids: &[u8]| ids.chunks(16).any(|id| id == previous.incarnation.0);
-        if previous.epoch == request.previous_broker_epoch || field(INTACT_INCARNATIONS_TAG).is_some_and(is_listed) {
+        if previous.epoch == request.previous_broker_epoch || tags.get(INTACT_INCARNATIONS_TAG).is_some_and(is_listed) {
             return IncompleteReplicas::Only(BTreeSet::new());
         }
-        match field(LOSS_REPORT_TAG).and_then(|bytes| LossReport::decode(bytes).ok()) {
+        match tags.get(LOSS_REPORT_TAG).and_then(|bytes| LossReport::decode(bytes).ok()) {
             Some(report)
                 if report.broker_epoch == previous.epoch || report.incarnations.contains(&previous.incarnation) =>
             {

@@ -48,7 +48,7 @@ impl LogInventory {
     }
 
     pub(super) fn decode(tags: &UnknownTags) -> Option<LogInventory> {
-        let (_, bytes) = tags.iter().find(|(tag, _)| *tag == INVENTORY_TAG)?;
+        let bytes = tags.get(INVENTORY_TAG)?;
         let summary = |entry: &[u8]| {
             let int = |at: usize| Some(i32::from_be_bytes(*entry.get(at..)?.first_chunk()?));
             let producer_id = i64::from_be_bytes(*entry.get(24..)?.first_chunk()?);

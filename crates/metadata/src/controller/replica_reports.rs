@@ -75,7 +75,7 @@ fn encode(entries: impl Iterator<Item = (PartitionKey, i32)>) -> Vec<u8> {
 }
 
 fn entries(tags: &UnknownTags) -> Option<impl Iterator<Item = (PartitionKey, i32)>> {
-    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == REPLICA_REPORT_TAG)?;
+    let bytes = tags.get(REPLICA_REPORT_TAG)?;
     Some(bytes.chunks(ENTRY_BYTES).filter_map(|entry| {
         let int = |at: usize| Some(i32::from_be_bytes(*entry.get(at..)?.first_chunk()?));
         Some(((Uuid(*entry.first_chunk()?), int(16)?), int(20)?))

@@ -60,10 +60,9 @@ impl LogEndReport {
 
     /// Returns `None` if the sender runs Apache Kafka.
     fn decode_all(tags: &UnknownTags) -> Option<impl Iterator<Item = LogEndReport>> {
-        let field = |wanted: u32| tags.iter().find(|(tag, _)| *tag == wanted).map(|(_, bytes)| bytes);
-        let deleted_ends = field(DELETED_ENDS_TAG).unwrap_or_default().as_chunks().0.iter();
+        let deleted_ends = tags.get(DELETED_ENDS_TAG).unwrap_or_default().as_chunks().0.iter();
         let deleted_ends = deleted_ends.map(|bytes| i64::from_be_bytes(*bytes)).chain(std::iter::repeat(0));
-        Some(field(LOG_ENDS_TAG)?.chunks(REPORT_BYTES).zip(deleted_ends).filter_map(LogEndReport::decode))
+        Some(tags.get(LOG_ENDS_TAG)?.chunks(REPORT_BYTES).zip(deleted_ends).filter_map(LogEndReport::decode))
     }
 
     fn decode((bytes, deleted_end): (&[u8], i64)) -> Option<LogEndReport> {

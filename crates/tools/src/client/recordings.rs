@@ -67,7 +67,7 @@ impl Recordings {
 }
 
 fn read(tags: &UnknownTags) -> Result<Recording, MissingRecording> {
-    let (_, bytes) = tags.iter().find(|(tag, _)| *tag == TAG).ok_or(MissingRecording::Stranger)?;
+    let bytes = tags.get(TAG).ok_or(MissingRecording::Stranger)?;
     let (node, events) = bytes.split_first_chunk().ok_or(MissingRecording::Denied)?;
     Ok(Recording { node: i32::from_be_bytes(*node), events: chronicle::decode(events) })
 }

@@ -130,7 +130,7 @@ fn ask(client: &mut Client, broker: i32, tag: u32) -> Result<Vec<u8>, ClientErro
     if response.error_code != 0 {
         return Err(ClientError::server(ErrorCode::from_i16(response.error_code), response.error_message.as_deref()));
     }
-    let field = response.unknown_tags.iter().find(|(found, _)| *found == tag).map(|(_, bytes)| bytes.to_vec());
+    let field = response.unknown_tags.get(tag).map(<[u8]>::to_vec);
     field.ok_or_else(|| ClientError::Unsupported("it runs Apache Kafka or an older Zwirn".to_owned()))
 }
 

@@ -40,7 +40,7 @@ fn ask(client: &mut Client, broker: i32, request: &Request) -> Result<Response, 
     let build = |_: i16| DescribeClusterRequest { unknown_tags: tags.clone(), ..Default::default() };
     let answer = client.once(Target::Broker(broker), build)?;
     let answer = answer.get()?;
-    let Some((_, bytes)) = answer.unknown_tags.iter().find(|(tag, _)| *tag == TAG) else {
+    let Some(bytes) = answer.unknown_tags.get(TAG) else {
         return Err(ClientError::Unsupported("it runs Apache Kafka or an older Zwirn".to_owned()));
     };
     match Response::decode(bytes).ok_or_else(malformed)? {
@@ -191,8 +191,8 @@ fn requested_start(
     let answer = client.once(Target::Broker(leader), build)?;
     let response = answer.get()?;
     let found = response.topics.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
-    let field = found.unknown_tags.iter().find(|(tag, _)| *tag == chronicle::LOG_START_TAG);
-    Ok(field.and_then(|(_, bytes)| LeaderStart::from_tag(found.offset, bytes)).map(|start| start.requested))
+    let field = found.unknown_tags.get(chronicle::LOG_START_TAG);
+    Ok(field.and_then(|bytes| LeaderStart::from_tag(found.offset, bytes)).map(|start| start.requested))
 }
 
 /// A partition as its leader serves it now.

@@ -163,7 +163,7 @@ impl ReplicaReader {
         };
         let answer = self.client.once(Target::Broker(broker), build).ok()?;
         let response = answer.get().ok()?;
-        let (_, field) = response.unknown_tags.iter().find(|(tag, _)| *tag == chronicle::DIGEST_TAG)?;
+        let field = response.unknown_tags.get(chronicle::DIGEST_TAG)?;
         Digest::decode_response(field).ok().map(|digest| digest.was_cleaned())
     }
 
