@@ -330,7 +330,7 @@ fn recover(c: &mut Cluster, id: i32) {
     let copy = MetadataCopy::read(&disk, dir()).expect("memory");
     wipe(c, id);
     disk.create_dir_all(dir()).expect("memory");
-    copy.write_successor(&disk, (dir(), copy.successor(None)), voter, copy.records.clone(), c.now).expect("memory");
+    copy.write_successor(&disk, (dir(), copy.successor(None)), voter, vec![vec![0; 8]], c.now).expect("memory");
 }
 
 #[test]
