@@ -113,7 +113,7 @@ impl Log {
             self.unsynced_copies.extend(cut.copies().map(|entry| entry.path()));
             self.is_parent_synced = false;
         }
-        self.commit_truncation(&cut, (base, at), offset.max(0), now).map_err(|e| self.failed_midway(&e))
+        self.commit_truncation(&cut, (base, at), (offset.max(0), reason), now).map_err(|e| self.failed_midway(&e))
     }
 
     /// After such a failure the files no longer match this value, so even a full disk must take the replica offline.
@@ -152,7 +152,13 @@ impl Log {
         Entry::template(&self.dir, self.topic_id.unwrap_or(Uuid::ZERO), reason, now)
     }
 
-    fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {
+    fn commit_truncation(
+        &mut self,
+        cut: &TailCut,
+        (base, at): (i64, u32),
+        (offset, reason): (i64, Reason),
+        now: Now,
+    ) -> io::Result<()> {
         self.cancel_cleaning();
         self.on_segments_rewritten((base, u64::from(at)), i64::MAX);
         self.adopted_end = self.adopted_end.min(offset);
@@ -171,12 +177,15 @@ impl Log {
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
         let old_end = std::mem::replace(&mut self.next_offset, end);
         self.trim_damage();
+        // The cleaner's offset is too low after an interrupted pass, a rebuild or a copy, so all committed records count. The copy of a move
+        // has its original's offset, which can lie beyond its end.
+        let is_committed = reason == Reason::LostByLeader && self.is_compacted();
+        let is_cleaned = self.cleaned_upto.is_some_and(|upto| (end + 1..=old_end).contains(&upto));
         // DIFFERS: A Kafka replica that truncates records which its cleaner has seen keeps neither value of their keys. Here a rebuild gets
         // the earlier ones back.
-        // The copy of a move has its original's offset, which can lie beyond its end.
-        if end > self.log_start && self.cleaned_upto.is_some_and(|upto| (end + 1..=old_end).contains(&upto)) {
+        if end > self.log_start && (is_committed || is_cleaned) {
             let problem = format!(
-                "{} has truncated records for which its cleaner has removed earlier values",
+                "{} has truncated records for which a cleaner may have removed earlier values",
                 self.dir.display()
             );
             self.add_hole(Hole { offsets: self.log_start..end, kind: HoleKind::Suspect }, problem);

@@ -201,6 +201,8 @@ impl Replicas {
             .running
             .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, keeps_tombstones: what.keeps_tombstones });
         self.clean(id, Box::new(work));
+        // After a crash, the stored high watermark shows whether a truncation takes records that this pass has seen.
+        self.checkpoint.hurry(world.now);
     }
 
     fn clean(&mut self, id: CleanId, work: Box<CleanWork>) {

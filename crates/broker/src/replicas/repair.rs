@@ -36,6 +36,8 @@ const REPORTS_MAX: usize = 8;
 pub(super) const QUIET_ROUNDS: u32 = 4;
 /// A long attempt that fails is followed by a pause of this many times its duration.
 const PAUSE_FACTOR: i64 = 4;
+/// See [`Log::covers_compaction_of`].
+const IS_AHEAD: &str = "has records that this replica has yet to fetch, or that it must truncate";
 
 pub(super) fn backoff_ms(failures: u32) -> i64 {
     (BACKOFF_MIN_MS << failures.min(16)).min(BACKOFF_MAX_MS)
@@ -265,10 +267,18 @@ impl Replicas {
         let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
         let requested = report.and_then(|report| report.user_deleted_end);
         let deleted_end = self.get_mut(key).map_or(0, |p| p.log_mut().explained_start(log_start, requested, world.now));
+        let report = report.unwrap_or(SourceReport {
+            log_end: high_watermark,
+            confirmed_end: high_watermark,
+            ..SourceReport::default()
+        });
+        let is_covered = self.get(key).is_some_and(|p| p.log().covers_compaction_of(&report));
         let repair = self.repairs.get(key);
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(deleted_end));
-        let report = report.unwrap_or(SourceReport { log_end: high_watermark, ..SourceReport::default() });
         let work = repair.work.as_mut().expect("it describes the log");
+        if work.is_compacted() && !is_covered && !repair.sources.has_supplied(source) {
+            return self.on_source_unavailable(key, IS_AHEAD.to_owned(), world);
+        }
         match repair.sources.on_answer(
             work,
             world.image.brokers.get(&source).map_or(-1, |broker| broker.epoch),

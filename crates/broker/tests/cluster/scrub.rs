@@ -38,7 +38,7 @@ impl Cluster {
         self.members[&id].disk.files_with(Path::new("/data"), ".records").concat().len()
     }
 
-    fn broker_status(&self, id: i32) -> BrokerStatus {
+    pub(super) fn broker_status(&self, id: i32) -> BrokerStatus {
         self.members[&id].node.as_ref().expect("alive").status().broker.expect("a broker")
     }
 

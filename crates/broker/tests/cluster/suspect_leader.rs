@@ -218,11 +218,50 @@ fn a_replica_that_truncates_compacted_records_gets_the_earlier_values_back() {
     cluster.run(60_000);
     assert!(!has_first_value(&cluster));
     cluster.kill(old);
+    // An interrupted pass leaves this offset.
+    cluster.members[&old].disk.put("/data/cleaner-offset-checkpoint", b"0\n1\nt 0 0\n");
     cluster.start(new);
     cluster.run(30_000);
     cluster.start(old);
     cluster.run(60_000);
     assert!(has_first_value(&cluster));
+}
+
+#[test]
+fn a_lagging_replica_keeps_its_values_until_it_has_their_replacements() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let settings = [("segment.ms", "1"), ("follower.replication.throttled.replicas", "*")];
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[&COMPACTED[..2], &settings].concat());
+    cluster.run(500);
+    let leader = cluster.leader(topic);
+    let late = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != leader).expect("two replicas");
+    let write = |cluster: &mut Cluster, keys: &[&'static str], value: &str| {
+        for key in keys {
+            assert_eq!(cluster.produce_with(leader, topic, Some(key), value).0, ErrorCode::None);
+            cluster.run(100);
+        }
+    };
+    let has_first_value =
+        |cluster: &Cluster, id: i32| cluster.segment_bytes(id).windows(5).any(|bytes| bytes == b"first");
+    write(&mut cluster, &["key"], "first");
+    write(&mut cluster, &["other"], "x");
+    cluster.kill(late);
+    cluster.run(12_000);
+    let rate = "follower.replication.throttled.rate";
+    assert_eq!(cluster.alter_broker(leader, "", rate, Some("1")).0, ErrorCode::None);
+    write(&mut cluster, &["a", "b", "c"], &"x".repeat(900_000));
+    write(&mut cluster, &["key"], "x");
+    write(&mut cluster, &["d", "e"], &"x".repeat(900_000));
+    cluster.run(60_000);
+    assert!(!has_first_value(&cluster, leader));
+    cluster.members[&late].disk.put("/data/t-0/zwirn-damage", b"");
+    cluster.start(late);
+    cluster.run(5_000);
+    assert!(has_first_value(&cluster, late));
+    assert_eq!(cluster.alter_broker(leader, "", rate, None).0, ErrorCode::None);
+    cluster.run(60_000);
+    assert_eq!((has_first_value(&cluster, late), cluster.broker_status(late).damaged_replicas), (false, 0));
 }
 
 /// The leader would otherwise make its followers truncate the epoch's only batch.

@@ -109,6 +109,11 @@ impl SourceSelection {
         self.sources[0].id
     }
 
+    /// Whether the last answer that this pass has used was this source's. It has not compacted since.
+    pub fn has_supplied(&self, id: i32) -> bool {
+        self.last_used == Some(id)
+    }
+
     /// `why` completes a sentence about the current source.
     pub fn on_unavailable(&mut self, why: String) {
         self.sources[0].failure = Some(why);

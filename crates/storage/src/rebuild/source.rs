@@ -13,7 +13,7 @@ use crate::quarantine::Entry;
 use crate::scan::ReadMode;
 use crate::scrub::has_listed_epoch;
 use crate::segment::Segment;
-use crate::{EpochEntry, Log};
+use crate::{EpochEnd, EpochEntry, Log};
 
 /// An answer comes from at most this many segments.
 const SEGMENTS_MAX: usize = 8;
@@ -36,6 +36,8 @@ pub struct SourceReport {
     pub rebuilds: u32,
     /// See [`Log::user_deleted_end`]. Earlier releases do not send it.
     pub user_deleted_end: Option<i64>,
+    /// No cleaner of the source has seen records beyond this. Earlier releases do not send it.
+    pub cleanable_end: Option<EpochEnd>,
 }
 
 impl SourceReport {
@@ -48,7 +50,11 @@ impl SourceReport {
         let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
         let flags = [self.is_suspect, self.is_compacted].map(u8::from);
         let ends = std::iter::once(self.log_end).chain(self.user_deleted_end).flat_map(i64::to_be_bytes);
-        offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(ends).collect()
+        let mut bytes: Vec<u8> = offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(ends).collect();
+        if let Some(EpochEnd { epoch, end_offset }) = self.user_deleted_end.and(self.cleanable_end) {
+            bytes.extend([end_offset, epoch.into()].into_iter().flat_map(i64::to_be_bytes));
+        }
+        bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<SourceReport> {
@@ -60,6 +66,9 @@ impl SourceReport {
             confirmed_end: offset(16)?,
             log_end: offset(30)?,
             user_deleted_end: offset(38),
+            cleanable_end: offset(46)
+                .zip(offset(54))
+                .map(|(end_offset, epoch)| EpochEnd { epoch: epoch as i32, end_offset }),
             is_suspect,
             is_compacted,
             rebuilds: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
@@ -109,6 +118,8 @@ impl Log {
         // The gaps that the log is fetching in place of its lost end may become a hole.
         let holes: Vec<Hole> =
             self.holes().iter().cloned().chain(self.lost_end.as_ref().and_then(|lost| lost.hole())).collect();
+        // The high watermark can be too low after a crash, but a cleaner never reads the active segment.
+        let end_offset = high_watermark.max(self.base_of_segment(i64::MAX));
         let report = SourceReport {
             hole_end: offset,
             end: offset,
@@ -118,6 +129,7 @@ impl Log {
             is_compacted: self.may_have_gap_before(offset.saturating_add(1)),
             rebuilds: 0,
             user_deleted_end: Some(self.user_deleted_end()),
+            cleanable_end: Some(EpochEnd { epoch: self.epochs.epoch_at(end_offset - 1).unwrap_or(-1), end_offset }),
         };
         // The epochs say nothing about records beyond the log end, so the receiver checks those.
         let known_epochs = if offset < written_end { epochs.clone() } else { Vec::new() };
@@ -138,6 +150,15 @@ impl Log {
                 generation: self.generation().clone(),
             },
         })
+    }
+
+    /// Whether this log reaches all records for which the source's cleaner may have removed earlier values. Otherwise a rebuild would drop
+    /// those values without having their replacements, which an unclean election can then take away.
+    pub fn covers_compaction_of(&self, source: &SourceReport) -> bool {
+        let theirs = source.cleanable_end.unwrap_or(EpochEnd { epoch: -1, end_offset: source.confirmed_end });
+        let is_comparable = theirs.epoch >= 0 && self.epochs.latest().is_some();
+        let ours = self.epochs.end_offset_for(theirs.epoch, self.next_offset).map_or(-1, |end| end.end_offset);
+        theirs.end_offset <= if is_comparable { ours } else { self.next_offset }
     }
 
     /// Whether the files were not rewritten while a worker read the answer.
