@@ -313,16 +313,7 @@ impl Replicas {
         self.all.values().map(|replica| &replica.partition).filter(|p| p.leader().is_none()).map(|p| {
             let ((_, _, epoch), offset) = (p.fetch_position(), p.log().plausible_end());
             let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
-            let (high_watermark, epoch_start) =
-                (p.high_watermark(), p.log().epochs().latest().map_or(-1, |last| last.start_offset));
-            LogEndReport {
-                partition: p.key,
-                leader_epoch: p.leader_epoch(),
-                end,
-                deleted_end,
-                high_watermark,
-                epoch_start,
-            }
+            LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }
         })
     }
 }

@@ -48,20 +48,17 @@ impl Cluster {
 
     /// Sends a heartbeat with a log end, or without one as Apache Kafka does. Returns the leader.
     fn report(&mut self, broker: i32, end: Option<(i32, i64)>) -> i32 {
-        self.report_with(broker, end, |_| ())
+        self.report_with_start(broker, end, 0)
     }
 
-    fn report_with(&mut self, broker: i32, end: Option<(i32, i64)>, change: impl Fn(&mut LogEndReport)) -> i32 {
+    fn report_with_start(&mut self, broker: i32, end: Option<(i32, i64)>, deleted_end: i64) -> i32 {
         let (partition, leader_epoch) = ((self.committed.topic_ids["t"], 0), self.partition("t").leader_epoch);
-        let mut report = end.map(|(epoch, offset)| LogEndReport {
+        let report = end.map(|(epoch, offset)| LogEndReport {
             partition,
             leader_epoch,
             end: LogEnd { epoch, offset },
-            deleted_end: 0,
-            high_watermark: 0,
-            epoch_start: -1,
+            deleted_end,
         });
-        report.iter_mut().for_each(change);
         self.heartbeat(broker, |r| r.unknown_tags = report.map(|r| LogEndReport::encode_all([r])).unwrap_or_default());
         self.partition("t").leader
     }
@@ -123,28 +120,13 @@ fn the_most_complete_log_leads_after_an_unclean_shutdown() {
 }
 
 #[test]
-fn a_later_epoch_without_a_committed_record_loses_against_committed_records() {
-    // The follower's epoch 1 starts at offset 5. The leader's disk was replaced, so nobody counts as the last leader.
-    for (follower_committed, other_committed, follower_wins) in [(5, 15, false), (6, 15, true), (5, 5, true)] {
-        let (mut cluster, [leader, follower]) = stopped(true, "1");
-        cluster.restart_with(leader, true, NEW_DIRECTORY);
-        cluster.assign_directory(leader, NEW_DIRECTORY);
-        cluster.report_with(leader, Some((0, 15)), |r| (r.high_watermark, r.epoch_start) = (other_committed, 0));
-        cluster.restart_with(follower, true, directory(follower));
-        let winner = cluster
-            .report_with(follower, Some((1, 6)), |r| (r.high_watermark, r.epoch_start) = (follower_committed, 5));
-        assert_eq!(winner, if follower_wins { follower } else { leader }, "{follower_committed} {other_committed}");
-    }
-}
-
-#[test]
 fn of_two_equal_logs_the_one_that_has_missed_a_deletion_loses() {
     for (leader_start, follower_start) in [(0, 6), (6, 0)] {
         let (mut cluster, [leader, follower]) = stopped(true, "1");
         [leader, follower].into_iter().for_each(|broker| cluster.restart_with(broker, false, directory(broker)));
-        cluster.report_with(leader, Some((1, 10)), |r| r.deleted_end = leader_start);
+        cluster.report_with_start(leader, Some((1, 10)), leader_start);
         let winner = if follower_start > leader_start { follower } else { leader };
-        assert_eq!(cluster.report_with(follower, Some((1, 10)), |r| r.deleted_end = follower_start), winner);
+        assert_eq!(cluster.report_with_start(follower, Some((1, 10)), follower_start), winner);
     }
 }
 

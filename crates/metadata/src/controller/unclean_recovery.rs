@@ -18,8 +18,6 @@ use crate::image::Partition;
 const LOG_ENDS_TAG: u32 = 0x5a57;
 /// This field has each report's `deleted_end`, in the same order. Earlier releases lack it.
 const DELETED_ENDS_TAG: u32 = 0x5a56;
-/// This field has each report's `high_watermark` and `epoch_start`, in the same order. Earlier releases lack it.
-const HIGH_WATERMARKS_TAG: u32 = 0x5a55;
 const REPORT_BYTES: usize = 36;
 /// After an unclean shutdown, the last leader waits this long for absent replicas.
 pub(super) const RECOVERY_TIMEOUT_MS: i64 = 5 * 60_000;
@@ -45,53 +43,38 @@ pub struct LogEndReport {
     pub end: LogEnd,
     /// Users have deleted the records below this offset.
     pub deleted_end: i64,
-    pub high_watermark: i64,
-    /// The offset at which `end.epoch` starts, or −1.
-    pub epoch_start: i64,
 }
 
 impl LogEndReport {
     /// Returns the tagged fields of a heartbeat that carries these reports.
     pub fn encode_all(reports: impl IntoIterator<Item = LogEndReport>) -> UnknownTags {
-        let (mut bytes, mut deleted_ends, mut high_watermarks) = (Vec::new(), Vec::new(), Vec::new());
-        for report in reports {
-            let LogEndReport { partition: (topic, number), leader_epoch, end, .. } = report;
-            high_watermarks.extend([report.high_watermark, report.epoch_start].into_iter().flat_map(i64::to_be_bytes));
-            deleted_ends.extend(report.deleted_end.to_be_bytes());
+        let (mut bytes, mut deleted_ends) = (Vec::new(), Vec::new());
+        for LogEndReport { partition: (topic, number), leader_epoch, end, deleted_end } in reports {
+            deleted_ends.extend(deleted_end.to_be_bytes());
             bytes.extend(topic.0);
             bytes.extend([number, leader_epoch, end.epoch].into_iter().flat_map(i32::to_be_bytes));
             bytes.extend(end.offset.to_be_bytes());
         }
-        UnknownTags::one(HIGH_WATERMARKS_TAG, &high_watermarks)
-            .and(DELETED_ENDS_TAG, &deleted_ends)
-            .and(LOG_ENDS_TAG, &bytes)
+        UnknownTags::one(DELETED_ENDS_TAG, &deleted_ends).and(LOG_ENDS_TAG, &bytes)
     }
 
     /// Returns `None` if the sender runs Apache Kafka.
     fn decode_all(tags: &UnknownTags) -> Option<impl Iterator<Item = LogEndReport>> {
-        let numbers =
-            |tag: u32| tags.get(tag).unwrap_or_default().as_chunks().0.iter().map(|bytes| i64::from_be_bytes(*bytes));
-        let (mut deleted_ends, mut high_watermarks) = (numbers(DELETED_ENDS_TAG), numbers(HIGH_WATERMARKS_TAG));
-        Some(tags.get(LOG_ENDS_TAG)?.chunks(REPORT_BYTES).filter_map(move |bytes| {
-            let int = |at: usize| Some(i32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-            let offset = i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?);
-            Some(LogEndReport {
-                partition: (Uuid(*bytes.first_chunk()?), int(16)?),
-                leader_epoch: int(20)?,
-                end: LogEnd { epoch: if offset > 0 { int(24)? } else { -1 }, offset },
-                deleted_end: deleted_ends.next().unwrap_or(0),
-                high_watermark: high_watermarks.next().unwrap_or(0),
-                epoch_start: high_watermarks.next().unwrap_or(-1),
-            })
-        }))
+        let deleted_ends = tags.get(DELETED_ENDS_TAG).unwrap_or_default().as_chunks().0.iter();
+        let deleted_ends = deleted_ends.map(|bytes| i64::from_be_bytes(*bytes)).chain(std::iter::repeat(0));
+        Some(tags.get(LOG_ENDS_TAG)?.chunks(REPORT_BYTES).zip(deleted_ends).filter_map(LogEndReport::decode))
     }
 
-    /// Whether this log's last epoch has no committed record, and lies where `other` has committed records of an earlier epoch.
-    /// Its leader failed right after the election, and the successor committed older records.
-    fn is_abandoned_for(&self, other: &LogEndReport) -> bool {
-        let is_contradicted =
-            other.end.epoch < self.end.epoch && other.high_watermark.min(other.end.offset) > self.epoch_start;
-        self.high_watermark <= self.epoch_start && is_contradicted
+    fn decode((bytes, deleted_end): (&[u8], i64)) -> Option<LogEndReport> {
+        let int = |at: usize| Some(i32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        let offset = i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?);
+        let end = LogEnd { epoch: if offset > 0 { int(24)? } else { -1 }, offset };
+        Some(LogEndReport {
+            partition: (Uuid(*bytes.first_chunk()?), int(16)?),
+            leader_epoch: int(20)?,
+            end,
+            deleted_end,
+        })
     }
 }
 
@@ -194,12 +177,7 @@ impl UncleanRecovery {
     pub fn best(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> Option<i32> {
         let state = |broker: i32| self.log_state(broker, key, leader_epoch);
         let last = candidates.last_leader.filter(|last| candidates.available.contains(last));
-        let report = |broker: &i32| self.report(*broker, key, leader_epoch).map(|stored| &stored.report);
-        let others = || candidates.available.iter().filter_map(report);
-        let is_abandoned =
-            |broker: &i32| report(broker).is_some_and(|own| others().any(|other| own.is_abandoned_for(other)));
         let may_win = |broker: &i32| match (last.map(state), state(*broker)) {
-            _ if Some(*broker) != last && is_abandoned(broker) => false,
             (None | Some(LogState::Empty), _) => true,
             // A shorter log with a later epoch ends in records that were never committed.
             (Some(LogState::EndsAt(of_last)), LogState::EndsAt(end)) => end.offset >= of_last.offset,
@@ -210,7 +188,7 @@ impl UncleanRecovery {
             let is_unclean = self.incomplete.get(broker).is_some_and(|replicas| replicas.contains(key));
             let is_intact = matches!(state(*broker), LogState::EndsAt(_)) && !is_unclean;
             // A replica that has missed a deletion would bring its records back.
-            let deleted_end = report(broker).map(|report| report.deleted_end);
+            let deleted_end = self.report(*broker, key, leader_epoch).map(|stored| stored.report.deleted_end);
             (state(*broker), !candidates.damaged.contains(broker), is_intact, deleted_end, Some(*broker) == last)
         };
         candidates.available.iter().copied().rev().filter(may_win).max_by_key(rank)

@@ -68,10 +68,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let is_held = is_restore || parsed.has("hold");
     match is_held {
         true => image.begin_restore(),
-        false => {
-            forget_unconfirmed_leaders(&mut image, &sources, terminal);
-            shrink_isrs(&mut image, terminal);
-        }
+        false => forget_unconfirmed_leaders(&mut image, &sources, terminal),
     }
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
@@ -202,18 +199,6 @@ fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], ter
     }
     if !unconfirmed.is_empty() {
         terminal.line("Add --hold if the cluster has run on after this copy, and a broker will start without its own. A partition that has moved since would otherwise start empty.");
-    }
-}
-
-/// A leader learns of an ISR change from the controller's response, so it may have dropped followers that every copy still lists.
-fn shrink_isrs(image: &mut MetadataImage, terminal: &mut Terminal<'_>) {
-    let partitions = image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
-    let mut is_changed = false;
-    for partition in partitions.filter(|p| p.has_leader() && p.replicas.len() > 1) {
-        (partition.isr, partition.elr, is_changed) = (vec![partition.leader], Vec::new(), true);
-    }
-    if is_changed {
-        terminal.line("Followers rejoin their ISRs once they have fetched. A partition whose leader is down waits for that broker.");
     }
 }
 
