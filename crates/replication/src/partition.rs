@@ -145,6 +145,11 @@ impl Partition {
         &self.state
     }
 
+    /// The high watermark in the last response that this follower has got from its leader, or −1.
+    pub fn leader_high_watermark(&self) -> i64 {
+        self.leader_high_watermark
+    }
+
     pub fn high_watermark(&self) -> i64 {
         self.high_watermark
     }

@@ -345,7 +345,7 @@ impl Log {
 
     /// The first offset whose record a repair may still restore. The time indexes may have been built without it.
     fn first_repairable_offset(&self, unrepairable: &[Range<i64>]) -> Option<i64> {
-        let holes = self.holes().iter().filter(|hole| !matches!(hole.kind, HoleKind::Suspect | HoleKind::Lost));
+        let holes = self.holes().iter().filter(|hole| !hole.kind.is_suspicion() && hole.kind != HoleKind::Lost);
         let ranges = self.withheld_ranges().filter(|range| !times::is_among(unrepairable, range.from.offset));
         let all = holes.map(|hole| hole.offsets.clone()).chain(ranges.map(|range| range.from.offset..range.to.offset));
         all.filter(|offsets| offsets.end > self.log_start).map(|offsets| offsets.start.max(self.log_start)).min()

@@ -27,11 +27,20 @@ pub(crate) enum HoleKind {
     Missing,
     /// The batches may be wrong or incomplete.
     Suspect,
+    /// The batches are right, but a cleaner may have removed others in favour of records that the log has truncated.
+    Sparse,
     /// Nothing shows whether these offsets before the first segment were deleted or lost. If no replica has them, the log
     /// starts behind them.
     Unconfirmed,
     /// Every replica has answered that it lacks these offsets. After a restart they are asked again.
     Lost,
+}
+
+impl HoleKind {
+    /// Whether the log may well have all records of such a hole.
+    pub fn is_suspicion(self) -> bool {
+        matches!(self, HoleKind::Suspect | HoleKind::Sparse)
+    }
 }
 
 /// Offsets for which another replica knows better than this one.
@@ -83,6 +92,7 @@ impl Damage {
         let line = |Hole { offsets, kind }: &Hole| {
             let kind = match kind {
                 HoleKind::Suspect => "suspect",
+                HoleKind::Sparse => "sparse",
                 HoleKind::Unconfirmed => "unconfirmed",
                 HoleKind::Gap | HoleKind::Missing | HoleKind::Lost => "missing",
             };
@@ -105,6 +115,7 @@ impl Damage {
             kind: match kind {
                 "missing" => HoleKind::Missing,
                 "unconfirmed" => HoleKind::Unconfirmed,
+                "sparse" => HoleKind::Sparse,
                 _ => HoleKind::Suspect,
             },
         };
@@ -140,14 +151,14 @@ impl Log {
     /// The first offset from this one on whose batch may be wrong.
     #[inline]
     pub fn next_suspect_offset(&self, from: i64) -> Option<i64> {
-        let is_ahead = |hole: &&Hole| hole.kind == HoleKind::Suspect && hole.offsets.end > from;
+        let is_ahead = |hole: &&Hole| hole.kind.is_suspicion() && hole.offsets.end > from;
         self.holes().iter().find(is_ahead).map(|hole| hole.offsets.start.max(from))
     }
 
     /// Whether this offset lies in known damage that only a repair can make readable.
     #[inline]
     pub fn is_unreadable_at(&self, offset: i64) -> bool {
-        self.holes().iter().any(|hole| hole.kind != HoleKind::Suspect && hole.offsets.contains(&offset))
+        self.holes().iter().any(|hole| !hole.kind.is_suspicion() && hole.offsets.contains(&offset))
             || self.withheld_ranges().any(|range| (range.from.offset..range.to.offset).contains(&offset))
     }
 

@@ -188,7 +188,7 @@ impl Log {
                 "{} has truncated records for which a cleaner may have removed earlier values",
                 self.dir.display()
             );
-            self.add_hole(Hole { offsets: self.log_start..end, kind: HoleKind::Suspect }, problem);
+            self.add_hole(Hole { offsets: self.log_start..end, kind: HoleKind::Sparse }, problem);
         }
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);

@@ -13,6 +13,7 @@ use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::wire::{Records, UnknownTags};
 use replication::PartitionKey;
+use storage::EpochEnd;
 use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceReport};
 
 use super::{Outcome, PeerRequest, Replicas, Task, World};
@@ -176,6 +177,11 @@ impl Replicas {
         }
         if let (Ok(answer), Some(replica)) = (&mut answer, self.all.get(&key)) {
             answer.report.rebuilds = replica.rebuilds;
+            // A follower that lags has copied gaps from its leader.
+            let end_offset = replica.partition.leader_high_watermark();
+            if end_offset > answer.report.log_end {
+                answer.report.cleanable_end = Some(EpochEnd { epoch: -1, end_offset });
+            }
         }
         self.outcomes.push(Outcome::Respond(reply, respond(reply, key, answer)));
     }

@@ -2,7 +2,7 @@
 //! timestamps and producer fields.
 
 use super::header::{ATTRIBUTES_AT, COMPRESSION_MASK, DELETE_HORIZON, MAGIC};
-use super::record::RecordIter;
+use super::record::Record;
 use super::{BatchHeader, CRC_AT, HEADER_LEN, LOG_OVERHEAD, RecordError, TimestampType, compression, crc32c};
 use crate::wire::Writer;
 
@@ -10,9 +10,9 @@ use crate::wire::Writer;
 ///
 /// A delete horizon replaces the base timestamp, and the timestamp deltas become relative to it (KIP-534). Messages of
 /// formats 0 and 1 become a batch of format 2. At least one record must be kept.
-pub fn retain(
+pub fn retain<'a>(
     header: &BatchHeader,
-    records: RecordIter<'_>,
+    records: impl Iterator<Item = Result<Record<'a>, RecordError>>,
     keep: &[bool],
     delete_horizon_ms: Option<i64>,
     out: &mut Vec<u8>,

@@ -31,7 +31,7 @@ pub struct Cancellations {
 pub(super) enum Choice {
     Local,
     Source,
-    /// This is a part of one of the two batches.
+    /// This batch has some records of the two.
     Filtered(Vec<u8>),
     Neither,
 }
@@ -140,6 +140,26 @@ impl CompactedMerge {
             choice => choice,
         })
     }
+}
+
+/// Chooses the records that either version of a batch has.
+pub(super) fn union(local: &Batch<'_>, source: &Batch<'_>) -> Result<Choice, RecordError> {
+    let (mut our_scratch, mut their_scratch, mut all) = (Scratch::default(), Scratch::default(), BTreeMap::new());
+    for record in local.records(&mut our_scratch)?.chain(source.records(&mut their_scratch)?) {
+        let record = record?;
+        all.insert(record.offset, record);
+    }
+    if records_of(Some(local))?.len() == all.len() {
+        return Ok(Choice::Local);
+    }
+    if records_of(Some(source))?.len() == all.len() {
+        return Ok(Choice::Source);
+    }
+    // A cleaner that converts messages of the old formats begins the batch at the first one that it keeps.
+    let header = if source.header.base_offset < local.header.base_offset { &source.header } else { &local.header };
+    let (keep, mut bytes) = (vec![true; all.len()], Vec::new());
+    retain(header, all.into_values().map(Ok), &keep, local.header.delete_horizon_ms(), &mut bytes)?;
+    Ok(Choice::Filtered(bytes))
 }
 
 /// The offset of each record, and whether it is a tombstone or a marker.

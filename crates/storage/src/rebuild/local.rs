@@ -117,6 +117,15 @@ impl OldSegments {
         self.holes.iter().filter(|hole| hole.overlaps(offsets))
     }
 
+    /// The holes in which the log may have wrong batches, or lack tombstones and markers.
+    pub fn damage_in<'a>(&'a self, offsets: &'a Range<i64>) -> impl Iterator<Item = &'a Hole> {
+        self.holes_in(offsets).filter(|hole| hole.kind != HoleKind::Sparse)
+    }
+
+    pub fn is_damaged_in(&self, offsets: Range<i64>) -> bool {
+        self.damage_in(&offsets).next().is_some()
+    }
+
     /// The parts of a gap that no replica has, in order.
     pub fn lost_in(&self, gap: Range<i64>) -> Vec<Range<i64>> {
         let holes = self.holes_in(&gap).map(|hole| hole.offsets.start.max(gap.start)..hole.offsets.end.min(gap.end));

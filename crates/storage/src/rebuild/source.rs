@@ -36,7 +36,7 @@ pub struct SourceReport {
     pub rebuilds: u32,
     /// See [`Log::user_deleted_end`]. Earlier releases do not send it.
     pub user_deleted_end: Option<i64>,
-    /// No cleaner of the source has seen records beyond this. Earlier releases do not send it.
+    /// No cleaner that has left gaps in this log has seen records beyond this. An unknown epoch is −1. Earlier releases do not send it.
     pub cleanable_end: Option<EpochEnd>,
 }
 

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use protocol::records::{Batch, BatchHeader, Batches, set_partition_leader_epoch};
 
-use super::compacted::{Cancellations, Choice, CompactedMerge};
+use super::compacted::{Cancellations, Choice, CompactedMerge, union};
 use super::cursor::{IntactBatch, first_offset};
 use super::doubts::{Doubts, StepSummary, hull};
 use super::local::OldSegments;
@@ -336,7 +336,7 @@ impl Rebuild {
             }
             *budget = budget.saturating_sub(found.header.size() as u64);
             self.note_vanished(self.next..found.header.next_offset());
-            if !self.old.has_hole_in(found.first_offset..found.header.next_offset()) {
+            if !self.old.is_damaged_in(found.first_offset..found.header.next_offset()) {
                 self.combine(Some(found), None)?;
             }
             self.next = found.header.next_offset();
@@ -347,7 +347,7 @@ impl Rebuild {
     }
 
     fn note_vanished(&mut self, offsets: Range<i64>) {
-        let ends = self.old.holes_in(&offsets).map(|hole| hole.offsets.end.min(offsets.end));
+        let ends = self.old.damage_in(&offsets).map(|hole| hole.offsets.end.min(offsets.end));
         ends.max().into_iter().for_each(|end| self.compacted.on_vanished(end));
     }
 
@@ -376,13 +376,19 @@ impl Rebuild {
         let is_listed = has_listed_epoch(header, &self.epochs);
         let is_below_epochs = self.epochs.first().is_none_or(|first| header.last_offset() < first.start_offset);
         self.has_other_epochs |= (is_trusted && !is_listed) || is_below_epochs;
-        let is_in_hole = self.old.has_hole_in(first_offset(header, self.next)..header.next_offset());
+        let offsets = first_offset(header, self.next)..header.next_offset();
+        let is_sparse = self.old.holes_in(&offsets).any(|hole| hole.kind == HoleKind::Sparse);
+        let (is_in_hole, is_damaged) = (self.old.has_hole_in(offsets.clone()), self.old.is_damaged_in(offsets));
         if is_thinned(header) && (is_in_hole || !is_identical) {
             self.note_vanished(header.base_offset..header.next_offset());
         }
         match same_place {
+            Some(found) if is_sparse && is_listed && (is_suspect || !is_damaged) => {
+                let choice = union(&self.old.batch(&found)?, batch).unwrap_or(Choice::Local);
+                self.write_choice(choice, same_place, Some(batch))?;
+            }
             Some(found) if is_identical || is_suspect => self.keep(&found)?,
-            Some(found) if !is_in_hole && !is_listed => self.keep(&found)?,
+            Some(found) if !is_damaged && !is_listed => self.keep(&found)?,
             _ if !is_listed && !is_trusted => return Ok(false),
             _ if is_in_hole || old.is_some() != same_place.is_some() => self.add(batch)?,
             _ => self.combine(same_place, Some(batch))?,
@@ -399,6 +405,10 @@ impl Rebuild {
         };
         // A batch whose records cannot be decoded stays as it is.
         let choice = self.compacted.choose(local.as_ref(), source).unwrap_or(Choice::Local);
+        self.write_choice(choice, old, source)
+    }
+
+    fn write_choice(&mut self, choice: Choice, old: Option<IntactBatch>, source: Option<&Batch<'_>>) -> io::Result<()> {
         match (choice, old, source) {
             (Choice::Local, Some(found), _) => self.keep(&found),
             (Choice::Source, _, Some(batch)) => self.add(batch),
@@ -494,7 +504,7 @@ impl Rebuild {
             && misplaced.end > gap.start.max(misplaced.start)
             && misplaced.end <= gap.end;
         let is_known =
-            !self.is_compacted || drops_batch || self.old.holes_in(&gap).any(|hole| hole.kind != HoleKind::Suspect);
+            !self.is_compacted || drops_batch || self.old.holes_in(&gap).any(|hole| !hole.kind.is_suspicion());
         let is_full = self.lost.len() == LOST_RANGES_MAX;
         match self.lost.last_mut() {
             _ if gap.is_empty() || !is_known => {}
