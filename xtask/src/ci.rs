@@ -50,6 +50,7 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--damage-matrix", "--one-in", "6"])?;
             simulate(root, &["--damage-pairs", "--one-in", "20"])?;
             simulate(root, &["--crash-points"])?;
+            simulate(root, &["--unclean", "300"])?;
             simulate(root, &["--histories", "500"])
         }),
         Stage::new("quorum faults", |root| {

@@ -12,6 +12,7 @@ mod matrix;
 mod pairs;
 mod quorum;
 pub mod rig;
+mod unclean;
 mod workload;
 
 /// A callback that receives each case with its name, and decides whether to run it.
@@ -25,6 +26,8 @@ pub enum Suite {
     CrashPoints,
     /// Runs this many seeds.
     Histories(u64),
+    /// Runs this many seeds.
+    UncleanElections(u64),
 }
 
 pub fn run(suite: Suite, cases: &mut Cases<'_>) {
@@ -33,6 +36,9 @@ pub fn run(suite: Suite, cases: &mut Cases<'_>) {
         Suite::DamagePairs => pairs::run(cases),
         Suite::QuorumFaults => quorum::run(cases),
         Suite::CrashPoints => crashes::run(cases),
+        Suite::UncleanElections(count) => {
+            (1..=count).for_each(|seed| cases(&format!("elections {seed}:"), &|| unclean::run(seed)))
+        }
         Suite::Histories(count) => {
             (1..=count).for_each(|seed| cases(&format!("history {seed}:"), &|| histories::run(seed)))
         }
