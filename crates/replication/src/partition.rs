@@ -446,6 +446,8 @@ impl Partition {
             tracing::warn!(topic = %self.topic, partition = self.key.1, to = end, high_watermark = self.high_watermark, "the log was truncated below the high watermark");
         }
         (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), -1);
+        // The log has replayed its transactions, and takes them all for unreplicated.
+        self.log.on_high_watermark(self.high_watermark);
     }
 
     /// See [`Log::swap_in_rebuild`]. Another replica has deleted the records below `deleted_end`. If this log has lost the

@@ -4,7 +4,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use protocol::error::ErrorCode;
-use protocol::records::{BatchBuilder, BatchSpec};
+use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, control_key};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use storage::mem::MemDisk;
@@ -436,4 +436,36 @@ fn a_new_partition_does_not_wait_for_a_delayed_fetch() {
     let next = ask(&mut fetcher, 112).expect("nothing is wrong with the leader");
     let named: Vec<i32> = next.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.partition).collect();
     assert_eq!((next.session_id, next.session_epoch, named), (77, 2, vec![new.1]));
+}
+
+#[test]
+fn a_truncation_leaves_the_committed_transactions_stable() {
+    let mut follower = replica(2, 1);
+    follower.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
+    let spec = BatchSpec {
+        partition_leader_epoch: 0,
+        producer_id: 7,
+        producer_epoch: 0,
+        base_sequence: 0,
+        transactional: true,
+        ..BatchSpec::default()
+    };
+    let build = |spec: BatchSpec, key: Option<&[u8]>| {
+        let mut builder = BatchBuilder::new(spec);
+        builder.append(1_700_000_000_000, key, Some(&[0; 6]), &[]);
+        builder.build()
+    };
+    let batches = [
+        build(spec, None),
+        build(
+            BatchSpec { base_offset: 1, base_sequence: -1, control: true, ..spec },
+            Some(&control_key(ControlRecordType::Commit)),
+        ),
+        build(BatchSpec { base_offset: 2, partition_leader_epoch: 0, ..BatchSpec::default() }, None),
+    ];
+    follower
+        .append_as_follower(0, &batches.concat(), 2, storage::LeaderStart::requested(0), 0, at(1))
+        .expect("they follow");
+    follower.truncate_to(2, Reason::Diverged, at(2)).expect("a memory disk");
+    assert_eq!(follower.log().last_stable_offset(follower.high_watermark()), 2);
 }
