@@ -201,8 +201,10 @@ impl Quorum {
     /// Whether this node is a voter of a quorum that the sender's has replaced. A voter that has not run since it was
     /// formatted or recovered belongs to no quorum yet.
     pub(crate) fn is_superseded_by(&self, tags: &UnknownTags) -> bool {
-        let replaced = self.log.snapshots.lineage.recovered_start() + 1..Lineage::from_tags(tags).recovered_start();
-        replaced.contains(&self.log.end().offset) && self.is_voter()
+        let (start, theirs) = (self.log.snapshots.lineage.recovered_start(), Lineage::from_tags(tags));
+        // A recovery that has left out this node's own is a separate history, and no successor.
+        let is_successor = start == 0 || theirs.gap_at(start - 1).is_none();
+        (start + 1..theirs.recovered_start()).contains(&self.log.end().offset) && is_successor && self.is_voter()
     }
 
     pub(crate) fn stop_if_superseded(&mut self, tags: &UnknownTags) {
@@ -214,13 +216,13 @@ impl Quorum {
         }
     }
 
-    /// A peer has answered with a leader of an earlier epoch than this node's log.
+    /// A peer has answered with a leader of an earlier epoch than this node knows.
     pub(crate) fn on_outdated_leader(&mut self, leader: i32, epoch: i32, now: Now) {
-        if epoch < self.log.last_epoch() && self.guards.should_complain(now) {
+        if epoch < self.epoch && self.guards.should_complain(now) {
             tracing::error!(
                 leader,
                 epoch,
-                own_epoch = self.log.last_epoch(),
+                own_epoch = self.epoch,
                 "the active controller has older metadata than this node, which does not follow it. It was formatted or restored; see docs/disasters.md"
             );
         }

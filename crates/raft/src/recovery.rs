@@ -41,8 +41,6 @@ pub struct MetadataCopy {
     pub records: Vec<Vec<u8>>,
     /// The addresses of a dynamic quorum's voters. A static quorum has none.
     pub voter_addresses: Vec<(String, u16)>,
-    /// Whether the log has records behind the snapshot.
-    pub has_log: bool,
     /// See [`Memory::changed_end`].
     changed_end: i64,
     /// The epoch in `quorum-state`, or 0.
@@ -105,7 +103,6 @@ impl MetadataCopy {
             end: survey.end,
             timestamp,
             committed,
-            has_log: !checksums.is_empty(),
             changed_end,
             quorum_epoch: StateFile::new(disk.clone(), dir).read().ok().flatten().map_or(0, |state| state.epoch),
             lineage,
@@ -131,7 +128,6 @@ impl MetadataCopy {
             problem: None,
             records,
             voter_addresses,
-            has_log: false,
             changed_end: 0,
             quorum_epoch: 0,
             lineage,
@@ -163,24 +159,23 @@ impl MetadataCopy {
     /// Whether a recovery has written this copy, and no quorum has run on it yet. A node that has downloaded the same snapshot knows
     /// of an election.
     pub fn is_unused_recovery(&self) -> bool {
-        self.ends_at_recovery() && self.quorum_epoch <= self.end.epoch
-    }
-
-    fn ends_at_recovery(&self) -> bool {
-        !self.lineage.skipped.is_empty() && self.end.offset == self.lineage.recovered_start()
+        let is_at_start = !self.lineage.skipped.is_empty() && self.end.offset == self.lineage.recovered_start();
+        is_at_start && self.quorum_epoch <= self.end.epoch
     }
 
     /// The id of the snapshot that continues this copy. It lies beyond the controller's `own` copy, which may have run after an earlier
     /// recovery. A repeated run goes as far as the first one.
     pub fn successor(&self, own: Option<&MetadataCopy>) -> OffsetAndEpoch {
         let other_end = match own {
-            Some(own) if own.ends_at_recovery() => {
+            Some(own) if own.is_unused_recovery() => {
                 OffsetAndEpoch::new(own.end.offset - OFFSET_STEP as i64, own.end.epoch.saturating_sub(EPOCH_MARGIN))
             }
-            own => own.filter(|own| own.has_log).map(|own| own.end).unwrap_or_default(),
+            own => own.map(|own| own.end).unwrap_or_default(),
         };
         let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).unsigned_abs();
-        let epoch = self.end.epoch.max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
+        // A node follows no leader of an earlier epoch than it knows.
+        let epoch =
+            self.end.epoch.max(self.quorum_epoch).max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
         let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).unwrap_or(i64::MAX);
         OffsetAndEpoch::new(offset, i32::try_from(epoch.next_multiple_of(EPOCH_STEP)).unwrap_or(i32::MAX))
     }

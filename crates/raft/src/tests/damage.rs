@@ -349,12 +349,16 @@ fn old_voters_do_not_elect_a_recovered_controller() {
 #[test]
 fn a_recovery_counts_as_used_once_a_node_has_downloaded_it() {
     let (mut c, _) = started(1, 1, 1);
-    recover(&mut c, 1);
     let copy =
         |c: &Cluster, id: i32| MetadataCopy::read(&(c.nodes[&id].disk.clone() as DiskRef), dir()).expect("memory");
+    let original = copy(&c, 1);
+    recover(&mut c, 1);
     let recovered = copy(&c, 1);
     assert!(recovered.is_unused_recovery());
     c.start(1);
     assert!(c.run_until(10_000, |c| c.quorum(2).log_end() == recovered.end));
-    assert!(!copy(&c, 2).is_unused_recovery());
+    let downloaded = copy(&c, 2);
+    assert!(!downloaded.is_unused_recovery());
+    let next = original.successor(Some(&downloaded));
+    assert!(next.offset > recovered.end.offset && next.epoch > c.quorum(2).epoch, "{next}");
 }

@@ -73,7 +73,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
     let id = newest.successor(earlier.as_ref());
-    let earlier = earlier.filter(|earlier| earlier.has_log);
+    let earlier = earlier.filter(|earlier| earlier.end.offset > 0 && !earlier.is_unused_recovery());
     let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
     if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
         terminal.line(format_args!(
