@@ -227,7 +227,7 @@ impl Log {
         self.damage.as_ref().is_none_or(|damage| stored() == Some(damage.format()))
     }
 
-    /// Recovery calls this for damage that it leaves in the log, so that the next start does not take it for a torn write.
+    /// Call this for damage that the next start would miss, or take for a torn write.
     pub(crate) fn sync_damage(&self) -> io::Result<()> {
         self.disk.sync_file_later(&self.dir.join(DAMAGE_FILE))?;
         self.disk.sync_dir(&self.dir)

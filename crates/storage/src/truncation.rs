@@ -113,7 +113,26 @@ impl Log {
             self.unsynced_copies.extend(cut.copies().map(|entry| entry.path()));
             self.is_parent_synced = false;
         }
-        self.commit_truncation(&cut, (base, at), (offset.max(0), reason), now).map_err(|e| self.failed_midway(&e))
+        self.note_compacted_values(offset, reason).map_err(|e| self.failed(e))?;
+        self.commit_truncation(&cut, (base, at), offset.max(0), now).map_err(|e| self.failed_midway(&e))
+    }
+
+    /// Asks for a rebuild if a cleaner may have removed values in favour of the records from `offset` on. A crash must not separate the cut
+    /// from this note, so the note comes first.
+    // DIFFERS: A Kafka replica that truncates records which its cleaner has seen keeps neither value of their keys. Here a rebuild gets
+    // the earlier ones back.
+    fn note_compacted_values(&mut self, offset: i64, reason: Reason) -> io::Result<()> {
+        // The cleaner's offset is too low after an interrupted pass, a rebuild or a copy, so all committed records count. The copy of a move
+        // has its original's offset, which can lie beyond its end.
+        let is_committed = reason == Reason::LostByLeader && self.is_compacted();
+        let is_cleaned = self.cleaned_upto.is_some_and(|upto| (offset + 1..=self.next_offset).contains(&upto));
+        if offset <= self.log_start || !(is_committed || is_cleaned) {
+            return Ok(());
+        }
+        let problem =
+            format!("{} has truncated records for which a cleaner may have removed earlier values", self.dir.display());
+        self.add_hole(Hole { offsets: self.log_start..offset, kind: HoleKind::Sparse }, problem);
+        if self.is_damage_stored() { self.sync_damage() } else { Ok(()) }
     }
 
     /// After such a failure the files no longer match this value, so even a full disk must take the replica offline.
@@ -152,13 +171,7 @@ impl Log {
         Entry::template(&self.dir, self.topic_id.unwrap_or(Uuid::ZERO), reason, now)
     }
 
-    fn commit_truncation(
-        &mut self,
-        cut: &TailCut,
-        (base, at): (i64, u32),
-        (offset, reason): (i64, Reason),
-        now: Now,
-    ) -> io::Result<()> {
+    fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {
         self.cancel_cleaning();
         self.on_segments_rewritten((base, u64::from(at)), i64::MAX);
         self.adopted_end = self.adopted_end.min(offset);
@@ -175,21 +188,8 @@ impl Log {
         segment.modified_ms = now.wall_ms;
         txn_index::truncate(&*self.disk, &self.dir.join(file_name(last, "txnindex")), end)?;
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < end);
-        let old_end = std::mem::replace(&mut self.next_offset, end);
+        self.next_offset = end;
         self.trim_damage();
-        // The cleaner's offset is too low after an interrupted pass, a rebuild or a copy, so all committed records count. The copy of a move
-        // has its original's offset, which can lie beyond its end.
-        let is_committed = reason == Reason::LostByLeader && self.is_compacted();
-        let is_cleaned = self.cleaned_upto.is_some_and(|upto| (end + 1..=old_end).contains(&upto));
-        // DIFFERS: A Kafka replica that truncates records which its cleaner has seen keeps neither value of their keys. Here a rebuild gets
-        // the earlier ones back.
-        if end > self.log_start && (is_committed || is_cleaned) {
-            let problem = format!(
-                "{} has truncated records for which a cleaner may have removed earlier values",
-                self.dir.display()
-            );
-            self.add_hole(Hole { offsets: self.log_start..end, kind: HoleKind::Sparse }, problem);
-        }
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(end));
         self.recovery_point = self.recovery_point.min(end);
         self.flushing_upto = self.flushing_upto.min(end);

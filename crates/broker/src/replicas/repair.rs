@@ -213,6 +213,7 @@ impl Replicas {
 
     /// Asks the next source, or has a worker run a step that needs none.
     fn advance_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
+        let lags = self.get(key).is_some_and(|p| p.leader_high_watermark() > p.log().end_offset());
         let repair = self.repairs.get(key);
         let work = repair.work.as_ref().expect("a running repair has its work between two steps");
         if let Some(offset) = work.wanted_offset().filter(|at| *at > repair.furthest && repair.failures < QUIET_ROUNDS)
@@ -220,6 +221,10 @@ impl Replicas {
             (repair.furthest, repair.failures) = (offset, 0);
         }
         match repair.sources.next_step(work) {
+            // The request would stop the source's cleaner, and its answer would be refused.
+            NextStep::Ask { source, .. } if lags && work.is_compacted() && !repair.sources.has_supplied(source) => {
+                self.on_source_unavailable(key, IS_AHEAD.to_owned(), world)
+            }
             NextStep::Ask { source, offset } => {
                 if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
                     self.on_source_unavailable(key, "is down".to_owned(), world);

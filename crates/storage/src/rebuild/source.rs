@@ -7,8 +7,9 @@ use std::sync::Arc;
 
 use super::cursor::BatchCursor;
 use super::strays::Strays;
-use crate::damage::Hole;
+use crate::damage::{Hole, HoleKind};
 use crate::disk::{DiskRef, OpenMode};
+use crate::placeholder::is_thinned;
 use crate::quarantine::Entry;
 use crate::scan::ReadMode;
 use crate::scrub::has_listed_epoch;
@@ -195,7 +196,6 @@ impl SourceRead {
     /// Returns the end of the hole at which the answer ends, if it ends at one.
     fn read_log(&mut self, mode: ReadMode) -> io::Result<Option<i64>> {
         let SourceAnswer { batches, report, .. } = &mut self.answer;
-        let is_damaged = |offsets| self.holes.iter().any(|hole| hole.overlaps(&offsets));
         for (segment, segment_end) in &mut self.segments {
             let (at, floor) = start_near(segment, report.end)?;
             let (bytes, offsets) = (at..u64::from(segment.size), floor..*segment_end);
@@ -220,7 +220,9 @@ impl SourceRead {
                 }
                 report.end = report.end.max(gap.end);
                 let Some(found) = found.filter(|found| found.header.next_offset() <= self.written_end) else { break };
-                let is_suspect = is_damaged(found.first_offset..found.header.next_offset());
+                let mut holes =
+                    self.holes.iter().filter(|hole| hole.overlaps(&(found.first_offset..found.header.next_offset())));
+                let is_suspect = holes.any(|hole| hole.kind != HoleKind::Sparse || is_thinned(&found.header));
                 if !batches.is_empty() && is_suspect != report.is_suspect {
                     return Ok(None);
                 }

@@ -425,7 +425,7 @@ impl Rebuild {
             let old = self.old_batch_to_keep(until)?;
             if let Some(found) = old.filter(|found| found.first_offset <= self.next) {
                 let offsets = self.next..found.header.next_offset();
-                if !is_final && self.old.holes_in(&offsets).any(|hole| hole.kind == HoleKind::Suspect) {
+                if !is_final && self.old.holes_in(&offsets).any(|hole| hole.kind.is_suspicion()) {
                     return Ok(RebuildStep::Blocked(offsets));
                 }
                 bytes += found.header.size() as u64;
