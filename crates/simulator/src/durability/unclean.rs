@@ -9,15 +9,17 @@ use std::sync::Arc;
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Scratch};
 use storage::{Disk, LeaderEpochs};
 
-use super::damage::is_segment;
+use super::damage::{Damage, is_segment};
 use super::ledger::describe;
 use super::rig::{Rig, Stop, TOPIC};
 
 const STEPS: usize = 60;
 const KEYS: u8 = 16;
+/// The scrub begins 10 s after a start.
+const SCRUB_SECONDS: u32 = 15;
 const CONTROLLER: i32 = 4;
 const THROTTLE: &str = "follower.replication.throttled.rate";
-const SETTINGS: &str = "log.dirs=/data\nreplica.fetch.max.bytes=300\nzwirn.scrub.interval.ms=3000\n";
+const SETTINGS: &str = "replica.fetch.max.bytes=300\nzwirn.scrub.interval.ms=3000\n";
 const CONFIGS: [(&str, &str); 5] = [
     ("cleanup.policy", "compact"),
     ("internal.segment.bytes", "500"),
@@ -37,20 +39,31 @@ struct Record {
 #[derive(Default, PartialEq)]
 struct Replica {
     records: Vec<Record>,
+    /// The end offset and the leader epoch of each intact batch.
+    batches: Vec<(i64, i32)>,
     epochs: Vec<storage::EpochEntry>,
+    has_damaged_batch: bool,
 }
 
 impl Replica {
     fn read(rig: &Rig, id: i32) -> Replica {
         let Some(dir) = rig.partition_dir(id, TOPIC) else { return Replica::default() };
-        let (files, mut records, mut scratch) = (rig.disk(id).files_with(&dir, ".log"), Vec::new(), Scratch::default());
+        let epochs = LeaderEpochs::open(Arc::new(rig.disk(id)), &dir).entries().to_vec();
+        let (mut replica, mut scratch) = (Replica { epochs, ..Replica::default() }, Scratch::default());
+        let files = rig.disk(id).files_with(&dir, ".log");
         for batch in files.iter().flat_map(|file| Batches::new(file).map_while(Result::ok)) {
+            if batch.verify_crc().is_err() {
+                replica.has_damaged_batch = true;
+                continue;
+            }
             let (epoch, all) =
-                (batch.header.partition_leader_epoch, batch.records(&mut scratch).expect("a whole batch"));
-            records
+                (batch.header.partition_leader_epoch, batch.records(&mut scratch).expect("an intact batch"));
+            replica
+                .records
                 .extend(all.flatten().filter_map(|r| Some(Record { offset: r.offset, epoch, key: *r.key?.first()? })));
+            replica.batches.push((batch.header.next_offset(), epoch));
         }
-        Replica { records, epochs: LeaderEpochs::open(Arc::new(rig.disk(id)), &dir).entries().to_vec() }
+        replica
     }
 
     fn last(&self, key: u8) -> Option<&Record> {
@@ -61,9 +74,9 @@ impl Replica {
     fn lacks(&self, record: &Record) -> bool {
         let listed = self.epochs.iter().rfind(|entry| entry.start_offset <= record.offset).map(|entry| entry.epoch);
         // The file can be older than the batches.
-        let next = self.records.iter().find(|next| next.offset >= record.offset);
+        let next = self.batches.iter().find(|(end, _)| *end > record.offset);
         let is_own =
-            next.is_some_and(|next| next.epoch == record.epoch || self.epochs.iter().any(|e| e.epoch == next.epoch));
+            next.is_some_and(|(_, epoch)| *epoch == record.epoch || self.epochs.iter().any(|e| e.epoch == *epoch));
         is_own
             && listed.is_none_or(|epoch| epoch == record.epoch)
             && self.last(record.key).is_none_or(|last| last.offset < record.offset)
@@ -73,7 +86,8 @@ impl Replica {
 #[derive(Default)]
 struct Judge {
     replicas: BTreeMap<i32, Replica>,
-    isr: Vec<i32>,
+    /// The ISR and the leader epoch after the last step.
+    state: (Vec<i32>, i32),
     /// The records that any replica has ever had.
     written: BTreeSet<Record>,
     /// The keys for which docs/repair.md names a limit: one of their records was damaged, or a replica had copied a gap without the record
@@ -84,7 +98,8 @@ struct Judge {
 impl Judge {
     fn check_step(&mut self, rig: &Rig, ids: &[i32]) -> Result<(), String> {
         let (_, state) = rig.partition(TOPIC).expect("the controller runs");
-        if !std::mem::replace(&mut self.isr, state.isr.to_vec()).contains(&state.leader) {
+        let (isr, epoch) = std::mem::replace(&mut self.state, (state.isr.to_vec(), state.leader_epoch));
+        if !isr.contains(&state.leader) || state.leader_epoch > epoch + 1 {
             let is_lacking = |record: &&Record| self.replicas.values().any(|replica| replica.lacks(record));
             self.excused.extend(self.written.iter().filter(is_lacking).map(|record| record.key));
         }
@@ -93,7 +108,7 @@ impl Judge {
             if now != *before {
                 let records =
                     || now.records.iter().map(|Record { offset, epoch, key }| format!("{offset}/{epoch}={key}"));
-                tracing::info!(id, records = Vec::from_iter(records()).join(" "), "the log has changed");
+                tracing::info!(id, epochs = ?Vec::from_iter(now.epochs.iter().map(|e| (e.epoch, e.start_offset))), records = Vec::from_iter(records()).join(" "), "the log has changed");
             }
             let mut required = (0..KEYS).filter(|key| !self.excused.contains(key)).filter_map(|key| before.last(key));
             if let Some(dropped) = required.find(|record| now.lacks(record)) {
@@ -128,7 +143,7 @@ pub fn run(seed: u64) -> Result<(), String> {
     let (mut rig, ids) = (Rig::new(&[CONTROLLER], SETTINGS), Vec::from_iter(1..=rng.i32(2..=3)));
     rig.create(TOPIC, &ids, &CONFIGS);
     for step in 0..STEPS {
-        let (id, action) = (ids[rng.usize(..ids.len())], rng.u32(0..12));
+        let (id, action) = (ids[rng.usize(..ids.len())], rng.u32(0..13));
         tracing::info!(step, action, id, "next step");
         match action {
             0..=1 => rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0),
@@ -139,6 +154,7 @@ pub fn run(seed: u64) -> Result<(), String> {
                 rig.start(id);
             }
             5 => rig.set_on_brokers(THROTTLE, ["50", "1000000"][rng.usize(0..2)]),
+            8 => rig.move_replica(id),
             6..=7 => rig.run(rng.i64(0..6_000)),
             _ => (0..rng.u32(1..12)).for_each(|_| write(&mut rig, &mut rng)),
         }
@@ -147,11 +163,18 @@ pub fn run(seed: u64) -> Result<(), String> {
     tracing::info!("the faults have ended");
     rig.start_all();
     rig.set_on_brokers(THROTTLE, "1000000");
-    for _ in 0..120 {
+    for second in 0..120 {
         rig.run(1_000);
         judge.check_step(&rig, &ids)?;
-        if rig.is_healthy() {
+        if second >= SCRUB_SECONDS && rig.is_healthy() {
             return judge.check_agreement();
+        }
+        // A follower stops at a batch that no replica has, until the operator gives it up.
+        let leader = rig.leader(TOPIC).filter(|id| second % 40 == 39 && judge.replicas[id].has_damaged_batch);
+        if let Some(leader) = leader {
+            rig.stop(leader, Stop::Clean, 0);
+            ask_for_rebuild(&rig, leader);
+            rig.start(leader);
         }
     }
     Err(format!("the partition does not heal; {}", describe(&rig)))
@@ -166,17 +189,24 @@ fn write(rig: &mut Rig, rng: &mut fastrand::Rng) {
     rig.produce(TOPIC, batch.build());
 }
 
-/// Asks for a rebuild, or cuts a sealed segment short.
+fn ask_for_rebuild(rig: &Rig, id: i32) {
+    rig.partition_dir(id, TOPIC).into_iter().for_each(|dir| rig.disk(id).put(dir.join("zwirn-damage"), b""));
+}
+
+/// Asks for a rebuild, or damages a sealed segment.
 fn damage(rig: &Rig, id: i32, rng: &mut fastrand::Rng) {
     let (disk, Some(dir)) = (rig.disk(id), rig.partition_dir(id, TOPIC)) else { return };
     let mut sealed = disk.paths();
     sealed.retain(|path| path.starts_with(&dir) && is_segment(path));
     sealed.pop();
-    match rng.choice(sealed).filter(|_| rng.bool()) {
-        Some(path) => {
-            let bytes = disk.read(&path).expect("memory");
-            disk.put(&path, &bytes[..bytes.len().saturating_sub(rng.usize(1..50))]);
-        }
-        None => disk.put(dir.join("zwirn-damage"), b""),
+    sealed.retain(|path| disk.read(path).is_ok_and(|bytes| !bytes.is_empty()));
+    let Some(path) = rng.choice(sealed).filter(|_| rng.u32(0..4) > 0) else {
+        return ask_for_rebuild(rig, id);
+    };
+    let bytes = disk.read(&path).expect("memory");
+    match rng.u32(0..3) {
+        0 => disk.put(&path, &bytes[..bytes.len().saturating_sub(rng.usize(1..50))]),
+        1 => disk.flip_bits(&path, bytes.len() - 1, 1),
+        _ => Damage::Missing.apply(&disk, &path),
     }
 }
