@@ -218,11 +218,13 @@ impl Quorum {
 
     /// A peer has answered with a leader of an earlier epoch than this node knows.
     pub(crate) fn on_outdated_leader(&mut self, leader: i32, epoch: i32, now: Now) {
-        if epoch < self.epoch && self.guards.should_complain(now) {
+        // A voter raises its epoch in each election, before its peers do.
+        let own_epoch = if self.is_voter() { self.log.last_epoch() } else { self.epoch };
+        if epoch < own_epoch && self.guards.should_complain(now) {
             tracing::error!(
                 leader,
                 epoch,
-                own_epoch = self.epoch,
+                own_epoch,
                 "the active controller has older metadata than this node, which does not follow it. It was formatted or restored; see docs/disasters.md"
             );
         }

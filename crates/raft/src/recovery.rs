@@ -44,7 +44,7 @@ pub struct MetadataCopy {
     /// See [`Memory::changed_end`].
     changed_end: i64,
     /// The epoch in `quorum-state`, or 0.
-    quorum_epoch: i32,
+    pub quorum_epoch: i32,
     lineage: Lineage,
     /// The checksum of each batch by its offset.
     checksums: BTreeMap<i64, u32>,
@@ -164,8 +164,9 @@ impl MetadataCopy {
     }
 
     /// The id of the snapshot that continues this copy. It lies beyond the controller's `own` copy, which may have run after an earlier
-    /// recovery. A repeated run goes as far as the first one.
-    pub fn successor(&self, own: Option<&MetadataCopy>) -> OffsetAndEpoch {
+    /// recovery. A repeated run goes as far as the first one. It also lies beyond `known_epoch`, because a node follows no leader of an
+    /// earlier epoch than it knows.
+    pub fn successor(&self, own: Option<&MetadataCopy>, known_epoch: i32) -> OffsetAndEpoch {
         let other_end = match own {
             Some(own) if own.is_unused_recovery() => {
                 OffsetAndEpoch::new(own.end.offset - OFFSET_STEP as i64, own.end.epoch.saturating_sub(EPOCH_MARGIN))
@@ -173,9 +174,7 @@ impl MetadataCopy {
             own => own.map(|own| own.end).unwrap_or_default(),
         };
         let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).unsigned_abs();
-        // A node follows no leader of an earlier epoch than it knows.
-        let epoch =
-            self.end.epoch.max(self.quorum_epoch).max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
+        let epoch = self.end.epoch.max(known_epoch).max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
         let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).unwrap_or(i64::MAX);
         OffsetAndEpoch::new(offset, i32::try_from(epoch.next_multiple_of(EPOCH_STEP)).unwrap_or(i32::MAX))
     }

@@ -330,7 +330,7 @@ fn recover(c: &mut Cluster, id: i32) {
     let copy = MetadataCopy::read(&disk, dir()).expect("memory");
     wipe(c, id);
     disk.create_dir_all(dir()).expect("memory");
-    copy.write_successor(&disk, (dir(), copy.successor(None)), voter, vec![vec![0; 8]], c.now).expect("memory");
+    copy.write_successor(&disk, (dir(), copy.successor(None, 0)), voter, vec![vec![0; 8]], c.now).expect("memory");
 }
 
 #[test]
@@ -359,6 +359,6 @@ fn a_recovery_counts_as_used_once_a_node_has_downloaded_it() {
     assert!(c.run_until(10_000, |c| c.quorum(2).log_end() == recovered.end));
     let downloaded = copy(&c, 2);
     assert!(!downloaded.is_unused_recovery());
-    let next = original.successor(Some(&downloaded));
+    let next = original.successor(Some(&downloaded), 0);
     assert!(next.offset > recovered.end.offset && next.epoch > c.quorum(2).epoch, "{next}");
 }

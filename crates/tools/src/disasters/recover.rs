@@ -72,7 +72,8 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     }
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
-    let id = newest.successor(earlier.as_ref());
+    let id =
+        newest.successor(earlier.as_ref(), sources.iter().map(|source| source.copy.quorum_epoch).max().unwrap_or(0));
     let earlier = earlier.filter(|earlier| earlier.end.offset > 0 && !earlier.is_unused_recovery());
     let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
     if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
@@ -294,7 +295,9 @@ fn install(
     disk.create_dir_all(&new)?;
     let records = image.to_records().map_err(std::io::Error::other)?;
     // Controllers that were given different copies must not take their snapshots for the same one.
-    id.offset = id.offset.saturating_add((crc32c(&records.concat()) % CHECKSUM_RANGE).into());
+    id.offset = id
+        .offset
+        .saturating_add((crc32c(&[&records.concat()[..], &id.epoch.to_be_bytes()].concat()) % CHECKSUM_RANGE).into());
     copy.write_successor(disk, (&new, id), voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
     let old = live.exists().then(aside);
     old.iter().try_for_each(|old| fs::rename(&live, old))?;
