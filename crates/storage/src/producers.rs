@@ -258,6 +258,11 @@ impl ProducerStates {
         [ongoing, ended].into_iter().flatten().min()
     }
 
+    /// The offset of the first marker that is not known to be replicated.
+    pub fn first_unreplicated_marker(&self) -> Option<i64> {
+        self.unreplicated.values().min().copied()
+    }
+
     pub fn on_high_watermark(&mut self, high_watermark: i64, log_end: i64) {
         if !self.unreplicated.is_empty() {
             self.unreplicated.retain(|_, marker| {

@@ -23,6 +23,11 @@ impl Replicas {
         for replica in self.all.values() {
             replica.partition.check();
             replica.partition.log().check();
+            let marker = replica.partition.log().producers().first_unreplicated_marker();
+            assert!(
+                marker.is_none_or(|marker| marker >= replica.partition.high_watermark()),
+                "a replicated marker ends its transaction"
+            );
             assert!(!self.offline.failed.contains(&replica.dir), "no replica is served from a failed directory");
         }
         let moving = self.all.iter().filter(|(_, replica)| replica.future.is_some()).map(|(key, _)| key);
