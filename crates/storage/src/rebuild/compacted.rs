@@ -98,6 +98,30 @@ impl CompactedMerge {
         (next != self.known).then_some(next)
     }
 
+    /// Chooses the records that either version has, for a log whose cleaner may have removed too many. A suspect source cancels no value.
+    pub fn unite(&mut self, local: &Batch<'_>, source: &Batch<'_>, is_suspect: bool) -> Result<Choice, RecordError> {
+        let (mut our_scratch, mut their_scratch, mut all) = (Scratch::default(), Scratch::default(), BTreeMap::new());
+        for record in local.records(&mut our_scratch)?.chain(source.records(&mut their_scratch)?) {
+            let record = record?;
+            all.insert(record.offset, record);
+        }
+        let (ours, theirs) = (records_of(Some(local))?.len(), records_of(Some(source))?.len());
+        if theirs < all.len() && !is_suspect {
+            if local.header.base_offset < self.known.values_end {
+                return Ok(Choice::Source);
+            }
+            self.first_local_value.get_or_insert(local.header.base_offset);
+        }
+        if ours == all.len() || theirs == all.len() {
+            return Ok(if ours == all.len() { Choice::Local } else { Choice::Source });
+        }
+        // A cleaner that converts messages of the old formats begins the batch at the first one that it keeps.
+        let header = if source.header.base_offset < local.header.base_offset { &source.header } else { &local.header };
+        let (keep, mut bytes) = (vec![true; all.len()], Vec::new());
+        retain(header, all.into_values().map(Ok), &keep, local.header.delete_horizon_ms(), &mut bytes)?;
+        Ok(Choice::Filtered(bytes))
+    }
+
     pub fn choose(&mut self, local: Option<&Batch<'_>>, source: Option<&Batch<'_>>) -> Result<Choice, RecordError> {
         let Some(header) = local.or(source).map(|batch| batch.header) else { return Ok(Choice::Neither) };
         let is_source_whole = source.is_some() && !self.known.has_source_holes && !self.has_source_holes;
@@ -140,26 +164,6 @@ impl CompactedMerge {
             choice => choice,
         })
     }
-}
-
-/// Chooses the records that either version of a batch has.
-pub(super) fn union(local: &Batch<'_>, source: &Batch<'_>) -> Result<Choice, RecordError> {
-    let (mut our_scratch, mut their_scratch, mut all) = (Scratch::default(), Scratch::default(), BTreeMap::new());
-    for record in local.records(&mut our_scratch)?.chain(source.records(&mut their_scratch)?) {
-        let record = record?;
-        all.insert(record.offset, record);
-    }
-    if records_of(Some(local))?.len() == all.len() {
-        return Ok(Choice::Local);
-    }
-    if records_of(Some(source))?.len() == all.len() {
-        return Ok(Choice::Source);
-    }
-    // A cleaner that converts messages of the old formats begins the batch at the first one that it keeps.
-    let header = if source.header.base_offset < local.header.base_offset { &source.header } else { &local.header };
-    let (keep, mut bytes) = (vec![true; all.len()], Vec::new());
-    retain(header, all.into_values().map(Ok), &keep, local.header.delete_horizon_ms(), &mut bytes)?;
-    Ok(Choice::Filtered(bytes))
 }
 
 /// The offset of each record, and whether it is a tombstone or a marker.

@@ -139,10 +139,11 @@ impl SourceSelection {
         if self.best_source(offset) != Some(0) {
             return AnswerVerdict::Skip;
         }
+        // Suspect batches count only up to the offset from which another source may have sound ones.
+        let others = self.sources[1..].iter().map(Source::sound_from);
+        let sound_from = others.filter(|from| is_suspect && *from > offset).min();
+        sound_from.into_iter().for_each(|end| work.limit_answer(end));
         if !work.is_compacted() {
-            if is_suspect && let Some(end) = self.sources[1..].iter().map(Source::sound_from).min() {
-                work.limit_answer(end);
-            }
             return AnswerVerdict::Use;
         }
         if self.last_used.replace(id).is_some_and(|last| last != id) {
@@ -168,7 +169,7 @@ impl SourceSelection {
             _ => {
                 let is_better = |other: &&Source| self.primary == Some(other.id) || other.end > end;
                 let limits = self.sources.iter().filter(is_better).map(Source::sound_from);
-                work.limit_answer(limits.min().unwrap_or(i64::MAX));
+                work.limit_answer(limits.chain(sound_from).min().unwrap_or(i64::MAX));
                 AnswerVerdict::Use
             }
         }

@@ -157,9 +157,11 @@ impl Log {
     /// those values without having their replacements, which an unclean election can then take away.
     pub fn covers_compaction_of(&self, source: &SourceReport) -> bool {
         let theirs = source.cleanable_end.unwrap_or(EpochEnd { epoch: -1, end_offset: source.confirmed_end });
-        let is_comparable = theirs.epoch >= 0 && self.epochs.latest().is_some();
-        let ours = self.epochs.end_offset_for(theirs.epoch, self.next_offset).map_or(-1, |end| end.end_offset);
-        theirs.end_offset <= if is_comparable { ours } else { self.next_offset }
+        if theirs.epoch < 0 || self.epochs.latest().is_none() {
+            return theirs.end_offset <= self.next_offset;
+        }
+        let ours = self.epochs.end_offset_for(theirs.epoch, self.next_offset);
+        ours.is_some_and(|ours| ours.epoch == theirs.epoch && ours.end_offset >= theirs.end_offset)
     }
 
     /// Whether the files were not rewritten while a worker read the answer.

@@ -7,7 +7,7 @@ use std::sync::Arc;
 
 use protocol::records::{Batch, BatchHeader, Batches, set_partition_leader_epoch};
 
-use super::compacted::{Cancellations, Choice, CompactedMerge, union};
+use super::compacted::{Cancellations, Choice, CompactedMerge};
 use super::cursor::{IntactBatch, first_offset};
 use super::doubts::{Doubts, StepSummary, hull};
 use super::local::OldSegments;
@@ -384,7 +384,7 @@ impl Rebuild {
         }
         match same_place {
             Some(found) if is_sparse && is_listed && (is_suspect || !is_damaged) => {
-                let choice = union(&self.old.batch(&found)?, batch).unwrap_or(Choice::Local);
+                let choice = self.compacted.unite(&self.old.batch(&found)?, batch, is_suspect).unwrap_or(Choice::Local);
                 self.write_choice(choice, same_place, Some(batch))?;
             }
             Some(found) if is_identical || is_suspect => self.keep(&found)?,

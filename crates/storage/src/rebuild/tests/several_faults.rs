@@ -4,12 +4,14 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
-use protocol::records::Batches;
+use protocol::records::{BatchSpec, Batches};
 
 use super::histories::{History, PRODUCERS, Records};
-use super::{Outcome, RETENTION_MS, Replica, at, remove_segment, table};
+use super::{Outcome, RETENTION_MS, Replica, at, batch_of, remove_segment, table};
+use crate::damage::HoleKind;
 use crate::disk::Disk;
 use crate::mem::MemDisk;
+use crate::quarantine::Reason;
 use crate::segment::base_of;
 
 /// A start reads all of a segment that has no index.
@@ -131,6 +133,10 @@ fn one_intact_replica_decides_every_key() {
         let mut cluster = Cluster::new(seed, 3, seed % 2 == 0);
         let intact = cluster.history.rng.usize(..3);
         [1, 2, 2].into_iter().for_each(|other| _ = cluster.damage((intact + other) % 3, true));
+        if seed % 3 == 0 {
+            let log = &mut cluster.history.replicas[(intact + 1) % 3].log;
+            log.note_hole(0..log.end_offset(), HoleKind::Sparse, "was truncated");
+        }
         for records in cluster.repair() {
             assert_eq!(cluster.wrong_keys(&records), BTreeSet::new(), "seed {seed}");
         }
@@ -197,4 +203,48 @@ fn a_lagging_replica_fills_no_hole_while_another_one_is_down() {
     assert!(lagging.is_some_and(|log| damaged.log.missing_offsets().iter().all(|hole| hole.end <= log.end_offset())));
     assert!(damaged.swap_in_from(&[lagging, None], at(0)).is_blocked);
     assert!(!damaged.swap_in_from(&[lagging], at(0)).is_blocked);
+}
+
+/// Two followers have compacted half of each batch away, in favour of records that an unclean election has then dropped.
+#[test]
+fn a_thinned_batch_fills_only_the_hole_of_the_source_that_has_whole_ones() {
+    let [mut leader, mut first, mut second] = [(); 3].map(|()| Replica::new(true));
+    let batch =
+        |keys: &[u8]| batch_of(BatchSpec::default(), &Vec::from_iter(keys.iter().map(|key| (*key, Some(1)))), at(0));
+    for replica in [&mut leader, &mut first, &mut second] {
+        [[0, 1], [2, 3], [4, 5]].iter().for_each(|keys| replica.append(&batch(keys)));
+        replica.log.roll(6, at(0)).expect("memory");
+    }
+    for follower in [&mut first, &mut second] {
+        (0..12).for_each(|_| follower.append(&batch(&[0, 2, 4])));
+        follower.restart(|_| {});
+        follower.compact(at(0));
+        follower.log.truncate_to(6, Reason::LostByLeader, at(0)).expect("memory");
+        follower.restart(|_| {});
+    }
+    let file = leader.sealed_files().remove(0);
+    leader.restart(|disk| {
+        disk.flip_bits(&file, 65, 1);
+        remove_index(disk, &file);
+    });
+    first.swap_in_from(&[Some(&leader.log), Some(&second.log)], at(0));
+    assert_eq!(Vec::from_iter(table(first.records().into_values()).into_keys()), [1, 2, 3, 4, 5]);
+}
+
+#[test]
+fn a_truncated_log_drops_the_value_whose_tombstone_it_has_lost() {
+    let [mut damaged, mut source] = [(); 2].map(|()| Replica::new(true));
+    for replica in [&mut damaged, &mut source] {
+        for records in [&[(0, Some(1)), (1, Some(1))][..], &[(0, None)], &[(2, Some(1))], &[(3, Some(1))]] {
+            replica.append(&batch_of(BatchSpec::default(), records, at(0)));
+            replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
+        }
+        replica.restart(|_| {});
+    }
+    (0..3).for_each(|pass| source.compact_all(at(pass * 2 * RETENTION_MS)));
+    let tombstone = damaged.sealed_files().remove(1);
+    damaged.restart(|disk| remove_segment(disk, &tombstone));
+    damaged.log.note_hole(0..5, HoleKind::Sparse, "was truncated");
+    damaged.rebuild_from(&source.log, at(0));
+    assert_eq!(Vec::from_iter(table(damaged.records().into_values()).into_keys()), [1, 2, 3]);
 }
