@@ -48,8 +48,7 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     run("console-consumer --topic orders --group shop --from-beginning --max-messages 2", "")?.stdout_is("a\nb\n")?;
 
     cluster.kill(1)?;
-    let refusal = recover(env, &cluster, 1, "--execute")?.code_is(1)?;
-    expect(refusal.stderr.contains("Stop all controllers first"), || refusal.complaint("the command should refuse"))?;
+    refuses_beside_running_controllers(env, &cluster)?;
     [2, 3].into_iter().try_for_each(|id| cluster.kill(id))?;
     cluster.stop(5, SOON)?;
     let replace_disk = |cluster: &mut Cluster, id: i32| {
@@ -85,6 +84,23 @@ fn lose_all_controllers(env: &Env, is_dynamic: bool) -> Result<(), String> {
     expect(running.len() == 5, || format!("only nodes {running:?} run"))?;
     [4, 5, 1].into_iter().try_for_each(|id| cluster.kill(id))?;
     cluster.done();
+    Ok(())
+}
+
+/// In the first run only the copies name the running controllers, which do not listen on their client ports.
+fn refuses_beside_running_controllers(env: &Env, cluster: &Cluster) -> Result<(), String> {
+    let path = &cluster.node(1).properties;
+    let original = fs::read_to_string(path).map_err(|error| error.to_string())?;
+    let moved = [2, 3].map(|id| cluster.node(id)).iter().fold(original.clone(), |text, node| {
+        text.replace(&format!(":{}", node.controller_port), &format!(":{}", node.port))
+    });
+    for text in [moved, original] {
+        fs::write(path, text).map_err(|error| error.to_string())?;
+        let refusal = recover(env, cluster, 1, "--execute")?.code_is(1)?;
+        expect(refusal.stderr.contains("Stop all controllers first"), || {
+            refusal.complaint("the command should refuse")
+        })?;
+    }
     Ok(())
 }
 

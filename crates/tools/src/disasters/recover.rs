@@ -60,7 +60,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if !newest.is_dynamic() && !config.controller_quorum_voters.iter().any(|(id, ..)| *id == config.node_id) {
         return Err(format!("the quorum is static, so controller.quorum.voters in {path} must name this controller"));
     }
-    if let Some(address) = running_controller(&config, newest) {
+    if let Some(address) = running_controller(&config, newest, &image) {
         return Err(format!("a controller still answers at {address}. Stop all controllers first"));
     }
     let committed = sources.iter().map(|source| source.copy.committed).max().unwrap_or(0);
@@ -72,18 +72,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     }
     // This controller may have run after an earlier recovery, whose values must not repeat either.
     let earlier = MetadataCopy::read(&disk, &own.path.join(partition_dir(METADATA_TOPIC, 0))).ok();
-    let id =
-        newest.successor(earlier.as_ref(), sources.iter().map(|source| source.copy.quorum_epoch).max().unwrap_or(0));
-    let earlier = earlier.filter(|earlier| earlier.end.offset > 0 && !earlier.is_unused_recovery());
-    let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
-    if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
-        terminal.line(format_args!(
-            "This controller's own copy {}, and is set aside: it is {}.\n\
-             Records that were written under it stay, and win against older ones at the same offsets.",
-            if earlier.end > newest.end { "is newer" } else { "has another history" },
-            describe(earlier)
-        ));
-    }
+    let id = plan_successor(newest, earlier, &sources, terminal)?;
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
         return Ok(());
@@ -107,6 +96,34 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         terminal.line("Start all brokers too. No partition has a leader until you run `zwirn metadata resume`.");
     }
     Ok(())
+}
+
+/// Returns the id of the new snapshot, and warns if it gives up changes of the controller's `earlier` copy.
+fn plan_successor(
+    newest: &MetadataCopy,
+    earlier: Option<MetadataCopy>,
+    sources: &[Source],
+    terminal: &mut Terminal<'_>,
+) -> Result<OffsetAndEpoch, String> {
+    let latest = sources.iter().max_by_key(|source| source.copy.quorum_epoch).expect("the option is required");
+    let id = newest.successor(earlier.as_ref(), latest.copy.quorum_epoch);
+    if id.epoch == i32::MAX {
+        return Err(format!(
+            "no quorum epoch is left. {} has epoch {} in its quorum-state",
+            latest.path, latest.copy.quorum_epoch
+        ));
+    }
+    let earlier = earlier.filter(|earlier| earlier.end.offset > 0 && !earlier.is_unused_recovery());
+    let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
+    if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
+        terminal.line(format_args!(
+            "This controller's own copy {}, and is set aside: it is {}.\n\
+             Records that were written under it stay, and win against older ones at the same offsets.",
+            if earlier.end > newest.end { "is newer" } else { "has another history" },
+            describe(earlier)
+        ));
+    }
+    Ok(id)
 }
 
 /// `path` is a log directory, or a metadata directory within one.
@@ -229,9 +246,12 @@ pub fn replay(records: &[Vec<u8>]) -> Result<MetadataImage, String> {
 }
 
 /// A running controller could go on with the old quorum, beside the new one.
-fn running_controller(config: &NodeConfig, copy: &MetadataCopy) -> Option<String> {
+fn running_controller(config: &NodeConfig, copy: &MetadataCopy, image: &MetadataImage) -> Option<String> {
     let voters = config.controller_quorum_voters.iter().map(|(_, host, port)| (host.clone(), *port));
-    let recorded = copy.voter_addresses.iter().cloned();
+    // Only the registrations show a static quorum's earlier addresses.
+    let registered =
+        image.controllers.values().filter(|_| !copy.is_dynamic()).flat_map(|controller| &controller.endpoints);
+    let recorded = copy.voter_addresses.iter().cloned().chain(registered.map(|at| (at.host.clone(), at.port)));
     let mut all: Vec<_> = voters.chain(config.controller_quorum_bootstrap_servers.clone()).chain(recorded).collect();
     all.sort();
     all.dedup();
