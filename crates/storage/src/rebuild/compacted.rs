@@ -98,22 +98,27 @@ impl CompactedMerge {
         (next != self.known).then_some(next)
     }
 
-    /// Chooses the records that either version has, for a log whose cleaner may have removed too many. A suspect source cancels no value.
+    /// Chooses the records that either version has, for a log whose cleaner may have removed too many. The third rule applies unless the
+    /// source suspects its batch.
     pub fn unite(&mut self, local: &Batch<'_>, source: &Batch<'_>, is_suspect: bool) -> Result<Choice, RecordError> {
         let (mut our_scratch, mut their_scratch, mut all) = (Scratch::default(), Scratch::default(), BTreeMap::new());
         for record in local.records(&mut our_scratch)?.chain(source.records(&mut their_scratch)?) {
             let record = record?;
             all.insert(record.offset, record);
         }
-        let (ours, theirs) = (records_of(Some(local))?.len(), records_of(Some(source))?.len());
-        if theirs < all.len() && !is_suspect {
-            if local.header.base_offset < self.known.values_end {
-                return Ok(Choice::Source);
+        let (ours, theirs) = (records_of(Some(local))?, records_of(Some(source))?);
+        for (offset, _) in
+            ours.iter().filter(|(offset, cancels)| !is_suspect && !**cancels && !theirs.contains_key(offset))
+        {
+            match local.header.base_offset < self.known.values_end {
+                true => _ = all.remove(offset),
+                false => _ = self.first_local_value.get_or_insert(local.header.base_offset),
             }
-            self.first_local_value.get_or_insert(local.header.base_offset);
         }
-        if ours == all.len() || theirs == all.len() {
-            return Ok(if ours == all.len() { Choice::Local } else { Choice::Source });
+        for (records, choice) in [(ours, Choice::Local), (theirs, Choice::Source)] {
+            if records.keys().eq(all.keys()) {
+                return Ok(choice);
+            }
         }
         // A cleaner that converts messages of the old formats begins the batch at the first one that it keeps.
         let header = if source.header.base_offset < local.header.base_offset { &source.header } else { &local.header };

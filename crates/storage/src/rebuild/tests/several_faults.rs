@@ -248,3 +248,32 @@ fn a_truncated_log_drops_the_value_whose_tombstone_it_has_lost() {
     damaged.rebuild_from(&source.log, at(0));
     assert_eq!(Vec::from_iter(table(damaged.records().into_values()).into_keys()), [1, 2, 3]);
 }
+
+/// The source has dropped the tombstone, and has a hole in place of the value.
+#[test]
+fn a_truncated_log_keeps_its_tombstones() {
+    let [mut truncated, mut source] = [(); 2].map(|()| Replica::new(true));
+    for replica in [&mut truncated, &mut source] {
+        for records in [
+            &[(0, Some(1)), (1, Some(1))][..],
+            &[(0, None), (2, Some(1))],
+            &[(3, Some(1))],
+            &[(3, Some(2))],
+            &[(4, Some(1))],
+        ] {
+            replica.append(&batch_of(BatchSpec::default(), records, at(0)));
+            replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
+        }
+        replica.restart(|_| {});
+    }
+    (0..3).for_each(|pass| source.compact_all(at(pass * 2 * RETENTION_MS)));
+    let first = source.sealed_files().remove(0);
+    source.restart(|disk| {
+        disk.flip_bits(&first, 65, 1);
+        remove_index(disk, &first);
+    });
+    truncated.log.note_hole(0..7, HoleKind::Sparse, "was truncated");
+    truncated.log.note_hole(4..5, HoleKind::Suspect, "has fetched a gap");
+    truncated.rebuild_from(&source.log, at(0));
+    assert_eq!(Vec::from_iter(table(truncated.records().into_values()).into_keys()), [1, 2, 3, 4]);
+}
