@@ -151,7 +151,9 @@ impl Rebuild {
             return self.compacted.finish().map_or_else(|| self.finish(), |next| Ok(RebuildStep::CancelsRecords(next)));
         }
         let (begun, written_end, records) = (self.next, self.output.end, self.output.records);
-        let is_from_primary = matches!(self.input, RebuildInput::Source { .. }) && self.answer_limit.is_none();
+        // Suspect batches lie in a hole of their source.
+        let is_sound = matches!(self.input, RebuildInput::Source { report, .. } if !report.is_suspect);
+        let is_from_primary = is_sound && self.answer_limit.is_none();
         let step = match std::mem::replace(&mut self.input, RebuildInput::Local) {
             RebuildInput::Local if self.is_giving_up() => self.give_up()?,
             RebuildInput::Local => self.copy_intact()?,

@@ -20,6 +20,23 @@ fn remove_index(disk: &MemDisk, file: &Path) {
 }
 
 impl Replica {
+    /// Damages a record of this sealed segment's first batch.
+    fn flip_in_segment(&mut self, index: usize) {
+        let file = self.sealed_files().remove(index);
+        self.restart(|disk| {
+            disk.flip_bits(&file, 65, 1);
+            remove_index(disk, &file);
+        });
+    }
+
+    fn note_truncation(&mut self) {
+        self.log.note_hole(0..self.log.end_offset(), HoleKind::Sparse, "was truncated");
+    }
+
+    fn keys(&mut self) -> Vec<u8> {
+        table(self.records().into_values()).into_keys().collect()
+    }
+
     /// Removes, cuts or changes a sealed segment, and returns the offsets about which the log then knows nothing.
     fn damage(&mut self, rng: &mut fastrand::Rng, may_move: bool) -> Option<Range<i64>> {
         let file = rng.choice(self.sealed_files())?;
@@ -134,8 +151,7 @@ fn one_intact_replica_decides_every_key() {
         let intact = cluster.history.rng.usize(..3);
         [1, 2, 2].into_iter().for_each(|other| _ = cluster.damage((intact + other) % 3, true));
         if seed % 3 == 0 {
-            let log = &mut cluster.history.replicas[(intact + 1) % 3].log;
-            log.note_hole(0..log.end_offset(), HoleKind::Sparse, "was truncated");
+            cluster.history.replicas[(intact + 1) % 3].note_truncation();
         }
         for records in cluster.repair() {
             assert_eq!(cluster.wrong_keys(&records), BTreeSet::new(), "seed {seed}");
@@ -222,58 +238,49 @@ fn a_thinned_batch_fills_only_the_hole_of_the_source_that_has_whole_ones() {
         follower.log.truncate_to(6, Reason::LostByLeader, at(0)).expect("memory");
         follower.restart(|_| {});
     }
-    let file = leader.sealed_files().remove(0);
-    leader.restart(|disk| {
-        disk.flip_bits(&file, 65, 1);
-        remove_index(disk, &file);
-    });
+    leader.flip_in_segment(0);
     first.swap_in_from(&[Some(&leader.log), Some(&second.log)], at(0));
-    assert_eq!(Vec::from_iter(table(first.records().into_values()).into_keys()), [1, 2, 3, 4, 5]);
+    assert_eq!(first.keys(), [1, 2, 3, 4, 5]);
+}
+
+/// Two logs with one batch in each segment. Key 0 is deleted at offset 2, and only the second log's cleaner has run.
+fn with_expired_tombstone(later: &[&[(u8, Option<u8>)]]) -> [Replica; 2] {
+    let mut pair = [(); 2].map(|()| Replica::new(true));
+    for replica in &mut pair {
+        for records in [&[(0, Some(1)), (1, Some(1))][..], &[(0, None), (2, Some(1))]].iter().chain(later) {
+            replica.append(&batch_of(BatchSpec::default(), records, at(0)));
+            replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
+        }
+        replica.restart(|_| {});
+    }
+    (0..3).for_each(|pass| pair[1].compact_all(at(pass * 2 * RETENTION_MS)));
+    pair
 }
 
 #[test]
 fn a_truncated_log_drops_the_value_whose_tombstone_it_has_lost() {
-    let [mut damaged, mut source] = [(); 2].map(|()| Replica::new(true));
-    for replica in [&mut damaged, &mut source] {
-        for records in [&[(0, Some(1)), (1, Some(1))][..], &[(0, None)], &[(2, Some(1))], &[(3, Some(1))]] {
-            replica.append(&batch_of(BatchSpec::default(), records, at(0)));
-            replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
-        }
-        replica.restart(|_| {});
-    }
-    (0..3).for_each(|pass| source.compact_all(at(pass * 2 * RETENTION_MS)));
-    let tombstone = damaged.sealed_files().remove(1);
-    damaged.restart(|disk| remove_segment(disk, &tombstone));
-    damaged.log.note_hole(0..5, HoleKind::Sparse, "was truncated");
+    let [mut damaged, source] = with_expired_tombstone(&[&[(3, Some(1))]]);
+    damaged.flip_in_segment(1);
+    damaged.note_truncation();
     damaged.rebuild_from(&source.log, at(0));
-    assert_eq!(Vec::from_iter(table(damaged.records().into_values()).into_keys()), [1, 2, 3]);
+    assert_eq!(damaged.keys(), [1, 2, 3]);
 }
 
-/// The source has dropped the tombstone, and has a hole in place of the value.
 #[test]
-fn a_truncated_log_keeps_its_tombstones() {
-    let [mut truncated, mut source] = [(); 2].map(|()| Replica::new(true));
-    for replica in [&mut truncated, &mut source] {
-        for records in [
-            &[(0, Some(1)), (1, Some(1))][..],
-            &[(0, None), (2, Some(1))],
-            &[(3, Some(1))],
-            &[(3, Some(2))],
-            &[(4, Some(1))],
-        ] {
-            replica.append(&batch_of(BatchSpec::default(), records, at(0)));
-            replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
-        }
-        replica.restart(|_| {});
-    }
-    (0..3).for_each(|pass| source.compact_all(at(pass * 2 * RETENTION_MS)));
-    let first = source.sealed_files().remove(0);
-    source.restart(|disk| {
-        disk.flip_bits(&first, 65, 1);
-        remove_index(disk, &first);
-    });
-    truncated.log.note_hole(0..7, HoleKind::Sparse, "was truncated");
+fn a_truncated_log_keeps_its_tombstone_if_the_source_has_a_hole_in_place_of_the_value() {
+    let [mut truncated, mut source] = with_expired_tombstone(&[&[(3, Some(1))], &[(3, Some(2))], &[(4, Some(1))]]);
+    source.flip_in_segment(0);
+    truncated.note_truncation();
     truncated.log.note_hole(4..5, HoleKind::Suspect, "has fetched a gap");
     truncated.rebuild_from(&source.log, at(0));
-    assert_eq!(Vec::from_iter(table(truncated.records().into_values()).into_keys()), [1, 2, 3, 4]);
+    assert_eq!(truncated.keys(), [1, 2, 3, 4]);
+}
+
+#[test]
+fn a_value_is_in_doubt_if_only_a_truncated_source_lacks_it() {
+    let [mut damaged, mut source] = with_expired_tombstone(&[&[(3, Some(1))]]);
+    damaged.flip_in_segment(1);
+    source.note_truncation();
+    let doubts = damaged.swap_in_from(&[Some(&source.log)], at(0)).doubts;
+    assert!(doubts.iter().any(|offsets| offsets.contains(&0)), "{doubts:?}");
 }
