@@ -175,6 +175,8 @@ impl MetadataCopy {
         };
         let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).unsigned_abs();
         let epoch = self.end.epoch.max(known_epoch).max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
+        // A later epoch would win an election, and only a later offset shows the others that it has a separate history.
+        let offset = offset.max(u64::from(epoch.div_ceil(EPOCH_STEP)) * OFFSET_STEP);
         let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).unwrap_or(i64::MAX);
         OffsetAndEpoch::new(offset, i32::try_from(epoch.next_multiple_of(EPOCH_STEP)).unwrap_or(i32::MAX))
     }

@@ -361,4 +361,5 @@ fn a_recovery_counts_as_used_once_a_node_has_downloaded_it() {
     assert!(!downloaded.is_unused_recovery());
     let next = original.successor(Some(&downloaded), 0);
     assert!(next.offset > recovered.end.offset && next.epoch > c.quorum(2).epoch, "{next}");
+    assert_eq!(original.successor(None, c.quorum(2).epoch), next);
 }
