@@ -104,7 +104,11 @@ impl CompactedMerge {
         let (mut our_scratch, mut their_scratch, mut all) = (Scratch::default(), Scratch::default(), BTreeMap::new());
         for record in local.records(&mut our_scratch)?.chain(source.records(&mut their_scratch)?) {
             let record = record?;
-            all.insert(record.offset, record);
+            let content = (record.key, record.value, record.timestamp);
+            // A flipped bit has moved one of the two batches here.
+            if all.insert(record.offset, record).is_some_and(|ours| (ours.key, ours.value, ours.timestamp) != content) {
+                return Ok(if is_suspect { Choice::Local } else { Choice::Source });
+            }
         }
         let (ours, theirs) = (records_of(Some(local))?, records_of(Some(source))?);
         for (offset, _) in

@@ -284,3 +284,15 @@ fn a_value_is_in_doubt_if_only_a_truncated_source_lacks_it() {
     let doubts = damaged.swap_in_from(&[Some(&source.log)], at(0)).doubts;
     assert!(doubts.iter().any(|offsets| offsets.contains(&0)), "{doubts:?}");
 }
+
+#[test]
+fn a_truncated_log_replaces_a_batch_that_has_moved_to_the_offset_of_another() {
+    let [mut truncated, mut source] = [(); 2].map(|()| Replica::new(true));
+    truncated.append(&batch_of(BatchSpec::default(), &[(0, Some(1))], at(0)));
+    source.append(&batch_of(BatchSpec::default(), &[(1, Some(1))], at(0)));
+    truncated.log.roll(1, at(0)).expect("memory");
+    truncated.restart(|_| {});
+    truncated.note_truncation();
+    truncated.rebuild_from(&source.log, at(0));
+    assert_eq!(truncated.keys(), [1]);
+}
