@@ -33,6 +33,7 @@ pub fn story(env: &Env, _: &mut Vec<String>) -> Result<(), String> {
     site.good("topics --create --topic moved --replica-assignment 2")?;
     site.good("acls --add --allow-principal User:shop --operation Read --topic orders")?;
     site.check_orders()?;
+    site.recover_after_a_flipped_bit()?;
     site.restore_from_backup()?;
     site.put_directory_back()?;
     [true, false].into_iter().try_for_each(|keeps_recovered| site.miss_a_recovery(keeps_recovered))?;
@@ -188,6 +189,21 @@ impl Site<'_> {
 
     fn on_controller(&self, command: &str) -> Result<Output, String> {
         self.env.line(&format!("metadata {command} --config {}", self.cluster.node(CONTROLLER).properties.display()))
+    }
+
+    /// The only controller has no other voter from which it could fetch the damaged batch.
+    fn recover_after_a_flipped_bit(&mut self) -> Result<(), String> {
+        self.cluster.kill(CONTROLLER)?;
+        let path = self.metadata_dir(CONTROLLER).join("00000000000000000000.log");
+        let mut bytes = fs::read(&path).map_err(|error| error.to_string())?;
+        let at = bytes.windows(6).position(|bytes| bytes == b"orders").ok_or("the log lacks the topic")?;
+        bytes[at] ^= 1;
+        fs::write(&path, bytes).map_err(|error| error.to_string())?;
+        self.cluster.start_node(CONTROLLER)?;
+        self.cluster.wait_for_refusal(CONTROLLER, "No other voter has these records")?;
+        self.recover_from(&BROKERS, "")?;
+        self.start(&[CONTROLLER])?;
+        self.check_orders()
     }
 
     fn restore_from_backup(&mut self) -> Result<(), String> {
