@@ -71,7 +71,7 @@ pub(super) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, S
     match ErrorCode::from_i16(part.error_code) {
         ErrorCode::None => Ok(Response {
             batches: part.records.as_ref().map_or(Vec::new(), |records| records.bytes().to_vec()),
-            report: repair_field(&part.unknown_tags).and_then(SourceReport::decode),
+            report: part.unknown_tags.get(REPAIR_TAG).and_then(SourceReport::decode),
             high_watermark: part.high_watermark,
             log_start: part.log_start_offset,
         }),
@@ -84,10 +84,6 @@ pub(super) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, S
         ErrorCode::TopicAuthorizationFailed => Err("does not give this broker Read on the topic".to_owned()),
         error => Err(format!("answered {}", error.name())),
     }
-}
-
-fn repair_field(tags: &UnknownTags) -> Option<&[u8]> {
-    tags.get(REPAIR_TAG)
 }
 
 /// The other replicas of a partition, with those in the ISR first. An operator unregisters a broker that is gone for good, so
@@ -141,7 +137,7 @@ impl Replicas {
     /// Serves a broker's fetch. Returns `None` unless it has the tagged field.
     #[cold]
     pub fn serve_repair(&mut self, request: &FetchRequest<'_>, reply: ReplyTo, world: &World<'_>) -> Option<Reply> {
-        let is_rebuild = repair_field(&request.unknown_tags)? == [1];
+        let is_rebuild = request.unknown_tags.get(REPAIR_TAG)? == [1];
         let topic = request.topics.first()?;
         let asked = topic.partitions.first()?;
         let key = (topic.topic_id, asked.partition);

@@ -229,13 +229,8 @@ fn a_replica_that_truncates_compacted_records_gets_the_earlier_values_back() {
 
 #[test]
 fn a_lagging_replica_keeps_its_values_until_it_has_their_replacements() {
-    let mut cluster = Cluster::new(3);
-    cluster.run_until_ready();
     let settings = [("segment.ms", "1"), ("follower.replication.throttled.replicas", "*")];
-    let topic = cluster.create_topic_with(1, "t", 1, 2, &[&COMPACTED[..2], &settings].concat());
-    cluster.run(500);
-    let leader = cluster.leader(topic);
-    let late = cluster.partition(topic, 0).replicas.iter().copied().find(|id| *id != leader).expect("two replicas");
+    let (mut cluster, topic, [leader, late]) = with_two_replicas(&[&COMPACTED[..2], &settings].concat());
     let write = |cluster: &mut Cluster, keys: &[&'static str], value: &str| {
         for key in keys {
             assert_eq!(cluster.produce_with(leader, topic, Some(key), value).0, ErrorCode::None);

@@ -111,13 +111,11 @@ impl CompactedMerge {
             }
         }
         let (ours, theirs) = (records_of(Some(local))?, records_of(Some(source))?);
-        for (offset, _) in
-            ours.iter().filter(|(offset, cancels)| !is_suspect && !**cancels && !theirs.contains_key(offset))
-        {
-            match local.header.base_offset < self.known.values_end {
-                true => _ = all.remove(offset),
-                false => _ = self.first_local_value.get_or_insert(local.header.base_offset),
-            }
+        let is_local_value = |offset: &i64| ours.get(offset) == Some(&false) && !theirs.contains_key(offset);
+        if !is_suspect && local.header.base_offset < self.known.values_end {
+            all.retain(|offset, _| !is_local_value(offset));
+        } else if !is_suspect && ours.keys().any(is_local_value) {
+            self.first_local_value.get_or_insert(local.header.base_offset);
         }
         for (records, choice) in [(ours, Choice::Local), (theirs, Choice::Source)] {
             if records.keys().eq(all.keys()) {

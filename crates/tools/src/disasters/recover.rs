@@ -315,9 +315,9 @@ fn install(
     disk.create_dir_all(&new)?;
     let records = image.to_records().map_err(std::io::Error::other)?;
     // Controllers that were given different copies must not take their snapshots for the same one.
-    id.offset = id
-        .offset
-        .saturating_add((crc32c(&[&records.concat()[..], &id.epoch.to_be_bytes()].concat()) % CHECKSUM_RANGE).into());
+    let mut content = records.concat();
+    content.extend(id.epoch.to_be_bytes());
+    id.offset = id.offset.saturating_add((crc32c(&content) % CHECKSUM_RANGE).into());
     copy.write_successor(disk, (&new, id), voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
     let old = live.exists().then(aside);
     old.iter().try_for_each(|old| fs::rename(&live, old))?;
