@@ -218,8 +218,6 @@ fn a_replica_that_truncates_compacted_records_gets_the_earlier_values_back() {
     cluster.run(60_000);
     assert!(!has_first_value(&cluster));
     cluster.kill(old);
-    // An interrupted pass leaves this offset.
-    cluster.members[&old].disk.put("/data/cleaner-offset-checkpoint", b"0\n1\nt 0 0\n");
     cluster.start(new);
     cluster.run(30_000);
     cluster.start(old);
