@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use security::Secret;
 use security::external::Settings;
+use security::url::redact;
 use tls::{Client, Session, WIRE_BYTES};
 use ureq::config::{Config, ConfigBuilder};
 use ureq::http::Uri;
@@ -45,7 +46,7 @@ impl Http {
         let connect = ms("sasl.login.connect.timeout.ms", CONNECT_TIMEOUT_MS)?;
         let read = ms("sasl.login.read.timeout.ms", READ_TIMEOUT_MS)?;
         let config = agent_config(connect, read);
-        let uri: Uri = url.parse().map_err(|error| format!("{url} is not a valid URL: {error}"))?;
+        let uri: Uri = url.parse().map_err(|error| format!("{} is not a valid URL: {error}", redact(url)))?;
         let is_https = uri.scheme_str() == Some("https");
         let ssl_key = |key: &str| {
             let option = settings.options.get(key).map(|value| value.reveal().clone());

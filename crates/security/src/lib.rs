@@ -15,6 +15,7 @@ pub mod sasl;
 pub mod scram;
 mod secret;
 pub mod tokens;
+pub mod url;
 
 pub use mapping::PrincipalRules;
 pub use nonce::Nonces;

@@ -8,6 +8,7 @@ use base64::Engine;
 use base64::engine::general_purpose::STANDARD as BASE64;
 use security::Secret;
 use security::external::Settings;
+use security::url::redact;
 use serde_json::Value;
 
 use super::assertion::{self, Assertion};
@@ -87,9 +88,9 @@ impl Endpoint {
                 Err(why) => why,
             };
             if Instant::now() + wait > until {
-                return Err(format!("{}: {why}", self.url));
+                return Err(format!("{}: {why}", redact(&self.url)));
             }
-            tracing::debug!(url = self.url, why, "the token request failed and will be retried");
+            tracing::debug!(url = redact(&self.url), why, "the token request failed and will be retried");
             thread::sleep(wait);
             wait *= 2;
         }
@@ -122,10 +123,10 @@ impl Endpoint {
         };
         match answer.status {
             200 | 201 if answer.body.reveal().is_empty() => Ok(Err("the response is empty".to_owned())),
-            200 | 201 => token_of(&answer).map(Ok).map_err(|why| format!("{}: {why}", self.url)),
+            200 | 201 => token_of(&answer).map(Ok).map_err(|why| format!("{}: {why}", redact(&self.url))),
             status => {
                 let why = format!("the response has status {status}{}", reason(&answer));
-                if FINAL.contains(&status) { Err(format!("{}: {why}", self.url)) } else { Ok(Err(why)) }
+                if FINAL.contains(&status) { Err(format!("{}: {why}", redact(&self.url))) } else { Ok(Err(why)) }
             }
         }
     }

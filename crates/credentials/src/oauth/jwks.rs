@@ -8,6 +8,7 @@ use std::thread;
 use std::time::{Duration, Instant, SystemTime};
 
 use security::external::Settings;
+use security::url::redact;
 
 use super::files;
 use super::keys::KeySet;
@@ -56,7 +57,7 @@ impl Jwks {
             return Ok(Jwks::File { path, read: Mutex::default() });
         }
         if !["http://", "https://"].iter().any(|scheme| url.starts_with(scheme)) {
-            return Err(format!("{URL}={url} must start with https:, http: or file:"));
+            return Err(format!("{URL}={} must start with https:, http: or file:", redact(url)));
         }
         let ms = |key, default: u64| settings.number(key, default).map(Duration::from_millis);
         let fetcher = Fetcher {
@@ -144,13 +145,13 @@ impl Fetcher {
             state.is_wanted = false;
             let rest = match keys {
                 Ok(keys) => {
-                    tracing::debug!(url = self.url, "fetched the OAuth server's keys");
+                    tracing::debug!(url = redact(&self.url), "fetched the OAuth server's keys");
                     (state.keys, state.why) = (Some(Arc::new(keys)), None);
                     wait = self.backoff;
                     self.refresh
                 }
                 Err(why) => {
-                    let why = format!("{}: {why}", self.url);
+                    let why = format!("{}: {why}", redact(&self.url));
                     if state.why.as_ref() != Some(&why) {
                         let meanwhile = match state.keys {
                             Some(_) => "the previous keys stay in use",

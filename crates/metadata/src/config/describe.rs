@@ -117,6 +117,11 @@ pub(crate) fn is_sensitive_broker_key(name: &str) -> bool {
     broker_key_of_any_listener(name).is_none_or(ConfigKey::is_sensitive)
 }
 
+/// DIFFERS: Kafka's DescribeConfigs returns a URL with its user and password. Zwirn hides them.
+pub(super) fn shown_value(name: &str, value: &str) -> String {
+    if name.ends_with(".url") { security::url::redact(value) } else { value.to_owned() }
+}
+
 fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
     let (key, kind) = (broker_key(name), broker_key_of_any_listener(name));
     let is_sensitive = is_sensitive_broker_key(name);
@@ -130,7 +135,7 @@ fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
     };
     ConfigEntry {
         name: name.to_owned(),
-        value,
+        value: value.map(|value| shown_value(name, &value)),
         source: chain.first().map_or(ConfigSource::DefaultConfig, |synonym| synonym.source),
         is_sensitive,
         read_only: key.is_none_or(|key| key.update == Update::ReadOnly),
@@ -153,7 +158,7 @@ pub(super) fn broker_chain(name: &str, read: Resolver<'_>, is_sensitive: bool) -
     let names = synonyms::of_broker_key(name);
     let mut chain = Vec::new();
     let mut push = |name: &str, value: &str, source: ConfigSource| {
-        let value = if is_sensitive { None } else { Some(value.to_owned()) };
+        let value = if is_sensitive { None } else { Some(shown_value(name, value)) };
         chain.push(ConfigSynonym { name: name.to_owned(), value, source });
     };
     for (source, layer) in read.broker_layers() {

@@ -190,7 +190,7 @@ impl Problems<'_> {
         let is_secret = broker_key(key).is_none_or(|key| key.is_sensitive());
         ConfigError {
             key: key.to_owned(),
-            value: entry.filter(|_| !is_secret).map(|(value, _)| (*value).to_owned()),
+            value: entry.filter(|_| !is_secret).map(|(value, _)| super::describe::shown_value(key, value)),
             origin: match entry {
                 Some((_, Place::CommandLine)) => "--override".to_owned(),
                 _ => self.origin.to_owned(),
