@@ -5,7 +5,7 @@ use protocol::api::ApiKey;
 use crate::client::{Client, ClientError, Settings, Topics, Versions};
 use crate::jopt::{Parsed, Stop, Usage, value};
 use crate::props::Props;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 pub(crate) const USAGE: Usage = Usage {
     about: "Shows the APIs of each broker with their versions, and the newest one that this release knows too.",
@@ -42,7 +42,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
 pub(crate) fn print(client: &mut Client, nodes: &[i32], terminal: &mut Terminal<'_>) {
     for (id, broker) in client.metadata.brokers.clone().into_iter().filter(|(id, _)| nodes.contains(id)) {
         let rack = broker.rack.as_deref().unwrap_or("null");
-        let name = format!("{} (id: {id} rack: {rack} isFenced: false)", broker.address);
+        let name = printable(format_args!("{} (id: {id} rack: {rack} isFenced: false)", broker.address));
         match client.versions(id) {
             Ok(versions) => terminal.line(format_args!("{name} -> {}", text(&versions))),
             Err(error) => terminal.line(format_args!("{name} -> ERROR: {error}")),

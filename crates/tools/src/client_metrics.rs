@@ -4,7 +4,7 @@ use crate::client::{Client, ClientError, Resource};
 use crate::groups::connect;
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::random;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 const CLASS: &str = "org.apache.kafka.tools.ClientMetricsCommand";
 const ACTIONS: &[&str] = &["alter", "delete", "describe", "list"];
@@ -53,7 +53,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     match result {
         Ok(()) => 0,
         Err(error) => {
-            terminal.line(format_args!("Error while executing client metrics command : {error}"));
+            terminal.row(format_args!("Error while executing client metrics command : {error}"));
             terminal.log_exception(&error.exception(), CLASS);
             1
         }
@@ -110,14 +110,14 @@ fn alter(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> R
     let (unset, set): (Vec<_>, Vec<_>) = given.into_iter().partition(|(_, value)| value.is_empty());
     let unset: Vec<String> = unset.into_iter().map(|(key, _)| key).collect();
     client.alter_configs(&resource(&name), &unset, &set)?;
-    terminal.line(format_args!("Altered client metrics config for {name}."));
+    terminal.row(format_args!("Altered client metrics config for {name}."));
     Ok(())
 }
 
 fn delete(name: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), ClientError> {
     let all: Vec<String> = client.describe_configs(&resource(name))?.into_iter().map(|entry| entry.name).collect();
     client.alter_configs(&resource(name), &all, &[])?;
-    terminal.line(format_args!("Deleted client metrics config for {name}."));
+    terminal.row(format_args!("Deleted client metrics config for {name}."));
     Ok(())
 }
 
@@ -127,21 +127,22 @@ fn describe(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -
         let name = name(parsed);
         if !names.contains(&name) {
             terminal
-                .line(format_args!("The client metric resource {name} doesn't exist and doesn't have dynamic config."));
+                .row(format_args!("The client metric resource {name} doesn't exist and doesn't have dynamic config."));
             return Ok(());
         }
         names = vec![name];
     }
     for name in names {
-        terminal.line(format_args!("Client metrics configs for {name} are:"));
+        terminal.row(format_args!("Client metrics configs for {name} are:"));
         for entry in client.describe_configs(&resource(&name))? {
-            terminal.line(format_args!("  {}={}", entry.name, entry.value.as_deref().unwrap_or("null")));
+            terminal.row(format_args!("  {}={}", entry.name, entry.value.as_deref().unwrap_or("null")));
         }
     }
     Ok(())
 }
 
 fn list(client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), ClientError> {
-    terminal.line(client.config_resources(Resource::CLIENT_METRICS)?.join("\n"));
+    terminal
+        .line(client.config_resources(Resource::CLIENT_METRICS)?.iter().map(printable).collect::<Vec<_>>().join("\n"));
     Ok(())
 }

@@ -4,7 +4,7 @@ use crate::api_versions;
 use crate::argparse::{Command, Option_, Parsed, Program, flag, value};
 use crate::client::{Client, ClientError};
 use crate::quorum::connect;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 const BOOTSTRAP: Option_ = value("bootstrap-server", "-b", "The brokers to connect to.");
 const CONTROLLER: Option_ = value("bootstrap-controller", "-C", "The controllers to connect to, instead of brokers.");
@@ -167,6 +167,7 @@ fn endpoints(client: &mut Client, include_fenced: bool) -> Result<String, Client
     let mut out = String::new();
     let mut row = |id: &str, host: &str, port: &str, rack: &str, state: Option<&str>, kind: &str| {
         let state = state.map_or_else(String::new, |state| format!("{state:<10} "));
+        let (host, rack) = (printable(host), printable(rack));
         out.push_str(&format!("{id:<10} {host:<host_width$} {port:<10} {rack:<rack_width$} {state}{kind:<15}\n"));
     };
     let has_state = |state| (!controllers).then_some(state);

@@ -70,20 +70,20 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     if parsed.has("create") {
         let renewers = principals(parsed, "renewer-principal")?;
         let lifetime = period(parsed, "max-life-time-period")?;
-        terminal.line(format_args!(
+        terminal.row(format_args!(
             "Calling create token operation with renewers :{} , max-life-time-period :{lifetime}",
             listed(&renewers)
         ));
         let owners = principals(parsed, "owner-principal")?;
         let token = client.create_token(owners.first(), &renewers, lifetime).map_err(failed)?;
-        terminal.line(format_args!("Created delegation token with tokenId : {}", token.id));
+        terminal.row(format_args!("Created delegation token with tokenId : {}", token.id));
         show(&[token], terminal);
     } else if parsed.has("describe") {
         let owners = principals(parsed, "owner-principal")?;
         match owners.is_empty() {
-            true => terminal.line("Calling describe token operation for current user."),
+            true => terminal.row("Calling describe token operation for current user."),
             false => {
-                terminal.line(format_args!("Calling describe token operation for owners: {}", listed(&owners)));
+                terminal.row(format_args!("Calling describe token operation for owners: {}", listed(&owners)));
             }
         }
         let tokens = client.describe_tokens(&owners).map_err(failed)?;
@@ -97,14 +97,14 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
         };
         let period = period(parsed, option)?;
         let shown = if name == "renew" { option } else { "expire-time-period" };
-        terminal.line(format_args!("Calling {name} token operation with hmac :{text} , {shown} :{period}"));
+        terminal.row(format_args!("Calling {name} token operation with hmac :{text} , {shown} :{period}"));
         let hmac = BASE64.decode(text).map_err(|why| Stop::Message(format!("--hmac is no base64: {why}")))?;
         let expires = match name {
             "renew" => client.renew_token(&hmac, period),
             _ => client.expire_token(&hmac, period),
         };
         let date = date(expires.map_err(failed)?);
-        terminal.line(format_args!("Completed {name} operation. New expiry date : {date}"));
+        terminal.row(format_args!("Completed {name} operation. New expiry date : {date}"));
     }
     Ok(())
 }
@@ -132,15 +132,22 @@ fn date(ms: i64) -> String {
 fn show(tokens: &[DelegationToken], terminal: &mut Terminal<'_>) {
     let row = |cells: [&str; 8]| {
         let [id, hmac, owner, requester, renewers, issued, expires, ends] = cells;
-        format!(
-            "\n{id:<15} {hmac:<30} {owner:<15} {requester:<15} {renewers:<25} {issued:<15} {expires:<15} {ends:<15}"
-        )
+        format!("{id:<15} {hmac:<30} {owner:<15} {requester:<15} {renewers:<25} {issued:<15} {expires:<15} {ends:<15}")
     };
-    terminal.line(row(["TOKENID", "HMAC", "OWNER", "REQUESTER", "RENEWERS", "ISSUEDATE", "EXPIRYDATE", "MAXDATE"]));
+    terminal.paragraph(row([
+        "TOKENID",
+        "HMAC",
+        "OWNER",
+        "REQUESTER",
+        "RENEWERS",
+        "ISSUEDATE",
+        "EXPIRYDATE",
+        "MAXDATE",
+    ]));
     for token in tokens {
         let [issued, expires, ends] = [token.issued_ms, token.expires_ms, token.ends_ms].map(date);
         let (hmac, renewers) = (BASE64.encode(token.hmac.reveal()), listed(&token.renewers));
         let (id, owner, requester) = (&token.id, &token.owner, &token.requester);
-        terminal.line(row([id, &hmac, owner, requester, &renewers, &issued, &expires, &ends]));
+        terminal.paragraph(row([id, &hmac, owner, requester, &renewers, &issued, &expires, &ends]));
     }
 }

@@ -40,7 +40,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
             0
         }
         Err(error) => {
-            terminal.line(format_args!("Error while executing groups command : {error}"));
+            terminal.row(format_args!("Error while executing groups command : {error}"));
             terminal.log_exception(&error.exception(), CLASS);
             1
         }
@@ -103,10 +103,10 @@ pub fn capital(kind: &str) -> String {
 fn print(groups: &[GroupListing], terminal: &mut Terminal<'_>) {
     let longest = groups.iter().flat_map(|group| [group.group_id.len(), group.protocol_type.len()]).max();
     let width = longest.unwrap_or_default().max(20);
-    terminal.line(format_args!("{:width$} {:width$} {:width$}", "GROUP", "TYPE", "PROTOCOL"));
+    terminal.row(format_args!("{:width$} {:width$} {:width$}", "GROUP", "TYPE", "PROTOCOL"));
     for group in groups {
         let kind = capital(&group.kind);
-        terminal.line(format_args!("{:width$} {kind:width$} {:width$} ", group.group_id, group.protocol_type));
+        terminal.row(format_args!("{:width$} {kind:width$} {:width$} ", group.group_id, group.protocol_type));
     }
 }
 

@@ -4,7 +4,7 @@ use crate::argparse::{Command, Parsed, Program, flag, required, value};
 use crate::client::{Client, Quorum, QuorumMember, Settings};
 use crate::props::Props;
 use crate::quorum_voters;
-use crate::terminal::{Terminal, wall_ms};
+use crate::terminal::{Terminal, printable, wall_ms};
 
 pub(crate) const PROGRAM: Program = Program {
     name: "metadata-quorum",
@@ -190,8 +190,9 @@ fn replication(quorum: &Quorum, now_ms: Option<i64>) -> String {
 
 /// Cells padded to the width of their column, each followed by a tab.
 pub fn table(headers: &[&str], rows: &[Vec<String>]) -> String {
-    let header: Vec<String> = headers.iter().map(|header| (*header).to_owned()).collect();
-    let all: Vec<&Vec<String>> = std::iter::once(&header).chain(rows).collect();
+    let header: Vec<String> = headers.iter().map(printable).collect();
+    let rows = rows.iter().map(|row| row.iter().map(printable).collect());
+    let all: Vec<Vec<String>> = std::iter::once(header).chain(rows).collect();
     let width = |column: usize| all.iter().filter_map(|row| row.get(column)).map(|cell| cell.len()).max().unwrap_or(0);
     let widths: Vec<usize> = (0..headers.len()).map(width).collect();
     let mut out = String::new();

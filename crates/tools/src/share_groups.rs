@@ -11,7 +11,7 @@ use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_mis
 use crate::consumer_groups::{Failure, available, delete_groups, group_error, names_of, reset, run_command};
 use crate::java::{hash_order, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 const ACTIONS: &[&str] = &["list", "describe", "delete", "reset-offsets", "delete-offsets"];
 const STATES: &[&str] = &["Empty", "Dead", "Stable"];
@@ -147,7 +147,7 @@ fn share_groups(client: &mut Client, states: &[String]) -> Result<Vec<GroupListi
 fn table(rows: &[Vec<String>], widths: &[usize]) -> String {
     let line = |row: &Vec<String>| {
         let cells = row.iter().zip(widths.iter().chain([&0])).map(|(cell, width)| format!("{cell:width$}"));
-        cells.collect::<Vec<_>>().join(" ")
+        printable(cells.collect::<Vec<_>>().join(" "))
     };
     rows.iter().map(line).collect::<Vec<_>>().join("\n")
 }
@@ -179,7 +179,7 @@ fn print(
 fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
     if !parsed.has("state") {
         let groups = share_groups(client, &[]).map_err(Failure::nested)?;
-        groups.iter().for_each(|group| terminal.line(&group.group_id));
+        groups.iter().for_each(|group| terminal.row(&group.group_id));
         return Ok(());
     }
     let states = names_of(parsed, "state", ["state", "states"], STATES)?;
@@ -204,7 +204,7 @@ fn describe(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -
         }
         match group.state.as_str() {
             "Dead" => group_error(&format!("Share group '{id}' does not exist."), terminal),
-            "Empty" => terminal.error(format_args!("\nShare group '{id}' has no active members.")),
+            "Empty" => terminal.error(format_args!("\nShare group '{}' has no active members.", printable(id))),
             _ => {}
         }
         if parsed.has("state") {
@@ -239,7 +239,7 @@ fn describe_offsets(
 ) -> Result<(), ClientError> {
     let offsets = client.share_offsets(group)?;
     if offsets.is_empty() {
-        terminal.line(format_args!("\nShare group '{group}' has no offset information."));
+        terminal.paragraph(format_args!("Share group '{group}' has no offset information."));
         return Ok(());
     }
     let mut rows = header(&["GROUP", "TOPIC", "PARTITION", "LEADER-EPOCH", "START-OFFSET", "LAG"]);

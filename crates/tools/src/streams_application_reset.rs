@@ -15,7 +15,7 @@ use crate::java::{self, hash_order, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
 use crate::streams_groups::internal_topics;
-use crate::terminal::{Terminal, wall_ms};
+use crate::terminal::{Terminal, printable, wall_ms};
 
 pub(crate) const USAGE: Usage = Usage {
     about: "Resets the input offsets of a stopped Kafka Streams application and deletes its internal topics. It does \
@@ -83,7 +83,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     match checked {
         Err(stop) => stop.report(&USAGE, terminal),
         Ok(parsed) => run(&parsed, terminal).unwrap_or_else(|Exception(text)| {
-            terminal.error(format_args!("ERROR: {text}"));
+            terminal.error(format_args!("ERROR: {}", printable(text)));
             1
         }),
     }
@@ -93,7 +93,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, Exception> {
     let group = parsed.get("application-id")?.unwrap_or_default();
     if parsed.has("config-file") {
-        terminal.line(
+        terminal.row(
             "Option --config-file has been deprecated and will be removed in a future version. Use --command-config instead.",
         );
     }
@@ -106,7 +106,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, Exception> {
         client.topic_names()?.into_iter().filter(|(_, is_kafkas)| !is_kafkas).map(|(name, _)| name).collect();
     hash_order(&mut topics, |topic| topic, false);
     if parsed.has("dry-run") {
-        terminal.line("----Dry run displays the actions which will be performed when running Streams Reset Tool----");
+        terminal.row("----Dry run displays the actions which will be performed when running Streams Reset Tool----");
     }
     let are_all_found = reset_offsets(parsed, group, &topics, client, terminal)?;
     delete_internal_topics(parsed, group, topics, client, terminal)?;
@@ -153,7 +153,7 @@ fn ensure_stopped(
             ids.join(", ")
         )));
     }
-    terminal.line(format_args!("Force deleting all active members in the group: {group}"));
+    terminal.row(format_args!("Force deleting all active members in the group: {group}"));
     for (id, instance) in members.iter().filter(|_| !parsed.has("dry-run")) {
         let removed = match is_streams {
             true => client.remove_streams_member(group, id),
@@ -174,13 +174,13 @@ fn reset_offsets(
 ) -> Result<bool, Exception> {
     let (inputs, intermediate) = (listed(parsed, "input-topics"), listed(parsed, "intermediate-topics"));
     if !intermediate.is_empty() {
-        terminal.line("WARN: `--intermediate-topics` is deprecated and will be removed in a future release");
+        terminal.row("WARN: `--intermediate-topics` is deprecated and will be removed in a future release");
     } else if inputs.is_empty() {
-        terminal.line("No input or intermediate topics specified. Skipping seek.");
+        terminal.row("No input or intermediate topics specified. Skipping seek.");
     }
     for (action, named) in [("Reset-offsets for input", &inputs), ("Seek-to-end for intermediate", &intermediate)] {
         if !named.is_empty() {
-            terminal.line(format_args!("{action} topics [{}]", named.join(", ")));
+            terminal.row(format_args!("{action} topics [{}]", named.join(", ")));
         }
     }
     let (mut are_all_found, mut partitions) = (true, Vec::new());
@@ -189,8 +189,8 @@ fn reset_offsets(
             named.iter().cloned().partition(|name| topics.contains(name));
         if !missing.is_empty() {
             are_all_found = false;
-            terminal.line(format_args!("Following {kind} topics are not found, skipping them"));
-            missing.iter().for_each(|topic| terminal.line(format_args!("{label}{topic}")));
+            terminal.row(format_args!("Following {kind} topics are not found, skipping them"));
+            missing.iter().for_each(|topic| terminal.row(format_args!("{label}{topic}")));
         }
         partitions.extend(reset::named_partitions(&found, client)?);
     }
@@ -203,24 +203,24 @@ fn reset_offsets(
     let mut plan = Plan::new();
     if !to_reset.is_empty() {
         partition_order(&mut to_reset, |(topic, partition)| (topic, *partition));
-        terminal.line(format_args!("Following input topics offsets will be reset to (for consumer group {group})"));
+        terminal.row(format_args!("Following input topics offsets will be reset to (for consumer group {group})"));
         plan = input_offsets(parsed, group, &to_reset, client, terminal)?;
         for ((topic, partition), offset) in &plan {
-            terminal.line(format_args!("Topic: {topic} Partition: {partition} Offset: {offset}"));
+            terminal.row(format_args!("Topic: {topic} Partition: {partition} Offset: {offset}"));
         }
     }
     if !to_skip.is_empty() {
         partition_order(&mut to_skip, |(topic, partition)| (topic, *partition));
-        terminal.line(format_args!(
+        terminal.row(format_args!(
             "Following intermediate topics offsets will be reset to end (for consumer group {group})"
         ));
-        to_skip.iter().for_each(|(topic, _)| terminal.line(format_args!("Topic: {topic}")));
+        to_skip.iter().for_each(|(topic, _)| terminal.row(format_args!("Topic: {topic}")));
         plan.extend(reset::offsets(&to_skip, LATEST, client)?);
     }
     if !parsed.has("dry-run") {
         reset::commit(group, &plan, client)?;
     }
-    terminal.line("Done.");
+    terminal.row("Done.");
     Ok(are_all_found)
 }
 
@@ -268,12 +268,12 @@ fn input_offsets(
             (Some(Some(&offset)), _) if offset >= end || offset <= start => {
                 let (limit, nearest) =
                     if offset >= end { ("higher than latest", end) } else { ("lower than earliest", start) };
-                terminal.line(format_args!("New offset ({offset}) is {limit} offset. Value will be set to {nearest}"));
+                terminal.row(format_args!("New offset ({offset}) is {limit} offset. Value will be set to {nearest}"));
                 nearest
             }
             (Some(Some(&offset)), _) | (None, Some(offset @ 0..)) => offset,
             (None, Some(_)) => {
-                terminal.line(format_args!(
+                terminal.row(format_args!(
                     "Partition {partition} from topic {topic} is empty, without a committed record. Falling back to latest \
                      known offset."
                 ));
@@ -306,7 +306,7 @@ fn delete_internal_topics(
         ));
     }
     let (origin, topics) = if named.is_empty() { ("inferred", topics) } else { ("specified", named) };
-    terminal.line(format_args!("Deleting {origin} internal topics [{}]", topics.join(", ")));
+    terminal.row(format_args!("Deleting {origin} internal topics [{}]", topics.join(", ")));
     let errors = if parsed.has("dry-run") { Vec::new() } else { internal_topics::delete(&topics, client) };
     for (topic, error) in &errors {
         terminal.error(format_args!("ERROR: deleting topic {topic}\n{}", Exception::from(error.clone()).0));
@@ -316,6 +316,6 @@ fn delete_internal_topics(
             "java.lang.RuntimeException: Encountered an error deleting one or more topics".to_owned(),
         ));
     }
-    terminal.line("Done.");
+    terminal.row("Done.");
     Ok(())
 }

@@ -7,7 +7,7 @@ use crate::client::consumer::TopicPartition;
 use crate::client::transactions::{AbortSpec, ProducerState, TransactionFilter};
 use crate::client::{Client, ClientError, Topics};
 use crate::quorum::{connect, table};
-use crate::terminal::{Terminal, wall_ms};
+use crate::terminal::{Terminal, printable, wall_ms};
 
 /// The maximum number of partitions or topics per request, which bounds the response size.
 const BATCH_MAX: usize = 500;
@@ -109,7 +109,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     match run(&parsed, terminal) {
         Ok(()) => 0,
         Err(message) => {
-            terminal.error(message);
+            terminal.error(printable(message));
             1
         }
     }

@@ -9,7 +9,7 @@ use security::acl::{Acl, AclFilter, MATCH, Operation, PatternType, Permission};
 use crate::client::{Client, ClientError, Settings};
 use crate::jopt::{Parsed, Stop};
 use crate::props::Props;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 pub(crate) use options::USAGE;
 use options::{ByResource, Resource};
 
@@ -170,7 +170,7 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
 
 fn show(all: &ByResource, terminal: &mut Terminal<'_>) {
     for (resource, acls) in all {
-        terminal.line(format_args!("Current ACLs for resource `{resource}`:\n{}\n", entries(acls)));
+        terminal.line(format_args!("Current ACLs for resource `{}`:\n{}\n", printable(resource), entries(acls)));
     }
 }
 
@@ -181,7 +181,7 @@ fn filter<'a>(resource: &'a Resource, entry: Option<&'a Acl>) -> AclFilter<'a> {
 }
 
 fn entries<'a>(acls: impl IntoIterator<Item = &'a Acl>) -> String {
-    acls.into_iter().map(|acl| format!("\t{}", entry(acl))).collect::<Vec<_>>().join("\n")
+    acls.into_iter().map(|acl| format!("\t{}", printable(entry(acl)))).collect::<Vec<_>>().join("\n")
 }
 
 fn entry(acl: &Acl) -> String {

@@ -14,7 +14,7 @@ use crate::client::{Client, ClientError, ConfigDescription, Resource, Settings};
 use crate::java;
 use crate::jopt::{Parsed, Stop};
 use crate::props::Props;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 pub(crate) use options::USAGE;
 use options::{Entities, check_name, parse_additions};
 
@@ -60,6 +60,7 @@ fn without_secrets(arg: &str) -> Cow<'_, str> {
     let is_secret = ["password", "jaas.config", "secret", "ssl.keystore.key"].iter().any(|name| lower.contains(name));
     match arg.split_once('=').filter(|_| is_secret) {
         Some((name, _)) => format!("{name}=[hidden]").into(),
+        None if lower.contains(".url=") => security::url::redact(arg).into(),
         None => arg.into(),
     }
 }
@@ -134,8 +135,8 @@ fn alter(
     }
     let plural = &entities.kinds[0];
     match name.is_empty() {
-        true => terminal.line(format_args!("Completed updating default config for {plural} in the cluster.")),
-        false => terminal.line(format_args!("Completed updating config for {} {name}.", singular(plural))),
+        true => terminal.row(format_args!("Completed updating default config for {plural} in the cluster.")),
+        false => terminal.row(format_args!("Completed updating config for {} {name}.", singular(plural))),
     }
     Ok(())
 }
@@ -163,7 +164,7 @@ fn describe(
             }
             if !all && !exists(kind, name, client)? {
                 let kind = singular(plural);
-                terminal.line(format_args!("The {kind} '{name}' doesn't exist and doesn't have dynamic config."));
+                terminal.row(format_args!("The {kind} '{name}' doesn't exist and doesn't have dynamic config."));
                 return Ok(());
             }
             vec![name.clone()]
@@ -172,9 +173,9 @@ fn describe(
     };
     for name in names {
         match name.as_str() {
-            "" => terminal.line(format_args!("Default configs for {plural} in the cluster are:")),
-            _ if all => terminal.line(format_args!("All configs for {} {name} are:", singular(plural))),
-            _ => terminal.line(format_args!("Dynamic configs for {} {name} are:", singular(plural))),
+            "" => terminal.row(format_args!("Default configs for {plural} in the cluster are:")),
+            _ if all => terminal.row(format_args!("All configs for {} {name} are:", singular(plural))),
+            _ => terminal.row(format_args!("Dynamic configs for {} {name} are:", singular(plural))),
         }
         let configs = client.describe_configs(&Resource { kind, name: name.clone() })?;
         let _ = terminal.out.write_all(format(all, kind, &name, configs).as_bytes());
@@ -257,7 +258,8 @@ fn format(all: bool, kind: i8, name: &str, mut configs: Vec<ConfigDescription>) 
         };
         let synonyms = config.synonyms.iter().map(one).collect::<Vec<_>>().join(", ");
         let value = shown(&config.value);
-        let _ = writeln!(out, "  {}={value} sensitive={} synonyms={{{synonyms}}}", config.name, config.sensitive);
+        let line = format!("  {}={value} sensitive={} synonyms={{{synonyms}}}", config.name, config.sensitive);
+        let _ = writeln!(out, "{}", printable(line));
     }
     out
 }

@@ -41,7 +41,7 @@ pub fn describe(entities: &Entities, client: &mut Client, terminal: &mut Termina
     let mut entries = client.describe_quotas(&filter(entities)?)?;
     hash_order_by(&mut entries, |entry| entity_hash(&entry.entity), true);
     for entry in entries {
-        terminal.line(line(entry));
+        terminal.row(line(entry));
     }
     // SCRAM credentials are shown only for plain user entities, and the default user has none.
     let is_users = !entities.kinds.iter().any(|kind| ["clients", "ips"].contains(&kind.as_str()));
@@ -102,8 +102,8 @@ pub fn alter(
         }
     }
     match entities.names[0].as_str() {
-        "" => terminal.line(format_args!("Completed updating default config for {plural} in the cluster.")),
-        name => terminal.line(format_args!("Completed updating config for {} {name}.", super::singular(plural))),
+        "" => terminal.row(format_args!("Completed updating default config for {plural} in the cluster.")),
+        name => terminal.row(format_args!("Completed updating config for {} {name}.", super::singular(plural))),
     }
     Ok(())
 }

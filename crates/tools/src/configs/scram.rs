@@ -18,13 +18,13 @@ pub fn describe(entities: &Entities, client: &mut Client, terminal: &mut Termina
                     format!("{name}=iterations={iterations}")
                 });
                 let shown = shown.collect::<Vec<_>>().join(", ");
-                terminal.line(format_args!("SCRAM credential configs for user-principal '{user}' are {shown}"));
+                terminal.row(format_args!("SCRAM credential configs for user-principal '{user}' are {shown}"));
             }
             Err(error) => {
                 let exception = error.exception();
                 let simple = exception.split_once(": ").map_or(exception.as_str(), |(class, _)| class);
                 let simple = simple.rsplit('.').next().unwrap_or_default();
-                terminal.line(format_args!(
+                terminal.row(format_args!(
                     "Error retrieving SCRAM credential configs for user-principal '{user}': {simple}: {error}"
                 ));
             }

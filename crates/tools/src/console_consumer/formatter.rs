@@ -5,6 +5,7 @@ use protocol::records::TimestampType;
 use crate::client::consumer::Message;
 use crate::props::Props;
 use crate::stored_records::{self, Coordinator, Unreadable};
+use crate::terminal::printable;
 
 /// Kafka's standard deserializers, for those whose bytes are not text.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -178,7 +179,7 @@ fn coordinator_record(
                 |(version, value)| format!("{{\"version\":{version},\"data\":{value}}}"),
             );
             let text = format!("{{\"key\":{{\"type\":{record_type},\"data\":{key}}},\"value\":{value}}}");
-            out.extend_from_slice(text.as_bytes());
+            out.extend_from_slice(printable(text).as_bytes());
             Ok(())
         }
         Ok(_) | Err(Unreadable::UnknownType(_)) => Ok(()),

@@ -6,7 +6,7 @@ use crate::client::consumer::{LATEST, TopicPartition};
 use crate::client::groups::{Committed, GroupDescription, GroupMember};
 use crate::client::{Client, ClientError, Topics};
 use crate::jopt::Parsed;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 const MISSING: &str = "-";
 
@@ -41,9 +41,9 @@ pub fn run(
 
 /// Prints a note on the group's state. Returns false if the group does not exist.
 fn note(group: &GroupDescription, terminal: &mut Terminal<'_>) -> bool {
-    let id = &group.group_id;
+    let id = printable(&group.group_id);
     match group.state.as_str() {
-        "Dead" => terminal.line(format_args!("\nError: Consumer group '{id}' does not exist.")),
+        "Dead" => terminal.paragraph(format_args!("Error: Consumer group '{id}' does not exist.")),
         "Empty" => terminal.error(format_args!("\nConsumer group '{id}' has no active members.")),
         "Stable" => {}
         _ => terminal.error(format_args!("\nWarning: Consumer group '{id}' is rebalancing.")),
@@ -125,20 +125,19 @@ fn ends(
 fn table(rows: &[Vec<String>], first: &[usize], verbose: bool, terminal: &mut Terminal<'_>) {
     let columns = rows[0].len();
     let fixed = if verbose { 3..7 } else { 3..6 };
-    let mut out = String::new();
     let width = |column: usize| match column {
         2 => first[2],
         column if fixed.contains(&column) => 15,
         column => rows.iter().map(|row| row[column].len()).max().unwrap_or_default().max(15),
     };
+    terminal.row("");
     for row in rows {
         let cells = row.iter().enumerate().map(|(i, cell)| match i + 1 == columns {
             true => cell.clone(),
             false => format!("{cell:w$}", w = width(i)),
         });
-        out.push_str(&format!("\n{}", cells.collect::<Vec<_>>().join(" ")));
+        terminal.row(cells.collect::<Vec<_>>().join(" "));
     }
-    terminal.line(out);
 }
 
 /// `topic:0,1;other:0`.
@@ -194,14 +193,14 @@ fn members(group: &GroupDescription, verbose: bool, terminal: &mut Terminal<'_>)
     let widths: Vec<usize> = (0..least.len())
         .map(|i| rows.iter().skip(1).map(|row| row[i].len()).max().unwrap_or_default().max(least[i]))
         .collect();
-    terminal.line("");
+    terminal.row("");
     for row in &rows {
         let last = if verbose && on_the_way { row.len() - 1 } else { row.len() };
         let cell =
             |(i, cell): (usize, &String)| if i == last { cell.clone() } else { format!("{cell:w$}", w = widths[i]) };
         let cells: Vec<String> = row.iter().enumerate().map(cell).collect();
         let end = if verbose { "" } else { " " };
-        terminal.line(format_args!("{}{end}", cells.join(" ")));
+        terminal.row(format_args!("{}{end}", cells.join(" ")));
     }
 }
 
@@ -217,14 +216,14 @@ fn state(group: &GroupDescription, verbose: bool, client: &Client, terminal: &mu
     let assignor = if group.assignor.is_empty() { MISSING } else { &group.assignor };
     let count = group.members.len().to_string();
     let (epoch, target) = (or_missing(group.group_epoch), or_missing(group.assignment_epoch));
+    terminal.row("");
     let mut row = |cells: [&str; 7]| {
         let [id, at, assignor, state, epoch, target, count] = cells;
         let more = if verbose { format!("{epoch:15} {target:25} ") } else { String::new() };
-        let _ = write!(terminal.out, "\n{id:wide$} {at:wider$} {assignor:20} {state:20} {more}{count}");
+        terminal.row(format_args!("{id:wide$} {at:wider$} {assignor:20} {state:20} {more}{count}"));
     };
     let names = ["GROUP", "COORDINATOR (ID)", "ASSIGNMENT-STRATEGY", "STATE", "GROUP-EPOCH"];
     let [a, b, c, d, e] = names;
     row([a, b, c, d, e, "TARGET-ASSIGNMENT-EPOCH", "#MEMBERS"]);
     row([&group.group_id, &coordinator, assignor, &group.state, &epoch, &target, &count]);
-    terminal.line("");
 }

@@ -17,7 +17,7 @@ use crate::client::{Client, ClientError};
 use crate::groups::{capital, connect};
 use crate::java::{self, hash_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 const ACTIONS: &[&str] = &["list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"];
 
@@ -100,7 +100,7 @@ impl Failure {
             Failure::Refused(text) => Stop::Message(text).report(usage, terminal),
             Failure::Failed(message, exception) => {
                 group_error(&format!("Executing {kind} group command failed due to {message}"), terminal);
-                terminal.error(exception.unwrap_or(message));
+                terminal.error(printable(exception.unwrap_or(message)));
                 0
             }
         }
@@ -162,7 +162,7 @@ pub fn connect_with_timeout(parsed: &Parsed) -> Result<Client, Stop> {
 
 /// Prints an error to stdout in this tool's format.
 pub fn group_error(text: &str, terminal: &mut Terminal<'_>) {
-    terminal.line(format_args!("\nError: {text}"));
+    terminal.paragraph(format_args!("Error: {text}"));
 }
 
 pub fn one_action(parsed: &Parsed, actions: &[&str]) -> Result<(), Stop> {
@@ -277,7 +277,7 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
     let groups = consumers(client, &states, &types)?;
     let (with_type, with_state) = (parsed.has("type"), parsed.has("state"));
     if !with_type && !with_state {
-        groups.iter().for_each(|group| terminal.line(&group.group_id));
+        groups.iter().for_each(|group| terminal.row(&group.group_id));
         return Ok(());
     }
     let width = groups.iter().map(|group| group.group_id.len()).max().unwrap_or_default().max(15) + 10;
@@ -288,7 +288,7 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
                 line.push_str(&format!(" {text:20}"));
             }
         }
-        terminal.line(line);
+        terminal.row(line);
     };
     row("GROUP", "TYPE", "STATE");
     for group in &groups {
@@ -320,15 +320,15 @@ pub fn delete_groups(
     }
     let done = done.join(", ");
     if failed.is_empty() {
-        terminal.line(format_args!("Deletion of requested {kind} groups ({done}) was successful."));
+        terminal.row(format_args!("Deletion of requested {kind} groups ({done}) was successful."));
         return;
     }
-    terminal.line(format_args!("\nError: Deletion of some {kind} groups failed:"));
+    terminal.paragraph(format_args!("Error: Deletion of some {kind} groups failed:"));
     for (group, exception) in failed {
-        terminal.line(format_args!("* Group '{group}' could not be deleted due to: {exception}"));
+        terminal.row(format_args!("* Group '{group}' could not be deleted due to: {exception}"));
     }
     if !done.is_empty() {
-        terminal.line(format_args!("\nThese {kind} groups were deleted successfully: {done}"));
+        terminal.paragraph(format_args!("These {kind} groups were deleted successfully: {done}"));
     }
 }
 
@@ -369,16 +369,16 @@ pub fn delete_offsets(
     let results = client.delete_offsets(group, &wanted);
     match &results {
         Ok(results) if results.values().all(Result::is_ok) => {
-            terminal.line(format_args!("Request succeeded for deleting offsets from group {group}."));
+            terminal.row(format_args!("Request succeeded for deleting offsets from group {group}."));
         }
-        Ok(_) => terminal.line("\nError: Encountered some partition-level error, see the follow-up details."),
-        Err(error) => terminal.line(format_args!("\nError: {error}")),
+        Ok(_) => terminal.paragraph("Error: Encountered some partition-level error, see the follow-up details."),
+        Err(error) => terminal.paragraph(format_args!("Error: {error}")),
     }
     let names = wanted.iter().map(|key| &key.0).chain(unknown.iter().map(|(topic, _)| topic));
     let width = names.map(String::len).max().unwrap_or_default().max(15);
-    let mut out = format!("\n{:width$} {:10} {:15}", "TOPIC", "PARTITION", "STATUS");
+    terminal.paragraph(format_args!("{:width$} {:10} {:15}", "TOPIC", "PARTITION", "STATUS"));
     for (topic, error) in &unknown {
-        out.push_str(&format!("\n{topic:width$} {:10} Error: {}", "-", error.exception()));
+        terminal.row(format_args!("{topic:width$} {:10} Error: {}", "-", error.exception()));
     }
     for key in &wanted {
         let status = match &results {
@@ -386,8 +386,7 @@ pub fn delete_offsets(
             Err(error) => Some(error),
         };
         let status = status.map_or("Successful".to_owned(), |error| format!("Error: {}", error.exception()));
-        out.push_str(&format!("\n{:width$} {:<10} {status:15}", key.0, key.1));
+        terminal.row(format_args!("{:width$} {:<10} {status:15}", key.0, key.1));
     }
-    terminal.line(out);
     Ok(())
 }

@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 
 use crate::client::consumer::TopicPartition;
+use crate::terminal::printable;
 
 /// The new offsets of one group, in the order in which the tool prints them.
 pub type Plan = Vec<(TopicPartition, i64)>;
@@ -158,9 +159,9 @@ pub fn format(plans: &[(String, Plan)], one_group: bool) -> String {
     for (group, plan) in plans {
         for ((topic, partition), offset) in plan {
             if !one_group {
-                out.push_str(&format!("{},", quote(group)));
+                out.push_str(&format!("{},", quote(&printable(group))));
             }
-            out.push_str(&format!("{topic},{partition},{offset}\n"));
+            out.push_str(&format!("{},{partition},{offset}\n", printable(topic)));
         }
     }
     out

@@ -12,7 +12,7 @@ use crate::client::{Client, ClientError, Topics};
 use crate::dates;
 use crate::java::{hash_order, partition_order};
 use crate::jopt::{Parsed, Stop};
-use crate::terminal::{Terminal, wall_ms};
+use crate::terminal::{Terminal, printable, wall_ms};
 
 const CLASS: &str = "org.apache.kafka.tools.GroupOffsetsResetter";
 const UNKNOWN_TOPIC: &str = "This server does not host this topic-partition.";
@@ -179,11 +179,15 @@ pub fn existing(topic: &str, client: &mut Client) -> Result<Vec<i32>, ClientErro
 
 /// A row with a mistyped group would otherwise drop out of the plan unnoticed. Only the first `--group` warns.
 fn warn_of_unused_groups(plans: &BTreeMap<String, Plan>, group: &str, groups: &[String], terminal: &mut Terminal<'_>) {
-    let unused: Vec<&str> = plans.keys().filter(|name| !groups.contains(name)).map(String::as_str).collect();
+    let unused: Vec<&str> = plans
+        .keys()
+        .filter(|name| !groups.iter().any(|group| group == *name || printable(group) == **name))
+        .map(String::as_str)
+        .collect();
     if !unused.is_empty() && groups.first().is_some_and(|first| first == group) {
         let text =
             format!("The rows of these groups are ignored because --group does not name them: {}", unused.join(", "));
-        terminal.log("WARN", &text, CLASS);
+        terminal.log("WARN", &printable(text), CLASS);
     }
 }
 
@@ -275,7 +279,8 @@ pub fn plan(
     if let Some(path) = parsed.get("from-file").map_err(of_stop)? {
         let all = from_file(path, parsed.all("group"))?;
         warn_of_unused_groups(&all, group, parsed.all("group"), terminal);
-        let Some(wanted) = all.get(group) else {
+        // An exported plan has the printable form of each group id.
+        let Some(wanted) = all.get(group).or_else(|| all.get(&printable(group))) else {
             group_error(&format!("No reset plan for group {group} found."), terminal);
             return Ok(vec![]);
         };
@@ -316,8 +321,8 @@ fn at_time(
     let (mut plan, mut later): (Plan, Plan) = found.into_iter().partition(|(_, offset)| *offset >= 0);
     partition_order(&mut later, |((topic, partition), _)| (topic, *partition));
     for ((topic, partition), _) in &later {
-        terminal.line(format_args!(
-            "\nWarn: Partition {partition} from topic {topic} is empty. Falling back to latest known offset."
+        terminal.paragraph(format_args!(
+            "Warn: Partition {partition} from topic {topic} is empty. Falling back to latest known offset."
         ));
     }
     let later: Vec<TopicPartition> = later.into_iter().map(|(key, _)| key).collect();
@@ -346,7 +351,7 @@ fn in_range(mut wanted: Plan, client: &mut Client, terminal: &mut Terminal<'_>) 
             "New offset ({offset}) is {side} than {name} offset for topic partition {}-{}. Value will be set to {nearest}.",
             key.0, key.1
         );
-        terminal.log("WARN", &text, CLASS);
+        terminal.log("WARN", &printable(text), CLASS);
         out.push((key, nearest));
     }
     Ok(out)
@@ -369,16 +374,15 @@ fn print(plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {
     let wide = plans.iter().map(|(group, _)| group.len()).max().unwrap_or_default().max(15);
     let topics = plans.iter().flat_map(|(_, plan)| plan.iter().map(|((topic, _), _)| topic.len()));
     let wider = topics.max().unwrap_or_default().max(15);
-    let mut out = String::new();
+    terminal.row("");
     if !plans.is_empty() {
-        out.push_str(&format!("\n{:wide$} {:wider$} {:10} NEW-OFFSET", "GROUP", "TOPIC", "PARTITION"));
+        terminal.row(format_args!("{:wide$} {:wider$} {:10} NEW-OFFSET", "GROUP", "TOPIC", "PARTITION"));
     }
     for (group, plan) in plans {
         for ((topic, partition), offset) in plan {
-            out.push_str(&format!("\n{group:wide$} {topic:wider$} {partition:<10} {offset}"));
+            terminal.row(format_args!("{group:wide$} {topic:wider$} {partition:<10} {offset}"));
         }
     }
-    terminal.line(out);
 }
 
 #[cfg(test)]

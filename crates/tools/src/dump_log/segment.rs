@@ -5,6 +5,7 @@ use std::path::Path;
 use protocol::records::{Batch, BatchHeader, Record, Scratch, TimestampType};
 
 use super::batches::FileBatches;
+use super::decoder::Decoder;
 use super::{Fatal, Findings, Options, absolute, base_offset, control};
 use crate::progress::Progress;
 use crate::terminal::Terminal;
@@ -177,6 +178,10 @@ fn record_line(
             line.push_str(&format!("{prefix}payload: {value}"));
         }
     }
-    terminal.line(line);
+    match options.decoder {
+        // A producer's keys and values stay exact, as in the console consumer.
+        Decoder::Plain { .. } if options.print_data => drop(writeln!(terminal.out, "{line}")),
+        _ => terminal.row(line),
+    }
     wrong.map_or(Ok(()), Err)
 }

@@ -7,7 +7,7 @@ use std::path::Path;
 
 use self::tree::Node;
 use crate::storage::check::Cluster;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 pub(crate) const HELP: &str = "\
 zwirn metadata-shell --snapshot FILE [command…]
@@ -160,14 +160,14 @@ impl Shell {
                 }
             }
         }
-        files.iter().for_each(|name| terminal.line(name));
+        files.iter().for_each(|name| terminal.row(name));
         let with_names = !files.is_empty() || dirs.len() > 1;
         for (at, (name, entries)) in dirs.into_iter().filter(|(_, entries)| !entries.is_empty()).enumerate() {
             if with_names {
                 let gap = if at > 0 || !files.is_empty() { "\n" } else { "" };
-                terminal.line(format_args!("{gap}{name}:"));
+                terminal.line(format_args!("{gap}{}:", printable(name)));
             }
-            entries.keys().for_each(|name| terminal.line(name));
+            entries.keys().for_each(|name| terminal.row(name));
         }
     }
 
@@ -207,7 +207,7 @@ impl Shell {
 }
 
 fn print_paths(path: &str, node: &Node, terminal: &mut Terminal<'_>) {
-    terminal.line(path);
+    terminal.row(path);
     if let Node::Dir(entries) = node {
         for (name, node) in entries {
             print_paths(&format!("{}/{name}", path.trim_end_matches('/')), node, terminal);
@@ -221,7 +221,7 @@ fn print(node: &Node, depth: usize, terminal: &mut Terminal<'_>) {
         Node::File(text) => terminal.line(format_args!("{:indent$}{text}", "")),
         Node::Dir(entries) => {
             for (name, node) in entries {
-                terminal.line(format_args!("{:indent$}{name}:", ""));
+                terminal.row(format_args!("{:indent$}{name}:", ""));
                 print(node, depth + 1, terminal);
             }
         }

@@ -46,7 +46,7 @@ pub fn print_table(columns: &[(&str, usize)], rows: Vec<Vec<String>>, terminal: 
     let titles: Vec<String> = columns.iter().map(|(title, _)| (*title).to_owned()).collect();
     for row in [&titles].into_iter().chain(&rows) {
         let cells = row.iter().zip(&widths).map(|(cell, &width)| format!("{cell:width$}"));
-        terminal.line(cells.collect::<Vec<_>>().join(" "));
+        terminal.row(cells.collect::<Vec<_>>().join(" "));
     }
 }
 
@@ -163,13 +163,14 @@ fn topology(group: &str, description: TopologyDescription, terminal: &mut Termin
             let global = ids
                 .zip(global_stores)
                 .map(|(id, nodes)| (format!("{id} for global store (will not generate tasks)"), nodes));
-            let mut text = "Topologies:\n".to_owned();
+            terminal.row("Topologies:");
             for (title, nodes) in subtopologies.into_iter().chain(global) {
-                text += &format!("   Sub-topology: {title}\n");
-                text.extend(nodes.iter().map(|node| format!("    {}\n", node_text(node, &nodes))));
-                text.push('\n');
+                terminal.row(format_args!("   Sub-topology: {title}"));
+                let lines = nodes.iter().flat_map(|node| node_lines(node, &nodes));
+                lines.for_each(|line| terminal.row(format_args!("    {line}")));
+                terminal.row("");
             }
-            terminal.line(text);
+            terminal.row("");
             return 0;
         }
         TopologyDescription::NotStored => format!("No topology description is stored for streams group '{group}'."),
@@ -181,7 +182,7 @@ fn topology(group: &str, description: TopologyDescription, terminal: &mut Termin
     1
 }
 
-fn node_text(node: &TopologyNode, all: &[TopologyNode]) -> String {
+fn node_lines(node: &TopologyNode, all: &[TopologyNode]) -> Vec<String> {
     let sorted = |mut names: Vec<&str>, if_empty: &str| {
         names.sort_unstable();
         if names.is_empty() { if_empty.to_owned() } else { names.join(", ") }
@@ -189,13 +190,12 @@ fn node_text(node: &TopologyNode, all: &[TopologyNode]) -> String {
     let list = |names: &[String], if_empty| sorted(names.iter().map(String::as_str).collect(), if_empty);
     let before = all.iter().filter(|other| other.successors.contains(&node.name)).map(|other| other.name.as_str());
     let (name, before, after) = (&node.name, sorted(before.collect(), "none"), list(&node.successors, "none"));
+    let (before, after) = (format!("  <-- {before}"), format!("  --> {after}"));
     match node.kind {
-        TopologyNode::SOURCE => {
-            format!("Source: {name} (topics: [{}])\n      --> {after}", list(&node.source_topics, ""))
-        }
+        TopologyNode::SOURCE => vec![format!("Source: {name} (topics: [{}])", list(&node.source_topics, "")), after],
         TopologyNode::SINK => {
-            format!("Sink: {name} (topic: {})\n      <-- {before}", node.sink_topic.as_deref().unwrap_or("null"))
+            vec![format!("Sink: {name} (topic: {})", node.sink_topic.as_deref().unwrap_or("null")), before]
         }
-        _ => format!("Processor: {name} (stores: [{}])\n      --> {after}\n      <-- {before}", list(&node.stores, "")),
+        _ => vec![format!("Processor: {name} (stores: [{}])", list(&node.stores, "")), after, before],
     }
 }

@@ -200,7 +200,7 @@ fn listings(client: &mut Client, states: &[String]) -> Result<Vec<GroupListing>,
 fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
     let groups = listings(client, &names_of(parsed, "state", ["state", "states"], STATES)?)?;
     if !parsed.has("state") {
-        groups.iter().for_each(|group| terminal.line(&group.group_id));
+        groups.iter().for_each(|group| terminal.row(&group.group_id));
         return Ok(());
     }
     let rows = groups.into_iter().map(|group| vec![group.group_id, group.state]);
@@ -242,32 +242,32 @@ fn delete(
     let mut undeleted = Vec::new();
     for (group, topics) in &internal {
         let errors = internal_topics::delete(topics, client);
-        errors.iter().for_each(|(topic, _)| terminal.line(format_args!("Failed to delete internal topic: {topic}")));
+        errors.iter().for_each(|(topic, _)| terminal.row(format_args!("Failed to delete internal topic: {topic}")));
         undeleted.extend(errors.first().map(|(_, error)| (group, error.exception())));
     }
     let names = deleted.join("', '");
     if failed.is_empty() {
-        terminal.line(format_args!("Deletion of requested streams groups ('{names}') was successful."));
+        terminal.row(format_args!("Deletion of requested streams groups ('{names}') was successful."));
     } else {
         group_error("Deletion of some streams groups failed:", terminal);
         for (group, exception) in failed {
-            terminal.line(format_args!("* Group '{group}' could not be deleted due to: {exception}"));
+            terminal.row(format_args!("* Group '{group}' could not be deleted due to: {exception}"));
         }
         if !deleted.is_empty() {
-            terminal.line(format_args!("\nThese streams groups were deleted successfully: '{names}'."));
+            terminal.paragraph(format_args!("These streams groups were deleted successfully: '{names}'."));
         }
     }
     if !undeleted.is_empty() {
-        terminal.line("Deletion of some associated internal topics failed:");
+        terminal.row("Deletion of some associated internal topics failed:");
         for (group, exception) in undeleted {
-            terminal.line(format_args!(
+            terminal.row(format_args!(
                 "* Internal topics of the streams group '{group}' could not be deleted due to: {exception}"
             ));
         }
     } else if !internal.is_empty() {
         deleted.retain(|group| internal.keys().any(|with_topics| with_topics == group));
         let names = deleted.join("', '");
-        terminal.line(format_args!(
+        terminal.row(format_args!(
             "Deletion of associated internal topics of the streams groups ('{names}') was successful."
         ));
     }
@@ -317,14 +317,16 @@ fn reset_offsets(
         reset::show(parsed, &plans, terminal);
         return Ok(());
     }
-    let row = |group: &str, topic: &str, partition: &str, offset: &str| {
-        format!("\n{group:30} {topic:30} {partition:10} {offset:15}")
+    terminal.row("");
+    let mut row = |group: &str, topic: &str, partition: &str, offset: &str| {
+        terminal.row(format_args!("{group:30} {topic:30} {partition:10} {offset:15}"));
     };
-    let mut table = if plans.is_empty() { String::new() } else { row("GROUP", "TOPIC", "PARTITION", "NEW-OFFSET") };
-    for (group, plan) in &plans {
-        table.extend(plan.iter().map(|((topic, p), offset)| row(group, topic, &p.to_string(), &offset.to_string())));
+    if !plans.is_empty() {
+        row("GROUP", "TOPIC", "PARTITION", "NEW-OFFSET");
     }
-    terminal.line(table);
+    for (group, plan) in &plans {
+        plan.iter().for_each(|((topic, p), offset)| row(group, topic, &p.to_string(), &offset.to_string()));
+    }
     Ok(())
 }
 

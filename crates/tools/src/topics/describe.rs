@@ -9,7 +9,7 @@ use super::{Failure, ensure_exists, illegal, matching};
 use crate::client::{Client, ConfigEntry, Moves, PartitionDescription, SOURCE_DEFAULT, TopicDescription, Topics};
 use crate::java::hash_order;
 use crate::jopt::Parsed;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 
 const PAGE_LIMIT: i32 = 2000;
 
@@ -112,7 +112,7 @@ fn describe(
     let own: Vec<String> = entries
         .iter()
         .filter(|entry| entry.source != SOURCE_DEFAULT)
-        .map(|entry| format!("{}={}", entry.name, entry.value.as_deref().unwrap_or("null")))
+        .map(|entry| printable(format_args!("{}={}", entry.name, entry.value.as_deref().unwrap_or("null"))))
         .collect();
     if report.has_headers() && (!report.overrides_only || !own.is_empty()) {
         let _ = write!(out, "Topic: {}", topic.name);
