@@ -34,7 +34,7 @@ pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Outpu
 pub use gateway::{ClientSeries, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, TopicTraffic, Traffic};
 pub use links::QuorumChannel;
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
-pub use node::{HostFault, Node, StartError};
+pub use node::{HostFault, Node, OVER_LIMIT, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{

@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, VecDeque};
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
 use protocol::codec::{Decode, Request};
-use protocol::header::{decode_response_header, encode_request};
+use protocol::header::{decode_request_header, decode_response_header, encode_request};
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use protocol::time::Now;
 use protocol::wire::{EncodeError, Reader, UnknownTags};
@@ -557,6 +557,17 @@ impl<P> Link<P> {
             _ => self.deadline_ms,
         }
     }
+}
+
+/// Returns the node id in a frame that is the first request of a link, as [`Links::up`] writes it.
+pub fn greeting_node(frame: &[u8]) -> Option<i32> {
+    const GREETING_BYTES_MAX: usize = 256;
+    let is_greeting =
+        frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) && frame.len() <= GREETING_BYTES_MAX;
+    let mut reader = Reader::new(is_greeting.then_some(frame)?);
+    let header = decode_request_header(&mut reader).ok().filter(|header| header.correlation_id == -1)?;
+    let hello = ApiVersionsRequest::decode(&mut reader, 3).ok()?;
+    header.client_id?.parse().ok().filter(|_| &*hello.client_software_name == CLIENT_SOFTWARE)
 }
 
 fn negotiated(frame: &[u8]) -> Option<BTreeMap<i16, (i16, i16)>> {

@@ -82,10 +82,6 @@ impl Channels {
         }
     }
 
-    pub fn len(&self) -> usize {
-        self.all.len()
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = (Token, &Channel)> {
         self.all.iter().map(|(token, channel)| (*token, channel))
     }

@@ -1,8 +1,46 @@
 //! Connection limits. `max.connection.creation.rate` limits accepts per second, and further connections wait in the
-//! kernel's backlog. `max.connections.per.ip.overrides` gives single hosts their own limits.
+//! kernel's backlog. `max.connections.per.ip.overrides` gives single hosts their own limits. Connections never get
+//! the last file descriptors.
 
 use std::collections::HashMap;
 use std::net::{IpAddr, ToSocketAddrs};
+use std::os::fd::RawFd;
+
+use crate::platform;
+
+/// The highest file descriptors, which clients do not get. The lower half of them is for the cluster's own nodes too, and the
+/// upper half only for files, links and the HTTP endpoint.
+///
+/// A new descriptor has the lowest free number. Its number therefore tells that all below it are in use, without any counting.
+/// DIFFERS: Kafka accepts connections until the process has no file descriptors. Zwirn keeps an eighth of them from clients.
+#[derive(Clone, Copy)]
+pub struct DescriptorReserve {
+    limit: u64,
+}
+
+impl DescriptorReserve {
+    /// An operator can change the limit of a running process.
+    pub fn current() -> DescriptorReserve {
+        DescriptorReserve { limit: platform::file_limit().unwrap_or(u64::MAX) }
+    }
+
+    fn size(self) -> u64 {
+        (self.limit / 8).clamp(64, 4096).min(self.limit / 3)
+    }
+
+    pub fn allows_client(self, descriptor: RawFd) -> bool {
+        (descriptor as u64) < self.limit - self.size()
+    }
+
+    pub fn allows_node(self, descriptor: RawFd) -> bool {
+        (descriptor as u64) < self.limit - self.size() / 2
+    }
+
+    /// The HTTP endpoint may take half of the upper half, and 32 descriptors in any case.
+    pub fn http_connections_max(self) -> usize {
+        (self.size() as usize / 4).max(32)
+    }
+}
 
 /// A token bucket that holds one second's worth of connections.
 pub struct AcceptRate {
@@ -82,6 +120,14 @@ mod tests {
         assert_eq!([limit(true, [127, 0, 0, 1]), limit(true, [192, 0, 2, 1])], [Some(5), Some(7)]);
         assert_eq!([limit(false, [127, 0, 0, 1]), limit(false, [192, 0, 2, 1])], [None, Some(7)]);
         assert!(has_host_names(overrides) && !has_host_names("192.0.2.1:7") && !has_host_names(""));
+    }
+
+    #[test]
+    fn clients_and_then_nodes_stop_below_the_limit_of_descriptors() {
+        let reserve = DescriptorReserve { limit: 1024 };
+        let allowed = |descriptor| (reserve.allows_client(descriptor), reserve.allows_node(descriptor));
+        assert_eq!([895, 896, 959, 960].map(allowed), [(true, true), (false, true), (false, true), (false, false)]);
+        assert_eq!([1024, u64::MAX].map(|limit| DescriptorReserve { limit }.http_connections_max()), [32, 1024]);
     }
 
     #[test]

@@ -16,7 +16,6 @@ mod connection_limits;
 mod credential_providers;
 mod dial;
 mod disk_threads;
-mod encrypted_http;
 mod endpoints;
 mod frame;
 mod handshakes;

@@ -80,6 +80,24 @@ impl ListenerSet {
         self.open.iter().find(|open| open.token == token).map(|open| open.listener.name.as_str())
     }
 
+    /// The connections that `max.connections` counts.
+    pub fn broker_connections(&self) -> usize {
+        self.broker_listeners().map(|open| open.connections).sum()
+    }
+
+    /// Whether the node's `max.connections` and `max.connection.creation.rate` spare the open listener `at`. As in Kafka, they
+    /// spare the inter-broker listener only if clients have another one.
+    /// DIFFERS: Kafka applies both limits to a controller's listeners too. Zwirn does not, so that the quorum can always connect.
+    pub fn is_protected(&self, at: usize, config: &NodeConfig) -> bool {
+        let listener = &self.open[at].listener;
+        listener.kind_is_controller
+            || listener.name == config.inter_broker_listener_name && self.broker_listeners().count() > 1
+    }
+
+    fn broker_listeners(&self) -> impl Iterator<Item = &OpenListener> {
+        self.open.iter().filter(|open| !open.listener.kind_is_controller)
+    }
+
     pub fn add(
         &mut self,
         listener: Listener,

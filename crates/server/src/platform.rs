@@ -1,7 +1,7 @@
 //! Calls that only Linux has, each with a fallback for other Unix systems. All unsafe code of this crate is here.
 //!
 //! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/platforms.md).
-#![allow(unsafe_code)] // `DiskFile::raw_fd` returns a number, and two calls have no safe wrapper in rustix as built here.
+#![allow(unsafe_code)] // `DiskFile::raw_fd` returns a number, and a few calls have no safe wrapper in rustix as built here.
 #![cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 
 use std::fs;
@@ -51,6 +51,24 @@ pub fn send_flags(has_more: bool) -> SendFlags {
         return if has_more { SendFlags::NOSIGNAL | SendFlags::MORE } else { SendFlags::NOSIGNAL };
     }
     SendFlags::empty()
+}
+
+/// Returns how long ago a TCP socket last received data, or was connected if it has received none. The fallback returns 0.
+pub fn silence_ms(socket: impl AsFd) -> i64 {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        use std::os::fd::AsRawFd;
+
+        let (mut info, mut len) =
+            (MaybeUninit::<libc::tcp_info>::zeroed(), size_of::<libc::tcp_info>() as libc::socklen_t);
+        let fd = socket.as_fd().as_raw_fd();
+        // SAFETY: the call writes at most `len` bytes to `info`, for which zeros are valid too. A failure leaves the zeros.
+        return i64::from(unsafe {
+            libc::getsockopt(fd, libc::IPPROTO_TCP, libc::TCP_INFO, info.as_mut_ptr().cast(), &mut len);
+            info.assume_init().tcpi_last_data_recv
+        });
+    }
+    0
 }
 
 /// A timerfd.

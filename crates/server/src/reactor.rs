@@ -24,12 +24,12 @@ use crate::channels::{Channels, Pass};
 use crate::client_sockets::SocketKind;
 use crate::clock;
 use crate::complaints::Complaints;
-use crate::connection_limits::{AcceptRate, has_host_names, per_ip_max};
+use crate::connection_limits::{AcceptRate, DescriptorReserve, has_host_names, per_ip_max};
 use crate::credential_providers::CredentialProviders;
 use crate::dial::{Dials, Target};
 use crate::frame::Limit;
 use crate::handshakes::Handshakes;
-use crate::http::Http;
+use crate::http::{Http, HttpSettings};
 use crate::listening::{ListenerSet, OpenListener, name_of};
 use crate::logging;
 use crate::metrics::{Metrics, Names};
@@ -42,11 +42,14 @@ use crate::supervisor::Supervisor;
 use crate::watchdog::{EventLoop, Watchdog};
 use crate::workers::{Job, JobResult, Workers};
 
+mod admission;
 mod faults;
 mod handshake;
 mod links;
 mod logins;
 mod pages;
+
+use admission::Admission;
 
 const WAKER: Token = Token(0);
 const SIGNALS: Token = Token(1);
@@ -71,8 +74,7 @@ pub struct Reactor {
     node: NodeLock,
     config: Arc<NodeConfig>,
     listening: ListenerSet,
-    http: Http,
-    metrics_page: pages::MetricsPage,
+    pages: pages::Pages,
     signals: Signals,
     pub(crate) supervisor: Supervisor,
     workers: Workers,
@@ -105,7 +107,7 @@ impl Reactor {
         node: Node,
         config: Arc<NodeConfig>,
         listeners: Vec<TcpListener>,
-        (mut http, names): (Http, Names),
+        (http, names): (Http, Names),
         (secured, providers): (TlsContexts, CredentialProviders),
         now: Now,
     ) -> io::Result<Reactor> {
@@ -123,18 +125,15 @@ impl Reactor {
             listening.add(listener.clone(), socket, Token(token_next), poll.registry())?;
             token_next += 1;
         }
-        http.register(poll.registry(), || {
-            token_next += 1;
-            Token(token_next - 1)
-        })?;
+        let settings = HttpSettings { config: config.clone(), tls: secured.of_pages().cloned() };
+        let http = http.start(settings, waker.clone(), DescriptorReserve::current().http_connections_max())?;
         Ok(Reactor {
             poll,
             events: Some(Events::with_capacity(EVENTS_MAX)),
             node: NodeLock::first(Shared::new(node, waker, watchdog)),
             token_next,
             listening,
-            http,
-            metrics_page: pages::MetricsPage::new(names),
+            pages: pages::Pages::new(http, names),
             signals,
             supervisor: Supervisor::default(),
             workers,
@@ -230,8 +229,6 @@ impl Reactor {
             WAKER => self.on_workers(),
             SIGNALS => self.on_signal(),
             _ if self.listening.on_event(token) => {}
-            _ if self.http.listens_by(token) => self.accept_http(),
-            _ if self.http.has(token) => self.on_http(token),
             _ => self.on_dialled(token, event),
         }
     }
@@ -311,17 +308,18 @@ impl Reactor {
     fn accept_all(&mut self) {
         for at in 0..self.listening.open.len() {
             let mut taken = 0;
-            let is_internal = self.is_internal(at);
             while self.listening.open[at].waiting && taken < ACCEPTS_MAX {
-                let now_ms = clock::mono_ms();
-                let is_early = !is_internal && !self.accept_rate.allows(now_ms);
+                let (now_ms, is_protected) = (clock::mono_ms(), self.listening.is_protected(at, &self.config));
+                let is_early = !is_protected && !self.accept_rate.allows(now_ms);
                 if is_early || !self.listening.open[at].may_accept(&self.config, now_ms) {
+                    // The next housekeeping continues with the backlog.
+                    self.listening.open[at].waiting = false;
                     break;
                 }
                 taken += 1;
                 match self.listening.open[at].accept() {
                     Ok((stream, address)) => {
-                        if !is_internal {
+                        if !is_protected {
                             self.accept_rate.record();
                         }
                         self.accept(at, stream, address.ip().to_canonical());
@@ -345,10 +343,12 @@ impl Reactor {
         let OpenListener { listener, token: by, .. } = &self.listening.open[at];
         let (by, place) = (*by, self.config.listeners.iter().position(|other| other == listener));
         let place = place.expect("only listeners of the configuration are open");
-        if let Some(limit) = self.limit_reached(at, peer) {
+        let admission = self.admission(at, &stream, peer);
+        if let Admission::Refused(limit) = admission {
             self.metrics.refused += 1;
             return tracing::debug!(%peer, limit, "connection refused");
         }
+        let listener = &self.listening.open[at].listener;
         let encryption = match self.encryption_of(&listener.name) {
             Ok(encryption) => encryption,
             Err(error) => return tracing::error!(%peer, listener = listener.name, error, "connection refused"),
@@ -374,33 +374,9 @@ impl Reactor {
         self.listening.open[at].connected();
         self.metrics.accepted += 1;
         self.node.accepted(id, place, peer, clock::now());
-    }
-
-    /// `max.connections` does not apply to brokers and controllers, so that many clients cannot split the cluster.
-    fn limit_reached(&self, at: usize, peer: IpAddr) -> Option<&'static str> {
-        if self.listening.open[at].is_full(&self.config) {
-            return Some("listener.name.<listener>.max.connections");
+        if admission == Admission::NodesOnly {
+            self.node.accepted_over_limit(id, clock::now());
         }
-        let from_peer = self.per_ip.get(&peer).copied().unwrap_or(0);
-        if from_peer >= self.per_ip_max.get(&peer).copied().unwrap_or(self.config.max_connections_per_ip) {
-            return Some("max.connections.per.ip");
-        }
-        let is_internal = self.is_internal(at);
-        let open = self.connections();
-        let is_full = open >= self.config.max_connections.max(0) as usize;
-        (is_full && !is_internal).then_some("max.connections")
-    }
-
-    /// The number of incoming connections on all threads.
-    fn connections(&self) -> usize {
-        let shared = self.node.shared_ref();
-        (self.channels.len() + shared.given_away()).saturating_sub(shared.links.len())
-    }
-
-    /// Whether this is a controller listener or the inter-broker listener.
-    fn is_internal(&self, at: usize) -> bool {
-        let listener = &self.listening.open[at].listener;
-        listener.kind_is_controller || listener.name == self.config.inter_broker_listener_name
     }
 
     /// Applies dynamic configuration changes.
@@ -427,6 +403,7 @@ impl Reactor {
             tracing::error!(%error, "the node cannot start a thread for logins");
         }
         self.follow_listeners();
+        self.update_http();
     }
 
     fn follow_listeners(&mut self) {
@@ -476,7 +453,7 @@ impl Reactor {
         while let Some(effect) = self.node.next_effect() {
             self.carry_out(effect, now);
         }
-        self.resume_http();
+        self.answer_http();
         self.follow_config();
         if let Some(levels) = self.node.take_log_levels() {
             logging::set_levels(&levels);
@@ -522,6 +499,7 @@ impl Reactor {
             }
             Effect::Close { conn, reason } => {
                 let token = Token(conn.0 as usize);
+                self.metrics.refused += u64::from(reason == broker::OVER_LIMIT);
                 match self.node.shared_ref().owner(token) {
                     FIRST => self.close(token, &reason),
                     _ => self.node.shared().post(token, ThreadMessage::Close(token, reason)),
@@ -585,6 +563,7 @@ impl Reactor {
     }
 
     fn on_workers(&mut self) {
+        self.pages.take_questions();
         for done in self.workers.take_results() {
             match done {
                 JobResult::Node { id, output, took } => {
@@ -594,10 +573,13 @@ impl Reactor {
                     }
                     self.node.done(id, output, now);
                 }
-                JobResult::PageMade { page } => self.on_metrics_page(page),
+                JobResult::PageMade { page } => self.pages.on_metrics_page(page),
                 JobResult::Listening { listener, result } => self.on_listening(listener, result),
                 JobResult::HandshakeStep { token, session, result } => self.on_handshake_step(token, session, result),
-                JobResult::LookedAtKeys { found } => self.secured.found(found),
+                JobResult::LookedAtKeys { found } => {
+                    self.secured.found(found);
+                    self.update_http();
+                }
                 JobResult::LoginVerified { id, conn, exchange, verdict } => {
                     self.on_login_verified(id, conn, exchange, verdict)
                 }
@@ -685,7 +667,7 @@ impl Reactor {
             }
             self.node.shared().post_to_others(|| ThreadMessage::CloseListener(gone));
         }
-        self.http.close_idle(now.mono_ms);
+        self.node.expire_over_limit(now);
         self.note_growth(now.mono_ms);
         self.node.sample_load(now);
         self.close_endless_handshakes(now.mono_ms);

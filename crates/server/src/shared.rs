@@ -128,11 +128,6 @@ impl Shared {
         self.states.len()
     }
 
-    /// The number of connections that threads other than the first own.
-    pub fn given_away(&self) -> usize {
-        self.owners.len()
-    }
-
     /// The average idle fraction of all threads.
     pub fn idle(&self) -> f64 {
         self.states.iter().map(|state| state.idle).sum::<f64>() / self.states.len() as f64

@@ -37,6 +37,7 @@ mod health;
 mod observation;
 mod outbound;
 mod outcomes;
+mod overflow;
 mod publish;
 mod recording;
 mod requests;
@@ -80,6 +81,7 @@ use stop::Shutdown;
 use turn_schedule::TurnSchedule;
 use work::Tasks;
 
+pub use overflow::OVER_LIMIT;
 pub use recording::HostFault;
 pub use start::StartError;
 
@@ -116,6 +118,7 @@ pub struct Node {
     load: LoadHistory,
     loggers: Loggers,
     stop_check: StopCheck,
+    overflow: overflow::Overflow,
 
     tasks: Tasks,
     schedule: TurnSchedule,

@@ -46,6 +46,9 @@ impl Node {
     /// Like [`Node::frame`], for a frame whose record batches were already inspected.
     #[must_use]
     pub fn inspected_frame(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
+        if self.refuses_over_limit(conn, frame.bytes()) {
+            return true;
+        }
         self.inspection = inspection;
         let is_taken = self.frame(conn, frame, now);
         self.inspection = Inspection::default();

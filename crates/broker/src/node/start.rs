@@ -113,6 +113,7 @@ impl Node {
             loggers: Default::default(),
             load: Default::default(),
             stop_check: Default::default(),
+            overflow: Default::default(),
             schedule: super::TurnSchedule::FULL,
             unclean_elections: 0,
             recorder,

@@ -231,7 +231,7 @@ table! {
     key("log.segment.bytes", Int, Is("1073741824"), AtLeast(1048576), ClusterWide, Brokers, "The size at which a segment is rolled."),
     key("log.segment.delete.delay.ms", Long, Is("60000"), AtLeast(0), ClusterWide, Brokers, "How long a deleted file is kept under another name."),
     key("max.connection.creation.rate", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of new connections per second; further connections wait. listener.name.<listener>.max.connection.creation.rate limits one listener.") => max_connection_creation_rate: i32,
-    key("max.connections", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections to the node. Connections of the cluster's own nodes may exceed it. listener.name.<listener>.max.connections limits one listener.") => max_connections: i32,
+    key("max.connections", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections to the broker listeners. Connections of the cluster's own nodes may exceed it. listener.name.<listener>.max.connections limits one listener.") => max_connections: i32,
     key("max.connections.per.ip", Int, Is("2147483647"), AtLeast(0), ClusterWide, Nodes, "The maximum number of connections from one IP address.") => max_connections_per_ip: i32,
     key("max.connections.per.ip.overrides", Str, Is(""), Any, ClusterWide, Nodes, "Exceptions to max.connections.per.ip, as host:number.") => max_connections_per_ip_overrides: String,
     key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), ClusterWide, Brokers, "The default maximum size of a record in a compressed batch, after decompression."),

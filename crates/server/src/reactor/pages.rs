@@ -1,30 +1,16 @@
 //! The HTTP routes for health and metrics.
 
-use broker::{Node, NodeStatus};
-use mio::Token;
+use broker::NodeStatus;
 
 use crate::clock;
-use crate::encrypted_http;
-use crate::http::{Answer, HttpStream, Reply};
+use crate::http::{HttpHandle, HttpSettings, Reply, Route};
 use crate::metrics::{self, Facts, Growth, IdleTime, ListenerFacts, Names, Process};
 use crate::workers::Job;
 
 use super::Reactor;
 
-/// Answers 200 if an orchestrator may restart this node now.
-fn can_stop(node: &mut Node) -> Answer {
-    match node.can_stop(clock::now()) {
-        Some(verdict) => Reply::text(if verdict.may_stop { 200 } else { 503 }, verdict.lines.join("\n") + "\n").into(),
-        None => Answer::Later,
-    }
-}
-
-/// Like `/readyz`, but all replicas must also be in sync. A rolling restart waits for this before it stops the next
-/// node.
-const IN_SYNC: &str = "/readyz/in-sync";
-
 /// Reports whether the node serves clients.
-fn readiness(status: &NodeStatus, is_stopping: bool, path: &str) -> Reply {
+fn readiness(status: &NodeStatus, is_stopping: bool, route: Route) -> Reply {
     match &status.broker {
         _ if is_stopping => Reply::text(503, "shutting down\n"),
         Some(broker) if broker.is_full() => {
@@ -32,12 +18,12 @@ fn readiness(status: &NodeStatus, is_stopping: bool, path: &str) -> Reply {
             let text = "no room for records until topics are deleted or retention has run";
             Reply::text(503, format!("{}: {text}\n", dirs.join(", ")))
         }
-        Some(broker) if status.is_ready() && path == IN_SYNC && broker.behind(status.node_id) > 0 => {
+        Some(broker) if status.is_ready() && route == Route::InSync && broker.behind(status.node_id) > 0 => {
             let count = broker.behind(status.node_id);
             Reply::text(503, format!("{count} replicas here are not in sync yet\n"))
         }
         // Strimzi's probe expects 204, and Kubernetes accepts any 2xx.
-        _ if status.is_ready() && path.starts_with("/v1") => Reply::text(204, ""),
+        _ if status.is_ready() && route == Route::StrimziReady => Reply::text(204, ""),
         Some(broker) if status.is_ready() && broker.offline_dirs > 0 => {
             let count = broker.offline_dirs;
             Reply::text(200, format!("ready, without {count} of its log directories: see its log\n"))
@@ -53,87 +39,78 @@ fn readiness(status: &NodeStatus, is_stopping: bool, path: &str) -> Reply {
     }
 }
 
-/// The state of `/metrics`, which a worker renders.
-pub(super) struct MetricsPage {
+/// The state of the routes.
+pub(super) struct Pages {
+    /// This is `None` if the node has no HTTP address.
+    http: Option<HttpHandle>,
+    /// The endpoint's questions that wait for the end of a turn or for another node.
+    open: Vec<Route>,
     names: Names,
-    /// Requests that arrive during the rendering share its result.
-    is_under_way: bool,
-    /// The finished page, kept for one turn for the waiting requests.
-    made: Option<String>,
     /// The growth of the metadata log.
     growth: Growth,
     idle_time: IdleTime,
 }
 
-impl MetricsPage {
-    pub fn new(names: Names) -> Self {
-        MetricsPage {
-            names,
-            is_under_way: false,
-            made: None,
-            growth: Growth::default(),
-            idle_time: IdleTime::default(),
+impl Pages {
+    pub fn new(http: Option<HttpHandle>, names: Names) -> Self {
+        Pages { http, open: Vec::new(), names, growth: Growth::default(), idle_time: IdleTime::default() }
+    }
+
+    pub fn take_questions(&mut self) {
+        self.open.extend(self.http.iter().flat_map(HttpHandle::questions));
+    }
+
+    pub fn on_metrics_page(&self, body: String) {
+        let content_type = "text/plain; version=0.0.4; charset=utf-8";
+        self.reply(Route::Metrics, Reply { status: 200, content_type, body });
+    }
+
+    fn reply(&self, route: Route, reply: Reply) {
+        if let Some(http) = &self.http {
+            http.reply(route, reply);
         }
     }
 }
 
 impl Reactor {
-    pub(super) fn accept_http(&mut self) {
-        let Reactor { http, poll, token_next, secured, config, .. } = self;
-        let begin = |stream| match config.zwirn_http_tls_listener.is_empty() {
-            true => Ok(HttpStream { stream, is_encrypted: false }),
-            false => encrypted_http::begin(stream, secured.of_pages()),
-        };
-        http.accept(poll.registry(), clock::mono_ms(), begin, || {
-            *token_next += 1;
-            Token(*token_next - 1)
-        });
-    }
-
-    /// Resumes the requests that waited for a turn, a worker or another node.
-    pub(super) fn resume_http(&mut self) {
-        for token in self.http.waiting() {
-            self.on_http(token);
+    pub(super) fn answer_http(&mut self) {
+        if self.pages.open.is_empty() {
+            return;
         }
-        self.metrics_page.made = None;
-    }
-
-    pub(super) fn on_http(&mut self, token: Token) {
-        let Reactor { http, node, metrics_page, shutting_down, config, poll, .. } = self;
-        let mut is_wanted = false;
-        http.on_event(token, poll.registry(), config, |path| match path {
-            "/can-stop" => can_stop(node),
-            "/healthz" => Reply::text(200, "ok\n").into(),
-            "/readyz" | IN_SYNC | "/v1/ready" | "/v1/ready/" => readiness(&node.status(), *shutting_down, path).into(),
-            "/metrics" => match &metrics_page.made {
-                Some(body) => {
-                    let content_type = "text/plain; version=0.0.4; charset=utf-8";
-                    Reply { status: 200, content_type, body: body.clone() }.into()
+        for route in std::mem::take(&mut self.pages.open) {
+            match route {
+                Route::Health => self.pages.reply(route, Reply::text(200, "ok\n")),
+                Route::Ready | Route::InSync | Route::StrimziReady => {
+                    self.pages.reply(route, readiness(&self.node.status(), self.shutting_down, route));
                 }
-                None => {
-                    is_wanted = true;
-                    Answer::Later
+                // The status is 200 if an orchestrator may restart this node now.
+                Route::CanStop => match self.node.can_stop(clock::now()) {
+                    Some(verdict) => {
+                        let status = if verdict.may_stop { 200 } else { 503 };
+                        self.pages.reply(route, Reply::text(status, verdict.lines.join("\n") + "\n"));
+                    }
+                    None => self.pages.open.push(route),
+                },
+                Route::Metrics => {
+                    self.node.watch_lag(clock::now());
+                    let facts = Box::new(self.facts());
+                    self.workers.submit(Job::MakePage { facts, names: self.pages.names.clone() });
                 }
-            },
-            _ => Answer::Elsewhere,
-        });
-        if is_wanted && !self.metrics_page.is_under_way {
-            self.metrics_page.is_under_way = true;
-            self.node.watch_lag(clock::now());
-            let facts = Box::new(self.facts());
-            self.workers.submit(Job::MakePage { facts, names: self.metrics_page.names.clone() });
+            }
         }
     }
 
-    pub(super) fn on_metrics_page(&mut self, body: String) {
-        self.metrics_page.is_under_way = false;
-        self.metrics_page.made = Some(body);
+    /// Passes the current configuration and keys to the endpoint.
+    pub(super) fn update_http(&self) {
+        if let Some(http) = &self.pages.http {
+            http.follow(HttpSettings { config: self.config.clone(), tls: self.secured.of_pages().cloned() });
+        }
     }
 
     /// Samples counters at regular intervals, so that rates do not depend on scrapes.
     pub(super) fn note_growth(&mut self, now_ms: i64) {
-        self.metrics_page.growth.note(self.node.quorum_status().log_end as f64, now_ms);
-        self.metrics_page.idle_time.add(self.node.shared_ref().idle(), now_ms);
+        self.pages.growth.note(self.node.quorum_status().log_end as f64, now_ms);
+        self.pages.idle_time.add(self.node.shared_ref().idle(), now_ms);
         for open in &mut self.listening.open {
             open.taken_growth.note(open.taken as f64, now_ms);
         }
@@ -161,8 +138,8 @@ impl Reactor {
             receive_bytes: self.channels.receive_bytes(),
             idle: self.node.shared_ref().idle(),
             lock_held: self.node.shared_ref().lock_held,
-            idle_nanos: self.metrics_page.idle_time.nanos,
-            metadata_per_second: self.metrics_page.growth.per_second(),
+            idle_nanos: self.pages.idle_time.nanos,
+            metadata_per_second: self.pages.growth.per_second(),
             certificates: self.secured.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
             uptime_ms: now.mono_ms - self.started_ms,
             now_ms: now.wall_ms,

@@ -1,0 +1,288 @@
+//! The endpoint's thread. It accepts every connection, and bounds their number and memory by closing others.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::io::{self, ErrorKind};
+use std::net::IpAddr;
+use std::os::fd::{AsFd, OwnedFd};
+use std::sync::mpsc::{Receiver, Sender, TryRecvError};
+use std::sync::{Arc, Weak};
+use std::time::Duration;
+
+use mio::net::{TcpListener, TcpStream, UnixStream};
+use mio::{Events, Interest, Poll, Token, Waker};
+use rustix::event::{PollFd, PollFlags, Timespec};
+use tls::{Session, WIRE_BYTES};
+
+use super::connection::{Connection, Step};
+use super::occupancy::Occupancy;
+use super::transport::Transport;
+use super::{Handoff, HandoffSink, Http, HttpSettings, Message, Reply, Route};
+use crate::clock;
+use crate::http_head::RequestHead;
+
+const WAKER: Token = Token(0);
+const LISTENERS: Token = Token(1);
+const BOTH: Interest = Interest::READABLE.add(Interest::WRITABLE);
+/// The open connections get a turn after this many new ones from a listener.
+const ACCEPTS_MAX: usize = 64;
+/// Unfinished handshakes and heads hold this much together. Beyond it, the largest one is closed.
+const BUFFERED_BYTES_MAX: usize = 8 << 20;
+/// The endpoint keeps this many descriptors open, and gives them up for connections when the process has no others.
+const SPARE_DESCRIPTORS: usize = 8;
+/// While a client still receives a metrics page of at most this age, others get the same page. Slow readers therefore
+/// hold few pages in memory.
+const METRICS_SHARED_MS: i64 = 2_000;
+const TICK_MS: i64 = 500;
+
+/// The endpoint's side of its channels to the node's loop.
+pub struct NodeLink {
+    pub ask: Sender<Route>,
+    pub waker: Arc<Waker>,
+    pub inbox: Receiver<Message>,
+}
+
+/// Invariant: `occupancy` and `buffered_bytes` describe exactly `connections`. Only `insert` and `take` change the three.
+pub struct Endpoint {
+    poll: Poll,
+    listeners: Vec<TcpListener>,
+    /// The time at which to accept again. It is `None` while the backlogs are empty.
+    accept_ms: Option<i64>,
+    spares: Vec<OwnedFd>,
+    connections: BTreeMap<Token, Connection>,
+    connections_max: usize,
+    occupancy: Occupancy,
+    buffered_bytes: usize,
+    token_last: usize,
+    wire: Vec<u8>,
+    settings: HttpSettings,
+    handoffs: HandoffSink,
+    node: NodeLink,
+    /// The questions that the node's loop has not answered yet.
+    asked: BTreeSet<Route>,
+    /// The last metrics page, and when it was made.
+    metrics: (Weak<Reply>, i64),
+}
+
+impl Endpoint {
+    pub fn new(
+        http: Http,
+        settings: HttpSettings,
+        node: NodeLink,
+        connections_max: usize,
+    ) -> io::Result<(Endpoint, Waker)> {
+        let (Http { mut listeners, handoffs }, poll) = (http, Poll::new()?);
+        listeners
+            .iter_mut()
+            .try_for_each(|listener| poll.registry().register(listener, LISTENERS, Interest::READABLE))?;
+        let waker = Waker::new(poll.registry(), WAKER)?;
+        let endpoint = Endpoint {
+            poll,
+            listeners,
+            accept_ms: None,
+            spares: Vec::new(),
+            connections: BTreeMap::new(),
+            connections_max,
+            occupancy: Occupancy::default(),
+            buffered_bytes: 0,
+            token_last: LISTENERS.0,
+            wire: vec![0; WIRE_BYTES],
+            settings,
+            handoffs,
+            node,
+            asked: BTreeSet::new(),
+            metrics: (Weak::new(), 0),
+        };
+        Ok((endpoint, waker))
+    }
+
+    pub fn run(mut self) {
+        // One poll reports every connection, so none is closed for a request that has arrived.
+        let (mut events, mut tick_ms) = (Events::with_capacity(2 * self.connections_max + 16), 0);
+        while self.take_messages() {
+            if clock::mono_ms() >= tick_ms {
+                tick_ms = clock::mono_ms() + TICK_MS;
+                self.close_overdue();
+            }
+            if self.accept_ms.is_some_and(|at_ms| at_ms <= clock::mono_ms()) {
+                self.accept_ms = (0..self.listeners.len()).filter_map(|at| self.accept(at)).min();
+            }
+            let spares = std::iter::from_fn(|| self.listeners[0].as_fd().try_clone_to_owned().ok());
+            self.spares.extend(spares.take(SPARE_DESCRIPTORS - self.spares.len()));
+            let wait_ms = self.accept_ms.unwrap_or(tick_ms).min(tick_ms) - clock::mono_ms();
+            // Only a signal makes this fail.
+            let _ = self.poll.poll(&mut events, Some(Duration::from_millis(wait_ms.max(0) as u64)));
+            for event in &events {
+                match event.token() {
+                    WAKER => {}
+                    LISTENERS => self.accept_ms = Some(clock::mono_ms()),
+                    token => self.advance(token),
+                }
+            }
+        }
+    }
+
+    /// Returns false once the node has stopped.
+    fn take_messages(&mut self) -> bool {
+        loop {
+            match self.node.inbox.try_recv() {
+                Ok(Message::Settings(settings)) => self.settings = settings,
+                Ok(Message::Reply(route, reply)) => self.on_reply(route, Arc::new(reply)),
+                Err(error) => return error == TryRecvError::Empty,
+            }
+        }
+    }
+
+    /// A request that arrived after the question waits for the next reply, so that no client sees an older state.
+    fn on_reply(&mut self, route: Route, reply: Arc<Reply>) {
+        self.asked.remove(&route);
+        // The reply may free connections before their grace has ended.
+        self.accept_ms = self.accept_ms.map(|_| clock::mono_ms());
+        if route == Route::Metrics {
+            self.metrics = (Arc::downgrade(&reply), clock::mono_ms());
+        }
+        let waiting = self.connections.iter_mut().filter_map(|(token, open)| Some((*token, open.mark_asked(route)?)));
+        for (token, is_covered) in waiting.collect::<Vec<_>>() {
+            if is_covered { self.answer(token, reply.clone()) } else { self.ask(route) }
+        }
+    }
+
+    fn ask(&mut self, route: Route) {
+        if self.asked.insert(route) && self.node.ask.send(route).is_ok() {
+            let _ = self.node.waker.wake();
+        }
+    }
+
+    fn answer(&mut self, token: Token, reply: Arc<Reply>) {
+        if let Some(mut connection) = self.take(token) {
+            connection.answer(reply);
+            self.drive(token, connection);
+        }
+    }
+
+    /// Returns the time at which to continue, or `None` if the listener's backlog is empty.
+    fn accept(&mut self, at: usize) -> Option<i64> {
+        for _ in 0..ACCEPTS_MAX {
+            if self.connections.len() > self.connections_max
+                && let Err(at_ms) = self.make_room()
+            {
+                return Some(at_ms);
+            }
+            match self.listeners[at].accept() {
+                Ok((socket, peer)) => self.begin(socket, peer.ip().to_canonical()),
+                Err(error) if error.kind() == ErrorKind::WouldBlock => return None,
+                Err(error) if error.kind() == ErrorKind::ConnectionAborted => {}
+                // Without a free descriptor, `accept` fails even if no connection waits.
+                Err(_) if !has_backlog(&self.listeners[at]) => return None,
+                Err(_) if self.spares.pop().is_some() => {}
+                Err(_) => {
+                    if let Err(at_ms) = self.make_room() {
+                        return Some(at_ms);
+                    }
+                }
+            }
+        }
+        Some(clock::mono_ms())
+    }
+
+    /// The error is the time at which a connection may be closed.
+    fn make_room(&mut self) -> Result<(), i64> {
+        self.occupancy.victim(clock::mono_ms()).map(|token| self.abort(token))
+    }
+
+    /// If a step fails, the connection closes.
+    fn begin(&mut self, mut socket: TcpStream, peer: IpAddr) {
+        let session = self.settings.tls.as_ref().and_then(|server| Session::server(server).ok());
+        if session.is_none() && !self.settings.config.zwirn_http_tls_listener.is_empty() {
+            return;
+        }
+        self.token_last += 1;
+        let token = Token(self.token_last);
+        if socket.set_nodelay(true).and_then(|()| self.poll.registry().register(&mut socket, token, BOTH)).is_ok() {
+            self.drive(token, Connection::new(Transport::new(socket, session), peer, clock::mono_ms()));
+        }
+    }
+
+    fn advance(&mut self, token: Token) {
+        if let Some(connection) = self.take(token) {
+            self.drive(token, connection);
+        }
+    }
+
+    /// Advances a connection, and keeps it unless it has ended.
+    fn drive(&mut self, token: Token, mut connection: Connection) {
+        match connection.advance(&mut self.wire, clock::mono_ms()) {
+            Step::Wait => self.insert(token, connection),
+            Step::Close => {}
+            Step::HandOff(head, body_start) => drop(self.hand_off(token, connection, head, body_start)),
+            Step::Ask(route) => {
+                let is_recent = route == Route::Metrics && clock::mono_ms() - self.metrics.1 < METRICS_SHARED_MS;
+                if let Some(page) = self.metrics.0.upgrade().filter(|_| is_recent) {
+                    connection.answer(page);
+                    return self.drive(token, connection);
+                }
+                if !self.asked.contains(&route) {
+                    connection.mark_asked(route);
+                    self.ask(route);
+                }
+                self.insert(token, connection);
+            }
+        }
+        while self.buffered_bytes > BUFFERED_BYTES_MAX {
+            let largest = self.connections.iter().max_by_key(|(_, open)| open.buffered_bytes());
+            self.abort(*largest.expect("a connection holds the bytes").0);
+        }
+    }
+
+    fn hand_off(
+        &mut self,
+        token: Token,
+        mut connection: Connection,
+        head: RequestHead,
+        body_start: Vec<u8>,
+    ) -> io::Result<()> {
+        let (peer, is_encrypted) = (connection.peer, connection.transport.is_encrypted());
+        let stream = if is_encrypted {
+            let (mut ours, theirs) = UnixStream::pair()?;
+            // The new socket's first event resumes the connection.
+            self.poll.registry().register(&mut ours, token, BOTH)?;
+            connection.relay(ours);
+            self.insert(token, connection);
+            OwnedFd::from(theirs).into()
+        } else {
+            self.poll.registry().deregister(connection.transport.socket())?;
+            connection.transport.into_socket().into()
+        };
+        (self.handoffs)(Handoff { stream, peer, is_encrypted, head, body_start, config: self.settings.config.clone() });
+        Ok(())
+    }
+
+    fn close_overdue(&mut self) {
+        let now_ms = clock::mono_ms();
+        let overdue = self.connections.iter().filter(|(_, open)| open.is_overdue(now_ms)).map(|(token, _)| *token);
+        overdue.collect::<Vec<_>>().into_iter().for_each(|token| self.abort(token));
+    }
+
+    /// Resets the connection, so that the kernel drops its unsent bytes too.
+    fn abort(&mut self, token: Token) {
+        if let Some(mut connection) = self.take(token) {
+            let _ = socket2::SockRef::from(&*connection.transport.socket()).set_linger(Some(Duration::ZERO));
+        }
+    }
+
+    fn insert(&mut self, token: Token, connection: Connection) {
+        self.occupancy.insert(connection.group(), connection.progress_ms, token);
+        self.buffered_bytes += connection.buffered_bytes();
+        self.connections.insert(token, connection);
+    }
+
+    fn take(&mut self, token: Token) -> Option<Connection> {
+        let connection = self.connections.remove(&token)?;
+        self.occupancy.remove(connection.group(), connection.progress_ms, token);
+        self.buffered_bytes -= connection.buffered_bytes();
+        Some(connection)
+    }
+}
+
+fn has_backlog(listener: &TcpListener) -> bool {
+    rustix::event::poll(&mut [PollFd::new(listener, PollFlags::IN)], Some(&Timespec::default())) != Ok(0)
+}
