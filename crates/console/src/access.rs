@@ -13,6 +13,7 @@ use protocol::error::ErrorCode;
 use tools::client::security::User;
 use tools::client::{Client, ClientError, Security, Settings};
 
+use crate::memory::SessionMemory;
 use crate::request::Request;
 
 const API_TIMEOUT: Duration = Duration::from_secs(8);
@@ -82,7 +83,7 @@ impl ClusterAccess<'_> {
     }
 
     /// Returns a client that has logged in as the visitor.
-    pub fn connect(&self, request: &Request) -> Result<Client, AccessError> {
+    pub fn connect(&self, request: &Request, memory: &Arc<SessionMemory>) -> Result<Client, AccessError> {
         // With the node's own certificate, every visitor would have the node's rights.
         let keys = |key: &str| {
             let is_own = key.starts_with("ssl.keystore.") || key == "ssl.key.password";
@@ -96,6 +97,7 @@ impl ClusterAccess<'_> {
             settings.request_timeout = NODE_TIMEOUT;
             settings.connect_timeout = NODE_TIMEOUT;
             settings.security = security;
+            settings.meter = Some(memory.clone());
             let mut client = Client::new(settings);
             if user.is_some() {
                 client.log_in().map_err(|error| match error.code() {

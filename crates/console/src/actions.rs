@@ -9,10 +9,10 @@ use tools::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use tools::client::groups::Committer;
 use tools::client::{Client, ClientError, Election, NewTopic, Resource, Topics};
 
-use crate::Response;
 use crate::api::parts;
 use crate::groups::{self, GroupType};
 use crate::request::Request;
+use crate::response::Response;
 
 /// An error message names at most this many partitions.
 const NAMED_MAX: usize = 20;

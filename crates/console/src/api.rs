@@ -9,9 +9,12 @@ use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::{Client, ClientError};
 
+use crate::decoder::Decoder;
+use crate::memory::{SessionMemory, THREAD_BYTES, tree_bytes};
 use crate::request::{Request, decode};
-use crate::search::in_background;
-use crate::{Response, Shared, actions, cluster, events, groups, lag, load, records, search, topics};
+use crate::response::{LeasedJson, Response};
+use crate::search::{LogReader, TopicSource, in_background};
+use crate::{Shared, actions, cluster, events, groups, lag, load, records, search, topics};
 
 pub type Result<T> = std::result::Result<T, ApiError>;
 
@@ -27,6 +30,10 @@ impl ApiError {
 
     pub fn forbidden(message: String) -> ApiError {
         ApiError { status: "403 Forbidden", message }
+    }
+
+    pub fn too_large(message: String) -> ApiError {
+        ApiError { status: "413 Content Too Large", message }
     }
 
     pub fn not_found(message: String) -> ApiError {
@@ -60,6 +67,7 @@ pub struct Session {
     pub node_clients: BTreeMap<i32, Client>,
     pub timestamps: lag::TimestampCache,
     pub shared: Arc<Shared>,
+    pub memory: Arc<SessionMemory>,
     /// The node that serves the page.
     pub node: i32,
     /// The visitor's user name, if the listener needs a login.
@@ -68,11 +76,28 @@ pub struct Session {
 }
 
 impl Session {
-    /// Returns a session of the same visitor, with connections of its own.
+    /// Returns a session of the same visitor, with connections and an account of its own.
     pub fn fork(&self) -> Session {
         let (node_clients, timestamps) = Default::default();
-        let client = Client::new(self.client.settings.clone());
-        Session { client, node_clients, timestamps, shared: self.shared.clone(), user: self.user.clone(), ..*self }
+        let (mut client, memory) =
+            (Client::new(self.client.settings.clone()), SessionMemory::new(self.shared.memory.account()));
+        client.settings.meter = Some(memory.clone());
+        Session {
+            client,
+            node_clients,
+            timestamps,
+            memory,
+            shared: self.shared.clone(),
+            user: self.user.clone(),
+            ..*self
+        }
+    }
+
+    /// Returns a reader for the topic's records, and a decoder for them.
+    pub fn read<'a>(&'a mut self, topic: &'a str) -> (LogReader<'a, TopicSource<'a>>, Decoder<'a>) {
+        let Session { client, shared, memory, .. } = self;
+        let decoder = Decoder::new(shared.registry.as_ref(), &shared.processes, memory.account.clone());
+        (LogReader::new(TopicSource { client, topic }, &shared.budget, memory), decoder)
     }
 
     /// Queries brokers in parallel, so that a stalled one delays the result by one `timeout` at most.
@@ -82,6 +107,14 @@ impl Session {
         timeout: Duration,
         ask: impl Fn(&mut Client, i32) -> Option<T> + Sync,
     ) -> BTreeMap<i32, T> {
+        let threads_lease = self
+            .memory
+            .account
+            .lease(nodes.len() * THREAD_BYTES / 4)
+            .map_err(|shortage| self.memory.fail_query(shortage));
+        if threads_lease.is_err() {
+            return BTreeMap::new();
+        }
         for node in nodes {
             let client = self.node_clients.entry(*node).or_insert_with(|| Client::new(self.client.settings.clone()));
             (client.settings.connect_timeout, client.settings.request_timeout) = (timeout, timeout);
@@ -105,17 +138,31 @@ pub fn parts(path: &str) -> std::result::Result<Vec<String>, String> {
 
 pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response {
     if !request.is_read_only() {
-        return actions::respond(&mut session.client, path, request);
+        let response = actions::respond(&mut session.client, path, request);
+        // A change that has succeeded must be reported as such.
+        return session.memory.end_query().filter(|_| response.status != "200 OK").map_or(response, Response::from);
     }
     match query(session, path, request) {
-        Ok(Some(value)) => Response::json(value),
+        Ok(Some(json)) => Response::leased(json),
         Ok(None) => Response::error("404 Not Found", "this route does not exist; docs/page.md lists the routes"),
-        Err(error) => Response::error(error.status, &error.message),
+        Err(error) => error.into(),
     }
 }
 
-/// Returns `None` for an unknown route.
-pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Option<Value>> {
+/// Returns `None` for an unknown route. Afterwards only the result holds memory.
+pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Option<LeasedJson>> {
+    let result = route(session, path, request);
+    for client in session.node_clients.values_mut().chain([&mut session.client]) {
+        client.metadata.topics.clear();
+    }
+    let Some(json) = session.memory.end_query().map_or(result, Err)? else { return Ok(None) };
+    match session.memory.account.lease(tree_bytes(&json)) {
+        Ok(lease) => Ok(Some(LeasedJson { json, lease })),
+        Err(shortage) => Err(session.memory.end_query().unwrap_or(shortage.into())),
+    }
+}
+
+fn route(session: &mut Session, path: &str, request: &Request) -> Result<Option<Value>> {
     let parts = parts(path).map_err(ApiError::invalid)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
     let client = &mut session.client;

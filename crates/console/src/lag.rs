@@ -10,7 +10,7 @@ use tools::client::Topics;
 use tools::client::consumer::TopicPartition;
 
 use crate::api::{Result, Session};
-use crate::search::{LogReader, ReadError, TopicSource};
+use crate::search::ReadError;
 use crate::{load, offsets};
 
 /// One query reads at most this many records for their timestamps, in at most this time. A live view keeps the timestamps,
@@ -143,21 +143,21 @@ impl TimestampLookup<'_> {
         let session = &mut *self.session;
         let key = (session.client.metadata.topics.get(topic)?.id, *partition, offsets.start);
         let mut timestamp = session.timestamps.get(&key).or(self.previous.get(&key)).copied();
-        let mut reader = LogReader::new(TopicSource { client: &mut session.client, topic }, &session.shared.budget);
+        let (mut reader, _) = session.read(topic);
         let (mut next, reads_max) = (offsets.start, READS_MAX.min(self.reads + BATCHES_MAX));
         while timestamp.is_none() && next < offsets.end {
             if self.reads >= reads_max || Instant::now() >= self.deadline || self.denied.contains(&key.0) {
                 return None;
             }
             self.reads += 1;
-            let read = reader.read(*partition, next, next..offsets.end, 1, |record| {
+            let read = reader.read_batch(*partition, next..offsets.end, |record| {
                 timestamp.get_or_insert(record.timestamp);
-                0
+                Ok(0)
             });
             if let Err(ReadError::Denied(_)) = read {
                 self.denied.insert(key.0);
             }
-            next = read.ok()?.next_offset;
+            next = read.ok()?;
         }
         let Some(timestamp) = timestamp else { return Some(0) };
         session.timestamps.insert(key, timestamp);

@@ -2,7 +2,8 @@
 //!
 //! The server hands over every connection whose request it does not answer itself. A thread of this crate then queries the
 //! cluster as an ordinary client, through a listener of the node and with the visitor's credentials. The page therefore shows
-//! only what the visitor may see, and it cannot block the node. Threads, waits and responses are bounded.
+//! only what the visitor may see, and it cannot block the node. Threads and waits are bounded, all memory
+//! draws on one budget (`memory.rs`), and a child process parses schemas and the content of records (`decoder`).
 //!
 //! The console serves only connections from this machine unless the configuration allows others. It always refuses
 //! cross-site requests.
@@ -13,14 +14,17 @@ mod access;
 mod actions;
 mod api;
 mod cluster;
+mod decoder;
 mod events;
 mod groups;
 mod lag;
 mod live;
 mod load;
+mod memory;
 mod offsets;
 mod records;
 mod request;
+mod response;
 mod schema;
 mod search;
 mod share_groups;
@@ -28,56 +32,30 @@ mod situation;
 mod streams_groups;
 mod topics;
 
-use std::io::{Read, Write};
-use std::net::{IpAddr, TcpStream};
+use std::io::Read;
+use std::net::{IpAddr, Shutdown, TcpStream};
 use std::sync::atomic::{AtomicUsize, Ordering};
 use std::sync::{Arc, OnceLock};
-use std::time::Duration;
 
 use access::{AccessError, ClusterAccess};
-use api::Session;
+use api::{ApiError, Session};
+pub use decoder::{Launcher, exercise_decoders, serve_decoder};
+use memory::{Account, MemoryBudget, SessionMemory, THREAD_BYTES};
 use metadata::config::NodeConfig;
 pub use request::RequestHead;
 use request::{CSRF_HEADER, Request};
+use response::{PacedSocket, Response, UNAUTHORIZED};
 
 /// Each connection has a thread. A browser keeps one open for live updates and a few more briefly.
 const CONNECTIONS_MAX: usize = 48;
-/// A client that neither reads nor finishes its request for this long is disconnected.
-const IO_TIMEOUT: Duration = Duration::from_secs(10);
+/// After a refusal, this much of the body is read and dropped. Unread bytes would reset the connection and destroy the reply.
+const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
 const API: &str = "/api/v1/";
-const UNAUTHORIZED: &str = "401 Unauthorized";
 
 const PAGE: &str = include_str!("../page/index.html");
 const SCRIPT: &str = include_str!("../page/page.js");
 const STYLE: &str = include_str!("../page/page.css");
-
-pub(crate) struct Response {
-    status: &'static str,
-    content_type: &'static str,
-    body: String,
-}
-
-impl Response {
-    fn json(body: serde_json::Value) -> Response {
-        Response { status: "200 OK", content_type: "application/json", body: body.to_string() }
-    }
-
-    fn error(status: &'static str, why: &str) -> Response {
-        let body = serde_json::json!({ "error": why }).to_string();
-        Response { status, content_type: "application/json", body }
-    }
-
-    fn file(content_type: &'static str, body: &str) -> Response {
-        Response { status: "200 OK", content_type, body: body.to_owned() }
-    }
-}
-
-/// The page loads nothing from other origins, and no site may frame it.
-const HEADERS: &str = "Content-Security-Policy: default-src 'none'; script-src 'self'; style-src 'self'; connect-src 'self'; \
-     img-src data:; base-uri 'none'; form-action 'none'; frame-ancestors 'none'\r\n\
-     X-Content-Type-Options: nosniff\r\nReferrer-Policy: no-referrer\r\nCross-Origin-Resource-Policy: same-origin\r\n\
-     Cache-Control: no-store\r\nConnection: close\r\n";
 
 /// A connection that the server has handed over.
 pub struct Connection {
@@ -90,38 +68,64 @@ pub struct Connection {
     pub config: Arc<NodeConfig>,
 }
 
-#[derive(Default)]
 pub struct Console {
     open: Arc<AtomicUsize>,
+    memory: Arc<MemoryBudget>,
+    launcher: Launcher,
     shared: Arc<OnceLock<Arc<Shared>>>,
 }
 
 /// The state that all visitors share. It holds nothing that depends on a visitor's rights.
 pub(crate) struct Shared {
     budget: search::Budget,
+    memory: Arc<MemoryBudget>,
+    processes: decoder::ProcessPool,
     registry: Option<schema::Registry>,
 }
 
 impl Shared {
-    fn new(config: &NodeConfig) -> Shared {
+    fn new(config: &NodeConfig, memory: Arc<MemoryBudget>, launcher: Launcher) -> Shared {
         let budget = search::Budget::new(config.zwirn_console_search_max_bytes_per_second);
-        Shared { budget, registry: schema::Registry::of(config) }
+        Shared {
+            budget,
+            memory,
+            processes: decoder::ProcessPool::new(launcher),
+            registry: schema::Registry::of(config),
+        }
     }
 }
 
 impl Console {
+    /// All visitors together can make the page hold `memory_bytes`. Records of 1 MiB need a budget of 32 MiB.
+    pub fn new(memory_bytes: usize, launcher: Launcher) -> Console {
+        Console { open: Arc::default(), memory: MemoryBudget::new(memory_bytes), launcher, shared: Arc::default() }
+    }
+
+    /// This does not block.
     pub fn serve(&self, connection: Connection, head: RequestHead) {
-        let (open, shared) = (self.open.clone(), self.shared.clone());
-        if open.fetch_add(1, Ordering::Relaxed) >= CONNECTIONS_MAX {
-            open.fetch_sub(1, Ordering::Relaxed);
-            let busy = Response::error("503 Service Unavailable", "the page has too many open connections");
-            let _ = send(&connection.stream, &busy, head.method != "HEAD");
-            return;
-        }
+        let (open, shared, memory, launcher) =
+            (self.open.clone(), self.shared.clone(), self.memory.clone(), self.launcher);
+        let account = memory.account();
+        let admitted = match open.fetch_add(1, Ordering::Relaxed) {
+            CONNECTIONS_MAX.. => {
+                Err(format!("the page has reached its limit of {CONNECTIONS_MAX} connections; try again"))
+            }
+            _ => account.lease(THREAD_BYTES).map_err(|shortage| shortage.0),
+        };
+        let lease = match admitted {
+            Ok(lease) => lease,
+            Err(why) => {
+                open.fetch_sub(1, Ordering::Relaxed);
+                let _ =
+                    Response::error("503 Service Unavailable", &why).send(&connection.stream, head.method != "HEAD");
+                return;
+            }
+        };
         let serve = move || {
-            // This may read a trust store, so it does not run on the node's thread.
-            let shared = shared.get_or_init(|| Arc::new(Shared::new(&connection.config)));
-            let _ = connection.respond(head, shared);
+            // This may read a trust store, so it does not run on the endpoint's thread.
+            let shared = shared.get_or_init(|| Arc::new(Shared::new(&connection.config, memory, launcher)));
+            let _ = connection.respond(head, shared, account);
+            drop(lease);
             open.fetch_sub(1, Ordering::Relaxed);
         };
         // If the thread cannot start, the connection closes.
@@ -132,20 +136,26 @@ impl Console {
 }
 
 impl Connection {
-    fn respond(&self, head: RequestHead, shared: &Arc<Shared>) -> std::io::Result<()> {
+    fn respond(&self, head: RequestHead, shared: &Arc<Shared>, account: Arc<Account>) -> std::io::Result<()> {
         let (stream, with_body) = (&self.stream, head.method != "HEAD");
         stream.set_nonblocking(false)?;
-        stream.set_write_timeout(Some(IO_TIMEOUT))?;
-        stream.set_read_timeout(Some(IO_TIMEOUT))?;
-        let request = match Request::read(head, self.body_start.as_slice().chain(stream)) {
-            Ok(request) => request,
-            Err(why) => return send(stream, &Response::error("400 Bad Request", why), with_body),
+        let (mut request, memory) = (Request::new(head), SessionMemory::new(account));
+        let mut input = self.body_start.as_slice().chain(PacedSocket::new(stream));
+        let admitted = match self.refusal(&request) {
+            Some(why) => Err(ApiError::forbidden(why)),
+            None => request.read_body(&mut input, &memory.account),
         };
-        if let Some(why) = self.refusal(&request) {
-            return send(stream, &Response::error("403 Forbidden", &why), with_body);
-        }
+        let _body_lease = match admitted {
+            Ok(lease) => lease,
+            Err(error) => {
+                Response::from(memory.end_query().unwrap_or(error)).send(stream, with_body)?;
+                stream.shutdown(Shutdown::Write)?;
+                let unread = request.unread_bytes().min(DISCARDED_BYTES_MAX);
+                return std::io::copy(&mut input.take(unread), &mut std::io::sink()).map(drop);
+            }
+        };
         let response = match (request.is_read_only(), request.path.as_str()) {
-            (is_read_only, path) if path.starts_with(API) => match self.open_session(&request, shared) {
+            (is_read_only, path) if path.starts_with(API) => match self.open_session(&request, shared, memory) {
                 Ok(mut session) => match path.strip_prefix("/api/v1/live/").filter(|_| is_read_only) {
                     Some(route) => return live::stream(stream, &mut session, route, &request),
                     None => api::respond(&mut session, &path[API.len()..], &request),
@@ -153,7 +163,7 @@ impl Connection {
                 Err(refusal) => refusal,
             },
             // A browser prompts for credentials when the page itself answers 401.
-            (true, "/") => match self.open_session(&request, shared) {
+            (true, "/") => match self.open_session(&request, shared, memory) {
                 Err(refusal) if refusal.status == UNAUTHORIZED => refusal,
                 _ => Response::file("text/html; charset=utf-8", PAGE),
             },
@@ -161,7 +171,7 @@ impl Connection {
             (true, "/page.css") => Response::file("text/css; charset=utf-8", STYLE),
             _ => Response::error("404 Not Found", "try /, /healthz, /readyz, /can-stop or /metrics"),
         };
-        send(stream, &response, with_body)
+        response.send(stream, with_body)
     }
 
     fn is_local(&self) -> bool {
@@ -192,7 +202,12 @@ impl Connection {
         Some(why.to_owned())
     }
 
-    fn open_session(&self, request: &Request, shared: &Arc<Shared>) -> Result<Session, Response> {
+    fn open_session(
+        &self,
+        request: &Request,
+        shared: &Arc<Shared>,
+        memory: Arc<SessionMemory>,
+    ) -> Result<Session, Response> {
         let forbidden = |why: &str| Response::error("403 Forbidden", why);
         let access = ClusterAccess::of(&self.config).ok_or_else(|| {
             forbidden(
@@ -205,32 +220,22 @@ impl Connection {
                 "the password would cross the network unencrypted; set zwirn.http.tls.listener and use HTTPS",
             ));
         }
-        match access.connect(request) {
+        match access.connect(request, &memory) {
             Ok(client) => Ok(Session {
                 client,
                 node_clients: Default::default(),
                 timestamps: Default::default(),
                 shared: shared.clone(),
+                memory,
                 node: self.config.node_id,
                 user: request.credentials().map(|(name, _)| name).filter(|_| access.needs_login()),
                 may_write: self.config.zwirn_console_write_enable,
             }),
             Err(AccessError::Unauthenticated(why)) => Err(Response::error(UNAUTHORIZED, &why)),
             Err(AccessError::Forbidden(why)) => Err(forbidden(why)),
-            Err(AccessError::Unavailable(why)) => Err(Response::error("502 Bad Gateway", &why)),
+            Err(AccessError::Unavailable(why)) => Err(memory.end_query().unwrap_or(why.into()).into()),
         }
     }
-}
-
-fn send(mut stream: &TcpStream, response: &Response, with_body: bool) -> std::io::Result<()> {
-    let Response { status, content_type, body } = response;
-    let length = body.len();
-    let more =
-        if *status == UNAUTHORIZED { "WWW-Authenticate: Basic realm=\"Zwirn\", charset=\"UTF-8\"\r\n" } else { "" };
-    let head =
-        format!("HTTP/1.1 {status}\r\nContent-Type: {content_type}\r\nContent-Length: {length}\r\n{more}{HEADERS}\r\n");
-    stream.write_all(head.as_bytes())?;
-    if with_body { stream.write_all(body.as_bytes()) } else { Ok(()) }
 }
 
 #[cfg(test)]
@@ -249,7 +254,7 @@ mod tests {
         let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
         let (stream, peer) = listener.accept().unwrap();
         let connection = Connection { stream, peer: peer.ip(), is_encrypted: false, body_start: Vec::new(), config };
-        Console::default().serve(connection, request::tests::head(line, headers));
+        Console::new(32 << 20, decoder::tests::in_thread).serve(connection, request::tests::head(line, headers));
         let mut response = String::new();
         client.read_to_string(&mut response).unwrap();
         response

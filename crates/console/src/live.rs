@@ -1,15 +1,17 @@
 //! Live views: repeats queries while the client is connected, and sends each changed result as a server-sent event.
 
+use std::hash::{DefaultHasher, Hasher};
 use std::io::{ErrorKind, Read, Write};
 use std::net::TcpStream;
 use std::sync::{Condvar, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
-use serde_json::{Value, json};
+use serde_json::json;
 
 use crate::api::{self, Session};
+use crate::memory::THREAD_BYTES;
 use crate::request::Request;
-use crate::{HEADERS, Response, send};
+use crate::response::{HEADERS, IO_TIMEOUT, LeasedJson, Response, inspect_text, write_paced};
 
 const PAUSE: Duration = Duration::from_millis(1_000);
 /// The lag of groups takes several requests to every broker, so it is measured less often.
@@ -37,11 +39,19 @@ pub fn stream(mut socket: &TcpStream, session: &mut Session, route: &str, reques
         && !((1..=QUERIES_MAX).contains(&queries.len()) && queries.iter().all(|(name, _)| is_name(name)))
     {
         let why = format!("a combined stream needs 1 to {QUERIES_MAX} parameters with names of letters and digits");
-        return send(socket, &Response::error("400 Bad Request", &why), request.method != "HEAD");
+        return Response::error("400 Bad Request", &why).send(socket, request.method != "HEAD");
     }
+    let _threads_lease =
+        match session.memory.account.lease(if route.is_empty() { queries.len() * THREAD_BYTES } else { 0 }) {
+            Ok(lease) => lease,
+            Err(shortage) => {
+                return Response::error("503 Service Unavailable", &shortage.0).send(socket, request.method != "HEAD");
+            }
+        };
     // nginx holds events back in its buffer unless the response has X-Accel-Buffering: no.
     let head = format!("HTTP/1.1 200 OK\r\nContent-Type: text/event-stream\r\nX-Accel-Buffering: no\r\n{HEADERS}\r\n");
-    socket.write_all(head.as_bytes())?;
+    write_paced(socket, |out| out.write_all(head.as_bytes()))?;
+    socket.set_read_timeout(Some(IO_TIMEOUT))?;
     if request.method == "HEAD" {
         return Ok(());
     }
@@ -67,30 +77,37 @@ pub fn stream(mut socket: &TcpStream, session: &mut Session, route: &str, reques
 
 impl EventStream<'_> {
     fn write(&self, text: &str) -> std::io::Result<()> {
-        self.out.lock().unwrap_or_else(PoisonError::into_inner).write_all(text.as_bytes())
+        write_paced(&self.out.lock().unwrap_or_else(PoisonError::into_inner), |out| out.write_all(text.as_bytes()))
     }
 
     /// `label` is the line that names the query's events, or empty.
     fn repeat(&self, session: &mut Session, label: &str, route: &str, request: &Request) -> std::io::Result<()> {
         let pause = if route.starts_with("groups") { PAUSE_GROUPS } else { PAUSE };
-        let (mut last, mut last_write, mut fastest) = (Value::Null, Instant::now(), Duration::MAX);
+        let (mut last, mut last_write, mut fastest) = (None, Instant::now(), Duration::MAX);
         loop {
             let began = Instant::now();
-            let value = match api::query(session, route, request) {
-                Ok(Some(value)) => value,
+            let (json, lease) = match api::query(session, route, request) {
+                Ok(Some(LeasedJson { json, lease })) => (json, Some(lease)),
                 Ok(None) => return self.write("event: end\ndata: {}\n\n"),
                 // The queried node may have died. The next query goes to another.
-                Err(error) => json!({ "error": error.message, "status": error.status[..3].parse::<u16>().ok() }),
+                Err(error) => {
+                    (json!({ "error": error.message, "status": error.status[..3].parse::<u16>().ok() }), None)
+                }
             };
             fastest = fastest.min(began.elapsed());
-            if value != last {
+            // Only the hash is kept, so a stream holds no result during its pause.
+            let mut hasher = DefaultHasher::new();
+            inspect_text(&json, |bytes| hasher.write(bytes));
+            if last.replace(hasher.finish()) != Some(hasher.finish()) {
                 // Compact JSON has no line breaks, so it fits one data line.
-                self.write(&format!("{label}data: {value}\n\n"))?;
-                (last, last_write) = (value, Instant::now());
+                let socket = self.out.lock().unwrap_or_else(PoisonError::into_inner);
+                write_paced(&socket, |out| write!(out, "{label}data: {json}\n\n"))?;
+                last_write = Instant::now();
             } else if last_write.elapsed() >= KEEP_ALIVE {
                 self.write(": still here\n\n")?;
                 last_write = Instant::now();
             }
+            drop((json, lease));
             let pause = (fastest * PAUSE_FACTOR).clamp(pause, PAUSE_MAX);
             let is_open = self.is_open.lock().unwrap_or_else(PoisonError::into_inner);
             let waited = self.closed.wait_timeout_while(is_open, pause, |is_open| *is_open);

@@ -1,5 +1,6 @@
 //! Records as JSON: one whole record, or a partition's records from an offset, from a time or from its end.
 
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
@@ -7,9 +8,12 @@ use protocol::records::Record;
 use serde_json::{Value, json};
 
 use crate::api::{ApiError, Result, Session};
+use crate::decoder::Decoder;
+use crate::memory::{Account, Lease, OBJECT_BYTES, Shortage, tree_bytes};
 use crate::request::Request;
-use crate::schema::{self, Decoder};
-use crate::search::{self, FETCH_BYTES, Filter, LogReader, RECORDS_MAX, ReadError, TopicSource};
+use crate::response::LeasedJson;
+use crate::schema;
+use crate::search::{self, FETCH_BYTES, Filter, Keep, Matcher, RECORDS_MAX, ReadError};
 use crate::topics::require_topic;
 use crate::{offsets, share_groups};
 
@@ -21,6 +25,28 @@ const WHOLE_BYTES: usize = 16 << 20;
 const HEADER_BYTES: usize = 128;
 const READ_TIME: Duration = Duration::from_secs(5);
 
+/// The records of one response.
+#[derive(Default)]
+pub struct RecordList(pub Vec<LeasedJson>);
+
+/// A list ends with the record that reaches this size, and the visitor's next request continues it.
+pub fn list_bytes_max(account: &Arc<Account>) -> usize {
+    account.limit() / 8
+}
+
+impl RecordList {
+    pub fn has_room(&self, limit: usize, account: &Arc<Account>) -> bool {
+        self.0.len() < limit
+            && self.0.iter().map(|record| record.lease.bytes()).sum::<usize>() < list_bytes_max(account)
+    }
+
+    /// Moves the records into an object. `json!` would copy them.
+    pub fn into_field_of(self, mut object: Value) -> Value {
+        object["records"] = self.0.into_iter().map(|record| record.json).collect();
+        object
+    }
+}
+
 pub fn read_one(session: &mut Session, topic: &str, partition: &str, offset: &str) -> Result<Value> {
     let (Ok(partition), Ok(offset @ 0..)) = (partition.parse::<i32>(), offset.parse::<i64>()) else {
         return Err(ApiError::invalid("the partition and the offset must be numbers"));
@@ -30,12 +56,11 @@ pub fn read_one(session: &mut Session, topic: &str, partition: &str, offset: &st
     if offset >= offset_at(session, topic, partition, LATEST)? {
         return Err(missing());
     }
-    let (mut decoder, mut found) = (Decoder::new(session.shared.registry.as_ref()), None);
-    let mut reader = LogReader::new(TopicSource { client: &mut session.client, topic }, &session.shared.budget);
-    reader.read(partition, offset, offset..offset + 1, 1, |record| {
-        found.insert(record_json(partition, record, WHOLE_BYTES, &mut decoder)).1
+    let ((mut reader, mut decoder), mut found) = (session.read(topic), None);
+    reader.read_batch(partition, offset..offset + 1, |record| {
+        Ok(found.insert(record_json(partition, record, WHOLE_BYTES, &mut decoder)?).lease.bytes())
     })?;
-    found.map(|(json, _)| json).ok_or_else(missing)
+    found.map(|record| record.json).ok_or_else(missing)
 }
 
 pub fn read(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
@@ -56,12 +81,12 @@ pub fn read(session: &mut Session, topic: &str, request: &Request) -> Result<Val
     let (found, next) = if text.is_some() && named.is_none() && offset.is_none() {
         let filter = Filter::containing(text, time.map(|ms| ms.max(0)));
         let (mut found, is_complete) = search::everywhere(session, topic, filter, (limit, READ_TIME))?;
-        found.reverse();
+        found.0.reverse();
         (found, if is_complete { end } else { from })
     } else {
         read_forwards(session, (topic, partition), from..end, Filter::containing(text, None), limit)?
     };
-    Ok(json!({ "partition": partition, "start": start, "end": end, "from": from, "next": next, "records": found }))
+    Ok(found.into_field_of(json!({ "partition": partition, "start": start, "end": end, "from": from, "next": next })))
 }
 
 /// Returns the matches, and the offset at which to continue.
@@ -71,25 +96,36 @@ fn read_forwards(
     offsets: std::ops::Range<i64>,
     mut filter: Filter,
     limit: usize,
-) -> Result<(Vec<Value>, i64)> {
-    let mut decoder = Decoder::new(session.shared.registry.as_ref());
-    let mut reader = LogReader::new(TopicSource { client: &mut session.client, topic }, &session.shared.budget);
-    let (mut found, mut next, deadline) = (Vec::new(), offsets.start, Instant::now() + READ_TIME);
-    while found.len() < limit && next < offsets.end && Instant::now() < deadline {
-        let read = reader.read(partition, next, next..offsets.end, FETCH_BYTES, |record| {
-            let spent = decoder.spent;
-            if found.len() < limit && filter.matches(record, &mut decoder) == Ok(true) {
-                found.push(record_json(partition, record, PREVIEW_BYTES, &mut decoder).0);
-                next = record.offset + 1;
+) -> Result<(RecordList, i64)> {
+    let (mut reader, mut decoder) = session.read(topic);
+    let account = decoder.account().clone();
+    let (mut found, mut next, deadline) = (RecordList::default(), offsets.start, Instant::now() + READ_TIME);
+    while found.has_room(limit, &account) && next < offsets.end && Instant::now() < deadline {
+        let mut fetch = match reader.fetch(partition, next, FETCH_BYTES) {
+            Ok(fetch) => fetch,
+            Err(ReadError::Deleted { start }) => {
+                next = start;
+                continue;
             }
-            decoder.spent - spent
-        });
-        match read {
-            Ok(_) if found.len() == limit => {}
-            Ok(progress) => next = progress.next_offset.min(offsets.end),
-            Err(ReadError::Deleted { start }) => next = start,
             Err(ReadError::Throttled) => break,
             Err(error) => return Err(error.into()),
+        };
+        let mut matcher = Matcher::new(&mut filter, &mut decoder, Keep::Oldest(limit - found.0.len()));
+        let progress = fetch.visit(next..offsets.end, |record| matcher.examine(record))?;
+        let (matches, work) = matcher.finish()?;
+        fetch.charge(work);
+        fetch.revisit(&matches.offsets, |record| {
+            let spent = decoder.spent();
+            if found.has_room(limit, &account) {
+                found.0.push(record_json(partition, record, PREVIEW_BYTES, &mut decoder)?);
+                next = record.offset + 1;
+            }
+            Ok(decoder.spent() - spent)
+        })?;
+        // This route has no field for the records that it had to leave out.
+        progress.skipped.map_or(Ok(()), |(_, shortage)| Err(shortage))?;
+        if found.has_room(limit, &account) {
+            next = progress.next_offset.min(offsets.end);
         }
     }
     Ok((found, next))
@@ -111,59 +147,72 @@ fn first_with_records(session: &mut Session, topic: &str, partitions: &[i32]) ->
     partitions.iter().copied().find(has_records).unwrap_or(0)
 }
 
-/// Returns the record, and about how many bytes of content that has.
-pub fn record_json(partition: i32, record: &Record<'_>, bytes_max: usize, decoder: &mut Decoder<'_>) -> (Value, usize) {
+/// The tree is built by assignment, because `json!` would copy its large strings.
+pub fn record_json(
+    partition: i32,
+    record: &Record<'_>,
+    bytes_max: usize,
+    decoder: &mut Decoder<'_>,
+) -> std::result::Result<LeasedJson, Shortage> {
+    let mut lease = decoder.account().lease(OBJECT_BYTES)?;
+    let (offset, timestamp, header_count) = (record.offset, record.timestamp, record.headers.len());
+    let mut json =
+        json!({ "partition": partition, "offset": offset, "timestamp": timestamp, "header_count": header_count });
     let (mut headers, mut header_bytes) = (Vec::new(), 0);
     for (name, value) in record.headers.clone() {
         let Some(room) = bytes_max.checked_sub(header_bytes + name.len()) else { break };
         header_bytes += HEADER_BYTES + name.len() + value.map_or(0, <[u8]>::len).min(room);
-        headers
-            .push(json!({ "name": String::from_utf8_lossy(name), "value": value.map(|value| raw_json(value, room)) }));
+        // An invalid byte becomes three.
+        lease.grow(OBJECT_BYTES + HEADER_BYTES + 3 * name.len())?;
+        let mut header = json!({});
+        header["name"] = String::from_utf8_lossy(name).into();
+        header["value"] = value.map(|value| raw_json(value, room, &mut lease)).transpose()?.into();
+        headers.push(header);
     }
-    let mut size = header_bytes;
-    let mut content = |bytes: &[u8]| {
-        let mut json = raw_json(bytes, bytes_max);
-        size += bytes.len().min(bytes_max);
-        if let Some((id, _)) = schema::split(bytes) {
-            json["schema_id"] = id.into();
-        }
-        match decoder.decode(bytes) {
-            Some(Ok(decoded)) => {
-                size += decoded.json.len().min(bytes_max);
-                json["format"] = decoded.format.into();
-                json["decoded"] = raw_json(decoded.json.as_bytes(), bytes_max);
-            }
-            Some(Err(why)) => json["decode_error"] = why.into(),
-            None => {}
-        }
-        json
-    };
-    let mut json = json!({
-        "partition": partition,
-        "offset": record.offset,
-        "timestamp": record.timestamp,
-        "key": record.key.map(&mut content),
-        "value": record.value.map(&mut content),
-        "headers": headers,
-        "header_count": record.headers.len(),
-    });
+    json["headers"] = headers.into();
+    for (name, bytes) in [("key", record.key), ("value", record.value)] {
+        json[name] = bytes.map(|bytes| content_json(bytes, bytes_max, decoder, &mut lease)).transpose()?.into();
+    }
     if let Some(origin) = share_groups::origin(record) {
+        lease.grow(tree_bytes(&origin))?;
         json["dead_letter"] = origin;
     }
-    (json, size)
+    Ok(LeasedJson { json, lease })
+}
+
+fn content_json(
+    bytes: &[u8],
+    bytes_max: usize,
+    decoder: &mut Decoder<'_>,
+    lease: &mut Lease,
+) -> std::result::Result<Value, Shortage> {
+    let mut json = raw_json(bytes, bytes_max, lease)?;
+    if let Some((id, _)) = schema::split(bytes) {
+        json["schema_id"] = id.into();
+    }
+    let decoded = decoder.decode(bytes, |format, text| (format.to_owned(), raw_json(text, bytes_max, lease)));
+    match decoded {
+        Some(Ok((format, Ok(decoded)))) => (json["format"], json["decoded"]) = (format.into(), decoded),
+        Some(Ok((_, Err(Shortage(why)))) | Err(why)) => json["decode_error"] = why.into(),
+        None => {}
+    }
+    Ok(json)
 }
 
 /// Returns valid UTF-8 as text, and anything else as hexadecimal digits.
-fn raw_json(bytes: &[u8], bytes_max: usize) -> Value {
+fn raw_json(bytes: &[u8], bytes_max: usize, lease: &mut Lease) -> std::result::Result<Value, Shortage> {
     let head = &bytes[..bytes.len().min(bytes_max)];
     let head = match std::str::from_utf8(head) {
         // The cut fell inside a character.
         Err(error) if error.error_len().is_none() && head.len() < bytes.len() => &head[..error.valid_up_to()],
         _ => head,
     };
-    let is_cut = head.len() < bytes.len();
-    match std::str::from_utf8(head) {
-        Ok(text) => json!({ "text": text, "size": bytes.len(), "is_cut": is_cut }),
-        Err(_) => json!({ "hex": schema::hex(head), "size": bytes.len(), "is_cut": is_cut }),
+    let (text, mut json) =
+        (std::str::from_utf8(head), json!({ "size": bytes.len(), "is_cut": head.len() < bytes.len() }));
+    lease.grow(OBJECT_BYTES + head.len() * if text.is_ok() { 1 } else { 2 })?;
+    match text {
+        Ok(text) => json["text"] = text.into(),
+        Err(_) => json["hex"] = schema::hex(head).into(),
     }
+    Ok(json)
 }

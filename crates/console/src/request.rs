@@ -3,13 +3,19 @@
 use std::collections::BTreeMap;
 use std::io::Read;
 use std::net::IpAddr;
+use std::sync::Arc;
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::Value;
 
+use crate::api::ApiError;
+use crate::memory::{Account, Lease, tree_bytes_max};
+
 /// The largest bodies are reassignments and search cursors. A thousand partitions take about 30 KB in either.
 const BODY_BYTES_MAX: usize = 256 << 10;
+/// Parameters and cursors take up to this many times their size once they are decoded.
+const DECODED_FACTOR: usize = 16;
 /// A browser lets another origin send this header only after a CORS preflight, which the console never approves.
 pub const CSRF_HEADER: &str = "zwirn-request";
 
@@ -32,23 +38,34 @@ pub struct Request {
 }
 
 impl Request {
-    /// Reads the request's body from `input`.
-    pub fn read(head: RequestHead, input: impl Read) -> Result<Request, &'static str> {
-        let RequestHead { method, path, query, headers } = head;
-        if headers.contains_key("transfer-encoding") {
-            return Err("the body needs a Content-Length and no Transfer-Encoding");
+    pub fn new(RequestHead { method, path, query, headers }: RequestHead) -> Request {
+        Request { method, path, parameters: parse_query(&query), headers, body: Vec::new() }
+    }
+
+    /// Returns the lease for the body and for everything that is decoded from the request.
+    pub fn read_body(&mut self, input: impl Read, account: &Arc<Account>) -> Result<Lease, ApiError> {
+        if self.headers.contains_key("transfer-encoding") {
+            return Err(ApiError::invalid("the body needs a Content-Length and no Transfer-Encoding"));
         }
-        let length = headers.get("content-length").map_or(Ok(0), |text| text.parse::<usize>());
-        let length = length.map_err(|_| "Content-Length is not a number")?;
+        let length = self.header("content-length").map_or(Ok(0), str::parse::<usize>);
+        let length = length.map_err(|_| ApiError::invalid("Content-Length is not a number"))?;
         if length > BODY_BYTES_MAX {
-            return Err("the body is too long");
+            return Err(ApiError::too_large(format!("a request's body may take {} KiB", BODY_BYTES_MAX >> 10)));
         }
-        let mut body = Vec::new();
-        input.take(length as u64).read_to_end(&mut body).map_err(|_| "the body did not arrive")?;
-        if body.len() < length {
-            return Err("the body is shorter than its Content-Length");
+        let mut lease = account.lease(length)?;
+        self.body.reserve_exact(length);
+        if !input.take(length as u64).read_to_end(&mut self.body).is_ok_and(|read| read == length) {
+            return Err(ApiError::invalid("the body is shorter than its Content-Length, or too slow"));
         }
-        Ok(Request { method, path, parameters: parse_query(&query), headers, body })
+        let parameters = self.parameters().map(|(name, value)| 8 + name.len() + value.len()).sum::<usize>();
+        lease.grow(DECODED_FACTOR * (length + parameters) + tree_bytes_max(&self.body))?;
+        Ok(lease)
+    }
+
+    /// The part of the announced body that has not been read.
+    pub fn unread_bytes(&self) -> u64 {
+        let length = self.header("content-length").and_then(|text| text.parse::<u64>().ok());
+        length.unwrap_or(0).saturating_sub(self.body.len() as u64)
     }
 
     /// Returns the request for one query of a combined stream, such as `why?topic=orders`.
@@ -184,7 +201,7 @@ pub mod tests {
     }
 
     fn request(target: &str, headers: &str) -> Request {
-        Request::read(head(&format!("GET {target}"), headers), std::io::empty()).expect("a request")
+        Request::new(head(&format!("GET {target}"), headers))
     }
 
     #[test]
@@ -199,11 +216,15 @@ pub mod tests {
     #[test]
     fn bodies_are_bounded_and_complete() {
         let read = |headers: &str, body: &str| {
-            Request::read(head("POST /api/v1/topics", headers), body.as_bytes()).map(|request| request.json())
+            let mut request = Request::new(head("POST /api/v1/topics", headers));
+            let lease = request.read_body(body.as_bytes(), &crate::memory::MemoryBudget::new(32 << 20).account());
+            lease.map(|_| request.json()).map_err(|error| format!("{} {}", &error.status[..3], error.message))
         };
         assert_eq!(read("content-length: 12", "{\"name\":\"a\"}more").unwrap().unwrap()["name"], "a");
         assert!(read("content-length: 13", "{\"name\":\"a\"}").is_err_and(|why| why.contains("shorter")));
-        assert_eq!(read("content-length: 99999999999", "").err(), Some("the body is too long"));
+        assert_eq!(read("content-length: 99999999999", "").unwrap_err(), "413 a request's body may take 256 KiB");
+        let objects = r#"{"":0},"#.repeat(30_000);
+        assert!(read("content-length: 210000", &objects).is_err_and(|why| why.starts_with("413 one request may")));
         assert!(read("transfer-encoding: chunked", "").is_err_and(|why| why.contains("Content-Length")));
         assert!(read("content-length: 2", "[]").is_ok_and(|json| json.is_err()));
     }

@@ -24,6 +24,7 @@ mod partition_files;
 mod patterns;
 mod properties;
 mod records;
+mod schemas;
 mod tokens;
 mod world;
 
@@ -69,6 +70,7 @@ pub const TARGETS: &[Target] = &[
         kerberos::run,
         kerberos::seeds,
     ),
+    target("schemas", "the page's schemas and the records that it parses", schemas::run, schemas::seeds),
     target("dump", "dump-log on any file", dump::run, dump::seeds),
 ];
 

@@ -13,6 +13,7 @@ mod dev;
 mod help;
 mod local;
 mod man;
+mod page_decoder;
 mod platform;
 mod rehearse;
 mod say;
@@ -72,6 +73,7 @@ fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
         "server" | "kafka-server-start" | "kafka-server-start.sh" => {
             return Some(scripts::server(args, called));
         }
+        page_decoder::COMMAND => return Some(page_decoder::run(args)),
         "container" => return Some(container::run(args, called)),
         "kafka-server-stop" | "kafka-server-stop.sh" => return Some(scripts::stop(args)),
         "kafka-run-class" | "kafka-run-class.sh" => {

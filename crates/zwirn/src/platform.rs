@@ -39,6 +39,23 @@ pub fn signal_on_parent_exit(parent: Pid, signal: Signal) -> io::Result<bool> {
     Ok(getppid() == Some(parent))
 }
 
+/// Returns a path that runs this program. On Linux it still does after an upgrade has replaced the file.
+pub fn running_program() -> io::Result<PathBuf> {
+    let link = Path::new("/proc/self/exe");
+    if uses_linux_calls() && link.exists() { Ok(link.to_owned()) } else { std::env::current_exe() }
+}
+
+/// Makes allocations fail once this process has `bytes` of writable memory. Other systems do not count mappings against that
+/// limit, so the fallback sets none.
+pub fn limit_own_memory(bytes: u64) -> io::Result<()> {
+    use rustix::process::{Resource, Rlimit, setrlimit};
+
+    if uses_linux_calls() {
+        setrlimit(Resource::Data, Rlimit { current: Some(bytes), maximum: Some(bytes) })?;
+    }
+    Ok(())
+}
+
 /// Replaces this process with `command`, which gets SIGTERM when its parent exits if [`signal_on_parent_exit`] was called.
 /// Linux keeps that setting across `exec`. The fallback's thread does not survive it, so a shell takes over the polling.
 pub fn exec_following_parent(mut command: Command) -> io::Error {

@@ -18,6 +18,9 @@ const OWN_SESSION: &str = "ZWIRN_OWN_SESSION";
 /// `kafka-server-start.sh` names its output file after this.
 const SERVER_NAME: &str = "kafkaServer";
 
+/// All visitors of the page share this much memory.
+const PAGE_MEMORY_BYTES: usize = 128 << 20;
+
 /// Maps Kafka's classes to commands. Only the simple names count, because the packages have changed between releases.
 const CLASSES: &[(&str, &str)] = &[
     ("Kafka", "server"),
@@ -64,7 +67,7 @@ pub fn server(args: &[String], called: &str) -> ExitCode {
             // This fails harmlessly if the process already leads a session.
             let _ = rustix::process::setsid();
         }
-        let console = console::Console::default();
+        let console = console::Console::new(PAGE_MEMORY_BYTES, crate::page_decoder::launch);
         let handoffs = Box::new(move |handoff: server::Handoff| {
             let server::Handoff { stream, peer, is_encrypted, head, body_start, config } = handoff;
             let server::RequestHead { method, path, query, headers } = head;

@@ -65,6 +65,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "tls",
             "credentials",
             "tools",
+            "console",
         ],
     ),
     // The oracle compares the codec with Kafka's. It is outside xtask, which must build when the codec does not.

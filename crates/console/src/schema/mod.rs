@@ -1,7 +1,7 @@
 //! Decodes keys and values in the schema registry's wire format: a zero byte, a four-byte schema id, and the payload.
 //!
-//! Records and schemas are hostile, and a stack overflow or a panic here would end the broker. Each decoder therefore limits
-//! its depth and writes to an [`Output`] whose budget bounds both memory and time. The decoders are our own, because the Avro
+//! The parsers and decoders run only in the decoder process (`crate::decoder`). Each one still limits its depth and writes to an
+//! [`Output`] whose budget bounds both memory and time, so that a bad value costs no restart. They are our own, because the Avro
 //! and Protobuf libraries build a whole value tree without such a budget, and would add dozens of crates to every build.
 
 mod avro;
@@ -12,9 +12,8 @@ mod registry;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
-use std::sync::Arc;
 
-pub use registry::Registry;
+pub use registry::{Document, LOOKUPS_MAX, LookupBudget, Registry, Source};
 
 /// Values and schemas may nest this deeply.
 const DEPTH_MAX: usize = 64;
@@ -24,8 +23,6 @@ const NAME_BYTES_MAX: usize = 512;
 const EXPANSION_MAX: usize = 256;
 const OUTPUT_BYTES_FREE: usize = 64 << 10;
 const OUTPUT_BYTES_MAX: usize = 16 << 20;
-/// One request decodes at most this much.
-const REQUEST_BYTES_MAX: usize = 256 << 20;
 
 pub enum Schema {
     Avro(avro::Schema),
@@ -46,40 +43,36 @@ pub fn split(bytes: &[u8]) -> Option<(i32, &[u8])> {
     Some((i32::from_be_bytes(*id), payload)).filter(|(id, _)| *id > 0)
 }
 
-/// The decoder of one request.
-pub struct Decoder<'a> {
-    registry: Option<&'a Registry>,
-    schemas: BTreeMap<i32, Result<Arc<Schema>, String>>,
-    lookups: registry::LookupBudget,
+/// The parsed schemas of one decoder process.
+#[derive(Default)]
+pub struct SchemaSet {
+    schemas: BTreeMap<i32, Schema>,
     /// The bytes of output so far, including that of failed attempts.
     pub spent: usize,
 }
 
-impl<'a> Decoder<'a> {
-    pub fn new(registry: Option<&'a Registry>) -> Decoder<'a> {
-        Decoder { registry, schemas: BTreeMap::new(), lookups: Default::default(), spent: 0 }
+impl SchemaSet {
+    /// `kind` is the registry's `schemaType`. Each source follows those that it refers to.
+    pub fn add(&mut self, id: i32, kind: &str, sources: &[String]) -> Result<(), String> {
+        let parsed = match kind {
+            "JSON" => Ok(Schema::Json),
+            "AVRO" => avro::Schema::parse(sources).map(Schema::Avro),
+            "PROTOBUF" => protobuf::Schema::parse(sources).map(Schema::Protobuf),
+            _ => Err("it is not Avro, Protobuf or JSON Schema"),
+        };
+        self.schemas.insert(id, parsed.map_err(|why| format!("schema {id} cannot be used: {why}"))?);
+        Ok(())
     }
 
-    /// Returns `None` without a registry, and for bytes in another format.
+    /// Returns `None` unless the bytes name one of these schemas.
     pub fn decode(&mut self, bytes: &[u8]) -> Option<Result<DecodedValue, String>> {
-        let (registry, (id, payload)) = (self.registry?, split(bytes)?);
-        if self.spent >= REQUEST_BYTES_MAX {
-            return Some(Err("the request has used up its budget for decoding".to_owned()));
-        }
-        let schema = match self.schemas.get(&id) {
-            Some(schema) => schema.clone(),
-            None => registry.schema(id, &mut self.lookups),
-        };
-        if self.schemas.len() < registry::LOOKUPS_MAX {
-            self.schemas.entry(id).or_insert_with(|| schema.clone());
-        }
-        Some(schema.and_then(|schema| {
-            let mut out = Output::for_payload(payload);
-            let format = schema.write_json(payload, &mut out);
-            self.spent += out.spent;
-            let format = format.map_err(|why| format!("schema {id} does not decode the bytes: {why}"))?;
-            Ok(DecodedValue { format, json: out.text })
-        }))
+        let (id, payload) = split(bytes)?;
+        let schema = self.schemas.get(&id)?;
+        let mut out = Output::for_payload(payload);
+        let format = schema.write_json(payload, &mut out);
+        self.spent += out.spent;
+        let format = format.map_err(|why| format!("schema {id} does not decode the bytes: {why}"));
+        Some(format.map(|format| DecodedValue { format, json: out.text }))
     }
 }
 
@@ -166,7 +159,9 @@ impl Output {
 
 pub fn hex(bytes: &[u8]) -> String {
     let digit = |nibble: u8| char::from(b"0123456789abcdef"[usize::from(nibble)]);
-    bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]).collect()
+    let mut text = String::with_capacity(2 * bytes.len());
+    text.extend(bytes.iter().flat_map(|byte| [digit(byte >> 4), digit(byte & 15)]));
+    text
 }
 
 fn take<'a>(input: &mut &'a [u8], len: u64) -> DecodeResult<&'a [u8]> {

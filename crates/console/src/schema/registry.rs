@@ -1,4 +1,4 @@
-//! Fetches schemas by id from the configured schema registry, and caches them. Every request goes to that registry: the
+//! Fetches schemas by id from the configured schema registry, and caches their texts. Every request goes to that registry: the
 //! client follows no redirect and no URL in a schema.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -10,9 +10,9 @@ use base64::engine::general_purpose::STANDARD;
 use credentials::http::Http;
 use metadata::config::NodeConfig;
 use security::Secret;
-use serde_json::Value;
+use security::url::split_user_info;
 
-use super::{Schema, avro, protobuf};
+use crate::memory::{Account, Lease};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
 /// One request of a visitor looks up at most this many ids, in at most this time. Binary records can resemble any id.
@@ -21,13 +21,16 @@ const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
 /// A schema with its references has at most this many documents and bytes.
 const DOCUMENTS_MAX: usize = 64;
 const SOURCE_BYTES_MAX: usize = 2 << 20;
-/// The cache is emptied when its sources exceed this size. Each entry counts as at least [`ENTRY_BYTES`].
-const CACHE_BYTES_MAX: usize = 8 << 20;
+/// The cache is emptied when it exceeds this share of the memory budget. Each entry counts [`ENTRY_BYTES`] besides its texts.
+const CACHE_SHARE: usize = 16;
 const ENTRY_BYTES: usize = 2 << 10;
+/// A response of up to 1 MiB needs this much while it arrives.
+const RESPONSE_BYTES: usize = 5 << 19;
 /// A failed lookup is repeated after this long, and an unreachable registry is left alone for as long.
 const RETRY_AFTER: Duration = Duration::from_secs(10);
 
 pub struct Registry {
+    /// This has no credentials, so no error can show them.
     url: String,
     authorization: Option<Secret>,
     /// An invalid configuration appears as the error of every lookup.
@@ -37,7 +40,7 @@ pub struct Registry {
 
 #[derive(Default)]
 struct Cache {
-    entries: BTreeMap<i32, (Instant, Result<Arc<Schema>, String>)>,
+    entries: BTreeMap<i32, (Instant, Result<Arc<Source>, String>, Lease)>,
     bytes: usize,
     outage: Option<(Instant, String)>,
 }
@@ -50,8 +53,26 @@ pub struct LookupBudget {
 }
 
 /// A schema's text and that of its references, each after those that it needs.
-struct Sources {
-    texts: Vec<String>,
+pub struct Source {
+    pub id: i32,
+    pub kind: String,
+    pub texts: Vec<String>,
+    lease: Lease,
+}
+
+/// The fields of a registry's response.
+pub struct Document {
+    pub kind: String,
+    pub text: Option<String>,
+    /// The subject and the version of each reference.
+    pub references: Vec<(String, String)>,
+    pub lease: Lease,
+}
+
+/// The state of one schema's lookup.
+struct Lookup<'a> {
+    account: &'a Arc<Account>,
+    parse: &'a mut dyn FnMut(&str) -> Result<Document, String>,
     bytes: usize,
     paths: BTreeSet<String>,
     deadline: Instant,
@@ -60,6 +81,10 @@ struct Sources {
 impl Registry {
     pub fn of(config: &NodeConfig) -> Option<Registry> {
         let url = Some(config.zwirn_console_schema_registry_url.trim_end_matches('/')).filter(|url| !url.is_empty())?;
+        let (url, url_user_info) = match split_user_info(url) {
+            Some((scheme, info, rest)) => (format!("{scheme}{rest}"), Some(basic_user_info(info))),
+            None => (url.to_owned(), None),
+        };
         let trust_store = &config.zwirn_console_schema_registry_ssl_truststore_location;
         let ssl_key = |key: &str| match key {
             _ if trust_store.is_empty() => None,
@@ -68,79 +93,88 @@ impl Registry {
             _ => None,
         };
         let http = match url.starts_with("http://") || url.starts_with("https://") {
-            true => Http::direct(url, TIMEOUT, &ssl_key),
+            true => Http::direct(&url, TIMEOUT, &ssl_key),
             false => Err("zwirn.console.schema.registry.url must start with http:// or https://".to_owned()),
         };
-        let user_info = config.zwirn_console_schema_registry_basic_auth_user_info.as_ref();
+        let user_info = config.zwirn_console_schema_registry_basic_auth_user_info.clone().or(url_user_info);
         let authorization = user_info.map(|info| Secret::new(format!("Basic {}", STANDARD.encode(info))));
-        Some(Registry { url: url.to_owned(), authorization, http, cache: Mutex::default() })
+        Some(Registry { url, authorization, http, cache: Mutex::default() })
     }
 
     fn cache(&self) -> MutexGuard<'_, Cache> {
         self.cache.lock().unwrap_or_else(PoisonError::into_inner)
     }
 
-    pub fn schema(&self, id: i32, budget: &mut LookupBudget) -> Result<Arc<Schema>, String> {
+    /// `parse` reads the JSON of a response.
+    pub fn source(
+        &self,
+        id: i32,
+        budget: &mut LookupBudget,
+        account: &Arc<Account>,
+        parse: &mut dyn FnMut(&str) -> Result<Document, String>,
+    ) -> Result<Arc<Source>, String> {
         let cache = self.cache();
         match (cache.entries.get(&id), &cache.outage) {
-            (Some((at, result)), _) if result.is_ok() || at.elapsed() < RETRY_AFTER => return result.clone(),
+            (Some((at, result, _)), _) if result.is_ok() || at.elapsed() < RETRY_AFTER => return result.clone(),
             (_, Some((at, why))) if at.elapsed() < RETRY_AFTER => return Err(why.clone()),
             _ if budget.count >= LOOKUPS_MAX || budget.time >= LOOKUP_TIME_MAX => {
                 return Err(format!("schema {id} was not looked up, because the records name too many schemas"));
             }
             _ => drop(cache),
         }
+        // These leases come first, so that one request's shortage is not cached for others.
+        let lease = |bytes| account.lease(bytes).map_err(|shortage| shortage.0);
+        let (mut entry, _response) = (lease(ENTRY_BYTES)?, lease(RESPONSE_BYTES)?);
         let began = Instant::now();
-        let mut sources =
-            Sources { texts: Vec::new(), bytes: 0, paths: BTreeSet::new(), deadline: began + LOOKUP_TIME_MAX };
-        let result = self.load(id, &mut sources).map(Arc::new);
+        let mut lookup = Lookup { account, parse, bytes: 0, paths: BTreeSet::new(), deadline: began + LOOKUP_TIME_MAX };
+        let result = self.load(id, &mut lookup).map(Arc::new);
         budget.count += 1;
         budget.time += began.elapsed();
+        account.check().map_err(|shortage| shortage.0)?;
         let mut cache = self.cache();
-        if cache.bytes > CACHE_BYTES_MAX {
-            (cache.entries, cache.bytes) = Default::default();
+        cache.bytes += ENTRY_BYTES + lookup.bytes;
+        if cache.bytes > account.limit() / CACHE_SHARE {
+            (cache.entries, cache.bytes) = (BTreeMap::new(), ENTRY_BYTES + lookup.bytes);
         }
-        cache.bytes += sources.bytes.max(ENTRY_BYTES);
-        cache.entries.insert(id, (Instant::now(), result.clone()));
+        entry.detach();
+        cache.entries.insert(id, (Instant::now(), result.clone(), entry));
         result
     }
 
-    fn load(&self, id: i32, sources: &mut Sources) -> Result<Schema, String> {
-        let document = self.get(&format!("schemas/ids/{id}"), &format!("schema {id}"))?;
-        let parsed = match document["schemaType"].as_str().unwrap_or("AVRO") {
-            "JSON" => Ok(Schema::Json),
-            "AVRO" => self.collect(&document, sources).map(|()| avro::Schema::parse(&sources.texts))?.map(Schema::Avro),
-            "PROTOBUF" => self
-                .collect(&document, sources)
-                .map(|()| protobuf::Schema::parse(&sources.texts))?
-                .map(Schema::Protobuf),
-            _ => Err("it is not Avro, Protobuf or JSON Schema"),
-        };
-        parsed.map_err(|why| format!("schema {id} cannot be used: {why}"))
+    fn load(&self, id: i32, lookup: &mut Lookup<'_>) -> Result<Source, String> {
+        let document = self.get(&format!("schemas/ids/{id}"), &format!("schema {id}"), lookup)?;
+        let mut source = Source { id, kind: String::new(), texts: Vec::new(), lease: lookup.account.empty_lease() };
+        source.kind.extend(document.kind.chars().take(16));
+        if matches!(source.kind.as_str(), "AVRO" | "PROTOBUF") {
+            self.collect(document, &mut source, lookup)?;
+        }
+        source.lease.detach();
+        Ok(source)
     }
 
     /// [`DOCUMENTS_MAX`] also bounds the recursion.
-    fn collect(&self, document: &Value, sources: &mut Sources) -> Result<(), String> {
-        let text = document["schema"].as_str().ok_or("the registry's response has no schema")?;
-        sources.bytes += text.len();
-        for reference in document["references"].as_array().into_iter().flatten() {
-            let named = reference["subject"].as_str().zip(reference["version"].as_i64());
-            let (subject, version) = named.ok_or("a schema's reference has no subject or version")?;
-            let path = format!("subjects/{}/versions/{version}", escape(subject));
-            if !sources.paths.insert(path.clone()) {
+    fn collect(&self, mut document: Document, source: &mut Source, lookup: &mut Lookup<'_>) -> Result<(), String> {
+        let text = document.text.take().ok_or("the registry's response has no schema")?;
+        lookup.bytes += text.len();
+        for (subject, version) in &document.references {
+            let path = format!("subjects/{}/versions/{}", escape(subject), escape(version));
+            if !lookup.paths.insert(path.clone()) {
                 continue;
             }
-            let is_too_much = sources.paths.len() > DOCUMENTS_MAX || sources.bytes > SOURCE_BYTES_MAX;
-            if is_too_much || Instant::now() >= sources.deadline {
+            lookup.bytes += path.len();
+            let is_too_much = lookup.paths.len() > DOCUMENTS_MAX || lookup.bytes > SOURCE_BYTES_MAX;
+            if is_too_much || Instant::now() >= lookup.deadline {
                 return Err("a schema's references are too many, too large or too slow".to_owned());
             }
-            self.collect(&self.get(&path, "a referenced schema")?, sources)?;
+            self.collect(self.get(&path, "a referenced schema", lookup)?, source, lookup)?;
         }
-        sources.texts.push(text.to_owned());
+        drop(document.lease);
+        source.lease.grow(text.len()).map_err(|shortage| shortage.0)?;
+        source.texts.push(text);
         Ok(())
     }
 
-    fn get(&self, path: &str, what: &str) -> Result<Value, String> {
+    fn get(&self, path: &str, what: &str, lookup: &mut Lookup<'_>) -> Result<Document, String> {
         let answer = self.http.as_ref()?.get(&format!("{}/{path}", self.url), self.authorization.as_ref());
         let answer = answer.map_err(|why| {
             let why = format!("the schema registry cannot be read: {why}");
@@ -148,12 +182,17 @@ impl Registry {
             why
         })?;
         match answer.status {
-            200 => serde_json::from_str(answer.body.reveal())
-                .map_err(|_| "the schema registry's response is not JSON".to_owned()),
+            200 => (lookup.parse)(answer.body.reveal()),
             404 => Err(format!("the schema registry does not have {what}")),
             status => Err(format!("the schema registry answered the request for {what} with status {status}")),
         }
     }
+}
+
+/// Returns `USER:PASSWORD` for the credentials of a URL. Text that is not valid percent-encoding counts as it is.
+fn basic_user_info(info: &str) -> String {
+    let decoded = crate::request::decode(info).unwrap_or_else(|| info.to_owned());
+    if info.contains(':') { decoded } else { decoded + ":" }
 }
 
 /// Percent-encodes a subject, so that it stays one segment of the path.
@@ -164,4 +203,22 @@ fn escape(subject: &str) -> String {
         false => format!("%{byte:02X}"),
     };
     subject.bytes().map(escape).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_credentials_of_the_url_move_into_the_header() {
+        for (info, sent) in [("ann:p%40ss", "ann:p@ss"), ("ann:a/b@c%", "ann:a/b@c%"), ("token", "token:")] {
+            let text = format!(
+                "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=2@h:9093\nlog.dirs=/d\n\
+                 controller.listener.names=CONTROLLER\nzwirn.console.schema.registry.url=http://{info}@127.0.0.1:1/v6/\n"
+            );
+            let registry = Registry::of(&NodeConfig::from_text(&text, "f", &[]).unwrap().0).unwrap();
+            assert_eq!(registry.url, "http://127.0.0.1:1/v6");
+            assert_eq!(*registry.authorization.unwrap().reveal(), format!("Basic {}", STANDARD.encode(sent)));
+        }
+    }
 }

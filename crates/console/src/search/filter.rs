@@ -3,14 +3,15 @@
 use std::borrow::Cow;
 
 use memchr::memmem::Finder;
-use protocol::records::Record;
 use serde_json::{Number, Value};
 
 use crate::request::Request;
-use crate::schema::{self, Decoder};
+use crate::schema::{self, SchemaSet};
 
 /// A field is looked up only in JSON of at most this size, because parsing takes many times as much memory.
 const JSON_BYTES_MAX: usize = 4 << 20;
+/// A larger buffer for lower-case text is freed after each use.
+const LOWERED_BYTES_KEPT: usize = 32 << 10;
 /// An `f64` holds every decimal number with this many digits.
 const EXACT_DIGITS: usize = 15;
 
@@ -24,14 +25,26 @@ pub struct Filter {
     field: Option<FieldCondition>,
 }
 
+/// The key, the text and the field condition, as the visitor wrote them.
+pub type Conditions<'a> = [Option<&'a str>; 3];
+
+/// The parts of a record that conditions read. `headers` yields the names and the values.
+pub struct Content<'a, H> {
+    pub key: Option<&'a [u8]>,
+    pub value: Option<&'a [u8]>,
+    pub headers: H,
+}
+
 /// Matches a text in any letter case, also where JSON has escaped it.
 struct TextCondition {
+    source: String,
     needles: Vec<Finder<'static>>,
     is_ascii: bool,
     lowered: Vec<u8>,
 }
 
 struct FieldCondition {
+    source: String,
     path: Vec<String>,
     wanted: String,
     number: Option<Number>,
@@ -46,13 +59,18 @@ impl Filter {
             Some(Err(_)) => Err("from and to are milliseconds since 1970"),
             None => Ok(None),
         };
-        Ok(Filter {
-            from_ms: time("from")?,
-            to_ms: time("to")?,
-            key: request.text("key").map(str::to_owned),
-            text: request.text("q").map(TextCondition::new),
-            field: request.text("field").map(FieldCondition::parse).transpose()?,
-        })
+        let content = Filter::with(["key", "q", "field"].map(|name| request.text(name)))?;
+        Ok(Filter { from_ms: time("from")?, to_ms: time("to")?, ..content })
+    }
+
+    pub fn with([key, text, field]: Conditions<'_>) -> Result<Filter, &'static str> {
+        let (key, text) = (key.map(str::to_owned), text.map(TextCondition::new));
+        Ok(Filter { key, text, field: field.map(FieldCondition::parse).transpose()?, ..Filter::default() })
+    }
+
+    pub fn conditions(&self) -> Conditions<'_> {
+        let (text, field) = (self.text.as_ref(), self.field.as_ref());
+        [self.key.as_deref(), text.map(|text| &*text.source), field.map(|field| &*field.source)]
     }
 
     pub fn containing(text: Option<&str>, from_ms: Option<i64>) -> Filter {
@@ -63,25 +81,36 @@ impl Filter {
         self.key.is_some() || self.text.is_some() || self.field.is_some()
     }
 
+    pub fn parses_json(&self) -> bool {
+        self.field.is_some()
+    }
+
+    /// A comparison without parsing holds up to this many times the record's size. An invalid byte becomes three, and so does
+    /// its lower case.
+    pub fn copies(&self) -> usize {
+        self.text.as_ref().map_or(0, |text| if text.is_ascii { 1 } else { 8 })
+    }
+
+    pub fn covers(&self, timestamp: i64) -> bool {
+        self.from_ms.is_none_or(|ms| timestamp >= ms) && self.to_ms.is_none_or(|ms| timestamp < ms)
+    }
+
     /// An error says why a record that did not match could not be examined completely.
-    pub fn matches(&mut self, record: &Record<'_>, decoder: &mut Decoder<'_>) -> Result<bool, String> {
-        if self.from_ms.is_some_and(|ms| record.timestamp < ms) || self.to_ms.is_some_and(|ms| record.timestamp >= ms) {
-            return Ok(false);
-        }
-        if !self.reads_content() {
-            return Ok(true);
-        }
+    pub fn matches<'a>(
+        &mut self,
+        mut record: Content<'a, impl Iterator<Item = &'a [u8]>>,
+        schemas: &mut SchemaSet,
+    ) -> Result<bool, String> {
         let mut failure = None;
-        let key = record.key.map(|key| readable(key, decoder, &mut failure));
+        let key = record.key.map(|key| readable(key, schemas, &mut failure));
         let is_key =
             |wanted: &String| record.key.zip(key.as_deref()).is_some_and(|(raw, key)| is_key(wanted, raw, key));
         let mut is_match = self.key.as_ref().is_none_or(is_key);
         if is_match && (self.text.is_some() || self.field.is_some()) {
-            let value = record.value.map(|value| readable(value, decoder, &mut failure));
+            let value = record.value.map(|value| readable(value, schemas, &mut failure));
             let parts = || value.as_deref().into_iter().chain(key.as_deref());
             if let Some(text) = &mut self.text {
-                let headers = record.headers.clone().flat_map(|(name, value)| [name, value.unwrap_or_default()]);
-                is_match = parts().any(|bytes| text.is_in(bytes)) || headers.into_iter().any(|bytes| text.is_in(bytes));
+                is_match = parts().any(|bytes| text.is_in(bytes)) || record.headers.any(|bytes| text.is_in(bytes));
             }
             if let Some(field) = self.field.as_ref().filter(|_| is_match) {
                 is_match = parts().any(|bytes| field.is_in(bytes, &mut failure));
@@ -92,8 +121,8 @@ impl Filter {
 }
 
 /// Returns the decoded JSON if the bytes have a schema, and otherwise the bytes.
-fn readable<'a>(bytes: &'a [u8], decoder: &mut Decoder<'_>, failure: &mut Option<String>) -> Cow<'a, [u8]> {
-    match decoder.decode(bytes) {
+fn readable<'a>(bytes: &'a [u8], schemas: &mut SchemaSet, failure: &mut Option<String>) -> Cow<'a, [u8]> {
+    match schemas.decode(bytes) {
         Some(Ok(decoded)) => return Cow::Owned(decoded.json.into_bytes()),
         Some(Err(why)) => *failure = Some(why),
         None => {}
@@ -122,7 +151,7 @@ impl TextCondition {
         let mut needles = vec![text.to_lowercase(), escaped(text), escaped(&text.to_lowercase())];
         needles.dedup();
         let needles = needles.iter().map(|needle| Finder::new(needle).into_owned()).collect();
-        TextCondition { needles, is_ascii: text.is_ascii(), lowered: Vec::new() }
+        TextCondition { source: text.to_owned(), needles, is_ascii: text.is_ascii(), lowered: Vec::new() }
     }
 
     fn is_in(&mut self, bytes: &[u8]) -> bool {
@@ -132,7 +161,11 @@ impl TextCondition {
         } else {
             self.lowered = String::from_utf8_lossy(bytes).to_lowercase().into_bytes();
         }
-        self.needles.iter().any(|needle| needle.find(&self.lowered).is_some())
+        let is_in = self.needles.iter().any(|needle| needle.find(&self.lowered).is_some());
+        if self.lowered.capacity() > LOWERED_BYTES_KEPT {
+            self.lowered = Vec::new();
+        }
+        is_in
     }
 }
 
@@ -154,7 +187,8 @@ impl FieldCondition {
         } else {
             name
         };
-        Ok(FieldCondition { needle: Finder::new(needle).into_owned(), wanted: wanted.to_owned(), number, path })
+        let needle = Finder::new(needle).into_owned();
+        Ok(FieldCondition { source: text.to_owned(), needle, wanted: wanted.to_owned(), number, path })
     }
 
     fn is_in(&self, bytes: &[u8], failure: &mut Option<String>) -> bool {

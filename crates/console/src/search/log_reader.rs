@@ -1,17 +1,21 @@
-//! Reads one topic's records from the partition leaders. Every fetch waits for its turn in the node's [`Budget`].
+//! Reads one topic's records from the partition leaders. Every fetch waits for its turn in the node's [`Budget`], and
+//! batches are decompressed within the request's memory.
 
+use std::collections::BTreeSet;
+use std::ops::Range;
 use std::time::Duration;
 
 use protocol::enums::list_offsets_timestamp::EARLIEST;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
-use protocol::records::{Batches, Record, RecordError, Scratch};
+use protocol::records::{Batch, Batches, Compression, DECOMPRESSED_BYTES_MAX, Record, RecordError, Scratch};
 use protocol::wire::Uuid;
 use tools::client::{Client, ClientError, Target, Topics};
 
-use super::Budget;
+use super::budget::{Budget, Turn};
 use crate::api::ApiError;
+use crate::memory::{Lease, SessionMemory, Shortage};
 
 /// A fetch is tried this often, because its leader may have changed.
 const ATTEMPTS: usize = 3;
@@ -21,6 +25,9 @@ const THROTTLE_WAIT_MAX: Duration = Duration::from_secs(2);
 const RECORD_COST: usize = 8;
 /// A turn ends with the batch that exceeds this much uncompressed and decoded content.
 const TURN_BYTES_MAX: usize = 8 << 20;
+/// A batch does not state its uncompressed size, so the room for it starts here and doubles until it fits. Each size is a little
+/// above a power of two, as batches with a record of a round size are.
+const ROOM_BYTES_FIRST: usize = 144 << 10;
 
 #[derive(Debug)]
 pub enum ReadError {
@@ -33,6 +40,19 @@ pub enum ReadError {
     /// The visitor's quota is used up for now.
     Throttled,
     Unavailable(String),
+    Memory(Shortage),
+}
+
+impl From<Shortage> for ReadError {
+    fn from(shortage: Shortage) -> ReadError {
+        ReadError::Memory(shortage)
+    }
+}
+
+impl From<RecordError> for ReadError {
+    fn from(error: RecordError) -> ReadError {
+        ReadError::Unavailable(format!("a batch is damaged: {error}"))
+    }
 }
 
 impl From<ReadError> for ApiError {
@@ -44,6 +64,7 @@ impl From<ReadError> for ApiError {
             }
             ReadError::Throttled => "a quota delays this user's reads; try again".to_owned().into(),
             ReadError::Unavailable(why) => why.into(),
+            ReadError::Memory(shortage) => shortage.into(),
         }
     }
 }
@@ -79,6 +100,7 @@ impl RecordSource for TopicSource<'_> {
                 Err(error) if error.code() == Some(ErrorCode::OffsetOutOfRange) => {
                     return Err(self.out_of_range(partition, offset));
                 }
+                Err(ClientError::OverBudget(why)) => return Err(Shortage(why).into()),
                 Err(error) => why = error.to_string(),
             }
         }
@@ -133,9 +155,17 @@ impl TopicSource<'_> {
 pub struct LogReader<'a, S> {
     source: S,
     budget: &'a Budget,
-    scratch: Scratch,
+    pub memory: &'a SessionMemory,
     /// The bytes that have been fetched.
     pub bytes: usize,
+}
+
+/// The batches of one fetch. The turn lasts until this is dropped.
+pub struct Fetch<'a> {
+    bytes: Vec<u8>,
+    offset: i64,
+    turn: Turn<'a>,
+    memory: &'a SessionMemory,
 }
 
 pub struct ReadProgress {
@@ -143,31 +173,49 @@ pub struct ReadProgress {
     pub next_offset: i64,
     /// The size of the batches that overlap the wanted offsets.
     pub bytes_in_range: usize,
+    /// The number of offsets in batches that are too large to decompress, and the reason.
+    pub skipped: Option<(u64, Shortage)>,
 }
 
+/// A visitor of records returns the bytes of its own work, which count against the rate together with the uncompressed records.
+pub type Work = Result<usize, Shortage>;
+
 impl<'a, S: RecordSource> LogReader<'a, S> {
-    pub fn new(source: S, budget: &'a Budget) -> Self {
-        LogReader { source, budget, scratch: Scratch::default(), bytes: 0 }
+    pub fn new(source: S, budget: &'a Budget, memory: &'a SessionMemory) -> Self {
+        LogReader { source, budget, memory, bytes: 0 }
     }
 
-    /// Fetches once at `offset`, and passes the `wanted` records to `take`. It returns the bytes of its own work, which are
-    /// charged to the budget together with the uncompressed records.
-    pub fn read(
-        &mut self,
-        partition: i32,
-        offset: i64,
-        wanted: std::ops::Range<i64>,
-        max_bytes: usize,
-        mut take: impl FnMut(&Record<'_>) -> usize,
-    ) -> Result<ReadProgress, ReadError> {
+    pub fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<Fetch<'a>, ReadError> {
+        self.memory.account.check()?;
         let mut turn = self.budget.take_turn();
         let bytes = self.source.fetch(partition, offset, max_bytes)?;
+        self.memory.keep_fetched(bytes.len());
         (self.bytes, turn.bytes) = (self.bytes + bytes.len(), bytes.len());
-        let damaged =
-            |error: RecordError| ReadError::Unavailable(format!("a batch after offset {offset} is damaged: {error}"));
-        let (mut progress, mut work) = (ReadProgress { next_offset: offset, bytes_in_range: 0 }, 0);
-        for batch in Batches::new(&bytes) {
-            let batch = batch.map_err(damaged)?;
+        Ok(Fetch { bytes, offset, turn, memory: self.memory })
+    }
+
+    /// Visits the `wanted` records of the batch in which they begin, and returns the offset after that batch.
+    pub fn read_batch(
+        &mut self,
+        partition: i32,
+        wanted: Range<i64>,
+        take: impl FnMut(&Record<'_>) -> Work,
+    ) -> Result<i64, ReadError> {
+        let progress = self.fetch(partition, wanted.start, 1)?.visit(wanted, take)?;
+        progress.skipped.map_or(Ok(progress.next_offset), |(_, shortage)| Err(shortage.into()))
+    }
+}
+
+impl Fetch<'_> {
+    pub fn visit(
+        &mut self,
+        wanted: Range<i64>,
+        mut take: impl FnMut(&Record<'_>) -> Work,
+    ) -> Result<ReadProgress, ReadError> {
+        let mut progress = ReadProgress { next_offset: self.offset, bytes_in_range: 0, skipped: None };
+        let (mut unpacker, mut work) = (Unpacker::new(self.memory), 0);
+        for batch in Batches::new(&self.bytes) {
+            let batch = batch?;
             progress.next_offset = progress.next_offset.max(batch.header.next_offset());
             if batch.header.base_offset >= wanted.end {
                 break;
@@ -176,26 +224,116 @@ impl<'a, S: RecordSource> LogReader<'a, S> {
             if batch.header.is_control() {
                 continue;
             }
-            batch.verify_crc().map_err(damaged)?;
-            for record in batch.records(&mut self.scratch).map_err(damaged)? {
-                let record = record.map_err(damaged)?;
-                work += RECORD_COST + size(&record) + if wanted.contains(&record.offset) { take(&record) } else { 0 };
+            batch.verify_crc()?;
+            let skipped = unpacker.for_each(&batch, |record| {
+                work += RECORD_COST + size(record) + if wanted.contains(&record.offset) { take(record)? } else { 0 };
+                Ok(())
+            })?;
+            if let Some(shortage) = skipped {
+                let offsets = batch.header.next_offset().min(wanted.end) - batch.header.base_offset.max(self.offset);
+                progress.skipped =
+                    Some((progress.skipped.map_or(0, |(count, _)| count) + offsets.max(0) as u64, shortage));
+                work += self.memory.account.limit() / 2;
             }
-            turn.bytes = work.max(bytes.len());
+            self.turn.bytes = work.max(self.bytes.len());
             // Highly compressed batches would otherwise make one turn arbitrarily long.
             if work > TURN_BYTES_MAX {
                 progress.bytes_in_range = progress.bytes_in_range.max(work);
                 break;
             }
         }
-        match progress.next_offset > offset {
+        match progress.next_offset > self.offset {
             true => Ok(progress),
-            false => Err(ReadError::Unavailable(format!("its leader returns no complete batch at offset {offset}"))),
+            false => {
+                Err(ReadError::Unavailable(format!("its leader returns no complete batch at offset {}", self.offset)))
+            }
+        }
+    }
+
+    /// Visits some records again.
+    pub fn revisit(
+        &mut self,
+        offsets: &BTreeSet<i64>,
+        mut take: impl FnMut(&Record<'_>) -> Work,
+    ) -> Result<(), ReadError> {
+        let mut unpacker = Unpacker::new(self.memory);
+        for batch in Batches::new(&self.bytes).map_while(Result::ok) {
+            if offsets.range(batch.header.base_offset..).next().is_some_and(|first| *first < batch.header.next_offset())
+            {
+                let skipped = unpacker.for_each(&batch, |record| {
+                    self.turn.bytes += if offsets.contains(&record.offset) { take(record)? } else { 0 };
+                    Ok(())
+                })?;
+                skipped.map_or(Ok(()), Err)?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Counts further work against the rate.
+    pub fn charge(&mut self, bytes: usize) {
+        self.turn.bytes += bytes;
+    }
+}
+
+impl Drop for Fetch<'_> {
+    fn drop(&mut self) {
+        self.memory.keep_fetched(0);
+    }
+}
+
+/// Decompresses batches into a buffer that it holds a lease for.
+struct Unpacker<'a> {
+    memory: &'a SessionMemory,
+    scratch: Scratch,
+    room_bytes: usize,
+    lease: Lease,
+}
+
+impl Unpacker<'_> {
+    fn new(memory: &SessionMemory) -> Unpacker<'_> {
+        Unpacker {
+            memory,
+            scratch: Scratch::default(),
+            room_bytes: ROOM_BYTES_FIRST,
+            lease: memory.account.empty_lease(),
+        }
+    }
+
+    /// Returns the shortage if the batch is too large for this request.
+    fn for_each(
+        &mut self,
+        batch: &Batch<'_>,
+        mut take: impl FnMut(&Record<'_>) -> Result<(), Shortage>,
+    ) -> Result<Option<Shortage>, ReadError> {
+        // A buffer is copied when it grows, and lz4 and zstd keep a block or a window beside it.
+        let (copies_peak, copies) = match batch.header.compression()? {
+            Compression::None => (0, 0),
+            Compression::Gzip | Compression::Snappy => (2, 1),
+            Compression::Lz4 | Compression::Zstd => (3, 2),
+        };
+        loop {
+            let kept = self.lease.bytes().max(copies * self.room_bytes);
+            if let Err(shortage) = self.lease.grow((copies_peak * self.room_bytes).saturating_sub(self.lease.bytes())) {
+                *self = Unpacker::new(self.memory);
+                return Ok(self.memory.account.check().map(|()| Some(shortage))?);
+            }
+            match batch.records_up_to(self.room_bytes, &mut self.scratch) {
+                Ok(mut records) => {
+                    self.lease.shrink_to(kept);
+                    return records.try_for_each(|record| Ok(take(&record?)?)).map(|()| None);
+                }
+                Err(error) if error.is_over_limit() && self.room_bytes < DECOMPRESSED_BYTES_MAX => {
+                    self.room_bytes = (2 * self.room_bytes).min(DECOMPRESSED_BYTES_MAX);
+                }
+                Err(error) => return Err(error.into()),
+            }
         }
     }
 }
 
-fn size(record: &Record<'_>) -> usize {
+/// The bytes of a record's key, value and headers.
+pub fn size(record: &Record<'_>) -> usize {
     let len = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
     len(record.key)
         + len(record.value)

@@ -4,6 +4,7 @@ mod budget;
 mod cursor;
 mod filter;
 mod log_reader;
+mod matcher;
 mod scan;
 
 use std::collections::BTreeMap;
@@ -15,13 +16,14 @@ use tools::client::Client;
 
 use crate::api::{ApiError, Result, Session};
 use crate::offsets;
+use crate::records::RecordList;
 use crate::request::Request;
-use crate::schema::Decoder;
 use crate::topics::require_topic;
 pub use budget::Budget;
 use cursor::Range;
-pub use filter::Filter;
+pub use filter::{Conditions, Content, Filter};
 pub use log_reader::{LogReader, ReadError, TopicSource};
+pub use matcher::{Keep, Matcher};
 pub use scan::FETCH_BYTES;
 use scan::{Scan, ScanResult};
 
@@ -80,8 +82,7 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
     let frontiers = result.ranges.iter().filter(|range| !range.is_late).map(|range| range.frontier_ms);
     let named =
         problems.iter().take(PROBLEMS_MAX).map(|(partition, why)| json!({ "partition": partition, "error": why }));
-    Ok(json!({
-        "records": result.records,
+    Ok(result.records.into_field_of(json!({
         "cursor": (!result.ranges.is_empty()).then(|| cursor::encode(id, &result.ranges)),
         "mark": cursor::encode(id, &mark),
         "partitions": count,
@@ -93,7 +94,7 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
         "unsearched": named.collect::<Vec<_>>(),
         "unsearched_count": problems.len(),
         "undecoded": result.undecoded.map(|(count, why)| json!({ "count": count, "error": why })),
-    }))
+    })))
 }
 
 /// Searches all partitions for up to `time`. Returns the matches, newest first, and whether there can be no others.
@@ -102,7 +103,7 @@ pub fn everywhere(
     topic: &str,
     filter: Filter,
     limits: (usize, Duration),
-) -> Result<(Vec<Value>, bool)> {
+) -> Result<(RecordList, bool)> {
     let partitions: Vec<i32> = require_topic(&mut session.client, topic)?.partitions.keys().copied().collect();
     let plan = plan(&mut session.client, topic, &partitions, &filter, None);
     let (result, _) = scan(session, topic, plan.ranges, filter, limits)?;
@@ -117,8 +118,8 @@ fn scan(
     filter: Filter,
     (limit, time): (usize, Duration),
 ) -> Result<(ScanResult, usize)> {
-    let reader = LogReader::new(TopicSource { client: &mut session.client, topic }, &session.shared.budget);
-    let mut scan = Scan { reader, filter, decoder: Decoder::new(session.shared.registry.as_ref()), limit };
+    let (reader, decoder) = session.read(topic);
+    let mut scan = Scan { reader, filter, decoder, limit };
     let deadline = Instant::now() + time;
     Ok((scan.run(ranges, || Instant::now() >= deadline)?, scan.reader.bytes))
 }

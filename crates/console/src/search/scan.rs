@@ -5,13 +5,14 @@
 
 use std::collections::VecDeque;
 
-use serde_json::Value;
-
 use super::cursor::Range;
 use super::filter::Filter;
 use super::log_reader::{LogReader, ReadError, RecordSource};
-use crate::records::{PREVIEW_BYTES, record_json};
-use crate::schema::Decoder;
+use super::matcher::{Keep, Matcher, add_undecoded};
+use crate::decoder::Decoder;
+use crate::memory::Shortage;
+use crate::records::{PREVIEW_BYTES, RecordList, list_bytes_max, record_json};
+use crate::response::LeasedJson;
 
 /// A window is sized for one fetch of this size. A larger fetch would occupy the broker's network thread for longer.
 pub const FETCH_BYTES: usize = 256 << 10;
@@ -20,16 +21,11 @@ const FETCH_BYTES_MIN: usize = 16 << 10;
 const WINDOW_FACTOR: i64 = 8;
 /// A step that has read this much without finishing its window starts again with a smaller one.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
-/// Matches that wait for other partitions are dropped above this size, and found again later.
-const PENDING_BYTES_MAX: usize = 8 << 20;
-/// A match takes about this much memory in addition to its content.
-const MATCH_BYTES: usize = 2 << 10;
 
 struct Match {
     offset: i64,
     timestamp: i64,
-    json: Value,
-    bytes: usize,
+    record: LeasedJson,
 }
 
 /// A range, and the matches above its end that have not been returned yet, oldest first.
@@ -60,7 +56,7 @@ impl Lane {
 #[derive(Default)]
 pub struct ScanResult {
     /// The matches, newest first.
-    pub records: Vec<Value>,
+    pub records: RecordList,
     /// The ranges that are left to search.
     pub ranges: Vec<Range>,
     /// The ranges that could not be read, with the reason.
@@ -77,32 +73,35 @@ pub struct Scan<'a, S> {
 }
 
 impl<S: RecordSource> Scan<'_, S> {
-    /// Searches until it has `limit` matches, the ranges are exhausted or `is_due` ends it. It always makes some progress.
+    /// Searches until it has `limit` matches or a full list, the ranges are exhausted or `is_due` ends it. It always makes some progress.
     pub fn run(&mut self, ranges: Vec<Range>, mut is_due: impl FnMut() -> bool) -> Result<ScanResult, ReadError> {
         let mut lanes: Vec<Lane> = ranges.into_iter().map(|range| Lane { range, pending: VecDeque::new() }).collect();
         let (mut result, mut has_read, mut pending_bytes) = (ScanResult::default(), false, 0);
-        while result.records.len() < self.limit {
+        let account = self.decoder.account().clone();
+        while result.records.has_room(self.limit, &account) {
             let ranks = lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank()?, index)));
             let Some((_, index)) = ranks.max() else { break };
             if let Some(newest) = lanes[index].pending.pop_back() {
-                pending_bytes -= newest.bytes;
-                result.records.push(newest.json);
+                pending_bytes -= newest.record.lease.bytes();
+                result.records.0.push(newest.record);
                 continue;
             }
             if has_read && is_due() {
                 break;
             }
-            if pending_bytes > PENDING_BYTES_MAX {
+            // Matches that wait for other partitions are dropped, and found again later.
+            if pending_bytes > list_bytes_max(&account) {
                 lanes.iter_mut().for_each(Lane::rewind);
                 pending_bytes = 0;
             }
             has_read = true;
             let lane = &mut lanes[index];
             match self.step(lane, &mut result) {
-                Ok(()) => pending_bytes += lane.pending.iter().map(|found| found.bytes).sum::<usize>(),
+                Ok(()) => pending_bytes += lane.pending.iter().map(|found| found.record.lease.bytes()).sum::<usize>(),
                 Err(ReadError::Deleted { start }) => lane.range.start = start.min(lane.range.end),
                 Err(ReadError::Throttled) => break,
-                Err(ReadError::Unavailable(why)) => {
+                Err(ReadError::Unavailable(why) | ReadError::Memory(Shortage(why))) => {
+                    account.check()?;
                     result.failures.push((lane.range, why));
                     lane.range.end = lane.range.start;
                 }
@@ -117,13 +116,13 @@ impl<S: RecordSource> Scan<'_, S> {
     /// Reads the window at the end of a lane's range.
     fn step(&mut self, lane: &mut Lane, result: &mut ScanResult) -> Result<(), ReadError> {
         let Scan { reader, filter, decoder, limit } = self;
-        let (range, wanted) = (&mut lane.range, *limit - result.records.len());
+        let (range, wanted) = (&mut lane.range, *limit - result.records.0.len());
         let is_selective = filter.reads_content() || range.is_late;
         let from = range.end.saturating_sub(range.window).max(range.start);
-        let (mut found, mut oldest, mut undecoded) = (VecDeque::<Match>::new(), None, (0, String::new()));
+        let (mut found, mut oldest, mut undecoded) = (VecDeque::<Match>::new(), None, None);
         let (mut position, mut bytes, mut has_dropped) = (from, 0, false);
         let mut fetch_bytes = if range.frontier_ms.is_some() { FETCH_BYTES } else { FETCH_BYTES_MIN };
-        let mut start = from;
+        let (mut start, mut found_bytes, found_bytes_max) = (from, 0, list_bytes_max(decoder.account()));
         while position < range.end {
             if bytes > WINDOW_BYTES_MAX {
                 range.window = ((range.end - from) / WINDOW_FACTOR).max(1);
@@ -131,21 +130,27 @@ impl<S: RecordSource> Scan<'_, S> {
             }
             // The first batch may begin before the window. A selective search scans all of it instead of fetching it again.
             let first = if position == from && is_selective { range.start } else { position };
-            let read = reader.read(range.partition, position, first..range.end, fetch_bytes, |record| {
-                let spent = decoder.spent;
+            let mut fetch = reader.fetch(range.partition, position, fetch_bytes)?;
+            let mut matcher = Matcher::new(filter, decoder, Keep::Newest(wanted));
+            let read = fetch.visit(first..range.end, |record| {
                 start = start.min(record.offset);
                 oldest.get_or_insert(record.timestamp);
-                match filter.matches(record, decoder) {
-                    Ok(true) => {
-                        let (json, bytes) = record_json(range.partition, record, PREVIEW_BYTES, decoder);
-                        let (offset, timestamp) = (record.offset, record.timestamp);
-                        found.push_back(Match { offset, timestamp, json, bytes: bytes + MATCH_BYTES });
-                        has_dropped |= found.len() > wanted && found.pop_front().is_some();
-                    }
-                    Ok(false) => {}
-                    Err(why) => undecoded = (undecoded.0 + 1, why),
+                matcher.examine(record)
+            })?;
+            let (matches, work) = matcher.finish()?;
+            fetch.charge(work);
+            has_dropped |= matches.has_dropped;
+            add_undecoded(&mut undecoded, matches.undecoded);
+            add_undecoded(&mut undecoded, read.skipped.map(|(count, shortage)| (count, shortage.0)));
+            fetch.revisit(&matches.offsets, |matched| {
+                let (spent, record) = (decoder.spent(), record_json(range.partition, matched, PREVIEW_BYTES, decoder)?);
+                found_bytes += record.lease.bytes();
+                found.push_back(Match { offset: matched.offset, timestamp: matched.timestamp, record });
+                while found.len() > wanted || found.len() > 1 && found_bytes > found_bytes_max {
+                    found_bytes -= found.pop_front().map_or(0, |dropped| dropped.record.lease.bytes());
+                    has_dropped = true;
                 }
-                decoder.spent - spent
+                Ok(decoder.spent() - spent)
             })?;
             (position, bytes, fetch_bytes) = (read.next_offset, bytes + read.bytes_in_range, FETCH_BYTES);
         }
@@ -161,20 +166,21 @@ impl<S: RecordSource> Scan<'_, S> {
             None => (start, oldest.or(range.frontier_ms)),
         };
         lane.pending = found;
-        if undecoded.0 > 0 {
-            result.undecoded = Some((result.undecoded.take().map_or(0, |(count, _)| count) + undecoded.0, undecoded.1));
-        }
+        add_undecoded(&mut result.undecoded, undecoded);
         Ok(())
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use protocol::records::{BatchBuilder, BatchSpec};
+    use protocol::records::{BatchBuilder, BatchSpec, Compression};
     use protocol::wire::Uuid;
 
     use super::super::{Budget, cursor};
     use super::*;
+    use crate::decoder::ProcessPool;
+    use crate::decoder::tests::in_thread;
+    use crate::memory::{MemoryBudget, SessionMemory};
 
     /// The batches of each partition, with their next offsets. A partition without an entry is unavailable.
     struct MemoryLogs(Vec<Vec<(i64, Vec<u8>)>>);
@@ -215,17 +221,28 @@ mod tests {
         (MemoryLogs(logs), all, hits)
     }
 
+    /// Runs one request with a small memory budget.
+    fn scan(logs: &MemoryLogs, ranges: Vec<Range>, filter: Filter, limit: usize, is_due: bool) -> ScanResult {
+        let (budget, memory) = (
+            Budget::new(i64::MAX),
+            SessionMemory::new(MemoryBudget::new(if filter.parses_json() { 32 << 20 } else { 8 << 20 }).account()),
+        );
+        let (reader, decoder) = (
+            LogReader::new(logs, &budget, &memory),
+            Decoder::new(None, &ProcessPool::new(in_thread), memory.account.clone()),
+        );
+        Scan { reader, filter, decoder, limit }.run(ranges, || is_due).unwrap()
+    }
+
     /// Continues a search through its cursor until it ends, and returns the timestamps of the matches.
     fn search(logs: &MemoryLogs, text: Option<&str>, limit: usize, is_due: bool) -> Vec<i64> {
-        let budget = Budget::new(i64::MAX);
         let ends = logs.0.iter().map(|log| log.last().unwrap().0);
         let mut ranges: Vec<Range> = (0..).zip(ends).map(|(partition, end)| Range::new(partition, 0, end)).collect();
         let mut found = Vec::new();
         while !ranges.is_empty() {
-            let (reader, filter) = (LogReader::new(logs, &budget), Filter::containing(text, None));
-            let result = Scan { reader, filter, decoder: Decoder::new(None), limit }.run(ranges, || is_due).unwrap();
-            assert!(result.records.len() <= limit && result.failures.is_empty());
-            found.extend(result.records.iter().map(|record| record["timestamp"].as_i64().unwrap()));
+            let result = scan(logs, ranges, Filter::containing(text, None), limit, is_due);
+            assert!(result.records.0.len() <= limit && result.failures.is_empty());
+            found.extend(result.records.0.iter().map(|record| record.json["timestamp"].as_i64().unwrap()));
             ranges = cursor::decode(&cursor::encode(Uuid::ZERO, &result.ranges), Uuid::ZERO).unwrap();
         }
         found.reverse();
@@ -243,10 +260,42 @@ mod tests {
 
     #[test]
     fn an_unavailable_partition_is_reported_and_the_others_are_searched() {
-        let (logs, budget) = (logs().0, Budget::new(i64::MAX));
-        let (reader, filter) = (LogReader::new(&logs, &budget), Filter::default());
-        let ranges = vec![Range::new(0, 0, 3), Range::new(9, 0, 5)];
-        let result = Scan { reader, filter, decoder: Decoder::new(None), limit: 50 }.run(ranges, || false).unwrap();
-        assert_eq!((result.records.len(), result.failures.len(), result.ranges.len()), (3, 1, 0));
+        let result = scan(&logs().0, vec![Range::new(0, 0, 3), Range::new(9, 0, 5)], Filter::default(), 50, false);
+        assert_eq!((result.records.0.len(), result.failures.len(), result.ranges.len()), (3, 1, 0));
+    }
+
+    /// One partition with a batch for each value. Timestamps equal offsets.
+    fn log_of(values: &[Vec<u8>], compression: Compression) -> MemoryLogs {
+        let batch = |(base_offset, value): (i64, &Vec<u8>)| {
+            let mut builder = BatchBuilder::new(BatchSpec { base_offset, compression, ..Default::default() });
+            builder.append(base_offset, None, Some(value), &[]);
+            (base_offset + 1, builder.build())
+        };
+        MemoryLogs(vec![(0..).zip(values).map(batch).collect()])
+    }
+
+    #[test]
+    fn a_batch_that_expands_beyond_the_budget_is_counted_and_its_neighbours_are_found() {
+        for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
+            let logs = log_of(&[300_000, 2_500_000, 1].map(|size| vec![b'a'; size]), codec);
+            let result = scan(&logs, vec![Range::new(0, 0, 3)], Filter::containing(Some("a"), None), 50, false);
+            assert_eq!((result.records.0.len(), result.failures.len()), (2, 0), "{codec:?}");
+            assert!(result.undecoded.is_some_and(|(count, why)| count == 1 && why.contains("8 MiB")), "{codec:?}");
+        }
+    }
+
+    #[test]
+    fn large_matches_come_in_shorter_lists() {
+        let logs = log_of(&vec![vec![0xff; PREVIEW_BYTES]; 50], Compression::None);
+        assert!(scan(&logs, vec![Range::new(0, 0, 50)], Filter::default(), 50, false).records.0.len() < 50);
+        assert_eq!(search(&logs, None, 50, false), Vec::from_iter(0..50));
+    }
+
+    #[test]
+    fn the_decoder_finds_fields_across_batches() {
+        let values = Vec::from_iter((0..1200).map(|at| format!(r#"{{"id":{}}}"#, at % 500).into_bytes()));
+        let filter = Filter::with([None, None, Some("id=7")]).unwrap();
+        let result = scan(&log_of(&values, Compression::None), vec![Range::new(0, 0, 1200)], filter, 50, false);
+        assert_eq!(Vec::from_iter(result.records.0.iter().map(|record| &record.json["offset"])), [1007, 507, 7]);
     }
 }

@@ -76,6 +76,13 @@ impl fmt::Display for RecordError {
 
 impl std::error::Error for RecordError {}
 
+impl RecordError {
+    /// Whether the batch may decompress under a higher limit.
+    pub fn is_over_limit(&self) -> bool {
+        matches!(self, Self::Decompression(why) if why.starts_with("more than") || why.contains("block announces"))
+    }
+}
+
 /// CRC-32C, as Kafka computes it.
 pub fn crc32c(bytes: &[u8]) -> u32 {
     crc_fast::checksum(crc_fast::CrcAlgorithm::Crc32Iscsi, bytes) as u32
@@ -119,11 +126,19 @@ impl<'a> Batch<'a> {
     where
         'a: 's,
     {
+        self.records_up_to(DECOMPRESSED_BYTES_MAX, scratch)
+    }
+
+    /// As [`Batch::records`], but it fails if the batch decompresses to more than `max` bytes.
+    pub fn records_up_to<'s>(&self, max: usize, scratch: &'s mut Scratch) -> Result<RecordIter<'s>, RecordError>
+    where
+        'a: 's,
+    {
         if self.header.is_old() {
-            return Ok(RecordIter::old(self.header, old::Messages::of(&self.header, self.bytes, scratch)?));
+            return Ok(RecordIter::old(self.header, old::Messages::of(&self.header, self.bytes, max, scratch)?));
         }
         let payload = self.bytes.get(HEADER_LEN..).ok_or(RecordError::Incomplete)?;
-        let bytes = compression::decompress(self.header.compression()?, payload, DECOMPRESSED_BYTES_MAX, scratch)?;
+        let bytes = compression::decompress(self.header.compression()?, payload, max, scratch)?;
         Ok(RecordIter::new(self.header, bytes))
     }
 

@@ -68,7 +68,12 @@ pub(super) struct Messages<'a> {
 }
 
 impl<'a> Messages<'a> {
-    pub fn of<'s>(header: &BatchHeader, bytes: &'a [u8], scratch: &'s mut Scratch) -> Result<Messages<'s>, RecordError>
+    pub fn of<'s>(
+        header: &BatchHeader,
+        bytes: &'a [u8],
+        max: usize,
+        scratch: &'s mut Scratch,
+    ) -> Result<Messages<'s>, RecordError>
     where
         'a: 's,
     {
@@ -82,13 +87,7 @@ impl<'a> Messages<'a> {
         }
         let wrapped =
             Message::parse(bytes)?.value.ok_or(RecordError::Malformed("a compressed message without a value"))?;
-        let rest = compression::unpack(
-            codec,
-            wrapped,
-            compression::Strictness::Lenient,
-            super::DECOMPRESSED_BYTES_MAX,
-            scratch,
-        )?;
+        let rest = compression::unpack(codec, wrapped, compression::Strictness::Lenient, max, scratch)?;
         let mut last = None;
         let mut at = rest;
         while let Some(message) = next(&mut at)? {

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io::{BufRead, ErrorKind, Read};
 use std::marker::PhantomData;
 use std::net::{SocketAddr, TcpStream, ToSocketAddrs};
+use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use credentials::LoginError;
@@ -23,6 +24,17 @@ use crate::random::nonce;
 pub const ANSWER_BYTES_MAX: u32 = 256 << 20;
 
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+
+/// Limits the memory that responses take, for a client that shares its process with a node.
+pub trait ResponseMeter: std::fmt::Debug + Send + Sync {
+    /// The client asks this before it reads a response of `bytes`. The error says why it must not.
+    fn admit(&self, api: ApiKey, bytes: usize) -> Result<(), String>;
+
+    /// The client asks this for the buffers of a new connection, and drops the result with the connection.
+    fn reserve(&self, bytes: usize) -> Result<Reservation, String>;
+}
+
+pub type Reservation = Box<dyn Send + Sync>;
 
 /// An address as the user wrote it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -122,6 +134,8 @@ pub struct Connection {
     pub has_answered: bool,
     /// When to replace the connection: shortly before its SASL session expires (KIP-368).
     ends: Option<Instant>,
+    /// This judges the responses of [`Connection::call`].
+    meter: Option<(Arc<dyn ResponseMeter>, Reservation)>,
 }
 
 /// A new connection takes over after this fraction of the session lifetime.
@@ -161,6 +175,7 @@ impl Connection {
             versions: Versions::default(),
             has_answered: false,
             ends: None,
+            meter: None,
         };
         connection.negotiate(expected, deadline)?;
         if let Some(login) = &security.login {
@@ -226,6 +241,13 @@ impl Connection {
         Ok(())
     }
 
+    pub(super) fn set_meter(&mut self, meter: Arc<dyn ResponseMeter>, has_tls: bool) -> Result<(), ClientError> {
+        let bytes = self.reader.capacity() + if has_tls { 3 * tls::WIRE_BYTES } else { 0 };
+        let reservation = meter.reserve(bytes).map_err(ClientError::OverBudget)?;
+        self.meter = Some((meter, reservation));
+        Ok(())
+    }
+
     pub fn ends(&self) -> Option<Instant> {
         self.ends
     }
@@ -283,19 +305,37 @@ impl Connection {
     /// Returns the next frame without its length prefix. The buffer grows as bytes arrive, not by the claimed length.
     pub fn receive(&mut self, deadline: Instant) -> Result<Vec<u8>, ClientError> {
         self.set_read_timeout(left(deadline))?;
-        let frame = read_frame(&mut self.reader).map_err(|error| {
-            match error.kind() {
+        let frame = read_frame(&mut self.reader).map_err(|error| self.read_failed(&error))?;
+        self.has_answered = true;
+        Ok(frame)
+    }
+
+    /// After a refusal the connection is unusable, because the response is still in it.
+    fn receive_metered(
+        &mut self,
+        meter: &dyn ResponseMeter,
+        api: ApiKey,
+        deadline: Instant,
+    ) -> Result<Vec<u8>, ClientError> {
+        self.set_read_timeout(left(deadline))?;
+        let len = read_length(&mut self.reader).map_err(|error| self.read_failed(&error))? as usize;
+        self.has_answered = true;
+        meter.admit(api, len).map_err(ClientError::OverBudget)?;
+        let mut frame = vec![0; len];
+        self.reader.read_exact(&mut frame).map_err(|error| self.read_failed(&error))?;
+        Ok(frame)
+    }
+
+    fn read_failed(&self, error: &std::io::Error) -> ClientError {
+        match error.kind() {
             ErrorKind::WouldBlock | ErrorKind::TimedOut => ClientError::Network("the request timed out".to_owned()),
             ErrorKind::UnexpectedEof if !self.has_answered => ClientError::Network(
                 "the other side closed the connection at its first request; does that listener require TLS or a login? \
                  (security.protocol)"
                     .to_owned(),
             ),
-            _ => failed(&error),
+            _ => failed(error),
         }
-        })?;
-        self.has_answered = true;
-        Ok(frame)
     }
 
     fn set_read_timeout(&self, timeout: Duration) -> Result<(), ClientError> {
@@ -317,7 +357,11 @@ impl Connection {
 
     pub fn call<R: Request>(&mut self, request: &R, version: i16, timeout: Duration) -> Result<Answer<R>, ClientError> {
         self.send(version, request)?;
-        let frame = self.receive(Instant::now() + timeout)?;
+        let deadline = Instant::now() + timeout;
+        let frame = match self.meter.as_ref().map(|(meter, _)| meter.clone()) {
+            Some(meter) => self.receive_metered(&*meter, R::KEY, deadline)?,
+            None => self.receive(deadline)?,
+        };
         Answer::new(frame, version)
     }
 
@@ -364,7 +408,7 @@ fn failed(error: &std::io::Error) -> ClientError {
 /// The first bytes of a TLS alert record.
 const ALERT: [u8; 2] = [0x15, 3];
 
-pub fn read_frame(stream: &mut impl Read) -> std::io::Result<Vec<u8>> {
+fn read_length(stream: &mut impl Read) -> std::io::Result<u32> {
     let mut len = [0; 4];
     stream.read_exact(&mut len)?;
     if len.starts_with(&ALERT) {
@@ -375,6 +419,11 @@ pub fn read_frame(stream: &mut impl Read) -> std::io::Result<Vec<u8>> {
     if len > ANSWER_BYTES_MAX {
         return Err(std::io::Error::other(format!("a frame of {len} bytes is no answer of a Kafka broker")));
     }
+    Ok(len)
+}
+
+pub fn read_frame(stream: &mut impl Read) -> std::io::Result<Vec<u8>> {
+    let len = read_length(stream)?;
     let mut frame = Vec::new();
     stream.take(u64::from(len)).read_to_end(&mut frame)?;
     if frame.len() < len as usize {

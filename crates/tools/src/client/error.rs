@@ -22,6 +22,8 @@ pub enum ClientError {
     Server { code: ErrorCode, message: String },
     /// The request cannot be written in the version that the broker speaks.
     Encode(String),
+    /// The client's meter has refused the response.
+    OverBudget(String),
 }
 
 impl ClientError {
@@ -55,7 +57,7 @@ impl ClientError {
             ClientError::Unsupported(text) => {
                 format!("org.apache.kafka.common.errors.UnsupportedVersionException: {text}")
             }
-            ClientError::Malformed(text) | ClientError::Encode(text) => {
+            ClientError::Malformed(text) | ClientError::Encode(text) | ClientError::OverBudget(text) => {
                 format!("org.apache.kafka.common.protocol.types.SchemaException: {text}")
             }
             ClientError::Server { code, message } => format!("{}: {message}", exception_class(*code)),
@@ -80,6 +82,7 @@ impl fmt::Display for ClientError {
             | ClientError::Timeout(text)
             | ClientError::Unsupported(text)
             | ClientError::Malformed(text)
+            | ClientError::OverBudget(text)
             | ClientError::Encode(text) => f.write_str(text),
             ClientError::Server { message, .. } => f.write_str(message),
         }

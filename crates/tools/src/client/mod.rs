@@ -35,7 +35,7 @@ use std::collections::BTreeMap;
 use std::io::Write;
 use std::net::TcpStream;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::sync::{Mutex, PoisonError};
+use std::sync::{Arc, Mutex, PoisonError};
 use std::time::{Duration, Instant};
 
 use protocol::api::ApiKey;
@@ -49,7 +49,7 @@ pub use admin::{
 pub use admin_more::{
     ConfigDescription, Election, ElectionResult, FeatureLevels, FeatureUpdate, LogDir, Resource, Upgrade,
 };
-pub use connection::{ANSWER_BYTES_MAX, Address, Answer, Connection, Versions, read_frame};
+pub use connection::{ANSWER_BYTES_MAX, Address, Answer, Connection, Reservation, ResponseMeter, Versions, read_frame};
 use error::not_enabled;
 pub use error::{ClientError, exception_class, not_of_controllers};
 pub use metadata::{Broker, Metadata, Partition, Topic, Topics};
@@ -59,7 +59,7 @@ pub use voters::{NewVoter, VoterListener};
 
 use crate::progress::is_watched;
 use crate::props::Props;
-use crate::terminal::timestamp;
+use crate::terminal::{printable, timestamp};
 
 const NETWORK_CLIENT: &str = "org.apache.kafka.clients.NetworkClient";
 /// The reconnect backoff doubles after each attempt.
@@ -83,6 +83,7 @@ pub struct Settings {
     pub security: Security,
     /// Whether a broker must confirm the cluster id and the node id that the metadata give it.
     pub checks_cluster: bool,
+    pub meter: Option<Arc<dyn ResponseMeter>>,
 }
 
 impl Settings {
@@ -91,6 +92,7 @@ impl Settings {
             bootstrap: parse_bootstrap(bootstrap)?,
             controllers: false,
             checks_cluster: true,
+            meter: None,
             client_id: client_id.to_owned(),
             warn_as: None,
             connect_timeout: connection_timeout(),
@@ -259,7 +261,7 @@ impl Client {
         {
             self.warn(&format!("Connection to node {id} was lost: {error}"));
         }
-        if matches!(result, Err(ClientError::Network(_) | ClientError::Malformed(_))) {
+        if matches!(result, Err(ClientError::Network(_) | ClientError::Malformed(_) | ClientError::OverBudget(_))) {
             self.connections.remove(&id);
             self.next = (self.next + 1) % self.settings.bootstrap.len().max(1);
         }
@@ -335,7 +337,7 @@ impl Client {
             self.connections.remove(&id);
             let address =
                 self.address(id).ok_or_else(|| ClientError::Network(format!("broker {id} is not in the cluster")))?;
-            let connection = self.open(id, &address).map_err(|error| {
+            let mut connection = self.open(id, &address).map_err(|error| {
                 if error.code() != Some(ErrorCode::RebootstrapRequired) {
                     return error;
                 }
@@ -344,6 +346,9 @@ impl Client {
                 self.rotate();
                 ClientError::Network(format!("{address} is not broker {id} of this cluster"))
             })?;
+            if let Some(meter) = &self.settings.meter {
+                connection.set_meter(meter.clone(), self.settings.security.tls.is_some())?;
+            }
             self.connections.insert(id, connection);
         }
         Ok(self.connections.get_mut(&id).expect("inserted above"))
@@ -423,7 +428,7 @@ impl Client {
         if let Some(name) = &self.settings.warn_as {
             let date = timestamp(crate::terminal::wall_ms());
             // A failed write to stderr is ignored.
-            let _ = writeln!(std::io::stderr(), "[{date}] {level} [{name}] {message} ({class})");
+            let _ = writeln!(std::io::stderr(), "[{date}] {level} [{name}] {} ({class})", printable(message));
         }
     }
 }
