@@ -173,8 +173,8 @@ pub struct ReadProgress {
     pub next_offset: i64,
     /// The size of the batches that overlap the wanted offsets.
     pub bytes_in_range: usize,
-    /// The number of offsets in batches that are too large to decompress, and the reason.
-    pub skipped: Option<(u64, Shortage)>,
+    /// The offsets of a batch that is too large to decompress, up to the wanted end, and the reason. The read ends with that batch.
+    pub skipped: Option<(Range<i64>, Shortage)>,
 }
 
 /// A visitor of records returns the bytes of its own work, which count against the rate together with the uncompressed records.
@@ -230,10 +230,9 @@ impl Fetch<'_> {
                 Ok(())
             })?;
             if let Some(shortage) = skipped {
-                let offsets = batch.header.next_offset().min(wanted.end) - batch.header.base_offset.max(self.offset);
                 progress.skipped =
-                    Some((progress.skipped.map_or(0, |(count, _)| count) + offsets.max(0) as u64, shortage));
-                work += self.memory.account.limit() / 2;
+                    Some((batch.header.base_offset..batch.header.next_offset().min(wanted.end), shortage));
+                work += TURN_BYTES_MAX + self.memory.account.limit() / 2;
             }
             self.turn.bytes = work.max(self.bytes.len());
             // Highly compressed batches would otherwise make one turn arbitrarily long.

@@ -141,7 +141,12 @@ impl<S: RecordSource> Scan<'_, S> {
             fetch.charge(work);
             has_dropped |= matches.has_dropped;
             add_undecoded(&mut undecoded, matches.undecoded);
-            add_undecoded(&mut undecoded, read.skipped.map(|(count, shortage)| (count, shortage.0)));
+            if let Some((offsets, Shortage(why))) = read.skipped {
+                // The whole batch is skipped, or each later window would decompress it again.
+                let first = offsets.start.max(range.start);
+                start = start.min(first);
+                add_undecoded(&mut undecoded, Some(((offsets.end - first).max(0) as u64, why)));
+            }
             fetch.revisit(&matches.offsets, |matched| {
                 let (spent, record) = (decoder.spent(), record_json(range.partition, matched, PREVIEW_BYTES, decoder)?);
                 found_bytes += record.lease.bytes();
@@ -282,6 +287,15 @@ mod tests {
             assert_eq!((result.records.0.len(), result.failures.len()), (2, 0), "{codec:?}");
             assert!(result.undecoded.is_some_and(|(count, why)| count == 1 && why.contains("8 MiB")), "{codec:?}");
         }
+    }
+
+    #[test]
+    fn a_skipped_batch_is_not_fetched_again_for_each_window() {
+        let mut builder = BatchBuilder::new(BatchSpec { compression: Compression::Zstd, ..Default::default() });
+        (0..2500).for_each(|time| builder.append(time, None, Some(&[0; 1000]), &[]));
+        let logs = MemoryLogs(vec![vec![(2500, builder.build())]]);
+        let result = scan(&logs, vec![Range::new(0, 0, 2500)], Filter::default(), 50, true);
+        assert_eq!((result.undecoded.map(|(count, _)| count), result.ranges.len()), (Some(2500), 0));
     }
 
     #[test]
