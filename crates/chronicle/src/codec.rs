@@ -12,7 +12,7 @@ use crate::repeats::Repeats;
 /// A larger length prefix is treated as corruption.
 const EVENT_BYTES_MAX: usize = 16 << 10;
 /// Strings are truncated to this length, because user, client and directory names are unbounded.
-const TEXT_CHARS_MAX: usize = 300;
+pub(crate) const TEXT_CHARS_MAX: usize = 300;
 const LIST_MAX: usize = 200;
 /// The limit on a list of topics.
 pub(crate) const NAMES_MAX: usize = 12;

@@ -4,6 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use crate::access;
 use crate::clients::Clients;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
@@ -23,7 +24,8 @@ impl EventKind {
     }
 }
 
-/// Returns a sentence for each current problem of the subject, the most serious first.
+/// Returns a sentence for each current problem of the subject, the most serious first. The last one says if nodes have
+/// withheld something.
 pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
     let scope = Scope { all, subject, clients: Clients::new(all, subject) };
     let kinds = [
@@ -46,6 +48,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
             out.push(format!("There are {} more problems of that kind.", lines.len() - LINES_MAX));
         }
     }
+    out.extend(access::notice(all).map(|line| sanitize(&line)));
     out
 }
 
@@ -179,6 +182,7 @@ impl Scope<'_> {
         }
         let line = |((in_sync, min_isr, missing), mut names): ((usize, i32, Vec<i32>), Vec<String>)| {
             names.sort();
+            let min_isr = if min_isr > 0 { min_isr.to_string() } else { access::WITHHELD.to_owned() };
             format!(
                 "Now writes with acks=all to {} are refused, and consumers see no new records: min.insync.replicas is \
                  {min_isr}, but the ISR has only {in_sync}. Get {} back in sync, or lower min.insync.replicas and accept \
@@ -218,6 +222,12 @@ impl Scope<'_> {
                     duration(*timeout_ms),
                     shell_word(id)
                 ),
+                None if producer_id < 0 => "Finding its producer needs READ on the topic.".to_owned(),
+                None if access::lacks_transactions(self.all) => {
+                    format!(
+                        "It belongs to producer id {producer_id}, whose transactional id you may not be allowed to describe."
+                    )
+                }
                 None => format!(
                     "No coordinator that answered has an open transaction of producer id {producer_id}. Its coordinator may be \
                      down or wait for a repair, and may have committed it. Before you abort it, read \"Hanging transactions\" in \

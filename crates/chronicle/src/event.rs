@@ -21,6 +21,7 @@ pub struct Event {
 
 /// The number identifies the kind in files and responses and is never reused. Variant and field names appear in JSON
 /// output. Fields may be appended: an older node ignores them, and a newer node reads missing fields as zero or empty.
+/// `access.rs` declares who may see each kind and its fields.
 macro_rules! events {
     ($($(#[$doc:meta])* $name:ident = $id:literal { $($(#[$subject:meta])* $field:ident: $type:ty),* $(,)? })*) => {
         #[derive(Clone, Debug, PartialEq, Eq)]
@@ -46,6 +47,12 @@ macro_rules! events {
                     $($id => EventKind::$name { $($field: value(r)?),* },)*
                     _ => return Ok(None),
                 }))
+            }
+
+            /// Returns one event of each kind. Each of its texts is `secret-` and the field's name.
+            #[cfg(test)]
+            pub(crate) fn samples() -> Vec<EventKind> {
+                vec![$(EventKind::$name { $($field: crate::access::tests::Sample::of(stringify!($field))),* }),*]
             }
         }
     };
@@ -127,6 +134,8 @@ events! {
     NoLeader = 117 { topic: String, partition: i32, eligible: Vec<i32>, absent: Vec<i32> }
     /// The node's replica is damaged. A reassignment that removes other replicas waits for the repair.
     DamagedReplica = 118 { topic: String, partition: i32, delays_reassignment: bool }
+    /// The node has left something out of its answer, because the user lacks these kinds of permissions.
+    Withheld = 119 { lacking: Vec<String> }
 
     // Only the recording node knows these events.
 
@@ -179,7 +188,7 @@ events! {
     /// A member asked all members of its streams group to stop.
     StreamsShutdown = 152 { group: String, member: String, client: String, host: String }
     /// A member left its group and gave a reason, or gave none and kept its connection open.
-    MemberLeft = 82 { member: String, reason: String }
+    MemberLeft = 82 { member: String, reason: String, group: String }
 
     /// The active controller appended the records from `first` to `last`. `cause` is an API name, `session`, `gone` or
     /// `time`.
@@ -325,6 +334,7 @@ events! {
         is_blocked: bool,
         /// Why the dead letters cannot be written, or empty.
         obstacle: String,
+        dead_letter_topic: String,
     }
 
     /// The broker found a damaged range in a segment.

@@ -5,6 +5,7 @@
 //! [`stop::judge`] decides whether a node can be restarted safely. Everything here is a pure function, so nodes, tools and
 //! the simulator get the same answers.
 
+pub mod access;
 mod clients;
 mod codec;
 mod conditions;

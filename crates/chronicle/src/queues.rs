@@ -28,6 +28,7 @@ pub struct QueuePartition {
     pub available: i64,
     pub acquired: i64,
     pub completed: i64,
+    /// The two limits are 0 and `i32::MAX` if the requester may not describe the group's settings.
     pub delivery_limit: i32,
     pub lock_limit: i32,
     pub waiting_fetches: i32,

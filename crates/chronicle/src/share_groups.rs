@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::access::WITHHELD;
 use crate::conditions::STALLED_MS;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
@@ -73,7 +74,7 @@ pub(crate) fn sentence(entry: &MergedEvent) -> Option<String> {
             "client {client} at {host} of share group {group} did not acknowledge {} within the lock duration of {}.{} Make it \
              fetch fewer records (max.poll.records) or renew its locks, or raise share.record.lock.duration.ms of the group.",
             offsets(topic, *partition, *first_offset, *last_offset),
-            duration(*lock_ms),
+            if *lock_ms > 0 { duration(*lock_ms) } else { WITHHELD.to_owned() },
             total(*records, repeats)
         ),
         EventKind::DeadLettersLost {
@@ -201,6 +202,7 @@ fn describe_range(event: &EventKind) -> Option<String> {
     else {
         return None;
     };
+    let limit = if *limit > 0 { limit.to_string() } else { WITHHELD.to_owned() };
     let place = if first == last { format!("offset {first}") } else { format!("offsets {first} to {last}") };
     Some(match RangeState::ALL.into_iter().find(|known| known.name() == state)? {
         RangeState::Acquired => format!(

@@ -1,5 +1,6 @@
 //! The sentences about streams groups that are not ready or were shut down.
 
+use crate::access::WITHHELD;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
 use crate::story::Subject;
@@ -26,6 +27,7 @@ pub(crate) fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         let EventKind::StreamsGroupNotReady { group, reason } = &entry.event.kind else { return None };
         // The reason is the status that the members get.
         let remedy = match reason {
+            _ if reason == WITHHELD => "The application's log has the reason.",
             _ if reason.starts_with("Source topics") => "Create them, or correct their names in the application.",
             _ if reason.starts_with("Internal topics") => {
                 "Check the application's replication.factor, its topic configs and its permission to create topics."

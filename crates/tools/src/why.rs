@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronicle::access::is_incomplete;
 use chronicle::{EventKind, MergedEvent, Query, Sentence, Subject};
 use chronicle::{diagnose, explain, is_unsafe_in_terminal, lacks_controller, merge, sanitize};
 use protocol::error::ErrorCode;
@@ -119,7 +120,10 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
         terminal.line(format_args!("{} {}", time.trim(), sentence.text));
     }
     if why.sentences.is_empty() && why.exists {
-        terminal.line("No node has recorded an event about it.");
+        terminal.line(match is_incomplete(&why.seen) {
+            true => "No node has an event about it that you may see.",
+            false => "No node has recorded an event about it.",
+        });
     }
     if !why.sentences.is_empty() && why.now.len() + why.missing.len() > 0 {
         terminal.line("");
@@ -138,9 +142,14 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
         (false, None, Some((topic, number))) if names.contains_key(topic) => (topic, Some(number)),
         _ => (asked, None),
     };
-    let described = match names.contains_key(topic) {
-        true => client.describe_by_metadata(&[topic.to_owned()]).map_err(|error| error.exception())?.pop(),
-        false => None,
+    // The list of names omits denied topics, so only a request for the topic tells whether it exists.
+    let described = match client.describe_by_metadata(&[topic.to_owned()]) {
+        Ok(mut described) => described.pop(),
+        Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
+            return Err(format!("Topic authorization failed: this command needs DESCRIBE on the topic {topic}."));
+        }
+        Err(error) if names.contains_key(topic) => return Err(error.exception()),
+        Err(_) => None,
     };
     let partitions =
         described.iter().flat_map(|d| &d.partitions).filter(|p| partition.is_none_or(|n| n == p.partition));

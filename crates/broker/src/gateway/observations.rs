@@ -26,7 +26,7 @@ const CLOSE_MS: i64 = 3_000;
 const CLIENTS_MAX: usize = 200;
 /// At most this many clients are remembered as able to reach this broker.
 const ARRIVALS_MAX: usize = 20_000;
-/// Longer names are cut, because clients choose them.
+/// Longer names are cut, because clients choose them. `chronicle::access` relies on this length.
 const NAME_CHARS_MAX: usize = 250;
 /// Only a connection's first lookups are decoded.
 const LOOKUPS_DECODED_MAX: u8 = 8;
@@ -53,7 +53,7 @@ struct Lookup {
 pub(super) struct Observations {
     pub events: Vec<EventKind>,
     /// The members that have left without a reason, each with the time at which its connection is checked.
-    departures: VecDeque<(i64, ConnId, String)>,
+    departures: VecDeque<(i64, ConnId, EventKind)>,
     /// The lookups by the client's address and id.
     lookups: BTreeMap<(IpAddr, String), Lookup>,
     /// Hashes of the address and id of the clients that have sent more than lookups.
@@ -75,24 +75,25 @@ impl Gateway {
     }
 
     /// Notes that a member leaves its group. `reason` is the one that it gave, if any.
-    pub fn note_departure(&mut self, cx: &Context, member: &str, reason: Option<&str>, now: Now) {
-        match (reason.filter(|reason| !reason.is_empty()), cx.reply.to.conn()) {
-            (Some(reason), _) => self.report(EventKind::MemberLeft { member: member.to_owned(), reason: cut(reason) }),
-            (None, Some(conn)) if self.observations.departures.len() < CLIENTS_MAX => {
-                let member = member.chars().take(2 * NAME_CHARS_MAX).collect();
-                self.observations.departures.push_back((now.mono_ms + CLOSE_MS, conn, member));
+    pub fn note_departure(&mut self, cx: &Context, group: &str, member: &str, reason: Option<&str>, now: Now) {
+        let (member, reason) = (member.chars().take(2 * NAME_CHARS_MAX).collect(), reason.unwrap_or_default());
+        let event = EventKind::MemberLeft { member, reason: cut(reason), group: cut(group) };
+        match cx.reply.to.conn() {
+            _ if !reason.is_empty() => self.report(event),
+            Some(conn) if self.observations.departures.len() < CLIENTS_MAX => {
+                self.observations.departures.push_back((now.mono_ms + CLOSE_MS, conn, event));
             }
-            (None, _) => {}
+            _ => {}
         }
     }
 
     /// Reports the departed members that are still connected, and forgets old lookups.
     pub fn survey(&mut self, now: Now) {
-        while let Some((_, conn, member)) =
+        while let Some((_, conn, event)) =
             self.observations.departures.pop_front_if(|(at_ms, ..)| *at_ms <= now.mono_ms)
         {
             if self.connections.get(conn).is_some() {
-                self.report(EventKind::MemberLeft { member, reason: String::new() });
+                self.report(event);
             }
         }
         self.observations.lookups.retain(|_, lookup| now.mono_ms - lookup.last_ms < FORGET_MS);

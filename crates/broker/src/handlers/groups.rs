@@ -93,7 +93,7 @@ pub(crate) fn leave_group(
     // A consumer leaves alone, and only an admin client removes several members.
     let (member, reason) =
         request.members.first().map_or((&request.member_id, None), |m| (&m.member_id, m.reason.as_deref()));
-    gateway.note_departure(call.cx, member, reason, world.now);
+    gateway.note_departure(call.cx, &request.group_id, member, reason, world.now);
     Ok(Reply::Later)
 }
 
@@ -362,7 +362,7 @@ pub(crate) fn consumer_group_heartbeat(
             let facts = ClientClusterView::new(world, call.cx.requester());
             shard.consumer_heartbeat(&request, call.version(), client, &facts, token, call.world.now);
             if request.member_epoch == protocol::enums::member_epoch::LEAVE {
-                gateway.note_departure(call.cx, &request.member_id, None, world.now);
+                gateway.note_departure(call.cx, &request.group_id, &request.member_id, None, world.now);
             }
         }
         Err(code) => return Ok(call.refuse(&request, code)),

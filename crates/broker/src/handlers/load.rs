@@ -17,7 +17,8 @@ pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
     tags.get(TAG).filter(|_| call.cx.kind == ListenerKind::Broker)?.first().copied()
 }
 
-/// Traffic and sizes need DESCRIBE on the cluster, as DescribeLogDirs does. A topic or group appears only with DESCRIBE on it.
+/// Traffic, sizes and the page's address need DESCRIBE on the cluster, as DescribeLogDirs does. A topic or group appears only
+/// with DESCRIBE on it.
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -28,9 +29,9 @@ pub(crate) fn handle(
     let (flags, rights, now_ms) = (requested(call, body).unwrap_or(0), call.rights(), call.world.now.mono_ms);
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
     history.watch(now_ms);
-    let (page, is_page_local) = history.page(call.world.config).unwrap_or_default();
-    let mut report = LoadReport { page, is_page_local, ..Default::default() };
+    let mut report = LoadReport::default();
     if may_describe(ResourceType::Cluster, CLUSTER_NAME) {
+        (report.page, report.is_page_local) = history.page(call.world.config).unwrap_or_default();
         report.traffic = Some(history.rates(gateway.traffic(), None, now_ms));
         let sizes = replicas.sizes();
         for dir in replicas.measured_dirs(call.world.config) {

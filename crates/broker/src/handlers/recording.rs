@@ -5,6 +5,7 @@
 //! controllers listen. No API is advertised for it, and Apache Kafka ignores the field. The HTTP endpoint would not do: it is off
 //! by default, usually listens on loopback, and has no login.
 
+use chronicle::access::{Permission, Viewer};
 use chronicle::{ANNOUNCEMENT_TAG, Event, EventKind, Query};
 use protocol::api::ApiKey;
 use protocol::messages::{DescribeClusterRequest, DescribeQuorumRequest};
@@ -12,6 +13,7 @@ use protocol::wire::{DecodeError, UnknownTags};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::Call;
+use crate::authorization::Rights;
 use crate::coordinators::Coordinators;
 use crate::gateway::Gateway;
 use crate::peers::Peers;
@@ -59,7 +61,7 @@ impl ConditionSources<'_> {
 }
 
 /// Handles the tagged fields of DescribeCluster or DescribeQuorum, and returns those of the response. A client that may not
-/// describe the cluster gets an empty field.
+/// describe the cluster gets an empty field, and others get what `chronicle::access` allows them.
 pub(crate) fn handle(
     call: &Call<'_>,
     body: &[u8],
@@ -73,14 +75,22 @@ pub(crate) fn handle(
     if let Some(announcement) = tags.get(ANNOUNCEMENT_TAG).and_then(|bytes| read_announcement(call, bytes)) {
         recorder.record(announcement, call.world.offset, call.world.now);
     }
-    let Some(query) = tags.get(chronicle::TAG).map(Query::decode) else { return Ok(UnknownTags::default()) };
+    let Some(mut query) = tags.get(chronicle::TAG).map(Query::decode) else { return Ok(UnknownTags::default()) };
     if !call.authorize_cluster(Operation::Describe) {
         return Ok(UnknownTags::one(chronicle::TAG, &[]));
     }
-    let mut conditions = sources.conditions(&query, &call.world);
-    conditions.retain(|condition| may_see(call, condition));
-    let mut value = call.world.config.node_id.to_be_bytes().to_vec();
-    value.extend(recorder.report(&query, conditions, call.world.offset, call.world.now));
+    let (rights, world) = (call.rights(), &call.world);
+    let is_allowed = |permission: Permission<'_>| is_allowed(&rights, permission);
+    let mut viewer = Viewer::new(&is_allowed);
+    // No topic has an empty name, so the answer cannot reveal whether a denied topic exists.
+    query.topics.iter_mut().filter(|topic| !viewer.may(&[Permission::DescribeTopic(topic)])).for_each(String::clear);
+    let mut report = recorder.report(&query, sources.conditions(&query, world), world.offset, world.now);
+    if !rights.is_super_user() {
+        let now = |kind| Event { seq: i64::MAX, at_ms: world.now.wall_ms, offset: world.offset, kind };
+        let events: Vec<Vec<u8>> = viewer.filter(chronicle::decode(&report), now).iter().map(Event::to_bytes).collect();
+        report = chronicle::encode(events.iter().map(Vec::as_slice));
+    }
+    let value = [&world.config.node_id.to_be_bytes()[..], &report].concat();
     Ok(UnknownTags::one(chronicle::TAG, &value))
 }
 
@@ -92,19 +102,17 @@ fn read_announcement(call: &Call<'_>, bytes: &[u8]) -> Option<EventKind> {
     Some(EventKind::Announced { node: i32::from_be_bytes(*node), event: event.to_bytes() })
 }
 
-/// Offsets and transactional ids need the same permissions as in Kafka's own requests.
-fn may_see(call: &Call<'_>, condition: &EventKind) -> bool {
-    let may = |kind: ResourceType, name: &str| call.rights().may_quietly(Operation::Describe, kind, name);
-    match condition {
-        EventKind::PartitionEnd { topic, .. } | EventKind::BlockingTransaction { topic, .. } => {
-            may(ResourceType::Topic, topic)
-        }
-        EventKind::GroupOffset { group, topic, .. } | EventKind::RecordsInFlight { group, topic, .. } => {
-            may(ResourceType::Group, group) && may(ResourceType::Topic, topic)
-        }
-        EventKind::GroupState { group, .. } => may(ResourceType::Group, group),
-        EventKind::StreamsGroupNotReady { group, .. } => may(ResourceType::Group, group),
-        EventKind::OpenTransaction { transactional_id, .. } => may(ResourceType::TransactionalId, transactional_id),
-        _ => true,
-    }
+/// Whether the caller has a permission that an event needs. A denial is not logged, because the caller did not ask for the resource.
+pub(super) fn is_allowed(rights: &Rights<'_>, permission: Permission<'_>) -> bool {
+    let (operation, kind, name) = match permission {
+        Permission::DescribeTopic(name) => (Operation::Describe, ResourceType::Topic, name),
+        Permission::ReadTopic(name) => (Operation::Read, ResourceType::Topic, name),
+        Permission::DescribeTopicConfigs(name) => (Operation::DescribeConfigs, ResourceType::Topic, name),
+        Permission::DescribeGroup(name) => (Operation::Describe, ResourceType::Group, name),
+        Permission::DescribeGroupConfigs(name) => (Operation::DescribeConfigs, ResourceType::Group, name),
+        Permission::DescribeTransactionalId(name) => (Operation::Describe, ResourceType::TransactionalId, name),
+        Permission::DescribeClusterConfigs => (Operation::DescribeConfigs, ResourceType::Cluster, CLUSTER_NAME),
+        Permission::SuperUser => return rights.is_super_user(),
+    };
+    rights.may_quietly(operation, kind, name)
 }

@@ -360,6 +360,9 @@ pub(crate) fn report(call: &Call<'_>, group: &str, shares: &SharePartitions, rep
     let rights = call.rights();
     let may_see_group = rights.may(Operation::Describe, ResourceType::Group, group);
     let is_visible = |topic: &str| may_see_group && rights.may_quietly(Operation::Describe, ResourceType::Topic, topic);
-    let unknown_tags = UnknownTags::one(queues::TAG, &shares.report(group, is_visible, replicas, &call.world).encode());
+    let mut report = shares.report(group, is_visible, replicas, &call.world);
+    chronicle::access::Viewer::new(&|permission| super::recording::is_allowed(&rights, permission))
+        .redact_queues(group, &mut report);
+    let unknown_tags = UnknownTags::one(queues::TAG, &report.encode());
     Ok(call.respond(&DescribeClusterResponse { unknown_tags, ..Default::default() }))
 }

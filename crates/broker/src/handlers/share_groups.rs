@@ -90,7 +90,7 @@ pub(crate) fn heartbeat(
         Err(code) => return Ok(call.refuse(&request, code)),
     }
     if request.member_epoch == member_epoch::LEAVE {
-        gateway.note_departure(call.cx, &request.member_id, None, world.now);
+        gateway.note_departure(call.cx, &request.group_id, &request.member_id, None, world.now);
     }
     Ok(Reply::Later)
 }

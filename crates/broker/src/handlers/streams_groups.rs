@@ -85,7 +85,7 @@ pub(crate) fn heartbeat(
         coordinators.streams_rebalances += 1;
     }
     if request.member_epoch == member_epoch::LEAVE {
-        gateway.note_departure(call.cx, &request.member_id, None, world.now);
+        gateway.note_departure(call.cx, &request.group_id, &request.member_id, None, world.now);
     }
     Ok(Reply::Later)
 }

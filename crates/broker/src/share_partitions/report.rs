@@ -215,6 +215,7 @@ impl SharePartitions {
                 is_blocked: view.end_offset - view.start_offset >= view.lock_limit.into()
                     && view.end_offset < view.high_watermark,
                 obstacle: outage.map(|outage| outage.reason.clone()).unwrap_or_default(),
+                dead_letter_topic: group.settings.dead_letter_topic.clone(),
             }));
         }
         out

@@ -47,6 +47,37 @@ impl Cluster {
     }
 }
 
+/// Brokers answer DescribeCluster themselves, and forward DescribeQuorum to the controller.
+#[test]
+fn a_recording_omits_a_denied_topic_and_does_not_reveal_whether_it_exists() {
+    let mut cluster = unlocked(3);
+    let asked = cluster.active_controller() % 3 + 1;
+    cluster.create_topic(asked, "wages", 1, 3);
+    for name in ["wages", "absent"] {
+        cluster.ask(asked, ApiKey::CreateAcls, 3, &closing(name));
+    }
+    cluster.run(100);
+    let mut recordings = |topic: Option<&str>| {
+        let unknown_tags =
+            protocol::wire::UnknownTags::one(chronicle::TAG, &chronicle::Query::of_topic(topic).encode());
+        let request = DescribeClusterRequest { unknown_tags: unknown_tags.clone(), ..Default::default() };
+        let bytes = cluster.ask(asked, ApiKey::DescribeCluster, 1, &request);
+        let own = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes").1.unknown_tags;
+        let request = DescribeQuorumRequest { unknown_tags, ..Default::default() };
+        let bytes = cluster.ask(asked, ApiKey::DescribeQuorum, 2, &request);
+        let forwarded = decode_response::<DescribeQuorumRequest<'_>>(&bytes, 2).expect("decodes").1.unknown_tags;
+        [own, forwarded].map(|tags| {
+            let events = chronicle::decode(&tags.get(chronicle::TAG).expect("it has the field")[4..]);
+            format!("{:?}", events.iter().map(|event| &event.kind).collect::<Vec<_>>())
+        })
+    };
+    for text in recordings(None) {
+        assert!(!text.contains("wages") && text.contains("topic: \"t\""), "{text}");
+        assert!(text.contains("Withheld { lacking: [\"DESCRIBE on some topics\"] }"), "{text}");
+    }
+    assert_eq!(recordings(Some("wages")), recordings(Some("absent")));
+}
+
 /// The ACLs allow bob everything, but a backup has the credentials of all users.
 #[test]
 fn only_a_super_user_gets_a_backup_or_adopts_logs() {
