@@ -32,7 +32,7 @@ function entry(fold: Fold): HTMLElement {
 export function timeline(why: Why): Child {
   return [
     why.now.length > 0 && h("div", { class: "now" }, why.now.map((line) => h("p", {}, linked(line)))),
-    why.folded.length > 0 ? h("ol", { class: "timeline" }, why.folded.map(entry)) : h("p", {}, "No node has recorded an event."),
+    why.folded.length > 0 ? h("ol", { class: "timeline" }, why.folded.map(entry)) : h("p", {}, "There are no events to show."),
     why.missing.map((line) => note(line)),
   ];
 }

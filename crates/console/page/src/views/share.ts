@@ -23,7 +23,7 @@ function cause(letter: DeadLetter): string {
 }
 
 function inFlight(group: Group, share: Share): Child {
-  const deliveries = ({ delivery_count: made, delivery_limit: limit }: InFlight): Child => h("span", { class: made > 1 && "warn" }, `${made} of ${limit}`);
+  const deliveries = ({ delivery_count: made, delivery_limit: limit }: InFlight): Child => h("span", { class: made > 1 && "warn" }, limit > 0 ? `${made} of ${limit}` : `${made}`);
   const columns: Column<InFlight>[] = [
     { head: "Records", style: "range", cell: offsets },
     { head: "State", style: "grow", cell: holder },
