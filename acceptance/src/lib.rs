@@ -2,6 +2,7 @@
 //! and request-by-request comparisons with Apache Kafka. `cargo xtask` runs them.
 
 pub mod batch;
+pub mod certificates;
 pub mod chaos;
 pub mod clients;
 pub mod cluster;

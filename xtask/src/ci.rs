@@ -6,8 +6,8 @@ use std::process::Command;
 use acceptance::process::{self, cargo, target_dir};
 use acceptance::stages::{Outcome, Stage};
 use acceptance::{
-    chaos, clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page, random_conversations,
-    stories, takeover, testkit, tools,
+    certificates, chaos, clients, compaction, conversations, damage, dump_log, kafka_tests, oracle, page,
+    random_conversations, stories, takeover, testkit, tools,
 };
 
 use crate::report::{self, SkipPolicy};
@@ -34,6 +34,7 @@ fn computing() -> Vec<Stage> {
         Stage::new("advisories", deny::advisories).long(),
         Stage::new("unit tests", fuzz::stage),
         Stage::new("oracle", oracle::stage),
+        Stage::new("certificates", certificates::stage),
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;

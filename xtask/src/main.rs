@@ -17,7 +17,7 @@ use std::path::PathBuf;
 use std::process::ExitCode;
 
 use acceptance::{
-    chaos, clients, compaction, conversations, damage, dump_log, jars, kafka_tests, metric_names, oracle,
+    certificates, chaos, clients, compaction, conversations, damage, dump_log, jars, kafka_tests, metric_names, oracle,
     random_conversations, stories, takeover, tools,
 };
 
@@ -32,6 +32,7 @@ usage: cargo xtask <command>
   jars [--version X]...   downloads Apache Kafka's jars into target/kafka-X, for tests and comparisons
   oracle [--values N] [--seed S] [--only MESSAGE]
                           checks that Kafka's classes and Zwirn's codec decode the same bytes alike
+  certificates [--seed N] checks that Java and Zwirn accept the same generated certificate chains
   compaction [--rounds N] [--seed N]
                           compacts the same logs with Kafka's cleaner and with Zwirn's, and compares the results
   conversations [NAME]... sends the same requests to Apache Kafka and to Zwirn, and compares the responses
@@ -106,6 +107,7 @@ fn main() -> ExitCode {
         ["codegen", "--check"] => codegen::run(&root, true),
         ["jars", ref rest @ ..] => jars::run(&root, rest),
         ["oracle", ref rest @ ..] => oracle::run(&root, rest),
+        ["certificates", ref rest @ ..] => certificates::run(&root, rest),
         ["compaction", ref rest @ ..] => compaction::run(&root, rest),
         ["conversations", ref names @ ..] => conversations::run(&root, names),
         ["random-conversations", ref rest @ ..] => random_conversations::run(&root, rest),

@@ -1,22 +1,22 @@
-//! Builds and validates a certificate path by the rules of Java's PKIX validator.
+//! Builds and validates a certificate path by the rules of Java's PKIX validator. `cargo xtask certificates` compares the two.
 //!
-//! webpki decides first (see `verify`). It implements the profile of the public web, and private authorities often do not
-//! follow that: they issue version 1 certificates, `CA:TRUE` on servers, `anyExtendedKeyUsage` and critical policies, or
-//! re-encode their own name. This module decides on the chains that webpki rejects, and supplies the reason.
+//! webpki's validator is not used, because it implements the profile of the public web. It rejects what private authorities
+//! often issue, such as version 1 certificates and `CA:TRUE` on servers, and it ignores key usage and common names.
 
 use std::fmt;
 
-use x509_parser::extensions::ParsedExtension;
-use x509_parser::prelude::{ASN1Time, X509Certificate, X509Version};
+use x509_parser::prelude::{ASN1Time, X509Certificate};
 
 use crate::certificate::parse;
 use crate::config::LEGACY_KEY;
-use crate::constraints;
-use crate::name::{CanonicalName, rfc_2253};
-use crate::signatures::{self, LEGACY, STANDARD};
+use crate::constraints::{CommonName, NameConstraints};
+use crate::extensions::{self, check_anchor, check_anchor_id, check_authority, check_form, check_understood};
+use crate::name::{CanonicalName, is_self_issued, rfc_2253};
+use crate::policies::Policies;
+use crate::signatures::{self, Strength};
 
-/// webpki has the same limit, and Java allows five.
-const PATH_INTERMEDIATES_MAX: usize = 6;
+/// Java has this limit unless the peer sends its chain in order.
+const PATH_INTERMEDIATES_MAX: usize = 5;
 /// These two bound the work that a peer can cause before it is authenticated.
 const SENT_INTERMEDIATES_MAX: usize = 32;
 const SIGNATURE_CHECKS_MAX: usize = 32;
@@ -88,12 +88,14 @@ struct Search<'a> {
 
 impl PathBuilder<'_> {
     pub fn verify(&self, leaf: &X509Certificate<'_>, intermediates: &[&[u8]]) -> Result<(), Rejection> {
-        let parsed = intermediates.iter().take(SENT_INTERMEDIATES_MAX).filter_map(|der| parse(der));
-        let intermediates: Vec<_> = parsed.map(|issuer| (CanonicalName::new(issuer.subject()), issuer)).collect();
+        let read = |der| read(der).map(|issuer| (CanonicalName::new(issuer.subject()), issuer));
+        let intermediates = intermediates.iter().copied().take(SENT_INTERMEDIATES_MAX).map(read);
+        let intermediates = intermediates.collect::<Result<Vec<_>, _>>()?;
         self.extend(&mut Search { intermediates: &intermediates, path: vec![leaf], checks_left: SIGNATURE_CHECKS_MAX })
     }
 
     /// Tries each possible issuer of the path's last certificate. If all fail, it returns the most useful reason.
+    // DIFFERS: If a peer sends its certificate chain in order, Java tries only that path. Zwirn accepts any valid path.
     fn extend(&self, search: &mut Search<'_>) -> Result<(), Rejection> {
         let last = *search.path.last().expect("the path starts with the peer's certificate");
         let wanted = CanonicalName::new(last.issuer());
@@ -107,8 +109,10 @@ impl PathBuilder<'_> {
             }
         }
         for (_, issuer) in search.intermediates.iter().filter(|(subject, _)| *subject == wanted) {
+            let sent = search.intermediates.iter().map(|(_, sent)| sent);
+            let is_in_order = search.path[1..].iter().chain([&issuer]).zip(sent).all(|(a, b)| std::ptr::eq(*a, b));
             let is_loop = search.path.iter().any(|other| other.as_raw() == issuer.as_raw());
-            if is_loop || search.path.len() > PATH_INTERMEDIATES_MAX {
+            if is_loop || (search.path.len() > PATH_INTERMEDIATES_MAX && !is_in_order) {
                 continue;
             }
             let extended = self.check_signature(last, issuer, &mut search.checks_left).and_then(|()| {
@@ -142,24 +146,24 @@ impl PathBuilder<'_> {
         if certificate.signature_algorithm != certificate.tbs_certificate.signature {
             return Err(Rejection::Invalid(describe(certificate, "names two different signature algorithms")));
         }
-        let algorithm = signatures::sequence_item(certificate.as_raw(), 1).unwrap_or_default();
-        let (signed, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value.data);
-        let verify = |algorithms| signatures::verify(algorithms, issuer.public_key(), algorithm, signed, signature);
-        let short_key = signatures::short_rsa_bits(issuer.public_key());
-        let standard = if short_key.is_none() { verify(&STANDARD) } else { None };
-        let weakness = || match short_key {
-            Some(bits) => format!("is signed with an RSA key of {bits} bits"),
-            None => "is signed with SHA-1".to_owned(),
-        };
-        match standard.or_else(|| verify(&LEGACY)) {
-            Some(true) if standard.is_some() || self.allows_legacy => Ok(()),
+        match signatures::verify_certificate(certificate, issuer.public_key()) {
+            Some((true, Strength::Standard)) => Ok(()),
+            Some((true, Strength::Legacy)) if self.allows_legacy => Ok(()),
             // DIFFERS: Java accepts certificates signed with SHA-1 or by a 1024-bit RSA key. Zwirn accepts them only with
             // `zwirn.tls.legacy.certificates.enable=true`, because such signatures can be forged.
-            Some(true) => Err(Rejection::Legacy(describe(certificate, &weakness()))),
-            Some(false) => {
+            Some((true, Strength::Legacy)) => {
+                let what = match signatures::short_rsa_bits(issuer.public_key()) {
+                    Some(bits) => format!("is signed with an RSA key of {bits} bits"),
+                    None => "is signed with SHA-1".to_owned(),
+                };
+                Err(Rejection::Legacy(describe(certificate, &what)))
+            }
+            Some((false, _)) => {
                 let what = format!("is not signed by the key of {}", rfc_2253(issuer.subject()));
                 Err(Rejection::Invalid(describe(certificate, &what)))
             }
+            // DIFFERS: Java also verifies certificates that are signed with SHA-224, SHA-3, DSA, Ed448 or an RSASSA-PSS key, or with
+            // SHA-384 and an RSA key below 2048 bits. Zwirn refuses them.
             None => {
                 let algorithm = &certificate.signature_algorithm.algorithm;
                 let what = format!("has a signature ({algorithm}) that is not supported with its issuer's key");
@@ -168,16 +172,21 @@ impl PathBuilder<'_> {
         }
     }
 
-    /// Checks everything but the signatures. As in Java and webpki, an anchor's own dates and path length do not count.
+    /// Checks everything but the signatures. As in Java, an anchor's own dates and path length do not count.
     fn check_path(&self, path: &[&X509Certificate<'_>], anchor: &X509Certificate<'_>) -> Result<(), Rejection> {
         check_anchor(anchor)?;
+        path.last().map_or(Ok(()), |first| check_anchor_id(first, anchor))?;
         // DIFFERS: Java ignores the name constraints of an authority in the trust store. Zwirn enforces them.
-        self.check_names(anchor, path)?;
+        self.check_names(anchor, path, CommonName::Ignored)?;
+        let mut policies = Policies::new();
         for (depth, certificate) in path.iter().enumerate().rev() {
-            check_extensions(certificate)?;
+            check_understood(certificate)?;
+            policies
+                .advance(certificate, depth == 0)
+                .map_err(|what| Rejection::Invalid(describe(certificate, what)))?;
             if depth > 0 {
-                check_authority(certificate, &path[1..depth])?;
-                self.check_names(certificate, &path[..depth])?;
+                check_authority(certificate, path[1..depth].iter().filter(|other| !is_self_issued(other)).count())?;
+                self.check_names(certificate, &path[..depth], CommonName::IfHost)?;
             }
         }
         self.check_purpose(path)?;
@@ -194,17 +203,25 @@ impl PathBuilder<'_> {
         Err(Rejection::Validity(describe(certificate, &what)))
     }
 
-    /// Applies the name constraints of `authority` to the certificates below it.
-    fn check_names(&self, authority: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), Rejection> {
-        let constraints = match authority.name_constraints() {
-            Ok(None) => return Ok(()),
-            Ok(Some(constraints)) => constraints.value,
-            Err(_) => return Err(Rejection::Invalid(describe(authority, "has malformed name constraints"))),
+    /// Applies the name constraints of `authority` to the certificates below it. `of_intermediates` lets a root's constraints
+    /// ignore an intermediate's common name, which identifies no peer.
+    fn check_names(
+        &self,
+        authority: &X509Certificate<'_>,
+        below: &[&X509Certificate<'_>],
+        of_intermediates: CommonName,
+    ) -> Result<(), Rejection> {
+        let Some(constraints) = NameConstraints::of(authority) else {
+            return Err(Rejection::Invalid(describe(authority, "has malformed name constraints")));
         };
         for (depth, certificate) in below.iter().enumerate() {
             let is_exempt = depth > 0 && is_self_issued(certificate);
-            let names_host = depth == 0 && self.purpose == Purpose::Server;
-            if !is_exempt && !constraints::permit(constraints, certificate, names_host) {
+            let rule = match (depth, self.purpose) {
+                (0, Purpose::Server) => CommonName::OfServer,
+                (0, Purpose::Client) => CommonName::IfHost,
+                _ => of_intermediates,
+            };
+            if !is_exempt && !constraints.permit(certificate, rule) {
                 let what = format!("violates the name constraints of {}", rfc_2253(authority.subject()));
                 return Err(Rejection::Invalid(describe(certificate, &what)));
             }
@@ -214,26 +231,13 @@ impl PathBuilder<'_> {
 
     fn check_purpose(&self, path: &[&X509Certificate<'_>]) -> Result<(), Rejection> {
         let is_server = self.purpose == Purpose::Server;
-        let allows = |extension: &ParsedExtension<'_>, is_leaf: bool| match extension {
-            ParsedExtension::ExtendedKeyUsage(usage) => {
-                usage.any || if is_server { usage.server_auth } else { usage.client_auth }
-            }
-            ParsedExtension::KeyUsage(usage) if is_leaf => usage.digital_signature(),
-            ParsedExtension::NSCertType(kind) if is_leaf => {
-                if is_server {
-                    kind.ssl_server()
-                } else {
-                    kind.ssl_client()
-                }
-            }
-            _ => true,
-        };
         let what = format!("has a key usage that excludes TLS {}", if is_server { "servers" } else { "clients" });
         for (depth, certificate) in path.iter().enumerate() {
-            match certificate.extensions().iter().all(|extension| allows(extension.parsed_extension(), depth == 0)) {
+            match extensions::allows(certificate, self.purpose, depth == 0) {
                 true => {}
                 false if depth == 0 => return Err(Rejection::WrongPurpose(describe(certificate, &what))),
-                // Java ignores an authority's extended key usage, although its issuer meant it as a restriction.
+                // DIFFERS: Java ignores an intermediate authority's extended key usage, although its issuer meant it as a
+                // restriction. Zwirn ignores it only with `zwirn.tls.legacy.certificates.enable=true`.
                 false if self.allows_legacy => {}
                 false => return Err(Rejection::Legacy(describe(certificate, &what))),
             }
@@ -246,64 +250,8 @@ pub fn describe(certificate: &X509Certificate<'_>, what: &str) -> String {
     format!("the certificate {} {what}", rfc_2253(certificate.subject()))
 }
 
-fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
-    CanonicalName::new(certificate.subject()) == CanonicalName::new(certificate.issuer())
-}
-
-/// A trust store may hold the certificates of single peers, and those must not issue others. Version 1 has no extensions
-/// that could tell the two apart, so Java takes it for an authority.
-pub fn check_anchor(anchor: &X509Certificate<'_>) -> Result<(), Rejection> {
-    if anchor.version() == X509Version::V1 { Ok(()) } else { check_authority(anchor, &[]) }
-}
-
-/// `below` holds the intermediates between this certificate and the peer's.
-fn check_authority(certificate: &X509Certificate<'_>, below: &[&X509Certificate<'_>]) -> Result<(), Rejection> {
-    let invalid = |what| Err(Rejection::Invalid(describe(certificate, what)));
-    let Some(basic) = certificate.basic_constraints().ok().flatten().filter(|basic| basic.value.ca) else {
-        return invalid("has signed another certificate, but is not a certificate authority (CA:TRUE)");
-    };
-    if !certificate.key_usage().is_ok_and(|usage| usage.is_none_or(|usage| usage.value.key_cert_sign())) {
-        return invalid("has signed another certificate, but its key usage lacks keyCertSign");
-    }
-    let depth = below.iter().filter(|other| !is_self_issued(other)).count();
-    match basic.value.path_len_constraint {
-        Some(max) if depth > max as usize => invalid("has more authorities below it than its path length allows"),
-        _ => Ok(()),
-    }
-}
-
-fn check_extensions(certificate: &X509Certificate<'_>) -> Result<(), Rejection> {
-    /// Key usage, alternative names, basic constraints, name constraints and extended key usage.
-    const ENFORCED: [&str; 5] = ["2.5.29.15", "2.5.29.17", "2.5.29.19", "2.5.29.30", "2.5.29.37"];
-    let extensions = certificate.extensions();
-    let has_duplicates = certificate.extensions_map().is_err();
-    if has_duplicates || (certificate.version() != X509Version::V3 && !extensions.is_empty()) {
-        return Err(Rejection::Invalid(describe(certificate, "has malformed extensions")));
-    }
-    for extension in extensions {
-        let id = extension.oid.to_id_string();
-        let is_understood = match extension.parsed_extension() {
-            ParsedExtension::PolicyConstraints(policy) if policy.require_explicit_policy.is_some() => {
-                let what = "requires an explicit certificate policy, which is not supported";
-                return Err(Rejection::Unsupported(describe(certificate, what)));
-            }
-            ParsedExtension::BasicConstraints(_)
-            | ParsedExtension::KeyUsage(_)
-            | ParsedExtension::ExtendedKeyUsage(_)
-            | ParsedExtension::NSCertType(_)
-            | ParsedExtension::SubjectAlternativeName(_)
-            | ParsedExtension::NameConstraints(_) => true,
-            // Kafka accepts any policy, so these change nothing unless an explicit policy is required.
-            ParsedExtension::CertificatePolicies(_)
-            | ParsedExtension::PolicyMappings(_)
-            | ParsedExtension::PolicyConstraints(_)
-            | ParsedExtension::InhibitAnyPolicy(_) => true,
-            _ => !extension.critical && !ENFORCED.contains(&id.as_str()),
-        };
-        if !is_understood {
-            let what = format!("has an extension that must be understood, but is unknown or malformed ({id})");
-            return Err(Rejection::Invalid(describe(certificate, &what)));
-        }
-    }
-    Ok(())
+/// Parses a certificate that a peer has sent.
+pub fn read(der: &[u8]) -> Result<X509Certificate<'_>, Rejection> {
+    let certificate = parse(der).ok_or_else(|| Rejection::Invalid("the certificate is malformed".to_owned()))?;
+    check_form(&certificate).map(|()| certificate)
 }

@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use x509_parser::extensions::GeneralName;
+use x509_parser::oid_registry::OID_X509_COMMON_NAME;
 use x509_parser::prelude::X509Certificate;
 
 use crate::name;
@@ -24,10 +25,17 @@ pub fn has_dns_name(certificate: &X509Certificate<'_>) -> bool {
     alternative_names(certificate).iter().any(|name| matches!(name, GeneralName::DNSName(_)))
 }
 
-/// Returns the certificate's DNS names. The subject's common names count only if it has none.
-pub fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
+/// Returns the most specific common name, which is the last one in the encoding.
+pub fn common_name(certificate: &X509Certificate<'_>) -> Option<String> {
+    let parts = certificate.subject().iter_rdn();
+    let names = parts.filter_map(|part| part.iter().find(|pair| *pair.attr_type() == OID_X509_COMMON_NAME));
+    name::any_text(names.last()?.attr_value())
+}
+
+/// Returns the certificate's DNS names. The common name counts only if it has none.
+fn dns_names(certificate: &X509Certificate<'_>) -> Vec<String> {
     if !has_dns_name(certificate) {
-        return certificate.subject().iter_common_name().filter_map(|name| name::text(name.attr_value())).collect();
+        return common_name(certificate).into_iter().collect();
     }
     let dns_name = |name: &GeneralName<'_>| match name {
         GeneralName::DNSName(name) => Some((*name).to_owned()),
@@ -45,6 +53,8 @@ fn addresses(certificate: &X509Certificate<'_>) -> Vec<IpAddr> {
     alternative_names(certificate).iter().filter_map(address).collect()
 }
 
+// DIFFERS: Java matches no host name with an underscore, and newer releases allow a wildcard only in the first label of a
+// certificate's name. Zwirn accepts both, because container names have underscores and Java 17 accepts such wildcards.
 pub fn is_valid_for(certificate: &X509Certificate<'_>, host: &str, wildcards: Wildcards) -> bool {
     match host.parse::<IpAddr>() {
         Ok(address) => addresses(certificate).contains(&address),

@@ -8,11 +8,15 @@ mod chain;
 mod config;
 mod constraints;
 mod der;
+mod extensions;
+mod general_name;
 mod hostname;
 pub mod issue;
 mod jks;
 mod name;
 mod p521_key;
+mod policies;
+mod pss;
 mod self_check;
 mod session;
 mod signatures;
@@ -20,10 +24,13 @@ mod store;
 mod verify;
 
 pub use certificate::{Expiry, subject_of};
+pub use chain::{Purpose, Rejection};
 pub use config::{Client, Server};
+pub use hostname::Wildcards;
 pub use self_check::{Finding, Peers, check_listener};
 pub use session::{Session, WIRE_BYTES, check_trust};
 pub use store::{Store, private_key, read as read_store};
+pub use verify::Verifier;
 
 /// Returns the value of an `ssl.*` key, by its name without a listener's prefix. It is also asked for
 /// `zwirn.tls.legacy.certificates.enable` and for the JVM's `javax.net.ssl.trustStore*` properties.

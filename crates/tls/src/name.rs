@@ -1,7 +1,8 @@
 //! Distinguished names: how Java prints them, and when two of them are equal.
 
+use unicode_normalization::UnicodeNormalization;
 use x509_parser::der_parser::asn1_rs::{Any, Class, Tag, ToDer};
-use x509_parser::prelude::X509Name;
+use x509_parser::prelude::{X509Certificate, X509Name};
 
 /// The attribute types that have a keyword in RFC 2253. Others are printed as an OID with a hexadecimal value.
 const KEYWORDS: &[(&str, &str)] = &[
@@ -56,6 +57,16 @@ pub fn text(value: &Any<'_>) -> Option<String> {
     }
 }
 
+/// Decodes every string type.
+pub fn any_text(value: &Any<'_>) -> Option<String> {
+    let character = |unit: &[u8]| char::from_u32(u32::from_be_bytes(unit.try_into().ok()?));
+    text(value).or_else(|| match value.tag() {
+        Tag::UniversalString => value.data.chunks(4).map(character).collect(),
+        Tag::NumericString | Tag::VisibleString => Some(String::from_utf8_lossy(value.data).into_owned()),
+        _ => None,
+    })
+}
+
 fn escape(value: &str) -> String {
     let is_blank = |c: char| c == ' ' || c == '\r';
     let lead = value.len() - value.trim_start_matches(is_blank).len();
@@ -76,31 +87,45 @@ fn hex(value: &Any<'_>) -> String {
     der.iter().map(|byte| format!("{byte:02x}")).collect()
 }
 
-/// A name in the form in which RFC 5280, 7.1 compares it: string type, case and repeated spaces do not count.
+pub fn is_self_issued(certificate: &X509Certificate<'_>) -> bool {
+    CanonicalName::new(certificate.subject()) == CanonicalName::new(certificate.issuer())
+}
+
+/// A name in the form in which it is compared (RFC 5280, 7.1). Case, repeated spaces and Unicode's compatibility forms do not
+/// count in the values that are text.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CanonicalName(Vec<Vec<String>>);
 
 impl CanonicalName {
+    /// As in Java, only the PrintableString and UTF8String values of attributes with a keyword are text.
     pub fn new(name: &X509Name<'_>) -> CanonicalName {
+        Self::with(name, |id, value| {
+            let has_keyword = KEYWORDS.iter().any(|(known, _)| *known == id);
+            text(value).filter(|_| has_keyword && matches!(value.tag(), Tag::PrintableString | Tag::Utf8String))
+        })
+    }
+
+    /// All strings are text, so a name cannot evade an excluded subtree by its string type.
+    pub fn lenient(name: &X509Name<'_>) -> CanonicalName {
+        Self::with(name, |_, value| any_text(value))
+    }
+
+    fn with(name: &X509Name<'_>, text: fn(&str, &Any<'_>) -> Option<String>) -> CanonicalName {
         let parts = name.iter_rdn().map(|part| {
             let pairs = part.iter().map(|pair| {
                 let id = pair.attr_type().to_id_string();
-                match text(pair.attr_value()) {
-                    Some(text) => {
-                        format!("{id}={}", text.split_whitespace().collect::<Vec<_>>().join(" ").to_lowercase())
-                    }
-                    None => format!("{id}#{}", hex(pair.attr_value())),
-                }
+                let Some(text) = text(&id, pair.attr_value()) else {
+                    return format!("{id}#{}", hex(pair.attr_value()));
+                };
+                let words: Vec<&str> =
+                    text.trim_matches(|c| c <= ' ').split(' ').filter(|word| !word.is_empty()).collect();
+                format!("{id}={}", words.join(" ").to_uppercase().to_lowercase().nfkd())
             });
             let mut pairs: Vec<String> = pairs.collect();
             pairs.sort();
             pairs
         });
         CanonicalName(parts.collect())
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
     }
 
     /// Whether this name is `base` or lies below it in the directory tree.
@@ -146,6 +171,9 @@ mod tests {
     fn equal_names_may_differ_in_encoding_case_and_spacing() {
         let name = |tag, value| CanonicalName::new(&X509Name::from_der(&common_name(tag, value)).expect("a name").1);
         assert_eq!(name(0x0c, b"Acme CA"), name(0x13, b" acme  ca"));
+        assert_eq!(name(0x0c, b"Acme CA"), name(0x0c, "Acme \u{ff23}A".as_bytes()));
         assert_ne!(name(0x0c, b"Acme CA"), name(0x0c, b"AcmeCA"));
+        assert_ne!(name(0x0c, b"Acme CA"), name(0x0c, b"Acme\tCA"));
+        assert_ne!(name(0x0c, b"Acme CA"), name(0x14, b"Acme CA"));
     }
 }

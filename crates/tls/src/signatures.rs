@@ -6,20 +6,24 @@ use ring::signature::{self as rsa, RsaParameters, UnparsedPublicKey};
 use rustls::SignatureScheme;
 use rustls::pki_types::{AlgorithmIdentifier, InvalidSignature, SignatureVerificationAlgorithm, alg_id as id};
 use x509_parser::der_parser::asn1_rs::Any;
-use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo};
+use x509_parser::prelude::{FromDer, SubjectPublicKeyInfo, X509Certificate};
 use x509_parser::public_key::PublicKey;
 
-pub type Algorithms = [&'static dyn SignatureVerificationAlgorithm];
+use crate::pss::Pss;
+
+type Algorithms = [&'static dyn SignatureVerificationAlgorithm];
 
 /// ring signs and verifies handshakes with no shorter key.
 pub const RSA_BITS_MIN: usize = 2048;
+/// Java refuses a shorter key anywhere in a chain.
+pub const LEGACY_RSA_BITS_MIN: usize = 1024;
 
 const RSA_SHA1: AlgorithmIdentifier =
     AlgorithmIdentifier::from_slice(&[6, 9, 0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 1, 1, 5, 5, 0]);
 const ECDSA_SHA1: AlgorithmIdentifier = AlgorithmIdentifier::from_slice(&[6, 7, 0x2a, 0x86, 0x48, 0xce, 0x3d, 4, 1]);
 
 /// The algorithms that are always accepted.
-pub static STANDARD: [&dyn SignatureVerificationAlgorithm; 19] = [
+static STANDARD: [&dyn SignatureVerificationAlgorithm; 19] = [
     webpki::ring::ECDSA_P256_SHA256,
     webpki::ring::ECDSA_P256_SHA384,
     webpki::ring::ECDSA_P384_SHA256,
@@ -42,7 +46,7 @@ pub static STANDARD: [&dyn SignatureVerificationAlgorithm; 19] = [
 ];
 
 /// SHA-1, and RSA keys from 1024 bits. They count only on certificates, never on a handshake.
-pub static LEGACY: [&dyn SignatureVerificationAlgorithm; 6] = [
+static LEGACY: [&dyn SignatureVerificationAlgorithm; 6] = [
     &Algorithm(Method::Rsa(&rsa::RSA_PKCS1_1024_8192_SHA1_FOR_LEGACY_USE_ONLY), RSA_SHA1),
     &Algorithm(Method::Rsa(&rsa::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY), id::RSA_PKCS1_SHA256),
     &Algorithm(Method::Rsa(&rsa::RSA_PKCS1_1024_8192_SHA512_FOR_LEGACY_USE_ONLY), id::RSA_PKCS1_SHA512),
@@ -95,7 +99,7 @@ impl SignatureVerificationAlgorithm for Algorithm {
 }
 
 /// Returns the content of element `index` of a DER sequence.
-pub fn sequence_item(sequence: &[u8], index: usize) -> Option<&[u8]> {
+fn sequence_item(sequence: &[u8], index: usize) -> Option<&[u8]> {
     let mut rest = Any::from_der(sequence).ok()?.1.data;
     for _ in 0..index {
         rest = Any::from_der(rest).ok()?.0;
@@ -115,11 +119,41 @@ pub fn is_known_key(key: &SubjectPublicKeyInfo<'_>) -> bool {
 /// Returns the size of an RSA key that is shorter than [`RSA_BITS_MIN`].
 pub fn short_rsa_bits(key: &SubjectPublicKeyInfo<'_>) -> Option<usize> {
     let Ok(PublicKey::RSA(key)) = key.parsed() else { return None };
-    Some(key.modulus.iter().skip_while(|byte| **byte == 0).count() * 8).filter(|bits| *bits < RSA_BITS_MIN)
+    let bits = num_bigint::BigUint::from_bytes_be(key.modulus).bits() as usize;
+    // ring rounds the size up to whole bytes.
+    (bits.next_multiple_of(8) < RSA_BITS_MIN).then_some(bits)
+}
+
+pub enum Strength {
+    Standard,
+    /// The signature uses SHA-1 or a short RSA key.
+    Legacy,
+}
+
+/// Returns whether the certificate's signature is valid, or `None` if its algorithm is not supported with this key.
+pub fn verify_certificate(
+    certificate: &X509Certificate<'_>,
+    key: &SubjectPublicKeyInfo<'_>,
+) -> Option<(bool, Strength)> {
+    let (message, signature) = (certificate.tbs_certificate.as_ref(), &certificate.signature_value);
+    let short_key = short_rsa_bits(key);
+    if short_key.is_some_and(|bits| bits < LEGACY_RSA_BITS_MIN) || signature.unused_bits != 0 {
+        return None;
+    }
+    if let Some(pss) = Pss::of(&certificate.signature_algorithm) {
+        let strength = if short_key.is_some() || pss.uses_sha1() { Strength::Legacy } else { Strength::Standard };
+        return Some((pss.verify(key, message, &signature.data)?, strength));
+    }
+    let algorithm = sequence_item(certificate.as_raw(), 1)?;
+    let verify = |algorithms: &Algorithms| verify(algorithms, key, algorithm, message, &signature.data);
+    match short_key.is_none().then(|| verify(&STANDARD)).flatten() {
+        Some(is_valid) => Some((is_valid, Strength::Standard)),
+        None => Some((verify(&LEGACY)?, Strength::Legacy)),
+    }
 }
 
 /// Returns whether the signature is valid, or `None` if no algorithm fits the key and `signature_id`.
-pub fn verify(
+fn verify(
     algorithms: &Algorithms,
     key: &SubjectPublicKeyInfo<'_>,
     signature_id: &[u8],

@@ -3,23 +3,21 @@
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::pki_types::{CertificateDer, ServerName, TrustAnchor, UnixTime};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, OtherError, SignatureScheme};
-use webpki::{EndEntityCert, KeyUsage};
-use x509_parser::prelude::X509Certificate;
 
 use crate::certificate::parse;
-use crate::chain::{Anchor, PathBuilder, Purpose, Rejection, check_anchor, describe};
+use crate::chain::{self, Anchor, PathBuilder, Purpose, Rejection, describe};
+use crate::extensions::check_anchor;
+use crate::general_name::is_well_formed;
 use crate::hostname::{self, Wildcards};
 use crate::name::CanonicalName;
-use crate::signatures::{self, RSA_BITS_MIN, STANDARD};
+use crate::signatures::{self, LEGACY_RSA_BITS_MIN, RSA_BITS_MIN};
 
 #[derive(Debug)]
 pub struct Verifier {
     anchors: Vec<Anchor>,
-    /// The anchors that may issue certificates, in webpki's form.
-    authorities: Vec<TrustAnchor<'static>>,
     /// A server names these when it asks for a client's certificate.
     subjects: Vec<DistinguishedName>,
     wildcards: Wildcards,
@@ -28,16 +26,11 @@ pub struct Verifier {
 
 impl Verifier {
     pub fn new(trusted: &[CertificateDer<'static>], wildcards: Wildcards, allows_legacy: bool) -> Verifier {
-        let (anchors, authorities, subjects) = Default::default();
-        let mut verifier = Verifier { anchors, authorities, subjects, wildcards, allows_legacy };
+        let mut verifier = Verifier { anchors: Vec::new(), subjects: Vec::new(), wildcards, allows_legacy };
         for der in trusted {
             let Some(certificate) = parse(der) else { continue };
             verifier.anchors.push(Anchor { der: der.to_vec(), subject: CanonicalName::new(certificate.subject()) });
             verifier.subjects.push(certificate.subject().as_raw().to_vec().into());
-            // webpki would let any anchor issue certificates.
-            if check_anchor(&certificate).is_ok() {
-                verifier.authorities.extend(webpki::anchor_from_trusted_cert(der).map(|anchor| anchor.to_owned()));
-            }
         }
         verifier
     }
@@ -51,7 +44,8 @@ impl Verifier {
         host: Option<&str>,
         now: UnixTime,
     ) -> Result<(), Rejection> {
-        let leaf = parse(certificate).ok_or_else(|| Rejection::Invalid("the certificate is malformed".to_owned()))?;
+        let leaf = chain::read(certificate)?;
+        // DIFFERS: Java accepts a peer whose own RSA key has 1024 bits or more. Zwirn requires 2048.
         if let Some(bits) = signatures::short_rsa_bits(leaf.public_key()) {
             let what = format!("has an RSA key of {bits} bits, and a peer's own key needs {RSA_BITS_MIN}");
             return Err(Rejection::Unsupported(describe(&leaf, &what)));
@@ -59,10 +53,13 @@ impl Verifier {
         // Java trusts a certificate in the trust store without further checks. Many clusters have only a self-signed
         // certificate for each node.
         let is_pinned = self.anchors.iter().any(|anchor| anchor.der == certificate.as_ref());
-        if !is_pinned && !self.passes_webpki(&leaf, intermediates, purpose, now) {
+        if !is_pinned {
             let (anchors, allows_legacy) = (&self.anchors, self.allows_legacy);
             let builder = PathBuilder { anchors, purpose, now: now.as_secs() as i64, allows_legacy };
             builder.verify(&leaf, &intermediates.iter().map(AsRef::as_ref).collect::<Vec<_>>())?;
+        }
+        if host.is_some() && !hostname::alternative_names(&leaf).iter().all(is_well_formed) {
+            return Err(Rejection::WrongHost(describe(&leaf, "has a malformed alternative name")));
         }
         match host.filter(|host| !hostname::is_valid_for(&leaf, host, self.wildcards)) {
             None => Ok(()),
@@ -77,37 +74,15 @@ impl Verifier {
         }
     }
 
-    fn passes_webpki(
-        &self,
-        leaf: &X509Certificate<'_>,
-        intermediates: &[CertificateDer<'_>],
-        purpose: Purpose,
-        now: UnixTime,
-    ) -> bool {
-        let der = CertificateDer::from(leaf.as_raw());
-        let Ok(certificate) = EndEntityCert::try_from(&der) else { return false };
-        let usage = if purpose == Purpose::Server { KeyUsage::server_auth() } else { KeyUsage::client_auth() };
-        let path = certificate.verify_for_usage(&STANDARD, &self.authorities, intermediates, now, usage, None, None);
-        let Ok(path) = path else { return false };
-        // webpki ignores an intermediate's key usage. It also does not apply name constraints to the common name, which
-        // here may serve as the host's name.
-        let names_host = purpose == Purpose::Server && !hostname::has_dns_name(leaf);
-        let is_settled = |issuer: X509Certificate<'_>| {
-            check_anchor(&issuer).is_ok() && (!names_host || matches!(issuer.name_constraints(), Ok(None)))
-        };
-        (!names_host || path.anchor().name_constraints.is_none())
-            && path.intermediate_certificates().all(|issuer| parse(&issuer.der()).is_some_and(is_settled))
-    }
-
     /// Explains, for each authority in the trust store, why the certificates that it signs cannot be accepted. The item
     /// is `None` for a usable one.
     pub fn unusable_authorities(&self) -> impl Iterator<Item = Option<Rejection>> {
         self.anchors.iter().filter_map(|anchor| parse(&anchor.der)).map(|anchor| {
             match signatures::short_rsa_bits(anchor.public_key()) {
-                Some(1024..) if self.allows_legacy && check_anchor(&anchor).is_ok() => None,
+                Some(LEGACY_RSA_BITS_MIN..) if self.allows_legacy && check_anchor(&anchor).is_ok() => None,
                 Some(bits) => {
                     let why = describe(&anchor, &format!("in the trust store has an RSA key of {bits} bits"));
-                    let is_legacy = bits >= 1024 && check_anchor(&anchor).is_ok();
+                    let is_legacy = bits >= LEGACY_RSA_BITS_MIN && check_anchor(&anchor).is_ok();
                     Some(if is_legacy { Rejection::Legacy(why) } else { Rejection::Unsupported(why) })
                 }
                 None if signatures::is_known_key(anchor.public_key()) => None,

@@ -57,7 +57,10 @@ fn assert_rejected(chain: &str, trusted: &str, is_legacy: bool, reason: &str) {
 }
 
 /// Chains that Java accepts and that need no key, each with its trust store.
-const SAFE: [(&str, &str); 15] = [
+const SAFE: [(&str, &str); 18] = [
+    ("pss-long-salt", "rsa2048"),
+    ("within-uri uri-sub", "root"),
+    ("with-policy explicit-policy", "root"),
     ("v1", "root"),
     ("v1-by-v1-root", "v1-root"),
     ("ca-true", "root"),
@@ -74,8 +77,13 @@ const SAFE: [(&str, &str); 15] = [
     ("by-within-dns within-dns", "root"),
     ("by-within-directory within-directory", "root"),
 ];
-const WEAK: [(&str, &str); 4] =
-    [("ecdsa-sha1", "root"), ("rsa-sha1", "rsa2048"), ("by-rsa1024", "rsa1024"), ("by-mail-sub mail-sub", "root")];
+const WEAK: [(&str, &str); 5] = [
+    ("pss-sha1", "rsa2048"),
+    ("ecdsa-sha1", "root"),
+    ("rsa-sha1", "rsa2048"),
+    ("by-rsa1024", "rsa1024"),
+    ("by-mail-sub mail-sub", "root"),
+];
 
 #[test]
 fn safe_certificates_that_java_accepts_need_no_key() {
@@ -126,6 +134,11 @@ fn invalid_chains_are_rejected_with_and_without_the_legacy_key() {
         ("by-expired-sub expired-sub", "root", "CN=expired-sub,O=Acme expired on"),
         ("rsa-md5", "rsa2048", "is not supported"),
         ("unknown-critical", "root", "1.2.3.4"),
+        ("critical-netscape", "root", "must be understood"),
+        ("qualified", "root", "policy qualifiers"),
+        ("agrees-only", "root", "excludes TLS"),
+        ("outside-uri uri-sub", "root", "name constraints"),
+        ("common-name-by-outside-dns outside-dns", "root", "name constraints"),
         ("mail-only", "root", "excludes TLS"),
         ("signs-only-certificates", "root", "excludes TLS"),
         ("by-end-entity end-entity", "root", "not a certificate authority"),
@@ -150,8 +163,6 @@ fn invalid_chains_are_rejected_with_and_without_the_legacy_key() {
     assert_rejected("rsa-sha1-expired", "rsa2048", true, "expired on");
     let [as_server, as_client] = present("server-only", "root", true, "TLSv1.3");
     assert!(as_server.is_ok() && as_client.is_err_and(|why| why.contains("excludes TLS clients")));
-    let [as_server, _] = present("common-name-by-outside-dns outside-dns", "root", true, "TLSv1.3");
-    assert!(as_server.is_err_and(|why| why.contains("name constraints")));
 }
 
 #[test]

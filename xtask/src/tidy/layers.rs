@@ -69,7 +69,7 @@ const EDGES: &[(&str, &[&str])] = &[
         ],
     ),
     // The oracle compares the codec with Kafka's. It is outside xtask, which must build when the codec does not.
-    ("oracle", &["acceptance", "protocol", "registry", "storage", "raft"]),
+    ("oracle", &["acceptance", "protocol", "registry", "storage", "raft", "tls"]),
     // Raw clients for benchmarks. They are outside xtask for the same reason.
     ("load", &["protocol", "tls", "tools", "floor"]),
     // The baseline for benchmarks shares no code with the broker.

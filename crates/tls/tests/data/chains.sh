@@ -26,6 +26,7 @@ issue() {
   openssl req -new -config req.conf -key "$key.key" -subj "${SUBJECT:-/O=Acme/CN=$name}" -out request
   if [ $# -gt 0 ]; then printf '%s\n' "$@" > extensions; options+=(-extfile extensions); fi
   if [ "$issuer" = self ]; then options+=(-selfsign -keyfile "$key.key"); else options+=(-cert "$issuer.crt" -keyfile "$issuer.signer"); fi
+  if [ -n "${SALT:-}" ]; then options+=(-sigopt rsa_padding_mode:pss -sigopt "rsa_pss_saltlen:$SALT"); fi
   : > index
   openssl ca -batch -notext -config ca.conf -md "${MD:-sha256}" -startdate "${FROM:-20200101000000Z}" \
     -enddate "${UNTIL:-21200101000000Z}" -in request -out "$name.crt" "${options[@]}" 2> log || { cat log >&2; exit 1; }
@@ -57,6 +58,9 @@ issue unknown-critical leaf root $HOST 1.2.3.4=critical,DER:0500
 issue mail-only leaf root $HOST extendedKeyUsage=emailProtection
 issue server-only leaf root $HOST extendedKeyUsage=serverAuth
 issue signs-only-certificates leaf root $HOST $CA keyUsage=keyCertSign
+issue agrees-only leaf root $HOST keyUsage=critical,keyAgreement
+issue critical-netscape leaf root $HOST nsCertType=critical,client,server
+issue qualified leaf root $HOST certificatePolicies=critical,@policy '[policy]' policyIdentifier=1.2.3.4 CPS=http://ca.example/
 issue own-p521 leaf521 root $HOST
 MD=sha512 issue sha512 leaf root $HOST
 MD=sha512 issue by-p384 leaf p384 $HOST
@@ -66,6 +70,8 @@ MD=sha1 issue ecdsa-sha1 leaf root $HOST
 MD=sha1 issue rsa-sha1 leaf rsa2048 $HOST
 MD=sha1 UNTIL=20210101000000Z issue rsa-sha1-expired leaf rsa2048 $HOST
 MD=md5 issue rsa-md5 leaf rsa2048 $HOST
+SALT=max issue pss-long-salt leaf rsa2048 $HOST
+SALT=0 MD=sha1 issue pss-sha1 leaf rsa2048 $HOST
 issue by-rsa1024 leaf rsa1024 $HOST
 
 # Intermediates, and certificates that only pretend to be one. Each has signed the certificate "by-NAME".
@@ -79,12 +85,16 @@ intermediate no-cert-sign root $CA keyUsage=digitalSignature
 UNTIL=20210101000000Z issue expired-sub sub root $CA
 issue by-expired-sub leaf expired-sub $HOST $ANY
 intermediate mail-sub root $CA extendedKeyUsage=emailProtection
-intermediate explicit-policy root $CA policyConstraints=critical,requireExplicitPolicy:0
+intermediate explicit-policy root $CA certificatePolicies=1.2.3.4 policyConstraints=critical,requireExplicitPolicy:0
 intermediate within-dns root $CA 'nameConstraints=critical,permitted;DNS:example'
 intermediate outside-dns root $CA 'nameConstraints=critical,permitted;DNS:elsewhere'
 intermediate excluded-dns root $CA 'nameConstraints=critical,excluded;DNS:broker.example'
 intermediate within-directory root $CA 'nameConstraints=critical,permitted;dirName:base' '[base]' O=Acme
 intermediate outside-directory root $CA 'nameConstraints=critical,permitted;dirName:base' '[base]' O=Other
+intermediate uri-sub root $CA 'nameConstraints=critical,permitted;URI:example.org'
+issue within-uri leaf uri-sub $HOST,URI:spiffe://example.org/app
+issue outside-uri leaf uri-sub $HOST,URI:spiffe://example.com/app
+issue with-policy leaf explicit-policy $HOST certificatePolicies=1.2.3.4
 issue plain-by-end-entity leaf end-entity $HOST
 issue plain-by-no-cert-sign leaf no-cert-sign $HOST
 issue wildcard-by-excluded-dns leaf excluded-dns 'subjectAltName=DNS:b*.example'
