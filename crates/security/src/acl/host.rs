@@ -40,6 +40,20 @@ impl Host {
     pub(super) fn covers(&self, address: IpAddr) -> bool {
         self.text == WILDCARD || self.network.is_some_and(|network| network.contains(address))
     }
+
+    /// Returns the addresses at which [`Host::covers`] changes: the first one of the network, and the first one after it.
+    pub(super) fn bounds(&self) -> impl Iterator<Item = IpAddr> {
+        self.network.into_iter().flat_map(|Network { address, prefix_bits }| match address {
+            IpAddr::V4(address) => {
+                let (bits, rest) = (address.to_bits(), u32::MAX.checked_shr(prefix_bits).unwrap_or(0));
+                [bits & !rest, (bits | rest).wrapping_add(1)].map(|bits| IpAddr::V4(Ipv4Addr::from_bits(bits)))
+            }
+            IpAddr::V6(address) => {
+                let (bits, rest) = (address.to_bits(), u128::MAX.checked_shr(prefix_bits).unwrap_or(0));
+                [bits & !rest, (bits | rest).wrapping_add(1)].map(|bits| IpAddr::V6(Ipv6Addr::from_bits(bits)))
+            }
+        })
+    }
 }
 
 impl Network {

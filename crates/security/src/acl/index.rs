@@ -135,6 +135,11 @@ impl AclIndex {
         self.by_principal.get(principal)
     }
 
+    /// Returns the principals that have ACLs, in no particular order.
+    pub(super) fn principals(&self) -> impl Iterator<Item = &str> {
+        self.by_principal.keys().map(String::as_str)
+    }
+
     pub(super) fn has_any_for(&self, resource_type: i8, name: &str) -> bool {
         self.counts.get(&resource_type).is_some_and(|counts| counts.covering(name).next().is_some())
     }

@@ -5,6 +5,7 @@ mod authorizer;
 mod filter;
 mod host;
 mod index;
+mod search;
 
 #[cfg(test)]
 mod tests;

@@ -179,3 +179,26 @@ fn the_index_agrees_with_a_walk() {
     kept.iter().for_each(|acl| index.remove(acl));
     assert_eq!(index, AclIndex::default());
 }
+
+#[test]
+fn the_search_for_a_principal_considers_wildcards_denials_and_hosts() {
+    for (acls, allows_if_none, expected) in [
+        (&["+User:a WRITE x", "+User:a READ y"][..], false, Some("User:a")),
+        (&["+User:a WRITE x", "+User:b READ y"], false, None),
+        (&["+User:a WRITE x", "+User:* READ y"], false, Some("User:a")),
+        (&["+User:* WRITE x", "+User:* READ y", "+User:a READ z"], false, Some("User:*")),
+        (&["+User:* ALL *"], false, None),
+        (&["+User:* ALL *", "-User:a READ z*"], false, Some("User:a")),
+        (&["+User:* ALL *", "-User:root READ z"], false, None),
+        (&["+User:a WRITE x@10.0.0.1", "+User:a READ y@2001:db8::/32"], false, Some("User:a")),
+        (&["+User:a WRITE x", "+User:a READ y@10.0.0.0/8", "-User:a READ y@10.0.0.0/9"], false, Some("User:a")),
+        (&["+User:a WRITE x", "+User:a READ y@10.0.0.0/9", "-User:a READ y@10.0.0.0/8"], false, None),
+        (&["+User:a WRITE x", "+User:a READ y", "+User:a READ z@10.0.0.1"], false, None),
+        (&[], true, None),
+        (&["+User:a READ z"], true, Some("User:*")),
+    ] {
+        let (index, held) = (index(acls), [(Operation::Write, TOPIC, "x"), (Operation::Read, TOPIC, "y")]);
+        let found = authorizer(allows_if_none).find_principal(&index, &held, (Operation::Read, TOPIC, "z"));
+        assert_eq!(found, expected, "{acls:?}");
+    }
+}
