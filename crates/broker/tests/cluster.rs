@@ -75,8 +75,12 @@ mod scrub;
 mod sessions;
 #[path = "cluster/settings.rs"]
 mod settings;
+#[path = "cluster/share_dead_letters.rs"]
+mod share_dead_letters;
 #[path = "cluster/share_fetch.rs"]
 mod share_fetch;
+#[path = "cluster/share_progress.rs"]
+mod share_progress;
 #[path = "cluster/suspect_leader.rs"]
 mod suspect_leader;
 #[path = "cluster/transactions.rs"]

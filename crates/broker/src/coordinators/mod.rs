@@ -51,7 +51,7 @@ pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use hanging_outcome::{OWN_EPOCH_TAG, UNFILTERED_TAG};
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
-pub(crate) use share::parse_state_request;
+pub(crate) use share::{parse_state_request, parse_unload_request};
 pub(crate) use transactions::{CoordinatorOp, Waiting};
 pub(crate) use verification::{
     BlockedRequest, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,

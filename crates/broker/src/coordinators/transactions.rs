@@ -16,7 +16,7 @@ use super::Coordinators;
 use super::hanging_transactions::HangingQuery;
 use super::markers::SentMarkers;
 use super::runtime::{Completion, Runtime};
-use super::share::EndOffsetsQuery;
+use super::share::{EndOffsetsQuery, UnloadQuery};
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
 use crate::planted::PlantedRuntimeFaults;
@@ -61,6 +61,8 @@ pub(crate) enum CoordinatorOp {
     ShareState(u64),
     /// DescribeShareGroupOffsets needs the end offsets of a leader.
     ShareEndOffsets(EndOffsetsQuery),
+    /// A leader drops the cached state of a share group.
+    ShareUnload(UnloadQuery),
 }
 
 /// Invariant: a pending AddPartitionsToTxn request waits for exactly `left` transactions.
@@ -314,6 +316,7 @@ impl Coordinators {
             CoordinatorOp::EndOffsets => self.on_remote_offsets(version, body, world),
             CoordinatorOp::ShareState(id) => self.on_state_response(id, Ok((version, body)), world),
             CoordinatorOp::ShareEndOffsets(query) => self.on_share_end_offsets(&query, Ok((version, body)), world),
+            CoordinatorOp::ShareUnload(query) => self.on_share_unloaded(query, None, world),
         }
     }
 
@@ -326,6 +329,7 @@ impl Coordinators {
             CoordinatorOp::EndOffsets => {}
             CoordinatorOp::ShareState(id) => self.on_state_response(id, Err(failure), world),
             CoordinatorOp::ShareEndOffsets(query) => self.on_share_end_offsets(&query, Err(failure), world),
+            CoordinatorOp::ShareUnload(query) => self.on_share_unloaded(query, Some(failure), world),
         }
     }
 }

@@ -20,7 +20,7 @@ use super::share_groups::{is_enabled, is_valid_member_id};
 use super::{Call, Handled};
 use crate::authorization::Rights;
 use crate::effect::ListenerKind;
-use crate::gateway::{Gateway, Kind, Reply, client_id};
+use crate::gateway::{Gateway, Reply, client_id};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::share_partitions::{
@@ -93,7 +93,9 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         )
     });
     let acknowledgements = read_acknowledgements(call, &rights, batches, request.is_renew_ack);
-    let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
+    // A response gets the quota of one window, because all workers that share the quota may ask at once.
+    let windows = u64::from((call.world.config.quota_window_num - 1).max(1).unsigned_abs());
+    let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref()) / windows).unwrap_or(i32::MAX);
     let max_bytes = request.max_bytes.min(quota.max(1)).clamp(0, call.world.config.fetch_max_bytes.max(0));
     let forgotten =
         request.forgotten_topics_data.iter().flat_map(|t| t.partitions.iter().map(|index| (t.topic_id, *index)));
@@ -221,13 +223,14 @@ fn to_ranges<'a>(
 pub(crate) fn respond(
     response: ShareResponse,
     world: &World<'_>,
+    shares: &mut SharePartitions,
     replicas: &mut Replicas,
     gateway: &mut Gateway,
 ) -> Reply {
     let acknowledged: Vec<_> = response.acknowledgements.iter().map(|(key, result)| (key.0, result.is_err())).collect();
     gateway.count_share_acknowledgements(&acknowledged, world.image);
     match response.route.reply.key {
-        ApiKey::ShareFetch => respond_to_fetch(response, world, replicas, gateway),
+        ApiKey::ShareFetch => respond_to_fetch(response, world, shares, replicas, gateway),
         _ => respond_to_acknowledge(response, world, gateway),
     }
 }
@@ -282,18 +285,17 @@ fn respond_to_acknowledge(response: ShareResponse, world: &World<'_>, gateway: &
     })
 }
 
-// DIFFERS: Kafka drops the records of a ShareFetch response that exceeds the client's quota, although they stay acquired until
-// their locks expire. Zwirn sends them, and mutes the connection until the client is within its quota.
 fn respond_to_fetch(
     response: ShareResponse,
     world: &World<'_>,
+    shares: &mut SharePartitions,
     replicas: &mut Replicas,
     gateway: &mut Gateway,
 ) -> Reply {
     use share_fetch_response::{
         AcquiredRecords, LeaderIdAndEpoch, NodeEndpoint, PartitionData, ShareFetchableTopicResponse,
     };
-    let ShareResponse { route, error, lock_duration_ms, acknowledgements, mut fetched } = response;
+    let ShareResponse { route, error, lock_duration_ms, throttle_ms, acknowledgements, mut fetched } = response;
     let (mut hints, listener) = (LeaderHints::default(), gateway.listener_name(route.listener, world.config));
     let (mut partitions, mut regions, mut traffic) = (BTreeMap::new(), Vec::new(), Vec::new());
     let empty =
@@ -327,8 +329,9 @@ fn respond_to_fetch(
     }
     gateway.count_share_fetch(&traffic, world.image);
     let bytes = traffic.iter().map(|(_, bytes, _)| *bytes as u64).sum();
-    let throttle = |client| gateway.throttle_bytes(Kind::Fetch, route.reply.to, client, bytes, world.now);
-    let throttle_time_ms = route.client.as_deref().map_or(0, throttle);
+    if let Some((client, conn)) = route.client.as_deref().zip(route.reply.to.conn()).filter(|_| bytes > 0) {
+        shares.throttle(conn, world.now.mono_ms + gateway.charge_share_fetch(client, bytes, world.now));
+    }
     let topic = |(topic_id, partitions)| ShareFetchableTopicResponse { topic_id, partitions, ..Default::default() };
     let endpoint = |LeaderHint { leader, host, port, rack, .. }| NodeEndpoint {
         node_id: leader,
@@ -338,7 +341,7 @@ fn respond_to_fetch(
         ..Default::default()
     };
     let response = ShareFetchResponse {
-        throttle_time_ms,
+        throttle_time_ms: i32::try_from(throttle_ms).unwrap_or(i32::MAX),
         error_code: error.into(),
         acquisition_lock_timeout_ms: i32::try_from(lock_duration_ms).unwrap_or(i32::MAX),
         responses: by_topic(partitions.into_iter().map(|(key, data)| (key.0, data))).map(topic).collect(),

@@ -17,10 +17,11 @@ use security::acl::{Operation, ResourceType};
 use super::groups::client_info;
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::{Coordinators, parse_state_request};
+use crate::coordinators::{Coordinators, parse_state_request, parse_unload_request};
 use crate::gateway::{Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
+use crate::share_partitions::SharePartitions;
 
 /// A member id is at most as long as a UUID with dashes.
 const MEMBER_ID_UNITS_MAX: usize = 36;
@@ -246,7 +247,16 @@ pub(crate) fn delete_offsets(
 }
 
 /// Handles the five APIs with which brokers initialize, read, write and delete the state of share partitions.
-pub(crate) fn share_state(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn share_state(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &mut Coordinators,
+    shares: &mut SharePartitions,
+) -> Handled {
+    if let Some((group, partitions)) = parse_unload_request(call.cx, body) {
+        shares.unload_partitions(&group, &partitions);
+        return Ok(call.respond(&ReadShareGroupStateSummaryResponse::default()));
+    }
     let (group, items) = parse_state_request(call.cx, body)?;
     coordinators.on_state_request(call.cx.reply, group, items, &call.world);
     Ok(Reply::Later)

@@ -221,7 +221,9 @@ impl Node {
             | ApiKey::ReadShareGroupState
             | ApiKey::WriteShareGroupState
             | ApiKey::DeleteShareGroupState
-            | ApiKey::ReadShareGroupStateSummary => share_groups::share_state(call, body, coordinators),
+            | ApiKey::ReadShareGroupStateSummary => {
+                share_groups::share_state(call, body, coordinators, &mut self.shares)
+            }
             ApiKey::InitProducerId => init_producer_id::handle(call, body, coordinators),
             ApiKey::AddPartitionsToTxn => transactions::add_partitions(call, body, replicas, coordinators, holds),
             ApiKey::AddOffsetsToTxn => transactions::add_offsets(call, body, coordinators, gateway),

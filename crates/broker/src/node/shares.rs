@@ -21,8 +21,8 @@ impl Node {
             match outcome {
                 Outcome::Respond(response) => {
                     let to = response.route.reply;
-                    let reply =
-                        share_fetch::respond(response, &world!(self, now), &mut self.replicas, &mut self.gateway);
+                    let (shares, replicas, gateway) = (&mut self.shares, &mut self.replicas, &mut self.gateway);
+                    let reply = share_fetch::respond(response, &world!(self, now), shares, replicas, gateway);
                     self.reply(to, reply);
                 }
                 Outcome::ReadState { id, key, leader_epoch } => {

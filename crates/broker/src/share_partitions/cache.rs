@@ -7,7 +7,7 @@ use coordinator::share_partition::{AcquiredRange, Output, SharePartition, WriteI
 use coordinator::share_state::{SharePartitionKey, StoredState};
 use metadata::config::OffsetReset;
 use protocol::error::ErrorCode;
-use replication::{Isolation, Partition, TimestampQuery};
+use replication::{Isolation, Partition, PartitionKey, TimestampQuery};
 use storage::ReadAnswer;
 
 use super::dead_letters::DeadLetterQueue;
@@ -36,6 +36,10 @@ pub(super) struct CachedPartition {
     /// The epoch with which the state was read, and is written.
     load_epoch: i32,
     stage: Stage,
+    /// The high watermark at the first fetch, if the leader knew it.
+    latest_at_load: Option<i64>,
+    /// The id of the latest turn in which it was the first partition of a response, or 0.
+    pub turn: u64,
     pub reader: LogReader,
     pub waiters: BTreeSet<RequestId>,
     pub dead_letters: DeadLetterQueue,
@@ -76,9 +80,15 @@ impl CachedPartition {
         }
     }
 
+    /// A load is finished without a session too, because it may fix the group's start offset.
     fn has_unfinished_work(&self) -> bool {
-        self.state().is_some_and(SharePartition::has_pending_writes) || !self.dead_letters.is_empty()
+        self.state().is_none_or(SharePartition::has_pending_writes) || !self.dead_letters.is_empty()
     }
+}
+
+/// Returns `None` while a new leader does not know that offset.
+fn offset_of(partition: &Partition, query: TimestampQuery) -> Option<i64> {
+    Some(partition.offset_for(query, Isolation::HighWatermark, -1, false).ok()??.offset)
 }
 
 /// Returns what a client gets for an error of the share coordinator.
@@ -107,6 +117,8 @@ impl SharePartitions {
             leader_epoch,
             load_epoch: leader_epoch,
             stage: Stage::Reading,
+            latest_at_load: offset_of(partition, TimestampQuery::Latest),
+            turn: 0,
             reader: LogReader::new(group.settings.isolation),
             waiters: BTreeSet::new(),
             dead_letters: DeadLetterQueue::default(),
@@ -125,9 +137,16 @@ impl SharePartitions {
     pub(super) fn unload(&mut self, key: CacheKey) {
         let Some(cached) = self.partitions.remove(&key) else { return };
         self.timers.remove(&(cached.timer_ms, Timer::Partition(key)));
+        self.dead_letter_memory.remove(key, &cached.dead_letters);
         self.runnable.extend(cached.waiters);
         self.groups.entry(key.1).and_modify(|group| _ = group.partitions.remove(&key.0));
         self.remove_group_if_unused(key.1);
+    }
+
+    /// Drops the cached state of a group whose stored state was reset or deleted. Its sessions stay, and read the new state.
+    pub fn unload_partitions(&mut self, group: &str, partitions: &[PartitionKey]) {
+        let Some(id) = self.group_ids.get(group).copied() else { return };
+        partitions.iter().for_each(|partition| self.unload((*partition, id)));
     }
 
     fn fail_load(&mut self, key: CacheKey, code: ErrorCode, world: &World<'_>) {
@@ -155,10 +174,13 @@ impl SharePartitions {
         let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get(key.0)) else { return };
         let Stage::Resetting(stored) = &cached.stage else { return };
         let (stored, reset) = (stored.clone(), self.groups[&key.1].settings.offset_reset);
-        let query = if reset == OffsetReset::Earliest { TimestampQuery::Earliest } else { TimestampQuery::Latest };
-        let Ok(Some(found)) = partition.offset_for(query, Isolation::HighWatermark, -1, false) else { return };
-        let OffsetReset::ByDuration { ms } = reset else { return self.activate(key, &stored, found.offset, world) };
-        cached.stage = Stage::Searching(stored, found.offset);
+        let found = match reset {
+            OffsetReset::Earliest => offset_of(partition, TimestampQuery::Earliest),
+            _ => cached.latest_at_load.or_else(|| offset_of(partition, TimestampQuery::Latest)),
+        };
+        let Some(offset) = found else { return };
+        let OffsetReset::ByDuration { ms } = reset else { return self.activate(key, &stored, offset, world) };
+        cached.stage = Stage::Searching(stored, offset);
         let search = partition.log().cold_search(Some(world.now.wall_ms.saturating_sub(ms).max(0)));
         let id = self.begin_operation(key, OperationKind::SearchStart);
         replicas.read_for(vec![(key.0, search)], Reader::SharePartition(id), world.now);
@@ -188,6 +210,7 @@ impl SharePartitions {
         cached.stage = Stage::Active(state);
         self.metrics.load_ms.add(world.now.mono_ms - cached.start_since.1);
         self.runnable.extend(&cached.waiters);
+        self.due.insert(key);
         self.take_outputs(key, None, world);
     }
 
@@ -207,6 +230,10 @@ impl SharePartitions {
                 self.unload(key);
             } else if let Some(state) = self.partitions.get_mut(&key).and_then(CachedPartition::state_mut) {
                 answer = if state.on_written(write, result.is_ok()) { Ok(()) } else { answer };
+                // The persister has retried this error for a while, so the next attempt needs no pause.
+                if answer == Err(ErrorCode::CoordinatorNotAvailable) {
+                    state.maybe_store_start();
+                }
                 self.take_outputs(key, None, world);
                 self.due.insert(key);
             }
@@ -229,9 +256,8 @@ impl SharePartitions {
             cached.state_mut().into_iter().for_each(|state| state.expire_locks(world.now.mono_ms));
         }
         self.reset_start(key, replicas, world);
-        self.poll_dead_letters(key, replicas, world);
+        self.poll_dead_letters(key, world);
         self.take_outputs(key, None, world);
-        // The next session must see offsets that an operator sets while the group is empty.
         let is_unused =
             |cached: &CachedPartition| self.groups[&key.1].sessions.is_empty() && !cached.has_unfinished_work();
         match self.partitions.get(&key) {

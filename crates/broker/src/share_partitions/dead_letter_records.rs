@@ -1,12 +1,14 @@
-//! The records of a dead-letter topic (KIP-1191): one for each offset, with its origin in the headers.
+//! The records of a dead-letter topic (KIP-1191): one for each failed record, with its origin in the headers.
 
 use std::collections::BTreeMap;
 
 use coordinator::share_partition::{FailureCause, OffsetRange};
-use protocol::records::{BatchBuilder, BatchSpec, Batches, Scratch};
+use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, Scratch};
 
 /// The encoding adds at most this to a record's key, value and header texts.
 const RECORD_OVERHEAD: usize = 64;
+/// The limit on a batch of several dead letters. The decoding of originals also ends with the batch that exceeds it.
+const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// A range of dead letters with the same history.
 #[derive(Clone, Copy, Debug)]
@@ -16,94 +18,157 @@ pub(super) struct DeadLetters {
     pub cause: FailureCause,
 }
 
-/// The keys and values of the original records.
-pub(super) struct Originals {
-    records: BTreeMap<i64, [Option<Vec<u8>>; 2]>,
-    /// Below this offset, a dead letter that is missing in `records` has no readable original.
-    end: i64,
+/// What the log has at the first dead letter's offset.
+pub(super) enum Originals {
+    /// Whole batches, from that offset on.
+    Batches(Vec<u8>),
+    /// The records below this offset are deleted or unreadable, so their dead letters get only headers.
+    Unavailable { end: i64 },
 }
 
-impl Originals {
-    /// The dead letters below `end` get only headers.
-    pub fn none(end: i64) -> Originals {
-        Originals { records: BTreeMap::new(), end }
-    }
-
-    /// Copies about `bytes_max` of the records that `letters` names from `log`, which holds whole batches from the first one on.
-    pub fn copy(
-        log: &[u8],
-        letters: &BTreeMap<i64, DeadLetters>,
-        bytes_max: usize,
-        scratch: &mut Scratch,
-    ) -> Originals {
-        let wants =
-            |first: i64, last: i64| letters.range(..=last).next_back().is_some_and(|(_, one)| one.offsets.end > first);
-        let (mut originals, mut bytes) = (Originals::none(i64::MAX), 0);
-        for batch in Batches::new(log).map_while(Result::ok) {
-            originals.end = batch.header.next_offset();
-            if batch.header.is_control() || !wants(batch.header.base_offset, batch.header.last_offset()) {
-                continue;
-            }
-            let Ok(records) = batch.records(scratch) else { continue };
-            for record in records.map_while(Result::ok).filter(|record| wants(record.offset, record.offset)) {
-                let parts = [record.key, record.value];
-                originals.records.insert(record.offset, parts.map(|part| part.map(<[u8]>::to_vec)));
-                bytes += parts.iter().flatten().map(|part| part.len()).sum::<usize>() + RECORD_OVERHEAD;
-                if bytes >= bytes_max {
-                    return Originals { end: record.offset + 1, ..originals };
-                }
-            }
-        }
-        originals
-    }
-}
-
-pub(super) struct Origin<'a> {
+/// The origin of a batch's dead letters, and the rules for their encoding.
+pub(super) struct Format<'a> {
     pub group: &'a str,
     pub topic: &'a str,
     pub partition: i32,
+    pub now_ms: i64,
+    /// The dead letters have the keys and values of their originals.
+    pub copies: bool,
+    /// The dead-letter topic is compacted.
+    pub needs_keys: bool,
+    /// The largest batch that the dead-letter topic accepts.
+    pub bytes_max: usize,
+    pub count_max: i32,
 }
 
-/// Encodes the first dead letters as one batch of at most `bytes_max`, or the very first alone. Returns the batch, and the
-/// offset after its last dead letter.
-// DIFFERS: Kafka loses a dead letter whose copied record fits into the topic's `max.message.bytes` only without the headers.
-// Zwirn writes it without the key and the value.
+pub(super) struct EncodedBatch {
+    /// This is empty if no offset has a record.
+    pub bytes: Vec<u8>,
+    pub count: i32,
+    /// The batch settles all dead letters below this offset.
+    pub end: i64,
+}
+
+/// The key and the value of a record.
+type Content<'a> = [Option<&'a [u8]>; 2];
+
+struct Encoder<'a> {
+    letters: &'a BTreeMap<i64, DeadLetters>,
+    format: &'a Format<'a>,
+    batch: BatchBuilder,
+    decoded_bytes: usize,
+}
+
+/// Encodes the first dead letters as one batch.
+// DIFFERS: Kafka writes a dead letter for every offset of a failed range, including transaction markers and offsets that compaction
+// has removed. Zwirn writes one only where the log has a record.
 pub(super) fn encode(
     letters: &BTreeMap<i64, DeadLetters>,
     originals: &Originals,
-    origin: &Origin<'_>,
-    bytes_max: usize,
-    now_ms: i64,
-) -> (Vec<u8>, i64) {
-    let (mut batch, mut end) = (BatchBuilder::new(BatchSpec::default()), 0);
-    let partition = origin.partition.to_string();
-    for (offset, one) in
-        letters.values().flat_map(|one| (one.offsets.start..one.offsets.end).map(move |offset| (offset, one)))
-    {
-        let message = match one.cause {
+    format: &Format<'_>,
+    scratch: &mut Scratch,
+) -> EncodedBatch {
+    let mut encoder = Encoder { letters, format, batch: BatchBuilder::new(BatchSpec::default()), decoded_bytes: 0 };
+    let (Ok(end) | Err(end)) = match originals {
+        Originals::Batches(log) => encoder.add_log(log, scratch),
+        Originals::Unavailable { end } => encoder.add_without_content(OffsetRange::new(0, *end)).map(|()| *end),
+    };
+    let count = encoder.batch.count();
+    EncodedBatch { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end }
+}
+
+/// Returns the parts of `letters` within `offsets`.
+fn within(letters: &BTreeMap<i64, DeadLetters>, offsets: OffsetRange) -> impl Iterator<Item = DeadLetters> {
+    let from = letters.range(..=offsets.start).next_back().map_or(offsets.start, |(start, _)| *start);
+    let parts = letters.range(from..offsets.end.max(from));
+    parts
+        .map(move |(_, one)| DeadLetters { offsets: one.offsets.intersection(offsets), ..*one })
+        .filter(|part| !part.offsets.is_empty())
+}
+
+/// The methods that add dead letters fail with the first offset that does not fit into the batch.
+impl Encoder<'_> {
+    /// Returns the offset after the last log batch that it has looked at.
+    fn add_log(&mut self, log: &[u8], scratch: &mut Scratch) -> Result<i64, i64> {
+        let mut end = 0;
+        for batch in Batches::new(log).map_while(Result::ok) {
+            // The header of a compressed message of the old formats has only its last offset.
+            let start = if batch.header.is_old() { end } else { batch.header.base_offset };
+            end = batch.header.next_offset();
+            let offsets = OffsetRange::new(start, end);
+            if !batch.header.is_control() && within(self.letters, offsets).next().is_some() {
+                self.add_batch(&batch, offsets, scratch)?;
+            }
+            if self.decoded_bytes >= BATCH_BYTES_MAX {
+                break;
+            }
+        }
+        Ok(end)
+    }
+
+    fn add_batch(&mut self, batch: &Batch<'_>, mut offsets: OffsetRange, scratch: &mut Scratch) -> Result<(), i64> {
+        let has_no_gaps = !batch.header.is_old() && i64::from(batch.header.records_count) == offsets.len();
+        if has_no_gaps && !self.format.copies {
+            return self.add_without_content(offsets);
+        }
+        let Ok(records) = batch.records(scratch) else { return self.add_without_content(offsets) };
+        for record in records {
+            let Ok(record) = record else { return self.add_without_content(offsets) };
+            offsets.start = record.offset.saturating_add(1);
+            let content = [record.key, record.value];
+            let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
+            self.decoded_bytes +=
+                content.into_iter().chain(headers).map(|part| 1 + part.map_or(0, <[u8]>::len)).sum::<usize>();
+            if let Some(letter) = within(self.letters, OffsetRange::new(record.offset, offsets.start)).next() {
+                self.add(record.offset, &letter, content.map(|part| part.filter(|_| self.format.copies)))?;
+            }
+        }
+        Ok(())
+    }
+
+    fn add_without_content(&mut self, offsets: OffsetRange) -> Result<(), i64> {
+        within(self.letters, offsets).try_for_each(|part| {
+            (part.offsets.start..part.offsets.end).try_for_each(|offset| self.add(offset, &part, [None, None]))
+        })
+    }
+
+    /// A batch's first dead letter may use the topic's whole limit.
+    // DIFFERS: Kafka loses a dead letter whose copied record fits into the topic's `max.message.bytes` only without the headers.
+    // Zwirn writes it without the key and the value.
+    fn add(&mut self, offset: i64, letter: &DeadLetters, content: Content<'_>) -> Result<(), i64> {
+        let Format { group, topic, partition, now_ms, needs_keys, bytes_max, count_max, .. } = *self.format;
+        let message = match letter.cause {
             FailureCause::Rejected => "Offset rejected by client.",
             _ => "Offset delivery count exceeded the threshold.",
         };
-        let (number, count) = (offset.to_string(), one.delivery_count.to_string());
+        let texts = [partition.into(), offset, letter.delivery_count.into()].map(|number: i64| number.to_string());
         let headers = [
-            ("__dlq.errors.topic", origin.topic),
-            ("__dlq.errors.partition", &partition),
-            ("__dlq.errors.offset", &number),
-            ("__dlq.errors.group", origin.group),
-            ("__dlq.errors.delivery.count", &count),
+            ("__dlq.errors.topic", topic),
+            ("__dlq.errors.partition", &texts[0]),
+            ("__dlq.errors.offset", &texts[1]),
+            ("__dlq.errors.group", group),
+            ("__dlq.errors.delivery.count", &texts[2]),
             ("__dlq.errors.message", message),
         ];
-        let [key, value] =
-            originals.records.get(&offset).map_or([None, None], |[key, value]| [key.as_deref(), value.as_deref()]);
         let header_bytes: usize = headers.iter().map(|(name, text)| name.len() + text.len()).sum();
-        let record_bytes = header_bytes + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len) + RECORD_OVERHEAD;
-        let fits = batch.size() + record_bytes <= bytes_max;
-        if batch.count() > 0 && (!fits || offset >= originals.end) {
-            break;
-        }
         let headers = headers.map(|(name, text)| (name.as_bytes(), Some(text.as_bytes())));
-        batch.append(now_ms, key.filter(|_| fits), value.filter(|_| fits), &headers);
-        end = offset + 1;
+        // DIFFERS: a compacted dead-letter topic refuses a record without a key, and Kafka then loses the whole batch of dead
+        // letters. Zwirn gives such a dead letter the key `group:topic:partition:offset`.
+        let own_key = needs_keys.then(|| format!("{group}:{topic}:{partition}:{offset}"));
+        let own_key = own_key.as_deref().map(str::as_bytes);
+        let (key, value) = (content[0].or(own_key), content[1]);
+        let bytes = self.batch.size() + header_bytes + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
+        let is_full = bytes + RECORD_OVERHEAD > bytes_max.min(BATCH_BYTES_MAX) || self.batch.count() >= count_max;
+        if self.batch.count() > 0 && is_full {
+            return Err(offset);
+        }
+        if bytes <= bytes_max {
+            self.batch.append(now_ms, key, value, &headers);
+        }
+        if bytes > bytes_max || self.batch.size() > bytes_max {
+            self.batch = BatchBuilder::new(BatchSpec::default());
+            self.batch.append(now_ms, own_key, None, &headers);
+        }
+        Ok(())
     }
-    (batch.build(), end)
 }

@@ -6,7 +6,7 @@
 //! DIFFERS: Kafka gives up on a dead letter after five attempts, and at once after most errors, such as NOT_ENOUGH_REPLICAS.
 //! Zwirn retries every error that can pass for two minutes, and `zwirn why` names the offsets that it gave up on.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 
 use coordinator::share_partition::{FailedRecords, OffsetRange};
 use protocol::codec::decode_all;
@@ -15,14 +15,13 @@ use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::Scratch;
 use protocol::wire::Records;
-use replication::PartitionKey;
 use storage::{ReadAnswer, RecordQuery};
 
-use super::dead_letter_records::{self, DeadLetters, Origin, Originals};
+use super::dead_letter_records::{self, DeadLetters, EncodedBatch, Format, Originals};
+use super::dead_letter_topic::{Obstacle, Target};
 use super::{CacheKey, OperationKind, Outcome, SharePartitions};
 use crate::replicas::{Reader, Replicas};
 use crate::settings::topic_config;
-use crate::topics::is_valid_topic_name;
 use crate::world::World;
 
 /// Once writes have failed for this long, each dead letter gets one attempt until a write succeeds again.
@@ -32,28 +31,70 @@ const BACKOFF_MAX_MS: i64 = 2_000;
 /// A failure after a pause of this length begins a new outage.
 const OUTAGE_GAP_MS: i64 = 600_000;
 pub(crate) const PRODUCE_TIMEOUT_MS: i32 = 20_000;
-/// The limits on one batch, unless a single record needs more, and on one read of original records.
-const BATCH_BYTES_MAX: usize = 8 << 20;
-const BATCH_BYTES_MIN: usize = 1 << 10;
+/// Once reads have failed for this long, the dead letters of unreadable originals get only headers.
+const READ_PATIENCE_MS: i64 = 60_000;
 const READ_BYTES: u32 = 1 << 20;
+/// No read begins while the reads and produce requests of all share partitions may hold this much memory.
+const MEMORY_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 enum Step {
     #[default]
     Idle,
+    /// The share partition is among [`DeadLetterMemory::waiting`].
+    Waiting,
     Reading,
-    /// A produce request of this many bytes carries these dead letters.
-    Producing(Vec<DeadLetters>, usize),
+    /// A produce request settles these offsets with `count` records.
+    Producing {
+        letters: Vec<DeadLetters>,
+        count: i32,
+        may_have_copies: bool,
+    },
     Backoff {
         until_ms: i64,
     },
 }
 
+/// The memory that the dead letters of all share partitions use.
+///
+/// Invariant: `reserved_bytes` is the sum of the queues' reservations.
+#[derive(Default)]
+pub(super) struct DeadLetterMemory {
+    pub reserved_bytes: usize,
+    waiting: VecDeque<CacheKey>,
+}
+
+impl DeadLetterMemory {
+    pub fn has_work(&self) -> bool {
+        !self.waiting.is_empty() && self.reserved_bytes < MEMORY_BYTES_MAX
+    }
+
+    /// Replaces a queue's reservation.
+    fn reserve(&mut self, queue: &mut DeadLetterQueue, bytes: usize) {
+        self.reserved_bytes = self.reserved_bytes - std::mem::replace(&mut queue.reserved_bytes, bytes) + bytes;
+    }
+
+    pub fn remove(&mut self, key: CacheKey, queue: &DeadLetterQueue) {
+        self.reserved_bytes -= queue.reserved_bytes;
+        if matches!(queue.step, Step::Waiting) {
+            self.waiting.retain(|waiting| *waiting != key);
+        }
+    }
+}
+
+/// The leader has refused a batch for its content. The limits apply only to that batch's offsets.
+#[derive(Clone, Copy)]
+struct Refusal {
+    offsets: OffsetRange,
+    count_max: i32,
+    may_copy: bool,
+}
+
 /// A series of failed attempts.
-pub(super) struct Outage {
-    pub since_ms: i64,
+struct Outage {
+    since_ms: i64,
     latest_ms: i64,
-    pub reason: String,
+    reason: String,
 }
 
 #[derive(Default)]
@@ -61,14 +102,16 @@ pub(super) struct DeadLetterQueue {
     /// The dead letters that no request carries, by their first offset.
     letters: BTreeMap<i64, DeadLetters>,
     step: Step,
-    pub outage: Option<Outage>,
-    /// The topic's leader has a lower limit than this broker assumes, and has refused twice this size.
-    bytes_max: Option<usize>,
+    outage: Option<Outage>,
+    refusal: Option<Refusal>,
+    /// No read of originals has succeeded since this time.
+    unreadable_since_ms: Option<i64>,
+    pub reserved_bytes: usize,
 }
 
 impl DeadLetterQueue {
     pub fn is_empty(&self) -> bool {
-        self.letters.is_empty() && !matches!(self.step, Step::Producing(..))
+        self.letters.is_empty() && !matches!(self.step, Step::Producing { .. })
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -76,7 +119,26 @@ impl DeadLetterQueue {
     }
 
     pub fn push(&mut self, &FailedRecords { offsets, delivery_count, cause, .. }: &FailedRecords) {
+        if self.is_empty() {
+            self.unreadable_since_ms = None;
+        }
         self.letters.insert(offsets.start, DeadLetters { offsets, delivery_count, cause });
+    }
+
+    /// The offsets from the first dead letter to the last.
+    fn span(&self) -> Option<OffsetRange> {
+        let (first, last) = self.letters.values().next().zip(self.letters.values().next_back())?;
+        Some(OffsetRange::new(first.offsets.start, last.offsets.end))
+    }
+
+    fn back_off(&mut self, since_ms: i64, now_ms: i64) {
+        self.step = Step::Backoff { until_ms: now_ms + (now_ms - since_ms).clamp(BACKOFF_MIN_MS, BACKOFF_MAX_MS) };
+    }
+
+    /// The reason that `zwirn why` gives for the delay.
+    pub fn obstacle(&self) -> Option<&str> {
+        let unreadable = self.unreadable_since_ms.map(|_| "the original record cannot be read");
+        self.outage.as_ref().map(|outage| outage.reason.as_str()).or(unreadable).filter(|_| !self.is_empty())
     }
 
     fn take_below(&mut self, end: i64) -> Vec<DeadLetters> {
@@ -94,70 +156,64 @@ impl DeadLetterQueue {
     }
 }
 
-struct Target {
-    partition: PartitionKey,
-    leader: i32,
-    bytes_max: usize,
-}
-
-/// Why dead letters cannot be written. The text is a clause for `zwirn why`.
-enum Obstacle {
-    /// Only an operator can remove it.
-    Permanent(String),
-    Transient(String),
-}
-
 impl SharePartitions {
-    /// Finds the dead-letter partition, and asks for its topic if that is missing.
-    fn dead_letter_target(&mut self, key: CacheKey, world: &World<'_>) -> Result<Target, Obstacle> {
-        let (name, config) = (&self.groups[&key.1].settings.dead_letter_topic, world.config);
-        let permanent = |reason: &str| Err(Obstacle::Permanent(reason.to_owned()));
-        let prefix = &config.errors_deadletterqueue_topic_name_prefix;
-        if name.starts_with("__") || !is_valid_topic_name(name) {
-            return permanent("errors.deadletterqueue.topic.name of the group is not a valid topic name");
-        }
-        if !name.starts_with(prefix) {
-            return permanent(&format!(
-                "its name does not start with {prefix} (errors.deadletterqueue.topic.name.prefix)"
-            ));
-        }
-        let Some((id, topic)) = world.image.topic_ids.get(name).zip(world.image.topic(name)) else {
-            if !config.errors_deadletterqueue_auto_create_topics_enable {
-                return permanent("it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false");
-            }
-            self.outcomes.push(Outcome::CreateDeadLetterTopic(name.clone()));
-            return Err(Obstacle::Transient("the controller has not created it".to_owned()));
-        };
-        let settings = topic_config(world.image, config, name);
-        if !settings.errors_deadletterqueue_group_enable {
-            return permanent("it does not have errors.deadletterqueue.group.enable=true");
-        }
-        let index = key.0.1 % topic.partition_count().max(1);
-        let partition = topic.partitions.get(&index).filter(|partition| partition.has_leader());
-        let leader =
-            partition.ok_or_else(|| Obstacle::Transient(format!("its partition {index} has no leader")))?.leader;
-        let bytes_max = usize::try_from(settings.max_message_bytes).unwrap_or(0);
-        Ok(Target { partition: (*id, index), leader, bytes_max })
-    }
-
-    /// Begins the next write if none is under way.
-    pub(super) fn poll_dead_letters(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
+    /// Lines up for the next write if none is under way.
+    pub(super) fn poll_dead_letters(&mut self, key: CacheKey, world: &World<'_>) {
         let Some(queue) = self.partitions.get_mut(&key).map(|cached| &mut cached.dead_letters) else { return };
         if queue.next_deadline() <= world.now.mono_ms {
             queue.step = Step::Idle;
         }
-        let bounds = queue.letters.values().next().zip(queue.letters.values().next_back());
-        let (Step::Idle, Some((first, last))) = (&queue.step, bounds) else { return };
-        let (offset, upto) = (first.offsets.start, last.offsets.end);
-        let log = replicas.get(key.0).map(|partition| partition.log());
-        let Some(log) = log.filter(|_| self.groups[&key.1].settings.copies_dead_letters) else {
-            return self.produce_dead_letters(key, |_, _| Originals::none(i64::MAX), world);
+        if matches!(queue.step, Step::Idle) && !queue.letters.is_empty() {
+            queue.step = Step::Waiting;
+            self.dead_letter_memory.waiting.push_back(key);
+        }
+    }
+
+    /// Begins the writes that there is memory for, oldest first.
+    pub(super) fn admit_dead_letters(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        while self.dead_letter_memory.has_work()
+            && let Some(key) = self.dead_letter_memory.waiting.pop_front()
+        {
+            self.read_originals(key, replicas, world);
+        }
+    }
+
+    /// Ends a queue's step and frees its memory.
+    fn finish_step(&mut self, key: CacheKey) -> Option<(Step, &mut DeadLetterQueue)> {
+        let queue = &mut self.partitions.get_mut(&key)?.dead_letters;
+        self.dead_letter_memory.reserve(queue, 0);
+        self.due.insert(key);
+        Some((std::mem::take(&mut queue.step), queue))
+    }
+
+    /// Without a target, all dead letters of the queue fail.
+    fn target_or_fail(&mut self, key: CacheKey, world: &World<'_>) -> Option<Target> {
+        let obstacle = match self.dead_letter_target(key, world) {
+            Ok(target) => return Some(target),
+            Err(obstacle) => obstacle,
         };
+        let all = self.partitions.get_mut(&key)?.dead_letters.take_below(i64::MAX);
+        self.on_dead_letters_failed(key, all, obstacle, world);
+        None
+    }
+
+    /// A group that copies nothing reads the log too, because only the log says which offsets have records.
+    fn read_originals(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
+        self.finish_step(key);
+        let Some(target) = self.target_or_fail(key, world) else { return };
+        let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get(key.0)) else { return };
+        let (queue, log) = (&mut cached.dead_letters, partition.log());
+        let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
+        // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
+        let upto = if queue.unreadable_since_ms.is_some() { i64::MAX } else { end };
         let query = RecordQuery { offset, upto, bytes_max: READ_BYTES, with_aborted: false, with_bytes: true };
         let Some(read) = log.cold_read(query) else {
-            let end = if offset < log.log_start_offset() { log.log_start_offset() } else { i64::MAX };
-            return self.produce_dead_letters(key, |_, _| Originals::none(end), world);
+            let end = if offset < log.log_start_offset() { log.log_start_offset() } else { end };
+            queue.unreadable_since_ms = None;
+            return self.produce_dead_letters(key, &Originals::Unavailable { end }, &mut Scratch::default(), world);
         };
+        let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
+        self.dead_letter_memory.reserve(queue, target.bytes_max.max(batch_bytes_max.max(READ_BYTES) as usize));
         queue.step = Step::Reading;
         let id = self.begin_operation(key, OperationKind::ReadDeadLetters(offset));
         replicas.read_for(vec![(key.0, read)], Reader::SharePartition(id), world.now);
@@ -171,55 +227,57 @@ impl SharePartitions {
         scratch: &mut Scratch,
         world: &World<'_>,
     ) {
-        self.due.insert(key);
-        let Some(queue) = self.partitions.get_mut(&key).map(|cached| &mut cached.dead_letters) else { return };
-        queue.step = Step::Idle;
+        let Some((_, queue)) = self.finish_step(key) else { return };
         if queue.letters.keys().next() != Some(&offset) {
             // An earlier dead letter has arrived meanwhile.
             return;
         }
-        let is_patient =
-            queue.outage.as_ref().is_none_or(|outage| world.now.mono_ms - outage.since_ms < PATIENCE_MS / 2);
-        let log = match result {
-            Ok(ReadAnswer::Records(records)) => records.plan.loaded,
-            // The records are being repaired, or another leader has to copy them.
-            Err(code @ (ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower)) if is_patient => {
-                let reason = format!("the original record cannot be read ({})", code.name());
-                return self.on_dead_letters_failed(key, Vec::new(), Obstacle::Transient(reason), world);
+        // The log may have changed under the read, a repair may restore the records, or another leader has to copy them.
+        let may_pass = matches!(result, Ok(_) | Err(ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower));
+        let log = if let Ok(ReadAnswer::Records(records)) = result { records.plan.loaded } else { None };
+        let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
+        let originals = match log.filter(|log| !log.is_empty()) {
+            Some(log) => Originals::Batches(log),
+            None => {
+                queue.unreadable_since_ms = Some(since_ms).filter(|_| may_pass);
+                if may_pass && world.now.mono_ms - since_ms < READ_PATIENCE_MS {
+                    return queue.back_off(since_ms, world.now.mono_ms);
+                }
+                // The next record may be intact.
+                Originals::Unavailable { end: offset + 1 }
             }
-            _ => None,
         };
-        let first_end = queue.letters[&offset].offsets.end;
-        let copy = |letters: &BTreeMap<i64, DeadLetters>, bytes_max| match log {
-            Some(log) => Originals::copy(&log, letters, bytes_max, scratch),
-            None => Originals::none(first_end),
-        };
-        self.produce_dead_letters(key, copy, world);
+        self.produce_dead_letters(key, &originals, scratch, world);
     }
 
-    fn produce_dead_letters(
-        &mut self,
-        key: CacheKey,
-        originals: impl FnOnce(&BTreeMap<i64, DeadLetters>, usize) -> Originals,
-        world: &World<'_>,
-    ) {
-        let target = match self.dead_letter_target(key, world) {
-            Ok(target) => target,
-            Err(obstacle) => {
-                let all = self.partitions.get_mut(&key).map(|cached| cached.dead_letters.take_below(i64::MAX));
-                return self.on_dead_letters_failed(key, all.unwrap_or_default(), obstacle, world);
-            }
-        };
+    fn produce_dead_letters(&mut self, key: CacheKey, originals: &Originals, scratch: &mut Scratch, world: &World<'_>) {
+        let Some(target) = self.target_or_fail(key, world) else { return };
+        let may_copy = self.may_copy_records(key, world);
         let (Some(cached), Some(group)) = (self.partitions.get_mut(&key), self.groups.get(&key.1)) else { return };
         let queue = &mut cached.dead_letters;
-        let bytes_max = target.bytes_max.min(queue.bytes_max.unwrap_or(BATCH_BYTES_MAX));
-        let origin = Origin { group: &group.name, topic: &cached.topic, partition: key.0.1 };
-        let originals = originals(&queue.letters, bytes_max);
-        let (batch, end) =
-            dead_letter_records::encode(&queue.letters, &originals, &origin, bytes_max, world.now.wall_ms);
-        queue.step = Step::Producing(queue.take_below(end), batch.len());
+        let Some(first) = queue.span().map(|span| span.start) else { return };
+        let refusal = queue.refusal.filter(|refusal| (refusal.offsets.start..refusal.offsets.end).contains(&first));
+        let format = Format {
+            group: &group.name,
+            topic: &cached.topic,
+            partition: key.0.1,
+            now_ms: world.now.wall_ms,
+            copies: may_copy && refusal.is_none_or(|refusal| refusal.may_copy),
+            needs_keys: target.is_compacted,
+            bytes_max: target.bytes_max,
+            count_max: refusal.map_or(i32::MAX, |refusal| refusal.count_max),
+        };
+        let EncodedBatch { bytes, count, end } =
+            dead_letter_records::encode(&queue.letters, originals, &format, scratch);
+        // A log that no longer parses must not stop the queue.
+        let letters = queue.take_below(end.max(first + 1));
+        if count == 0 {
+            return self.archive(key, &letters);
+        }
+        self.dead_letter_memory.reserve(queue, bytes.len());
+        queue.step = Step::Producing { letters, count, may_have_copies: format.copies };
         let (topic_id, index) = target.partition;
-        let data = PartitionProduceData { index, records: Some(Records::Inline(batch.into())), ..Default::default() };
+        let data = PartitionProduceData { index, records: Some(Records::Inline(bytes.into())), ..Default::default() };
         let name = group.settings.dead_letter_topic.clone().into();
         let topic = TopicProduceData { name, topic_id, partition_data: vec![data], ..Default::default() };
         let request =
@@ -232,23 +290,23 @@ impl SharePartitions {
     /// `response` is the version and the body, or `None` if the request was lost.
     pub fn on_dead_letters_produced(&mut self, id: u64, response: Option<(i16, &[u8])>, world: &World<'_>) {
         let Some((key, _)) = self.finish_operation(id) else { return };
-        let Some(queue) = self.partitions.get_mut(&key).map(|cached| &mut cached.dead_letters) else { return };
-        let Step::Producing(letters, bytes) = std::mem::take(&mut queue.step) else { return };
-        self.due.insert(key);
+        let Some((Step::Producing { letters, count, may_have_copies }, queue)) = self.finish_step(key) else { return };
         let response = response.and_then(|(version, body)| decode_all::<ProduceResponse<'_>>(body, version).ok());
         let code =
             response.and_then(|response| Some(response.responses.first()?.partition_responses.first()?.error_code));
         let obstacle = match code.map(ErrorCode::from_i16) {
             Some(ErrorCode::None) => {
                 queue.outage = None;
-                let count: i64 = letters.iter().map(|one| one.offsets.len()).sum();
-                self.group_metrics(key.1).dead_letters += count.unsigned_abs();
+                self.group_metrics(key.1).dead_letters += u64::from(count.unsigned_abs());
                 return self.archive(key, &letters);
             }
-            Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge)
-                if bytes > BATCH_BYTES_MIN && queue.bytes_max != Some(BATCH_BYTES_MIN) =>
+            // The leader has other settings than this broker assumes. Ever smaller batches isolate the record that it
+            // refuses, which then goes without its key and value.
+            Some(ErrorCode::MessageTooLarge | ErrorCode::RecordListTooLarge | ErrorCode::InvalidRecord)
+                if count > 1 || may_have_copies =>
             {
-                queue.bytes_max = Some((bytes.min(queue.bytes_max.unwrap_or(bytes)) / 2).max(BATCH_BYTES_MIN));
+                let offsets = OffsetRange::new(letters[0].offsets.start, letters[letters.len() - 1].offsets.end);
+                queue.refusal = Some(Refusal { offsets, count_max: (count / 2).max(1), may_copy: count > 1 });
                 return queue.put_back(letters);
             }
             None => Obstacle::Transient("its leader does not answer".to_owned()),
@@ -275,8 +333,7 @@ impl SharePartitions {
                 let since_ms = ongoing.map_or(now_ms, |outage| outage.since_ms);
                 queue.outage = Some(Outage { since_ms, latest_ms: now_ms, reason: reason.clone() });
                 if now_ms - since_ms < PATIENCE_MS {
-                    queue.step =
-                        Step::Backoff { until_ms: now_ms + (now_ms - since_ms).clamp(BACKOFF_MIN_MS, BACKOFF_MAX_MS) };
+                    queue.back_off(since_ms, now_ms);
                     return queue.put_back(letters);
                 }
                 reason

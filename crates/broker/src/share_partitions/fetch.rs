@@ -1,22 +1,24 @@
 //! The fetch of a ShareFetch request: which partitions it reads, when it has waited long enough, and whose turn it is.
+//!
+//! A group's partitions take turns as the first one of a response, which has the fetch's whole limits to itself. A partition
+//! keeps its place until it has had that turn, and a fetch waits for it if it is overdue, so no partition starves.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::ops::Bound;
 
 use coordinator::share_partition::AcquireLimits;
 use protocol::error::ErrorCode;
 use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
-use super::reading::{ByteBudget, ReadProgress};
+use super::reading::{ByteBudget, DISK_WAIT_MS, ReadProgress, TURN_WAIT_MAX_MS};
 use super::{CacheKey, Delivery, RequestId, SessionRef, SharePartitions};
 use crate::authorization::Rights;
 use crate::effect::ConnId;
 use crate::replicas::Replicas;
 use crate::world::World;
 
-/// A fetch whose records a worker is still reading waits this much longer than it has asked to.
-const DISK_WAIT_MS: i64 = 500;
+/// A fetch that could return other records waits this long for a share partition to load.
+const LOAD_WAIT_MS: i64 = 500;
 /// A session keeps at most this many partitions that do not exist.
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
 /// A failure of the stored state or of a read ends a fetch's wait after this time, so that its client does not spin.
@@ -36,11 +38,10 @@ pub(crate) struct FetchParams<'a> {
 }
 
 pub(super) struct Fetch {
-    session: SessionRef,
+    pub session: SessionRef,
     min_bytes: u64,
     max_bytes: u32,
     limits: AcquireLimits,
-    /// The session's partitions, in the order in which they are served.
     partitions: Vec<FetchPartition>,
     /// It is among the waiters of its share partitions.
     is_waiting: bool,
@@ -73,12 +74,24 @@ enum Supply {
 /// The state of a fetch's partitions.
 #[derive(Default)]
 struct Survey {
-    /// The indexes of the partitions that have records.
-    ready: Vec<usize>,
+    /// The latest turn and the index of each partition that has records.
+    ready: Vec<(u64, usize)>,
     bytes: u64,
-    is_loading: bool,
+    /// The time at which the latest of the running loads began.
+    loading_since_ms: Option<i64>,
     /// The client has to find another leader for one of them.
     has_moved: bool,
+}
+
+/// The result of an attempt to acquire records.
+enum Attempt {
+    /// The fetch has records or a new error.
+    Done,
+    /// It is the turn of a partition that is not ready. The fetch takes no other records before this time.
+    AwaitTurn(i64),
+    /// Only a worker's read can provide records.
+    Reading,
+    Nothing,
 }
 
 impl SharePartitions {
@@ -102,15 +115,12 @@ impl SharePartitions {
             }
             (!topic.partitions.contains_key(&index)).then_some(ErrorCode::UnknownTopicOrPartition)
         };
-        let after = session.served_last.map_or(Bound::Unbounded, Bound::Excluded);
-        let later = session.partitions.range((after, Bound::Unbounded));
-        let earlier = session.partitions.iter().take_while(|(key, _)| Some(**key) <= session.served_last);
         let part = |(key, is_new): (&PartitionKey, &bool)| FetchPartition {
             key: *key,
             must_be_listed: *is_new,
             result: refusal(*key).map(Err),
         };
-        let mut partitions: Vec<FetchPartition> = later.chain(earlier).map(part).collect();
+        let mut partitions: Vec<FetchPartition> = session.partitions.iter().map(part).collect();
         let unknown = partitions
             .iter()
             .filter(|part| part.has_failed() && world.image.partition(part.key.0, part.key.1).is_none());
@@ -179,9 +189,11 @@ impl SharePartitions {
             match supply {
                 // An error that the previous response has reported does not end the wait again.
                 Err(_) => survey.has_moved |= !part.must_be_listed,
-                Ok(Supply::Loading) => survey.is_loading = true,
+                Ok(Supply::Loading) => {
+                    survey.loading_since_ms = survey.loading_since_ms.max(Some(self.partitions[&key].start_since.1));
+                }
                 Ok(Supply::Records(offset)) => {
-                    survey.ready.push(index);
+                    survey.ready.push((self.partitions[&key].turn, index));
                     let missing = fetch.min_bytes.saturating_sub(survey.bytes);
                     let count = || self.partitions[&key].reader.readable_bytes(part.key, offset, missing, replicas);
                     survey.bytes += if missing > 1 { count() } else { 1 };
@@ -197,28 +209,31 @@ impl SharePartitions {
         &mut self,
         id: RequestId,
         fetch: &mut Fetch,
-        deadline_ms: i64,
+        (deadline_ms, throttled_until_ms): (i64, Option<i64>),
         replicas: &mut Replicas,
         world: &World<'_>,
     ) -> Option<i64> {
-        let had_failed = fetch.partitions.iter().any(FetchPartition::has_failed);
+        let (had_failed, now_ms) = (fetch.partitions.iter().any(FetchPartition::has_failed), world.now.mono_ms);
         let survey = self.survey(fetch, replicas, world);
         let has_failed = fetch.partitions.iter().all(FetchPartition::has_failed) && !(had_failed && fetch.is_waiting);
         let is_readable = || fetch.partitions.iter().any(|part| matches!(part.result, Some(Ok(_))));
-        let is_over = deadline_ms <= world.now.mono_ms
+        let takes_nothing = fetch.min_bytes == 0 && throttled_until_ms.is_none();
+        let is_over = deadline_ms <= now_ms
             || has_failed
-            || (!survey.is_loading && (survey.has_moved || (fetch.min_bytes == 0 && is_readable())));
-        let mut until_ms = deadline_ms;
-        if is_over || (survey.bytes >= fetch.min_bytes && !survey.ready.is_empty()) {
-            match self.acquire(fetch, &survey.ready, replicas, world) {
-                ReadProgress::Delivered(()) => return None,
-                ReadProgress::Reading if deadline_ms + DISK_WAIT_MS > world.now.mono_ms => {
-                    until_ms += if deadline_ms <= world.now.mono_ms { DISK_WAIT_MS } else { 0 };
-                }
-                _ if is_over => return None,
-                _ => {}
-            }
-        }
+            || (survey.loading_since_ms.is_none() && (survey.has_moved || (takes_nothing && is_readable())));
+        let is_due = !survey.ready.is_empty() && (is_over || survey.bytes >= fetch.min_bytes);
+        let attempt = match is_due && throttled_until_ms.is_none() {
+            true => self.acquire(id, fetch, survey, deadline_ms + TURN_WAIT_MAX_MS, replicas, world),
+            false => Attempt::Nothing,
+        };
+        let until_ms = match attempt {
+            Attempt::Done => return None,
+            Attempt::AwaitTurn(until_ms) => until_ms,
+            Attempt::Reading if now_ms < deadline_ms => deadline_ms,
+            Attempt::Reading if now_ms < deadline_ms + DISK_WAIT_MS => deadline_ms + DISK_WAIT_MS,
+            _ if is_over => return None,
+            _ => deadline_ms.min(throttled_until_ms.unwrap_or(i64::MAX)),
+        };
         for part in fetch.partitions.iter().filter(|part| !part.has_failed()) {
             self.partitions.entry((part.key, fetch.session.group)).and_modify(|cached| _ = cached.waiters.insert(id));
         }
@@ -226,38 +241,61 @@ impl SharePartitions {
         Some(until_ms)
     }
 
-    /// The partitions share `max_records` in their order, and `max_bytes` evenly.
+    /// The partitions share `max_records` in the order of their turns, and `max_bytes` evenly.
     fn acquire(
         &mut self,
+        id: RequestId,
         fetch: &mut Fetch,
-        ready: &[usize],
+        Survey { mut ready, loading_since_ms, .. }: Survey,
+        wait_end_ms: i64,
         replicas: &mut Replicas,
         world: &World<'_>,
-    ) -> ReadProgress<()> {
-        let (mut limits, mut bytes_left, mut progress) = (fetch.limits, fetch.max_bytes, ReadProgress::Nothing);
+    ) -> Attempt {
+        let await_turn = |until_ms: Option<i64>| {
+            Some(until_ms?.min(wait_end_ms)).filter(|until_ms| *until_ms > world.now.mono_ms).map(Attempt::AwaitTurn)
+        };
+        if let Some(attempt) = await_turn(loading_since_ms.map(|since_ms| since_ms + LOAD_WAIT_MS)) {
+            return attempt;
+        }
+        // A group whose workers connect for one fetch has no earlier turns. A hash varies the order of its partitions.
+        let first = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % ready.len();
+        ready.rotate_left(first);
+        ready.sort_by_key(|(turn, _)| *turn);
+        let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, fetch.max_bytes, Attempt::Nothing);
         let mut read_ahead_left = fetch.max_bytes;
-        for (position, index) in ready.iter().enumerate() {
+        for (position, (_, index)) in ready.iter().enumerate() {
             if limits.max_records <= 0 {
                 break;
             }
             let part = &mut fetch.partitions[*index];
+            let (key, is_first) = ((part.key, fetch.session.group), limits.max_records == fetch.limits.max_records);
             let budget = ByteBudget {
                 bytes: bytes_left / u32::try_from(ready.len() - position).unwrap_or(u32::MAX),
-                first_batch: if progress == ReadProgress::Delivered(()) { bytes_left } else { u32::MAX },
+                first_batch: if is_first { u32::MAX } else { bytes_left },
                 read_ahead: &mut read_ahead_left,
             };
-            match self.read((part.key, fetch.session.group), &fetch.session.member, limits, budget, replicas, world) {
+            match self.read(key, &fetch.session.member, limits, budget, replicas, world) {
                 Ok(ReadProgress::Delivered(delivery)) => {
                     limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
-                    (part.result, progress) = (Some(Ok(Some(delivery))), ReadProgress::Delivered(()));
+                    (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
+                    if is_first {
+                        let turn = self.next_id();
+                        self.partitions.entry(key).and_modify(|cached| cached.turn = turn);
+                    }
                 }
-                Ok(ReadProgress::Reading) if progress == ReadProgress::Nothing => progress = ReadProgress::Reading,
+                Ok(ReadProgress::Reading) if is_first => {
+                    let until_ms = self.partitions[&key].reader.awaited_until_ms(world.now.mono_ms);
+                    if let Some(attempt) = await_turn(until_ms).filter(|_| !self.planted.pass_over_cold_partitions) {
+                        return attempt;
+                    }
+                    attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading };
+                }
                 Ok(_) => {}
-                Err(code) => (part.result, progress) = (Some(Err(code)), ReadProgress::Delivered(())),
+                Err(code) => (part.result, attempt) = (Some(Err(code)), Attempt::Done),
             }
         }
-        progress
+        attempt
     }
 
     /// Returns the partitions that the response lists.
@@ -276,9 +314,6 @@ impl SharePartitions {
         for FetchPartition { key, must_be_listed, result } in fetch.partitions {
             let Some(result) = result.filter(|result| must_be_listed || !matches!(result, Ok(None))) else { continue };
             session.partitions.entry(key).and_modify(|must_be_listed| *must_be_listed = result.is_err());
-            if matches!(result, Ok(Some(_))) {
-                session.served_last = Some(key);
-            }
             listed.push((key, result));
         }
         listed

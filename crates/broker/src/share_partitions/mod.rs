@@ -6,6 +6,7 @@
 
 mod cache;
 mod dead_letter_records;
+mod dead_letter_topic;
 mod dead_letters;
 mod fetch;
 mod outcome;
@@ -30,6 +31,8 @@ use crate::replicas::{ReadResults, Replicas};
 use crate::status::ShareStatus;
 use crate::world::World;
 use cache::CachedPartition;
+use dead_letters::DeadLetterMemory;
+use reading::WindowMemory;
 use requests::Request;
 use sessions::{Connection, Group};
 use settings::GroupSettings;
@@ -74,13 +77,13 @@ enum OperationKind {
 }
 
 /// Invariants: a group exists while it has a session or a cached partition; a group without sessions keeps only the partitions
-/// that still have writes or dead letters to finish; each session and each request of a connection is listed in `connections`.
+/// that still have a load, writes or dead letters to finish; each session and each request of a connection is listed in `connections`.
 #[derive(Default)]
 pub(crate) struct SharePartitions {
     /// This is false while there is nothing to drive.
     is_active: bool,
     planted: PlantedSharePartitionFaults,
-    /// The last id of a group, a request, a generation or an operation.
+    /// The last id of a group, a request, a generation, a turn or an operation.
     last_id: u64,
     group_ids: BTreeMap<Arc<str>, GroupId>,
     groups: BTreeMap<GroupId, Group>,
@@ -96,6 +99,8 @@ pub(crate) struct SharePartitions {
     due: BTreeSet<CacheKey>,
     timers: BTreeSet<(i64, Timer)>,
     operations: BTreeMap<u64, Operation>,
+    window_memory: WindowMemory,
+    dead_letter_memory: DeadLetterMemory,
     outcomes: Vec<Outcome>,
     /// The counters. [`SharePartitions::status`] adds the gauges.
     metrics: ShareStatus,
@@ -120,6 +125,7 @@ impl SharePartitions {
 
     fn has_work(&self) -> bool {
         !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty())
+            || self.dead_letter_memory.has_work()
     }
 
     /// Runs everything that is due, and returns the work for the node.
@@ -135,6 +141,7 @@ impl SharePartitions {
             while let Some(key) = self.due.pop_first() {
                 self.poll_partition(key, replicas, world);
             }
+            self.admit_dead_letters(replicas, world);
             self.serve(replicas, world);
         }
         self.is_active = !(self.groups.is_empty() && self.connections.is_empty() && self.requests.is_empty());
@@ -151,6 +158,12 @@ impl SharePartitions {
         if delta.acls_changed {
             // The next fetch is authorized again.
             self.cancel_fetches();
+        }
+        if delta.everything || delta.acls_changed || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
+            self.groups.values_mut().for_each(|group| group.copy_verdicts.clear());
+        }
+        if delta.concerns_quotas() {
+            self.connections.values_mut().for_each(|connection| connection.throttled_until_ms = None);
         }
         if world.image.share_version() < SHARE_GROUPS {
             return self.end_service();
@@ -227,6 +240,8 @@ impl SharePartitions {
         assert_eq!(self.groups.len(), self.group_ids.len());
         assert!(self.groups.values().all(|group| !group.sessions.is_empty() || !group.partitions.is_empty()));
         assert!(self.is_active || (self.groups.is_empty() && self.requests.is_empty() && self.timers.is_empty()));
+        let reserved = self.partitions.values().map(|cached| cached.dead_letters.reserved_bytes);
+        assert_eq!(reserved.sum::<usize>(), self.dead_letter_memory.reserved_bytes);
         for cached in self.partitions.values() {
             assert!(cached.waiters.iter().all(|id| self.requests.contains_key(id)), "only pending fetches wait");
             cached.state().into_iter().for_each(|state| state.check());

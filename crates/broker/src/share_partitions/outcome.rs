@@ -39,6 +39,7 @@ pub(crate) struct ShareResponse {
     pub route: ResponseRoute,
     pub error: ErrorCode,
     pub lock_duration_ms: i64,
+    pub throttle_ms: i64,
     pub acknowledgements: Vec<(PartitionKey, Result<(), AcknowledgeError>)>,
     pub fetched: Vec<(PartitionKey, Result<Option<Delivery>, ErrorCode>)>,
 }

@@ -3,7 +3,7 @@
 //! The log knows the positions of its latest batches. For older ones a worker verifies a stretch of the log and returns its
 //! headers, and that window serves the following fetches of all members.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
@@ -23,8 +23,17 @@ const WINDOW_DELIVERIES: u32 = 4;
 const WINDOW_BYTES_MIN: u32 = 256 << 10;
 const WINDOW_BYTES_MAX: u32 = 4 << 20;
 const FIRST_WINDOW_BYTES: u32 = 1 << 20;
+/// The memory of all share partitions' windows.
+const WINDOW_MEMORY_MAX: usize = 64 << 20;
 /// The pause after a read that a change of the log has overtaken.
 const RETRY_MS: i64 = 50;
+/// A fetch waits this long for a worker's read, although its time is up or other partitions have records.
+pub(super) const DISK_WAIT_MS: i64 = 500;
+/// The longest wait for an overdue partition. Clients give up on a request after 30 s.
+pub(super) const TURN_WAIT_MAX_MS: i64 = 10_000;
+/// A partition is overdue if it has delivered nothing for this long. More frequent fetches find the window that an earlier one has
+/// asked for, so they need not wait for it.
+const OVERDUE_MS: i64 = 1_000;
 
 /// How much of a response one partition may use.
 pub(super) struct ByteBudget<'a> {
@@ -35,9 +44,8 @@ pub(super) struct ByteBudget<'a> {
     pub read_ahead: &'a mut u32,
 }
 
-#[derive(PartialEq, Eq)]
-pub(super) enum ReadProgress<T> {
-    Delivered(T),
+pub(super) enum ReadProgress {
+    Delivered(Delivery),
     /// A worker has to read first. The partition counts as changed when it has.
     Reading,
     Nothing,
@@ -49,6 +57,30 @@ struct Window {
     expires_ms: i64,
 }
 
+/// Bounds the memory of all windows. A window counts until its expiry, even if it is replaced earlier.
+#[derive(Default)]
+pub(super) struct WindowMemory {
+    /// The share partition, the expiry and the size of each window, oldest first.
+    windows: VecDeque<(CacheKey, i64, usize)>,
+    bytes: usize,
+}
+
+impl WindowMemory {
+    fn add(&mut self, key: CacheKey, expires_ms: i64, bytes: usize) {
+        self.windows.push_back((key, expires_ms, bytes));
+        self.bytes += bytes;
+    }
+
+    /// Returns the oldest window if it has expired or must make room. The latest one always stays.
+    fn pop_surplus(&mut self, now_ms: i64) -> Option<(CacheKey, i64)> {
+        let is_full = self.bytes > WINDOW_MEMORY_MAX && self.windows.len() > 1;
+        let (key, expires_ms, bytes) =
+            self.windows.pop_front_if(|(_, expires_ms, _)| is_full || *expires_ms <= now_ms)?;
+        self.bytes -= bytes;
+        Some((key, expires_ms))
+    }
+}
+
 /// A share partition's view of its log.
 pub(super) struct LogReader {
     pub isolation: Isolation,
@@ -56,11 +88,28 @@ pub(super) struct LogReader {
     window_bytes: u32,
     is_reading: bool,
     retry_ms: Option<i64>,
+    /// The start of the latest read, or of the first one in a series that has brought no window.
+    read_since_ms: i64,
+    /// The end of the latest read, if it has brought no window.
+    overtaken_ms: Option<i64>,
+    /// The duration of the latest read, until a fetch has used its window.
+    unused_read_ms: i64,
+    delivered_ms: Option<i64>,
 }
 
 impl LogReader {
     pub fn new(isolation: Isolation) -> LogReader {
-        LogReader { isolation, window: None, window_bytes: FIRST_WINDOW_BYTES, is_reading: false, retry_ms: None }
+        LogReader {
+            isolation,
+            window: None,
+            window_bytes: FIRST_WINDOW_BYTES,
+            is_reading: false,
+            retry_ms: None,
+            read_since_ms: 0,
+            overtaken_ms: None,
+            unused_read_ms: 0,
+            delivered_ms: None,
+        }
     }
 
     /// A window and a running read are valid only for their isolation level.
@@ -72,6 +121,17 @@ impl LogReader {
 
     pub fn is_busy(&self) -> bool {
         self.is_reading || self.retry_ms.is_some()
+    }
+
+    fn is_overdue(&self, now_ms: i64) -> bool {
+        self.delivered_ms.is_none_or(|at_ms| now_ms - at_ms >= OVERDUE_MS)
+    }
+
+    /// Returns how long a fetch waits for the running read before it turns to other partitions. A hung disk thus delays them once. The
+    /// wait is longer if the previous read came too late for its fetch, so that a slow disk gets its turn too.
+    pub fn awaited_until_ms(&self, now_ms: i64) -> Option<i64> {
+        let wait_ms = (DISK_WAIT_MS + 2 * self.unused_read_ms).min(TURN_WAIT_MAX_MS);
+        (self.is_busy() && self.is_overdue(now_ms)).then_some(self.read_since_ms + wait_ms)
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -180,7 +240,7 @@ impl SharePartitions {
         budget: ByteBudget<'_>,
         replicas: &mut Replicas,
         world: &World<'_>,
-    ) -> Result<ReadProgress<Delivery>, ErrorCode> {
+    ) -> Result<ReadProgress, ErrorCode> {
         loop {
             let partition = replicas.leader_for_reads(key.0, world.image)?;
             let Some((state, reader)) = self.partitions.get_mut(&key).and_then(|cached| cached.state_and_reader())
@@ -215,6 +275,7 @@ impl SharePartitions {
                 continue;
             };
             let records = slice(plan, batches, OffsetRange::new(first.offsets.start, last.offsets.end));
+            (reader.delivered_ms, reader.unused_read_ms) = (Some(world.now.mono_ms), 0);
             reader.window_bytes =
                 records.len.saturating_mul(WINDOW_DELIVERIES).clamp(WINDOW_BYTES_MIN, WINDOW_BYTES_MAX);
             self.partitions.entry(key).and_modify(|cached| cached.note_delivery(&acquired, world.now.mono_ms));
@@ -240,6 +301,9 @@ impl SharePartitions {
             RecordQuery { offset: offsets.start, upto: offsets.end, bytes_max, with_aborted, with_bytes: false };
         let Some(read) = replicas.get(key.0).and_then(|partition| partition.log().cold_read(query)) else { return };
         (reader.is_reading, reader.window, *bytes_left) = (true, None, bytes_left.saturating_sub(bytes_max));
+        if reader.overtaken_ms.take().is_none_or(|at_ms| world.now.mono_ms - at_ms > DISK_WAIT_MS) {
+            reader.read_since_ms = world.now.mono_ms;
+        }
         let kind = OperationKind::ReadRecords(reader.isolation);
         let id = self.begin_operation(key, kind);
         replicas.read_for(vec![(key.0, read.with_headers())], Reader::SharePartition(id), world.now);
@@ -252,17 +316,49 @@ impl SharePartitions {
         result: Result<ReadAnswer, ErrorCode>,
         world: &World<'_>,
     ) {
-        let reader = self.partitions.get_mut(&key).map(|cached| &mut cached.reader);
-        let Some(reader) = reader.filter(|reader| reader.isolation == isolation) else { return };
+        let Some(cached) = self.partitions.get_mut(&key).filter(|cached| cached.reader.isolation == isolation) else {
+            return;
+        };
+        let (reader, now_ms) = (&mut cached.reader, world.now.mono_ms);
         reader.is_reading = false;
+        if reader.is_overdue(now_ms) {
+            // The fetches that get none of these records may have left those of other partitions for them.
+            self.runnable.extend(&cached.waiters);
+        }
         match result {
             Ok(ReadAnswer::Records(mut records)) if records.plan.len > 0 => {
                 let batches = log_batches(&mut records);
-                reader.window = Some(Window { records, batches, expires_ms: world.now.mono_ms + WINDOW_MS });
+                let bytes =
+                    size_of::<Window>() + size_of_val(&batches[..]) + records.plan.loaded.as_ref().map_or(0, Vec::len);
+                self.window_memory.add(key, now_ms + WINDOW_MS, bytes);
+                reader.window = Some(Window { records, batches, expires_ms: now_ms + WINDOW_MS });
+                reader.unused_read_ms = now_ms - reader.read_since_ms;
             }
-            Ok(_) => reader.retry_ms = Some(world.now.mono_ms + RETRY_MS),
+            Ok(_) => (reader.retry_ms, reader.overtaken_ms) = (Some(now_ms + RETRY_MS), Some(now_ms)),
             Err(code) => self.fail_waiters(key, code, world),
         }
         self.due.insert(key);
+        while let Some((key, expires_ms)) = self.window_memory.pop_surplus(now_ms) {
+            self.partitions
+                .entry(key)
+                .and_modify(|cached| _ = cached.reader.window.take_if(|window| window.expires_ms == expires_ms));
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use protocol::wire::Uuid;
+
+    use super::*;
+
+    #[test]
+    fn the_oldest_windows_make_room_and_the_latest_one_stays() {
+        let (mut memory, key) = (WindowMemory::default(), |group| ((Uuid::ZERO, 0), group));
+        (1..=3).for_each(|group| memory.add(key(group), 100, WINDOW_MEMORY_MAX / 2));
+        assert_eq!([memory.pop_surplus(0), memory.pop_surplus(0)], [Some((key(1), 100)), None]);
+        memory.add(key(4), 200, 2 * WINDOW_MEMORY_MAX);
+        assert_eq!(std::iter::from_fn(|| memory.pop_surplus(0)).count(), 2);
+        assert_eq!((memory.pop_surplus(200), memory.bytes), (Some((key(4), 200)), 0));
     }
 }

@@ -196,7 +196,6 @@ impl SharePartitions {
                 continue;
             }
             let Some(view) = self.view(*key, HOLDERS_MAX, replicas, world) else { continue };
-            let outage = cached.dead_letters.outage.as_ref().filter(|_| !cached.dead_letters.is_empty());
             out.extend(view.ranges.into_iter().map(|range| EventKind::RecordsInFlight {
                 group: group.name.to_string(),
                 topic: view.topic.clone(),
@@ -214,7 +213,7 @@ impl SharePartitions {
                 acquired: view.acquired,
                 is_blocked: view.end_offset - view.start_offset >= view.lock_limit.into()
                     && view.end_offset < view.high_watermark,
-                obstacle: outage.map(|outage| outage.reason.clone()).unwrap_or_default(),
+                obstacle: cached.dead_letters.obstacle().unwrap_or_default().to_owned(),
                 dead_letter_topic: group.settings.dead_letter_topic.clone(),
             }));
         }

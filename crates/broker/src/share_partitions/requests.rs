@@ -74,7 +74,14 @@ impl SharePartitions {
             self.connections.entry(conn).or_default().request = Some(id);
         }
         let (acknowledgements, fetched) = Default::default();
-        let response = ShareResponse { route, error: ErrorCode::None, lock_duration_ms: 0, acknowledgements, fetched };
+        let response = ShareResponse {
+            route,
+            error: ErrorCode::None,
+            lock_duration_ms: 0,
+            throttle_ms: 0,
+            acknowledgements,
+            fetched,
+        };
         let request =
             Request { response, acknowledged: Vec::new(), writes_left: 0, fetch: None, deadline_ms, timer_ms: None };
         self.requests.insert(id, request);
@@ -133,8 +140,9 @@ impl SharePartitions {
             return;
         }
         let mut request = self.requests.remove(&id).expect("checked above");
+        let throttled_until_ms = self.throttled_until_ms(request.response.route.reply.to.conn(), world);
         let wait_until_ms = match &mut request.fetch {
-            Some(fetch) => self.try_fetch(id, fetch, request.deadline_ms, replicas, world),
+            Some(fetch) => self.try_fetch(id, fetch, (request.deadline_ms, throttled_until_ms), replicas, world),
             None => Some(request.deadline_ms).filter(|at_ms| *at_ms > world.now.mono_ms),
         };
         if request.timer_ms != wait_until_ms {
@@ -147,6 +155,9 @@ impl SharePartitions {
             return;
         }
         if let Some(fetch) = request.fetch {
+            // A client that gets a throttle time sends nothing for that long, not even acknowledgements.
+            let pause_until_ms = throttled_until_ms.filter(|_| !self.holds_records(&fetch.session));
+            request.response.throttle_ms = pause_until_ms.map_or(0, |until_ms| until_ms - world.now.mono_ms);
             request.response.fetched = self.finish_fetch(id, fetch);
         }
         let results = request.acknowledged.iter().zip(&request.response.acknowledgements);

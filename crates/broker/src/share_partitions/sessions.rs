@@ -7,6 +7,7 @@ use std::sync::Arc;
 use chronicle::{EventKind, Repeats};
 use coordinator::share_partition::Member;
 use protocol::error::ErrorCode;
+use protocol::wire::Uuid;
 use replication::PartitionKey;
 
 use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
@@ -23,6 +24,8 @@ pub(super) struct Group {
     pub sessions: BTreeMap<String, Session>,
     /// Its cached share partitions.
     pub partitions: BTreeSet<PartitionKey>,
+    /// Whether the ACLs let its dead letters have copies of a topic's records. This caches a search through all principals.
+    pub copy_verdicts: BTreeMap<Uuid, bool>,
 }
 
 pub(super) struct Session {
@@ -31,8 +34,6 @@ pub(super) struct Session {
     next_epoch: i32,
     /// A partition's flag says that the next response lists it even without records, because it is new or had an error.
     pub partitions: BTreeMap<PartitionKey, bool>,
-    /// The next fetch begins after the partition that gave records last, so that none starves.
-    pub served_last: Option<PartitionKey>,
     /// Its pending fetch.
     pub fetch: Option<RequestId>,
 }
@@ -43,6 +44,8 @@ pub(super) struct Connection {
     pub sessions: BTreeSet<(GroupId, String)>,
     /// Its latest request, which may have been answered.
     pub request: Option<RequestId>,
+    /// It has exceeded its fetch quota, and its fetches acquire nothing before this time.
+    pub throttled_until_ms: Option<i64>,
 }
 
 /// A session that has accepted a request's epoch.
@@ -80,17 +83,16 @@ impl SharePartitions {
         let entry = self.groups.entry(id).or_insert_with(|| {
             let (name, settings) = (Arc::<str>::from(group), GroupSettings::resolve(group, world));
             self.group_ids.insert(name.clone(), id);
-            Group { name, settings, sessions: BTreeMap::new(), partitions: BTreeSet::new() }
+            Group {
+                name,
+                settings,
+                sessions: BTreeMap::new(),
+                partitions: BTreeSet::new(),
+                copy_verdicts: BTreeMap::new(),
+            }
         });
         let member = Arc::new(member);
-        let session = Session {
-            member: member.clone(),
-            conn,
-            next_epoch: 1,
-            partitions: BTreeMap::new(),
-            served_last: None,
-            fetch: None,
-        };
+        let session = Session { member: member.clone(), conn, next_epoch: 1, partitions: BTreeMap::new(), fetch: None };
         entry.sessions.insert(member.id.clone(), session);
         self.session_count += 1;
         self.connections.entry(conn).or_default().sessions.insert((id, member.id.clone()));
@@ -170,6 +172,25 @@ impl SharePartitions {
             self.metrics.session_evictions += 1;
             self.close_session(group, &member, world);
         }
+    }
+
+    /// Keeps records from a connection that has exceeded its fetch quota. The connection is not muted, because the acknowledgements
+    /// of the records that it holds would wait while their locks run.
+    // DIFFERS: Kafka drops the records of a ShareFetch response that exceeds the client's quota, and mutes the connection. The records
+    // stay acquired until their locks expire. Zwirn sends them, reads their acknowledgements, and delays only the next acquisition.
+    pub fn throttle(&mut self, conn: ConnId, until_ms: i64) {
+        self.connections.entry(conn).and_modify(|connection| connection.throttled_until_ms = Some(until_ms));
+    }
+
+    /// Returns the end of a connection's throttle, if that lies ahead.
+    pub(super) fn throttled_until_ms(&self, conn: Option<ConnId>, world: &World<'_>) -> Option<i64> {
+        self.connections.get(&conn?)?.throttled_until_ms.filter(|until_ms| *until_ms > world.now.mono_ms)
+    }
+
+    pub(super) fn holds_records(&self, session: &SessionRef) -> bool {
+        let partitions = self.groups.get(&session.group).into_iter().flat_map(|group| &group.partitions);
+        let mut states = partitions.filter_map(|partition| self.partitions[&(*partition, session.group)].state());
+        states.any(|state| state.is_holder(&session.member.id))
     }
 
     /// Lets the connection's fetch return what there is, because another request waits behind it.

@@ -1,54 +1,70 @@
 //! Share partitions with their logs, connections and leaders. The conversation `share-fetch` has the protocol's details.
 
 use chronicle::Subject;
-use chronicle::queues::{self, DeadLetterCause, QueueReport};
-use protocol::enums::config_resource_type::{GROUP, TOPIC};
+use chronicle::queues::{self, QueueReport};
 use protocol::wire::UnknownTags;
 
 use super::*;
 
-const ACCEPT: i8 = 1;
-const RELEASE: i8 = 2;
-const REJECT: i8 = 3;
-const SETTINGS: &str = "share.coordinator.state.topic.num.partitions=1\nshare.coordinator.state.topic.min.isr=1\n\
+pub(super) const ACCEPT: i8 = 1;
+pub(super) const RELEASE: i8 = 2;
+pub(super) const REJECT: i8 = 3;
+pub(super) const SETTINGS: &str = "share.coordinator.state.topic.num.partitions=1\nshare.coordinator.state.topic.min.isr=1\n\
                         errors.deadletterqueue.auto.create.topics.enable=true\n";
 
 /// The first offset, the last offset, and a delivery count or an acknowledgement's type.
-type Range<T> = (i64, i64, T);
+pub(super) type Range<T> = (i64, i64, T);
 
-/// A member of the group `g` that reads partition 0 of one topic.
-struct Consumer {
-    member: String,
-    topic: Uuid,
-    broker: i32,
-    conn: ConnId,
-    epoch: i32,
+/// A member of the group `g` that reads one topic.
+pub(super) struct Consumer {
+    pub member: String,
+    pub topic: Uuid,
+    pub broker: i32,
+    pub conn: ConnId,
+    pub epoch: i32,
+    /// It reads the partitions below this number, and acknowledges only in partition 0.
+    pub partitions: i32,
+    pub max_bytes: i32,
 }
 
 #[derive(Debug, Default, PartialEq)]
-struct Fetched {
-    acquired: Vec<Range<i16>>,
+pub(super) struct Fetched {
+    pub acquired: Vec<Range<i16>>,
     /// The base offsets of the batches.
-    batches: Vec<i64>,
-    error: i16,
-    acknowledge_error: i16,
-    leader: i32,
+    pub batches: Vec<i64>,
+    pub error: i16,
+    pub acknowledge_error: i16,
+    pub leader: i32,
+    pub throttle_ms: i32,
+    /// The partitions with acquired records. The other fields describe the first partition of the response.
+    pub partitions: Vec<i32>,
 }
 
-fn group() -> Subject {
+pub(super) fn group() -> Subject {
     Subject::Group { group: "g".to_owned(), home: None }
 }
 
 /// Returns a cluster with the topic `t`, whose records have the values `0`, `1`, … and are new to the group `g`.
-fn queue(size: i32, records: i64, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
+pub(super) fn queue(size: i32, records: i64, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
+    let (mut cluster, topic) = queue_with(size, "", 1, configs);
+    (0..records).for_each(|offset| cluster.append(topic, offset));
+    (cluster, topic)
+}
+
+/// As [`queue`], with an empty topic. `more` holds additional lines for each node's configuration file.
+pub(super) fn queue_with(
+    size: i32,
+    more: &str,
+    partitions: i32,
+    configs: &[(&'static str, &'static str)],
+) -> (Cluster, Uuid) {
     let settings = format!(
-        "{SETTINGS}share.coordinator.state.topic.replication.factor={size}\ndefault.replication.factor={size}\noffsets.topic.replication.factor={size}\n"
+        "{SETTINGS}share.coordinator.state.topic.replication.factor={size}\ndefault.replication.factor={size}\noffsets.topic.replication.factor={size}\n{more}"
     );
     let mut cluster = Cluster::configured(size, &["/data"], &|_| {}, &settings);
     cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 1, size as i16, configs);
+    let topic = cluster.create_topic_with(1, "t", partitions, size as i16, configs);
     cluster.run(100);
-    (0..records).for_each(|offset| cluster.append(topic, offset));
     cluster.ask(
         1,
         ApiKey::FindCoordinator,
@@ -56,33 +72,64 @@ fn queue(size: i32, records: i64, configs: &[(&'static str, &'static str)]) -> (
         &FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() },
     );
     cluster.run(500);
-    cluster.set_share_offset(0);
+    assert!(cluster.try_set_share_offsets(partitions, 0));
     (cluster, topic)
 }
 
 impl Cluster {
-    fn append(&mut self, topic: Uuid, offset: i64) {
+    pub(super) fn append(&mut self, topic: Uuid, offset: i64) {
         let value = offset.to_string();
         assert_eq!(self.produce_with(self.leader(topic), topic, Some(&value), &value), (ErrorCode::None, offset));
     }
 
-    fn set_share_offset(&mut self, start_offset: i64) {
+    /// Creates a topic whose only replica is on this broker.
+    pub(super) fn create_topic_on(&mut self, broker: i32, name: &'static str) -> Uuid {
+        let assignments =
+            vec![create_topics_request::CreatableReplicaAssignment { broker_ids: vec![broker], ..Default::default() }];
+        let topic = CreatableTopic {
+            name: name.into(),
+            num_partitions: -1,
+            replication_factor: -1,
+            assignments,
+            ..Default::default()
+        };
+        let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() };
+        let bytes = self.ask(broker, ApiKey::CreateTopics, 7, &request);
+        self.run(100);
+        decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes").1.topics[0].topic_id
+    }
+
+    pub(super) fn set_share_offset(&mut self, start_offset: i64) {
+        assert!(self.try_set_share_offsets(1, start_offset));
+    }
+
+    /// Sets the start offset of the partitions below `count`.
+    pub(super) fn try_set_share_offsets(&mut self, count: i32, start_offset: i64) -> bool {
         use alter_share_group_offsets_request::{
             AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
         };
-        let partitions = vec![AlterShareGroupOffsetsRequestPartition { start_offset, ..Default::default() }];
+        let partition = |partition_index| AlterShareGroupOffsetsRequestPartition {
+            partition_index,
+            start_offset,
+            ..Default::default()
+        };
+        let partitions = (0..count).map(partition).collect();
         let topics =
             vec![AlterShareGroupOffsetsRequestTopic { topic_name: "t".into(), partitions, ..Default::default() }];
         let request = AlterShareGroupOffsetsRequest { group_id: "g".into(), topics, ..Default::default() };
-        let is_set = self.ids().into_iter().any(|id| {
+        self.ids().into_iter().any(|id| {
             let bytes = self.ask(id, ApiKey::AlterShareGroupOffsets, 0, &request);
             let (_, response) = decode_response::<AlterShareGroupOffsetsRequest<'_>>(&bytes, 0).expect("decodes");
             response.error_code == 0 && response.responses[0].partitions[0].error_code == 0
-        });
-        assert!(is_set);
+        })
     }
 
-    fn set_configs(&mut self, resource_type: i8, name: &'static str, configs: &[(&'static str, &'static str)]) {
+    pub(super) fn set_configs(
+        &mut self,
+        resource_type: i8,
+        name: &'static str,
+        configs: &[(&'static str, &'static str)],
+    ) {
         let config = |&(name, value): &(&'static str, &'static str)| AlterableConfig {
             name: name.into(),
             value: Some(value.into()),
@@ -98,12 +145,20 @@ impl Cluster {
         self.run(100);
     }
 
-    fn share_consumer(&mut self, member: &str, topic: Uuid) -> Consumer {
+    pub(super) fn share_consumer(&mut self, member: &str, topic: Uuid) -> Consumer {
         let broker = self.leader(topic);
-        Consumer { member: member.to_owned(), topic, broker, conn: self.connect(broker, 0), epoch: 0 }
+        Consumer {
+            member: member.to_owned(),
+            topic,
+            broker,
+            conn: self.connect(broker, 0),
+            epoch: 0,
+            partitions: 1,
+            max_bytes: i32::MAX,
+        }
     }
 
-    fn send_share_fetch(
+    pub(super) fn send_share_fetch(
         &mut self,
         consumer: &mut Consumer,
         max_records: i32,
@@ -121,15 +176,19 @@ impl Cluster {
             acknowledgement_batches: acknowledgements.iter().map(batch).collect(),
             ..Default::default()
         };
+        let others =
+            (1..consumer.partitions).map(|partition_index| FetchPartition { partition_index, ..Default::default() });
+        let partitions = [partition].into_iter().chain(others).collect();
         let request = ShareFetchRequest {
             group_id: Some("g".into()),
             member_id: Some(consumer.member.as_str().into()),
             share_session_epoch: consumer.epoch,
             max_wait_ms,
             min_bytes: 1,
+            max_bytes: consumer.max_bytes,
             max_records,
             batch_size: max_records,
-            topics: vec![FetchTopic { topic_id: consumer.topic, partitions: vec![partition], ..Default::default() }],
+            topics: vec![FetchTopic { topic_id: consumer.topic, partitions, ..Default::default() }],
             ..Default::default()
         };
         let frame = encode_request(ApiKey::ShareFetch, 2, 7, Some(&consumer.member), &request).expect("encodes");
@@ -137,13 +196,14 @@ impl Cluster {
         self.send_frame(consumer.broker, consumer.conn, frame[4..].to_vec());
     }
 
-    fn take_share_fetch(&mut self, consumer: &Consumer) -> Option<Fetched> {
+    pub(super) fn take_share_fetch(&mut self, consumer: &Consumer) -> Option<Fetched> {
         let bytes = self.answers.get_mut(&consumer.conn)?.pop_front()?;
         let (_, response) = decode_response::<ShareFetchRequest<'_>>(&bytes, 2).expect("decodes");
         assert_eq!(response.error_code, 0);
         let Some(part) = response.responses.first().map(|topic| &topic.partitions[0]) else {
-            return Some(Fetched::default());
+            return Some(Fetched { throttle_ms: response.throttle_time_ms, ..Default::default() });
         };
+        let with_records = response.responses[0].partitions.iter().filter(|part| !part.acquired_records.is_empty());
         Some(Fetched {
             acquired: part
                 .acquired_records
@@ -156,10 +216,12 @@ impl Cluster {
             error: part.error_code,
             acknowledge_error: part.acknowledge_error_code,
             leader: part.current_leader.leader_id,
+            throttle_ms: response.throttle_time_ms,
+            partitions: with_records.map(|part| part.partition_index).collect(),
         })
     }
 
-    fn await_share_fetch(&mut self, consumer: &Consumer) -> Fetched {
+    pub(super) fn await_share_fetch(&mut self, consumer: &Consumer) -> Fetched {
         let response = (0..800).find_map(|_| {
             self.run(50);
             self.take_share_fetch(consumer)
@@ -167,19 +229,24 @@ impl Cluster {
         response.expect("a response")
     }
 
-    fn share_fetch(&mut self, consumer: &mut Consumer, max_records: i32, acknowledgements: &[Range<i8>]) -> Fetched {
+    pub(super) fn share_fetch(
+        &mut self,
+        consumer: &mut Consumer,
+        max_records: i32,
+        acknowledgements: &[Range<i8>],
+    ) -> Fetched {
         self.send_share_fetch(consumer, max_records, acknowledgements, 1_000);
         self.await_share_fetch(consumer)
     }
 
-    fn disconnect(&mut self, consumer: &Consumer) {
+    pub(super) fn disconnect(&mut self, consumer: &Consumer) {
         self.settle();
         let now = self.now;
         self.node(consumer.broker).expect("it runs").closed(consumer.conn, now);
         self.settle();
     }
 
-    fn queue_report(&mut self, id: i32) -> QueueReport {
+    pub(super) fn queue_report(&mut self, id: i32) -> QueueReport {
         let request =
             DescribeClusterRequest { unknown_tags: UnknownTags::one(queues::TAG, b"g"), ..Default::default() };
         let bytes = self.ask(id, ApiKey::DescribeCluster, 1, &request);
@@ -187,29 +254,7 @@ impl Cluster {
         QueueReport::decode(response.unknown_tags.iter().next().expect("it has the field").1).expect("decodes")
     }
 
-    /// Returns the original offset and the value of each record in `dlq.t`.
-    fn dead_letters(&mut self) -> Vec<(String, Option<String>)> {
-        let id = self.ids()[0];
-        let topic = self.node(id).expect("it runs").image().topic_ids["dlq.t"];
-        let bytes = self.ask(self.leader(topic), ApiKey::Fetch, 17, &fetch_request(topic, 0));
-        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
-        let (mut letters, text) = (Vec::new(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
-        for batch in Batches::new(response.responses[0].partitions[0].records.as_ref().expect("it is readable").bytes())
-        {
-            for record in batch.expect("it is whole").records(&mut Scratch::default()).expect("it is valid") {
-                let record = record.expect("it is valid");
-                let offset = record
-                    .headers
-                    .into_iter()
-                    .find(|(name, _)| *name == b"__dlq.errors.offset")
-                    .and_then(|(_, offset)| offset);
-                letters.push((text(offset.expect("it has the header")), record.value.map(text)));
-            }
-        }
-        letters
-    }
-
-    fn expect_diagnosis(&self, wanted: &str) {
+    pub(super) fn expect_diagnosis(&self, wanted: &str) {
         let nodes = self.members.values().filter_map(|member| member.node.as_ref());
         let recordings = nodes.map(broker::Node::recording);
         let lines = chronicle::diagnose(&chronicle::merge(recordings.collect()), &group());
@@ -304,90 +349,14 @@ fn old_segments_are_read_by_workers_and_damaged_batches_are_withheld() {
     assert_eq!(cluster.share_fetch(&mut consumer, 3, &[]).acquired, [(8, 9, 1)]);
 }
 
-#[test]
-fn dead_letters_outlast_an_outage_of_their_topic_and_of_their_leader() {
-    let (mut cluster, topic) = queue(3, 6, &[]);
-    let keys = [("errors.deadletterqueue.topic.name", "dlq.t"), ("errors.deadletterqueue.copy.record.enable", "true")];
-    cluster.set_configs(GROUP, "g", &keys);
-    let letter = |offset: &str| (offset.to_owned(), Some(offset.to_owned()));
-    let mut consumer = cluster.share_consumer("a", topic);
-    cluster.share_fetch(&mut consumer, 6, &[]);
-    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT), (1, 1, ACCEPT), (2, 2, REJECT)]);
-    assert_eq!(cluster.dead_letters(), ["0", "2"].map(letter));
-    let report = cluster.queue_report(consumer.broker).partitions.remove(0);
-    assert_eq!((report.start_offset, report.ranges[0].client.as_str()), (3, "a"));
-    assert_eq!((report.dead_letters[1].first_offset, report.dead_letters[1].cause), (2, DeadLetterCause::Rejected));
-    cluster.expect_told(
-        &group(),
-        &["gave up on offset 2 of t-0: client a at 127.0.0.1 rejected delivery 1. That happened to 2"],
-    );
-
-    cluster.set_configs(TOPIC, "dlq.t", &[("min.insync.replicas", "3")]);
-    let follower = consumer.broker % 3 + 1;
-    cluster.kill(follower);
-    cluster.run(3_000);
-    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(3, 3, REJECT)]).acknowledge_error, 0);
-    cluster.run(10_000);
-    cluster.expect_diagnosis("offset 3 to the dead-letter topic yet: its leader answers NOT_ENOUGH_REPLICAS");
-
-    // The next leader finds the record in the state archiving.
-    cluster.kill(consumer.broker);
-    [follower, consumer.broker].into_iter().for_each(|id| cluster.start(id));
-    cluster.run(15_000);
-    let mut consumer = cluster.share_consumer("a", topic);
-    assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(4, 5, 1)]);
-    cluster.run(1_000);
-    assert_eq!(cluster.dead_letters(), ["0", "2", "3"].map(letter));
-}
-
-#[test]
-fn a_dead_letter_topic_that_cannot_be_written_holds_the_group_back_only_once() {
-    let (mut cluster, topic) = queue(1, 3, &[]);
-    cluster.restart_with(&format!("{SETTINGS}default.replication.factor=3\n"), |_| {});
-    cluster.set_configs(GROUP, "g", &[("errors.deadletterqueue.topic.name", "dlq.t")]);
-    let mut consumer = cluster.share_consumer("a", topic);
-    cluster.share_fetch(&mut consumer, 1, &[]);
-    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
-    cluster.share_fetch(&mut consumer, 1, &[(1, 1, ACCEPT)]);
-    let start_after = |cluster: &mut Cluster, ms| {
-        cluster.run(ms);
-        cluster.queue_report(1).partitions[0].start_offset
-    };
-    assert_eq!([start_after(&mut cluster, 110_000), start_after(&mut cluster, 15_000)], [0, 2]);
-    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(2, 2, 2)]);
-    cluster.share_fetch(&mut consumer, 1, &[(2, 2, REJECT)]);
-    assert_eq!(start_after(&mut cluster, 0), 3);
-    cluster.expect_told(&group(), &["without dead letters, at offsets 0 to 2 of t-0", "That happened to 2 records"]);
-}
-
 /// UNSUPPORTED_VERSION would end a consumer that reconnects.
 #[test]
 fn a_broker_that_starts_holds_fetches_until_it_knows_the_cluster() {
     let (mut cluster, topic) = queue(1, 1, &[]);
+    let mut consumer = cluster.share_consumer("a", topic);
     cluster.kill(1);
     cluster.start(1);
-    let mut consumer = Consumer { member: "a".to_owned(), topic, broker: 1, conn: cluster.connect(1, 0), epoch: 0 };
+    consumer.conn = cluster.connect(1, 0);
     let error = ErrorCode::from_i16(cluster.share_fetch(&mut consumer, 1, &[]).error);
     assert!(matches!(error, ErrorCode::None | ErrorCode::NotLeaderOrFollower), "{error:?}");
-}
-
-#[test]
-fn dead_letters_fit_the_size_limit_of_their_topic() {
-    let (mut cluster, topic) = queue(1, 5, &[]);
-    assert_eq!(cluster.produce(1, topic, &"x".repeat(500)).0, ErrorCode::None);
-    cluster.create_topic_with(
-        1,
-        "dlq.t",
-        1,
-        1,
-        &[("errors.deadletterqueue.group.enable", "true"), ("max.message.bytes", "700")],
-    );
-    let keys = [("errors.deadletterqueue.topic.name", "dlq.t"), ("errors.deadletterqueue.copy.record.enable", "true")];
-    cluster.set_configs(GROUP, "g", &keys);
-    let mut consumer = cluster.share_consumer("a", topic);
-    cluster.share_fetch(&mut consumer, 6, &[]);
-    cluster.share_fetch(&mut consumer, 1, &[(0, 5, REJECT)]);
-    let expected: Vec<_> =
-        (0..6).map(|offset| (offset.to_string(), (offset < 5).then(|| offset.to_string()))).collect();
-    assert_eq!(cluster.dead_letters(), expected);
 }

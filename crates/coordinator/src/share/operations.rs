@@ -30,6 +30,8 @@ pub struct StateOperation {
     pub requests: BTreeMap<Partition, StateRequest>,
     /// The broker adds the requests that fail.
     pub failures: BTreeMap<Partition, ErrorCode>,
+    /// The requests reset or delete state that the partitions' leaders may have in memory.
+    pub replaces_state: bool,
     pub(crate) id: Uuid,
     purpose: Purpose,
 }
@@ -118,6 +120,10 @@ impl ShareGroup {
         if std::mem::take(&mut self.must_fence) {
             self.bump_epoch(self.metadata_hash);
         }
+        let StatePartitions { initialized, deleting, .. } = &self.partitions;
+        let replaces_state = offsets
+            .keys()
+            .any(|(topic, partition)| initialized.has(*topic, *partition) || deleting.contains_key(topic));
         let mut next = self.partitions.clone();
         for (topic, partition) in offsets.keys() {
             next.initializing.insert(*topic, cluster.topic_name(*topic).unwrap_or_default(), *partition);
@@ -126,7 +132,7 @@ impl ShareGroup {
         self.set_partitions(next);
         let state_epoch = self.epoch;
         let request = |(key, start_offset)| (key, StateRequest::Initialize { state_epoch, start_offset });
-        let operation = self.begin(offsets.into_iter().map(request).collect(), purpose, cx);
+        let operation = self.begin(offsets.into_iter().map(request).collect(), purpose, replaces_state, cx);
         self.initializers.extend(operation.requests.keys().map(|key| (*key, operation.id)));
         operation
     }
@@ -200,18 +206,19 @@ impl ShareGroup {
         }
         self.set_partitions(next);
         self.write(cx);
-        Progress::Respond(Response::ShareOperation(Box::new(self.begin(requests, purpose, cx))))
+        Progress::Respond(Response::ShareOperation(Box::new(self.begin(requests, purpose, true, cx))))
     }
 
     fn begin(
         &mut self,
         requests: BTreeMap<Partition, StateRequest>,
         purpose: Purpose,
+        replaces_state: bool,
         cx: &mut Context,
     ) -> StateOperation {
         let id = cx.random_id();
         self.operations.insert(id);
-        StateOperation { group: self.id.clone(), requests, failures: BTreeMap::new(), id, purpose }
+        StateOperation { group: self.id.clone(), requests, failures: BTreeMap::new(), replaces_state, id, purpose }
     }
 
     /// Records the results of an operation whose requests have all ended.

@@ -67,10 +67,8 @@ impl SharePartition {
             Acquisition { lock: self.new_lock(member, now_ms), limits, ranges: Vec::new(), records: 0 };
         while acquisition.records_left() > 0 && self.acquire_next(&mut acquisition, batches) {}
         let acquired = self.archive_aborted(acquisition.ranges, batches);
-        // DIFFERS: Kafka stores the result of `share.auto.offset.reset` with the first acknowledgement, so with `latest` a
-        // new leader skips the records that were in flight before it. Zwirn stores it with the first delivery.
-        if !self.is_start_stored && !acquired.is_empty() && self.writes.is_empty() {
-            self.write(Vec::new(), false);
+        if !acquired.is_empty() {
+            self.maybe_store_start();
         }
         acquired
     }

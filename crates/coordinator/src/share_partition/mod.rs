@@ -42,6 +42,8 @@ pub struct PlantedSharePartitionFaults {
     pub expire_locks_early: bool,
     /// Records at the delivery limit are archived without a dead letter.
     pub skip_dead_letters: bool,
+    /// A fetch never waits for a partition whose records a worker has to read while another one has records.
+    pub pass_over_cold_partitions: bool,
 }
 
 /// The states that the share coordinator stores, with their codes.
@@ -161,7 +163,17 @@ impl SharePartition {
             partition.load_batch(batch)?;
         }
         partition.advance();
+        partition.maybe_store_start();
         Some(partition)
+    }
+
+    /// Stores the result of `share.auto.offset.reset`, unless a write has done that or is about to.
+    // DIFFERS: Kafka stores the result of `share.auto.offset.reset` with the first acknowledgement. With `latest`, a group therefore
+    // skips the records that a quiet partition gets while its consumers restart or its leader moves. Zwirn stores it at the first fetch.
+    pub fn maybe_store_start(&mut self) {
+        if !self.is_start_stored && self.writes.is_empty() {
+            self.write(Vec::new(), false);
+        }
     }
 
     fn load_batch(&mut self, batch: &StateBatch) -> Option<()> {
@@ -200,6 +212,13 @@ impl SharePartition {
 
     pub fn range_count(&self) -> usize {
         self.ranges.len()
+    }
+
+    pub fn is_holder(&self, member: &str) -> bool {
+        self.ranges.iter().any(|(_, records)| match &records.state {
+            RecordState::Acquired(lock) | RecordState::Acknowledging { lock, .. } => lock.member.id == member,
+            _ => false,
+        })
     }
 
     pub fn has_pending_writes(&self) -> bool {

@@ -8,10 +8,14 @@ use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
-use protocol::wire::{DecodeError, EncodeError, Uuid};
+use protocol::wire::{DecodeError, EncodeError, UnknownTags, Uuid};
 
 use crate::gateway::{Context, ReplyTo};
 use crate::links::Outgoing;
+
+/// In ReadShareGroupStateSummary, this field makes the partitions' leader drop the group's cached state. That API needs
+/// CLUSTER_ACTION, and changes nothing at a broker that ignores the field.
+const UNLOAD_TAG: u32 = chronicle::TAG + 18;
 
 /// The items of a message, each with its topic id and partition.
 pub(crate) type Items<T> = Vec<(Uuid, i32, T)>;
@@ -93,6 +97,23 @@ pub(super) fn build_request(api: ApiKey, group: &str, items: &[(Uuid, i32, &Stat
             |_out, _| ()
         ),
     }
+}
+
+pub(super) fn build_unload_request(group: &str, partitions: &[(Uuid, i32)]) -> Outgoing {
+    let items: Items<()> = partitions.iter().map(|(topic, partition)| (*topic, *partition, ())).collect();
+    let topics =
+        by_topic!(items, read_share_group_state_summary_request::{ReadStateSummaryData, PartitionData}, |_out, _| ());
+    let (group_id, unknown_tags) = (group.to_owned().into(), UnknownTags::one(UNLOAD_TAG, &[]));
+    Outgoing::new(ReadShareGroupStateSummaryRequest { group_id, topics, unknown_tags })
+}
+
+/// Returns the group and the partitions if the request is from [`build_unload_request`].
+pub(crate) fn parse_unload_request(cx: &Context, body: &[u8]) -> Option<(String, Vec<(Uuid, i32)>)> {
+    let is_summary = cx.reply.key == ApiKey::ReadShareGroupStateSummary;
+    let request: ReadShareGroupStateSummaryRequest<'_> = is_summary.then(|| cx.decode(body))?.ok()?;
+    request.unknown_tags.get(UNLOAD_TAG)?;
+    let partitions = items!(request.topics, |partition| ()).map(|(topic, partition, ())| (topic, partition));
+    Some((request.group_id.to_string(), partitions.collect()))
 }
 
 /// Returns the group and the items of a request. Like Kafka, it ignores all items if the group id is empty or if a

@@ -13,8 +13,9 @@ use coordinator::share_state::PlantedShareStateFaults;
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 
-pub(crate) use self::messages::parse_request as parse_state_request;
+pub(crate) use self::messages::{parse_request as parse_state_request, parse_unload_request};
 pub(crate) use self::offsets::EndOffsetsQuery;
+pub(crate) use self::operations::UnloadQuery;
 use super::Coordinators;
 use crate::planted::PlantedRuntimeFaults;
 use crate::quorum::Windows;

@@ -1,4 +1,7 @@
 //! Runs the operations with which share groups create, reset and delete their state at the share coordinators.
+//!
+//! DIFFERS: Kafka's partition leader keeps a share group's state in memory while any session is open, even if the group is reset or
+//! deleted meanwhile. In Zwirn such an operation succeeds only after the leaders have dropped that state.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -8,18 +11,26 @@ use coordinator::{ShareHeartbeat, StateOperation};
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 
+use super::messages::build_unload_request;
 use super::persister::Caller;
-use crate::coordinators::Coordinators;
 use crate::coordinators::groups::Waiting;
+use crate::coordinators::{CoordinatorOp, Coordinators};
 use crate::gateway::ReplyTo;
+use crate::links::Failure;
 use crate::world::World;
 
 struct RunningOperation {
     operation: StateOperation,
     /// The client's request, unless the operation comes from a heartbeat.
     waiting: Option<Waiting>,
-    /// The number of requests without a result.
+    /// The number of requests without a result: first those to the share coordinators, then those to the leaders.
     left: usize,
+}
+
+/// A request that makes one leader drop the state that an operation has replaced.
+pub(crate) struct UnloadQuery {
+    operation: u64,
+    partitions: Vec<(Uuid, i32)>,
 }
 
 #[derive(Default)]
@@ -68,6 +79,43 @@ impl Coordinators {
         running.operation.failures.extend(error.map(|code| (partition, code)));
         running.left -= 1;
         if running.left > 0 {
+            return;
+        }
+        let mut by_leader: BTreeMap<i32, Vec<(Uuid, i32)>> = BTreeMap::new();
+        for &(topic, index) in running.operation.requests.keys().filter(|_| running.operation.replaces_state) {
+            if let Some(partition) = world.image.partition(topic, index).filter(|partition| partition.has_leader()) {
+                by_leader.entry(partition.leader).or_default().push((topic, index));
+            }
+        }
+        running.left = by_leader.len();
+        let group = running.operation.group.clone();
+        for (leader, partitions) in by_leader {
+            let request = build_unload_request(&group, &partitions);
+            self.ask_broker(leader, CoordinatorOp::ShareUnload(UnloadQuery { operation: id, partitions }), request);
+        }
+        self.maybe_finish_operation(id, world);
+    }
+
+    /// A leader that does not answer may still have the old state, so its partitions fail with a retriable error.
+    pub(in crate::coordinators) fn on_share_unloaded(
+        &mut self,
+        query: UnloadQuery,
+        failure: Option<Failure>,
+        world: &World<'_>,
+    ) {
+        let running =
+            self.share.operations.running.get_mut(&query.operation).expect("an operation waits for its leaders");
+        if failure.is_some_and(|failure| !matches!(failure, Failure::UnsupportedVersion)) {
+            let failures =
+                query.partitions.into_iter().map(|partition| (partition, ErrorCode::CoordinatorNotAvailable));
+            running.operation.failures.extend(failures);
+        }
+        running.left -= 1;
+        self.maybe_finish_operation(query.operation, world);
+    }
+
+    fn maybe_finish_operation(&mut self, id: u64, world: &World<'_>) {
+        if self.share.operations.running[&id].left > 0 {
             return;
         }
         let is_wanted = self.is_operation_wanted(id, world);

@@ -81,6 +81,8 @@ pub(crate) struct Quotas {
     produce: Meter<Scope>,
     fetch: Meter<Scope>,
     request: Meter<Scope>,
+    /// When each scope's share fetches are paid for, in milliseconds.
+    share_debts: BTreeMap<Scope, f64>,
     mutation_limits: Limits,
     mutations: BTreeMap<Scope, Bucket>,
     connection_limits: BTreeMap<Option<IpAddr>, f64>,
@@ -100,6 +102,7 @@ impl Quotas {
             produce: Meter::default(),
             fetch: Meter::default(),
             request: Meter::default(),
+            share_debts: BTreeMap::new(),
             mutation_limits: Limits::default(),
             mutations: BTreeMap::new(),
             connection_limits: BTreeMap::new(),
@@ -112,6 +115,7 @@ impl Quotas {
     pub fn update(&mut self, image: &MetadataImage) {
         self.produce.limits = Limits::of_key(&image.quotas, PRODUCER_BYTE_RATE);
         self.fetch.limits = Limits::of_key(&image.quotas, CONSUMER_BYTE_RATE);
+        self.share_debts.clear();
         self.request.limits = Limits::of_key(&image.quotas, REQUEST_PERCENTAGE);
         self.mutation_limits = Limits::of_key(&image.quotas, CONTROLLER_MUTATION_RATE);
         for meter in [&mut self.produce, &mut self.fetch, &mut self.request] {
@@ -165,6 +169,20 @@ impl Quotas {
         // The request quota throttles for at most one window. A byte quota throttles for the whole excess.
         let wait_max_ms = if kind == Kind::Request { window.size_ms } else { WAIT_MAX_MS };
         wait_ms.min(wait_max_ms)
+    }
+
+    /// Returns the time until the scope's share fetches are paid for. A rate forgets an excess after its windows, so many
+    /// consumers that each wait longer would together exceed their quota for good.
+    fn add_share_debt(&mut self, client: &QuotaClient, bytes: u64, now: Now) -> i64 {
+        let Some((limit, mut scope)) = self.fetch.limits.resolve(&client.user, &client.id) else { return 0 };
+        let idle_ms = now.mono_ms as f64 - self.window.whole_seconds() * 1000.0;
+        if self.share_debts.len() >= SENSORS_MAX && !self.share_debts.contains_key(&scope) {
+            self.share_debts.retain(|_, paid_ms| *paid_ms > idle_ms);
+            scope = if self.share_debts.len() >= SENSORS_MAX { Scope::default() } else { scope };
+        }
+        let paid_ms = self.share_debts.entry(scope).or_insert(idle_ms);
+        *paid_ms = paid_ms.max(idle_ms) + bytes as f64 * 1000.0 / limit;
+        ((*paid_ms - now.mono_ms as f64) as i64).clamp(0, WAIT_MAX_MS)
     }
 
     /// The largest fetch response that fits the consumer's quota. A larger one would always be throttled.
@@ -260,6 +278,14 @@ impl Gateway {
         let wait_ms = self.quotas.record(kind, client, bytes as f64, now);
         self.report_delay(kind, client, wait_ms);
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
+    }
+
+    /// Records the bytes of a ShareFetch response, and returns the throttle time that the caller has to enforce.
+    pub fn charge_share_fetch(&mut self, client: &QuotaClient, bytes: u64, now: Now) -> i64 {
+        let wait_ms = self.quotas.record(Kind::Fetch, client, bytes as f64, now);
+        let wait_ms = wait_ms.max(self.quotas.add_share_debt(client, bytes, now));
+        self.report_delay(Kind::Fetch, client, wait_ms);
+        wait_ms
     }
 
     fn report_delay(&mut self, kind: Kind, client: &QuotaClient, ms_max: i64) {

@@ -1,0 +1,95 @@
+//! Decides where a share partition's dead letters go, and whether they may have the keys and values of their originals.
+
+use replication::PartitionKey;
+use security::acl::{Operation, ResourceType};
+
+use super::{CacheKey, Outcome, SharePartitions};
+use crate::settings::topic_config;
+use crate::topics::is_valid_topic_name;
+use crate::world::World;
+
+/// A produce request adds less than this to its batch.
+const REQUEST_OVERHEAD: i32 = 1 << 10;
+
+/// A partition of a dead-letter topic.
+pub(super) struct Target {
+    pub partition: PartitionKey,
+    pub leader: i32,
+    /// The largest batch that it accepts.
+    pub bytes_max: usize,
+    pub is_compacted: bool,
+}
+
+/// Why dead letters cannot be written. The text is a clause for `zwirn why`.
+pub(super) enum Obstacle {
+    /// Only an operator can remove it.
+    Permanent(String),
+    Transient(String),
+}
+
+impl SharePartitions {
+    /// Finds the dead-letter partition, and asks for its topic if that is missing.
+    pub(super) fn dead_letter_target(&mut self, key: CacheKey, world: &World<'_>) -> Result<Target, Obstacle> {
+        let (name, config) = (&self.groups[&key.1].settings.dead_letter_topic, world.config);
+        let permanent = |reason: &str| Err(Obstacle::Permanent(reason.to_owned()));
+        let prefix = &config.errors_deadletterqueue_topic_name_prefix;
+        if name.starts_with("__") || !is_valid_topic_name(name) {
+            return permanent("errors.deadletterqueue.topic.name of the group is not a valid topic name");
+        }
+        if !name.starts_with(prefix) {
+            return permanent(&format!(
+                "its name does not start with {prefix} (errors.deadletterqueue.topic.name.prefix)"
+            ));
+        }
+        let Some((id, topic)) = world.image.topic_ids.get(name).zip(world.image.topic(name)) else {
+            if !config.errors_deadletterqueue_auto_create_topics_enable {
+                return permanent("it does not exist, and errors.deadletterqueue.auto.create.topics.enable is false");
+            }
+            self.outcomes.push(Outcome::CreateDeadLetterTopic(name.clone()));
+            return Err(Obstacle::Transient("the controller has not created it".to_owned()));
+        };
+        let settings = topic_config(world.image, config, name);
+        if !settings.errors_deadletterqueue_group_enable {
+            return permanent("it does not have errors.deadletterqueue.group.enable=true");
+        }
+        let index = key.0.1 % topic.partition_count().max(1);
+        let partition = topic.partitions.get(&index).filter(|partition| partition.has_leader());
+        let leader =
+            partition.ok_or_else(|| Obstacle::Transient(format!("its partition {index} has no leader")))?.leader;
+        let request_bytes_max = config.socket_request_max_bytes - REQUEST_OVERHEAD;
+        let bytes_max = settings.max_message_bytes.min(settings.segment_bytes).min(request_bytes_max);
+        let bytes_max = usize::try_from(bytes_max).unwrap_or(0);
+        Ok(Target { partition: (*id, index), leader, bytes_max, is_compacted: settings.cleanup_policy.compact })
+    }
+
+    /// Whether the dead letters get the keys and values of their originals. The check happens here and not when the group is
+    /// configured, because the group's topics and the ACLs change later.
+    // DIFFERS: Kafka copies records to any dead-letter topic, so a user who may alter a group's configuration can read what the group
+    // rejects from any of its topics. Zwirn writes only the headers while such a user may read the dead-letter topic but not the source.
+    pub(super) fn may_copy_records(&mut self, key: CacheKey, world: &World<'_>) -> bool {
+        let (Some(cached), Some(group)) = (self.partitions.get(&key), self.groups.get_mut(&key.1)) else {
+            return false;
+        };
+        let Some(authorizer) = world.config.authorizer.as_ref().filter(|_| group.settings.copies_dead_letters) else {
+            return group.settings.copies_dead_letters;
+        };
+        let (name, topic, dead_letter_topic) = (&*group.name, &*cached.topic, &*group.settings.dead_letter_topic);
+        *group.copy_verdicts.entry(key.0.0).or_insert_with(|| {
+            let held = [
+                (Operation::AlterConfigs, ResourceType::Group, name),
+                (Operation::Read, ResourceType::Topic, dead_letter_topic),
+            ];
+            let lacked = (Operation::Read, ResourceType::Topic, topic);
+            let Some(principal) = authorizer.find_principal(world.image.acls.index(), &held, lacked) else { return true };
+            tracing::warn!(
+                group = name,
+                topic,
+                dead_letter_topic,
+                principal,
+                "dead letters get no keys and values, because a principal may alter the group's configuration and read the \
+                 dead-letter topic, but may not read the source topic"
+            );
+            false
+        })
+    }
+}

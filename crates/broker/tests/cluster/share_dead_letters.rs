@@ -1,0 +1,299 @@
+//! The dead letters of share groups: their content, and their way through outages, refusals and compaction.
+
+use chronicle::queues::DeadLetterCause;
+use protocol::enums::config_resource_type::{GROUP, TOPIC};
+use security::acl::{Operation, ResourceType};
+
+use super::share_fetch::*;
+use super::*;
+
+const ENABLED: (&str, &str) = ("errors.deadletterqueue.group.enable", "true");
+const NAME: (&str, &str) = ("errors.deadletterqueue.topic.name", "dlq.t");
+const COPY: (&str, &str) = ("errors.deadletterqueue.copy.record.enable", "true");
+const COMPACTED: [(&str, &str); 3] =
+    [("cleanup.policy", "compact"), ("segment.ms", "1"), ("min.cleanable.dirty.ratio", "0")];
+
+impl Cluster {
+    /// Returns the original offset and the value of each record in `dlq.t`.
+    fn dead_letters(&mut self) -> Vec<(String, Option<String>)> {
+        let id = self.ids()[0];
+        let topic = self.node(id).expect("it runs").image().topic_ids["dlq.t"];
+        let mut request = FetchRequest { max_bytes: i32::MAX, ..fetch_request(topic, 0) };
+        request.topics[0].partitions[0].partition_max_bytes = i32::MAX;
+        let bytes = self.ask(self.leader(topic), ApiKey::Fetch, 17, &request);
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+        let (mut letters, text) = (Vec::new(), |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned());
+        for batch in Batches::new(response.responses[0].partitions[0].records.as_ref().expect("it is readable").bytes())
+        {
+            for record in batch.expect("it is whole").records(&mut Scratch::default()).expect("it is valid") {
+                let record = record.expect("it is valid");
+                let offset = record
+                    .headers
+                    .into_iter()
+                    .find(|(name, _)| *name == b"__dlq.errors.offset")
+                    .and_then(|(_, offset)| offset);
+                letters.push((text(offset.expect("it has the header")), record.value.map(text)));
+            }
+        }
+        letters
+    }
+
+    /// Creates `dlq.t`, and has the group copy its dead letters there.
+    fn copy_dead_letters(&mut self, configs: &[(&'static str, &'static str)]) {
+        self.create_topic_with(1, "dlq.t", 1, 1, &[&[ENABLED], configs].concat());
+        self.set_configs(GROUP, "g", &[NAME, COPY]);
+    }
+
+    /// Appends a record of each size, and rejects them all with one acknowledgement.
+    fn reject_sizes(&mut self, consumer: &mut Consumer, sizes: &[usize]) {
+        let offsets: Vec<i64> =
+            sizes.iter().map(|size| self.produce(consumer.broker, consumer.topic, &"x".repeat(*size)).1).collect();
+        let (first, last) = (offsets[0], offsets[offsets.len() - 1]);
+        while self.share_fetch(consumer, 100, &[]).acquired.last().expect("there are records").1 < last {}
+        assert_eq!(self.share_fetch(consumer, 1, &[(first, last, REJECT)]).acknowledge_error, 0);
+    }
+
+    fn dead_letter_sizes(&mut self) -> Vec<Option<usize>> {
+        self.dead_letters().into_iter().map(|(_, value)| value.map(|value| value.len())).collect()
+    }
+
+    fn dead_letter_offsets(&mut self) -> Vec<String> {
+        self.dead_letters().into_iter().map(|(offset, _)| offset).collect()
+    }
+}
+
+#[test]
+fn dead_letters_outlast_an_outage_of_their_topic_and_of_their_leader() {
+    let (mut cluster, topic) = queue(3, 6, &[]);
+    let keys = [("errors.deadletterqueue.topic.name", "dlq.t"), ("errors.deadletterqueue.copy.record.enable", "true")];
+    cluster.set_configs(GROUP, "g", &keys);
+    let letter = |offset: &str| (offset.to_owned(), Some(offset.to_owned()));
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 6, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT), (1, 1, ACCEPT), (2, 2, REJECT)]);
+    assert_eq!(cluster.dead_letters(), ["0", "2"].map(letter));
+    let report = cluster.queue_report(consumer.broker).partitions.remove(0);
+    assert_eq!((report.start_offset, report.ranges[0].client.as_str()), (3, "a"));
+    assert_eq!((report.dead_letters[1].first_offset, report.dead_letters[1].cause), (2, DeadLetterCause::Rejected));
+    cluster.expect_told(
+        &group(),
+        &["gave up on offset 2 of t-0: client a at 127.0.0.1 rejected delivery 1. That happened to 2"],
+    );
+
+    cluster.set_configs(TOPIC, "dlq.t", &[("min.insync.replicas", "3")]);
+    let follower = consumer.broker % 3 + 1;
+    cluster.kill(follower);
+    cluster.run(3_000);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(3, 3, REJECT)]).acknowledge_error, 0);
+    cluster.run(10_000);
+    cluster.expect_diagnosis("offset 3 to the dead-letter topic yet: its leader answers NOT_ENOUGH_REPLICAS");
+
+    // The next leader finds the record in the state archiving.
+    cluster.kill(consumer.broker);
+    [follower, consumer.broker].into_iter().for_each(|id| cluster.start(id));
+    cluster.run(15_000);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).acquired, [(4, 5, 1)]);
+    cluster.run(1_000);
+    assert_eq!(cluster.dead_letters(), ["0", "2", "3"].map(letter));
+}
+
+#[test]
+fn a_dead_letter_topic_that_cannot_be_written_holds_the_group_back_only_once() {
+    let (mut cluster, topic) = queue(1, 3, &[]);
+    cluster.restart_with(&format!("{SETTINGS}default.replication.factor=3\n"), |_| {});
+    cluster.set_configs(GROUP, "g", &[("errors.deadletterqueue.topic.name", "dlq.t")]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 1, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
+    cluster.share_fetch(&mut consumer, 1, &[(1, 1, ACCEPT)]);
+    let start_after = |cluster: &mut Cluster, ms| {
+        cluster.run(ms);
+        cluster.queue_report(1).partitions[0].start_offset
+    };
+    assert_eq!([start_after(&mut cluster, 110_000), start_after(&mut cluster, 15_000)], [0, 2]);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(2, 2, 2)]);
+    cluster.share_fetch(&mut consumer, 1, &[(2, 2, REJECT)]);
+    assert_eq!(start_after(&mut cluster, 0), 3);
+    cluster.expect_told(&group(), &["without dead letters, at offsets 0 to 2 of t-0", "That happened to 2 records"]);
+}
+
+#[test]
+fn dead_letters_fit_the_size_limit_of_their_topic() {
+    let (mut cluster, topic) = queue(1, 5, &[]);
+    assert_eq!(cluster.produce(1, topic, &"x".repeat(500)).0, ErrorCode::None);
+    cluster.create_topic_with(
+        1,
+        "dlq.t",
+        1,
+        1,
+        &[("errors.deadletterqueue.group.enable", "true"), ("max.message.bytes", "700")],
+    );
+    let keys = [("errors.deadletterqueue.topic.name", "dlq.t"), ("errors.deadletterqueue.copy.record.enable", "true")];
+    cluster.set_configs(GROUP, "g", &keys);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 6, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 5, REJECT)]);
+    let expected: Vec<_> =
+        (0..6).map(|offset| (offset.to_string(), (offset < 5).then(|| offset.to_string()))).collect();
+    assert_eq!(cluster.dead_letters(), expected);
+}
+
+#[test]
+fn a_single_dead_letter_may_be_as_large_as_its_topic_allows() {
+    let limit = [("max.message.bytes", "10000000")];
+    let (mut cluster, topic) = queue(1, 0, &limit);
+    cluster.copy_dead_letters(&limit);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.reject_sizes(&mut consumer, &[1, 9_000_000, 2]);
+    assert_eq!(cluster.dead_letter_sizes(), [1, 9_000_000, 2].map(Some));
+}
+
+#[test]
+fn a_dead_letter_keeps_its_value_up_to_the_last_byte_of_the_limit() {
+    let (mut cluster, topic) = queue(1, 0, &[]);
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.reject_sizes(&mut consumer, &[500]);
+    let size = cluster.members[&1].disk.files_with(Path::new("/data/dlq.t-0"), ".log")[0].len();
+    cluster.alter_config(1, (TOPIC, "dlq.t"), "max.message.bytes", Some(&size.to_string()));
+    cluster.reject_sizes(&mut consumer, &[501, 500]);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(500), None, Some(500)]);
+}
+
+/// The leader of the dead-letter topic has a lower limit than the broker that writes.
+#[test]
+fn a_refusal_costs_only_the_value_of_the_refused_record() {
+    let (mut cluster, topic) = queue(3, 0, &[("max.message.bytes", "100000")]);
+    let other = cluster.leader(topic) % 3 + 1;
+    cluster.create_topic_on(other, "dlq.t");
+    cluster.set_configs(TOPIC, "dlq.t", &[ENABLED]);
+    cluster.set_configs(GROUP, "g", &[NAME, COPY]);
+    assert_eq!(cluster.alter_broker(other, &other.to_string(), "message.max.bytes", Some("10000")).0, ErrorCode::None);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.reject_sizes(&mut consumer, &[8_000, 1, 12_000, 8_000]);
+    cluster.reject_sizes(&mut consumer, &[9_000]);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(8_000), Some(1), None, Some(8_000), Some(9_000)]);
+}
+
+#[test]
+fn a_compacted_dead_letter_topic_gets_the_records_without_a_key_too() {
+    let (mut cluster, topic) = queue(1, 2, &[]);
+    cluster.copy_dead_letters(&[("cleanup.policy", "compact")]);
+    cluster.produce(1, topic, "no key");
+    cluster.append(topic, 3);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 4, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 3, REJECT)]);
+    assert_eq!(cluster.dead_letter_sizes(), [1, 1, 6, 1].map(Some));
+}
+
+#[test]
+fn offsets_that_compaction_has_removed_get_no_dead_letters() {
+    for copies in ["true", "false"] {
+        let (mut cluster, topic) = queue(1, 0, &COMPACTED);
+        cluster.copy_dead_letters(&[]);
+        cluster.set_configs(GROUP, "g", &[(COPY.0, copies)]);
+        let mut batch = BatchBuilder::new(BatchSpec::default());
+        ["a", "old", "b"]
+            .iter()
+            .for_each(|key| batch.append(cluster.now.wall_ms, Some(key.as_bytes()), Some(b"v"), &[]));
+        let data = PartitionProduceData { records: Some(Records::Inline(batch.build().into())), ..Default::default() };
+        let topic_data = vec![TopicProduceData { topic_id: topic, partition_data: vec![data], ..Default::default() }];
+        cluster.ask(
+            1,
+            ApiKey::Produce,
+            13,
+            &ProduceRequest { acks: -1, timeout_ms: 9_000, topic_data, ..Default::default() },
+        );
+        for key in ["old", "old", "c", "old", "d"] {
+            cluster.run(50);
+            cluster.produce_with(1, topic, Some(key), "v");
+        }
+        let mut consumer = cluster.share_consumer("a", topic);
+        while !cluster.share_fetch(&mut consumer, 9, &[]).acquired.is_empty() {}
+        cluster.run(2_000);
+        // Offset 1 is inside a batch. Offset 3 fails alone, so its read finds no batch.
+        let held = cluster.queue_report(1).partitions.remove(0).ranges;
+        assert!(held.iter().any(|range| (range.first_offset..=range.last_offset).contains(&3)), "{held:?}");
+        assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(3, 3, REJECT)]).acknowledge_error, 0);
+        assert_eq!(cluster.share_fetch(&mut consumer, 1, &[(0, 2, REJECT), (4, 7, REJECT)]).acknowledge_error, 0);
+        assert_eq!(cluster.dead_letter_offsets(), ["0", "2", "5", "6", "7"], "copies: {copies}");
+        assert_eq!(cluster.queue_report(1).partitions[0].start_offset, 8);
+    }
+}
+
+#[test]
+fn a_read_that_the_log_has_overtaken_is_repeated() {
+    let (mut cluster, topic) = queue_with(1, "", 1, &[("internal.segment.bytes", "100")]);
+    (0..3).for_each(|offset| cluster.append(topic, offset));
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    (0..3).for_each(|_| _ = cluster.share_fetch(&mut consumer, 1, &[]));
+    cluster.hang_disk(1, "/data/t-0");
+    cluster.share_fetch(&mut consumer, 1, &[(0, 2, REJECT)]);
+    assert_eq!(cluster.delete_records(1, "t", 1).0, ErrorCode::None);
+    cluster.run(2_000);
+    cluster.release_disks();
+    cluster.run(5_000);
+    assert_eq!(cluster.dead_letter_sizes(), [None, Some(1), Some(1)]);
+}
+
+#[test]
+fn a_damaged_batch_costs_only_its_own_values() {
+    let (mut cluster, topic) = queue(1, 4, &[]);
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 4, &[]).acquired, [(0, 3, 1)]);
+    cluster.members[&1].disk.flip_bits(Path::new("/data/t-0/00000000000000000000.log"), 70 + 68, 1);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 3, REJECT)]);
+    cluster.run(70_000);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(1), None, Some(1), Some(1)]);
+}
+
+#[test]
+fn records_are_not_copied_for_a_user_who_may_configure_the_group_but_not_read_them() {
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\n\
+                      super.users=User:ANONYMOUS\n";
+    let (mut cluster, topic) = queue_with(1, authorizer, 1, &[]);
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    for (operation, kind, name, is_copied) in [
+        (Operation::Read, ResourceType::Topic, "dlq.t", true),
+        (Operation::AlterConfigs, ResourceType::Group, "g", false),
+        (Operation::Describe, ResourceType::Topic, "t", false),
+        (Operation::Read, ResourceType::Topic, "t", true),
+    ] {
+        let mut request = rights::denying(operation, kind, name);
+        request.creations[0].principal = "User:eve".into();
+        request.creations[0].permission_type = security::acl::Permission::Allow as i8;
+        cluster.ask(1, ApiKey::CreateAcls, 3, &request);
+        cluster.reject_sizes(&mut consumer, &[7]);
+        assert_eq!(cluster.dead_letter_sizes().pop(), Some(is_copied.then_some(7)), "after {operation:?} on {name}");
+    }
+}
+
+/// Each read reserves the limit of its topics, so the second one waits for the first.
+#[test]
+fn dead_letters_wait_for_memory_and_then_go_on() {
+    let (mut cluster, topic) = queue(1, 1, &[("max.message.bytes", "70000000")]);
+    cluster.copy_dead_letters(&[]);
+    let other = cluster.create_topic(1, "u", 1, 1);
+    cluster.set_configs(GROUP, "g", &[("share.auto.offset.reset", "earliest")]);
+    let join = ShareGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "b".into(),
+        subscribed_topic_names: Some(vec!["u".into()]),
+        ..Default::default()
+    };
+    cluster.ask(1, ApiKey::ShareGroupHeartbeat, 1, &join);
+    cluster.produce(1, other, "other");
+    let mut consumers = [cluster.share_consumer("a", topic), cluster.share_consumer("b", other)];
+    consumers.iter_mut().for_each(|consumer| assert_eq!(cluster.share_fetch(consumer, 1, &[]).acquired, [(0, 0, 1)]));
+    cluster.hang_disk(1, "/data/t-0");
+    consumers.iter_mut().for_each(|consumer| _ = cluster.share_fetch(consumer, 1, &[(0, 0, REJECT)]));
+    assert_eq!(cluster.dead_letters(), []);
+    cluster.release_disks();
+    cluster.run(100);
+    assert_eq!(cluster.dead_letter_sizes().len(), 2);
+}
