@@ -6,6 +6,7 @@ use broker::PlantedFaults;
 use crate::checkers::Checker;
 use crate::drills::Drill;
 use crate::plan::{Extra, Plan};
+use crate::share::Pace;
 
 pub struct Mutation {
     pub name: &'static str,
@@ -143,6 +144,9 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("skip-dead-letters", 5, |m| m.share_partitions.skip_dead_letters = true)
         .in_runs(SHARE)
         .reported_by(&[Checker::Liveness]),
+    Mutation::new("pass-over-cold-partitions", 3, |m| m.share_partitions.pass_over_cold_partitions = true)
+        .in_runs(|plan| plan.backlog_pace() == Some(Pace::Slow))
+        .reported_by(&[Checker::Starvation]),
     Mutation::new("skip-share-updates", 20, |m| m.share_state.skip_updates = true)
         .in_runs(SHARE)
         .reported_by(&[Checker::Share]),

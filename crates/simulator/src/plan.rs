@@ -12,7 +12,7 @@ use crate::producer::Producer;
 use crate::reader::{Isolation, Reader};
 use crate::reassigner::Reassigner;
 use crate::replacement;
-use crate::share;
+use crate::share::{self, Pace};
 use crate::simulation::{self, NODES, RECOVERY_MS};
 use crate::transactor::Transactor;
 use crate::worker::Worker;
@@ -75,8 +75,8 @@ impl Plan {
             2 => Extra::Groups,
             _ => Extra::Loop,
         };
-        // The input of a transactional loop or a share group must have no gaps.
-        let is_compacted = seed % 4 == 2 && extra != Extra::Loop && !is_share;
+        // The input of a transactional loop must have no gaps.
+        let is_compacted = seed % 4 == 2 && extra != Extra::Loop;
         let reassignments = has_records && seed.is_multiple_of(2);
         let has_long_client_timeouts = reassignments && !(seed / 4).is_multiple_of(3);
         let is_flushed = has_records && !reassignments && (seed / 4).is_multiple_of(3);
@@ -125,6 +125,12 @@ impl Plan {
     /// The controller replaces absent brokers, and [`replacement`] injects the faults.
     pub fn replaces_brokers(&self) -> bool {
         replacement::SEEDS.contains(&self.seed)
+    }
+
+    /// The pace of the share consumer that works on a backlog before the faults begin, in the runs that have one.
+    pub fn backlog_pace(&self) -> Option<Pace> {
+        [None, Some(Pace::Slow), None, Some(Pace::Throttled)][self.seed as usize % 4]
+            .filter(|_| self.extra == Extra::Share)
     }
 
     /// The range of the one-way latency, in runs whose nodes are in different regions.
@@ -203,7 +209,7 @@ impl Plan {
             Extra::Transactions => self.add_transactors(world),
             Extra::Groups => self.add_members(world),
             Extra::Loop => self.add_loops(world),
-            Extra::Share => share::add_clients(world, seed),
+            Extra::Share => share::add_clients(world, seed, self.backlog_pace()),
         }
     }
 

@@ -64,6 +64,9 @@ pub fn run(seed: u64, mutation: Option<&Mutation>, is_printed: bool) -> Outcome 
     if plan.latency_ms().is_some() {
         check_latency_is_tolerated(&mut world);
     }
+    if let Some(pace) = plan.backlog_pace() {
+        share::work_on_backlog(&mut world, seed, pace);
+    }
     if plan.replaces_brokers() {
         replacement::run(&mut world, seed)
     } else {

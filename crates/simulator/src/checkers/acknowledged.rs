@@ -82,6 +82,17 @@ impl Acknowledged {
         self.latest_by_key(partition).get(&key).is_some_and(|latest| *latest > number)
     }
 
+    /// The offsets below `end` whose records a compaction cannot have removed. Call it after everything has been read.
+    pub fn lasting_offsets(&self, partition: i32, end: i64) -> Vec<i64> {
+        if !self.is_compacted {
+            return (0..end).collect();
+        }
+        let latest = self.latest_by_key(partition);
+        let is_latest = |value: &str| key_of(value).is_some_and(|(key, number)| latest.get(&key) == Some(&number));
+        let read = self.read.range((partition, 0)..(partition, end));
+        read.filter(|(_, (_, value))| is_latest(value)).map(|((_, offset), _)| *offset).collect()
+    }
+
     /// The offset after the last acknowledged record.
     pub fn end_of(&self, partition: i32) -> i64 {
         let of_partition = self.batches.iter().filter(|batch| batch.partition == partition);

@@ -14,6 +14,7 @@ pub mod replacements;
 pub mod replicas;
 pub mod scrub;
 pub mod share;
+pub mod starvation;
 pub mod transactions;
 mod violations;
 
@@ -31,6 +32,7 @@ pub struct Checkers {
     pub replicas: replicas::Replicas,
     pub scrub: scrub::Scrub,
     pub share: share::ShareGroup,
+    pub starvation: starvation::Starvation,
     pub acls: acls::Acls,
     pub transactions: transactions::Transactions,
     pub violations: Violations,

@@ -4,7 +4,8 @@
 //! - It is not delivered after an acknowledgement has completed it. Only a leader that was already replaced may do so,
 //!   because acquisitions are not stored.
 //! - Under one leader it has one holder at a time, and only that holder can acknowledge it.
-//! - A dead letter was rejected or out of deliveries, and has the value of its record.
+//! - A dead letter was rejected or out of deliveries, and has the value of its record. An offset that compaction has removed
+//!   gets none.
 
 use std::collections::BTreeMap;
 
@@ -183,10 +184,10 @@ impl ShareGroup {
         self.records.entry(key).or_default().dead_letters.push((delivery_count, value.to_vec()));
     }
 
-    /// Returns an offset below `end` that was neither accepted nor written as a dead letter.
-    pub fn find_unfinished(&self, partition: i32, end: i64) -> Option<i64> {
+    /// Returns one of the offsets that was neither accepted nor written as a dead letter.
+    pub fn find_unfinished(&self, partition: i32, offsets: Vec<i64>) -> Option<i64> {
         let has_ended = |record: &RecordHistory| record.accepts > 0 || !record.dead_letters.is_empty();
-        (0..end).find(|offset| !self.records.get(&(partition, *offset)).is_some_and(has_ended))
+        offsets.into_iter().find(|offset| !self.records.get(&(partition, *offset)).is_some_and(has_ended))
     }
 
     /// Runs the final checks. Call it after all dead letters have been read.
@@ -196,7 +197,9 @@ impl ShareGroup {
                 if record.rejects == 0 && *delivery_count < DELIVERY_LIMIT {
                     self.violations.push(format!("record {key:?} is a dead letter after {delivery_count} deliveries"));
                 }
-                if record.value.as_ref().is_some_and(|delivered| delivered != value) {
+                if value.is_empty() {
+                    self.violations.push(format!("the dead letter of offset {key:?} has no value"));
+                } else if record.value.as_ref().is_some_and(|delivered| delivered != value) {
                     self.violations.push(format!("the dead letter of record {key:?} has another value"));
                 }
             }

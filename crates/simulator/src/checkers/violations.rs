@@ -31,6 +31,7 @@ pub enum Checker {
     Replicas,
     Scrub,
     Share,
+    Starvation,
     Transactions,
 }
 

@@ -1,5 +1,6 @@
 //! The fetches and acknowledgements of a share consumer. It has one session at a time, for its partitions on one leader.
 //! It accepts most records, releases or rejects some, and sometimes acknowledges late, twice, or what it never got.
+//! It reports most offsets without a record as gaps, and releases the others as a consumer does that crashes.
 
 use std::cell::RefCell;
 use std::rc::Rc;
@@ -14,15 +15,17 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::member::Identity;
-use super::{GROUP, LOCK_MS};
+use super::{GROUP, LOCK_MS, frame_of};
 use crate::checkers::share::{Exchange, RecordKey, ShareGroup};
 use crate::checkers::{Checker, Checkers};
-use crate::client::{ClientRequest, MetadataCache, Reply, TOPIC, To, accept, decoded, frame};
+use crate::client::{ClientRequest, MetadataCache, Reply, TOPIC, To, accept, decoded};
 
 const VERSION: i16 = 2;
 const CLOSE_EPOCH: i32 = -1;
 /// Every consumer releases the records whose offset is a multiple of this, until they are out of deliveries.
 const POISON_PERIOD: i64 = 97;
+/// The same for offsets without a record.
+const GAP_RELEASE_PERIOD: i64 = 5;
 /// A session ends after this many empty responses in a row, so that the other leaders get their turn.
 const EMPTY_FETCHES_MAX: u32 = 3;
 
@@ -46,6 +49,8 @@ pub struct Fetcher {
     /// The lists that the next requests carry, the last one first.
     unsent: Vec<Acknowledgements>,
     in_flight: Acknowledgements,
+    /// The acquired offsets of the latest response that have no record.
+    gaps: Vec<RecordKey>,
     next_at_ms: i64,
     rng: fastrand::Rng,
     scratch: Scratch,
@@ -76,6 +81,7 @@ impl Fetcher {
             sessions: 0,
             unsent: Vec::new(),
             in_flight: Vec::new(),
+            gaps: Vec::new(),
             next_at_ms: 0,
             rng: fastrand::Rng::with_seed(seed),
             scratch: Scratch::default(),
@@ -177,7 +183,7 @@ impl Fetcher {
         Ok(())
     }
 
-    /// Returns the acquired records.
+    /// Returns the acquired offsets.
     fn on_fetched(
         &mut self,
         frame: &[u8],
@@ -189,6 +195,7 @@ impl Fetcher {
         let codes = partitions().map(|partition| (partition.partition_index, partition.acknowledge_error_code));
         let settled = self.settle(response.error_code, codes.collect(), exchange, checkers);
         let mut received = Vec::new();
+        self.gaps.clear();
         for partition in partitions() {
             if partition.error_code == ErrorCode::UnknownServerError as i16 {
                 checkers.violation(
@@ -198,6 +205,7 @@ impl Fetcher {
             }
             self.read_records(partition, exchange, &mut received, checkers)?;
         }
+        received.extend(&self.gaps);
         received.sort_unstable();
         settled.and(partitions().try_for_each(|partition| accept(partition.error_code))).map(|()| received)
     }
@@ -221,8 +229,10 @@ impl Fetcher {
                 }
             }
         }
-        let count: i64 = acquired.iter().map(|range| range.last_offset - range.first_offset + 1).sum();
-        if count != (received.len() - before) as i64 {
+        let offsets = acquired.iter().flat_map(|range| range.first_offset..=range.last_offset);
+        let keys = offsets.map(|offset| (partition.partition_index, offset));
+        self.gaps.extend(keys.filter(|key| !received[before..].contains(key)));
+        if !self.gaps.is_empty() && !checkers.acknowledged.is_compacted {
             checkers.violation(Checker::Share, format!("a response lacks some of the records of {acquired:?}"));
         }
         Ok(())
@@ -263,6 +273,8 @@ impl Fetcher {
         let Some(&(partition, last)) = received.last() else { return };
         let verdict = |key: &RecordKey| match self.rng.u32(0..100) {
             _ if key.1 % POISON_PERIOD == 0 => (*key, AcknowledgeType::Release),
+            _ if self.gaps.contains(key) && key.1 % GAP_RELEASE_PERIOD == 0 => (*key, AcknowledgeType::Release),
+            _ if self.gaps.contains(key) => (*key, AcknowledgeType::Gap),
             0..3 => (*key, AcknowledgeType::Release),
             3 => (*key, AcknowledgeType::Reject),
             _ => (*key, AcknowledgeType::Accept),
@@ -317,7 +329,7 @@ fn fetch_frame(
         }],
         ..Default::default()
     };
-    frame(ApiKey::ShareFetch, VERSION, &request)
+    frame_of(GROUP, ApiKey::ShareFetch, VERSION, &request)
 }
 
 fn acknowledge_frame(session: &Session, topic_id: Uuid, acknowledgements: &Acknowledgements) -> Vec<u8> {
@@ -335,5 +347,5 @@ fn acknowledge_frame(session: &Session, topic_id: Uuid, acknowledgements: &Ackno
         topics: vec![share_acknowledge_request::AcknowledgeTopic { topic_id, partitions, ..Default::default() }],
         ..Default::default()
     };
-    frame(ApiKey::ShareAcknowledge, VERSION, &request)
+    frame_of(GROUP, ApiKey::ShareAcknowledge, VERSION, &request)
 }

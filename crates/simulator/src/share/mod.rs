@@ -2,6 +2,7 @@
 //! their own ways. A consumer is two clients, because it has one connection for heartbeats and one for records.
 
 mod admin;
+mod backlog;
 mod dead_letters;
 mod fetcher;
 mod member;
@@ -9,10 +10,14 @@ mod member;
 use std::ops::Range;
 
 use metadata::ConfigResource;
+use protocol::api::ApiKey;
+use protocol::codec::Message;
 use protocol::enums::config_resource_type;
+use protocol::header::encode_request;
 use protocol::time::Now;
 
 use self::admin::Admin;
+use self::backlog::{BACKLOG, BacklogWorker};
 use self::dead_letters::DeadLetterReader;
 use self::fetcher::Fetcher;
 use self::member::Member;
@@ -30,6 +35,20 @@ const GROUP: &str = "queue";
 const DEAD_LETTERS: &str = "dlq.journal";
 const CONSUMERS: usize = 3;
 const SETUP_MS: i64 = 20_000;
+const BACKLOG_MS: i64 = 120_000;
+
+/// What holds the worker on the backlog back.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Pace {
+    Slow,
+    /// Its fetch quota delays it for longer than a lock lasts. The other consumers have a quota too.
+    Throttled,
+}
+
+/// Quotas apply to client ids.
+fn frame_of<M: Message>(client_id: &str, key: ApiKey, version: i16, message: &M) -> Vec<u8> {
+    encode_request(key, version, 0, Some(client_id), message).expect("our own requests can be encoded")
+}
 
 /// Returns the lines that a run adds to each node's configuration. Snapshots and pruning are frequent, so that
 /// coordinators load logs whose beginning is gone.
@@ -56,11 +75,16 @@ pub enum ShareClient {
     Member(Member),
     Fetcher(Fetcher),
     DeadLetters(DeadLetterReader),
+    Backlog(BacklogWorker),
 }
 
 impl ShareClient {
     pub fn topics(&self) -> Vec<&'static str> {
-        vec![if matches!(self, Self::DeadLetters(_)) { DEAD_LETTERS } else { TOPIC }]
+        match self {
+            Self::DeadLetters(_) => vec![DEAD_LETTERS],
+            Self::Backlog(worker) if worker.has_topic() => vec![BACKLOG],
+            _ => vec![TOPIC],
+        }
     }
 
     /// Returns the next request, or the time at which there will be one.
@@ -75,6 +99,7 @@ impl ShareClient {
             Self::Member(member) => member.next_request(now),
             Self::Fetcher(fetcher) => fetcher.next_request(metadata_cache, now, &mut checkers.share),
             Self::DeadLetters(reader) => Ok(reader.next_request(metadata_cache)),
+            Self::Backlog(worker) => worker.next_request(metadata_cache, now),
         }
     }
 
@@ -84,6 +109,7 @@ impl ShareClient {
             Self::Member(member) => member.on_response(reply, checkers),
             Self::Fetcher(fetcher) => fetcher.on_response(reply, checkers),
             Self::DeadLetters(reader) => reader.on_response(reply, checkers),
+            Self::Backlog(worker) => worker.on_response(reply, checkers),
         }
     }
 
@@ -92,28 +118,28 @@ impl ShareClient {
         match self {
             Self::Member(member) => member.on_lost(),
             Self::Fetcher(fetcher) => fetcher.end_session(),
-            Self::Admin(_) | Self::DeadLetters(_) => {}
+            Self::Admin(_) | Self::DeadLetters(_) | Self::Backlog(_) => {}
         }
     }
 
     /// Ends the deliberate misbehaviour, and starts to watch the lag.
     pub fn drain(&mut self) {
         match self {
-            Self::Admin(admin) => admin.is_draining = true,
+            Self::Admin(admin) => admin.drain(),
             Self::Member(member) => member.is_draining = true,
             Self::Fetcher(fetcher) => fetcher.is_draining = true,
-            Self::DeadLetters(_) => {}
+            Self::DeadLetters(_) | Self::Backlog(_) => {}
         }
     }
 }
 
 /// The consumers start once every node has the group's configuration.
-pub fn add_clients(world: &mut World, seed: u64) {
+pub fn add_clients(world: &mut World, seed: u64, pace: Option<Pace>) {
     let add = |world: &mut World, client: ShareClient, number: usize| {
         world.add_client(Client::new(Role::Share(Box::new(client)), NODES, seed + 90 + number as u64));
     };
     world.checkers.share.is_enabled = true;
-    add(world, ShareClient::Admin(Admin::default()), 0);
+    add(world, ShareClient::Admin(Admin::new(pace == Some(Pace::Throttled))), 0);
     let resource = ConfigResource { kind: config_resource_type::GROUP, name: GROUP.to_owned() };
     let until_ms = world.now.mono_ms + SETUP_MS;
     while !world.hosts.values().flat_map(|host| &host.node).all(|node| node.image().configs.contains_key(&resource)) {
@@ -133,6 +159,24 @@ pub fn add_clients(world: &mut World, seed: u64) {
     }
 }
 
+/// Runs without faults until a [`BacklogWorker`] has made all its polls.
+pub fn work_on_backlog(world: &mut World, seed: u64, pace: Pace) {
+    let (index, until_ms) = (world.clients.len(), world.now.mono_ms + BACKLOG_MS);
+    world.add_client(Client::new(
+        Role::Share(Box::new(ShareClient::Backlog(BacklogWorker::new(pace)))),
+        NODES,
+        seed + 89,
+    ));
+    let is_done = |role: &Role| matches!(role, Role::Share(client) if matches!(&**client, ShareClient::Backlog(worker) if worker.is_done()));
+    while !is_done(&world.clients[index].role) && world.checkers.violations.is_empty() {
+        if world.now.mono_ms >= until_ms {
+            let what = format!("the worker on the backlog has not finished after {BACKLOG_MS} ms without a fault");
+            return world.checkers.violation(Checker::Liveness, what);
+        }
+        world.run_until(world.now.mono_ms + 100);
+    }
+}
+
 /// Returns a problem unless every record has ended, the stored state says so, and the dead members have expired.
 pub fn find_unfinished(world: &World) -> Option<String> {
     let admin = world.clients.iter().find_map(|client| match &client.role {
@@ -141,7 +185,8 @@ pub fn find_unfinished(world: &World) -> Option<String> {
     })?;
     for partition in 0..PARTITIONS {
         let end = world.checkers.high_watermark.highest(TOPIC, partition);
-        if let Some(offset) = world.checkers.share.find_unfinished(partition, end) {
+        let offsets = world.checkers.acknowledged.lasting_offsets(partition, end);
+        if let Some(offset) = world.checkers.share.find_unfinished(partition, offsets) {
             return Some(format!("record {:?} was neither accepted nor written as a dead letter", (partition, offset)));
         }
         if admin.lags.get(&partition) != Some(&0) {
