@@ -93,10 +93,7 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         )
     });
     let acknowledgements = read_acknowledgements(call, &rights, batches, request.is_renew_ack);
-    // A response gets the quota of one window, because all workers that share the quota may ask at once.
-    let windows = u64::from((call.world.config.quota_window_num - 1).max(1).unsigned_abs());
-    let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref()) / windows).unwrap_or(i32::MAX);
-    let max_bytes = request.max_bytes.min(quota.max(1)).clamp(0, call.world.config.fetch_max_bytes.max(0));
+    let max_bytes = request.max_bytes.clamp(0, response_bytes_max(call, gateway));
     let forgotten =
         request.forgotten_topics_data.iter().flat_map(|t| t.partitions.iter().map(|index| (t.topic_id, *index)));
     let fetch = (epoch != CLOSE_EPOCH).then(|| FetchParams {
@@ -117,6 +114,13 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         ShareRequest { route: route(call, gateway), session, closes_session: epoch == CLOSE_EPOCH, acknowledgements };
     shares.submit(request, fetch, &call.world);
     Ok(Reply::Later)
+}
+
+/// A response gets the quota of one window, because all workers that share the quota may ask at once.
+fn response_bytes_max(call: &Call<'_>, gateway: &Gateway) -> i32 {
+    let windows = u64::from((call.world.config.quota_window_num - 1).max(1).unsigned_abs());
+    let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref()) / windows).unwrap_or(i32::MAX);
+    quota.max(1).min(call.world.config.fetch_max_bytes.max(0))
 }
 
 pub(crate) fn share_acknowledge(

@@ -224,19 +224,23 @@ fn offsets_that_compaction_has_removed_get_no_dead_letters() {
 }
 
 #[test]
-fn a_read_that_the_log_has_overtaken_is_repeated() {
-    let (mut cluster, topic) = queue_with(1, "", 1, &[("internal.segment.bytes", "100")]);
-    (0..3).for_each(|offset| cluster.append(topic, offset));
+fn a_read_that_a_compaction_has_overtaken_is_repeated() {
+    let (mut cluster, topic) = queue(1, 0, &[("segment.ms", "1")]);
     cluster.copy_dead_letters(&[]);
+    for offset in 0..3 {
+        cluster.append(topic, offset);
+        cluster.run(50);
+    }
     let mut consumer = cluster.share_consumer("a", topic);
-    (0..3).for_each(|_| _ = cluster.share_fetch(&mut consumer, 1, &[]));
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
+    // The read hangs, and the cleaner's work does not.
     cluster.hang_disk(1, "/data/t-0");
-    cluster.share_fetch(&mut consumer, 1, &[(0, 2, REJECT)]);
-    assert_eq!(cluster.delete_records(1, "t", 1).0, ErrorCode::None);
+    cluster.share_fetch(&mut consumer, 0, &[(0, 0, REJECT)]);
+    cluster.set_configs(TOPIC, "t", &COMPACTED);
     cluster.run(2_000);
     cluster.release_disks();
-    cluster.run(5_000);
-    assert_eq!(cluster.dead_letter_sizes(), [None, Some(1), Some(1)]);
+    cluster.run(1_000);
+    assert_eq!(cluster.dead_letter_sizes(), [Some(1)]);
 }
 
 #[test]
