@@ -11,7 +11,7 @@ use acceptance::{
 };
 
 use crate::report::{self, SkipPolicy};
-use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, tidy};
+use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, request_work, tidy};
 
 const USAGE: &str = "usage: cargo xtask test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
 
@@ -82,6 +82,7 @@ fn computing() -> Vec<Stage> {
         Stage::new("macos check", platforms::macos_check),
         Stage::new("arm demo", platforms::arm_demo).long(),
         Stage::new("hot paths", hot_paths::stage),
+        Stage::new("request work", request_work::stage),
         // Checkers that notice nothing would pass every seed.
         Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
     ]

@@ -15,7 +15,7 @@ const PATHS: [&str; 4] = ["produce", "replicate", "replicate-single", "fetch"];
 /// A different compiler alone changes the counts by this much.
 const TOLERANCE: f64 = 0.05;
 /// Only these functions count, which run under the node lock. The rest is the simulator and its disks.
-const NODE: [&str; 4] = [
+pub const NODE: [&str; 4] = [
     "broker::node::Node::turn",
     "broker::node::Node::link_frame",
     "broker::node::requests::*::frame",

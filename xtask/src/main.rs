@@ -11,6 +11,7 @@ mod lint;
 mod package;
 mod platforms;
 mod report;
+mod request_work;
 mod tidy;
 
 use std::path::PathBuf;
@@ -54,6 +55,7 @@ usage: cargo xtask <command>
   fuzz [TARGET]... [--seconds N]
                           runs libFuzzer on network and disk input; needs cargo-fuzz and a nightly toolchain
   hot-paths [--write]     counts a node's instructions per request, and compares them with xtask/instructions.txt
+  request-work [TEXT]     counts the instructions of the most expensive requests, and prints those that TEXT selects
   damage [--seed N] [--rounds N]
                           Zwirn and Apache Kafka start on copies of damaged logs; Zwirn must keep every intact record
   chaos [--minutes M] [--seed N] [--against zwirn|kafka] [--faults NAME,…] [--without NAME,…] [--history DIR]
@@ -120,6 +122,8 @@ fn main() -> ExitCode {
         ["package", ref rest @ ..] => package::run(&root, rest),
         ["compose", ref files @ ..] if !files.is_empty() => package::compose(&root, files),
         ["deny"] => ci::run(&root, &["--only", "deny", "--only", "advisories", "--fail-on-skip"]),
+        ["request-work"] => request_work::run(&root, ""),
+        ["request-work", only] => request_work::run(&root, only),
         ["hot-paths"] => hot_paths::run(&root, false),
         ["hot-paths", "--write"] => hot_paths::run(&root, true),
         ["fuzz", ref rest @ ..] => fuzz::run(&root, rest),

@@ -37,7 +37,8 @@ pub fn compare(kafka: &mut Kafka, findings: &mut Findings, subjects: &[Subject],
                     continue;
                 }
                 answered += 1;
-                let params = RefusalParams { version, correlation_id: 0, code: CODE, message: Some(REASON) };
+                let params =
+                    RefusalParams { version, correlation_id: 0, code: CODE, message: Some(REASON), is_partial: false };
                 let body_at = 8 + usize::from(key.response_header_version(version) > 0);
                 let ours = match refuse(key, request, params) {
                     Ok(Refusal::Response(frame)) => Ok(frame.get(body_at..).unwrap_or_default().to_vec()),

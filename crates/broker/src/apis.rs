@@ -29,7 +29,20 @@ pub(crate) struct Api {
     is_telemetry: bool,
     /// The response describes the cluster, which a node that has just started does not know yet.
     needs_metadata: bool,
+    /// Records, group membership or the cluster depend on it, so a small request never waits behind long ones.
+    pub is_prompt: bool,
+    /// A request may have this many times `zwirn.request.max.elements`.
+    pub elements_factor: usize,
 }
+
+/// The response is built in slices, and lists things of which a cluster can have more than partitions.
+const SLICED: usize = 20;
+/// Most elements are single numbers: the acknowledgement of a record, or the partition of a task.
+const NUMBERS: usize = 6;
+/// The controller accepts up to 10,000 new partitions, and a request may assign several replicas to each.
+const ASSIGNMENTS: usize = 3;
+/// A refusal of a request between nodes would stop replication, so their limit lies far above the need.
+pub(crate) const BETWEEN_NODES: usize = 20;
 
 impl Api {
     const fn local(key: ApiKey, listeners: u8, access: Access) -> Api {
@@ -41,6 +54,8 @@ impl Api {
             is_forwarded: false,
             is_telemetry: false,
             needs_metadata: false,
+            elements_factor: 1,
+            is_prompt: matches!(access, Access::Cluster([.., Operation::ClusterAction])),
         }
     }
 
@@ -58,6 +73,19 @@ impl Api {
 
     const fn needs_metadata(self) -> Api {
         Api { needs_metadata: true, ..self }
+    }
+
+    const fn elements(self, elements_factor: usize) -> Api {
+        Api { elements_factor, ..self }
+    }
+
+    const fn prompt(self) -> Api {
+        Api { is_prompt: true, ..self }
+    }
+
+    /// Whether it needs the permission that only nodes have.
+    pub fn is_between_nodes(&self, kind: ListenerKind) -> bool {
+        matches!(self.access(kind), Access::Cluster([.., Operation::ClusterAction]))
     }
 
     pub fn access(&self, kind: ListenerKind) -> Access {
@@ -81,40 +109,40 @@ const DESCRIBE_CONFIGS: Access = Access::Cluster(&[Operation::DescribeConfigs]);
 static APIS: &[Api] = {
     use Access::{Anybody, Named};
     &[
-        Api::local(ApiKey::Produce, B, Named),
-        Api::local(ApiKey::Fetch, BC, Named).at_controller(ACT),
+        Api::local(ApiKey::Produce, B, Named).prompt(),
+        Api::local(ApiKey::Fetch, BC, Named).at_controller(ACT).prompt(),
         Api::local(ApiKey::ListOffsets, B, Named),
         Api::local(ApiKey::Metadata, B, Named).needs_metadata(),
-        Api::local(ApiKey::OffsetCommit, B, Named),
+        Api::local(ApiKey::OffsetCommit, B, Named).prompt(),
         Api::local(ApiKey::OffsetFetch, B, Named),
-        Api::local(ApiKey::FindCoordinator, B, Named).needs_metadata(),
+        Api::local(ApiKey::FindCoordinator, B, Named).needs_metadata().elements(SLICED),
         Api::local(ApiKey::JoinGroup, B, Named),
-        Api::local(ApiKey::Heartbeat, B, Named),
+        Api::local(ApiKey::Heartbeat, B, Named).prompt(),
         Api::local(ApiKey::LeaveGroup, B, Named),
         Api::local(ApiKey::SyncGroup, B, Named),
-        Api::local(ApiKey::DescribeGroups, B, Named),
+        Api::local(ApiKey::DescribeGroups, B, Named).elements(SLICED),
         Api::local(ApiKey::ListGroups, B, Named).needs_metadata(),
-        Api::local(ApiKey::SaslHandshake, BC, Anybody),
-        Api::local(ApiKey::ApiVersions, BC, Anybody),
-        Api::forwarded(ApiKey::CreateTopics, BC, Named),
+        Api::local(ApiKey::SaslHandshake, BC, Anybody).prompt(),
+        Api::local(ApiKey::ApiVersions, BC, Anybody).prompt(),
+        Api::forwarded(ApiKey::CreateTopics, BC, Named).elements(ASSIGNMENTS),
         Api::forwarded(ApiKey::DeleteTopics, BC, Named),
         Api::local(ApiKey::DeleteRecords, B, Named),
         Api::local(ApiKey::InitProducerId, B, Named),
-        Api::local(ApiKey::OffsetForLeaderEpoch, B, Named),
-        Api::local(ApiKey::AddPartitionsToTxn, B, Named),
-        Api::local(ApiKey::AddOffsetsToTxn, B, Named),
-        Api::local(ApiKey::EndTxn, B, Named),
+        Api::local(ApiKey::OffsetForLeaderEpoch, B, Named).prompt(),
+        Api::local(ApiKey::AddPartitionsToTxn, B, Named).prompt(),
+        Api::local(ApiKey::AddOffsetsToTxn, B, Named).prompt(),
+        Api::local(ApiKey::EndTxn, B, Named).prompt(),
         Api::local(ApiKey::WriteTxnMarkers, B, ALTER_OR_ACT),
-        Api::local(ApiKey::TxnOffsetCommit, B, Named),
+        Api::local(ApiKey::TxnOffsetCommit, B, Named).prompt(),
         Api::local(ApiKey::DescribeAcls, BC, DESCRIBE),
         Api::forwarded(ApiKey::CreateAcls, BC, ALTER),
         Api::forwarded(ApiKey::DeleteAcls, BC, ALTER),
-        Api::local(ApiKey::DescribeConfigs, BC, Named).needs_metadata(),
+        Api::local(ApiKey::DescribeConfigs, BC, Named).needs_metadata().elements(SLICED),
         Api::forwarded(ApiKey::AlterConfigs, BC, Named),
         Api::local(ApiKey::AlterReplicaLogDirs, B, ALTER),
         Api::local(ApiKey::DescribeLogDirs, B, DESCRIBE),
-        Api::local(ApiKey::SaslAuthenticate, BC, Anybody),
-        Api::forwarded(ApiKey::CreatePartitions, BC, Named),
+        Api::local(ApiKey::SaslAuthenticate, BC, Anybody).prompt(),
+        Api::forwarded(ApiKey::CreatePartitions, BC, Named).elements(ASSIGNMENTS),
         Api::forwarded(ApiKey::CreateDelegationToken, BC, Named),
         Api::forwarded(ApiKey::RenewDelegationToken, BC, Named),
         Api::forwarded(ApiKey::ExpireDelegationToken, BC, Named),
@@ -142,21 +170,21 @@ static APIS: &[Api] = {
         Api::local(ApiKey::BrokerRegistration, C, ACT),
         Api::local(ApiKey::BrokerHeartbeat, C, ACT),
         Api::forwarded(ApiKey::UnregisterBroker, BC, ALTER),
-        Api::local(ApiKey::DescribeTransactions, B, Named),
+        Api::local(ApiKey::DescribeTransactions, B, Named).elements(SLICED),
         Api::local(ApiKey::ListTransactions, B, Named),
         Api::forwarded(ApiKey::AllocateProducerIds, C, ACT),
-        Api::local(ApiKey::ConsumerGroupHeartbeat, B, Named),
-        Api::local(ApiKey::ConsumerGroupDescribe, B, Named),
+        Api::local(ApiKey::ConsumerGroupHeartbeat, B, Named).prompt(),
+        Api::local(ApiKey::ConsumerGroupDescribe, B, Named).elements(SLICED),
         Api::local(ApiKey::ControllerRegistration, C, ACT),
         Api::local(ApiKey::GetTelemetrySubscriptions, B, Anybody).telemetry(),
         Api::local(ApiKey::PushTelemetry, B, Anybody).telemetry(),
         Api::local(ApiKey::AssignReplicasToDirs, C, ACT),
         Api::local(ApiKey::ListConfigResources, B, DESCRIBE_CONFIGS),
         Api::local(ApiKey::DescribeTopicPartitions, B, Named).needs_metadata(),
-        Api::local(ApiKey::ShareGroupHeartbeat, B, Named),
-        Api::local(ApiKey::ShareGroupDescribe, B, Named),
-        Api::local(ApiKey::ShareFetch, B, Named).needs_metadata(),
-        Api::local(ApiKey::ShareAcknowledge, B, Named).needs_metadata(),
+        Api::local(ApiKey::ShareGroupHeartbeat, B, Named).prompt(),
+        Api::local(ApiKey::ShareGroupDescribe, B, Named).elements(SLICED),
+        Api::local(ApiKey::ShareFetch, B, Named).needs_metadata().prompt().elements(NUMBERS),
+        Api::local(ApiKey::ShareAcknowledge, B, Named).needs_metadata().prompt().elements(NUMBERS),
         Api::forwarded(ApiKey::AddRaftVoter, BC, ALTER),
         Api::forwarded(ApiKey::RemoveRaftVoter, BC, ALTER),
         Api::local(ApiKey::UpdateRaftVoter, C, ACT),
@@ -165,7 +193,7 @@ static APIS: &[Api] = {
         Api::local(ApiKey::WriteShareGroupState, B, ACT),
         Api::local(ApiKey::DeleteShareGroupState, B, ACT),
         Api::local(ApiKey::ReadShareGroupStateSummary, B, ACT),
-        Api::local(ApiKey::StreamsGroupHeartbeat, B, Named),
+        Api::local(ApiKey::StreamsGroupHeartbeat, B, Named).prompt().elements(NUMBERS),
         Api::local(ApiKey::StreamsGroupDescribe, B, Named),
         Api::local(ApiKey::DescribeShareGroupOffsets, B, Named),
         Api::local(ApiKey::AlterShareGroupOffsets, B, Named),
@@ -176,7 +204,16 @@ static APIS: &[Api] = {
 };
 
 pub(crate) fn find(key: ApiKey) -> Option<&'static Api> {
-    APIS.binary_search_by_key(&(key as i16), |api| api.key as i16).ok().map(|at| &APIS[at])
+    /// The row of each key. Keys without one point beyond the table.
+    static ROWS: [u8; 128] = {
+        let (mut rows, mut at) = ([u8::MAX; 128], 0);
+        while at < APIS.len() {
+            rows[APIS[at].key as usize] = at as u8;
+            at += 1;
+        }
+        rows
+    };
+    APIS.get(usize::from(*ROWS.get(key as usize)?))
 }
 
 pub(crate) fn is_forwarded(key: ApiKey) -> bool {
@@ -240,7 +277,7 @@ mod tests {
 
     #[test]
     fn rows_agree_with_the_protocol() {
-        assert!(APIS.is_sorted_by(|a, b| (a.key as i16) < (b.key as i16)), "found by their keys");
+        assert!(APIS.is_sorted_by(|a, b| (a.key as i16) < (b.key as i16)), "ApiVersions lists them in this order");
         for api in APIS {
             assert!(api.listeners & B == 0 || api.key.on_broker(), "{:?} on a broker", api.key);
             assert!(api.listeners & C == 0 || api.key.on_controller(), "{:?} on a controller", api.key);

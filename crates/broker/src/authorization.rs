@@ -40,6 +40,8 @@ impl Context {
 pub(crate) struct Rights<'a> {
     judged: Option<(Judge<'a>, Requester)>,
     denials: Cell<u32>,
+    /// The count of the whole request, which replaces `denials`.
+    request_denials: Option<&'a Cell<u32>>,
 }
 
 impl<'a> Rights<'a> {
@@ -52,7 +54,11 @@ impl<'a> Rights<'a> {
             let authorizer = config.authorizer.as_ref()?;
             Some((authorizer.judge(image.map(|image| image.acls.index()), &requester.caller), requester))
         };
-        Rights { judged: requester.and_then(judge_of), denials: Cell::new(0) }
+        Rights { judged: requester.and_then(judge_of), denials: Cell::new(0), request_denials: None }
+    }
+
+    pub fn of_request(image: Option<&'a MetadataImage>, config: &NodeConfig, cx: &'a Context) -> Rights<'a> {
+        Rights { request_denials: Some(&cx.denials), ..Rights::new(image, config, cx.requester()) }
     }
 
     /// Whether everything is allowed, so that no resource needs a check.
@@ -115,8 +121,9 @@ impl<'a> Rights<'a> {
                 requester.log(&verdict, operation, (kind, name));
             }
         } else if is_told {
-            self.denials.set(self.denials.get() + 1);
-            match self.denials.get() {
+            let denials = self.request_denials.unwrap_or(&self.denials);
+            denials.set(denials.get() + 1);
+            match denials.get() {
                 ..=DENIALS_LOGGED_MAX => requester.log(&verdict, operation, (kind, name)),
                 AFTER_LOGGED => tracing::info!(
                     target: AUTHORIZER_LOGGER,

@@ -11,9 +11,11 @@ mod forwarding;
 mod gateway;
 mod handlers;
 mod health;
+mod limits;
 mod links;
 mod load;
 mod loggers;
+mod long_responses;
 mod node;
 mod peers;
 mod planted;
@@ -31,7 +33,10 @@ mod topics;
 mod world;
 
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
-pub use gateway::{ClientSeries, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, TopicTraffic, Traffic};
+pub use gateway::{
+    ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, TopicTraffic, Traffic,
+};
+pub use limits::{Limit, MemoryBudget, MemoryShare};
 pub use links::QuorumChannel;
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
 pub use node::{HostFault, Node, OVER_LIMIT, StartError};

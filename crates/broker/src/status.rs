@@ -11,6 +11,7 @@ use crate::world::State;
 
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
+    pub memory: Vec<crate::limits::MemoryShare>,
     pub node_id: i32,
     /// `None` on a node that is only a controller.
     pub broker: Option<BrokerStatus>,

@@ -47,6 +47,8 @@ mod handover;
 mod hung_disks;
 #[path = "cluster/levels.rs"]
 mod levels;
+#[path = "cluster/limits.rs"]
+mod limits;
 #[path = "cluster/log_start.rs"]
 mod log_start;
 #[path = "cluster/logins.rs"]

@@ -114,7 +114,7 @@ impl<'a> Viewer<'a> {
 
             // These show a broker's settings or a quota.
             ReplacementSuspended { .. } | CopiesSlowed { .. } => self.may(&[DescribeClusterConfigs]),
-            ConnectionRejected { .. } => self.may(&[DescribeClusterConfigs]),
+            ConnectionRejected { .. } | ClientLimited { .. } => self.may(&[DescribeClusterConfigs]),
             ConfigChanged { topic, .. } if topic.is_empty() => self.may(&[DescribeClusterConfigs]),
             Throttled { topics, .. } => self.may(&[DescribeClusterConfigs]) && self.hide_topics(topics),
 

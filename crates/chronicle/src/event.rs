@@ -175,6 +175,8 @@ events! {
     CertificateExpired = 77 { listener: String, subject: String, ago_ms: i64, repeats: Repeats }
     /// The node closed a connection because of an expired certificate or an oversized request.
     ConnectionRejected = 78 { listener: String, host: String, why: String, repeats: Repeats }
+    /// A client has reached a limit of requests or of memory. `action` is what the node did, such as "closed a connection".
+    ClientLimited = 180 { user: String, client: String, host: String, action: String, why: String, repeats: Repeats }
     /// The wall clock moved by `ms` against the monotonic clock.
     ClockJumped = 79 { ms: i64 }
     /// Retention deleted the offsets `from..to`, which would not have expired without a jump of the clock.

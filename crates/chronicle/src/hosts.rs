@@ -12,6 +12,7 @@ pub(crate) fn is_about_host(what: &EventKind) -> bool {
             | EventKind::DirectoryFormatted { .. }
             | EventKind::CertificateExpired { .. }
             | EventKind::ConnectionRejected { .. }
+            | EventKind::ClientLimited { .. }
             | EventKind::ClockJumped { .. }
     )
 }
@@ -45,6 +46,10 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<String> {
             "node {node}'s certificate {subject} for the listener {listener} expired {} earlier, so peers that verify it \
              cannot open new connections. Put a new certificate into the key store; the node loads it without a restart.",
             duration(*ago_ms)
+        ),
+        EventKind::ClientLimited { user, client, host, action, why, repeats } => format!(
+            "node {node} {action} of client {client} (user {user} at {host}){}: {why}. docs/limits.md lists the limits.",
+            repeats.suffix()
         ),
         EventKind::ConnectionRejected { listener, host, why, .. } => format!(
             "node {node} closed a connection from {host} to the listener {listener}: {why}. {}",

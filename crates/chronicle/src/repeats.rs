@@ -37,6 +37,7 @@ impl EventKind {
                 (*repeats, ["certificate", listener, subject])
             }
             EventKind::ConnectionRejected { repeats, listener, host, .. } => (*repeats, ["connection", listener, host]),
+            EventKind::ClientLimited { repeats, user, host, why, .. } => (*repeats, [why, user, host]),
             EventKind::RecordsArchived { repeats, group, topic, cause, .. } => (*repeats, [cause, group, topic]),
             EventKind::RecordLocksExpired { repeats, group, topic, .. } => (*repeats, ["locks", group, topic]),
             EventKind::DeadLettersLost { repeats, group, topic, reason, .. } => (*repeats, [reason, group, topic]),
@@ -91,6 +92,7 @@ impl EventKind {
                 | EventKind::ShareStateFailed { repeats, .. }
                 | EventKind::ShareSessionRefused { repeats, .. }
                 | EventKind::CertificateExpired { repeats, .. }
+                | EventKind::ClientLimited { repeats, .. }
                 | EventKind::ConnectionRejected { repeats, .. },
                 _,
             ) => repeats,

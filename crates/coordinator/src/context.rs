@@ -9,7 +9,9 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use crate::config::GroupConfig;
+use crate::consumer::RegexQuery;
 use crate::events::{RebalanceEvent, ShardEvent};
+use crate::footprint::ChangedGroups;
 use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
@@ -72,6 +74,9 @@ pub(crate) struct Context {
     pub topics_version: u64,
     /// The latest metadata version that created topics. Regular expressions may match those topics.
     pub new_topics_version: i64,
+    pub changed: ChangedGroups,
+    /// The regular expressions that a worker has to match.
+    pub regex_queries: Vec<RegexQuery>,
     /// The groups' timers as (time, group id). An entry is stale if it differs from the group's `wake_ms` or the group
     /// is gone.
     timers: BTreeSet<(i64, String)>,
@@ -90,6 +95,8 @@ impl Context {
             config,
             topics_version: 0,
             new_topics_version: -1,
+            changed: ChangedGroups::default(),
+            regex_queries: Vec::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
             events: Vec::new(),
@@ -153,6 +160,10 @@ impl Context {
     }
 
     pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
+        if let OnCommit::Group { group, .. } | OnCommit::Assign { group, .. } = &action {
+            let bytes = records.iter().map(|record| record.key.len() + record.value.as_ref().map_or(0, Vec::len));
+            self.changed.note(group, bytes.sum());
+        }
         let ticket = self.await_write(action);
         self.outputs.push(Output::Write(ticket, records));
     }

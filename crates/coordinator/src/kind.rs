@@ -43,6 +43,9 @@ pub(crate) trait GroupKind {
     fn protocol_type(&self) -> &str;
     fn state_name(&self) -> &'static str;
     fn member_count(&self) -> usize;
+    fn has_member(&self, id: &str) -> bool;
+    /// An estimate of the group's memory, without its offsets.
+    fn bytes(&self) -> usize;
     /// Whether the group is in its empty state. Only an empty group can be deleted.
     fn is_empty(&self) -> bool;
     /// The time for which the group's timer is set, or `i64::MAX`. See [`Context::set_timer`].

@@ -10,6 +10,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use crate::events::ShardEvent;
+use crate::footprint::Footprint;
 use crate::records::{Record, ReplayError};
 
 /// Identifies a request that waits for its response. The runtime assigns it.
@@ -94,6 +95,10 @@ pub trait Shard {
     fn take_outputs(&mut self) -> Vec<Output<Self::Response>>;
     /// Returns diagnostic events for `zwirn why`. A shard does not have to report any.
     fn take_events(&mut self) -> Vec<ShardEvent> {
+        Vec::new()
+    }
+    /// Returns the groups or ids whose memory has changed. The first call after the load returns all of them.
+    fn take_footprints(&mut self) -> Vec<Footprint> {
         Vec::new()
     }
     /// Returns the time at which [`Shard::tick`] next has work to do.

@@ -28,7 +28,7 @@ mod schemas;
 mod tokens;
 mod world;
 
-pub use memory::Bound;
+pub use memory::{Bound, Usage, measure};
 
 pub struct Target {
     pub name: &'static str,

@@ -45,11 +45,12 @@ impl MetadataImage {
         };
         let wanted = request.owners.as_ref().map(|owners| {
             let names = owners.iter().map(|owner| format!("{}:{}", owner.principal_type, owner.principal_name));
-            names.collect::<Vec<String>>()
+            names.collect::<std::collections::BTreeSet<String>>()
         });
         let caller = caller.map(Principal::to_string);
         let is_selected = |token: &&DelegationTokenRecord<'_>| {
-            wanted.as_ref().is_none_or(|wanted| wanted.iter().any(|principal| involves(token, principal)))
+            let mut principals = [&token.owner, &token.requester].into_iter().chain(&token.renewers);
+            wanted.as_ref().is_none_or(|wanted| principals.any(|principal| wanted.contains(&**principal)))
                 && (caller.as_ref().is_none_or(|caller| involves(token, caller))
                     || may_see(&token.token_id, &token.owner))
         };

@@ -8,6 +8,8 @@ use crate::wire::{Bytes, DecodeError, Reader, Records, Str, UnknownTags, Uuid};
 pub struct Fields<'a> {
     reader: Reader<'a>,
     error: Option<DecodeError>,
+    /// An array has exceeded the allocation budget. Decoding ends after its first element.
+    is_cut: bool,
 }
 
 macro_rules! numbers {
@@ -21,7 +23,7 @@ macro_rules! numbers {
 impl<'a> Fields<'a> {
     /// Runs `message` and advances `r` only if every field was read.
     pub(crate) fn read<T>(r: &mut Reader<'a>, message: impl FnOnce(&mut Self) -> T) -> Result<T, DecodeError> {
-        let mut fields = Fields { reader: r.clone(), error: None };
+        let mut fields = Fields { reader: r.clone(), error: None, is_cut: false };
         let message = message(&mut fields);
         match fields.error {
             None => {
@@ -30,6 +32,16 @@ impl<'a> Fields<'a> {
             }
             Some(error) => Err(error),
         }
+    }
+
+    /// Runs `message`, which gets as much of the beginning as fits the reader's allocation budget.
+    pub(crate) fn read_beginning<T>(
+        reader: Reader<'a>,
+        message: impl FnOnce(&mut Self) -> T,
+    ) -> Result<T, DecodeError> {
+        let mut fields = Fields { reader, error: None, is_cut: false };
+        let message = message(&mut fields);
+        fields.error.filter(|error| *error != DecodeError::TooLarge).map_or(Ok(message), Err)
     }
 
     #[cold]
@@ -109,9 +121,10 @@ impl<'a> Fields<'a> {
 
     /// Reads an array whose elements `item` decodes; see [`Reader::array_len`].
     pub fn array<T>(&mut self, flexible: bool, min_size: usize, v: i16, item: impl Fn(&mut Self, i16) -> T) -> Vec<T> {
-        let len = self.reader.array_len(flexible, min_size, size_of::<T>());
-        let len = len.and_then(|len| len.ok_or(DecodeError::BadLength(-1)));
-        let len = self.or_fail(len);
+        let len = self.array_len(flexible, min_size, size_of::<T>()).unwrap_or_else(|| {
+            self.fail(DecodeError::BadLength(-1));
+            0
+        });
         self.items(len, v, item)
     }
 
@@ -122,15 +135,27 @@ impl<'a> Fields<'a> {
         v: i16,
         item: impl Fn(&mut Self, i16) -> T,
     ) -> Option<Vec<T>> {
-        let len = self.reader.array_len(flexible, min_size, size_of::<T>());
-        let len = self.or_fail(len)?;
+        let len = self.array_len(flexible, min_size, size_of::<T>())?;
         Some(self.items(len, v, item))
+    }
+
+    fn array_len(&mut self, flexible: bool, min_size: usize, size: usize) -> Option<usize> {
+        match self.reader.array_len(flexible, min_size, size) {
+            Err(DecodeError::TooLarge) => {
+                self.is_cut = true;
+                Some(1)
+            }
+            len => self.or_fail(len),
+        }
     }
 
     fn items<T>(&mut self, len: usize, v: i16, item: impl Fn(&mut Self, i16) -> T) -> Vec<T> {
         let mut items = Vec::with_capacity(len);
         while items.len() < len && self.error.is_none() {
             items.push(item(self, v));
+        }
+        if self.is_cut {
+            self.fail(DecodeError::TooLarge);
         }
         items
     }

@@ -7,6 +7,8 @@ use crate::wire::{DecodeError, EncodeError, Reader, Splice, Writer};
 
 /// The largest frame that the length field can announce.
 const FRAME_LEN_MAX: usize = i32::MAX as usize;
+/// The memory of a decoded request header. The longest client id needs three quarters of it.
+const HEADER_BYTES_MAX: usize = 128 << 10;
 
 /// Reads a request header. Its API key and API version determine the header version.
 pub fn decode_request_header<'a>(r: &mut Reader<'a>) -> Result<RequestHeader<'a>, DecodeError> {
@@ -16,7 +18,10 @@ pub fn decode_request_header<'a>(r: &mut Reader<'a>) -> Result<RequestHeader<'a>
         Ok(key) => key.request_header_version(version),
         Err(key) => return Err(DecodeError::UnknownApiKey(key)),
     };
-    RequestHeader::decode(r, header_version)
+    let mut limited = Reader::with_budget(r.rest(), HEADER_BYTES_MAX);
+    let header = RequestHeader::decode(&mut limited, header_version)?;
+    r.take(limited.position())?;
+    Ok(header)
 }
 
 /// Reads a response header and returns its correlation id.

@@ -76,7 +76,7 @@ impl Walk<'_> {
             Kind::Struct(_) if is_nullable && in_tag => r.uvarint()? == 0,
             Kind::Struct(_) if is_nullable => r.i8()? < 0,
             Kind::String if is_nullable => return Ok(self.string(r)?.unwrap_or_else(null)),
-            Kind::Bytes if is_nullable => return Ok(self.bytes(field, r)?.unwrap_or_else(null)),
+            Kind::Bytes | Kind::Records if is_nullable => return Ok(self.bytes(field, r)?.unwrap_or_else(null)),
             _ => false,
         };
         if is_null { Ok(null()) } else { self.value(field, r) }
@@ -95,7 +95,7 @@ impl Walk<'_> {
             Kind::Float64 => java_double(r.f64()?),
             Kind::Uuid => format!("\"{}\"", r.uuid()?),
             Kind::String => self.string(r)?.ok_or(DecodeError::BadLength(-1))?,
-            Kind::Bytes => self.bytes(field, r)?.ok_or(DecodeError::BadLength(-1))?,
+            Kind::Bytes | Kind::Records => self.bytes(field, r)?.ok_or(DecodeError::BadLength(-1))?,
             Kind::Struct(fields) => self.fields(fields, r)?,
         })
     }

@@ -1,7 +1,8 @@
-//! Describes stored messages as tables: metadata records, coordinator records, control records and files. Tools use the
-//! tables to print any message generically. The server does not use them.
+//! Describes requests and stored messages as tables. Tools use the tables to print any stored message, and the node to
+//! measure any request.
 
-use crate::messages::layouts::LAYOUTS;
+use crate::api::ApiKey;
+use crate::messages::layouts::{LAYOUTS, REQUESTS};
 
 /// The first and last version, inclusive.
 type Versions = (i16, i16);
@@ -11,9 +12,9 @@ pub struct Layout {
     pub name: &'static str,
     /// The schema file that defines the message. Each coordinator numbers its record types separately.
     pub table: &'static str,
-    /// The kind in the schema: data, metadata, coordinator-key or coordinator-value.
+    /// The kind in the schema: request, data, metadata, coordinator-key or coordinator-value.
     pub kind: &'static str,
-    /// The type number that precedes a stored record, or −1 if there is none.
+    /// The API key, the type number that precedes a stored record, or −1 if there is none.
     pub key: i16,
     pub versions: Versions,
     pub flexible_from: i16,
@@ -45,6 +46,7 @@ pub enum Kind {
     Uuid,
     String,
     Bytes,
+    Records,
     Struct(&'static [Field]),
 }
 
@@ -87,8 +89,8 @@ impl Layout {
     }
 }
 
-pub fn all() -> &'static [Layout] {
-    LAYOUTS
+pub fn of_request(key: ApiKey) -> &'static Layout {
+    &REQUESTS[REQUESTS.binary_search_by_key(&(key as i16), |layout| layout.key).expect("every API has a request")]
 }
 
 /// Finds the layout of a stored record by its type number.

@@ -11,7 +11,9 @@ pub mod layout;
 mod metadata_value;
 pub mod records;
 pub mod refusal;
+pub mod request_size;
 pub mod time;
+mod uuid;
 pub mod wire;
 
 #[rustfmt::skip]

@@ -5,12 +5,9 @@
 //! does not fit its field, and [`Writer::finish`] reports it.
 
 use std::borrow::Cow;
-use std::cmp::Ordering;
 use std::fmt;
 
-use base64::Engine as _;
-use base64::alphabet::URL_SAFE;
-use base64::engine::general_purpose::{GeneralPurpose, NO_PAD};
+pub use crate::uuid::Uuid;
 
 pub type Str<'a> = Cow<'a, str>;
 pub type Bytes<'a> = Cow<'a, [u8]>;
@@ -28,7 +25,7 @@ pub enum DecodeError {
     },
     /// A length is negative where null is not allowed, or exceeds the rest of the frame.
     BadLength(i64),
-    /// The decoded form would exceed [`DECODED_BYTES_MAX`].
+    /// The decoded form would exceed the reader's allocation budget.
     TooLarge,
     BadVarint,
     /// Tags must be strictly increasing within a struct.
@@ -61,7 +58,7 @@ impl fmt::Display for DecodeError {
         match self {
             Self::Truncated { needed, left } => write!(f, "needs {needed} bytes, but only {left} are left"),
             Self::BadLength(n) => write!(f, "length {n} does not fit the frame"),
-            Self::TooLarge => write!(f, "decodes to more than {DECODED_BYTES_MAX} bytes"),
+            Self::TooLarge => write!(f, "takes too much memory to decode"),
             Self::BadVarint => write!(f, "varint is longer than its type"),
             Self::TagOrder(tag) => write!(f, "tag {tag} is out of order"),
             Self::TagLength { tag, left } => write!(f, "tag {tag} leaves {left} of its bytes unread"),
@@ -109,77 +106,6 @@ impl fmt::Display for EncodeError {
 }
 
 impl std::error::Error for EncodeError {}
-
-/// A 16-byte id. It is printed as in Kafka: 22 characters of URL-safe base64 without padding.
-#[derive(Clone, Copy, PartialEq, Eq, Hash, Default)]
-pub struct Uuid(pub [u8; 16]);
-
-/// This is the order of the bytes. The derived comparison calls `memcmp`, and ids are the keys of most maps.
-impl Ord for Uuid {
-    #[inline]
-    fn cmp(&self, other: &Uuid) -> Ordering {
-        u128::from_be_bytes(self.0).cmp(&u128::from_be_bytes(other.0))
-    }
-}
-
-impl PartialOrd for Uuid {
-    #[inline]
-    fn partial_cmp(&self, other: &Uuid) -> Option<Ordering> {
-        Some(self.cmp(other))
-    }
-}
-
-impl Uuid {
-    pub const ZERO: Uuid = Uuid([0; 16]);
-    /// The id of `__cluster_metadata`; as a directory id it means UNASSIGNED.
-    pub const ONE: Uuid = Uuid::reserved(1);
-
-    pub const fn reserved(low: u8) -> Uuid {
-        let mut bytes = [0; 16];
-        bytes[15] = low;
-        Uuid(bytes)
-    }
-
-    /// A version 4 UUID from 16 random bytes.
-    pub const fn from_random(mut bytes: [u8; 16]) -> Uuid {
-        bytes[6] = (bytes[6] & 0x0f) | 0x40;
-        bytes[8] = (bytes[8] & 0x3f) | 0x80;
-        Uuid(bytes)
-    }
-
-    pub fn is_zero(&self) -> bool {
-        *self == Self::ZERO
-    }
-
-    /// The first hundred ids have special meanings (lost, unassigned, …) and are never assigned to a directory.
-    pub fn is_reserved(&self) -> bool {
-        self.0[..15] == [0; 15] && self.0[15] < 100
-    }
-
-    /// Accepts the same text as Kafka's `Uuid.fromString`: at most 24 characters that decode to 16 bytes.
-    pub fn parse(text: &str) -> Option<Uuid> {
-        let text = text.strip_suffix("==").unwrap_or(text);
-        if text.len() != 22 {
-            return None;
-        }
-        UUID_BASE64.decode(text).ok()?.try_into().ok().map(Uuid)
-    }
-}
-
-/// Java's decoder ignores the unused bits of the last character.
-const UUID_BASE64: GeneralPurpose = GeneralPurpose::new(&URL_SAFE, NO_PAD.with_decode_allow_trailing_bits(true));
-
-impl fmt::Display for Uuid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        f.write_str(&UUID_BASE64.encode(self.0))
-    }
-}
-
-impl fmt::Debug for Uuid {
-    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        fmt::Display::fmt(self, f)
-    }
-}
 
 /// A `records` field. The opaque batches are either inline or spliced in from a segment file when the frame is sent.
 #[derive(Clone, Debug, PartialEq)]
@@ -276,7 +202,12 @@ pub struct Reader<'a> {
 
 impl<'a> Reader<'a> {
     pub fn new(buf: &'a [u8]) -> Self {
-        Self { rest: buf, len: buf.len(), budget: DECODED_BYTES_MAX }
+        Self::with_budget(buf, DECODED_BYTES_MAX)
+    }
+
+    /// The decoded arrays may use `budget` bytes.
+    pub fn with_budget(buf: &'a [u8], budget: usize) -> Self {
+        Self { rest: buf, len: buf.len(), budget }
     }
 
     pub fn left(&self) -> usize {
@@ -368,7 +299,14 @@ impl<'a> Reader<'a> {
         Ok(Uuid(self.array_of()?))
     }
 
+    #[inline]
     pub fn uvarint(&mut self) -> Result<u32, DecodeError> {
+        let [byte @ ..0x80, rest @ ..] = self.rest else { return self.long_uvarint() };
+        self.rest = rest;
+        Ok(u32::from(*byte))
+    }
+
+    fn long_uvarint(&mut self) -> Result<u32, DecodeError> {
         let mut value: u32 = 0;
         for shift in (0..35).step_by(7) {
             let byte = self.array_of::<1>()?[0];
@@ -412,12 +350,12 @@ impl<'a> Reader<'a> {
         Ok((self.uvarint()? as i32).wrapping_sub(1))
     }
 
-    fn string_len(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
+    pub(crate) fn string_len(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
         let len = if flexible { self.compact_len()? } else { i32::from(self.i16()?) };
         self.checked_len(len)
     }
 
-    fn long_len(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
+    pub(crate) fn long_len(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
         let len = if flexible { self.compact_len()? } else { self.i32()? };
         self.checked_len(len)
     }

@@ -10,6 +10,7 @@ use protocol::codec::{Decode, decode_all, encode_all};
 use protocol::error::ErrorCode;
 use protocol::header::{decode_request_header, decode_response_header};
 use protocol::messages::{AbortedTxn, ResponseHeader};
+use protocol::request_size::RequestSize;
 use protocol::wire::Reader;
 use protocol::{json, layout};
 use serde_json::Value;
@@ -41,6 +42,22 @@ fn bodies_round_trip_and_have_the_recorded_values() {
     }
     assert_eq!(seen, 5360, "bodies recorded");
     report(wrong, seen);
+}
+
+/// A walk that ended too early would let a large request pass, and one that failed would refuse a valid request.
+#[test]
+fn every_request_is_measured_to_its_last_byte() {
+    let mut seen = 0;
+    for body in bodies() {
+        let name = body.entry.name.strip_suffix("Request");
+        let Some(&key) = ApiKey::ALL.iter().find(|key| Some(key.name()) == name) else { continue };
+        let size = |bytes: &[u8]| RequestSize::of(key, body.version, bytes, usize::MAX);
+        let name = format!("{} v{} {}", body.entry.name, body.version, body.variant);
+        assert!(size(&body.bytes).is_ok(), "{name}");
+        assert!(body.bytes.split_last().is_none_or(|(_, cut)| size(cut).is_err()), "{name}");
+        seen += 1;
+    }
+    assert!(seen > 1_000, "only {seen} requests");
 }
 
 /// Compares the JSON printed from the `layout` tables with the output of Kafka's converters.

@@ -20,7 +20,13 @@ fn every_recorded_request_can_be_refused() {
         let name = format!("{} v{} {}", body.entry.name, body.version, body.variant);
         let api = body.entry.name.strip_suffix("Request").expect("a request's name");
         let key = *ApiKey::ALL.iter().find(|key| key.name() == api).expect("a request of an API");
-        let params = RefusalParams { version: body.version, correlation_id: 7, code: CODE, message: Some("why") };
+        let params = RefusalParams {
+            version: body.version,
+            correlation_id: 7,
+            code: CODE,
+            message: Some("why"),
+            is_partial: false,
+        };
         let frame = match refuse(key, &body.bytes, params).unwrap_or_else(|e| panic!("{name}: {e}")) {
             Refusal::Response(frame) => frame,
             Refusal::NoResponse if key == ApiKey::Produce => continue,
@@ -68,6 +74,6 @@ fn each_requested_item_has_the_error_code() {
 fn a_produce_request_with_acks_0_gets_no_response() {
     let request = ProduceRequest { acks: 0, ..Default::default() };
     let body = protocol::codec::encode_all(&request, 9).expect("encodes");
-    let params = RefusalParams { version: 9, correlation_id: 7, code: CODE, message: None };
+    let params = RefusalParams { version: 9, correlation_id: 7, code: CODE, message: None, is_partial: false };
     assert_eq!(refuse(ApiKey::Produce, &body, params), Ok(Refusal::NoResponse));
 }

@@ -11,8 +11,8 @@ use crate::PartitionKey;
 use crate::isr::PendingIsr;
 use crate::leader::Leader;
 
-/// A leader refuses appends while its log directory has this much queued. The broker slows producers down much earlier.
-const QUEUED_BYTES_MAX: u64 = 128 << 20;
+/// A leader refuses appends while its log directory has this many times the queue at which the broker slows producers down.
+const CONGESTION_MAX: u64 = 4;
 
 /// Deliberate bugs with which the simulator tests its checkers. All are off in a real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -282,7 +282,7 @@ impl Partition {
         if acks_all && self.is_under_min_isr() {
             return Err(AppendRefused::Code(ErrorCode::NotEnoughReplicas));
         }
-        if self.log.has_blocked_writes() || self.log.directory_queue_bytes() > QUEUED_BYTES_MAX {
+        if self.log.has_blocked_writes() || self.log.is_congested(CONGESTION_MAX) {
             return Err(AppendRefused::Code(ErrorCode::KafkaStorageError));
         }
         self.before_append(now);

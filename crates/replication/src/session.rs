@@ -19,6 +19,8 @@ const EVICTION_MS: i64 = 120_000;
 
 /// The maximum number of partitions of unknown topics in one session.
 const MISSING_MAX: usize = 1_000;
+/// The memory of a partition in a session's maps and in the index of sessions.
+const PARTITION_BYTES: usize = 300;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct SessionId(pub i32);
@@ -70,6 +72,8 @@ pub struct FetchSession {
     names: BTreeMap<Uuid, String>,
     /// In a session without topic ids, the partitions of topics that do not exist.
     missing: BTreeMap<(String, i32), SessionEntry>,
+    /// The longest name that `missing` has had.
+    missing_name_max: usize,
 }
 
 impl FetchSession {
@@ -84,6 +88,7 @@ impl FetchSession {
             rank_next: 0,
             names: BTreeMap::new(),
             missing: BTreeMap::new(),
+            missing_name_max: 0,
         }
     }
 
@@ -137,6 +142,11 @@ impl FetchSession {
 
     pub fn is_empty(&self) -> bool {
         self.partitions.is_empty() && self.missing.is_empty()
+    }
+
+    /// An estimate of its memory.
+    pub fn bytes(&self) -> usize {
+        self.len() * PARTITION_BYTES + self.missing.len() * self.missing_name_max
     }
 
     /// Marks a partition as changed, so that the next fetch reads it.
@@ -194,6 +204,7 @@ impl FetchSession {
     /// them.
     pub fn put_missing(&mut self, name: &str, partition: i32, entry: SessionEntry) {
         if self.missing.len() < MISSING_MAX {
+            self.missing_name_max = self.missing_name_max.max(name.len());
             self.missing.insert((name.to_owned(), partition), entry);
         }
     }
@@ -242,6 +253,11 @@ impl FetchSessions {
     /// The sum of the partition counts of all sessions.
     pub fn partitions(&self) -> usize {
         self.sessions.values().map(FetchSession::len).sum()
+    }
+
+    /// The memory of the sessions of consumers.
+    pub fn consumer_bytes(&self) -> usize {
+        self.sessions.values().filter(|session| !session.is_follower).map(FetchSession::bytes).sum()
     }
 
     /// Stores a session and returns its id, or returns the session if all slots are in use.

@@ -4,8 +4,9 @@ use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
+use std::time::Duration;
 
-use broker::{ConnId, Inspection, LinkId, Node};
+use broker::{ConnId, ConnectionRights, Inspection, LinkId, Node};
 use mio::Token;
 use mio::net::TcpStream;
 use protocol::api::ApiKey;
@@ -15,13 +16,21 @@ use tls::Session;
 
 use crate::client_sockets::Registration;
 use crate::clock;
-use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Room, frames};
+use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Room, Shortage, frames};
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::output::{Output, Progress, Staging};
 
 /// Above this much unsent output, the node stops reading from the peer until the peer reads its responses.
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
+/// Other connections get their turn once the frames of one read have taken this long.
+const READ_TIME: Duration = Duration::from_millis(2);
+/// While the budget is exhausted, a new frame is read only this far without asking for memory.
+const SCARCE_READ_BYTES: usize = 4096;
+/// A long frame counts as making progress each time that it grows by this much.
+const PROGRESS_BYTES: usize = 1024 * 1024;
+/// The work on the compressed batches of one read, in decompressed bytes. The node deals with the rest.
+const INSPECTED_BYTES_MAX: usize = 12 << 20;
 
 #[derive(Clone, Copy, Debug)]
 pub enum Purpose {
@@ -40,8 +49,8 @@ pub enum ReadEnd {
     More,
     /// The node or the output is full.
     Paused,
-    /// The budget of receive memory is used up, see `Room::Exhausted`.
-    Exhausted { missing: usize, growth: usize },
+    /// The budget of receive memory is used up.
+    Exhausted(Shortage),
     /// The peer closed.
     Closed,
     /// The network or the peer broke the connection.
@@ -87,10 +96,14 @@ pub struct Channel {
     pub hung_up: bool,
     pub write_blocked: bool,
     pub last_active_ms: i64,
-    /// The last time that its unfinished frame grew.
-    pub last_read_ms: i64,
-    /// Only an authenticated client's records are inspected, because that may require decompressing them.
+    pub last_written_ms: i64,
+    /// When it last began a frame or made progress with one, and the bytes that it has received since.
+    pub progress: (i64, usize),
+    /// Only an authenticated client's records are inspected, and only an authorized client's are decompressed.
     pub is_authenticated: bool,
+    may_decompress: bool,
+    /// It carries replication or the quorum, and may use their reserve of memory.
+    pub is_from_node: bool,
     /// The work that this channel has caused since the threads last compared their load, in bytes.
     pub work: u64,
 }
@@ -109,8 +122,11 @@ impl Channel {
             hung_up: false,
             write_blocked: false,
             last_active_ms: now_ms,
-            last_read_ms: now_ms,
+            last_written_ms: now_ms,
+            progress: (now_ms, 0),
             is_authenticated: false,
+            may_decompress: false,
+            is_from_node: matches!(purpose, Purpose::Link { .. }),
             work: 0,
         }
     }
@@ -138,10 +154,12 @@ impl Channel {
             return Ok(Received::default());
         }
         loop {
-            let (room, is_shared) = match self.reader.make_room(at.budget, at.over_budget) {
+            let allows = |budget: &Budget, lack: &Shortage| at.over_budget || budget.allows(lack, self.is_from_node);
+            let (room, is_shared) = match self.reader.make_room(at.budget, allows) {
+                Room::Shared if at.budget.is_exhausted() => (&mut at.scratch[..SCARCE_READ_BYTES], true),
                 Room::Shared => (&mut at.scratch[..], true),
                 Room::Own => (self.reader.spare(), false),
-                Room::Exhausted { missing, growth } => return Err(ReadEnd::Exhausted { missing, growth }),
+                Room::Exhausted(shortage) => return Err(ReadEnd::Exhausted(shortage)),
             };
             let wanted = room.len();
             let read = match &mut self.encryption {
@@ -156,7 +174,10 @@ impl Channel {
                 Err(error) => return Err(ReadEnd::Broken(error)),
             };
             self.last_active_ms = at.now_ms;
-            self.last_read_ms = at.now_ms;
+            self.progress.1 += len;
+            if is_shared || self.progress.1 >= PROGRESS_BYTES {
+                self.progress = (at.now_ms, 0);
+            }
             if !is_shared {
                 self.reader.advance(len);
             }
@@ -167,7 +188,10 @@ impl Channel {
             };
             let bytes = if is_shared { &at.scratch[..len] } else { self.reader.own() };
             let inspections = match at.records.as_deref_mut().filter(|_| self.is_authenticated) {
-                Some(records) => frames(bytes).map(|frame| Inspection::of(frame, records)).collect(),
+                Some(records) => {
+                    records.set_allowance(if self.may_decompress { INSPECTED_BYTES_MAX } else { 0 });
+                    frames(bytes).map(|frame| Inspection::of(frame, records)).collect()
+                }
                 None => Vec::new(),
             };
             return Ok(Received { len, is_shared, is_last: is_empty && !self.hung_up, inspections });
@@ -185,7 +209,11 @@ impl Channel {
         if let Purpose::Conn { id, .. } = purpose {
             let (most, key) = at.node.frame_bytes_max(id);
             self.reader.set_limit(Limit(most.max(0) as usize, key));
-            self.is_authenticated = at.node.is_authenticated(id);
+            ConnectionRights {
+                is_authenticated: self.is_authenticated,
+                may_decompress: self.may_decompress,
+                is_from_node: self.is_from_node,
+            } = at.node.rights_of(id);
         }
         let is_held_back = self.is_held_back(at.node);
         let mut inspections = received.inspections.into_iter();
@@ -193,7 +221,7 @@ impl Channel {
             true => Delivery::Retry,
             false => {
                 at.frames += 1;
-                hand_on(purpose, (frame, inspections.next().unwrap_or_default()), at.node, at.metrics)
+                hand_on(purpose, (frame, inspections.next().unwrap_or_default()), (at.node, at.metrics), &mut at.took)
             }
         };
         let taken = match received.is_shared {
@@ -250,31 +278,33 @@ pub struct HandOn<'a> {
     pub metrics: &'a mut Metrics,
     /// The number of frames passed to the node so far.
     pub frames: usize,
+    /// The time that the node has taken for the requests among them.
+    pub took: Duration,
 }
 
 fn hand_on(
     purpose: Purpose,
     (frame, inspection): (Payload<'_>, Inspection),
-    node: &mut Node,
-    metrics: &mut Metrics,
+    (node, metrics): (&mut Node, &mut Metrics),
+    total: &mut Duration,
 ) -> Delivery {
     let before = std::time::Instant::now();
     let now = clock::at(before);
     match purpose {
         Purpose::Conn { id, peer, .. } => {
             let is_token = node.expects_bare_token(id);
-            if !node.inspected_frame(id, frame, inspection, now) {
+            let is_taken = node.inspected_frame(id, frame, inspection, now);
+            let took = before.elapsed();
+            *total += took;
+            if !is_taken {
                 return Delivery::Retry;
             }
-            let took = before.elapsed();
             let request = if is_token { &[] } else { frame.bytes() };
             metrics.count_request(request, took, now.mono_ms);
             logging::log_request(peer, request);
-            if node.wants_request_times() {
-                node.request_took(id, took.as_nanos() as u64, now);
-            }
+            node.request_took(id, took.as_nanos() as u64, now);
             let is_secret = is_token || frame.starts_with(&(ApiKey::SaslAuthenticate as i16).to_be_bytes());
-            Delivery::Taken { is_secret, wants_more: node.may_read(id) }
+            Delivery::Taken { is_secret, wants_more: *total < READ_TIME && node.may_read(id) }
         }
         Purpose::Link { id, .. } => {
             node.link_frame(id, frame, now);

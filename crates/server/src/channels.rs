@@ -1,12 +1,14 @@
 //! The open connections of one thread: which of them are ready to read or write, and why the others are paused.
 
-use std::collections::{BTreeMap, VecDeque};
+mod memory;
+
+use std::collections::VecDeque;
 use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{ConnId, Frame, Node};
+use broker::{ConnId, Frame};
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
@@ -19,6 +21,9 @@ use crate::metrics::Metrics;
 use crate::network_thread::LoadMeter;
 use crate::output::{Progress, Staging};
 use crate::shared::NodeLock;
+use memory::Starvation;
+
+pub use memory::receive_bytes_max;
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// Queued writes keep the scratch buffers that hold their records. The thread runs them once this many are in use.
@@ -29,8 +34,8 @@ const ROOM_BYTES_MIN: usize = 64 * 1024;
 const TURN_BYTES_MAX: usize = 2 * 1024 * 1024;
 /// A turn also ends after this many frames, because responses can be many times larger than tiny requests.
 const TURN_FRAMES_MAX: usize = 1000;
-/// When memory is exhausted, the frame that others wait for must make progress within this time.
-const STALLED_MS: i64 = 10_000;
+/// It also ends once its requests have taken this long.
+const TURN_TIME: Duration = Duration::from_millis(4);
 /// The work that a system call counts as, in addition to the bytes that it moves.
 const CALL_WORK: u64 = 8 * 1024;
 
@@ -43,10 +48,10 @@ pub struct Channels {
     /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
     budget: Budget,
-    /// The one frame that may exceed the budget, so that at least one connection makes progress.
-    over_budget: Option<Token>,
-    /// Connections that wait for memory, with the bytes that their frame lacks and the bytes that they need now.
-    starved: BTreeMap<Token, (usize, usize)>,
+    starvation: Starvation,
+    /// The memory of all connections' output, and the amount that the other threads know of.
+    unsent_bytes: usize,
+    reported_unsent_bytes: usize,
     /// Connections that the node or their own unsent output holds back.
     paused: FxHashSet<Token>,
     /// Connections that may have bytes to read.
@@ -71,8 +76,9 @@ impl Channels {
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
             budget: Budget::new(receive_bytes_max),
-            over_budget: None,
-            starved: BTreeMap::new(),
+            starvation: Starvation::default(),
+            unsent_bytes: 0,
+            reported_unsent_bytes: 0,
             paused: FxHashSet::default(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
@@ -144,16 +150,15 @@ impl Channels {
     pub fn remove(&mut self, token: Token) -> Option<Channel> {
         let mut channel = self.all.remove(&token)?;
         channel.reader.discard(&mut self.budget);
+        self.unsent_bytes -= channel.output.memory();
         self.forget(token);
         Some(channel)
     }
 
     fn forget(&mut self, token: Token) {
         self.paused.remove(&token);
-        self.starved.remove(&token);
-        if self.over_budget == Some(token) {
-            self.over_budget = None;
-        }
+        self.starvation.waiting.remove(&token);
+        self.starvation.end_exception(token);
     }
 
     pub fn send(&mut self, token: Token, frame: Frame) {
@@ -162,6 +167,7 @@ impl Channels {
         if channel.output.is_empty() {
             self.dirty.push(token);
         }
+        self.unsent_bytes += frame.bytes.len();
         channel.output.push(frame);
     }
 
@@ -169,6 +175,7 @@ impl Channels {
     /// that have ended.
     pub fn hand_on(&mut self, node: &mut NodeLock, mut pass: Pass, metrics: &mut Metrics) -> Vec<(Token, ReadEnd)> {
         let (mut over, (mut bytes, mut frames)) = (Vec::new(), self.interrupted.take().unwrap_or_default());
+        let mut took = Duration::ZERO;
         loop {
             for (token, received) in pass {
                 let Some(channel) = self.all.get_mut(&token) else { continue };
@@ -177,9 +184,11 @@ impl Channels {
                     Ok((received, place)) => {
                         bytes += received.len;
                         metrics.bytes_in += received.len as u64;
-                        let mut at = HandOn { node, budget: &mut self.budget, metrics, frames: 0 };
+                        let mut at =
+                            HandOn { node, budget: &mut self.budget, metrics, frames: 0, took: Duration::ZERO };
                         let end = channel.hand_on(received, (&mut self.scratches[0], place), &mut at);
                         frames += at.frames;
+                        took += at.took;
                         end
                     }
                 };
@@ -188,7 +197,7 @@ impl Channels {
                 }
             }
             // Connections that are still ready wait for the next turn, unless this turn has done little work.
-            if self.ready.is_empty() || bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX {
+            if self.ready.is_empty() || bytes >= TURN_BYTES_MAX || frames >= TURN_FRAMES_MAX || took >= TURN_TIME {
                 return over;
             }
             if self.scratches.iter().filter(|scratch| Arc::strong_count(scratch) > 1).count() == SCRATCHES_MAX {
@@ -238,7 +247,7 @@ impl Channels {
             return Pass::new();
         }
         self.free_scratch();
-        let Channels { all, scratches, wire, budget, over_budget, starved, paused, ready, handshaking, .. } = self;
+        let Channels { all, scratches, wire, budget, starvation, paused, ready, handshaking, .. } = self;
         let scratch = Arc::get_mut(&mut scratches[0]).expect("no write uses it");
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
@@ -249,14 +258,14 @@ impl Channels {
         {
             let Some(channel) = all.get_mut(&token) else { continue };
             channel.is_queued = false;
-            if !channel.readable || paused.contains(&token) || starved.contains_key(&token) {
+            if !channel.readable || paused.contains(&token) || starvation.waiting.contains_key(&token) {
                 continue;
             }
             if matches!(channel.encryption, Encryption::Handshaking { .. }) {
                 handshaking.push(token);
                 continue;
             }
-            let over_budget = *over_budget == Some(token);
+            let over_budget = starvation.over_budget == Some(token);
             let (scratch, records) = (&mut scratch[filled..], records.as_deref_mut());
             let mut at = Intake { scratch, wire, budget, now_ms, over_budget, records };
             let received = channel.receive(&mut at).map(|received| {
@@ -276,14 +285,14 @@ impl Channels {
         if channel.encryption.has_output() {
             self.dirty.push(token);
         }
-        if self.over_budget == Some(token) && channel.reader.kept() == 0 {
-            self.over_budget = None;
+        if channel.reader.kept() == 0 {
+            self.starvation.end_exception(token);
         }
         match end {
             ReadEnd::Drained => channel.readable = false,
             ReadEnd::More => queue(&mut self.ready, token, channel),
             ReadEnd::Paused => drop(self.paused.insert(token)),
-            ReadEnd::Exhausted { missing, growth } => drop(self.starved.insert(token, (missing, growth))),
+            ReadEnd::Exhausted(shortage) => drop(self.starvation.waiting.insert(token, (shortage, clock::mono_ms()))),
             ReadEnd::Closed | ReadEnd::Broken(_) | ReadEnd::Refused(_) => return Some(end),
         }
         None
@@ -319,11 +328,15 @@ impl Channels {
         if channel.write_blocked || matches!(channel.purpose, Purpose::Link { connected: false, .. }) {
             return true;
         }
-        match channel.write(staging) {
+        let memory = channel.output.memory();
+        let written = channel.write(staging);
+        self.unsent_bytes -= memory - channel.output.memory();
+        match written {
             Ok((n, progress)) => {
                 metrics.bytes_out += n as u64;
                 if n > 0 {
                     channel.last_active_ms = clock::mono_ms();
+                    channel.last_written_ms = channel.last_active_ms;
                     channel.work += n as u64 + CALL_WORK;
                 }
                 match progress {
@@ -342,7 +355,7 @@ impl Channels {
     }
 
     /// Queues the connections that may be able to read again. A failed attempt pauses them again.
-    pub fn resume(&mut self, node: &Node) {
+    pub fn resume(&mut self, node: &NodeLock) {
         let Channels { paused, all, ready, .. } = self;
         paused.retain(|token| {
             let Some(channel) = all.get_mut(token) else { return false };
@@ -352,22 +365,7 @@ impl Channels {
             }
             is_held
         });
-        // Memory may have been freed. The frame that lacks the fewest bytes may continue above the budget.
-        if self.starved.is_empty() {
-            return;
-        }
-        if self.over_budget.is_none() {
-            self.over_budget = self.starved.iter().min_by_key(|(_, (missing, _))| *missing).map(|(token, _)| *token);
-        }
-        let (pass, budget, ready, all) = (self.over_budget, &self.budget, &mut self.ready, &mut self.all);
-        self.starved.retain(|token, (_, growth)| {
-            let Some(channel) = all.get_mut(token) else { return false };
-            let goes_on = budget.allows(*growth) || pass == Some(*token);
-            if goes_on {
-                queue(ready, *token, channel);
-            }
-            !goes_on
-        });
+        self.resume_starved(node);
     }
 
     /// Returns the client connections that the node holds back.
@@ -391,12 +389,6 @@ impl Channels {
         self.all.iter().filter(|(_, channel)| is_by(channel)).map(|(token, _)| *token).collect()
     }
 
-    /// Returns the connection above the budget if its frame has stalled while others wait for memory.
-    pub fn stalled(&self, now_ms: i64) -> Option<Token> {
-        let token = self.over_budget.filter(|_| !self.starved.is_empty())?;
-        self.all.get(&token).is_none_or(|c| now_ms - c.last_read_ms > STALLED_MS).then_some(token)
-    }
-
     /// Returns and resets the work that each connection has caused.
     pub fn take_work(&mut self) -> Vec<(Token, u64)> {
         self.all.iter_mut().map(|(token, channel)| (*token, std::mem::take(&mut channel.work))).collect()
@@ -407,10 +399,11 @@ impl Channels {
         let channel = self.all.get(&token)?;
         let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
             && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
-            && !self.starved.contains_key(&token)
-            && self.over_budget != Some(token);
+            && !self.starvation.waiting.contains_key(&token)
+            && self.starvation.over_budget != Some(token);
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
         self.budget.hand_over(&channel.reader);
+        self.unsent_bytes -= channel.output.memory();
         self.forget(token);
         Some(channel)
     }
@@ -418,6 +411,7 @@ impl Channels {
     /// Takes a channel from another thread. It goes on both lists, which is harmless if it has nothing to do.
     pub fn adopt(&mut self, token: Token, mut channel: Channel) {
         self.budget.take_over(&channel.reader);
+        self.unsent_bytes += channel.output.memory();
         (channel.is_queued, channel.write_blocked) = (false, false);
         self.all.insert(token, channel);
         self.is_readable(token);

@@ -16,6 +16,9 @@ const GROWTH_BYTES_MIN: usize = 4096;
 const SPARE_BYTES_MIN: usize = 64 * 1024;
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
 const SPARES_MAX: usize = 16;
+/// Most requests other than Produce are small, and producers' default limits lie below the size of an ordinary frame.
+const SMALL_FRAME_BYTES: usize = 64 * 1024;
+const ORDINARY_FRAME_BYTES: usize = 2 * 1024 * 1024;
 
 /// The maximum frame size, and the configuration key that sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,21 +49,42 @@ impl std::fmt::Display for FrameError {
 pub struct Budget {
     limit: usize,
     used: usize,
+    /// The part of `used` that belongs to the one frame which may exceed the limit.
+    exempt: usize,
     /// Queued writes may still use some of them.
     spares: Vec<Arc<Vec<u8>>>,
 }
 
 impl Budget {
     pub fn new(limit: usize) -> Budget {
-        Budget { limit, used: 0, spares: Vec::new() }
+        Budget { limit, used: 0, exempt: 0, spares: Vec::new() }
     }
 
     pub fn used(&self) -> usize {
         self.used
     }
 
-    pub fn allows(&self, more: usize) -> bool {
-        self.used.saturating_add(more) <= self.limit
+    pub fn set_limit(&mut self, limit: usize) {
+        self.limit = limit;
+    }
+
+    pub fn exempt(&mut self, bytes: usize) {
+        self.exempt = bytes;
+    }
+
+    pub fn is_exhausted(&self) -> bool {
+        self.used.saturating_sub(self.exempt) >= self.limit
+    }
+
+    /// Large frames leave a part of the memory to smaller ones, and other nodes have a reserve beyond the limit.
+    pub fn allows(&self, shortage: &Shortage, is_from_node: bool) -> bool {
+        let eighths = match shortage.frame_bytes {
+            _ if is_from_node => 16,
+            ..=SMALL_FRAME_BYTES => 8,
+            bytes if bytes <= ORDINARY_FRAME_BYTES => 7,
+            _ => 5,
+        };
+        self.used.saturating_sub(self.exempt) + shortage.growth <= (self.limit / 8).saturating_mul(eighths)
     }
 
     /// Replaces `old` with a new or reused buffer of at least `len` bytes that starts with `filled`.
@@ -119,8 +143,15 @@ pub enum Room {
     Shared,
     /// The caller reads into `spare()` and calls `advance`.
     Own,
-    /// The budget is exhausted. The frame lacks `missing` bytes, and the buffer needs `growth` more now.
-    Exhausted { missing: usize, growth: usize },
+    Exhausted(Shortage),
+}
+
+/// A frame of `frame_bytes` lacks `missing` of them, and its buffer needs `growth` more now.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct Shortage {
+    pub frame_bytes: usize,
+    pub missing: usize,
+    pub growth: usize,
 }
 
 #[derive(Debug)]
@@ -146,6 +177,10 @@ impl FrameReader {
     /// The number of buffered bytes, of incomplete frames and of frames not yet taken.
     pub fn kept(&self) -> usize {
         self.filled - self.start
+    }
+
+    pub fn memory(&self) -> usize {
+        self.own.len()
     }
 
     /// Whether a complete frame is buffered for `pump` to deliver.
@@ -198,8 +233,8 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Makes room for the incomplete frame. `over_budget` lets this reader finish although the budget is exhausted.
-    pub fn make_room(&mut self, budget: &mut Budget, over_budget: bool) -> Room {
+    /// Makes room for the incomplete frame, if `allows` agrees that the buffer grows.
+    pub fn make_room(&mut self, budget: &mut Budget, allows: impl Fn(&Budget, &Shortage) -> bool) -> Room {
         if self.filled == self.start {
             return Room::Shared;
         }
@@ -216,9 +251,10 @@ impl FrameReader {
             return Room::Own;
         }
         let len = min(wanted, (2 * self.filled).max(GROWTH_BYTES_MIN)).max(self.filled + 1);
-        if !over_budget && !budget.allows(len - self.own.len()) {
-            let missing = wanted.saturating_sub(self.filled);
-            return Room::Exhausted { missing, growth: len - self.own.len() };
+        let shortage =
+            Shortage { frame_bytes: wanted, missing: wanted.saturating_sub(self.filled), growth: len - self.own.len() };
+        if !allows(budget, &shortage) {
+            return Room::Exhausted(shortage);
         }
         self.own = budget.grow(std::mem::take(&mut self.own), self.filled, len);
         Room::Own
@@ -323,10 +359,10 @@ mod tests {
         };
         while !bytes.is_empty() {
             let mut shared = [0; 64];
-            let room = match reader.make_room(budget, false) {
+            let room = match reader.make_room(budget, |budget, lack| budget.allows(lack, false)) {
                 Room::Shared => &mut shared[..],
                 Room::Own => reader.spare(),
-                Room::Exhausted { .. } => panic!("the budget suffices"),
+                Room::Exhausted(_) => panic!("the budget suffices"),
             };
             let n = step.min(bytes.len()).min(room.len());
             room[..n].copy_from_slice(&bytes[..n]);
@@ -367,7 +403,7 @@ mod tests {
         assert_eq!(read_all(&mut reader, &mut budget, &bytes, usize::MAX), Ok(vec![]));
         assert_eq!(reader.kept(), 10);
         assert_eq!(budget.used(), 10);
-        assert_eq!(reader.make_room(&mut budget, false), Room::Own);
+        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, false)), Room::Own);
         assert!(budget.used() <= GROWTH_BYTES_MIN);
         reader.discard(&mut budget);
         assert_eq!(budget.used(), 0);
@@ -408,8 +444,9 @@ mod tests {
         let mut bytes = 100_000_i32.to_be_bytes().to_vec();
         bytes.extend([1; 20]);
         feed(&mut reader, &bytes, &mut budget, &mut |_| CONTINUE).expect("valid");
-        let exhausted = Room::Exhausted { missing: 99_980, growth: GROWTH_BYTES_MIN - 24 };
-        assert_eq!(reader.make_room(&mut budget, false), exhausted);
-        assert_eq!(reader.make_room(&mut budget, true), Room::Own);
+        let exhausted =
+            Room::Exhausted(Shortage { frame_bytes: 100_004, missing: 99_980, growth: GROWTH_BYTES_MIN - 24 });
+        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, false)), exhausted);
+        assert_eq!(reader.make_room(&mut budget, |_, _| true), Room::Own);
     }
 }

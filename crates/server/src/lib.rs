@@ -7,6 +7,7 @@
 
 mod alarm;
 mod args;
+mod available_memory;
 mod channel;
 mod channels;
 mod client_sockets;
@@ -138,6 +139,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
         tracing::warn!(files_max, "the limit of open files is low; raise it (ulimit -n) for production");
     }
     host_name::apply(&mut config);
+    available_memory::apply(&mut config);
     let here = std::env::current_dir().map_err(|error| format!("no working directory: {error}"))?;
     config.set_work_dir(&here);
     let listeners = sockets::bind_listeners(&mut config)?;

@@ -10,12 +10,11 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
 use crate::channel::{Purpose, ReadEnd};
-use crate::channels::{Channels, Pass};
+use crate::channels::{Channels, Pass, receive_bytes_max};
 use crate::clock;
 use crate::logging;
 use crate::metrics::{Idle, Metrics};
 use crate::platform::{self, ThreadTimes};
-use crate::reactor::receive_bytes_max;
 use crate::shared::{FIRST, NodeLock, ThreadMessage};
 use crate::watchdog::EventLoop;
 
@@ -135,7 +134,7 @@ impl NetworkThread {
                 number,
                 poll,
                 node: NodeLock::at(mutex),
-                channels: Channels::new(receive_bytes_max(&config)),
+                channels: Channels::new(receive_bytes_max(&config) / (number + 1)),
                 metrics: Metrics::default(),
                 load: LoadMeter::default(),
                 housekeeping_ms: 0,
@@ -187,6 +186,9 @@ impl NetworkThread {
 
     /// Messages come first, because they are older than the node's new effects.
     fn finish_turn(&mut self) {
+        for token in self.channels.evict_slow_readers(self.number, &mut self.node) {
+            self.on_closed(token, None);
+        }
         for message in self.node.shared().take_messages(self.number) {
             match message {
                 ThreadMessage::Adopt(token, channel) => adopt(&self.poll, &mut self.channels, token, *channel),
@@ -301,7 +303,8 @@ impl NetworkThread {
         }
         self.housekeeping_ms = now_ms + HOUSEKEEPING_MS;
         let idle_ms = self.node.config().connections_max_idle_ms;
-        for token in self.channels.idle(idle_ms, now_ms).into_iter().chain(self.channels.stalled(now_ms)) {
+        let slow = self.channels.evict_slow_senders(&mut self.node, now_ms);
+        for token in self.channels.idle(idle_ms, now_ms).into_iter().chain(slow) {
             self.on_closed(token, None);
         }
         let counted = std::mem::take(&mut self.metrics);

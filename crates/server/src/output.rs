@@ -91,9 +91,15 @@ pub struct Output {
     pieces: VecDeque<Piece>,
     /// This includes file regions.
     bytes: usize,
+    /// The buffers' sizes. A buffer counts until all of it is sent.
+    memory: usize,
 }
 
 impl Output {
+    pub fn memory(&self) -> usize {
+        self.memory
+    }
+
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -104,6 +110,7 @@ impl Output {
 
     pub fn push_bytes(&mut self, bytes: Vec<u8>) {
         self.bytes += bytes.len();
+        self.memory += bytes.len();
         match self.pieces.back_mut() {
             // Merging small responses saves memory and slices.
             Some(Piece::Bytes { bytes: last, .. }) if last.len() + bytes.len() <= GATHER_BYTES_MAX => {
@@ -120,12 +127,16 @@ impl Output {
         let mut tail = Vec::with_capacity(2 * regions.len());
         for (splice, region) in splices.iter().zip(regions).rev() {
             let after = bytes.split_off(splice.at.min(bytes.len()));
+            self.memory += after.len();
             if !after.is_empty() {
                 tail.push(Piece::Bytes { bytes: after, at: 0 });
             }
             if region.len > 0 {
                 tail.push(Piece::Region { file: region.file, at: region.at, left: region.len as usize });
             }
+        }
+        if !tail.is_empty() {
+            bytes.shrink_to(PACKET_BYTES);
         }
         self.push_bytes(bytes);
         for piece in tail.into_iter().rev() {
@@ -261,8 +272,8 @@ impl Output {
                     *left == 0
                 }
             };
-            if done {
-                self.pieces.pop_front();
+            if done && let Some(Piece::Bytes { bytes, .. }) = self.pieces.pop_front() {
+                self.memory -= bytes.len();
             }
         }
     }

@@ -144,6 +144,12 @@ fn highest_limit(limit: Rlimit, mut try_set: impl FnMut(Option<u64>) -> bool) ->
     guesses.take_while(|guess| *guess > current).find(|guess| try_set(Some(*guess))).unwrap_or(current)
 }
 
+pub fn machine_memory() -> Option<u64> {
+    // SAFETY: the call has no preconditions. It returns −1 for a value that the system does not know.
+    let [pages, page_bytes] = [libc::_SC_PHYS_PAGES, libc::_SC_PAGESIZE].map(|name| unsafe { libc::sysconf(name) });
+    u64::try_from(pages).ok()?.checked_mul(page_bytes.try_into().ok()?)
+}
+
 /// Whether this process inherited the signal as ignored, as it does under `nohup`.
 pub fn is_signal_ignored(signal: i32) -> bool {
     let mut action = MaybeUninit::<libc::sigaction>::zeroed();

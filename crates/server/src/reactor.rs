@@ -20,7 +20,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
 use crate::channel::{Channel, Encryption, Purpose, ReadEnd, connect_result};
-use crate::channels::{Channels, Pass};
+use crate::channels::{Channels, Pass, receive_bytes_max};
 use crate::client_sockets::SocketKind;
 use crate::clock;
 use crate::complaints::Complaints;
@@ -59,8 +59,6 @@ const TOKEN_FIRST: usize = 2;
 const EVENTS_MAX: usize = 1024;
 /// One listener's share of a turn.
 const ACCEPTS_MAX: usize = 128;
-/// The receive memory if `queued.max.request.bytes` is unset, unless `socket.request.max.bytes` is larger.
-const RECEIVE_BYTES_MAX: usize = 512 * 1024 * 1024;
 const HOUSEKEEPING_MS: i64 = 500;
 /// At shutdown, the other threads get this long to write the last responses.
 const DRAIN_MS: u32 = 1_000;
@@ -438,8 +436,11 @@ impl Reactor {
 
     /// Runs the node's turn and carries out its effects. Their output is written after the node is unlocked.
     fn finish_turn(&mut self) {
-        self.touched = false;
         let now = clock::now();
+        for token in self.channels.evict_slow_readers(FIRST, &mut self.node) {
+            self.on_closed(token, now);
+        }
+        self.touched = false;
         // Messages come first, because they are older than the node's new effects.
         for message in self.node.shared().take_messages(FIRST) {
             self.on_message(message, now);
@@ -678,9 +679,7 @@ impl Reactor {
         for token in self.channels.idle(self.config.connections_max_idle_ms, now.mono_ms) {
             self.on_closed(token, now);
         }
-        // The frame that exceeds the budget blocks all others, so it must not stall.
-        if let Some(token) = self.channels.stalled(now.mono_ms) {
-            tracing::warn!("the node closes a connection whose request has stalled while receive memory is exhausted");
+        for token in self.channels.evict_slow_senders(&mut self.node, now.mono_ms) {
             self.on_closed(token, now);
         }
         let counted = std::mem::take(&mut self.node.shared().metrics);
@@ -707,11 +706,4 @@ impl EventLoop for Reactor {
     fn node(&mut self) -> &mut NodeLock {
         &mut self.node
     }
-}
-
-/// The memory that one thread's incomplete frames may hold.
-pub fn receive_bytes_max(config: &NodeConfig) -> usize {
-    let request_max = config.socket_request_max_bytes.max(0) as usize;
-    let most = usize::try_from(config.queued_max_request_bytes).ok().filter(|&bytes| bytes > 0);
-    most.unwrap_or(RECEIVE_BYTES_MAX.max(request_max))
 }

@@ -63,6 +63,8 @@ struct ThreadState {
     /// The fraction of time that this work took.
     busy: f64,
     idle: f64,
+    /// The memory of its connections' output.
+    unsent_bytes: usize,
 }
 
 pub struct Shared {
@@ -82,6 +84,8 @@ pub struct Shared {
     pub unfinished: usize,
     /// The time for which any thread has held the lock.
     pub lock_held: Duration,
+    /// The thread that receives a huge frame beyond its budget has a second reference.
+    huge_frame: Arc<()>,
 }
 
 /// The thread that should get connections, and how much work they should amount to.
@@ -103,6 +107,7 @@ impl Shared {
             metrics: Metrics::default(),
             unfinished: 0,
             lock_held: Duration::ZERO,
+            huge_frame: Arc::default(),
         };
         shared.add_thread(waker);
         shared
@@ -119,6 +124,7 @@ impl Shared {
             work: 0,
             busy: 0.0,
             idle: 1.0,
+            unsent_bytes: 0,
         };
         self.states.push(state);
         self.states.len() - 1
@@ -126,6 +132,19 @@ impl Shared {
 
     pub fn threads(&self) -> usize {
         self.states.len()
+    }
+
+    /// Returns the permission to receive a huge frame, unless another thread has it.
+    pub fn take_huge_frame(&self) -> Option<Arc<()>> {
+        (Arc::strong_count(&self.huge_frame) == 1).then(|| self.huge_frame.clone())
+    }
+
+    /// Records the memory of a thread's output, and returns that of all threads.
+    pub fn set_unsent_bytes(&mut self, thread: usize, bytes: usize) -> usize {
+        self.states[thread].unsent_bytes = bytes;
+        let total = self.states.iter().map(|state| state.unsent_bytes).sum();
+        self.node.set_unsent_bytes(total);
+        total
     }
 
     /// The average idle fraction of all threads.

@@ -69,6 +69,8 @@ pub struct Workers {
     names: Arc<Queue>,
     handshakes: Arc<Queue>,
     pages: Arc<Queue>,
+    validations: Arc<Queue>,
+    patterns: Arc<Queue>,
     cleanings: Arc<Queue>,
     server_logins: Arc<Queue>,
     client_logins: Arc<Queue>,
@@ -102,6 +104,8 @@ impl Workers {
             names: queue(),
             handshakes: queue(),
             pages: queue(),
+            validations: queue(),
+            patterns: queue(),
             cleanings: queue(),
             server_logins: queue(),
             client_logins: queue(),
@@ -116,15 +120,18 @@ impl Workers {
             workers.spawn(&workers.handshakes, format!("handshakes-{at}"))?;
         }
         workers.spawn(&workers.pages, "metrics".to_owned())?;
+        workers.spawn(&workers.validations, "validation".to_owned())?;
+        workers.spawn(&workers.patterns, "patterns".to_owned())?;
         workers.want_cleaners(config.log_cleaner_threads.max(0) as usize)?;
         Ok(workers)
     }
 
     fn spawn(&self, queue: &Arc<Queue>, name: String) -> io::Result<()> {
         let (queue, results, throttle) = (queue.clone(), self.results.clone(), self.throttle.clone());
-        let is_background = Arc::ptr_eq(&queue, &self.handshakes) || Arc::ptr_eq(&queue, &self.pages);
+        let is_background =
+            [&self.handshakes, &self.pages, &self.patterns].into_iter().any(|of| Arc::ptr_eq(&queue, of));
         let work = move || {
-            // Established connections take precedence over handshakes and metrics scrapes.
+            // Established connections take precedence over handshakes, metrics scrapes and patterns.
             if is_background {
                 platform::lower_thread_priority(BACKGROUND_NICE);
             }
@@ -170,6 +177,8 @@ impl Workers {
         let queue = match job {
             Job::Node { job: broker::Job::Clean(_), .. } => &self.cleanings,
             Job::Node { job: broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_), .. } => &self.handshakes,
+            Job::Node { job: broker::Job::Validate(_) | broker::Job::EncodeDeadLetters(_), .. } => &self.validations,
+            Job::Node { job: broker::Job::Match(_), .. } => &self.patterns,
             Job::Node { id, job } => return self.disks.submit(id, job),
             Job::Resolve { .. }
             | Job::ResolveLimits { .. }

@@ -15,6 +15,7 @@ mod coordinators;
 mod creator;
 mod drills;
 mod durability;
+mod extreme_requests;
 mod faults;
 mod forbidden;
 mod hot_paths;
@@ -56,7 +57,8 @@ usage: simulator --seed N [--print]    runs one seed and prints its digest and v
        simulator --unclean N           mixes compaction with unclean elections, lag and damage, for N seeds
                  [--case TEXT]         only the cases of these six whose names contain TEXT (--print shows the log)
                  [--one-in N]          only a sample of them, drawn with the seed --from
-       simulator --hot-path NAME       sends a fixed series of requests, for counting instructions";
+       simulator --hot-path NAME       sends a fixed series of requests, for counting instructions
+       simulator --extreme-requests TEXT   does the same with the most expensive requests whose description contains TEXT";
 
 #[derive(Default)]
 struct Options {
@@ -70,6 +72,7 @@ struct Options {
     case: String,
     one_in: u64,
     hot_path: Option<String>,
+    extreme_requests: Option<String>,
     is_printed: bool,
 }
 
@@ -81,6 +84,10 @@ fn main() -> ExitCode {
             return ExitCode::from(2);
         }
     };
+    if let Some(only) = &options.extreme_requests {
+        extreme_requests::run(only);
+        return ExitCode::SUCCESS;
+    }
     if let Some(name) = &options.hot_path {
         return hot_paths::run(name).map_or_else(
             |message| {
@@ -129,6 +136,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--one-in" => options.one_in = number(value()?)?.max(1),
             "--case" => options.case = value()?,
             "--print" => options.is_printed = true,
+            "--extreme-requests" => options.extreme_requests = Some(value()?),
             "--hot-path" => options.hot_path = Some(value()?),
             "--mutation" => {
                 let name = value()?;

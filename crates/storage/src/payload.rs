@@ -30,7 +30,7 @@ impl<'a> Payload<'a> {
     }
 
     /// The shared buffer, and the place of the bytes in it.
-    pub(crate) fn place(self) -> Option<(&'a Arc<Vec<u8>>, Range<usize>)> {
+    pub fn place(self) -> Option<(&'a Arc<Vec<u8>>, Range<usize>)> {
         let buffer = self.buffer?;
         let start = self.bytes.as_ptr().addr().checked_sub(buffer.as_ptr().addr())?;
         (start + self.bytes.len() <= buffer.len()).then(|| (buffer, start..start + self.bytes.len()))

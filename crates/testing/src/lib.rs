@@ -4,6 +4,7 @@
 
 mod cluster;
 mod external_logins;
+mod limited_node;
 
 use std::path::Path;
 
@@ -12,6 +13,7 @@ use protocol::wire::Uuid;
 use storage::{Disk, MetaProperties};
 
 pub use cluster::{Cluster, Member, PORT_TAKEN};
+pub use limited_node::LimitedNode;
 
 /// Formats directories like `zwirn storage format`, but without bootstrap records. The first
 /// controller writes the defaults.

@@ -203,13 +203,13 @@ impl PathBuilder<'_> {
         Err(Rejection::Validity(describe(certificate, &what)))
     }
 
-    /// Applies the name constraints of `authority` to the certificates below it. `of_intermediates` lets a root's constraints
-    /// ignore an intermediate's common name, which identifies no peer.
+    /// Applies the name constraints of `authority` to the certificates below it. `common_name` is the rule for intermediates and
+    /// clients. A root's constraints ignore their common names, so that a root for a company's domain can issue `CN=app`.
     fn check_names(
         &self,
         authority: &X509Certificate<'_>,
         below: &[&X509Certificate<'_>],
-        of_intermediates: CommonName,
+        common_name: CommonName,
     ) -> Result<(), Rejection> {
         let Some(constraints) = NameConstraints::of(authority) else {
             return Err(Rejection::Invalid(describe(authority, "has malformed name constraints")));
@@ -218,8 +218,7 @@ impl PathBuilder<'_> {
             let is_exempt = depth > 0 && is_self_issued(certificate);
             let rule = match (depth, self.purpose) {
                 (0, Purpose::Server) => CommonName::OfServer,
-                (0, Purpose::Client) => CommonName::IfHost,
-                _ => of_intermediates,
+                _ => common_name,
             };
             if !is_exempt && !constraints.permit(certificate, rule) {
                 let what = format!("violates the name constraints of {}", rfc_2253(authority.subject()));

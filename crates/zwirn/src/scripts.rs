@@ -18,9 +18,6 @@ const OWN_SESSION: &str = "ZWIRN_OWN_SESSION";
 /// `kafka-server-start.sh` names its output file after this.
 const SERVER_NAME: &str = "kafkaServer";
 
-/// All visitors of the page share this much memory.
-const PAGE_MEMORY_BYTES: usize = 128 << 20;
-
 /// Maps Kafka's classes to commands. Only the simple names count, because the packages have changed between releases.
 const CLASSES: &[(&str, &str)] = &[
     ("Kafka", "server"),
@@ -67,9 +64,10 @@ pub fn server(args: &[String], called: &str) -> ExitCode {
             // This fails harmlessly if the process already leads a session.
             let _ = rustix::process::setsid();
         }
-        let console = console::Console::new(PAGE_MEMORY_BYTES, crate::page_decoder::launch);
+        let console = std::sync::OnceLock::new();
         let handoffs = Box::new(move |handoff: server::Handoff| {
-            let server::Handoff { stream, peer, is_encrypted, head, body_start, config } = handoff;
+            let server::Handoff { stream, peer, is_encrypted, head, body_start, config, memory_bytes } = handoff;
+            let console = console.get_or_init(|| console::Console::new(memory_bytes, crate::page_decoder::launch));
             let server::RequestHead { method, path, query, headers } = head;
             let connection = console::Connection { stream, peer, is_encrypted, body_start, config };
             console.serve(connection, console::RequestHead { method, path, query, headers });

@@ -2,7 +2,7 @@
 //! so that the brokers are the bottleneck. They act as group members, transactional producers, producers with
 //! concurrent readers, share consumers, or idle connections.
 //!
-//! `load groups|transactions|produce|hold|acls|drain|redelivery --nodes ID=HOST:PORT=PID,... [--seconds N]` prints each
+//! `load groups|transactions|produce|hold|acls|neighbours|drain|redelivery --nodes ID=HOST:PORT=PID,... [--seconds N]` prints each
 //! figure as a tab-separated line: name, unit, `less` or `more` for the better direction, and value. `groups` and
 //! `transactions` kill one node at the end.
 
@@ -15,6 +15,7 @@ mod figures;
 mod hold;
 mod idempotence;
 mod idle;
+mod neighbours;
 mod nodes;
 mod produce;
 mod queues;
@@ -30,7 +31,7 @@ use std::time::Duration;
 use nodes::Nodes;
 use protocol::records::Compression;
 
-const WHAT: &str = "groups, transactions, produce, hold, acls, drain or redelivery?";
+const WHAT: &str = "groups, transactions, produce, hold, acls, neighbours, drain or redelivery?";
 
 /// The message of an error that ends the run.
 type Failure = String;
@@ -40,6 +41,9 @@ struct Options {
     /// The duration of each timed phase.
     time: Duration,
     groups: usize,
+    /// The size of the requests of `neighbours`, and a text that selects some of them.
+    elements: usize,
+    requests: String,
     /// The share group of `hold-records`, which `redelivery` starts.
     group: String,
     load: produce::Load,
@@ -67,6 +71,7 @@ fn run(args: &[String]) -> Result<(), Failure> {
     }
     match what.as_str() {
         "acls" => acls::run(&options.nodes, &options.configs),
+        "neighbours" => neighbours::run(&options.nodes, options.elements, &options.requests),
         "drain" => queues::drain(&options.nodes, &options.load.topic, options.load.readers, options.time),
         "redelivery" => queues::redelivery(&options.nodes, &options.load.topic),
         "hold-records" => queues::hold(&options.nodes, &options.group, &options.load.topic),
@@ -87,6 +92,8 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
         nodes: Nodes::default(),
         time: Duration::from_secs(10),
         groups: 10_000,
+        elements: 20_000,
+        requests: String::new(),
         group: String::new(),
         load: Default::default(),
         configs: Vec::new(),
@@ -99,6 +106,8 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
             "--config" => options.configs.push(value.clone()),
             "--seconds" => options.time = Duration::from_secs(number()?),
             "--groups" => options.groups = number()? as usize,
+            "--elements" => options.elements = number()? as usize,
+            "--requests" => options.requests = value.clone(),
             "--group" => options.group = value.clone(),
             "--connections" => options.load.connections = number()?.max(1) as usize,
             "--partitions" => options.load.partitions = number()? as i32,

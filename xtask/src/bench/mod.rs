@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `tls`, `acls`, `cores`, `queues`, `scale`, `search`, `streams` and `sustained` each measure one subject in more detail.
+//! `tls`, `acls`, `neighbours`, `cores`, `queues`, `scale`, `search`, `streams` and `sustained` each measure one subject in more detail.
 
 mod acls;
 mod client_timeouts;
@@ -9,6 +9,7 @@ mod cores;
 mod failover;
 mod figures;
 mod gray;
+mod neighbours;
 mod produce;
 mod queues;
 mod scale;
@@ -72,6 +73,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["secured", rest @ ..] => secured::run(root, rest),
         ["tls", rest @ ..] => tls_cost::run(root, rest),
         ["acls", rest @ ..] => acls::run(root, rest),
+        ["neighbours", rest @ ..] => neighbours::run(root, rest),
         ["cores", rest @ ..] => cores::run(root, rest),
         ["search", rest @ ..] => search::run(root, rest),
         ["queues", rest @ ..] => queues::run(root, rest),

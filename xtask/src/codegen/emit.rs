@@ -425,7 +425,7 @@ impl<'m> Emitter<'m> {
         line!(self.out, "impl{generic} {name}{generic} {{");
         line!(self.out, "    {read}");
         line!(self.out, "");
-        line!(self.out, "    {write}");
+        line!(self.out, "    pub {write}");
         line!(self.out, "}}");
     }
 

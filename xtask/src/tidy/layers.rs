@@ -9,6 +9,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("protocol", &["registry"]),
     // The registry looks up the protocol's messages by name, for tests.
     ("registry", &["protocol"]),
+    // The most expensive requests of every API, for tests and benchmarks.
+    ("extremes", &["protocol"]),
     ("hashing", &[]),
     ("text", &[]),
     ("security", &["hashing"]),
@@ -27,7 +29,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &["protocol", "security", "storage", "metadata", "raft", "replication", "coordinator", "chronicle", "testing"],
     ),
     // In-process clusters for tests, including the broker's own.
-    ("testing", &["protocol", "security", "storage", "metadata", "broker"]),
+    ("testing", &["protocol", "extremes", "security", "storage", "metadata", "broker"]),
     // L4: the programs, and the crates that only they use.
     ("tls", &["text"]),
     ("credentials", &["security", "text", "tls"]),
@@ -56,6 +58,7 @@ const EDGES: &[(&str, &[&str])] = &[
         &[
             "protocol",
             "registry",
+            "extremes",
             "security",
             "storage",
             "metadata",
@@ -71,7 +74,7 @@ const EDGES: &[(&str, &[&str])] = &[
     // The oracle compares the codec with Kafka's. It is outside xtask, which must build when the codec does not.
     ("oracle", &["acceptance", "protocol", "registry", "storage", "raft", "tls"]),
     // Raw clients for benchmarks. They are outside xtask for the same reason.
-    ("load", &["protocol", "tls", "tools", "floor"]),
+    ("load", &["protocol", "extremes", "tls", "tools", "floor"]),
     // The baseline for benchmarks shares no code with the broker.
     ("floor", &[]),
     // Acceptance tests run real processes and use only what a user can see.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
-use coordinator::{Response, Token, partition_of};
+use coordinator::{RegexQuery, Response, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
@@ -15,8 +15,10 @@ use protocol::records::Compression;
 use protocol::wire::Uuid;
 
 use super::conditions::to_event;
+use super::memory::StateKind;
 use super::runtime::{Completion, Runtime};
 use super::{Coordinators, Outcome};
+use crate::effect::PatternMatch;
 use crate::gateway::ReplyTo;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
@@ -128,6 +130,7 @@ impl Coordinators {
         world: &World<'_>,
     ) -> Result<(&mut GroupShard, Token), ErrorCode> {
         let partition = self.group_partition(group, world);
+        self.memory.note_call(StateKind::Group, group);
         let waiting = Waiting { reply, body: body.to_vec(), delete: None };
         self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)
     }
@@ -208,8 +211,20 @@ impl Coordinators {
         let busy = self.groups.runtime.drive(topic, replicas, &mut make, world, world.now);
         let events = self.groups.runtime.take_events().into_iter();
         self.outcomes.extend(events.map(|event| Outcome::Event(to_event(event))));
+        self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());
+        for mut query in self.groups.runtime.take_driven().into_iter().flat_map(|(_, shard)| shard.take_regex_queries())
+        {
+            let work = PatternMatch::new(&query.regex, std::mem::take(&mut query.topics));
+            self.outcomes.push(Outcome::MatchRegex(Box::new(query), work));
+        }
         self.answer_groups();
         busy
+    }
+
+    pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>, world: &World<'_>) {
+        if let Ok(shard) = self.group_shard(&query.group, world) {
+            shard.on_regex_matched(query, topics);
+        }
     }
 
     pub(super) fn answer_groups(&mut self) {

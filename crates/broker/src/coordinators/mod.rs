@@ -12,6 +12,7 @@ mod hanging_outcome;
 mod hanging_transactions;
 mod load;
 mod markers;
+mod memory;
 mod outcome;
 mod producer_ids;
 mod remote_offsets;
@@ -39,6 +40,7 @@ use crate::world::World;
 use groups::Groups;
 use hanging_transactions::HangingTransactions;
 use markers::MarkerQueue;
+use memory::CoordinatorMemory;
 use producer_ids::ProducerIds;
 use remote_offsets::RemoteOffsets;
 use share::Share;
@@ -49,6 +51,7 @@ use verification::Verification;
 pub(crate) use cluster_view::{ClientClusterView, group_setting};
 pub(crate) use groups::for_version as txn_offset_commit_for_version;
 pub(crate) use hanging_outcome::{OWN_EPOCH_TAG, UNFILTERED_TAG};
+pub(crate) use memory::Growth;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
 pub(crate) use share::{parse_state_request, parse_unload_request};
@@ -70,6 +73,7 @@ pub(crate) struct Coordinators {
     producer_ids: ProducerIds,
     remote_offsets: RemoteOffsets,
     too_early: TooEarly,
+    memory: CoordinatorMemory,
     /// The group epochs that heartbeats of streams groups have bumped.
     pub streams_rebalances: u64,
 }
@@ -88,6 +92,7 @@ impl Coordinators {
             producer_ids: ProducerIds::default(),
             remote_offsets: RemoteOffsets::default(),
             too_early: TooEarly::default(),
+            memory: CoordinatorMemory::default(),
             streams_rebalances: 0,
         }
     }

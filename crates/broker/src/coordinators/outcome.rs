@@ -1,6 +1,7 @@
 //! The work that the coordinators ask the node to do.
 
 use chronicle::EventKind;
+use coordinator::RegexQuery;
 use coordinator::share_state::StoredState;
 use protocol::error::ErrorCode;
 use protocol::messages::AllocateProducerIdsRequest;
@@ -9,6 +10,7 @@ use storage::Guard;
 
 use super::transactions::CoordinatorOp;
 use super::verification::HeldProduce;
+use crate::effect::PatternMatch;
 use crate::gateway::{Context, ReplyTo};
 use crate::links::Outgoing;
 
@@ -36,6 +38,8 @@ pub(crate) enum Outcome {
         id: u64,
         result: Result<(), ErrorCode>,
     },
+    /// Has a worker match a subscription. The result goes to `Coordinators::on_regex_matched`.
+    MatchRegex(Box<RegexQuery>, Box<PatternMatch>),
     /// Records an event for `zwirn why`.
     Event(EventKind),
 

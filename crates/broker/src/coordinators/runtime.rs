@@ -13,6 +13,7 @@ use replication::{AppendRefused, PartitionKey};
 use storage::{AppendOrigin, Guard, Verification};
 
 use super::load::{LoadStep, ShardLoad};
+use super::memory::Resize;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::{ReadResults, Replicas};
 
@@ -90,6 +91,7 @@ pub(crate) struct Runtime<S: Shard, W> {
     completions: Vec<Completion<W, S::Response>>,
     /// The shards' events for `zwirn why`.
     events: Vec<ShardEvent>,
+    resizes: Vec<Resize>,
     /// Shards that were driven since [`Runtime::take_driven`].
     driven: BTreeSet<i32>,
     /// `transaction.partition.verification.enable`
@@ -112,6 +114,7 @@ impl<S: Shard, W> Runtime<S, W> {
             due: BTreeSet::new(),
             completions: Vec::new(),
             events: Vec::new(),
+            resizes: Vec::new(),
             driven: BTreeSet::new(),
             verifies: true,
             compression: Compression::None,
@@ -267,6 +270,10 @@ impl<S: Shard, W> Runtime<S, W> {
         std::mem::take(&mut self.events)
     }
 
+    pub fn take_resizes(&mut self) -> Vec<Resize> {
+        std::mem::take(&mut self.resizes)
+    }
+
     pub fn take_completions(&mut self) -> Vec<Completion<W, S::Response>> {
         std::mem::take(&mut self.completions)
     }
@@ -332,6 +339,7 @@ impl<S: Shard, W> Runtime<S, W> {
     fn drop_shard(&mut self, partition: i32, code: ErrorCode) {
         if let Some(slot) = self.shards.remove(&partition) {
             self.due.remove(&(slot.due_ms, partition));
+            self.resizes.push(Resize::Dropped(partition));
         }
         let gone = self.waiting.extract_if(.., |_, (of, _)| *of == partition);
         self.completions.extend(gone.map(|(_, (_, waiter))| Completion::Refused(waiter, code)));
@@ -379,6 +387,7 @@ impl<S: Shard, W> Runtime<S, W> {
         let serving = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none());
         let Some(slot) = serving else { return false };
         self.events.extend(slot.shard.take_events());
+        self.resizes.extend(slot.shard.take_footprints().into_iter().map(|size| Resize::Changed(partition, size)));
         let outputs = slot.shard.take_outputs();
         let busy = !outputs.is_empty();
         for output in outputs {

@@ -15,6 +15,7 @@ use protocol::messages::{AddPartitionsToTxnResponse, EndTxnResponse, InitProduce
 use super::Coordinators;
 use super::hanging_transactions::HangingQuery;
 use super::markers::SentMarkers;
+use super::memory::StateKind;
 use super::runtime::{Completion, Runtime};
 use super::share::{EndOffsetsQuery, UnloadQuery};
 use crate::gateway::ReplyTo;
@@ -117,6 +118,9 @@ impl Coordinators {
         world: &World<'_>,
     ) -> Result<(&mut TransactionShard, Token), ErrorCode> {
         let partition = self.transaction_partition(id, world)?;
+        if matches!(waiting, Waiting::Init(_)) {
+            self.memory.note_call(StateKind::Transaction, id);
+        }
         let (shard, token) = self.transactions.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
         if shard.wants_id() {
             if let Some(id) = self.producer_ids.take() {
@@ -147,6 +151,7 @@ impl Coordinators {
         let config = self.transactions.config;
         let mut make = |epoch: i32| TransactionShard::new(config, epoch, version, world.now);
         let busy = self.transactions.runtime.drive(topic, replicas, &mut make, &(), world.now);
+        self.memory.apply(StateKind::Transaction, self.transactions.runtime.take_resizes());
         for event in self.transactions.runtime.take_events() {
             self.outcomes.push(super::Outcome::Event(super::conditions::to_event(event)));
         }

@@ -1,13 +1,18 @@
 //! The effects that a [`Node`](crate::Node) asks its driver to carry out. The server uses sockets and threads, the
 //! simulator seeded delays.
 
+mod pattern_match;
+mod validation;
 mod work;
 
 use protocol::api::ApiKey;
 use protocol::wire::Splice;
 use storage::FileRef;
 
-pub use work::{Job, Output, Work, WorkId};
+pub use pattern_match::PatternMatch;
+pub use validation::BatchValidation;
+pub(crate) use validation::{PendingBatch, PreparedBatch, PreparedBatches};
+pub use work::{DeadLetterEncoding, EncodedDeadLetters, Job, Output, Work, WorkId};
 pub(crate) use work::{Owner, WriteId};
 
 /// A connection that a client, broker or controller opened to us.

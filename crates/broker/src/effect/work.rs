@@ -16,7 +16,7 @@ use storage::{
     WriteOutput, WriteWork,
 };
 
-use super::{ConnId, Effect, LinkId};
+use super::{BatchValidation, ConnId, Effect, LinkId, PatternMatch};
 
 /// Tells the node where a piece of work's output belongs. It means nothing to the driver.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -98,10 +98,26 @@ pub enum Job {
     ListStrays(storage::DiskRef, Vec<std::path::PathBuf>),
     /// One step of the replay after a repair.
     Replay(Box<ProducerReplay>),
+    /// One step of a validation. It can take a few hundred MiB, so the driver runs one at a time.
+    Validate(Box<BatchValidation>),
+    /// It can take as much, and so takes turns with the validations.
+    EncodeDeadLetters(DeadLetterEncoding),
+    Match(Box<PatternMatch>),
     /// Derives the SCRAM credential of a delegation token.
     DeriveCredential(Box<CredentialWork>),
     /// Computes this node's proof in a SCRAM login.
     ProveScram(Box<Answering>),
+}
+
+pub type DeadLetterEncoding = Box<dyn FnOnce() -> EncodedDeadLetters + Send>;
+
+/// One batch for a dead-letter topic.
+pub struct EncodedDeadLetters {
+    /// This is empty if no offset has a record.
+    pub bytes: Vec<u8>,
+    pub count: i32,
+    /// The batch settles all dead letters below this offset.
+    pub end: i64,
 }
 
 pub enum Output {
@@ -122,6 +138,9 @@ pub enum Output {
     Strays(io::Result<Vec<(usize, storage::StrayLog)>>),
     Quarantined(Vec<storage::quarantine::Entry>),
     Replay(Box<ProducerReplay>, io::Result<ReplayStep>),
+    Validate(Box<BatchValidation>),
+    DeadLetters(EncodedDeadLetters),
+    Match(Option<Vec<String>>),
     Credential(Box<(CredentialWork, Credential)>),
     ScramProof(Box<Answered>),
     /// The error is shown to the client that asked for the change.
@@ -198,6 +217,12 @@ impl Job {
                 let step = replay.run();
                 Output::Replay(replay, step)
             }
+            Job::Validate(mut work) => {
+                work.step();
+                Output::Validate(work)
+            }
+            Job::EncodeDeadLetters(work) => Output::DeadLetters(work()),
+            Job::Match(work) => Output::Match(work.run()),
             Job::DeriveCredential(work) => {
                 let credential = work.run();
                 Output::Credential(Box::new((*work, credential)))

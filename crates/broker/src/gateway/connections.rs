@@ -17,15 +17,21 @@ use security::Principal;
 
 use super::login::Session;
 use super::quotas::QuotaClient;
+use super::request_memory::RequestMemory;
 use crate::effect::{ConnId, Effect, Frame, ListenerKind, Origin};
+use crate::limits::ClientKey;
 
 /// The limit on a connection's in-flight requests. Java clients default to 5 (`max.in.flight.requests`), librdkafka to
 /// far more. At the limit, the connection is not read until a response is sent.
 pub const IN_FLIGHT_MAX: usize = 256;
 
 /// A request's position in its connection's response order.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Slot(u64);
+
+impl Slot {
+    pub(super) const FIRST: Slot = Slot(0);
+}
 
 enum Answer {
     /// The response is pending. The option holds the offset of its throttle time field and the value to write.
@@ -63,6 +69,14 @@ pub(super) struct Connection {
     pub software: Option<(String, String)>,
     /// Whether a follower replicates over this connection. Client quotas do not apply to followers.
     pub is_follower: bool,
+    /// Whether it has sent a request that only nodes may send.
+    pub is_node: bool,
+    /// The beginning of the client id in its first requests.
+    pub client_id: String,
+    /// After a long request, the next one that is not prompt waits until this time.
+    pub turn_ms: i64,
+    /// Whether all topics of its last produce request were authorized.
+    pub may_produce: bool,
     /// Whether it has sent share requests, whose sessions end with it.
     pub is_share_consumer: bool,
     /// The number of Metadata and FindCoordinator requests, until the client is known to reach this node.
@@ -87,6 +101,7 @@ pub(super) struct Connections {
     listeners: Vec<String>,
     muted: BTreeSet<(i64, ConnId)>,
     anonymous: Arc<Principal>,
+    pub memory: RequestMemory,
     /// The closed connections of share consumers, until the node takes them.
     pub closed_share_consumers: Vec<ConnId>,
 }
@@ -101,6 +116,7 @@ impl Default for Connections {
             listeners: Vec::new(),
             muted: BTreeSet::new(),
             anonymous,
+            memory: RequestMemory::default(),
             closed_share_consumers: Vec::new(),
         }
     }
@@ -132,6 +148,10 @@ impl Connections {
             is_stuck_at_ms: None,
             software: None,
             is_follower: false,
+            is_node: false,
+            client_id: String::new(),
+            turn_ms: 0,
+            may_produce: false,
             is_share_consumer: false,
             lookups: Some(0),
             muted_until_ms: NOT_MUTED,
@@ -150,6 +170,7 @@ impl Connections {
         if closed.muted_until_ms != NOT_MUTED {
             self.muted.remove(&(closed.muted_until_ms, conn));
         }
+        self.memory.on_closed(conn);
         self.closed_share_consumers.extend(closed.is_share_consumer.then_some(conn));
         Some(closed)
     }
@@ -249,6 +270,7 @@ impl Connections {
 
     /// Fills a slot with its response (none for acks=0) and sends all responses that are now at the head of the queue.
     pub fn answer(&mut self, id: ConnId, slot: Slot, frame: Option<Frame>, effects: &mut Vec<Effect>) {
+        self.memory.release((id, slot));
         let Some(conn) = self.open.get_mut(&id) else { return };
         let place = (slot.0 - conn.slot_first) as usize;
         let answer = conn.answers.get_mut(place).expect("a slot is answered once");
@@ -282,6 +304,10 @@ impl Connections {
 }
 
 impl Connection {
+    pub fn client_key(&self) -> ClientKey {
+        ClientKey::of(Some(&self.principal), self.peer)
+    }
+
     /// Whether the client is waiting for a response.
     pub fn is_waiting(&self) -> bool {
         !self.answers.is_empty()

@@ -8,6 +8,10 @@ use protocol::wire::{DecodeError, Reader};
 
 use super::Head;
 
+/// Larger requests would keep the thread from its other connections, so the node passes them to a worker.
+const FRAME_BYTES_MAX: usize = 8 << 20;
+const DECODED_BYTES_MAX: usize = 1 << 20;
+
 /// Summaries of the valid record batches in a frame.
 #[derive(Clone, Debug, Default)]
 pub struct Inspection(Vec<InspectedBatch>);
@@ -22,7 +26,7 @@ struct InspectedBatch {
 
 impl Inspection {
     /// `frame` is the same as for [`crate::Node::frame`]. Invalid batches get no summary, so the node validates them
-    /// itself.
+    /// itself. So do compressed batches once the allowance of `scratch` is spent.
     pub fn of(frame: &[u8], scratch: &mut Scratch) -> Inspection {
         Inspection(find(frame, scratch).unwrap_or_default())
     }
@@ -35,11 +39,11 @@ impl Inspection {
 
 fn find(frame: &[u8], scratch: &mut Scratch) -> Result<Vec<InspectedBatch>, DecodeError> {
     let head = Head::parse(frame)?;
-    if head.key != ApiKey::Produce || !head.key.versions().contains(&head.version) {
+    if head.key != ApiKey::Produce || frame.len() > FRAME_BYTES_MAX || !head.key.versions().contains(&head.version) {
         return Ok(Vec::new());
     }
-    let request =
-        ProduceRequest::decode(&mut Reader::new(frame.get(head.body_at..).unwrap_or_default()), head.version)?;
+    let body = frame.get(head.body_at..).unwrap_or_default();
+    let request = ProduceRequest::decode(&mut Reader::with_budget(body, DECODED_BYTES_MAX), head.version)?;
     let mut found = Vec::new();
     for part in request.topic_data.iter().flat_map(|topic| &topic.partition_data) {
         let bytes = part.records.as_ref().map_or(&[][..], |records| records.bytes());

@@ -118,7 +118,13 @@ impl Gateway {
             return false;
         }
         let Head { key, version, correlation_id, .. } = *head;
-        let params = RefusalParams { version, correlation_id, code: ErrorCode::IllegalSaslState, message: None };
+        let params = RefusalParams {
+            version,
+            correlation_id,
+            code: ErrorCode::IllegalSaslState,
+            message: None,
+            is_partial: true,
+        };
         let Ok(refusal::Refusal::Response(bytes)) = refusal::refuse(key, body, params) else { return false };
         let Some(slot) = self.connections.take_slot(conn, key, None, world.now) else { return false };
         let answer = Some((slot, Frame { bytes, ..Frame::default() }));

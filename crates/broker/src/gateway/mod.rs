@@ -4,6 +4,7 @@
 //! [`Gateway`] turns a frame into a [`Context`] and sends the response to that context's destination. It knows nothing
 //! about the handlers.
 
+mod admission;
 mod client;
 mod connections;
 mod early;
@@ -16,6 +17,7 @@ mod otlp;
 mod quotas;
 mod reply;
 mod request;
+mod request_memory;
 mod stuck_producers;
 mod telemetry;
 mod token_logins;
@@ -31,6 +33,7 @@ use security::{Nonces, Principal};
 
 use crate::effect::{ConnId, Effect, ListenerKind};
 use crate::world::World;
+use admission::Admission;
 use connections::Connections;
 use early::EarlyRequests;
 use observations::Observations;
@@ -39,6 +42,8 @@ use stuck_producers::StuckProducers;
 use telemetry::Telemetry;
 use token_logins::TokenLogins;
 
+pub use admission::ConnectionRights;
+pub(crate) use admission::RequestCost;
 pub(crate) use client::Client;
 pub use connections::IN_FLIGHT_MAX;
 pub(crate) use held_requests::{HeldRequest, HeldRequests};
@@ -46,13 +51,14 @@ pub use inspection::Inspection;
 pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};
 pub(crate) use quotas::{Kind, QuotaClient};
-pub(crate) use reply::{Destination, LocalId, Reply, ReplyTo, applied_offset_of};
+pub(crate) use reply::{Destination, ListSlice, LocalId, Reply, ReplyTo, applied_offset_of};
 pub(crate) use request::{Context, Head, client_id};
 pub use telemetry::ClientSeries;
 pub use traffic::{TopicTraffic, Traffic};
 
 pub(crate) struct Gateway {
     connections: Connections,
+    admission: Admission,
     early: EarlyRequests,
     quotas: Quotas,
     observations: Observations,
@@ -62,6 +68,8 @@ pub(crate) struct Gateway {
     nonces: Nonces,
     token_logins: TokenLogins,
     stuck: StuckProducers,
+    /// The memory of the responses that the driver has not sent yet.
+    pub unsent_bytes: usize,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -70,6 +78,7 @@ impl Gateway {
     pub fn new(config: &NodeConfig) -> Self {
         Self {
             connections: Connections::default(),
+            admission: Admission::default(),
             early: EarlyRequests::new(config.authorizer.is_some()),
             quotas: Quotas::new(config),
             observations: Observations::default(),
@@ -79,6 +88,7 @@ impl Gateway {
             nonces: Nonces::new([0; 32]),
             token_logins: TokenLogins::default(),
             stuck: StuckProducers::default(),
+            unsent_bytes: 0,
             local_answers: VecDeque::new(),
         }
     }
@@ -114,12 +124,13 @@ impl Gateway {
     /// Handles a close by the peer. Returns `None` if this node had already closed the connection, and otherwise the
     /// broker that used it, if any.
     pub fn closed(&mut self, conn: ConnId) -> Option<Option<i32>> {
+        self.admission.delayed.remove(&conn);
         self.connections.closed(conn).map(|connection| connection.broker)
     }
 
     /// Closes the connection. Its pending requests get no response.
     pub fn close(&mut self, conn: ConnId, reason: String, effects: &mut Vec<Effect>) {
-        if self.connections.closed(conn).is_some() {
+        if self.closed(conn).is_some() {
             effects.push(Effect::Close { conn, reason });
         }
     }

@@ -18,6 +18,7 @@ use rustc_hash::FxBuildHasher;
 use super::request::client_id;
 use super::{Context, Gateway, Head};
 use crate::effect::{ConnId, ListenerKind};
+use crate::limits::SMALL_FRAME_BYTES;
 use crate::world::World;
 
 /// A consumer that is being closed ends its connections within this time after it has left its group.
@@ -89,6 +90,7 @@ impl Gateway {
 
     /// Reports the departed members that are still connected, and forgets old lookups.
     pub fn survey(&mut self, now: Now) {
+        self.connections.memory.expire_orphans(now.mono_ms);
         while let Some((_, conn, event)) =
             self.observations.departures.pop_front_if(|(at_ms, ..)| *at_ms <= now.mono_ms)
         {
@@ -99,12 +101,19 @@ impl Gateway {
         self.observations.lookups.retain(|_, lookup| now.mono_ms - lookup.last_ms < FORGET_MS);
     }
 
+    pub(super) fn note_client_id(&mut self, conn: ConnId, frame: &[u8]) {
+        if let Some(connection) = self.connections.get_mut(conn) {
+            connection.client_id = cut(&client_id(frame));
+        }
+    }
+
     /// Follows the requests of a connection until the first one that is neither a login nor a lookup.
     #[cold]
     pub(super) fn observe_bootstrap(&mut self, conn: ConnId, head: &Head, frame: &[u8], world: &World<'_>) {
         use ApiKey::{ApiVersions, GetTelemetrySubscriptions, PushTelemetry, SaslAuthenticate, SaslHandshake};
         let is_lookup = matches!(head.key, ApiKey::Metadata | ApiKey::FindCoordinator);
         let is_login = matches!(head.key, ApiVersions | SaslHandshake | SaslAuthenticate);
+        self.note_client_id(conn, frame);
         let Some(connection) = self.connections.get(conn) else { return };
         let (listener, lookups) = (connection.listener, connection.lookups.unwrap_or(0));
         if is_login
@@ -113,7 +122,7 @@ impl Gateway {
         {
             return;
         }
-        let key = (connection.peer, cut(&client_id(frame)));
+        let key = (connection.peer, connection.client_id.clone());
         let hash = FxBuildHasher.hash_one(&key);
         let is_second_connection = |lookup: &Lookup| lookup.conn != conn && self.connections.get(lookup.conn).is_some();
         let has_arrived = match head.key {
@@ -131,7 +140,10 @@ impl Gateway {
             if arrivals.insert(hash) && arrivals.len() > ARRIVALS_MAX {
                 arrivals.pop_first();
             }
-        } else if is_lookup && let Some(wanted) = wanted_here(head, frame, world) {
+        } else if is_lookup
+            && frame.len() <= SMALL_FRAME_BYTES
+            && let Some(wanted) = wanted_here(head, frame, world)
+        {
             self.note_lookup(key, (conn, listener), wanted, world.now.mono_ms);
         }
     }

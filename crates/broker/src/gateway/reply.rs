@@ -25,6 +25,28 @@ pub(crate) enum Reply {
     Close(String),
     /// A component has kept the request's [`ReplyTo`] and replies later.
     Later,
+    /// The handler has made a part of the response, and the node calls it again for the rest.
+    Slice(Box<ListSlice>),
+}
+
+/// A part of a response that lists a result for each item of the request.
+pub(crate) struct ListSlice {
+    /// The encoded results. In the first slice, the beginning of the frame precedes them.
+    pub items: Vec<u8>,
+    /// Results that belong at the end of the list.
+    pub last_items: Vec<u8>,
+    /// The last slice has the bytes that follow the list.
+    pub end: Option<Vec<u8>>,
+    pub next_item: usize,
+}
+
+impl ListSlice {
+    /// Sets the length prefix of the assembled frame.
+    pub fn with_length(mut frame: Vec<u8>) -> Vec<u8> {
+        let len = frame.len() as i32 - 4;
+        frame[..4].copy_from_slice(&len.to_be_bytes());
+        frame
+    }
 }
 
 impl Reply {
@@ -71,7 +93,22 @@ impl ReplyTo {
 
     /// Builds the error response of any API from the request's undecoded body.
     pub fn refuse_raw(&self, body: &[u8], code: ErrorCode, message: Option<&str>) -> Result<Reply, DecodeError> {
-        let params = RefusalParams { version: self.version, correlation_id: self.correlation_id, code, message };
+        self.refuse(body, (code, message), false)
+    }
+
+    /// Does the same for a request that may be too large to decode. The response covers only its first items.
+    pub fn refuse_large(&self, body: &[u8], code: ErrorCode, message: Option<&str>) -> Result<Reply, DecodeError> {
+        self.refuse(body, (code, message), true)
+    }
+
+    fn refuse(
+        &self,
+        body: &[u8],
+        (code, message): (ErrorCode, Option<&str>),
+        is_partial: bool,
+    ) -> Result<Reply, DecodeError> {
+        let params =
+            RefusalParams { version: self.version, correlation_id: self.correlation_id, code, message, is_partial };
         Ok(match refusal::refuse(self.key, body, params)? {
             Refusal::Response(bytes) => Reply::frame(bytes),
             // A client that expects no response can only notice a closed connection.
@@ -136,6 +173,7 @@ impl Gateway {
             (Reply::Nothing, Destination::Client { conn, slot }) => self.connections.answer(conn, slot, None, effects),
             (Reply::Close(reason), to) if let Some(conn) = to.conn() => self.close(conn, reason, effects),
             (Reply::Nothing | Reply::Close(_) | Reply::Later, _) => {}
+            (Reply::Slice(_), _) => unreachable!("the node joins the slices of a response"),
         }
     }
 

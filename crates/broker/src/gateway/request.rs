@@ -1,5 +1,6 @@
 //! Builds a request's context from its frame: header, listener, version and quota state.
 
+use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::Arc;
 
@@ -34,6 +35,10 @@ pub(crate) struct Context {
     pub throttle_ms: i32,
     /// Whether the request was already held once. If so, it is answered now even if its condition is not met.
     pub has_waited: bool,
+    /// The items before this one are in earlier slices of the response.
+    pub first_item: usize,
+    /// The permissions that the request was denied so far.
+    pub denials: Cell<u32>,
     pub inspection: Inspection,
 }
 
@@ -117,8 +122,16 @@ impl Gateway {
     }
 
     /// While `is_held`, the connection's next requests wait for the current one, even if they could be pipelined.
-    pub fn hold_back(&mut self, conn: ConnId, is_held: bool) {
-        self.connections.set_pipelined(conn, !is_held);
+    pub fn hold_back(&mut self, to: Destination, is_held: bool) {
+        if let Some(conn) = to.conn() {
+            self.connections.set_pipelined(conn, !is_held);
+        }
+    }
+
+    pub fn note_produce(&mut self, to: Destination, is_authorized: bool) {
+        if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
+            connection.may_produce = is_authorized;
+        }
     }
 
     /// Builds the context of an admitted request. The error is the reason to close the connection.
@@ -155,6 +168,8 @@ impl Gateway {
             client,
             throttle_ms,
             has_waited: false,
+            first_item: 0,
+            denials: Cell::new(0),
             inspection: Inspection::default(),
         })
     }
@@ -171,6 +186,8 @@ impl Gateway {
             client: self.quota_client(frame, client.map(|client| &*client.principal)),
             throttle_ms: 0,
             has_waited: false,
+            first_item: 0,
+            denials: Cell::new(0),
             inspection: Inspection::default(),
         }
     }

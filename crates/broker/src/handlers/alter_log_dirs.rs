@@ -13,6 +13,9 @@ use crate::gateway::Reply;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
+/// The limit on logged refusals per request.
+const LOGGED_MAX: usize = 100;
+
 pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, holds: &mut RequestHolds) -> Handled {
     let request: AlterReplicaLogDirsRequest<'_> = call.decode(body)?;
     // If a replica is named twice, the last directory wins.
@@ -34,10 +37,11 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, hold
         return Ok(Reply::Later);
     }
     let mut results: Vec<AlterReplicaLogDirTopicResult> = Vec::new();
-    for (topic, partition, path, code) in outcomes {
-        if code != ErrorCode::None {
-            tracing::info!(topic, partition, path, error = code.name(), "the replica cannot be moved");
-        }
+    for (topic, partition, path, code) in outcomes.iter().filter(|(.., code)| *code != ErrorCode::None).take(LOGGED_MAX)
+    {
+        tracing::info!(topic, partition, path, error = code.name(), "the replica cannot be moved");
+    }
+    for (topic, partition, _, code) in outcomes {
         let result = AlterReplicaLogDirPartitionResult {
             partition_index: partition,
             error_code: code.into(),

@@ -88,11 +88,13 @@ fn delete_records(
     if !(0..=high_watermark).contains(&offset) {
         return Err(ErrorCode::OffsetOutOfRange);
     }
+    if offset > partition.log().log_start_offset() {
+        tracing::info!(topic, partition = key.1, offset, "records are deleted");
+    }
     if let Err(error) = partition.log_mut().set_log_start(offset, call.world.now) {
         replicas.storage_failed(error, &call.world);
         return Err(ErrorCode::KafkaStorageError);
     }
-    tracing::info!(topic, partition = key.1, offset, "records are deleted");
     replicas.touch(key);
     replicas.on_log_start_moved(key, call.world.now);
     Ok((key, offset, replicas.low_watermark(key, &call.world)?))

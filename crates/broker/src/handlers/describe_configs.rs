@@ -1,6 +1,6 @@
 //! DescribeConfigs, which returns effective settings and their sources, and ListConfigResources (KIP-1000, KIP-1142).
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::ConfigResource;
 use metadata::config::{
@@ -18,34 +18,45 @@ use protocol::messages::{
     DescribeConfigsRequest, DescribeConfigsResponse, ListConfigResourcesRequest, ListConfigResourcesResponse,
     list_config_resources_response,
 };
-use security::acl::Operation;
+use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
-use crate::authorization::{NOT_AUTHORIZED, config_resource, denial, is_denial};
+use crate::authorization::{NOT_AUTHORIZED, config_resource, denial};
 use crate::gateway::Reply;
 use crate::loggers::{LogLevel, Loggers};
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::is_valid_topic_name;
 
+/// Resolving a resource's settings takes as long as making this much of a response, even if few of them are wanted.
+const RESOURCE_WORK_BYTES: usize = 1024;
+
 pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, holds: &mut RequestHolds) -> Handled {
     let request: DescribeConfigsRequest<'_> = call.decode(body)?;
     let rights = call.rights();
-    let mut results = Vec::with_capacity(request.resources.len());
-    for resource in &request.resources {
-        let mut result = DescribeConfigsResult {
-            resource_type: resource.resource_type,
-            resource_name: resource.resource_name.clone().into_owned().into(),
-            ..Default::default()
-        };
-        let needed = config_resource(resource.resource_type, &resource.resource_name);
+    let topics = request.resources.iter().filter(|resource| resource.resource_type == TOPIC);
+    let unknown = topics.map(|topic| &*topic.resource_name).filter(|name| {
+        call.world.image.topic(name).is_none()
+            && is_valid_topic_name(name)
+            && rights.may_quietly(Operation::DescribeConfigs, ResourceType::Topic, name)
+    });
+    if holds.hold_for_metadata((call.cx, body), unknown.map(|name| PartitionRef::named(name, 0)), &call.world) {
+        return Ok(Reply::Later);
+    }
+    Ok(call.respond_with_list(&request.resources, &DescribeConfigsResponse::default(), |resource, results| {
+        let (resource_type, name) = (resource.resource_type, &*resource.resource_name);
+        let mut result = DescribeConfigsResult { resource_type, resource_name: name.into(), ..Default::default() };
+        let keys: BTreeSet<&str> = resource.configuration_keys.iter().flatten().map(|key| &**key).collect();
+        let is_wanted = |key: &str| keys.is_empty() || keys.contains(key);
+        let needed = config_resource(resource_type, name);
         let denied = needed.filter(|(kind, name)| !rights.may(Operation::DescribeConfigs, *kind, name));
         let found = match denied {
             Some((kind, _)) => Err((denial(kind), NOT_AUTHORIZED.to_owned())),
-            None => configs_of(call, resource, loggers),
+            None => configs_of(call, resource, &is_wanted, loggers),
         };
         match found {
             Ok(entries) => {
-                let shown = entries.into_iter().filter(|entry| is_wanted(resource, &entry.name));
+                results.hidden_work += RESOURCE_WORK_BYTES;
+                let shown = entries.into_iter().filter(|entry| is_wanted(&entry.name));
                 result.configs = shown.map(|e| config_result(e, &request)).collect();
             }
             Err((code, message)) => {
@@ -53,20 +64,8 @@ pub(crate) fn describe_configs(call: &Call<'_>, body: &[u8], loggers: &Loggers, 
                 result.error_message = Some(message.into());
             }
         }
-        results.push(result);
-    }
-    let unknown = results.iter().filter(|result| result.error_code == ErrorCode::UnknownTopicOrPartition as i16);
-    let unknown = unknown.map(|result| PartitionRef::named(&result.resource_name, 0));
-    if holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
-        return Ok(Reply::Later);
-    }
-    // Unauthorized resources come last.
-    results.sort_by_key(|result| is_denial(result.error_code));
-    Ok(call.respond(&DescribeConfigsResponse { results, ..Default::default() }))
-}
-
-fn is_wanted(resource: &DescribeConfigsResource<'_>, key: &str) -> bool {
-    resource.configuration_keys.as_ref().is_none_or(|keys| keys.is_empty() || keys.iter().any(|wanted| wanted == key))
+        result.write(if denied.is_some() { &mut results.last } else { &mut results.in_order }, call.version());
+    }))
 }
 
 pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
@@ -82,6 +81,7 @@ pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
         let error_code = ErrorCode::UnsupportedVersion.into();
         return Ok(call.respond(&ListConfigResourcesResponse { error_code, ..Default::default() }));
     }
+    let wanted: BTreeSet<i8> = wanted.iter().copied().collect();
     let mut found: Vec<(i8, String)> = Vec::new();
     if wanted.contains(&TOPIC) {
         found.extend(call.world.image.topics.values().map(|topic| (TOPIC, topic.name.clone())));
@@ -103,6 +103,7 @@ pub(crate) fn list_config_resources(call: &Call<'_>, body: &[u8]) -> Handled {
 fn configs_of(
     call: &Call<'_>,
     resource: &DescribeConfigsResource<'_>,
+    is_wanted: &dyn Fn(&str) -> bool,
     loggers: &Loggers,
 ) -> Result<Vec<ConfigEntry>, (ErrorCode, String)> {
     let name = resource.resource_name.as_ref();
@@ -116,9 +117,7 @@ fn configs_of(
         TOPIC if call.world.image.topic(name).is_none() => Err((ErrorCode::UnknownTopicOrPartition, String::new())),
         TOPIC => Ok(describe_topic_configs(call.world.image.topic_configs(name), dynamic, call.world.config)),
         BROKER if name.is_empty() => Ok(describe_broker_defaults(dynamic.cluster.unwrap_or(&BTreeMap::new()))),
-        BROKER if name == own_id => {
-            Ok(describe_broker_configs(dynamic, call.world.config, |key| is_wanted(resource, key)))
-        }
+        BROKER if name == own_id => Ok(describe_broker_configs(dynamic, call.world.config, is_wanted)),
         BROKER => Err((
             ErrorCode::InvalidRequest,
             format!("Unexpected broker id, expected {own_id} or empty string, but received {name}"),

@@ -1,5 +1,7 @@
 //! DescribeLogDirs (KIP-113, KIP-827): the replicas and the disk usage of each of this broker's log directories.
 
+use std::collections::BTreeSet;
+
 use protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
 
 use super::{Call, Handled};
@@ -15,10 +17,10 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &
     if holds.hold_for_logs((call.cx, body), absent, replicas, &call.world) {
         return Ok(Reply::Later);
     }
-    let wanted = |topic: &str, partition: i32| match &request.topics {
-        None => true,
-        Some(topics) => topics.iter().any(|t| t.topic == topic && t.partitions.contains(&partition)),
-    };
+    let listed =
+        request.topics.iter().flatten().flat_map(|t| t.partitions.iter().map(|partition| (&*t.topic, *partition)));
+    let listed: BTreeSet<(&str, i32)> = listed.collect();
+    let wanted = |topic: &str, partition: i32| request.topics.is_none() || listed.contains(&(topic, partition));
     let tells_cordons = call.world.image.metadata_version().has_cordoned_directories();
     let results = replicas.describe_dirs(&wanted, tells_cordons, call.world.config);
     Ok(call.respond(&DescribeLogDirsResponse { results, ..Default::default() }))

@@ -6,14 +6,15 @@ use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::FetchableTopicResponse;
 use protocol::messages::{FetchRequest, FetchResponse};
-use replication::{Isolation, Reader, SessionId};
+use replication::{FetchSession, Isolation, Reader, SessionId};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::fetch_response::{failed, respond};
 use super::{Call, Handled};
 use crate::effect::Effect;
 use crate::gateway::{Gateway, Reply};
-use crate::replicas::{FetchWait, REPAIR_REPLICA_ID, Replicas};
+use crate::limits::{Limit, MemoryBudget};
+use crate::replicas::{FetchSource, FetchWait, REPAIR_REPLICA_ID, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 
 pub(crate) fn handle(
@@ -56,17 +57,16 @@ pub(crate) fn handle(
         Ok(source) => source,
         Err(code) => return Ok(call.respond(&FetchResponse { error_code: code.into(), ..Default::default() })),
     };
+    if let FetchSource::Own(session) = &source
+        && (request.session_epoch, is_follower) == (0, false)
+    {
+        report_lost_session(call, session, replicas, gateway);
+    }
     if let Reader::Follower { id, broker_epoch } = reader {
         replicas.note_follower(&request, id, broker_epoch, &call.world);
         gateway.note_follower(call.cx.reply.to);
     }
-    let max_bytes = match reader {
-        Reader::Follower { .. } => request.max_bytes.max(0),
-        Reader::Consumer { .. } => {
-            let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
-            request.max_bytes.min(quota).clamp(0, call.world.config.fetch_max_bytes.max(0))
-        }
-    };
+    let max_bytes = if is_follower { request.max_bytes } else { consumer_bytes_max(call, &request, gateway) }.max(0);
     let wait = FetchWait {
         reply: call.cx.reply,
         source,
@@ -84,6 +84,20 @@ pub(crate) fn handle(
     };
     let ready = replicas.begin_fetch(wait, &call.world);
     Ok(ready.map_or(Reply::Later, |fetch| respond(fetch, &call.world, replicas, gateway)))
+}
+
+fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gateway) -> i32 {
+    let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
+    request.max_bytes.min(quota).min(gateway.response_room(call.world.config)).min(call.world.config.fetch_max_bytes)
+}
+
+/// A consumer has asked for a session and got none.
+#[cold]
+fn report_lost_session(call: &Call<'_>, session: &FetchSession, replicas: &Replicas, gateway: &mut Gateway) {
+    if !session.is_empty() && !replicas.has_session_memory(session.bytes(), session.bytes(), &call.world) {
+        let limit = Limit::Sessions(MemoryBudget::of(call.world.config).sessions());
+        gateway.report_limit(call.cx.reply.to.conn(), "did not keep the fetch session", limit, call.world.now);
+    }
 }
 
 fn isolation_of(request: &FetchRequest<'_>, reader: Reader) -> Option<Isolation> {

@@ -26,6 +26,7 @@ use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{coordinator_topic, leader_hint};
 
 const NOT_AVAILABLE: &str = "the coordinator's partition has no leader yet";
+const WAITING_KEYS_MAX: usize = 2_000;
 
 fn may_be_member(call: &Call<'_>, group: &str) -> bool {
     call.authorize(Operation::Read, ResourceType::Group, group)
@@ -114,11 +115,17 @@ pub(crate) fn find_coordinator(
 ) -> Handled {
     let request: FindCoordinatorRequest<'_> = call.decode(body)?;
     let keys = match call.version() < FindCoordinatorRequest::COORDINATOR_KEYS_SINCE {
-        true => vec![&request.key],
-        false => request.coordinator_keys.iter().collect(),
+        true => std::slice::from_ref(&request.key),
+        false => &request.coordinator_keys[..],
     };
-    let found = keys.iter().map(|key| coordinator_of(call, key, request.key_type, gateway, topic_creation));
-    let mut found: Vec<Coordinator<'_>> = found.collect();
+    let mut find = |key: &str| coordinator_of(call, key, request.key_type, gateway, topic_creation);
+    // A longer list does not wait for coordinators. Its client asks again for the missing ones.
+    if keys.len() > WAITING_KEYS_MAX {
+        return Ok(call.respond_with_list(keys, &FindCoordinatorResponse::default(), |key, results| {
+            find(key).write(&mut results.in_order, call.version());
+        }));
+    }
+    let mut found: Vec<Coordinator<'_>> = keys.iter().map(|key| find(key)).collect();
     let nobody = found.iter().filter(|found| found.error_code == ErrorCode::CoordinatorNotAvailable as i16);
     let nobody: Vec<String> = nobody.map(|found| found.key.clone().into()).collect();
     if let Some(topic) = coordinator_topic(request.key_type).filter(|_| !nobody.is_empty())
@@ -302,18 +309,18 @@ pub(crate) fn list_groups(call: &Call<'_>, body: &[u8], coordinators: &Coordinat
     let request: ListGroupsRequest<'_> = call.decode(body)?;
     // DIFFERS: the state filter of ListGroups matches a streams group that is not ready by `NotReady` and by `not_ready`.
     // Kafka matches only the second, although its admin client sends the first.
-    let asks_for = |filter: &[protocol::wire::Str<'_>], value: &str| {
-        filter.is_empty()
-            || filter
-                .iter()
-                .any(|f| f.eq_ignore_ascii_case(value) || (value == "NotReady" && f.eq_ignore_ascii_case("not_ready")))
+    let lowercase = |filter: &[protocol::wire::Str<'_>]| -> BTreeSet<String> {
+        let names = filter.iter().map(|name| name.to_ascii_lowercase());
+        names.map(|name| if name == "not_ready" { "notready".to_owned() } else { name }).collect()
     };
+    let (states, types) = (lowercase(&request.states_filter), lowercase(&request.types_filter));
+    let asks_for =
+        |filter: &BTreeSet<String>, value: &str| filter.is_empty() || filter.contains(&value.to_ascii_lowercase());
     let response = match coordinators.group_shards() {
         Err(code) => ListGroupsResponse { error_code: code.into(), ..Default::default() },
         Ok(shards) => {
             let groups = shards.into_iter().flat_map(|shard| shard.list());
-            let wanted =
-                groups.filter(|g| asks_for(&request.states_filter, g.state) && asks_for(&request.types_filter, g.kind));
+            let wanted = groups.filter(|g| asks_for(&states, g.state) && asks_for(&types, g.kind));
             let version = call.version();
             let rights = call.rights();
             let sees_all = rights.may_quietly(Operation::Describe, ResourceType::Cluster, CLUSTER_NAME);
@@ -390,15 +397,14 @@ pub(crate) fn consumer_group_describe(
     let request: ConsumerGroupDescribeRequest<'_> = call.decode(body)?;
     let are_known = has_consumer_groups(call, replicas);
     let world = call.world;
-    let mut groups = Vec::with_capacity(request.group_ids.len());
-    for name in &request.group_ids {
+    let rights = call.rights();
+    Ok(call.respond_with_list(&request.group_ids, &ConsumerGroupDescribeResponse::default(), |name, results| {
         let failed = |code: ErrorCode, message: Option<String>| DescribedGroup {
             group_id: name.clone().into_owned().into(),
             error_code: code.into(),
             error_message: message.map(Into::into),
             ..Default::default()
         };
-        let rights = call.rights();
         let is_denied = are_known.is_ok() && !rights.may(Operation::Describe, ResourceType::Group, name);
         let found = are_known.and_then(|()| coordinators.group_shard(name, &world));
         let mut described = match found {
@@ -428,18 +434,16 @@ pub(crate) fn consumer_group_describe(
             true => rights.operations(ResourceType::Group, name),
             false => super::OPERATIONS_NOT_ASKED,
         };
-        groups.push(described);
-    }
-    Ok(call.respond(&ConsumerGroupDescribeResponse { groups, ..Default::default() }))
+        described.write(&mut results.in_order, call.version());
+    }))
 }
 
 pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
     let request: DescribeGroupsRequest<'_> = call.decode(body)?;
     let version = call.version();
     let world = call.world;
-    let mut groups = Vec::with_capacity(request.groups.len());
-    for name in &request.groups {
-        let rights = call.rights();
+    let rights = call.rights();
+    Ok(call.respond_with_list(&request.groups, &DescribeGroupsResponse::default(), |name, results| {
         let found = match rights.may(Operation::Describe, ResourceType::Group, name) {
             true => coordinators.group_shard(name, &world),
             false => Err(ErrorCode::GroupAuthorizationFailed),
@@ -472,20 +476,14 @@ pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut C
             true => rights.operations(ResourceType::Group, name),
             false => super::OPERATIONS_NOT_ASKED,
         };
-        groups.push(described);
-    }
-    Ok(call.respond(&DescribeGroupsResponse { groups, ..Default::default() }))
+        described.write(&mut results.in_order, version);
+    }))
 }
 
 /// Removes duplicate names and keeps the request's order.
 fn distinct(names: &[protocol::wire::Str<'_>]) -> Vec<String> {
-    let mut out: Vec<String> = Vec::new();
-    for name in names {
-        if !out.iter().any(|known| known == name.as_ref()) {
-            out.push(name.clone().into_owned());
-        }
-    }
-    out
+    let mut seen = BTreeSet::new();
+    names.iter().map(|name| &**name).filter(|name| seen.insert(*name)).map(str::to_owned).collect()
 }
 
 /// Identifies the sender of a request.

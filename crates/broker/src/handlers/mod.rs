@@ -5,6 +5,7 @@ pub(crate) mod alter_configs;
 pub(crate) mod alter_log_dirs;
 pub(crate) mod api_versions;
 pub(crate) mod controller;
+pub(crate) mod coordinator_memory;
 pub(crate) mod delete_records;
 pub(crate) mod describe_client_quotas;
 pub(crate) mod describe_cluster;
@@ -18,6 +19,7 @@ pub(crate) mod fetch_response;
 pub(crate) mod groups;
 pub(crate) mod init_producer_id;
 pub(crate) mod list_offsets;
+mod lists;
 pub(crate) mod load;
 pub(crate) mod metadata;
 pub(crate) mod offset_fetch;
@@ -90,7 +92,7 @@ impl<'a> Call<'a> {
     }
 
     fn rights(&self) -> Rights<'a> {
-        Rights::new(self.acls, self.world.config, self.cx.requester())
+        Rights::of_request(self.acls, self.world.config, self.cx)
     }
 
     fn authorize(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {

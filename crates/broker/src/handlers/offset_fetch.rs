@@ -1,5 +1,7 @@
 //! OffsetFetch: early versions ask for one group, later ones for several, and the newest identify topics by id.
 
+use std::collections::BTreeSet;
+
 use coordinator::CommittedOffset;
 use protocol::error::ErrorCode;
 use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
@@ -15,6 +17,8 @@ use super::{Call, Handled};
 use crate::coordinators::Coordinators;
 use crate::gateway::Reply;
 use crate::request_holds::{PartitionRef, RequestHolds};
+
+const REPEATED_METADATA_MAX: usize = 64;
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -33,8 +37,10 @@ pub(crate) fn handle(
     }
     if version >= OffsetFetchRequest::GROUPS_SINCE {
         let stable = request.require_stable;
-        let groups = request.groups.iter().map(|group| fetch_group(call, group, stable, coordinators)).collect();
-        return Ok(call.respond(&OffsetFetchResponse { groups, ..Default::default() }));
+        return Ok(call.respond_with_list(&request.groups, &OffsetFetchResponse::default(), |group, results| {
+            results.hidden_work += group.topics.iter().flatten().map(|t| t.partition_indexes.len()).sum::<usize>();
+            fetch_group(call, group, stable, coordinators).write(&mut results.in_order, version);
+        }));
     }
     let topics = request.topics.as_ref().map(|topics| {
         let topic =
@@ -95,7 +101,10 @@ fn fetch_group(
         Ok(_) => {
             let topics = match &asked.topics {
                 Some(topics) => {
-                    let found = topics.iter().map(|t| fetch_topic(call, &group, t, require_stable, coordinators));
+                    let mut described = BTreeSet::new();
+                    let found = topics
+                        .iter()
+                        .map(|t| fetch_topic(call, &group, t, (require_stable, &mut described), coordinators));
                     let (known, unknown): (Vec<_>, Vec<_>) = found.partition(|t| t.0);
                     known.into_iter().chain(unknown).map(|t| t.1).collect()
                 }
@@ -112,7 +121,7 @@ fn fetch_topic(
     call: &Call<'_>,
     group: &str,
     asked: &OffsetFetchRequestTopics<'_>,
-    require_stable: bool,
+    (require_stable, described): (bool, &mut BTreeSet<(String, i32)>),
     coordinators: &mut Coordinators,
 ) -> (bool, OffsetFetchResponseTopics<'static>) {
     let version = call.version();
@@ -134,11 +143,14 @@ fn fetch_topic(
     // DIFFERS: Kafka compares the topic's id only if the request has one. A group whose coordinator has missed the deletion of a
     // topic then skips the first records of a new topic with that name.
     let topic_id = call.world.image.topic_ids.get(&name).copied().unwrap_or_default();
-    let of_topic = |p: &i32| match require_stable && shard.is_unstable(group, &name, *p) {
-        true => unstable(*p),
-        false => found(*p, shard.offset(group, &name, *p).filter(|offset| offset.is_of(topic_id))),
+    let of_topic = |p: &i32| match shard.offset(group, &name, *p).filter(|offset| offset.is_of(topic_id)) {
+        _ if require_stable && shard.is_unstable(group, &name, *p) => Some(unstable(*p)),
+        // DIFFERS: OffsetFetch returns an offset with long metadata once, even if the request repeats its partition. Kafka
+        // repeats it, so that 4 bytes of the request cost 4 KiB.
+        Some(offset) if offset.metadata.len() > REPEATED_METADATA_MAX && !described.insert((name.clone(), *p)) => None,
+        offset => Some(found(*p, offset)),
     };
-    let partitions = asked.partition_indexes.iter().map(of_topic).collect();
+    let partitions = asked.partition_indexes.iter().filter_map(of_topic).collect();
     let topic = OffsetFetchResponseTopics {
         name: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE { "".into() } else { name.into() },
         topic_id: asked.topic_id,

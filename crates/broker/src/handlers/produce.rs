@@ -9,9 +9,7 @@ use protocol::messages::produce_response::{
     BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
 };
 use protocol::messages::{ProduceRequest, ProduceResponse};
-use protocol::records::{
-    Batch, BatchHeader, BatchSummary, Scratch, ValidationError, check_size, recompress, set_create_time, validate,
-};
+use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
 use protocol::wire::Uuid;
 use replication::{AppendRefused, PartitionKey};
 use security::acl::{Operation, ResourceType};
@@ -22,13 +20,18 @@ use crate::authorization::Rights;
 use crate::coordinators::{
     BlockedRequest, Coordinators, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
 };
-use crate::effect::ConnId;
-use crate::gateway::{Gateway, Kind, Reply, place_in};
+use crate::effect::{BatchValidation, ConnId, PendingBatch, PreparedBatch, PreparedBatches};
+use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
+use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
 use crate::replicas::{ProduceWait, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
 use crate::world::World;
+
+/// A request that needs more work than this, in decompressed bytes, goes to a worker. So does one with more bytes to check.
+const INLINE_ALLOWANCE: usize = 3 << 20;
+const INLINE_BYTES_MAX: usize = 8 << 20;
 
 /// The position of one partition's records in the frame.
 struct PartitionRecords {
@@ -37,6 +40,22 @@ struct PartitionRecords {
     start: usize,
     len: usize,
     inspected: Option<BatchSummary>,
+    /// The result of [`prepare`], if this broker leads the partition.
+    prepared: Option<PreparedBatch>,
+}
+
+/// What a request has gained by waiting.
+#[derive(Default)]
+pub(crate) struct Progress {
+    pub verified: VerificationResults,
+    pub prepared: PreparedBatches,
+}
+
+/// A request whose batches a worker validates.
+pub(crate) struct DeferredProduce {
+    pub cx: Context,
+    pub body_at: usize,
+    pub verified: VerificationResults,
 }
 
 /// The verification that a transactional request needs before it is appended.
@@ -96,6 +115,14 @@ impl AppendRejection {
 }
 
 impl AppendRejection {
+    fn at_limit(limit: Limit) -> Self {
+        let (code, message) = (ErrorCode::ThrottlingQuotaExceeded, Some(limit.to_string()));
+        AppendRejection {
+            code,
+            error: Some(ValidationError { code, message, faults: Vec::new(), is_request_level: true }),
+        }
+    }
+
     fn before_log(code: ErrorCode) -> Self {
         let error = ValidationError { code, message: None, faults: Vec::new(), is_request_level: true };
         AppendRejection { code, error: Some(error) }
@@ -134,52 +161,130 @@ pub(crate) struct Components<'a> {
     pub gateway: &'a mut Gateway,
     pub holds: &'a mut RequestHolds,
     pub scratch: &'a mut Scratch,
+    /// The handler sets this if the node has to start a worker.
+    pub deferred: Option<(Box<DeferredProduce>, Box<BatchValidation>)>,
 }
 
-/// `verified` is the transaction coordinator's response, if the request has waited for one.
+/// `progress` is set if the request has waited for the transaction coordinator or for a worker.
 pub(crate) fn handle(
     call: &Call<'_>,
     payload: Payload<'_>,
     body_at: usize,
-    verified: Option<VerificationResults>,
+    progress: Option<Progress>,
     components: &mut Components<'_>,
 ) -> Handled {
-    let Components { replicas, coordinators, gateway, holds, scratch } = components;
-    let frame = payload.bytes();
-    let request: ProduceRequest<'_> = call.decode(frame.get(body_at..).unwrap_or_default())?;
+    let Components { replicas, coordinators, gateway, holds, scratch, deferred } = components;
+    let (frame, rights) = (payload.bytes(), call.rights());
+    let body = frame.get(body_at..).unwrap_or_default();
+    let request: ProduceRequest<'_> = call.decode(body)?;
     let (acks, timeout_ms) = (request.acks, request.timeout_ms);
-    let (targets, pieces) = split(call, &request, frame, replicas);
-    let refused = refuse_all(&request, &pieces, frame, &call.rights());
-    let is_unverified = verified.is_none() && refused.is_none();
-    if is_unverified && !accepts_all(&targets, &pieces, replicas) {
+    let (mut targets, mut pieces) = split(call, &request, frame, &rights, replicas);
+    let refused = refuse_all(&request, &pieces, frame, &rights);
+    if refused.is_some() {
+        targets.iter_mut().for_each(|target| target.error = refused);
+    }
+    if !rights.are_all() {
+        gateway.note_produce(call.cx.reply.to, !targets.is_empty() && targets.iter().all(|t| t.error.is_none()));
+    }
+    let is_new = progress.is_none() && refused.is_none();
+    if is_new && !accepts_all(&targets, &pieces, replicas) {
         let partitions = pieces.iter().filter_map(|piece| piece.partition_ref(&targets));
         let request = ((frame, body_at), (acks, timeout_ms));
         if holds.hold_for_leader(call.cx, request, partitions, replicas, &call.world) {
-            gateway.hold_back(call.cx.reply.to.conn().expect("only a connection's request is held"), true);
+            gateway.hold_back(call.cx.reply.to, true);
             return Ok(Reply::Later);
         }
     }
-    let transactional_id = request.transactional_id.filter(|_| is_unverified).map(|id| id.into_owned());
-    let verified = match transactional_id {
-        Some(id) => match begin_verifications(call, &id, &targets, &pieces, frame, replicas) {
+    let (has_waited, Progress { mut verified, mut prepared }) = (progress.is_some(), progress.unwrap_or_default());
+    // The node keeps the frame while the request waits.
+    let mut reserve = || if has_waited { Ok(()) } else { gateway.reserve(call.cx, frame.len(), &call.world) };
+    if let Some(id) = request.transactional_id.as_deref().filter(|_| is_new) {
+        verified = match begin_verifications(call, id, &targets, &pieces, frame, replicas) {
             Ok(verified) => verified,
+            Err(_) if let Err(limit) = reserve() => return refuse_to_wait(call, body, limit, gateway),
             Err(asked) => {
                 let request = HeldFrame { cx: call.cx.clone(), frame: frame.to_vec(), body_at };
                 hold_produce(call, request, *asked, coordinators, gateway);
                 return Ok(Reply::Later);
             }
-        },
-        None => verified.unwrap_or_default(),
-    };
-    let mut response = empty_response(&targets);
+        };
+    }
+    let pending = prepare_batches(call, (&targets, &mut pieces), frame, &mut prepared, replicas, scratch);
+    if !pending.is_empty() {
+        if let Err(limit) = reserve() {
+            return refuse_to_wait(call, body, limit, gateway);
+        }
+        for piece in pieces {
+            let key = (targets[piece.topic].id, piece.partition);
+            prepared.extend(piece.prepared.map(|result| (key, result)));
+        }
+        gateway.hold_back(call.cx.reply.to, true);
+        let request = DeferredProduce { cx: call.cx.clone(), body_at, verified };
+        let work = BatchValidation::new(payload, pending, prepared, DECOMPRESSED_BYTES_MAX);
+        *deferred = Some((Box::new(request), Box::new(work)));
+        return Ok(Reply::Later);
+    }
+    Ok(append_all(call, (&targets, pieces), payload, (acks, timeout_ms), &verified, replicas, gateway))
+}
+
+/// Nothing was appended, and the producer sends the request again.
+#[cold]
+fn refuse_to_wait(call: &Call<'_>, body: &[u8], limit: Limit, gateway: &mut Gateway) -> Handled {
+    gateway.report_refusal(call.cx, limit, call.world.now);
+    call.refuse_raw(body, ErrorCode::NotEnoughReplicas, Some(&limit.to_string()))
+}
+
+/// Validates the batches that the client may write and this broker leads, and returns those that are left for a worker. All of
+/// them are validated before the first is appended, because a request cannot wait between two appends.
+fn prepare_batches(
+    call: &Call<'_>,
+    (targets, pieces): (&[Target], &mut [PartitionRecords]),
+    frame: &[u8],
+    earlier: &mut PreparedBatches,
+    replicas: &mut Replicas,
+    scratch: &mut Scratch,
+) -> Vec<PendingBatch> {
+    let (mut pending, mut scanned) = (Vec::new(), 0);
+    scratch.set_allowance(INLINE_ALLOWANCE);
+    for piece in pieces.iter_mut().filter(|piece| targets[piece.topic].error.is_none()) {
+        let (key, place) = ((targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
+        if let Some(result) = earlier.remove(&key) {
+            piece.prepared = Some(result);
+            continue;
+        }
+        let Some((_, config)) = replicas.led(key) else { continue };
+        let rules = settings::produce_rules(config, call.version(), call.world.now);
+        scanned += piece.len;
+        if scanned <= INLINE_BYTES_MAX {
+            let result = prepare(&frame[place.clone()], &rules, piece.inspected, scratch);
+            piece.prepared = (result.is_ok() || scratch.allowance() > 0).then(|| result.map_err(Box::new));
+        }
+        if piece.prepared.is_none() {
+            pending.push(PendingBatch { key, place, rules, summary: piece.inspected });
+        }
+    }
+    pending
+}
+
+fn append_all(
+    call: &Call<'_>,
+    (targets, pieces): (&[Target], Vec<PartitionRecords>),
+    payload: Payload<'_>,
+    (acks, timeout_ms): (i16, i32),
+    verified: &VerificationResults,
+    replicas: &mut Replicas,
+    gateway: &mut Gateway,
+) -> Reply {
+    let frame = payload.bytes();
+    let mut response = empty_response(targets);
     let (mut waiting, mut failed) = (Vec::new(), None);
-    for piece in &pieces {
+    for piece in pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
         let key = (target.id, piece.partition);
-        let batch = (payload.slice(piece.start..piece.start + piece.len), piece.inspected);
-        let result = match refused.or(target.error) {
+        let batch = (payload.slice(piece.start..piece.start + piece.len), piece.prepared);
+        let result = match target.error {
             Some(code) => Err(code.into()),
-            None => append_produced(call, key, batch, acks, &verified, replicas, scratch),
+            None => append_produced(call, key, batch, acks, verified, replicas),
         };
         gateway.count_produced(target.id, call.world.image, result.as_ref().ok().map(|(info, _)| info), piece.len);
         match &result {
@@ -190,13 +295,17 @@ pub(crate) fn handle(
         topic.partition_responses.push(partition_response(key, result, replicas));
     }
     response.throttle_time_ms = throttle_produce(call, frame.len(), gateway);
+    if failed == Some(ErrorCode::ThrottlingQuotaExceeded) {
+        let limit = Limit::Producers(MemoryBudget::of(call.world.config).producers());
+        gateway.report_refusal(call.cx, limit, call.world.now);
+    }
     if failed.is_some() || response.throttle_time_ms > 0 {
         super::produce_trouble::report(call, frame, &response, replicas, gateway);
     }
     if acks == 0 {
         // No response can carry the error. A closed connection makes the producer refresh its metadata.
         let close = |code: ErrorCode| Reply::Close(format!("a produce request with acks=0 failed: {}", code.name()));
-        return Ok(failed.map_or(Reply::Nothing, close));
+        return failed.map_or(Reply::Nothing, close);
     }
     // The request's timeout limits only the wait for followers, so some clients leave it at 0.
     let write_ms = if acks == 1 { call.world.config.request_timeout_ms } else { 1 };
@@ -204,7 +313,7 @@ pub(crate) fn handle(
     let wait =
         ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener, appended_ms: call.world.now.mono_ms };
     let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms);
-    Ok(done.map_or(Reply::Later, |done| respond(done, &call.world, gateway)))
+    done.map_or(Reply::Later, |done| respond(done, &call.world, gateway))
 }
 
 fn partition_response(
@@ -304,7 +413,7 @@ fn hold_produce(
     gateway: &mut Gateway,
 ) {
     let PendingVerification { conn, question, verified, keys } = asked;
-    gateway.hold_back(conn, true);
+    gateway.hold_back(call.cx.reply.to, true);
     let held = HeldProduce { conn, request, verified, keys };
     coordinators.verify_produce(held, question, &call.world);
 }
@@ -328,10 +437,10 @@ fn split(
     call: &Call<'_>,
     request: &ProduceRequest<'_>,
     frame: &[u8],
+    rights: &Rights<'_>,
     replicas: &Replicas,
 ) -> (Vec<Target>, Vec<PartitionRecords>) {
     let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
-    let rights = call.rights();
     let mut targets: Vec<Target> = Vec::with_capacity(request.topic_data.len());
     let mut pieces = Vec::with_capacity(request.topic_data.iter().map(|data| data.partition_data.len()).sum());
     // Repeated topics are merged. If a partition is named twice, the last batch wins.
@@ -340,13 +449,13 @@ fn split(
     for data in request.topic_data.iter().filter(|data| !data.partition_data.is_empty()) {
         let topic = topic_numbers.of((data.name.as_ref(), data.topic_id));
         if topic == targets.len() {
-            targets.push(target(call, data, by_id, &rights, replicas));
+            targets.push(target(call, data, by_id, rights, replicas));
         }
         for part in &data.partition_data {
             let bytes = part.records.as_ref().map_or(&[][..], |r| r.bytes());
             let (start, len) = place_in(frame, bytes);
             let inspected = call.cx.inspection.at(start, len);
-            let piece = PartitionRecords { topic, partition: part.index, start, len, inspected };
+            let piece = PartitionRecords { topic, partition: part.index, start, len, inspected, prepared: None };
             match pieces.get_mut(piece_numbers.of((topic, part.index))) {
                 Some(same) => *same = piece,
                 None => pieces.push(piece),
@@ -383,40 +492,39 @@ fn target(
 fn append_produced(
     call: &Call<'_>,
     key: PartitionKey,
-    (bytes, inspected): (Payload<'_>, Option<BatchSummary>),
+    (bytes, prepared): (Payload<'_>, Option<PreparedBatch>),
     acks: i16,
     verified: &VerificationResults,
     replicas: &mut Replicas,
-    scratch: &mut Scratch,
 ) -> Result<(AppendInfo, i64), AppendRejection> {
     if let Some(Err(code)) = verified.partitions.get(&key) {
         return Err(AppendRejection::before_log(*code));
     }
-    let version = call.version();
-    let by_id = version >= TopicProduceData::TOPIC_ID_SINCE;
-    let (partition, config) = replicas.writable(key, by_id, bytes.len(), &call.world)?;
-    let rules = settings::produce_rules(config, version, call.world.now);
-    let refused = |error: ValidationError| AppendRejection { code: error.code, error: Some(error) };
-    let validated = validate(&bytes, &rules, inspected, scratch).map_err(refused)?;
-    let corrected = validated.max_timestamp.map(|max_timestamp| {
-        let mut corrected = bytes.to_vec();
-        set_create_time(&mut corrected, max_timestamp);
-        corrected
+    let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
+    let len = prepared.iter().flatten().flatten().next().map_or(bytes.len(), Vec::len);
+    let producer_memory = replicas.producer_memory;
+    let (partition, _) = replicas.writable(key, by_id, len, &call.world)?;
+    let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
+    let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
+    let (producers, limit) =
+        (partition.log().producers().entries(), || MemoryBudget::of(call.world.config).producers());
+    let (ids, is_new) = (producers.len(), |header: BatchHeader| {
+        header.has_producer_id() && !producers.contains_key(&header.producer_id)
     });
-    let bytes = corrected.as_ref().map_or(bytes, Payload::from);
+    if !producer_memory.admits(ids, limit) && BatchHeader::parse(&bytes).is_ok_and(is_new) {
+        return Err(AppendRejection::at_limit(Limit::Producers(limit())));
+    }
     let origin = AppendOrigin::Client(verified.for_partition(key));
-    let appended = match validated.recompress {
-        None => partition.append_as_leader(bytes, origin, acks == -1, call.world.now),
-        Some(codec) => {
-            let batch = Batch::parse(&bytes).map_err(|_| ErrorCode::CorruptMessage)?;
-            let other = recompress(&batch, codec, rules.level, scratch).map_err(|_| ErrorCode::CorruptMessage)?;
-            check_size(other.len(), &rules).map_err(refused)?;
-            partition.append_as_leader(&other, origin, acks == -1, call.world.now)
-        }
-    };
-    match appended {
+    match partition.append_as_leader(
+        rewritten.as_ref().map_or(bytes, Payload::from),
+        origin,
+        acks == -1,
+        call.world.now,
+    ) {
         Ok(info) => {
             let log_start = partition.log().log_start_offset();
+            let added = partition.log().producers().entries().len().saturating_sub(ids);
+            replicas.producer_memory.add(added);
             replicas.touch(key);
             Ok((info, log_start))
         }

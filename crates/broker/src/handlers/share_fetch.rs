@@ -21,6 +21,7 @@ use super::{Call, Handled};
 use crate::authorization::Rights;
 use crate::effect::ListenerKind;
 use crate::gateway::{Gateway, Reply, client_id};
+use crate::limits::{Limit, MemoryBudget};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::share_partitions::{
@@ -47,6 +48,23 @@ pub(crate) struct Components<'a> {
     pub holds: &'a mut RequestHolds,
 }
 
+/// Partitions that this broker lacks take no memory beyond a fixed number of them.
+fn has_memory(
+    call: &Call<'_>,
+    member: (&str, &str),
+    request: &ShareFetchRequest<'_>,
+    (shares, replicas): (&SharePartitions, &Replicas),
+    gateway: &mut Gateway,
+) -> bool {
+    let named = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.topic_id, p.partition_index)));
+    let limit = MemoryBudget::of(call.world.config).share_partitions();
+    let has_memory = shares.has_memory_for(member, named.filter(|key| replicas.get(*key).is_some()), limit);
+    if !has_memory {
+        gateway.report_refusal(call.cx, Limit::SharePartitions(limit), call.world.now);
+    }
+    has_memory
+}
+
 pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, components: Components<'_>) -> Handled {
     let (Components { shares, replicas, gateway, holds }, rights) = (components, call.rights());
     let request: ShareFetchRequest<'_> = call.decode(frame.get(body_at..).unwrap_or_default())?;
@@ -69,7 +87,9 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
     {
         return Ok(Reply::Later);
     }
+    let fits = epoch < 0 || has_memory(call, (group, member), &request, (shares, replicas), gateway);
     let session = match epoch {
+        _ if !fits => Err(ErrorCode::ShareSessionLimitReached),
         OPEN_EPOCH => {
             let (client, host) =
                 (client_id(frame).chars().take(CLIENT_ID_CHARS_MAX).collect(), call.cx.peer.to_string());

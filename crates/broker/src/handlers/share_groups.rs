@@ -117,15 +117,15 @@ pub(crate) fn describe(call: &Call<'_>, body: &[u8], replicas: &Replicas, coordi
         }
         Ok(group)
     };
-    let groups = request.group_ids.iter().map(|name| {
-        describe(name).unwrap_or_else(|(code, message)| DescribedGroup {
+    Ok(call.respond_with_list(&request.group_ids, &ShareGroupDescribeResponse::default(), |name, results| {
+        let group = describe(name).unwrap_or_else(|(code, message)| DescribedGroup {
             group_id: name.to_string().into(),
             error_code: code.into(),
             error_message: message.map(Into::into),
             ..Default::default()
-        })
-    });
-    Ok(call.respond(&ShareGroupDescribeResponse { groups: groups.collect(), ..Default::default() }))
+        });
+        group.write(&mut results.in_order, call.version());
+    }))
 }
 
 pub(crate) fn describe_offsets(
@@ -136,7 +136,9 @@ pub(crate) fn describe_offsets(
 ) -> Handled {
     let request: DescribeShareGroupOffsetsRequest<'_> = call.decode(body)?;
     let (mut groups, mut places) = (Vec::new(), Vec::new());
-    for asked in &request.groups {
+    // DIFFERS: DescribeShareGroupOffsets lists all topics of a group once, even if the request asks for them again. Kafka repeats them.
+    let mut listed = std::collections::BTreeSet::new();
+    for asked in request.groups.iter().filter(|asked| asked.topics.is_some() || listed.insert(&asked.group_id)) {
         let admitted = admit(call, Operation::Describe, &asked.group_id, replicas);
         let (topics, code) = match admitted.and_then(|()| topics_to_describe(call, asked, coordinators)) {
             Ok(topics) => (topics, ErrorCode::None),

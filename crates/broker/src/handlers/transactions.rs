@@ -1,8 +1,10 @@
 //! The transaction APIs: InitProducerId with a transactional id, adding partitions and offsets, EndTxn, and the admin
 //! requests.
 
+use std::collections::BTreeSet;
+
 use coordinator::transactions::{ListFilter, TopicPartition, TransactionState};
-use coordinator::{OFFSETS_TOPIC, Pattern, Producer};
+use coordinator::{OFFSETS_TOPIC, Producer};
 use metadata::controller::topic_name_error;
 use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
@@ -11,18 +13,18 @@ use protocol::messages::add_partitions_to_txn_response::{
     AddPartitionsToTxnPartitionResult, AddPartitionsToTxnResult, AddPartitionsToTxnTopicResult,
 };
 use protocol::messages::describe_producers_response::{PartitionResponse, ProducerState, TopicResponse};
-use protocol::messages::list_transactions_response::TransactionState as Listed;
 use protocol::messages::*;
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::authorization::{NOT_AUTHORIZED, Rights};
 use crate::coordinators::{Coordinators, OWN_EPOCH_TAG, UNFILTERED_TAG, Waiting};
-use crate::gateway::{Gateway, Reply};
+use crate::effect::PatternMatch;
+use crate::gateway::{Gateway, Reply, ReplyTo};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::INTERNAL_TOPICS;
-use protocol::wire::UnknownTags;
+use protocol::wire::{DecodeError, UnknownTags};
 
 /// Tools print this message.
 const NO_SUCH_TOPIC: &str = "This server does not host this topic-partition.";
@@ -246,7 +248,7 @@ fn rights_to_describe<'a>(call: &Call<'a>, asked: &UnknownTags) -> (Rights<'a>, 
 pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
     let request: DescribeTransactionsRequest<'_> = call.decode(body)?;
     let (rights, unknown_tags) = rights_to_describe(call, &request.unknown_tags);
-    let describe = |id: &protocol::wire::Str<'_>| {
+    let mut describe = |id: &protocol::wire::Str<'_>| {
         let refused = |code: ErrorCode| describe_transactions_response::TransactionState {
             transactional_id: id.clone().into_owned().into(),
             error_code: code.into(),
@@ -268,43 +270,71 @@ pub(crate) fn describe_transactions(call: &Call<'_>, body: &[u8], coordinators: 
         rights.take_denied(Operation::Describe, ResourceType::Topic, &mut described.topics, |topic| &topic.topic);
         described
     };
-    let transaction_states = request.transactional_ids.iter().map(describe).collect();
-    Ok(call.respond(&DescribeTransactionsResponse { transaction_states, unknown_tags, ..Default::default() }))
+    let empty = DescribeTransactionsResponse { unknown_tags, ..Default::default() };
+    Ok(call.respond_with_list(&request.transactional_ids, &empty, |id, results| {
+        describe(id).write(&mut results.in_order, call.version());
+    }))
 }
 
-pub(crate) fn list_transactions(call: &Call<'_>, body: &[u8], coordinators: &Coordinators) -> Handled {
+/// A response to ListTransactions, while a worker matches its ids against the request's pattern.
+pub(crate) struct UnfilteredList {
+    pub to: ReplyTo,
+    response: ListTransactionsResponse<'static>,
+}
+
+impl UnfilteredList {
+    pub fn respond(mut self, matching: Option<Vec<String>>) -> Reply {
+        let Some(matching) = matching.map(BTreeSet::from_iter) else {
+            let error_code = ErrorCode::InvalidRegularExpression.into();
+            return self.to.respond(&ListTransactionsResponse { error_code, ..Default::default() });
+        };
+        self.response.transaction_states.retain(|listed| matching.contains(&*listed.transactional_id));
+        self.to.respond(&self.response)
+    }
+}
+
+/// The response, or the work that must precede it.
+type Listing = Result<Reply, (Box<UnfilteredList>, Box<PatternMatch>)>;
+
+pub(crate) fn list_transactions(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &Coordinators,
+    gateway: &mut Gateway,
+) -> Result<Listing, DecodeError> {
     let request: ListTransactionsRequest<'_> = call.decode(body)?;
     let is_known = |name: &&protocol::wire::Str<'_>| TransactionState::NAMES.contains(&name.as_ref());
     let (known, unknown): (Vec<_>, Vec<_>) = request.state_filters.iter().partition(is_known);
-    let states: Vec<TransactionState> = known.iter().filter_map(|name| TransactionState::from_name(name)).collect();
+    let states: Vec<TransactionState> =
+        BTreeSet::from_iter(known).into_iter().filter_map(|name| TransactionState::from_name(name)).collect();
     let filter = ListFilter {
-        producer_ids: &request.producer_id_filters,
+        producer_ids: request.producer_id_filters.iter().copied().collect(),
         states: if request.state_filters.is_empty() { None } else { Some(&states) },
         longer_than_ms: request.duration_filter,
     };
-    let listed = coordinators.transaction_shards().and_then(|shards| {
-        let listed = shards.into_iter().flat_map(|shard| shard.list(&filter, call.world.now)).collect();
-        match request.transactional_id_pattern.as_deref() {
-            None | Some("") => Ok(listed),
-            Some(pattern) => matching(pattern, listed).ok_or(ErrorCode::InvalidRegularExpression),
-        }
-    });
+    let shards = match coordinators.transaction_shards() {
+        Ok(shards) => shards,
+        Err(code) => return Ok(Ok(call.refuse(&request, code))),
+    };
     let (rights, unknown_tags) = rights_to_describe(call, &request.unknown_tags);
     let is_seen = |id: &str| rights.may_quietly(Operation::Describe, ResourceType::TransactionalId, id);
-    let listed = listed.map(|mut listed: Vec<Listed<'static>>| {
-        listed.retain(|transaction| is_seen(&transaction.transactional_id));
-        listed
-    });
-    let response = match listed {
-        Err(code) => ListTransactionsResponse { error_code: code.into(), ..Default::default() },
-        Ok(transaction_states) => ListTransactionsResponse {
-            unknown_state_filters: unknown.iter().map(|name| (*name).clone().into_owned().into()).collect(),
-            transaction_states,
-            unknown_tags,
-            ..Default::default()
-        },
+    let listed = shards.into_iter().flat_map(|shard| shard.list(&filter, call.world.now));
+    let response = ListTransactionsResponse {
+        unknown_state_filters: unknown.iter().map(|name| name.to_string().into()).collect(),
+        transaction_states: listed.filter(|listed| is_seen(&listed.transactional_id)).collect(),
+        unknown_tags,
+        ..Default::default()
     };
-    Ok(call.respond(&response))
+    let Some(pattern) = request.transactional_id_pattern.as_deref().filter(|pattern| !pattern.is_empty()) else {
+        return Ok(Ok(call.respond(&response)));
+    };
+    let ids: Vec<String> =
+        response.transaction_states.iter().map(|listed| listed.transactional_id.to_string()).collect();
+    if let Err(limit) = gateway.reserve(call.cx, ids.iter().map(|id| 128 + 2 * id.len()).sum(), &call.world) {
+        gateway.report_refusal(call.cx, limit, call.world.now);
+        return Ok(Ok(call.refuse(&request, ErrorCode::CoordinatorLoadInProgress)));
+    }
+    Ok(Err((Box::new(UnfilteredList { to: call.cx.reply, response }), PatternMatch::new(pattern, ids))))
 }
 
 pub(crate) fn describe_producers(
@@ -350,29 +380,15 @@ pub(crate) fn describe_producers(
             ..Default::default()
         }
     };
-    let topics = request.topics.iter().map(|topic| {
+    Ok(call.respond_with_list(&request.topics, &DescribeProducersResponse::default(), |topic, results| {
         let may_read = rights.may(Operation::Read, ResourceType::Topic, &topic.name);
-        let partitions = topic.partition_indexes.iter().map(|p| describe(&topic.name, *p, may_read)).collect();
-        TopicResponse { name: topic.name.clone().into_owned().into(), partitions, ..Default::default() }
-    });
-    let response = DescribeProducersResponse { topics: topics.collect(), ..Default::default() };
-    Ok(call.respond(&response))
-}
-
-/// Returns the transactions whose whole id matches the RE2/J pattern, or `None` if the pattern is invalid or matching
-/// takes too long.
-// DIFFERS: Kafka matches the ListTransactions pattern with RE2/J. Zwirn does not support RE2/J's special classes and
-// escapes, such as \pL, for transactional ids that exceed 255 bytes or contain anything but printable ASCII.
-fn matching(pattern: &str, listed: Vec<Listed<'static>>) -> Option<Vec<Listed<'static>>> {
-    let of_others = regex_lite::Regex::new(&format!("^(?:{pattern})$")).ok();
-    let pattern = Pattern::compile(pattern).ok()?;
-    let ids = listed.iter().map(|transaction| transaction.transactional_id.as_ref());
-    let matching = pattern.matching(ids.filter(|id| Pattern::fits(id)))?;
-    let is_match = |transaction: &&Listed<'static>| {
-        let id = transaction.transactional_id.as_ref();
-        if Pattern::fits(id) { matching.contains(id) } else { of_others.as_ref().is_some_and(|of| of.is_match(id)) }
-    };
-    Some(listed.iter().filter(is_match).cloned().collect())
+        // DIFFERS: DescribeProducers describes a partition once even if a topic's list repeats it. Kafka repeats it.
+        let mut seen = BTreeSet::new();
+        let distinct = topic.partition_indexes.iter().filter(|partition| seen.insert(**partition));
+        let partitions = distinct.map(|partition| describe(&topic.name, *partition, may_read)).collect();
+        let result = TopicResponse { name: (*topic.name).into(), partitions, ..Default::default() };
+        result.write(&mut results.in_order, call.version());
+    }))
 }
 
 fn partitions_of(topics: &[AddPartitionsToTxnTopic<'_>]) -> Vec<TopicPartition> {
@@ -398,25 +414,5 @@ fn result_of(transaction: &AddPartitionsToTxnTransaction<'_>) -> AddPartitionsTo
         transactional_id: transaction.transactional_id.clone().into_owned().into(),
         topic_results: topics.collect(),
         ..Default::default()
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::{Listed, matching};
-
-    fn ids(pattern: &str) -> Option<Vec<String>> {
-        let listed = |id: &str| Listed { transactional_id: id.to_owned().into(), ..Default::default() };
-        let matching = matching(pattern, ["pay", "pay:eu", "payé", "repay"].map(listed).to_vec())?;
-        Some(matching.iter().map(|transaction| transaction.transactional_id.to_string()).collect())
-    }
-
-    #[test]
-    fn transactional_ids_match_as_a_whole_and_as_re2j_reads_the_pattern() {
-        let some = |ids: &[&str]| Some(ids.iter().map(|id| (*id).to_owned()).collect::<Vec<_>>());
-        assert_eq!(ids("pay"), some(&["pay"]));
-        assert_eq!(ids("(?i)PAY.*"), some(&["pay", "pay:eu", "payé"]));
-        assert_eq!(ids(r"\Qpay\E\p{Po}\pL+"), some(&["pay:eu"]));
-        assert_eq!(ids("pay(?=:eu)"), None);
     }
 }

@@ -10,11 +10,11 @@ use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
+use super::work::Task;
 use crate::apis::{self, Access};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::VerificationResults;
-use crate::effect::ListenerKind;
-use crate::gateway::{Context, Reply};
+use crate::effect::{Job, ListenerKind, Work};
+use crate::gateway::{Context, Head, HeldRequest, Reply, RequestCost};
 use crate::handlers::controller::ControllerAccess;
 use crate::handlers::*;
 use crate::links::Outgoing;
@@ -40,10 +40,15 @@ impl Node {
             return self.forward(cx, frame, body_at, now);
         }
         let body = frame.get(body_at..).unwrap_or_default();
-        if let Access::Cluster(operations) = api.access(cx.kind)
-            && !call!(self, cx, now).has_any(operations)
-        {
-            return cx.reply.refuse_raw(body, ErrorCode::ClusterAuthorizationFailed, Some(NOT_AUTHORIZED));
+        if let Access::Cluster(operations) = api.access(cx.kind) {
+            let (code, is_between_nodes) = (ErrorCode::ClusterAuthorizationFailed, api.is_between_nodes(cx.kind));
+            match call!(self, cx, now).has_any(operations) {
+                true if is_between_nodes => self.gateway.note_node(cx.reply.to),
+                true => {}
+                // A node's request may be larger than a client's.
+                false if is_between_nodes => return cx.reply.refuse_large(body, code, Some(NOT_AUTHORIZED)),
+                false => return cx.reply.refuse_raw(body, code, Some(NOT_AUTHORIZED)),
+            }
         }
         match cx.reply.key {
             ApiKey::Produce => self.produce(cx, payload, body_at, None, now),
@@ -61,7 +66,7 @@ impl Node {
             }
             ApiKey::Envelope => match envelope::open(call!(self, cx, now), body, &self.gateway)? {
                 Err(refusal) => Ok(refusal),
-                Ok(inner) => match self.dispatch(&inner.cx, Payload::from(&inner.frame), inner.body_at, now) {
+                Ok(inner) => match self.dispatch_forwarded(&inner, now) {
                     Ok(reply) => {
                         self.reply(inner.cx.reply, reply);
                         Ok(Reply::Later)
@@ -75,6 +80,15 @@ impl Node {
                 self.send_topic_creations(now);
                 handled
             }
+        }
+    }
+
+    /// A broker of Apache Kafka forwards requests of any size.
+    fn dispatch_forwarded(&mut self, request: &HeldRequest, now: Now) -> Handled {
+        let HeldRequest { cx, frame, body_at } = request;
+        match RequestCost::of(&Head::parse(frame)?, frame, ListenerKind::Broker, &world!(self, now))?.exceeds {
+            Some(limit) => self.refuse_at_limit(cx, request.body(), limit, now),
+            None => self.dispatch(cx, Payload::from(frame), *body_at, now),
         }
     }
 
@@ -134,13 +148,13 @@ impl Node {
         handled
     }
 
-    /// `verified` is the transaction coordinator's answer, if the request has waited for one.
+    /// `progress` is set if the request has waited for the transaction coordinator or for a worker.
     pub(super) fn produce(
         &mut self,
         cx: &Context,
         frame: Payload<'_>,
         body_at: usize,
-        verified: Option<VerificationResults>,
+        progress: Option<produce::Progress>,
         now: Now,
     ) -> Handled {
         let call = call!(self, cx, now);
@@ -150,8 +164,13 @@ impl Node {
             gateway: &mut self.gateway,
             holds: &mut self.holds,
             scratch: &mut self.scratch,
+            deferred: None,
         };
-        produce::handle(call, frame, body_at, verified, &mut parts)
+        let handled = produce::handle(call, frame, body_at, progress, &mut parts);
+        if let Some((request, work)) = parts.deferred {
+            self.validate_on_worker(request, work, now);
+        }
+        handled
     }
 
     pub(super) fn resume_list_offsets(
@@ -181,6 +200,9 @@ impl Node {
         let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
         let (coordinators, replicas, gateway) = (&mut self.coordinators, &mut self.replicas, &mut self.gateway);
         let holds = &mut self.holds;
+        if let Some(refusal) = coordinator_memory::check(call, body, coordinators, gateway)? {
+            return Ok(refusal);
+        }
         match cx.reply.key {
             ApiKey::FindCoordinator => {
                 groups::find_coordinator(call, body, coordinators, gateway, &mut self.topic_creation)
@@ -229,7 +251,6 @@ impl Node {
             ApiKey::AddOffsetsToTxn => transactions::add_offsets(call, body, coordinators, gateway),
             ApiKey::EndTxn => transactions::end_txn(call, body, coordinators, gateway),
             ApiKey::DescribeTransactions => transactions::describe_transactions(call, body, coordinators),
-            ApiKey::ListTransactions => transactions::list_transactions(call, body, coordinators),
             ApiKey::TxnOffsetCommit => txn_offsets::handle(call, body, replicas, coordinators, holds),
             ApiKey::WriteTxnMarkers => txn_markers::handle(call, body, replicas, coordinators),
             ApiKey::ShareFetch => {
@@ -271,6 +292,14 @@ impl Node {
                 None => {
                     let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
                     describe_cluster::handle(call, body, &self.gateway, &self.quorum, recording, rng)
+                }
+            },
+            ApiKey::ListTransactions => match transactions::list_transactions(call, body, &self.coordinators, gateway)?
+            {
+                Ok(reply) => Ok(reply),
+                Err((list, work)) => {
+                    self.run(Task::ListTransactions(list), Work::Job(Job::Match(work)), now);
+                    Ok(Reply::Later)
                 }
             },
             ApiKey::ListOffsets => list_offsets::handle(call, body, None, replicas, holds),

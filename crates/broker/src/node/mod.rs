@@ -34,6 +34,7 @@ macro_rules! condition_sources {
 
 mod dispatch;
 mod health;
+mod long_requests;
 mod observation;
 mod outbound;
 mod outcomes;
@@ -64,11 +65,13 @@ use crate::controller::ActiveController;
 use crate::coordinators::Coordinators;
 use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
 use crate::forwarding::Forwarder;
-use crate::gateway::{Gateway, Inspection};
+use crate::gateway::{ConnectionRights, Gateway, Inspection};
 use crate::health::Health;
+use crate::limits::Limit;
 use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
+use crate::long_responses::LongResponses;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
@@ -114,6 +117,7 @@ pub struct Node {
     shares: SharePartitions,
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
+    long_responses: LongResponses,
     recorder: Recorder,
     load: LoadHistory,
     loggers: Loggers,
@@ -184,12 +188,21 @@ impl Node {
         self.gateway.may_read(conn)
     }
 
-    /// Whether the driver must measure request times and report them with [`Node::request_took`].
-    pub fn wants_request_times(&self) -> bool {
-        self.gateway.wants_request_times()
+    pub fn rights_of(&self, conn: ConnId) -> ConnectionRights {
+        self.gateway.rights_of(conn, self.config.authorizer.is_some())
     }
 
-    /// Reports the thread time of the connection's last request.
+    /// Reports that the driver is about to close a connection that holds too much of its memory.
+    pub fn evicted(&mut self, conn: ConnId, limit: Limit, now: Now) {
+        self.gateway.report_limit(Some(conn), "closed a connection", limit, now);
+    }
+
+    /// Reports the memory of the responses that wait for their sockets. Consumers get smaller responses while it is short.
+    pub fn set_unsent_bytes(&mut self, bytes: usize) {
+        self.gateway.unsent_bytes = bytes;
+    }
+
+    /// Reports the thread time of the connection's last request, which began at `now`.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
         self.gateway.request_took(conn, nanos, now);
     }
@@ -197,9 +210,9 @@ impl Node {
     /// Reports that the peer closed the connection or that it broke.
     pub fn closed(&mut self, conn: ConnId, now: Now) {
         self.schedule.require_full_turn();
-        let Some(broker) = self.gateway.closed(conn) else { return };
+        let closed = self.gateway.closed(conn);
         self.forget_waiting(conn);
-        if let Some(broker) = broker {
+        if let Some(Some(broker)) = closed {
             self.fence_if_dead(broker, now);
         }
     }
@@ -292,6 +305,7 @@ impl Node {
             busy |= self.drive_peers(now);
             !busy
         });
+        self.drive_long_responses(now);
         self.drive_forwarder(now);
         self.poll_shutdown(now);
         self.poll_writes(now);
@@ -346,7 +360,7 @@ impl Node {
         at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
         at = at.min(self.health.next_deadline()).min(self.shares.next_deadline());
-        at.min(self.shutdown_deadline())
+        at.min(self.long_responses.next_deadline()).min(self.shutdown_deadline())
     }
 
     pub fn take_effects(&mut self) -> Vec<Effect> {

@@ -7,6 +7,7 @@ use super::Node;
 use super::outbound::ControllerRequest;
 use crate::can_stop::Progress;
 use crate::gateway::{ClientSeries, LogIns, Traffic};
+use crate::limits::{MemoryBudget, MemoryShare};
 use crate::links::Outgoing;
 use crate::loggers::{Loggers, PartLevel};
 use crate::status::{
@@ -31,7 +32,21 @@ impl Node {
             metadata_offset: self.quorum.applied(),
             connections: self.gateway.connection_count(),
             health: self.health.status(),
+            memory: self.memory_shares(),
         }
+    }
+
+    fn memory_shares(&self) -> Vec<MemoryShare> {
+        let budget = MemoryBudget::of(&self.config);
+        let shares = [
+            ("requests", self.gateway.waiting_request_bytes(), budget.requests()),
+            ("responses", self.gateway.unsent_bytes, budget.responses()),
+            ("coordinators", self.coordinators.memory_bytes(), budget.coordinators()),
+            ("sessions", self.replicas.session_bytes(), budget.sessions()),
+            ("share_sessions", self.shares.memory_bytes(), budget.share_partitions()),
+            ("producers", self.replicas.producer_memory.bytes(), budget.producers()),
+        ];
+        shares.into_iter().map(|(name, used, limit)| MemoryShare { name, used, limit }).collect()
     }
 
     pub fn quorum_status(&self) -> QuorumStatus {

@@ -11,6 +11,7 @@ use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
 use crate::effect::{Job, Work};
+use crate::handlers::produce::Progress;
 use crate::handlers::{digest, disasters, produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::registration::lifecycle::Due;
@@ -69,7 +70,7 @@ impl Node {
             }
             replicas::Outcome::Read(Reader::Shard(key), results) => self.coordinators.on_read(key, results),
             replicas::Outcome::Read(Reader::SharePartition(id), results) => {
-                self.shares.on_read(id, results, &mut self.scratch, &world!(self, now))
+                self.shares.on_read(id, results, &world!(self, now))
             }
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::Strays(to, result) => self.reply(to, disasters::on_strays_listed(to, result)),
@@ -182,11 +183,14 @@ impl Node {
                     self.shares.on_state_written(id, result, &world!(self, now))
                 }
                 Outcome::Event(what) => self.record(what, now),
+                Outcome::MatchRegex(query, work) => {
+                    self.run(Task::Subscription(query), Work::Job(Job::Match(work)), now);
+                }
                 Outcome::Produce(held) => {
-                    self.gateway.hold_back(held.conn, false);
+                    self.gateway.hold_back(held.request.cx.reply.to, false);
                     let request = held.request;
-                    let handled =
-                        self.produce(&request.cx, (&request.frame).into(), request.body_at, Some(held.verified), now);
+                    let progress = Some(Progress { verified: held.verified, ..Default::default() });
+                    let handled = self.produce(&request.cx, (&request.frame).into(), request.body_at, progress, now);
                     self.finish(request.cx.reply, handled);
                 }
                 Outcome::CommitOffsets { cx, body, verified } => {

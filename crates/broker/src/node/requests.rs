@@ -4,16 +4,17 @@ use std::sync::Arc;
 
 use protocol::api::ApiKey;
 use protocol::time::Now;
+use protocol::wire::DecodeError;
 use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
 use crate::effect::{ConnId, ListenerKind};
-use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo};
+use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost};
 use crate::handlers::{Handled, fetch_response};
+use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
 use crate::links::Outgoing;
 use crate::replicas::ReadyFetch;
-use crate::request_holds::producer_conn;
 
 impl Node {
     /// Submits a request from a client, broker or controller. `frame` excludes the length prefix. If this returns
@@ -34,13 +35,30 @@ impl Node {
             }
             is_taken = self.gateway.admits(conn, &head);
         }
-        if is_taken {
-            match head {
-                Ok(head) => self.take_frame(conn, head, frame, now),
-                Err(error) => self.close_connection(conn, format!("request header: {error}")),
-            }
+        if !is_taken {
+            return false;
         }
-        is_taken
+        let admitted = head.and_then(|head| {
+            Ok(self.gateway.admit_cost(conn, (&head, &frame), &world!(self, now))?.map(|cost| (head, cost)))
+        });
+        match admitted {
+            Ok(Some((head, cost))) => self.take_frame(conn, (head, cost), frame, now),
+            Ok(None) => {
+                self.schedule.require_full_turn();
+                return false;
+            }
+            Err(error) => self.close_malformed(conn, &frame, error),
+        }
+        true
+    }
+
+    #[cold]
+    fn close_malformed(&mut self, conn: ConnId, frame: &[u8], error: DecodeError) {
+        let part = match Head::parse(frame) {
+            Ok(head) => format!("{} version {} request", head.key.name(), head.version),
+            Err(_) => "request header".to_owned(),
+        };
+        self.close_connection(conn, format!("{part}: {error}"));
     }
 
     /// Like [`Node::frame`], for a frame whose record batches were already inspected.
@@ -55,7 +73,7 @@ impl Node {
         is_taken
     }
 
-    fn take_frame(&mut self, conn: ConnId, head: Head, payload: Payload<'_>, now: Now) {
+    fn take_frame(&mut self, conn: ConnId, (head, cost): (Head, RequestCost), payload: Payload<'_>, now: Now) {
         if self.health.is_overdue(now) {
             // The requests that arrived during a stall come before the turn that would notice it.
             self.drive_health(now);
@@ -70,6 +88,11 @@ impl Node {
         };
         self.schedule
             .on_event(cx.kind == ListenerKind::Broker && matches!(cx.reply.key, ApiKey::Produce | ApiKey::Fetch));
+        if let Some(limit) = cost.exceeds {
+            let refusal = self.refuse_at_limit(&cx, &frame[body_at..], limit, now);
+            return self.finish(cx.reply, refusal);
+        }
+        self.gateway.count_cost(&cx, &cost);
         let published = self.replicas.is_published().then_some(&self.image);
         match self.gateway.hold_early(&cx, (frame, body_at), published) {
             Ok(false) => {}
@@ -86,7 +109,17 @@ impl Node {
 
     /// Passes the request to its handler. A malformed request closes its connection.
     pub(super) fn handle(&mut self, cx: &Context, frame: Payload<'_>, body_at: usize, now: Now) {
-        let handled = self.dispatch(cx, frame, body_at, now);
+        let handled = match self.dispatch(cx, frame, body_at, now) {
+            Ok(Reply::Slice(slice)) => return self.begin_long_response(cx, (&frame, body_at), *slice, now),
+            Ok(Reply::Send(response)) if response.bytes.len() > SMALL_FRAME_BYTES => {
+                let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
+                match response.bytes.len() <= bytes_max || matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) {
+                    true => Ok(Reply::Send(response)),
+                    false => self.refuse_at_limit(cx, &frame[body_at..], Limit::ResponseBytes(bytes_max), now),
+                }
+            }
+            handled => handled,
+        };
         self.finish(cx.reply, handled);
     }
 
@@ -134,8 +167,8 @@ impl Node {
             self.send_to_controller(ControllerRequest::MetadataBarrier, Outgoing::new(query), now);
         }
         let released = self.holds.release(&mut self.replicas, &world!(self, now));
-        for conn in released.iter().filter_map(producer_conn) {
-            self.gateway.hold_back(conn, false);
+        for request in released.iter().filter(|request| request.cx.reply.key == ApiKey::Produce) {
+            self.gateway.hold_back(request.cx.reply.to, false);
         }
         self.handle_held(released, now)
     }

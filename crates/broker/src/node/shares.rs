@@ -5,6 +5,8 @@ use protocol::time::Now;
 
 use super::Node;
 use super::outbound::Pending;
+use super::work::Task;
+use crate::effect::{Job, Work};
 use crate::handlers::share_fetch;
 use crate::links::{Outgoing, Purpose};
 use crate::share_partitions::{Outcome, PRODUCE_TIMEOUT_MS};
@@ -29,6 +31,9 @@ impl Node {
                     self.coordinators.read_share_state(id, key, leader_epoch)
                 }
                 Outcome::WriteState { id, key, write } => self.coordinators.write_share_state(id, key, write),
+                Outcome::Encode { id, work } => {
+                    self.run(Task::DeadLetters(id), Work::Job(Job::EncodeDeadLetters(work)), now)
+                }
                 Outcome::Produce { id, broker, request } => self.produce_dead_letters(id, broker, request, now),
                 Outcome::CreateDeadLetterTopic(name) => {
                     self.topic_creation.request_dead_letter_topic(name);

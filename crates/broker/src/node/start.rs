@@ -88,10 +88,9 @@ impl Node {
         let (quorum, bootstrap) = open_metadata(quorum, metadata_dir, &config, &disk, rng.u64(..), now)?;
         let recorder = Recorder::open(disk.clone(), &metadata_dir.path, now);
         let before = previous_end(metadata_dir, &quorum, &recorder);
-        let incarnation = random_uuid(&mut rng);
+        let (incarnation, secret) = (random_uuid(&mut rng), random_secret(&mut rng));
         let events = start_events(before, &new_disks, &log_dirs, &missing);
         let directories = Directories { backlog: backlog.clone(), online: log_dirs, missing };
-        let secret = random_secret(&mut rng);
         let mut node = Node {
             gateway: Gateway::new(&config),
             links: Links::new(&config),
@@ -110,6 +109,7 @@ impl Node {
             shares: SharePartitions::new(planted.share_partitions),
             topic_creation: Default::default(),
             holds: Default::default(),
+            long_responses: Default::default(),
             loggers: Default::default(),
             load: Default::default(),
             stop_check: Default::default(),

@@ -14,6 +14,8 @@ use crate::effect::{Job, Output, Owner, Work, WorkId, WriteId};
 use crate::gateway::Reply;
 use crate::handlers::Handled;
 use crate::handlers::alter_configs::CheckedRequest;
+use crate::handlers::produce::DeferredProduce;
+use crate::handlers::transactions::UnfilteredList;
 use crate::{quorum, replicas};
 
 /// Beyond this number of running trials of listeners and keys, further ones are refused.
@@ -30,6 +32,11 @@ pub(super) enum Task {
     /// It measures the speed of the log directories for the health component.
     DiskTest,
     ConfigTrial(Box<CheckedRequest>),
+    Validation(Box<DeferredProduce>),
+    /// The id of the share partitions' operation.
+    DeadLetters(u64),
+    Subscription(Box<coordinator::RegexQuery>),
+    ListTransactions(Box<UnfilteredList>),
 }
 
 pub(super) struct Tasks {
@@ -160,6 +167,12 @@ impl Node {
             (Task::Backlog, Output::Flush(result)) => self.on_backlog_done(result, now),
             (Task::Recording, Output::Flush(result)) => self.recorder.written(&result, now),
             (Task::DiskTest, Output::Flush(result)) => self.health.on_disk_tested(result.is_ok(), now),
+            (Task::Validation(request), Output::Validate(work)) => self.on_validation_step(request, work, now),
+            (Task::DeadLetters(id), Output::DeadLetters(batch)) => self.shares.on_dead_letters_encoded(id, batch),
+            (Task::Subscription(query), Output::Match(topics)) => {
+                self.coordinators.on_regex_matched(&query, topics, &world!(self, now));
+            }
+            (Task::ListTransactions(list), Output::Match(ids)) => self.reply(list.to, list.respond(ids)),
             (Task::ConfigTrial(request), Output::Trial(result)) => {
                 let to = request.request.cx.reply;
                 let handled = request.forward(result, &mut self.forwarder, now);

@@ -129,6 +129,7 @@ impl Recorder {
             | EventKind::ProducerFenced { .. }
             | EventKind::EpochRevoked { .. }
             | EventKind::ConnectionRejected { .. }
+            | EventKind::ClientLimited { .. }
             | EventKind::Rebalanced { .. }
             | EventKind::MemberLeft { .. }
             | EventKind::StreamsGroupBlocked { .. }

@@ -8,6 +8,7 @@ use replication::{FetchSession, Isolation, PartitionKey, ReadRequest, Reader, Se
 
 use super::purgatory::FetchSource;
 use super::{Outcome, Replicas, World};
+use crate::limits::{MemoryBudget, may_hold};
 
 /// A partition in a request. `name` is set only in versions that identify topics by name.
 struct RequestedPartition<'r> {
@@ -34,7 +35,8 @@ impl Replicas {
         }
         let id = SessionId(request.session_id);
         if request.session_epoch > 0 {
-            self.sessions.resume(id, request.session_epoch, by_id, world.now)?;
+            let session = self.sessions.resume(id, request.session_epoch, by_id, world.now)?;
+            let (bytes_before, is_consumers) = (session.bytes(), !session.is_follower);
             if let Some(waiting) = self.fetches.of_session(id).and_then(|wait| self.fetches.remove(wait)) {
                 // The waiting fetch arrived on another connection, and its client has abandoned it.
                 self.outcomes.push(Outcome::FetchRefused(waiting, ErrorCode::InvalidFetchSessionEpoch));
@@ -48,7 +50,12 @@ impl Replicas {
             for (asked, entry) in self.entries(request, by_id, world) {
                 self.put_in_session(id, asked, entry);
             }
-            if self.sessions.get_mut(id).is_some_and(|session| session.is_empty()) {
+            let bytes = self.sessions.get_mut(id).map_or(0, |session| session.bytes());
+            if is_consumers && bytes > bytes_before && !self.has_session_memory(bytes, 0, world) {
+                self.sessions.close(id);
+                return Err(ErrorCode::FetchSessionIdNotFound);
+            }
+            if bytes == 0 {
                 // Kafka closes an empty session, and its clients expect that.
                 self.sessions.close(id);
                 return Ok((FetchSource::Own(Box::new(FetchSession::new(is_follower, by_id))), true));
@@ -62,7 +69,8 @@ impl Replicas {
         for (asked, entry) in self.entries(request, by_id, world) {
             put(&mut session, &asked, entry);
         }
-        if request.session_epoch < 0 || session.is_empty() {
+        let lacks_memory = || !is_follower && !self.has_session_memory(session.bytes(), session.bytes(), world);
+        if request.session_epoch < 0 || session.is_empty() || lacks_memory() {
             return Ok((FetchSource::Own(Box::new(session)), true));
         }
         let rng = &mut self.rng;
@@ -70,6 +78,16 @@ impl Replicas {
             Ok(id) => Ok((FetchSource::Session(id), true)),
             Err(session) => Ok((FetchSource::Own(session), true)),
         }
+    }
+
+    pub fn session_bytes(&self) -> usize {
+        self.sessions.consumer_bytes()
+    }
+
+    /// Whether a consumer's session may have `bytes`, of which `uncounted` are not in the cache yet. A consumer without a session
+    /// sends full requests.
+    pub fn has_session_memory(&self, bytes: usize, uncounted: usize, world: &World<'_>) -> bool {
+        may_hold(bytes, self.sessions.consumer_bytes() + uncounted, MemoryBudget::of(world.config).sessions())
     }
 
     fn entries<'r>(

@@ -30,6 +30,7 @@ mod offline;
 mod offline_logs;
 mod outcome;
 mod pacing;
+mod producer_memory;
 mod purgatory;
 mod quarantine;
 mod range_repair;
@@ -64,6 +65,7 @@ use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, Storage
 use crate::effect::{ConnId, Job, Output};
 use crate::gateway::ReplyTo;
 use crate::health::PeerHealth;
+use crate::limits::MemoryBudget;
 use crate::planted::PlantedFaults;
 use crate::random::random_uuid;
 use crate::status::{BrokerStatus, IsrChanges, PartitionStatus, Waiting};
@@ -93,7 +95,7 @@ pub(crate) use cold_reads::{ReadResults, Reader};
 pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
-pub(crate) use purgatory::{DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
+pub(crate) use purgatory::{DeleteWait, FetchSource, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
 pub(crate) use reading::PartitionRead;
 pub(crate) use repair_sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
 
@@ -213,6 +215,7 @@ impl Replica {
 
 /// Invariant: a follower is in exactly one fetcher, that of its leader, unless `may_fetch` excludes it.
 pub(crate) struct Replicas {
+    pub producer_memory: producer_memory::ProducerMemory,
     disk: DiskRef,
     /// This is `disk`, with the methods that order changes between directories.
     backlog: Arc<Backlog>,
@@ -321,8 +324,10 @@ impl Replicas {
         let isr_check_ms = config.replica_lag_time_max_ms / 2;
         let checkpoint_ms = checkpoint_interval_ms(config);
         let expiration_ms = config.producer_id_expiration_check_interval_ms;
-        let queue = |dir: &LogDir| DirectoryQueue::new(DirectoryWrites::new(&dirs.backlog, &dir.path));
+        let share = MemoryBudget::of(config).writes() / config.log_dirs.len().max(1);
+        let queue = |dir: &LogDir| DirectoryQueue::new(DirectoryWrites::new(&dirs.backlog, &dir.path, share));
         Self {
+            producer_memory: Default::default(),
             queues: dirs.online.iter().map(queue).collect(),
             space: DiskSpace::new(&*dirs.backlog, &dirs.online),
             disk: dirs.backlog.clone(),
@@ -397,6 +402,11 @@ impl Replicas {
     pub fn led(&mut self, key: PartitionKey) -> Option<(&mut Partition, &TopicConfig)> {
         let replica = self.all.get_mut(&key).filter(|r| self.is_published && r.partition.is_leader())?;
         Some((&mut replica.partition, &replica.topic_config))
+    }
+
+    pub fn count_producers(&mut self) {
+        self.producer_memory =
+            producer_memory::ProducerMemory::count(self.all.values().map(|replica| &replica.partition));
     }
 
     pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, &Partition)> {

@@ -12,8 +12,6 @@ use storage::{DirectoryWrites, StorageError, WriteWork};
 use super::{Replica, Replicas, World};
 use crate::effect::WriteId;
 
-/// While a directory has this much queued, its producers wait and its followers pause.
-const CONGESTED_BYTES: u64 = 32 << 20;
 /// A failed write is repeated after this time. It may have failed for lack of space or of file descriptors.
 const RETRY_MS: i64 = 250;
 
@@ -54,8 +52,7 @@ impl DirectoryQueue {
 impl Replica {
     /// Whether appends should wait, because the disk is behind or the replica is about to change its directory.
     pub(super) fn is_congested(&self) -> bool {
-        self.partition.log().directory_queue_bytes() > CONGESTED_BYTES
-            || self.future.as_ref().is_some_and(|future| future.pauses_appends())
+        self.partition.log().is_congested(1) || self.future.as_ref().is_some_and(|future| future.pauses_appends())
     }
 }
 

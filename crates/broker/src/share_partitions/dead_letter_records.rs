@@ -1,9 +1,12 @@
 //! The records of a dead-letter topic (KIP-1191): one for each failed record, with its origin in the headers.
 
 use std::collections::BTreeMap;
+use std::sync::Arc;
 
 use coordinator::share_partition::{FailureCause, OffsetRange};
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, Scratch};
+
+use crate::effect::EncodedDeadLetters;
 
 /// The encoding adds at most this to a record's key, value and header texts.
 const RECORD_OVERHEAD: usize = 64;
@@ -27,9 +30,9 @@ pub(super) enum Originals {
 }
 
 /// The origin of a batch's dead letters, and the rules for their encoding.
-pub(super) struct Format<'a> {
-    pub group: &'a str,
-    pub topic: &'a str,
+pub(super) struct Format {
+    pub group: Arc<str>,
+    pub topic: String,
     pub partition: i32,
     pub now_ms: i64,
     /// The dead letters have the keys and values of their originals.
@@ -41,20 +44,12 @@ pub(super) struct Format<'a> {
     pub count_max: i32,
 }
 
-pub(super) struct EncodedBatch {
-    /// This is empty if no offset has a record.
-    pub bytes: Vec<u8>,
-    pub count: i32,
-    /// The batch settles all dead letters below this offset.
-    pub end: i64,
-}
-
 /// The key and the value of a record.
 type Content<'a> = [Option<&'a [u8]>; 2];
 
 struct Encoder<'a> {
     letters: &'a BTreeMap<i64, DeadLetters>,
-    format: &'a Format<'a>,
+    format: &'a Format,
     batch: BatchBuilder,
     decoded_bytes: usize,
 }
@@ -65,16 +60,15 @@ struct Encoder<'a> {
 pub(super) fn encode(
     letters: &BTreeMap<i64, DeadLetters>,
     originals: &Originals,
-    format: &Format<'_>,
-    scratch: &mut Scratch,
-) -> EncodedBatch {
+    format: &Format,
+) -> EncodedDeadLetters {
     let mut encoder = Encoder { letters, format, batch: BatchBuilder::new(BatchSpec::default()), decoded_bytes: 0 };
     let (Ok(end) | Err(end)) = match originals {
-        Originals::Batches(log) => encoder.add_log(log, scratch),
+        Originals::Batches(log) => encoder.add_log(log, &mut Scratch::default()),
         Originals::Unavailable { end } => encoder.add_without_content(OffsetRange::new(0, *end)).map(|()| *end),
     };
     let count = encoder.batch.count();
-    EncodedBatch { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end }
+    EncodedDeadLetters { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end }
 }
 
 /// Returns the parts of `letters` within `offsets`.
@@ -136,14 +130,14 @@ impl Encoder<'_> {
     // DIFFERS: Kafka loses a dead letter whose copied record fits into the topic's `max.message.bytes` only without the headers.
     // Zwirn writes it without the key and the value.
     fn add(&mut self, offset: i64, letter: &DeadLetters, content: Content<'_>) -> Result<(), i64> {
-        let Format { group, topic, partition, now_ms, needs_keys, bytes_max, count_max, .. } = *self.format;
+        let Format { ref group, ref topic, partition, now_ms, needs_keys, bytes_max, count_max, .. } = *self.format;
         let message = match letter.cause {
             FailureCause::Rejected => "Offset rejected by client.",
             _ => "Offset delivery count exceeded the threshold.",
         };
         let texts = [partition.into(), offset, letter.delivery_count.into()].map(|number: i64| number.to_string());
         let headers = [
-            ("__dlq.errors.topic", topic),
+            ("__dlq.errors.topic", topic.as_str()),
             ("__dlq.errors.partition", &texts[0]),
             ("__dlq.errors.offset", &texts[1]),
             ("__dlq.errors.group", group),

@@ -13,13 +13,13 @@ use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use protocol::messages::{ProduceRequest, ProduceResponse};
-use protocol::records::Scratch;
 use protocol::wire::Records;
 use storage::{ReadAnswer, RecordQuery};
 
-use super::dead_letter_records::{self, DeadLetters, EncodedBatch, Format, Originals};
+use super::dead_letter_records::{self, DeadLetters, Format, Originals};
 use super::dead_letter_topic::{Obstacle, Target};
 use super::{CacheKey, OperationKind, Outcome, SharePartitions};
+use crate::effect::EncodedDeadLetters;
 use crate::replicas::{Reader, Replicas};
 use crate::settings::topic_config;
 use crate::world::World;
@@ -44,6 +44,12 @@ enum Step {
     /// The share partition is among [`DeadLetterMemory::waiting`].
     Waiting,
     Reading,
+    /// A worker encodes the first of the dead letters that begin at these offsets.
+    Encoding {
+        starts: Vec<i64>,
+        target: Target,
+        may_have_copies: bool,
+    },
     /// A produce request settles these offsets with `count` records.
     Producing {
         letters: Vec<DeadLetters>,
@@ -210,7 +216,7 @@ impl SharePartitions {
         let Some(read) = log.cold_read(query) else {
             let end = if offset < log.log_start_offset() { log.log_start_offset() } else { end };
             queue.unreadable_since_ms = None;
-            return self.produce_dead_letters(key, &Originals::Unavailable { end }, &mut Scratch::default(), world);
+            return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
         let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
         self.dead_letter_memory.reserve(queue, target.bytes_max.max(batch_bytes_max.max(READ_BYTES) as usize));
@@ -224,7 +230,6 @@ impl SharePartitions {
         &mut self,
         (key, offset): (CacheKey, i64),
         result: Result<ReadAnswer, ErrorCode>,
-        scratch: &mut Scratch,
         world: &World<'_>,
     ) {
         let Some((_, queue)) = self.finish_step(key) else { return };
@@ -247,10 +252,11 @@ impl SharePartitions {
                 Originals::Unavailable { end: offset + 1 }
             }
         };
-        self.produce_dead_letters(key, &originals, scratch, world);
+        self.encode_dead_letters(key, originals, world);
     }
 
-    fn produce_dead_letters(&mut self, key: CacheKey, originals: &Originals, scratch: &mut Scratch, world: &World<'_>) {
+    /// A worker does it, because one original batch can decompress to 100 MiB.
+    fn encode_dead_letters(&mut self, key: CacheKey, originals: Originals, world: &World<'_>) {
         let Some(target) = self.target_or_fail(key, world) else { return };
         let may_copy = self.may_copy_records(key, world);
         let (Some(cached), Some(group)) = (self.partitions.get_mut(&key), self.groups.get(&key.1)) else { return };
@@ -258,8 +264,8 @@ impl SharePartitions {
         let Some(first) = queue.span().map(|span| span.start) else { return };
         let refusal = queue.refusal.filter(|refusal| (refusal.offsets.start..refusal.offsets.end).contains(&first));
         let format = Format {
-            group: &group.name,
-            topic: &cached.topic,
+            group: group.name.clone(),
+            topic: cached.topic.clone(),
             partition: key.0.1,
             now_ms: world.now.wall_ms,
             copies: may_copy && refusal.is_none_or(|refusal| refusal.may_copy),
@@ -267,15 +273,32 @@ impl SharePartitions {
             bytes_max: target.bytes_max,
             count_max: refusal.map_or(i32::MAX, |refusal| refusal.count_max),
         };
-        let EncodedBatch { bytes, count, end } =
-            dead_letter_records::encode(&queue.letters, originals, &format, scratch);
+        let log_bytes = if let Originals::Batches(log) = &originals { log.len() } else { 0 };
+        self.dead_letter_memory.reserve(queue, log_bytes + target.bytes_max);
+        let letters = queue.letters.clone();
+        queue.step =
+            Step::Encoding { starts: letters.keys().copied().collect(), target, may_have_copies: format.copies };
+        let id = self.begin_operation(key, OperationKind::EncodeDeadLetters);
+        let work = Box::new(move || dead_letter_records::encode(&letters, &originals, &format));
+        self.outcomes.push(Outcome::Encode { id, work });
+    }
+
+    pub fn on_dead_letters_encoded(&mut self, id: u64, EncodedDeadLetters { bytes, count, end }: EncodedDeadLetters) {
+        let Some((key, _)) = self.finish_operation(id) else { return };
+        let Some((Step::Encoding { starts, target, may_have_copies }, _)) = self.finish_step(key) else { return };
+        let (Some(cached), Some(group)) = (self.partitions.get_mut(&key), self.groups.get(&key.1)) else { return };
         // A log that no longer parses must not stop the queue.
-        let letters = queue.take_below(end.max(first + 1));
+        let (queue, end) = (&mut cached.dead_letters, end.max(starts[0] + 1));
+        if !queue.letters.range(..end).map(|(start, _)| start).eq(starts.iter().take_while(|start| **start < end)) {
+            // The batch lacks a dead letter that has arrived meanwhile.
+            return;
+        }
+        let letters = queue.take_below(end);
         if count == 0 {
             return self.archive(key, &letters);
         }
         self.dead_letter_memory.reserve(queue, bytes.len());
-        queue.step = Step::Producing { letters, count, may_have_copies: format.copies };
+        queue.step = Step::Producing { letters, count, may_have_copies };
         let (topic_id, index) = target.partition;
         let data = PartitionProduceData { index, records: Some(Records::Inline(bytes.into())), ..Default::default() };
         let name = group.settings.dead_letter_topic.clone().into();

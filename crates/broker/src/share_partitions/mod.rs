@@ -23,7 +23,6 @@ use coordinator::share_partition::{PlantedSharePartitionFaults, WriteId};
 use metadata::MetadataDelta;
 use metadata::features::SHARE_GROUPS;
 use protocol::error::ErrorCode;
-use protocol::records::Scratch;
 use replication::{Isolation, PartitionKey};
 
 use crate::effect::ConnId;
@@ -73,6 +72,7 @@ enum OperationKind {
     ReadRecords(Isolation),
     /// A worker reads the original records from this offset on.
     ReadDeadLetters(i64),
+    EncodeDeadLetters,
     ProduceDeadLetters,
 }
 
@@ -201,13 +201,13 @@ impl SharePartitions {
     }
 
     /// Takes the result of a worker's read.
-    pub fn on_read(&mut self, id: u64, mut results: ReadResults, scratch: &mut Scratch, world: &World<'_>) {
+    pub fn on_read(&mut self, id: u64, mut results: ReadResults, world: &World<'_>) {
         let Some((key, kind)) = self.finish_operation(id) else { return };
         let result = results.remove(&key.0).unwrap_or(Err(ErrorCode::NotLeaderOrFollower));
         match kind {
             OperationKind::SearchStart => self.on_start_found(key, result, world),
             OperationKind::ReadRecords(isolation) => self.on_records_read(key, isolation, result, world),
-            OperationKind::ReadDeadLetters(offset) => self.on_dead_letters_read((key, offset), result, scratch, world),
+            OperationKind::ReadDeadLetters(offset) => self.on_dead_letters_read((key, offset), result, world),
             _ => unreachable!("only reads go to workers"),
         }
     }

@@ -9,6 +9,7 @@ use replication::PartitionKey;
 use storage::ReadPlan;
 
 use super::ResponseRoute;
+use crate::effect::DeadLetterEncoding;
 
 pub(crate) enum Outcome {
     Respond(ShareResponse),
@@ -23,6 +24,11 @@ pub(crate) enum Outcome {
         id: u64,
         key: SharePartitionKey,
         write: StateWrite,
+    },
+    /// A worker runs it, and the result comes back to `on_dead_letters_encoded`.
+    Encode {
+        id: u64,
+        work: DeadLetterEncoding,
     },
     /// The response or failure comes back to `on_dead_letters_produced`.
     Produce {

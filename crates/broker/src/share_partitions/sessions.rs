@@ -12,10 +12,14 @@ use replication::PartitionKey;
 
 use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
 use crate::effect::ConnId;
+use crate::limits::may_hold;
 use crate::world::World;
 
 pub(crate) const OPEN_EPOCH: i32 = 0;
 pub(crate) const CLOSE_EPOCH: i32 = -1;
+/// The memory of a partition in a session, and of a cached share partition with some records in flight.
+const LISTED_BYTES: usize = 64;
+const CACHED_BYTES: usize = 2048;
 
 pub(super) struct Group {
     pub name: Arc<str>,
@@ -55,7 +59,35 @@ pub(crate) struct SessionRef {
     pub(super) member: Arc<Member>,
 }
 
+impl Group {
+    /// An estimate of its memory.
+    fn bytes(&self) -> usize {
+        let listed: usize = self.sessions.values().map(|session| session.partitions.len()).sum();
+        listed * LISTED_BYTES + self.partitions.len() * (CACHED_BYTES + self.name.len())
+    }
+}
+
 impl SharePartitions {
+    pub fn memory_bytes(&self) -> usize {
+        self.groups.values().map(Group::bytes).sum()
+    }
+
+    /// Whether the group's share of `limit` has room for those of `named` that the member's session lacks.
+    pub fn has_memory_for(
+        &self,
+        (name, member): (&str, &str),
+        named: impl Iterator<Item = PartitionKey>,
+        limit: usize,
+    ) -> bool {
+        let group = self.group_ids.get(name).and_then(|id| self.groups.get(id));
+        let session = group.and_then(|group| group.sessions.get(member));
+        let new = named.filter(|key| session.is_none_or(|session| !session.partitions.contains_key(key)));
+        let is_cached = |key: &PartitionKey| group.is_some_and(|group| group.partitions.contains(key));
+        let more: usize =
+            new.map(|key| LISTED_BYTES + if is_cached(&key) { 0 } else { CACHED_BYTES + name.len() }).sum();
+        more == 0 || may_hold(group.map_or(0, Group::bytes) + more, self.memory_bytes() + more, limit)
+    }
+
     /// Replaces the member's session, if it has one. The member keeps its records.
     pub fn open_session(
         &mut self,

@@ -24,6 +24,7 @@ pub(crate) use self::records::parse_record;
 pub(crate) use self::sync::refuse_sync;
 use crate::cluster::ClusterView;
 use crate::context::Context;
+use crate::footprint::{of_client, of_named, of_names, of_protocols, of_texts};
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -77,6 +78,27 @@ impl GroupKind for ClassicGroup {
 
     fn state_name(&self) -> &'static str {
         self.state.name()
+    }
+
+    fn has_member(&self, id: &str) -> bool {
+        self.members.contains_key(id) || self.pending.contains_key(id)
+    }
+
+    fn bytes(&self) -> usize {
+        // The indexes of static members and of protocols repeat the names.
+        let of_members = of_named(&self.members, |member| {
+            let names: usize = member.protocols.iter().map(|(name, _)| name.len() + 64).sum();
+            2 * of_texts([&member.instance])
+                + of_client(&member.client)
+                + of_protocols(&member.protocols)
+                + names
+                + member.assignment.len()
+        });
+        of_members
+            + of_named(&self.static_members, String::len)
+            + of_named(&self.pending, |_| 0)
+            + self.consumed.as_ref().map_or(0, of_names)
+            + of_texts([&self.protocol_type, &self.protocol])
     }
 
     fn member_count(&self) -> usize {

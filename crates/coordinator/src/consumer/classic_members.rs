@@ -236,9 +236,12 @@ fn wait_for_join(member: &mut ConsumerMember, now: Now) {
 
 /// Whether the request comes from a consumer and offers a protocol that all classic members support.
 fn supports(group: &ConsumerGroup, request: &JoinGroupRequest<'_>) -> bool {
-    let classic = group.members.values().filter_map(|member| member.info.classic.as_ref());
-    let known_by_all = |name: &str| classic.clone().all(|info| info.protocols.iter().any(|(known, _)| known == name));
-    request.protocol_type == CONSUMER_PROTOCOL && request.protocols.iter().any(|p| known_by_all(&p.name))
+    let mut common: std::collections::BTreeSet<&str> =
+        request.protocols.iter().map(|protocol| &*protocol.name).collect();
+    for info in group.members.values().filter_map(|member| member.info.classic.as_ref()) {
+        common = info.protocols.iter().filter_map(|(name, _)| common.get(name.as_str()).copied()).collect();
+    }
+    request.protocol_type == CONSUMER_PROTOCOL && !common.is_empty()
 }
 
 /// Returns the member's metadata and its owned partitions, or `None` if its subscription cannot be parsed.

@@ -173,6 +173,8 @@ pub(crate) struct ConsumerGroup {
     /// Instance id → member id.
     pub static_members: BTreeMap<String, String>,
     pub regexes: BTreeMap<String, ResolvedRegex>,
+    /// The expressions that a worker matches or has matched. They are not stored.
+    pub slow_regexes: BTreeMap<String, super::SlowRegex>,
     owners: BTreeMap<Uuid, BTreeMap<i32, String>>,
     /// The context's `topics_version` when the metadata hash was last checked.
     pub checked_topics_version: Option<u64>,
@@ -193,6 +195,7 @@ impl ConsumerGroup {
             target: BTreeMap::new(),
             static_members: BTreeMap::new(),
             regexes: BTreeMap::new(),
+            slow_regexes: BTreeMap::new(),
             owners: BTreeMap::new(),
             checked_topics_version: None,
             wake_ms: i64::MAX,

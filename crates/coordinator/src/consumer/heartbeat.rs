@@ -13,9 +13,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::changes::{Change, Changes, partitions_of};
-use super::group::{
-    ConsumerGroup, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions, Partitions, ResolvedRegex,
-};
+use super::group::{ConsumerGroup, CurrentAssignment, MemberInfo, MemberState, OwnedPartitions, Partitions};
 use super::reconcile::ReconcileStep;
 use super::regex::Pattern;
 use crate::assignor::{Assignor, MemberSpec};
@@ -25,9 +23,6 @@ use crate::config::GroupConfig;
 use crate::context::Context;
 use crate::events::{ClientInfo, RebalanceEvent};
 use crate::kind::GroupKind;
-
-/// New topics cause a group's regular expressions to be resolved again at most this often.
-const REGEX_REFRESH_MIN_MS: i64 = 10_000;
 
 /// The error code and message for a refused request.
 pub(crate) struct Refusal(pub ErrorCode, pub String);
@@ -192,6 +187,7 @@ impl ConsumerGroup {
         cx: &mut Context,
         now: Now,
     ) -> Option<ConsumerGroupHeartbeatResponse<'static>> {
+        let is_resolved = self.are_regexes_resolved(cx, now);
         let member = self.members.get_mut(request.member_id.as_ref())?;
         let has_no_changes = request.rack_id.is_none()
             && request.rebalance_timeout_ms == -1
@@ -207,7 +203,6 @@ impl ConsumerGroup {
             && member.current.is_reconciled_to(epoch)
             && self.assignment_epoch == epoch
             && self.checked_topics_version == Some(cx.topics_version);
-        let is_resolved = self.regexes.values().all(|known| !is_regex_due(known, cx, now));
         if !(has_no_changes && is_same_client && is_reconciled && is_resolved) {
             return None;
         }
@@ -371,37 +366,6 @@ impl ConsumerGroup {
         }
     }
 
-    /// Resolves the regular expressions that are new or due for a refresh. Returns whether the matched topics changed.
-    // DIFFERS: a member that subscribes with a new regular expression gets its partitions in the first response. Kafka
-    // resolves the expression after it has responded, so the partitions arrive with a later heartbeat and the next
-    // epoch.
-    fn resolve_regexes(&mut self, cluster: &dyn ClusterView, changes: &mut Changes, cx: &Context, now: Now) -> bool {
-        let used: BTreeSet<String> =
-            self.members.values().filter(|m| !m.info.regex.is_empty()).map(|m| m.info.regex.clone()).collect();
-        let mut changed = false;
-        for regex in used {
-            if self.regexes.get(&regex).is_some_and(|known| !is_regex_due(known, cx, now)) {
-                continue;
-            }
-            let pattern = Pattern::compile(&regex).ok();
-            let topics = pattern.as_ref().and_then(|pattern| pattern.matching(cluster.topic_names()));
-            if topics.is_none() {
-                // An invalid expression is refused at subscription. This one came from the log, or is too slow for the
-                // number of topics.
-                tracing::warn!(
-                    group = self.id,
-                    regex,
-                    "regular expression is too expensive to evaluate and matches no topics"
-                );
-            }
-            let topics = topics.into_iter().flatten().map(str::to_owned).collect();
-            changed |= self.regexes.get(&regex).is_none_or(|known| known.topics != topics);
-            let resolved = ResolvedRegex { topics, version: cluster.version(), resolved_at_ms: now.wall_ms };
-            changes.make(self, Change::Regex(regex, Some(resolved)));
-        }
-        changed
-    }
-
     /// Bumps the group epoch if `bump` is set or the metadata of the subscribed topics has changed.
     fn maybe_bump_epoch(&mut self, bump: bool, cluster: &dyn ClusterView, changes: &mut Changes, cx: &Context) {
         if !bump && self.checked_topics_version == Some(cx.topics_version) {
@@ -466,12 +430,6 @@ impl ConsumerGroup {
 /// Returns the request's member id, or a new one if a version 0 client sent none.
 fn member_id(request: &ConsumerGroupHeartbeatRequest<'_>, cx: &mut Context) -> String {
     if request.member_id.is_empty() { cx.random_id().to_string() } else { request.member_id.clone().into_owned() }
-}
-
-fn is_regex_due(known: &ResolvedRegex, cx: &Context, now: Now) -> bool {
-    let age_ms = now.wall_ms.saturating_sub(known.resolved_at_ms);
-    let has_new_topics = known.version < cx.new_topics_version && age_ms > REGEX_REFRESH_MIN_MS;
-    has_new_topics || age_ms > cx.config.regex_refresh_ms
 }
 
 pub(crate) static NO_PARTITIONS: Partitions = Partitions::new();

@@ -18,6 +18,7 @@ mod migrate;
 mod reconcile;
 mod regex;
 mod replay;
+mod resolve;
 
 use std::collections::BTreeSet;
 
@@ -33,9 +34,12 @@ pub use self::group::{ConsumerGroupState, Partitions};
 pub(crate) use self::heartbeat::{NO_PARTITIONS, Refusal, refuse, validate_heartbeat};
 pub use self::regex::Pattern;
 pub(crate) use self::replay::parse_record;
+pub use self::resolve::RegexQuery;
+use self::resolve::SlowRegex;
 use crate::cluster::ClusterView;
 use crate::context::Context;
 use crate::embedded_protocol::CONSUMER_PROTOCOL;
+use crate::footprint::{of_client, of_map, of_named, of_names, of_nested, of_protocols, of_set, of_texts};
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -53,6 +57,29 @@ impl GroupKind for ConsumerGroup {
 
     fn state_name(&self) -> &'static str {
         self.state().name()
+    }
+
+    fn has_member(&self, id: &str) -> bool {
+        self.members.contains_key(id)
+    }
+
+    fn bytes(&self) -> usize {
+        let of_members = self.members.iter().map(|(id, member)| {
+            let (info, current) = (&member.info, &member.current);
+            let owned = current.assigned.values().chain(current.revoking.values());
+            // The index of owners has the member's id for each partition.
+            let of_partitions: usize = owned.map(|owned| of_map(owned) + 320 + owned.len() * (64 + id.len())).sum();
+            let of_classic = info.classic.as_ref().map_or(0, |classic| of_protocols(&classic.protocols));
+            let of_strings =
+                id.len() + info.regex.len() + of_texts([&info.instance, &info.rack]) + of_client(&info.client);
+            of_partitions + of_map(&current.assigned) + of_classic + of_strings + of_names(&info.topics)
+        });
+        of_members.sum::<usize>()
+            + of_map(&self.members)
+            + of_named(&self.target, |target| of_nested(target, of_set))
+            + of_named(&self.static_members, String::len)
+            + of_named(&self.regexes, |regex| of_names(&regex.topics))
+            + of_named(&self.slow_regexes, SlowRegex::bytes)
     }
 
     fn member_count(&self) -> usize {

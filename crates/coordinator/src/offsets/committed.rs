@@ -6,6 +6,7 @@ use protocol::messages::{OffsetCommitKey, OffsetCommitValue};
 use protocol::wire::{DecodeError, Uuid};
 
 use crate::events::Commit;
+use crate::footprint::{of_named, of_nested};
 use crate::machine::Ticket;
 use crate::records::{RawRecord, Record, encode};
 
@@ -52,6 +53,10 @@ impl CommittedOffset {
         self.topic_id.is_zero() || topic.is_zero() || self.topic_id == topic
     }
 
+    pub(super) fn record_bytes(&self) -> usize {
+        32 + self.metadata.len()
+    }
+
     pub(crate) fn to_value(&self) -> OffsetCommitValue<'static> {
         OffsetCommitValue {
             offset: self.offset,
@@ -70,23 +75,30 @@ impl CommittedOffset {
 pub(super) struct Offsets(BTreeMap<String, BTreeMap<i32, (CommittedOffset, i64)>>);
 
 impl Offsets {
-    pub fn put(&mut self, topic: &str, partition: i32, offset: Option<CommittedOffset>) {
-        match offset {
+    /// Returns about the bytes of records by which the offsets have grown or shrunk.
+    pub fn put(&mut self, topic: &str, partition: i32, offset: Option<CommittedOffset>) -> usize {
+        let after = offset.as_ref().map_or(0, CommittedOffset::record_bytes);
+        let before = match offset {
             Some(offset) => {
                 let partitions = self.0.entry(topic.to_owned()).or_default();
                 let same = partitions.get(&partition).filter(|(earlier, _)| earlier.offset == offset.offset);
                 let first_ms = same.map_or(offset.commit_timestamp, |(_, first_ms)| *first_ms);
-                partitions.insert(partition, (offset, first_ms));
+                partitions.insert(partition, (offset, first_ms))
             }
             None => {
-                if let Some(partitions) = self.0.get_mut(topic) {
-                    partitions.remove(&partition);
-                    if partitions.is_empty() {
-                        self.0.remove(topic);
-                    }
+                let Some(partitions) = self.0.get_mut(topic) else { return 0 };
+                let removed = partitions.remove(&partition);
+                if partitions.is_empty() {
+                    self.0.remove(topic);
                 }
+                removed
             }
-        }
+        };
+        after.abs_diff(before.map_or(0, |(offset, _)| offset.record_bytes()))
+    }
+
+    pub fn bytes(&self) -> usize {
+        of_named(&self.0, |partitions| of_nested(partitions, |(offset, _)| offset.metadata.len()))
     }
 
     pub fn is_empty(&self) -> bool {

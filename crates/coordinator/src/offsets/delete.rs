@@ -37,7 +37,7 @@ impl OffsetStore {
         };
         let group_id = request.group_id.clone().into_owned();
         let consumed = group.subscribed_topics();
-        let existing = self.partitions_to_delete(&group_id, cx);
+        let mut existing = self.partitions_to_delete(&group_id, cx);
         let mut records = Vec::new();
         let mut offsets = Vec::new();
         let mut response = OffsetDeleteResponse::default();
@@ -54,7 +54,7 @@ impl OffsetStore {
                 };
                 let error_code = code.into();
                 partitions.push(OffsetDeleteResponsePartition { partition_index: p.partition_index, error_code });
-                if code == ErrorCode::None && existing.contains(&(name.clone(), p.partition_index)) {
+                if code == ErrorCode::None && existing.remove(&(name.clone(), p.partition_index)) {
                     records.push(offset_record(&group_id, &name, p.partition_index, None));
                     offsets.push((name.clone(), p.partition_index, None));
                 }

@@ -19,6 +19,7 @@ pub(crate) use self::delete::write_tombstones;
 use self::pending::PendingOffsets;
 use crate::context::{Context, OnCommit};
 use crate::events::Commit;
+use crate::footprint::ChangedGroups;
 use crate::machine::Ticket;
 
 /// Invariants: every group in `committed` has at least one offset; the tickets in `timeouts` increase.
@@ -26,6 +27,7 @@ use crate::machine::Ticket;
 pub(crate) struct OffsetStore {
     committed: BTreeMap<String, Offsets>,
     pending: PendingOffsets,
+    pub changed: ChangedGroups,
     /// The offset commits that clients wait for, with the times at which they time out. Both increase along the queue.
     timeouts: VecDeque<(i64, Ticket)>,
 }
@@ -54,19 +56,25 @@ impl OffsetStore {
 
     /// Applies the commits and deletions of the write `written`. Returns whether it committed any offset.
     pub fn apply(&mut self, group: &str, changes: Vec<OffsetChange>, written: Ticket) -> bool {
-        let mut has_commit = false;
+        let (mut has_commit, mut changed) = (false, 0);
         let offsets = self.committed.entry(group.to_owned()).or_default();
         for (topic, partition, offset) in changes {
             has_commit |= offset.is_some();
             if offset.is_none() {
                 self.pending.delete(group, &topic, partition, written);
             }
-            offsets.put(&topic, partition, offset);
+            changed += offsets.put(&topic, partition, offset);
         }
+        self.changed.note(group, changed);
         if offsets.is_empty() {
             self.committed.remove(group);
         }
         has_commit
+    }
+
+    /// An estimate of the memory of a group's committed and pending offsets.
+    pub fn bytes_of(&self, group: &str) -> usize {
+        self.committed.get(group).map_or(0, Offsets::bytes) + self.pending.bytes_of(group)
     }
 
     pub fn check(&self) {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use super::{CommittedOffset, TopicPartition};
+use crate::footprint::of_map;
 use crate::machine::Ticket;
 
 /// Offsets by producer id and group. Invariant: `of_group` lists exactly the producers that have pending offsets in
@@ -74,6 +75,15 @@ impl PendingOffsets {
     pub fn iter(&self) -> impl Iterator<Item = (&str, TopicPartition, &CommittedOffset)> {
         let groups = self.by_producer.values().flatten();
         groups.flat_map(|(group, offsets)| offsets.iter().map(move |(key, o)| (group.as_str(), key.clone(), o)))
+    }
+
+    pub fn bytes_of(&self, group: &str) -> usize {
+        let producers = self.of_group.get(group).into_iter().flatten();
+        let of_producer = |offsets: &BTreeMap<TopicPartition, CommittedOffset>| {
+            let of_texts: usize = offsets.iter().map(|((topic, _), offset)| topic.len() + offset.metadata.len()).sum();
+            600 + group.len() + of_map(offsets) + of_texts
+        };
+        producers.filter_map(|producer| self.by_producer.get(producer)?.get(group)).map(of_producer).sum()
     }
 
     pub fn has_group(&self, group: &str) -> bool {

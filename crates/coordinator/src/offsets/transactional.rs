@@ -15,6 +15,7 @@ use super::committed::offset_record;
 use super::{CommittedOffset, OffsetStore, TopicPartition};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
+use crate::footprint::ChangedGroups;
 use crate::kind::{Committer, GroupKind};
 use crate::machine::{Producer, Ticket, Token, VerificationGuard};
 use crate::records::Record;
@@ -59,6 +60,7 @@ impl OffsetStore {
                     let value = offset.to_value();
                     records.push(offset_record(&group, &topic.name, p.partition_index, Some(&value)));
                     let key = (topic.name.clone().into_owned(), p.partition_index);
+                    self.changed.note(&group, offset.record_bytes());
                     self.pending.put(producer.id, &group, key, offset);
                 }
                 partitions.push(TxnOffsetCommitResponsePartition {
@@ -82,6 +84,7 @@ impl OffsetStore {
     /// Called when the log refuses the offsets because their transaction is not open.
     pub fn on_refused(&mut self, ticket: Ticket, action: OnCommit, code: ErrorCode, cx: &mut Context) {
         let OnCommit::PendingOffsets { producer_id, group, response } = action else { return };
+        self.changed.note(&group, ChangedGroups::LARGE);
         self.pending.withdraw(producer_id, &group, ticket);
         let Some((token, Response::TxnOffsetCommit(mut response))) = response else { return };
         for partition in response.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
@@ -101,6 +104,7 @@ impl OffsetStore {
     /// begun its next transaction, so only offsets written before the ticket `before` are affected.
     pub fn end_transaction(&mut self, producer_id: i64, commit: bool, before: Ticket, config: &GroupConfig) {
         for (group, (topic, partition), offset) in self.pending.take(producer_id, before) {
+            self.changed.note(&group, offset.record_bytes());
             if !commit || config.planted.lose_transactional_offsets {
                 continue;
             }

@@ -20,12 +20,17 @@ pub use self::admin::GroupListing;
 use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
+use crate::consumer::RegexQuery;
 use crate::context::{Context, OnCommit, Response};
 use crate::events::ShardEvent;
+use crate::footprint::{ChangedGroups, Footprint, Measurements};
 use crate::group::Group;
 use crate::machine::{Output, Shard, Ticket, Token};
 use crate::offsets::OffsetStore;
 use crate::records::{Record, ReplayError};
+
+/// An empty group, with its entries in the shard's maps and in the broker's accounts.
+const GROUP_BYTES: usize = 2 * size_of::<Group>() + 400;
 
 /// Invariant: the context has a timer for the `wake_ms` of every group that has set one. The groups, the offset store
 /// and the context state their own invariants.
@@ -36,6 +41,7 @@ pub struct GroupShard {
     retention_due_ms: i64,
     /// The groups with a replayed change above the high watermark. Offset commits do not count.
     changed_groups: BTreeSet<String>,
+    measurements: Measurements,
 }
 
 impl GroupShard {
@@ -46,6 +52,7 @@ impl GroupShard {
             cx: Context::new(config, seed),
             retention_due_ms: now.mono_ms + config.retention_check_ms,
             changed_groups: BTreeSet::new(),
+            measurements: Measurements::default(),
         }
     }
 
@@ -54,6 +61,21 @@ impl GroupShard {
         self.cx.topics_version += 1;
         if has_new {
             self.cx.new_topics_version = cluster.version();
+        }
+    }
+
+    pub fn has_member(&self, group: &str, member: &str) -> bool {
+        self.groups.get(group).is_some_and(|group| group.has_member(member))
+    }
+
+    pub fn take_regex_queries(&mut self) -> Vec<RegexQuery> {
+        std::mem::take(&mut self.cx.regex_queries)
+    }
+
+    /// `topics` is `None` if the worker has given up. The group's next heartbeat applies the result.
+    pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>) {
+        if let Some(Group::Consumer(group)) = self.groups.get_mut(&query.group) {
+            group.on_regex_matched(query, topics);
         }
     }
 
@@ -66,6 +88,7 @@ impl GroupShard {
     fn ensure_group(&mut self, id: &str, now: Now) {
         if !self.groups.contains_key(id) {
             self.groups.insert(id.to_owned(), Group::Classic(ClassicGroup::new(id, now)));
+            self.cx.changed.note(id, ChangedGroups::LARGE);
         }
     }
 
@@ -81,6 +104,7 @@ impl GroupShard {
         match action {
             OnCommit::Group { response, .. } => response,
             OnCommit::Assign { group, generation, assignments } => {
+                self.cx.changed.note(&group, assignments.values().map(Vec::len).sum());
                 if let Some(Group::Classic(group)) = self.groups.get_mut(&group) {
                     group.on_assignments_committed(generation, assignments, &mut self.cx, now);
                 }
@@ -103,6 +127,7 @@ impl GroupShard {
                     self.groups.remove(&id);
                 }
                 self.offsets.delete_group(&id, ticket);
+                self.cx.changed.note(&id, ChangedGroups::LARGE);
                 response
             }
         }
@@ -167,7 +192,8 @@ impl Shard for GroupShard {
             self.ensure_group(&id, now);
         }
         self.cx.new_topics_version = cluster.version();
-        for group in self.groups.values_mut() {
+        for (id, group) in &mut self.groups {
+            self.cx.changed.note(id, ChangedGroups::LARGE);
             group.on_loaded(cluster, &mut self.cx, now);
         }
     }
@@ -210,6 +236,19 @@ impl Shard for GroupShard {
         self.cx.take_events()
     }
 
+    fn take_footprints(&mut self) -> Vec<Footprint> {
+        let GroupShard { groups, offsets, cx, measurements, .. } = self;
+        let of_members = cx.changed.take().into_iter().map(|(id, bytes)| {
+            let is_empty = groups.get(&id).is_none_or(|group| group.is_empty());
+            (id, if is_empty { ChangedGroups::LARGE } else { bytes })
+        });
+        let changes = of_members.chain(offsets.changed.take());
+        let measure = |id: &str| {
+            groups.get(id).map_or(0, |group| GROUP_BYTES + 4 * id.len() + group.bytes()) + offsets.bytes_of(id)
+        };
+        changes.filter_map(|(id, bytes)| measurements.update(&id, bytes, || measure(&id))).collect()
+    }
+
     fn next_deadline(&self) -> i64 {
         self.cx.next_timer_ms().min(self.offsets.next_deadline()).min(self.retention_due_ms)
     }
@@ -219,7 +258,10 @@ impl Shard for GroupShard {
         self.offsets.time_out_commits(&mut self.cx, now);
         for (at_ms, id) in self.cx.take_due_timers(now) {
             if let Some(group) = self.groups.get_mut(&id).filter(|group| group.wake_ms() == at_ms) {
+                let members = group.member_count();
                 group.on_timer(cluster, &mut self.cx, now);
+                let has_lost_members = group.member_count() != members || group.is_empty();
+                self.cx.changed.note(&id, if has_lost_members { ChangedGroups::LARGE } else { 1 });
             }
         }
         if now.mono_ms >= self.retention_due_ms {

@@ -26,6 +26,8 @@ impl GroupShard {
         token: Token,
         now: Now,
     ) {
+        let metadata_bytes: usize = request.protocols.iter().map(|p| 8 + p.name.len() + p.metadata.len()).sum();
+        self.cx.changed.note(&request.group_id, 64 + client.client_id.len() + metadata_bytes);
         let joined = match self.groups.get_mut(request.group_id.as_ref()) {
             Some(Group::Consumer(group)) if !group.is_empty() => group
                 .classic_join(request, version, client, cluster, token, &mut self.cx, now)

@@ -27,6 +27,9 @@ impl GroupShard {
         let request = heartbeat.request;
         let epoch_before = self.streams_epoch(&request.group_id);
         let mut records = Vec::new();
+        if request.task_offsets.is_some() || request.task_end_offsets.is_some() {
+            self.cx.changed.note(&request.group_id, heartbeat.size);
+        }
         let result = streams::validate_heartbeat(heartbeat.request, heartbeat.size)
             .and_then(|()| self.route_streams_heartbeat(&mut heartbeat, cluster, &mut records, now));
         if result.is_ok() && !records.is_empty() {

@@ -27,6 +27,7 @@ pub use self::operations::StateOperation;
 pub(crate) use self::records::{Change, parse_record};
 use crate::cluster::ClusterView;
 use crate::context::Context;
+use crate::footprint::{of_client, of_named, of_names, of_nested, of_set, of_texts};
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -44,6 +45,27 @@ impl GroupKind for ShareGroup {
 
     fn state_name(&self) -> &'static str {
         if self.members.is_empty() { "Empty" } else { "Stable" }
+    }
+
+    fn has_member(&self, id: &str) -> bool {
+        self.members.contains_key(id)
+    }
+
+    fn bytes(&self) -> usize {
+        let of_members = of_named(&self.members, |member| {
+            let info = &member.info;
+            of_texts([&info.rack])
+                + of_client(&info.client)
+                + of_names(&info.topics)
+                + of_nested(&member.current.assigned, of_set)
+        });
+        // A share coordinator keeps the state of each of these partitions under the group's id.
+        let of_state =
+            |(name, partitions): &(String, BTreeSet<i32>)| name.len() + partitions.len() * (400 + self.id.len());
+        of_members
+            + of_named(&self.target, |target| of_nested(target, of_set))
+            + of_nested(&self.partitions.initializing.0, of_state)
+            + of_nested(&self.partitions.initialized.0, of_state)
     }
 
     fn member_count(&self) -> usize {

@@ -111,7 +111,8 @@ pub(crate) struct StreamsGroup {
     pub target: BTreeMap<String, Tasks>,
     /// Instance id → member id.
     pub static_members: BTreeMap<String, String>,
-    holders: BTreeMap<TaskId, BTreeSet<Arc<str>>>,
+    /// The member is never `None`. That value is where a search for a task begins.
+    holders: BTreeSet<(TaskId, Option<Arc<str>>)>,
 
     // The remaining fields are not stored.
     pub configured: Option<ConfiguredTopology>,
@@ -146,7 +147,7 @@ impl StreamsGroup {
             members: BTreeMap::new(),
             target: BTreeMap::new(),
             static_members: BTreeMap::new(),
-            holders: BTreeMap::new(),
+            holders: BTreeSet::new(),
             configured: None,
             checked_topics_version: 0,
             obstacle: None,
@@ -159,8 +160,9 @@ impl StreamsGroup {
 
     /// Returns the members that have the task assigned or are revoking it.
     pub fn holders(&self, task: &TaskId) -> impl Iterator<Item = (&str, &StreamsMember)> {
-        let ids = self.holders.get(task).into_iter().flatten();
-        ids.filter_map(|id| Some((&**id, self.members.get(id)?)))
+        let task = task.clone();
+        let of_task = self.holders.range((task.clone(), None)..).take_while(move |(held, _)| *held == task);
+        of_task.filter_map(|(_, id)| id.as_deref().and_then(|id| Some((id, self.members.get(id)?))))
     }
 
     pub fn static_member(&self, instance: &str) -> Option<(&str, &StreamsMember)> {
@@ -188,16 +190,9 @@ impl StreamsGroup {
         let id: Arc<str> = id.into();
         let member = self.members.entry(id.clone()).or_default();
         for task in member.current.held() {
-            if let Some(holders) = self.holders.get_mut(task)
-                && holders.remove(&id)
-                && holders.is_empty()
-            {
-                self.holders.remove(task);
-            }
+            self.holders.remove(&(task.clone(), Some(id.clone())));
         }
-        for task in current.held() {
-            self.holders.entry(task.clone()).or_default().insert(id.clone());
-        }
+        self.holders.extend(current.held().map(|task| (task.clone(), Some(id.clone()))));
         member.current = current;
     }
 
@@ -238,7 +233,7 @@ impl StreamsGroup {
 
     pub fn check_invariants(&self) {
         let held = self.members.iter().flat_map(|(id, member)| member.current.held().map(move |task| (task, id)));
-        let indexed = self.holders.iter().flat_map(|(task, ids)| ids.iter().map(move |id| (task, id)));
+        let indexed = self.holders.iter().filter_map(|(task, id)| Some((task, id.as_ref()?)));
         assert!(held.collect::<BTreeSet<_>>().into_iter().eq(indexed), "the index of task holders is stale");
         assert!(self.wake_ms <= self.next_deadline(), "the timer would miss a deadline");
         assert!(self.assignment_epoch <= self.metadata.epoch, "the assignment epoch exceeds the group epoch");

@@ -39,6 +39,7 @@ use self::tasks::{Role, TaskId};
 pub(crate) use self::validate::validate_heartbeat;
 use crate::cluster::ClusterView;
 use crate::context::Context;
+use crate::footprint::{of_client, of_map, of_named, of_texts};
 use crate::kind::{Committer, GroupKind, RetentionStart};
 use crate::records::Record;
 
@@ -68,6 +69,30 @@ impl GroupKind for StreamsGroup {
         } else {
             "Reconciling"
         }
+    }
+
+    fn has_member(&self, id: &str) -> bool {
+        self.members.contains_key(id)
+    }
+
+    fn bytes(&self) -> usize {
+        let of_members = of_named(&self.members, |member| {
+            let (info, current) = (&member.info, &member.current);
+            let endpoint = info.endpoint.as_ref().map_or(0, |(host, _)| host.len());
+            let of_strings =
+                of_texts([&info.instance, &info.rack]) + of_client(&info.client) + info.process.len() + endpoint;
+            // The index of holders has an entry of about twice the size for each task.
+            let of_tasks = 3 * (of_map(&current.assigned) + of_map(&current.revoking));
+            of_strings
+                + of_named(&info.tags, String::len)
+                + of_tasks
+                + of_map(&member.task_offsets)
+                + of_map(&member.task_end_offsets)
+        });
+        of_members
+            + of_named(&self.target, of_map)
+            + of_named(&self.static_members, String::len)
+            + self.topology.as_ref().map_or(0, topology::Topology::bytes)
     }
 
     fn member_count(&self) -> usize {

@@ -58,6 +58,28 @@ macro_rules! copy_topology {
 }
 
 impl Topology {
+    /// An estimate of its memory and that of its configured form, which has each name again.
+    pub fn bytes(&self) -> usize {
+        let of_text = |text: &protocol::wire::Str<'_>| 2 * text.len() + 96;
+        let of_subtopologies = self.subtopologies.iter().map(|part| {
+            let names = part.source_topics.iter().chain(&part.source_topic_regex).chain(&part.repartition_sink_topics);
+            let internal = part.state_changelog_topics.iter().chain(&part.repartition_source_topics);
+            let configs = internal.clone().flat_map(|topic| &topic.topic_configs);
+            let texts = names.chain(internal.map(|topic| &topic.name)).chain(configs.flat_map(|c| [&c.key, &c.value]));
+            let of_groups = part.copartition_groups.iter().map(|group| {
+                size_of_val(group)
+                    + 2 * (group.source_topics.len()
+                        + group.source_topic_regex.len()
+                        + group.repartition_source_topics.len())
+            });
+            size_of_val(part)
+                + of_text(&part.subtopology_id)
+                + texts.map(of_text).sum::<usize>()
+                + of_groups.sum::<usize>()
+        });
+        of_subtopologies.sum()
+    }
+
     pub fn from_request(topology: &streams_group_heartbeat_request::Topology<'_>) -> Self {
         copy_topology!(topology)
     }

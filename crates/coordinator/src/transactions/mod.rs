@@ -19,6 +19,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 
 use crate::events::ShardEvent;
+use crate::footprint::Footprint;
 use crate::machine::{Output, Producer, Shard, Ticket, Token};
 use crate::records::ReplayError;
 use partitions::Addition;
@@ -116,6 +117,12 @@ impl Entry {
         Self { current, is_changing: false, markers_left: BTreeSet::new(), markers_since_ms: 0, held: Vec::new() }
     }
 
+    /// A prepared transaction has its partitions three times.
+    fn footprint(&self, id: &str) -> Footprint {
+        let of_partitions: usize = self.current.partitions.iter().map(|(topic, _)| 3 * (64 + topic.len())).sum();
+        Footprint { key: Footprint::key_of(id), bytes: 2 * (size_of::<Entry>() + id.len()) + 200 + of_partitions }
+    }
+
     /// Whether a state change is in progress.
     fn is_busy(&self) -> bool {
         self.is_changing || self.current.state.is_prepared()
@@ -139,6 +146,7 @@ pub struct TransactionShard {
     outputs: Vec<Output<TransactionResponse>>,
     markers: Vec<Markers>,
     events: Vec<ShardEvent>,
+    footprints: Vec<Footprint>,
     writes: BTreeMap<Ticket, OnCommit>,
     ticket_next: u64,
     abort_due_ms: i64,
@@ -161,6 +169,7 @@ impl TransactionShard {
             outputs: Vec::new(),
             markers: Vec::new(),
             events: Vec::new(),
+            footprints: Vec::new(),
             writes: BTreeMap::new(),
             ticket_next: 0,
             abort_due_ms: now.mono_ms + config.abort_check_ms,
@@ -170,6 +179,10 @@ impl TransactionShard {
 
     pub fn coordinator_epoch(&self) -> i32 {
         self.coordinator_epoch
+    }
+
+    pub fn has_id(&self, id: &str) -> bool {
+        self.entries.contains_key(id)
     }
 
     pub fn set_version(&mut self, version: i16) {
@@ -233,6 +246,7 @@ impl TransactionShard {
         };
         entry.is_changing = false;
         entry.current = next;
+        self.footprints.push(entry.footprint(id));
         if entry.current.state.is_prepared() {
             self.emit_markers(id, now);
         }
@@ -398,6 +412,7 @@ impl Shard for TransactionShard {
 
     /// Completes the transactions that an earlier coordinator prepared.
     fn on_loaded(&mut self, (): &(), now: Now) {
+        self.footprints.extend(self.entries.iter().map(|(id, entry)| entry.footprint(id)));
         if self.config.planted.forget_prepared {
             return;
         }
@@ -417,6 +432,7 @@ impl Shard for TransactionShard {
                 self.release_held(&id, now);
             }
             Some(OnCommit::Expire(ids)) => {
+                self.footprints.extend(ids.iter().map(|id| Footprint { key: Footprint::key_of(id), bytes: 0 }));
                 let gone: Vec<Entry> = ids.iter().filter_map(|id| self.entries.remove(id)).collect();
                 for addition in gone.into_iter().flat_map(|entry| entry.held) {
                     self.respond(addition.token, TransactionResponse::Added(ErrorCode::InvalidProducerIdMapping));
@@ -431,6 +447,10 @@ impl Shard for TransactionShard {
 
     fn take_events(&mut self) -> Vec<ShardEvent> {
         std::mem::take(&mut self.events)
+    }
+
+    fn take_footprints(&mut self) -> Vec<Footprint> {
+        std::mem::take(&mut self.footprints)
     }
 
     fn next_deadline(&self) -> i64 {

@@ -1,5 +1,7 @@
 //! The admin requests DescribeTransactions and ListTransactions, and the reports for `zwirn why`.
 
+use std::collections::BTreeSet;
+
 use protocol::error::ErrorCode;
 use protocol::messages::describe_transactions_response::{TopicData, TransactionState as DescribedTransaction};
 use protocol::messages::list_transactions_response::TransactionState as ListedTransaction;
@@ -11,8 +13,8 @@ use crate::machine::Producer;
 
 /// Which transactions to list.
 pub struct ListFilter<'a> {
-    /// An empty list matches every producer.
-    pub producer_ids: &'a [i64],
+    /// An empty set matches every producer.
+    pub producer_ids: BTreeSet<i64>,
     /// `None` matches every state. The caller omits Kafka's transient states.
     pub states: Option<&'a [TransactionState]>,
     /// A negative value matches every age.

@@ -76,6 +76,8 @@ pub struct NodeConfig {
     pub(super) host_name: String,
     /// The directory against which relative paths are resolved.
     pub(super) work_dir: PathBuf,
+    /// The memory budget unless `zwirn.memory.max.bytes` is set. The server derives it from the cgroup and the machine.
+    pub available_memory: u64,
     pub(super) settings: Settings,
 }
 
@@ -488,6 +490,7 @@ fn read(values: &BTreeMap<&str, &str>, logins: LoginFile, problems: &mut Problem
         properties: values.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect(),
         host_name: listeners::UNKNOWN_HOST.to_owned(),
         work_dir: PathBuf::new(),
+        available_memory: 1 << 30,
         settings: Settings::read(values),
     };
     let tls = tls::read(values, &config, problems);

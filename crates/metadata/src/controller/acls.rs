@@ -41,7 +41,7 @@ impl Controller {
     }
 
     pub fn delete_acls(&mut self, request: &DeleteAclsRequest<'_>) -> ControllerResult<DeleteAclsResponse<'static>> {
-        let mut deleted = BTreeSet::new();
+        let (mut deleted, mut matches) = (BTreeSet::new(), 0);
         let mut filter_results = Vec::with_capacity(request.filters.len());
         for wanted in &request.filters {
             let mut result = DeleteAclsFilterResult { error_message: None, ..Default::default() };
@@ -51,7 +51,9 @@ impl Controller {
                     for (id, acl) in self.image.acls.matching(&filter) {
                         deleted.insert(id);
                         result.matching_acls.push(matching(acl));
-                        if deleted.len() > RECORDS_MAX_PER_OPERATION {
+                        // The response repeats an ACL for each filter that matches it.
+                        matches += 1;
+                        if deleted.len() > RECORDS_MAX_PER_OPERATION || matches > 3 * RECORDS_MAX_PER_OPERATION {
                             // A client could mistake a partial result for a complete one, so nothing is deleted.
                             return too_many(request);
                         }

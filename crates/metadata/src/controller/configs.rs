@@ -306,12 +306,12 @@ pub(super) fn incremental_change(
             }
             let current = image.config(target, &name).or_else(|| list_default(target.kind, &name));
             let mut parts: Vec<&str> = current.unwrap_or("").split(',').filter(|p| !p.is_empty()).collect();
-            for part in value.split(',') {
-                if !is_append {
-                    parts.retain(|p| *p != part);
-                } else if !parts.contains(&part) {
-                    parts.push(part);
-                }
+            if is_append {
+                let mut present: BTreeSet<&str> = parts.iter().copied().collect();
+                parts.extend(value.split(',').filter(|part| present.insert(part)));
+            } else {
+                let removed: BTreeSet<&str> = value.split(',').collect();
+                parts.retain(|part| !removed.contains(part));
             }
             let joined = parts.join(",");
             Ok((name, Some(joined)))

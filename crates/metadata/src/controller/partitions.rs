@@ -109,12 +109,10 @@ impl Controller {
         let mut records: Vec<Record> = Vec::new();
         let mut results = Vec::with_capacity(request.topics.len());
         let is_excessive = self.additional_partitions(request) > RECORDS_MAX_PER_OPERATION;
-        for (i, topic) in request.topics.iter().enumerate() {
-            let is_same = |other: &CreatePartitionsTopic<'_>| other.name == topic.name;
-            if request.topics[..i].iter().any(is_same) {
-                continue;
-            }
-            let created = if request.topics[i + 1..].iter().any(is_same) {
+        let repeated = super::configs::repeated(request.topics.iter().map(|topic| &*topic.name).collect());
+        let mut answered = std::collections::BTreeSet::new();
+        for topic in request.topics.iter().filter(|topic| answered.insert(&*topic.name)) {
+            let created = if repeated.contains(&*topic.name) {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "Duplicate topic name."))
             } else if is_excessive {
                 let why = "Excessively large number of additional partitions per request.";

@@ -1,6 +1,6 @@
 //! AlterClientQuotas (`ClientQuotaControlManager`) and the controller mutation quota (KIP-599).
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use protocol::error::ErrorCode;
@@ -90,26 +90,27 @@ impl Controller {
         &mut self,
         request: &AlterClientQuotasRequest<'_>,
     ) -> ControllerResult<AlterClientQuotasResponse<'static>> {
-        let mut seen: BTreeSet<QuotaEntity> = BTreeSet::new();
+        let mut places: BTreeMap<QuotaEntity, usize> = BTreeMap::new();
         let mut records: Vec<Record> = Vec::new();
-        let mut entries = Vec::with_capacity(request.entries.len());
+        let mut entries: Vec<EntryData<'static>> = Vec::with_capacity(request.entries.len());
         for entry in &request.entries {
             let entity = entity_of(entry);
-            let result = if seen.contains(&entity) {
+            let result = if places.contains_key(&entity) {
                 Err(ApiError::new(ErrorCode::InvalidRequest, "the entity is named more than once"))
             } else {
                 self.quota_records(entry, &entity, records.len())
             };
             let (error_code, error_message) = outcome(result.map(|new| records.extend(new)));
-            if seen.insert(entity.clone()) {
+            let place = *places.entry(entity.clone()).or_insert(entries.len());
+            if place == entries.len() {
                 entries.push(EntryData {
                     error_code,
                     error_message,
                     entity: response_entity(&entity),
                     ..Default::default()
                 });
-            } else if let Some(first) = entries.iter_mut().find(|e| e.entity == response_entity(&entity)) {
-                (first.error_code, first.error_message) = (error_code, error_message);
+            } else {
+                (entries[place].error_code, entries[place].error_message) = (error_code, error_message);
             }
         }
         let records = if request.validate_only { Vec::new() } else { self.emit(records) };

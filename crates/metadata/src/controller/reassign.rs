@@ -201,8 +201,10 @@ fn droppable(partition: &Partition, wanted: &[i32], min_isr: usize) -> Vec<i32> 
 
 /// Returns the running reassignments of a topic, or `None` if there are none.
 fn ongoing_reassignments(topic: &Topic, requested: Option<&Vec<i32>>) -> Option<OngoingTopicReassignment<'static>> {
-    let is_requested = |number: &i32| requested.is_none_or(|requested| requested.contains(number));
-    let partitions = topic.partitions.iter().filter(|(number, p)| p.is_reassigning() && is_requested(number));
+    let numbers: std::collections::BTreeSet<&i32> =
+        requested.map_or_else(|| topic.partitions.keys().collect(), |it| it.iter().collect());
+    let partitions = numbers.into_iter().filter_map(|number| topic.partitions.get_key_value(number));
+    let partitions = partitions.filter(|(_, p)| p.is_reassigning());
     let partitions: Vec<_> = partitions
         .map(|(number, p)| OngoingPartitionReassignment {
             partition_index: *number,

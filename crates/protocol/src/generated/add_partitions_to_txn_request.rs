@@ -95,7 +95,7 @@ impl<'a> AddPartitionsToTxnTransaction<'a> {
         Self { transactional_id, producer_id, producer_epoch, verify_only, topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v >= 4 { w.string(flex, &self.transactional_id); } else if !self.transactional_id.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "TransactionalId", version: v }); }
         if v >= 4 { w.i64(self.producer_id); } else if self.producer_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "ProducerId", version: v }); }
@@ -134,7 +134,7 @@ impl<'a> AddPartitionsToTxnTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -82,7 +82,7 @@ impl<'a> AddPartitionsToTxnResult<'a> {
         Self { transactional_id, topic_results, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v >= 4 { w.string(flex, &self.transactional_id); } else if !self.transactional_id.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "TransactionalId", version: v }); }
         if v >= 4 { w.length(flex, Some(self.topic_results.len())); for e in &self.topic_results { e.write(w, v); } } else if !self.topic_results.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "TopicResults", version: v }); }
@@ -118,7 +118,7 @@ impl<'a> AddPartitionsToTxnTopicResult<'a> {
         Self { name, results_by_partition, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.string(flex, &self.name);
         w.length(flex, Some(self.results_by_partition.len())); for e in &self.results_by_partition { e.write(w, v); }
@@ -154,7 +154,7 @@ impl AddPartitionsToTxnPartitionResult {
         Self { partition_index, partition_error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.i32(self.partition_index);
         w.i16(self.partition_error_code);

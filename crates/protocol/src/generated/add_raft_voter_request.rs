@@ -93,7 +93,7 @@ impl<'a> Listener<'a> {
         Self { name, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.string(flex, &self.host);

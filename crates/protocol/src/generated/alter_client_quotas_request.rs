@@ -74,7 +74,7 @@ impl<'a> EntryData<'a> {
         Self { entity, ops, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.length(flex, Some(self.entity.len())); for e in &self.entity { e.write(w, v); }
         w.length(flex, Some(self.ops.len())); for e in &self.ops { e.write(w, v); }
@@ -110,7 +110,7 @@ impl<'a> EntityData<'a> {
         Self { entity_type, entity_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.entity_type);
         match &self.entity_name { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -149,7 +149,7 @@ impl<'a> OpData<'a> {
         Self { key, value, remove, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.key);
         w.f64(self.value);

@@ -77,7 +77,7 @@ impl<'a> EntryData<'a> {
         Self { error_code, error_message, entity, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.i16(self.error_code);
         match &self.error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -114,7 +114,7 @@ impl<'a> EntityData<'a> {
         Self { entity_type, entity_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.entity_type);
         match &self.entity_name { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }

@@ -77,7 +77,7 @@ impl<'a> AlterConfigsResource<'a> {
         Self { resource_type, resource_name, configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i8(self.resource_type);
         w.string(flex, &self.resource_name);
@@ -114,7 +114,7 @@ impl<'a> AlterableConfig<'a> {
         Self { name, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.name);
         match &self.value { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }

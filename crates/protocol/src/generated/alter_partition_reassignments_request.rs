@@ -78,7 +78,7 @@ impl<'a> ReassignableTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -114,7 +114,7 @@ impl ReassignablePartition {
         Self { partition_index, replicas, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         match &self.replicas { Some(x) => { w.length(flex, Some(x.len())); for e in x { w.i32(*e); } } None => { w.length(flex, None); } }

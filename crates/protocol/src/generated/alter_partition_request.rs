@@ -78,7 +78,7 @@ impl TopicData {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -126,7 +126,7 @@ impl PartitionData {
         Self { partition_index, leader_epoch, new_isr, new_isr_with_epochs, leader_recovery_state, partition_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i32(self.leader_epoch);
@@ -166,7 +166,7 @@ impl BrokerState {
         Self { broker_id, broker_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 3 { w.i32(self.broker_id); } else if self.broker_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "BrokerId", version: v }); }
         if v >= 3 { w.i64(self.broker_epoch); } else if self.broker_epoch != -1 { w.fail(EncodeError::FieldNotInVersion { field: "BrokerEpoch", version: v }); }

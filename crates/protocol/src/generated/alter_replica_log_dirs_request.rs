@@ -70,7 +70,7 @@ impl<'a> AlterReplicaLogDir<'a> {
         Self { path, topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.path);
         w.length(flex, Some(self.topics.len())); for e in &self.topics { e.write(w, v); }
@@ -106,7 +106,7 @@ impl<'a> AlterReplicaLogDirTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -85,7 +85,7 @@ impl<'a> AlterShareGroupOffsetsResponseTopic<'a> {
         Self { topic_name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.uuid(self.topic_id);
@@ -125,7 +125,7 @@ impl<'a> AlterShareGroupOffsetsResponsePartition<'a> {
         Self { partition_index, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i16(self.error_code);

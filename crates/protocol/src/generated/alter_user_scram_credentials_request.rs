@@ -74,7 +74,7 @@ impl<'a> ScramCredentialDeletion<'a> {
         Self { name, mechanism, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i8(self.mechanism);
@@ -119,7 +119,7 @@ impl<'a> ScramCredentialUpsertion<'a> {
         Self { name, mechanism, iterations, salt, salted_password, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i8(self.mechanism);

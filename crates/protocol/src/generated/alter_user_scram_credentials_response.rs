@@ -77,7 +77,7 @@ impl<'a> AlterUserScramCredentialsResult<'a> {
         Self { user, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.user);
         w.i16(self.error_code);

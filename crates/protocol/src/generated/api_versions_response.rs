@@ -123,7 +123,7 @@ impl ApiVersion {
         Self { api_key, min_version, max_version, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.i16(self.api_key);
         w.i16(self.min_version);
@@ -163,7 +163,7 @@ impl<'a> SupportedFeatureKey<'a> {
         Self { name, min_version, max_version, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v >= 3 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 3 { w.i16(self.min_version); } else if self.min_version != 0 { w.fail(EncodeError::FieldNotInVersion { field: "MinVersion", version: v }); }
@@ -203,7 +203,7 @@ impl<'a> FinalizedFeatureKey<'a> {
         Self { name, max_version_level, min_version_level, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v >= 3 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 3 { w.i16(self.max_version_level); } else if self.max_version_level != 0 { w.fail(EncodeError::FieldNotInVersion { field: "MaxVersionLevel", version: v }); }

@@ -82,7 +82,7 @@ impl<'a> TopicData<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -124,7 +124,7 @@ impl PartitionData {
         Self { partition_index, voter_directory_id, leader_id, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.i32(self.partition_index);
         if v >= 1 { w.uuid(self.voter_directory_id); }
@@ -165,7 +165,7 @@ impl<'a> LeaderEndpoint<'a> {
         Self { name, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         if v >= 1 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 1 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

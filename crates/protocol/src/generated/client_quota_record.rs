@@ -86,7 +86,7 @@ impl<'a> EntityData<'a> {
         Self { entity_type, entity_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.entity_type);
         match &self.entity_name { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }

@@ -95,7 +95,7 @@ impl<'a> DescribedGroup<'a> {
         Self { error_code, error_message, group_id, group_state, group_epoch, assignment_epoch, assignor_name, members, authorized_operations, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.error_code);
         match &self.error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -165,7 +165,7 @@ impl<'a> Member<'a> {
         Self { member_id, instance_id, rack_id, member_epoch, client_id, client_host, subscribed_topic_names, subscribed_topic_regex, assignment, target_assignment, member_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.member_id);
         match &self.instance_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -207,7 +207,7 @@ impl<'a> Assignment<'a> {
         Self { topic_partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.topic_partitions.len())); for e in &self.topic_partitions { e.write(w, v); }
         if flex {
@@ -245,7 +245,7 @@ impl<'a> TopicPartitions<'a> {
         Self { topic_id, topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.string(flex, &self.topic_name);

@@ -91,7 +91,7 @@ impl Assignment {
         Self { topic_partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.topic_partitions.len())); for e in &self.topic_partitions { e.write(w, v); }
         if flex {
@@ -126,7 +126,7 @@ impl TopicPartitions {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -120,7 +120,7 @@ impl<'a> ClassicMemberMetadata<'a> {
         Self { session_timeout_ms, supported_protocols, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.session_timeout_ms);
         w.length(flex, Some(self.supported_protocols.len())); for e in &self.supported_protocols { e.write(w, v); }
@@ -156,7 +156,7 @@ impl<'a> ClassicProtocol<'a> {
         Self { name, metadata, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.bytes(flex, &self.metadata);

@@ -80,7 +80,7 @@ impl<'a> TopicMetadata<'a> {
         Self { topic_id, topic_name, num_partitions, partition_metadata, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.string(flex, &self.topic_name);
@@ -118,7 +118,7 @@ impl<'a> PartitionMetadata<'a> {
         Self { partition, racks, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition);
         w.length(flex, Some(self.racks.len())); for e in &self.racks { w.string(flex, e); }

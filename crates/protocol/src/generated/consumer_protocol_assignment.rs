@@ -65,7 +65,7 @@ impl<'a> TopicPartition<'a> {
         Self { topic, partitions }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -77,7 +77,7 @@ impl<'a> TopicPartition<'a> {
         Self { topic, partitions }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         if v >= 1 { w.string(flex, &self.topic); } else if !self.topic.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Topic", version: v }); }
         if v >= 1 { w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); } } else if !self.partitions.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Partitions", version: v }); }

@@ -85,7 +85,7 @@ impl<'a> AclCreation<'a> {
         Self { resource_type, resource_name, resource_pattern_type, principal, host, operation, permission_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i8(self.resource_type);
         w.string(flex, &self.resource_name);

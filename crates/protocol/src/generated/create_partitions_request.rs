@@ -81,7 +81,7 @@ impl<'a> CreatePartitionsTopic<'a> {
         Self { name, count, assignments, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.name);
         w.i32(self.count);
@@ -115,7 +115,7 @@ impl CreatePartitionsAssignment {
         Self { broker_ids, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.length(flex, Some(self.broker_ids.len())); for e in &self.broker_ids { w.i32(*e); }
         if flex {

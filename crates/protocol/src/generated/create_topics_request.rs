@@ -87,7 +87,7 @@ impl<'a> CreatableTopic<'a> {
         Self { name, num_partitions, replication_factor, assignments, configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         w.string(flex, &self.name);
         w.i32(self.num_partitions);
@@ -126,7 +126,7 @@ impl CreatableReplicaAssignment {
         Self { partition_index, broker_ids, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         w.i32(self.partition_index);
         w.length(flex, Some(self.broker_ids.len())); for e in &self.broker_ids { w.i32(*e); }
@@ -162,7 +162,7 @@ impl<'a> CreatableTopicConfig<'a> {
         Self { name, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         w.string(flex, &self.name);
         match &self.value { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }

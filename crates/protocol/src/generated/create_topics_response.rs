@@ -101,7 +101,7 @@ impl<'a> CreatableTopicResult<'a> {
         Self { name, topic_id, error_code, error_message, topic_config_error_code, num_partitions, replication_factor, configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         w.string(flex, &self.name);
         if v >= 7 { w.uuid(self.topic_id); }
@@ -157,7 +157,7 @@ impl<'a> CreatableTopicConfigs<'a> {
         Self { name, value, read_only, config_source, is_sensitive, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         if v >= 5 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 5 { match &self.value { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } } else if self.value != Some(Str::Borrowed("")) { w.fail(EncodeError::FieldNotInVersion { field: "Value", version: v }); }

@@ -85,7 +85,7 @@ impl<'a> DeleteAclsFilter<'a> {
         Self { resource_type_filter, resource_name_filter, pattern_type_filter, principal_filter, host_filter, operation, permission_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i8(self.resource_type_filter);
         match &self.resource_name_filter { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }

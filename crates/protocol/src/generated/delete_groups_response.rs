@@ -77,7 +77,7 @@ impl<'a> DeletableGroupResult<'a> {
         Self { group_id, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.group_id);
         w.i16(self.error_code);

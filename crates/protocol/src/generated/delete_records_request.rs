@@ -74,7 +74,7 @@ impl<'a> DeleteRecordsTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -110,7 +110,7 @@ impl DeleteRecordsPartition {
         Self { partition_index, offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i32(self.partition_index);
         w.i64(self.offset);

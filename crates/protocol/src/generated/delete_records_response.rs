@@ -74,7 +74,7 @@ impl<'a> DeleteRecordsTopicResult<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -113,7 +113,7 @@ impl DeleteRecordsPartitionResult {
         Self { partition_index, low_watermark, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i32(self.partition_index);
         w.i64(self.low_watermark);

@@ -71,7 +71,7 @@ impl<'a> DeleteShareGroupOffsetsRequestTopic<'a> {
         Self { topic_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         if flex {

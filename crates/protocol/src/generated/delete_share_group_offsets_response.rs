@@ -88,7 +88,7 @@ impl<'a> DeleteShareGroupOffsetsResponseTopic<'a> {
         Self { topic_name, topic_id, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.uuid(self.topic_id);

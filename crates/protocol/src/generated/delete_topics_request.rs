@@ -78,7 +78,7 @@ impl<'a> DeleteTopicState<'a> {
         Self { name, topic_id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         if v >= 6 { match &self.name { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } } else if self.name.is_some() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 6 { w.uuid(self.topic_id); } else if self.topic_id != Uuid::ZERO { w.fail(EncodeError::FieldNotInVersion { field: "TopicId", version: v }); }

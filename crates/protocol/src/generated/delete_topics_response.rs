@@ -80,7 +80,7 @@ impl<'a> DeletableTopicResult<'a> {
         Self { name, topic_id, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         match &self.name { Some(x) => { w.string(flex, x); } None => { if !(v >= 6) { w.fail(EncodeError::UnexpectedNull("Name")); } w.nullable_string(flex, None); } }
         if v >= 6 { w.uuid(self.topic_id); }

@@ -88,7 +88,7 @@ impl<'a> DescribeAclsResource<'a> {
         Self { resource_type, resource_name, pattern_type, acls, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i8(self.resource_type);
         w.string(flex, &self.resource_name);
@@ -132,7 +132,7 @@ impl<'a> AclDescription<'a> {
         Self { principal, host, operation, permission_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.principal);
         w.string(flex, &self.host);

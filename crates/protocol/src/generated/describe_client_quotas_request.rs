@@ -77,7 +77,7 @@ impl<'a> ComponentData<'a> {
         Self { entity_type, match_type, match_, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.entity_type);
         w.i8(self.match_type);

@@ -82,7 +82,7 @@ impl<'a> EntryData<'a> {
         Self { entity, values, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.length(flex, Some(self.entity.len())); for e in &self.entity { e.write(w, v); }
         w.length(flex, Some(self.values.len())); for e in &self.values { e.write(w, v); }
@@ -118,7 +118,7 @@ impl<'a> EntityData<'a> {
         Self { entity_type, entity_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.entity_type);
         match &self.entity_name { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -154,7 +154,7 @@ impl<'a> ValueData<'a> {
         Self { key, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.key);
         w.f64(self.value);

@@ -107,7 +107,7 @@ impl<'a> DescribeClusterBroker<'a> {
         Self { broker_id, host, port, rack, is_fenced, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.broker_id);
         w.string(flex, &self.host);

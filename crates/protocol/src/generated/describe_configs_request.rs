@@ -81,7 +81,7 @@ impl<'a> DescribeConfigsResource<'a> {
         Self { resource_type, resource_name, configuration_keys, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.i8(self.resource_type);
         w.string(flex, &self.resource_name);

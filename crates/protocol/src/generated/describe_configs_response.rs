@@ -83,7 +83,7 @@ impl<'a> DescribeConfigsResult<'a> {
         Self { error_code, error_message, resource_type, resource_name, configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.i16(self.error_code);
         match &self.error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -140,7 +140,7 @@ impl<'a> DescribeConfigsResourceResult<'a> {
         Self { name, value, read_only, config_source, is_sensitive, synonyms, config_type, documentation, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.string(flex, &self.name);
         match &self.value { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -185,7 +185,7 @@ impl<'a> DescribeConfigsSynonym<'a> {
         Self { name, value, source, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.string(flex, &self.name);
         match &self.value { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }

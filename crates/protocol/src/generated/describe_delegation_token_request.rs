@@ -70,7 +70,7 @@ impl<'a> DescribeDelegationTokenOwner<'a> {
         Self { principal_type, principal_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.principal_type);
         w.string(flex, &self.principal_name);

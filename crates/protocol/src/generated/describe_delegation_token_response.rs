@@ -102,7 +102,7 @@ impl<'a> DescribedDelegationToken<'a> {
         Self { principal_type, principal_name, token_requester_principal_type, token_requester_principal_name, issue_timestamp, expiry_timestamp, max_timestamp, token_id, hmac, renewers, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.principal_type);
         w.string(flex, &self.principal_name);
@@ -146,7 +146,7 @@ impl<'a> DescribedDelegationTokenRenewer<'a> {
         Self { principal_type, principal_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.principal_type);
         w.string(flex, &self.principal_name);

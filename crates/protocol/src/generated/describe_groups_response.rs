@@ -92,7 +92,7 @@ impl<'a> DescribedGroup<'a> {
         Self { error_code, error_message, group_id, group_state, protocol_type, protocol_data, members, authorized_operations, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         w.i16(self.error_code);
         if v >= 6 { match &self.error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } } else if self.error_message.is_some() { w.fail(EncodeError::FieldNotInVersion { field: "ErrorMessage", version: v }); }
@@ -146,7 +146,7 @@ impl<'a> DescribedGroupMember<'a> {
         Self { member_id, group_instance_id, client_id, client_host, member_metadata, member_assignment, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 5;
         w.string(flex, &self.member_id);
         if v >= 4 { match &self.group_instance_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } }

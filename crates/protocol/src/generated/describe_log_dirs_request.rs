@@ -70,7 +70,7 @@ impl<'a> DescribableLogDirTopic<'a> {
         Self { topic, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

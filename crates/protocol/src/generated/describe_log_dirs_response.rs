@@ -90,7 +90,7 @@ impl<'a> DescribeLogDirsResult<'a> {
         Self { error_code, log_dir, topics, total_bytes, usable_bytes, is_cordoned, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i16(self.error_code);
         w.string(flex, &self.log_dir);
@@ -130,7 +130,7 @@ impl<'a> DescribeLogDirsTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -172,7 +172,7 @@ impl DescribeLogDirsPartition {
         Self { partition_index, partition_size, offset_lag, is_future_key, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i32(self.partition_index);
         w.i64(self.partition_size);

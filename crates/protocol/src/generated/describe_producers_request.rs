@@ -70,7 +70,7 @@ impl<'a> TopicRequest<'a> {
         Self { name, partition_indexes, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partition_indexes.len())); for e in &self.partition_indexes { w.i32(*e); }

@@ -70,7 +70,7 @@ impl<'a> TopicData<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -103,7 +103,7 @@ impl PartitionData {
         Self { partition_index, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         if flex {

@@ -82,7 +82,7 @@ impl<'a> TopicData<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -136,7 +136,7 @@ impl<'a> PartitionData<'a> {
         Self { partition_index, error_code, error_message, leader_id, leader_epoch, high_watermark, current_voters, observers, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i16(self.error_code);
@@ -187,7 +187,7 @@ impl ReplicaState {
         Self { replica_id, replica_directory_id, log_end_offset, last_fetch_timestamp, last_caught_up_timestamp, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.replica_id);
         if v >= 2 { w.uuid(self.replica_directory_id); } else if self.replica_directory_id != Uuid::ZERO { w.fail(EncodeError::FieldNotInVersion { field: "ReplicaDirectoryId", version: v }); }
@@ -226,7 +226,7 @@ impl<'a> Node<'a> {
         Self { node_id, listeners, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 2 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }
         if v >= 2 { w.length(flex, Some(self.listeners.len())); for e in &self.listeners { e.write(w, v); } } else if !self.listeners.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Listeners", version: v }); }
@@ -265,7 +265,7 @@ impl<'a> Listener<'a> {
         Self { name, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 2 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 2 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

@@ -70,7 +70,7 @@ impl<'a> DescribeShareGroupOffsetsRequestGroup<'a> {
         Self { group_id, topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.group_id);
         match &self.topics { Some(x) => { w.length(flex, Some(x.len())); for e in x { e.write(w, v); } } None => { w.length(flex, None); } }
@@ -106,7 +106,7 @@ impl<'a> DescribeShareGroupOffsetsRequestTopic<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -80,7 +80,7 @@ impl<'a> DescribeShareGroupOffsetsResponseGroup<'a> {
         Self { group_id, topics, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.group_id);
         w.length(flex, Some(self.topics.len())); for e in &self.topics { e.write(w, v); }
@@ -121,7 +121,7 @@ impl<'a> DescribeShareGroupOffsetsResponseTopic<'a> {
         Self { topic_name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.uuid(self.topic_id);
@@ -170,7 +170,7 @@ impl<'a> DescribeShareGroupOffsetsResponsePartition<'a> {
         Self { partition_index, start_offset, leader_epoch, lag, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i64(self.start_offset);

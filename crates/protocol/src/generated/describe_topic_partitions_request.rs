@@ -75,7 +75,7 @@ impl<'a> TopicRequest<'a> {
         Self { name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         if flex {
@@ -110,7 +110,7 @@ impl<'a> Cursor<'a> {
         Self { topic_name, partition_index, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.i32(self.partition_index);

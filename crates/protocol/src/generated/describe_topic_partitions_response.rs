@@ -90,7 +90,7 @@ impl<'a> DescribeTopicPartitionsResponseTopic<'a> {
         Self { error_code, name, topic_id, is_internal, partitions, topic_authorized_operations, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.error_code);
         match &self.name { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -151,7 +151,7 @@ impl DescribeTopicPartitionsResponsePartition {
         Self { error_code, partition_index, leader_id, leader_epoch, replica_nodes, isr_nodes, eligible_leader_replicas, last_known_elr, offline_replicas, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.error_code);
         w.i32(self.partition_index);
@@ -194,7 +194,7 @@ impl<'a> Cursor<'a> {
         Self { topic_name, partition_index, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.i32(self.partition_index);

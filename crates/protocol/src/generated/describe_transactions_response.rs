@@ -92,7 +92,7 @@ impl<'a> TransactionState<'a> {
         Self { error_code, transactional_id, transaction_state, transaction_timeout_ms, transaction_start_time_ms, producer_id, producer_epoch, topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.error_code);
         w.string(flex, &self.transactional_id);
@@ -134,7 +134,7 @@ impl<'a> TopicData<'a> {
         Self { topic, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -67,7 +67,7 @@ impl<'a> UserName<'a> {
         Self { name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         if flex {

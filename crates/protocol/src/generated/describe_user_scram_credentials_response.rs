@@ -88,7 +88,7 @@ impl<'a> DescribeUserScramCredentialsResult<'a> {
         Self { user, error_code, error_message, credential_infos, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.user);
         w.i16(self.error_code);
@@ -126,7 +126,7 @@ impl CredentialInfo {
         Self { mechanism, iterations, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i8(self.mechanism);
         w.i32(self.iterations);

@@ -78,7 +78,7 @@ impl<'a> ReplicaElectionResult<'a> {
         Self { topic, partition_result, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partition_result.len())); for e in &self.partition_result { e.write(w, v); }
@@ -117,7 +117,7 @@ impl<'a> PartitionResult<'a> {
         Self { partition_id, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 2;
         w.i32(self.partition_id);
         w.i16(self.error_code);

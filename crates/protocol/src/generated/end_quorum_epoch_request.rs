@@ -78,7 +78,7 @@ impl<'a> TopicData<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -123,7 +123,7 @@ impl PartitionData {
         Self { partition_index, leader_id, leader_epoch, preferred_successors, preferred_candidates, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.i32(self.partition_index);
         w.i32(self.leader_id);
@@ -162,7 +162,7 @@ impl ReplicaInfo {
         Self { candidate_id, candidate_directory_id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         if v >= 1 { w.i32(self.candidate_id); } else if self.candidate_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "CandidateId", version: v }); }
         if v >= 1 { w.uuid(self.candidate_directory_id); } else if self.candidate_directory_id != Uuid::ZERO { w.fail(EncodeError::FieldNotInVersion { field: "CandidateDirectoryId", version: v }); }
@@ -201,7 +201,7 @@ impl<'a> LeaderEndpoint<'a> {
         Self { name, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         if v >= 1 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 1 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

@@ -93,7 +93,7 @@ impl<'a> TopicData<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -135,7 +135,7 @@ impl PartitionData {
         Self { partition_index, error_code, leader_id, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.i32(self.partition_index);
         w.i16(self.error_code);
@@ -176,7 +176,7 @@ impl<'a> NodeEndpoint<'a> {
         Self { node_id, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         if v >= 1 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }
         if v >= 1 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

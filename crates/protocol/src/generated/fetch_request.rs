@@ -134,7 +134,7 @@ impl ReplicaState {
         Self { replica_id, replica_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if v >= 15 { w.i32(self.replica_id); } else if self.replica_id != -1 { w.fail(EncodeError::FieldNotInVersion { field: "ReplicaId", version: v }); }
         if v >= 15 { w.i64(self.replica_epoch); } else if self.replica_epoch != -1 { w.fail(EncodeError::FieldNotInVersion { field: "ReplicaEpoch", version: v }); }
@@ -173,7 +173,7 @@ impl<'a> FetchTopic<'a> {
         Self { topic, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if v <= 12 { w.string(flex, &self.topic); }
         if v >= 13 { w.uuid(self.topic_id); }
@@ -240,7 +240,7 @@ impl FetchPartition {
         Self { partition, current_leader_epoch, fetch_offset, last_fetched_epoch, log_start_offset, partition_max_bytes, replica_directory_id, high_watermark, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         w.i32(self.partition);
         if v >= 9 { w.i32(self.current_leader_epoch); }
@@ -293,7 +293,7 @@ impl<'a> ForgottenTopic<'a> {
         Self { topic, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if (7..=12).contains(&v) { w.string(flex, &self.topic); }
         if v >= 13 { w.uuid(self.topic_id); }

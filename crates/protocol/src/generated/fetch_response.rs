@@ -105,7 +105,7 @@ impl<'a> FetchableTopicResponse<'a> {
         Self { topic, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if v <= 12 { w.string(flex, &self.topic); }
         if v >= 13 { w.uuid(self.topic_id); }
@@ -180,7 +180,7 @@ impl<'a> PartitionData<'a> {
         Self { partition_index, error_code, high_watermark, last_stable_offset, log_start_offset, diverging_epoch, current_leader, snapshot_id, aborted_transactions, preferred_read_replica, records, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         w.i32(self.partition_index);
         w.i16(self.error_code);
@@ -239,7 +239,7 @@ impl EpochEndOffset {
         Self { epoch, end_offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if v >= 12 { w.i32(self.epoch); } else if self.epoch != -1 { w.fail(EncodeError::FieldNotInVersion { field: "Epoch", version: v }); }
         if v >= 12 { w.i64(self.end_offset); } else if self.end_offset != -1 { w.fail(EncodeError::FieldNotInVersion { field: "EndOffset", version: v }); }
@@ -275,7 +275,7 @@ impl LeaderIdAndEpoch {
         Self { leader_id, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if v >= 12 { w.i32(self.leader_id); } else if self.leader_id != -1 { w.fail(EncodeError::FieldNotInVersion { field: "LeaderId", version: v }); }
         if v >= 12 { w.i32(self.leader_epoch); } else if self.leader_epoch != -1 { w.fail(EncodeError::FieldNotInVersion { field: "LeaderEpoch", version: v }); }
@@ -311,7 +311,7 @@ impl SnapshotId {
         Self { end_offset, epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         w.i64(self.end_offset);
         w.i32(self.epoch);
@@ -347,7 +347,7 @@ impl AbortedTransaction {
         Self { producer_id, first_offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         w.i64(self.producer_id);
         w.i64(self.first_offset);
@@ -389,7 +389,7 @@ impl<'a> NodeEndpoint<'a> {
         Self { node_id, host, port, rack, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 12;
         if v >= 16 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }
         if v >= 16 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

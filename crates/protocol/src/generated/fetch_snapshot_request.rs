@@ -96,7 +96,7 @@ impl<'a> TopicSnapshot<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -151,7 +151,7 @@ impl PartitionSnapshot {
         Self { partition, current_leader_epoch, snapshot_id, position, replica_directory_id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition);
         w.i32(self.current_leader_epoch);
@@ -195,7 +195,7 @@ impl SnapshotId {
         Self { end_offset, epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.end_offset);
         w.i32(self.epoch);

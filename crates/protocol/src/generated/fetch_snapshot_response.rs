@@ -98,7 +98,7 @@ impl<'a> TopicSnapshot<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -158,7 +158,7 @@ impl<'a> PartitionSnapshot<'a> {
         Self { index, error_code, snapshot_id, current_leader, size, position, unaligned_records, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.index);
         w.i16(self.error_code);
@@ -204,7 +204,7 @@ impl SnapshotId {
         Self { end_offset, epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.end_offset);
         w.i32(self.epoch);
@@ -240,7 +240,7 @@ impl LeaderIdAndEpoch {
         Self { leader_id, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);
@@ -279,7 +279,7 @@ impl<'a> NodeEndpoint<'a> {
         Self { node_id, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 1 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }
         if v >= 1 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

@@ -106,7 +106,7 @@ impl<'a> Coordinator<'a> {
         Self { key, node_id, host, port, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v >= 4 { w.string(flex, &self.key); } else if !self.key.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Key", version: v }); }
         if v >= 4 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }

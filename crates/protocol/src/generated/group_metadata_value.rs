@@ -112,7 +112,7 @@ impl<'a> MemberMetadata<'a> {
         Self { member_id, group_instance_id, client_id, client_host, rebalance_timeout, session_timeout, subscription, assignment, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.string(flex, &self.member_id);
         if v >= 3 { match &self.group_instance_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } }

@@ -77,7 +77,7 @@ impl<'a> AlterConfigsResource<'a> {
         Self { resource_type, resource_name, configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.i8(self.resource_type);
         w.string(flex, &self.resource_name);
@@ -117,7 +117,7 @@ impl<'a> AlterableConfig<'a> {
         Self { name, config_operation, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.name);
         w.i8(self.config_operation);

@@ -70,7 +70,7 @@ impl<'a> InitializeStateResult<'a> {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -109,7 +109,7 @@ impl<'a> PartitionResult<'a> {
         Self { partition, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition);
         w.i16(self.error_code);

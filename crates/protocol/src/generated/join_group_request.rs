@@ -98,7 +98,7 @@ impl<'a> JoinGroupRequestProtocol<'a> {
         Self { name, metadata, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         w.string(flex, &self.name);
         w.bytes(flex, &self.metadata);

@@ -105,7 +105,7 @@ impl<'a> JoinGroupResponseMember<'a> {
         Self { member_id, group_instance_id, metadata, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         w.string(flex, &self.member_id);
         if v >= 5 { match &self.group_instance_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } }

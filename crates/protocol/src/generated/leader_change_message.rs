@@ -82,7 +82,7 @@ impl Voter {
         Self { voter_id, voter_directory_id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.voter_id);
         if v >= 1 { w.uuid(self.voter_directory_id); } else if self.voter_directory_id != Uuid::ZERO { w.fail(EncodeError::FieldNotInVersion { field: "VoterDirectoryId", version: v }); }

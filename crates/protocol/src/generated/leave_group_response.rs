@@ -81,7 +81,7 @@ impl<'a> MemberResponse<'a> {
         Self { member_id, group_instance_id, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         if v >= 3 { w.string(flex, &self.member_id); } else if !self.member_id.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "MemberId", version: v }); }
         if v >= 3 { match &self.group_instance_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } } else if self.group_instance_id != Some(Str::Borrowed("")) { w.fail(EncodeError::FieldNotInVersion { field: "GroupInstanceId", version: v }); }

@@ -78,7 +78,7 @@ impl<'a> ConfigResource<'a> {
         Self { resource_name, resource_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.resource_name);
         if v >= 1 { w.i8(self.resource_type); }

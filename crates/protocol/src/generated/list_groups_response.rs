@@ -84,7 +84,7 @@ impl<'a> ListedGroup<'a> {
         Self { group_id, protocol_type, group_state, group_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.string(flex, &self.group_id);
         w.string(flex, &self.protocol_type);

@@ -82,7 +82,7 @@ impl<'a> ListOffsetsTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -121,7 +121,7 @@ impl ListOffsetsPartition {
         Self { partition_index, current_leader_epoch, timestamp, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         w.i32(self.partition_index);
         if v >= 4 { w.i32(self.current_leader_epoch); }

@@ -74,7 +74,7 @@ impl<'a> ListOffsetsTopicResponse<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -119,7 +119,7 @@ impl ListOffsetsPartitionResponse {
         Self { partition_index, error_code, timestamp, offset, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         w.i32(self.partition_index);
         w.i16(self.error_code);

@@ -82,7 +82,7 @@ impl<'a> OngoingTopicReassignment<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -124,7 +124,7 @@ impl OngoingPartitionReassignment {
         Self { partition_index, replicas, adding_replicas, removing_replicas, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.length(flex, Some(self.replicas.len())); for e in &self.replicas { w.i32(*e); }

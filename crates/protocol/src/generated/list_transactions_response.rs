@@ -85,7 +85,7 @@ impl<'a> TransactionState<'a> {
         Self { transactional_id, producer_id, transaction_state, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.transactional_id);
         w.i64(self.producer_id);

@@ -82,7 +82,7 @@ impl<'a> MetadataRequestTopic<'a> {
         Self { topic_id, name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         if v >= 10 { w.uuid(self.topic_id); }
         match &self.name { Some(x) => { w.string(flex, x); } None => { if !(v >= 10) { w.fail(EncodeError::UnexpectedNull("Name")); } w.nullable_string(flex, None); } }

@@ -100,7 +100,7 @@ impl<'a> MetadataResponseBroker<'a> {
         Self { node_id, host, port, rack, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         w.i32(self.node_id);
         w.string(flex, &self.host);
@@ -150,7 +150,7 @@ impl<'a> MetadataResponseTopic<'a> {
         Self { error_code, name, topic_id, is_internal, partitions, topic_authorized_operations, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         w.i16(self.error_code);
         match &self.name { Some(x) => { w.string(flex, x); } None => { if !(v >= 12) { w.fail(EncodeError::UnexpectedNull("Name")); } w.nullable_string(flex, None); } }
@@ -205,7 +205,7 @@ impl MetadataResponsePartition {
         Self { error_code, partition_index, leader_id, leader_epoch, replica_nodes, isr_nodes, offline_replicas, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         w.i16(self.error_code);
         w.i32(self.partition_index);

@@ -93,7 +93,7 @@ impl<'a> OffsetCommitRequestTopic<'a> {
         Self { name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 8;
         if v <= 9 { w.string(flex, &self.name); }
         if v >= 10 { w.uuid(self.topic_id); }
@@ -136,7 +136,7 @@ impl<'a> OffsetCommitRequestPartition<'a> {
         Self { partition_index, committed_offset, committed_leader_epoch, committed_metadata, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 8;
         w.i32(self.partition_index);
         w.i64(self.committed_offset);

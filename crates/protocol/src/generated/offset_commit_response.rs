@@ -77,7 +77,7 @@ impl<'a> OffsetCommitResponseTopic<'a> {
         Self { name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 8;
         if v <= 9 { w.string(flex, &self.name); }
         if v >= 10 { w.uuid(self.topic_id); }
@@ -114,7 +114,7 @@ impl OffsetCommitResponsePartition {
         Self { partition_index, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 8;
         w.i32(self.partition_index);
         w.i16(self.error_code);

@@ -65,7 +65,7 @@ impl<'a> OffsetDeleteRequestTopic<'a> {
         Self { name, partitions }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -92,7 +92,7 @@ impl OffsetDeleteRequestPartition {
         Self { partition_index }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         w.i32(self.partition_index);
     }

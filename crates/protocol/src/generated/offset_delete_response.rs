@@ -69,7 +69,7 @@ impl<'a> OffsetDeleteResponseTopic<'a> {
         Self { name, partitions }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -99,7 +99,7 @@ impl OffsetDeleteResponsePartition {
         Self { partition_index, error_code }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         w.i32(self.partition_index);
         w.i16(self.error_code);

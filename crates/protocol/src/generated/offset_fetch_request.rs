@@ -82,7 +82,7 @@ impl<'a> OffsetFetchRequestTopic<'a> {
         Self { name, partition_indexes, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if v <= 7 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v <= 7 { w.length(flex, Some(self.partition_indexes.len())); for e in &self.partition_indexes { w.i32(*e); } } else if !self.partition_indexes.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "PartitionIndexes", version: v }); }
@@ -124,7 +124,7 @@ impl<'a> OffsetFetchRequestGroup<'a> {
         Self { group_id, member_id, member_epoch, topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if v >= 8 { w.string(flex, &self.group_id); } else if !self.group_id.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "GroupId", version: v }); }
         if v >= 9 { match &self.member_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } }
@@ -165,7 +165,7 @@ impl<'a> OffsetFetchRequestTopics<'a> {
         Self { name, topic_id, partition_indexes, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if (8..=9).contains(&v) { w.string(flex, &self.name); }
         if v >= 10 { w.uuid(self.topic_id); }

@@ -82,7 +82,7 @@ impl<'a> OffsetFetchResponseTopic<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if v <= 7 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v <= 7 { w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); } } else if !self.partitions.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Partitions", version: v }); }
@@ -127,7 +127,7 @@ impl<'a> OffsetFetchResponsePartition<'a> {
         Self { partition_index, committed_offset, committed_leader_epoch, metadata, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if v <= 7 { w.i32(self.partition_index); } else if self.partition_index != 0 { w.fail(EncodeError::FieldNotInVersion { field: "PartitionIndex", version: v }); }
         if v <= 7 { w.i64(self.committed_offset); } else if self.committed_offset != 0 { w.fail(EncodeError::FieldNotInVersion { field: "CommittedOffset", version: v }); }
@@ -169,7 +169,7 @@ impl<'a> OffsetFetchResponseGroup<'a> {
         Self { group_id, topics, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if v >= 8 { w.string(flex, &self.group_id); } else if !self.group_id.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "GroupId", version: v }); }
         if v >= 8 { w.length(flex, Some(self.topics.len())); for e in &self.topics { e.write(w, v); } } else if !self.topics.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Topics", version: v }); }
@@ -209,7 +209,7 @@ impl<'a> OffsetFetchResponseTopics<'a> {
         Self { name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if (8..=9).contains(&v) { w.string(flex, &self.name); }
         if v >= 10 { w.uuid(self.topic_id); }
@@ -255,7 +255,7 @@ impl<'a> OffsetFetchResponsePartitions<'a> {
         Self { partition_index, committed_offset, committed_leader_epoch, metadata, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 6;
         if v >= 8 { w.i32(self.partition_index); } else if self.partition_index != 0 { w.fail(EncodeError::FieldNotInVersion { field: "PartitionIndex", version: v }); }
         if v >= 8 { w.i64(self.committed_offset); } else if self.committed_offset != 0 { w.fail(EncodeError::FieldNotInVersion { field: "CommittedOffset", version: v }); }

@@ -74,7 +74,7 @@ impl<'a> OffsetForLeaderTopic<'a> {
         Self { topic, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -113,7 +113,7 @@ impl OffsetForLeaderPartition {
         Self { partition, current_leader_epoch, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.i32(self.partition);
         w.i32(self.current_leader_epoch);

@@ -74,7 +74,7 @@ impl<'a> OffsetForLeaderTopicResult<'a> {
         Self { topic, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -116,7 +116,7 @@ impl EpochEndOffset {
         Self { error_code, partition, leader_epoch, end_offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.i16(self.error_code);
         w.i32(self.partition);

@@ -85,7 +85,7 @@ impl<'a> TopicProduceData<'a> {
         Self { name, topic_id, partition_data, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         if v <= 12 { w.string(flex, &self.name); }
         if v >= 13 { w.uuid(self.topic_id); }
@@ -122,7 +122,7 @@ impl<'a> PartitionProduceData<'a> {
         Self { index, records, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         w.i32(self.index);
         match &self.records { Some(x) => { w.nullable_records(flex, Some(x)); } None => { w.nullable_records(flex, None); } }

@@ -97,7 +97,7 @@ impl<'a> TopicProduceResponse<'a> {
         Self { name, topic_id, partition_responses, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         if v <= 12 { w.string(flex, &self.name); }
         if v >= 13 { w.uuid(self.topic_id); }
@@ -162,7 +162,7 @@ impl<'a> PartitionProduceResponse<'a> {
         Self { index, error_code, base_offset, log_append_time_ms, log_start_offset, record_errors, error_message, current_leader, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         w.i32(self.index);
         w.i16(self.error_code);
@@ -210,7 +210,7 @@ impl<'a> BatchIndexAndErrorMessage<'a> {
         Self { batch_index, batch_index_error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         if v >= 8 { w.i32(self.batch_index); } else if self.batch_index != 0 { w.fail(EncodeError::FieldNotInVersion { field: "BatchIndex", version: v }); }
         if v >= 8 { match &self.batch_index_error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } } } else if self.batch_index_error_message.is_some() { w.fail(EncodeError::FieldNotInVersion { field: "BatchIndexErrorMessage", version: v }); }
@@ -246,7 +246,7 @@ impl LeaderIdAndEpoch {
         Self { leader_id, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         if v >= 10 { w.i32(self.leader_id); } else if self.leader_id != -1 { w.fail(EncodeError::FieldNotInVersion { field: "LeaderId", version: v }); }
         if v >= 10 { w.i32(self.leader_epoch); } else if self.leader_epoch != -1 { w.fail(EncodeError::FieldNotInVersion { field: "LeaderEpoch", version: v }); }
@@ -288,7 +288,7 @@ impl<'a> NodeEndpoint<'a> {
         Self { node_id, host, port, rack, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 9;
         if v >= 10 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }
         if v >= 10 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

@@ -83,7 +83,7 @@ impl ProducerEntry {
         Self { producer_id, epoch, last_sequence, last_offset, offset_delta, timestamp, coordinator_epoch, current_txn_first_offset }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = false;
         w.i64(self.producer_id);
         w.i16(self.epoch);

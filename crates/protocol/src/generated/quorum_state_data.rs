@@ -91,7 +91,7 @@ impl Voter {
         Self { voter_id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v <= 0 { w.i32(self.voter_id); } else if self.voter_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "VoterId", version: v }); }
         if flex {

@@ -70,7 +70,7 @@ impl<'a> ReadStateResult<'a> {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -118,7 +118,7 @@ impl<'a> PartitionResult<'a> {
         Self { partition, error_code, error_message, state_epoch, start_offset, state_batches, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition);
         w.i16(self.error_code);
@@ -164,7 +164,7 @@ impl StateBatch {
         Self { first_offset, last_offset, delivery_state, delivery_count, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.first_offset);
         w.i64(self.last_offset);

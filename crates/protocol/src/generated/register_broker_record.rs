@@ -142,7 +142,7 @@ impl<'a> BrokerEndpoint<'a> {
         Self { name, host, port, security_protocol, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.string(flex, &self.host);
@@ -183,7 +183,7 @@ impl<'a> BrokerFeature<'a> {
         Self { name, min_supported_version, max_supported_version, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i16(self.min_supported_version);

@@ -128,7 +128,7 @@ impl<'a> RemoteLogSegmentIdEntry<'a> {
         Self { topic_id_partition, id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         self.topic_id_partition.write(w, v);
         w.uuid(self.id);
@@ -167,7 +167,7 @@ impl<'a> TopicIdPartitionEntry<'a> {
         Self { name, id, partition, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.uuid(self.id);
@@ -204,7 +204,7 @@ impl SegmentLeaderEpochEntry {
         Self { leader_epoch, offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.leader_epoch);
         w.i64(self.offset);

@@ -128,7 +128,7 @@ impl SegmentLeaderEpochEntry {
         Self { leader_epoch, offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.leader_epoch);
         w.i64(self.offset);

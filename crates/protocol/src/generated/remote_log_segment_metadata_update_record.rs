@@ -90,7 +90,7 @@ impl<'a> RemoteLogSegmentIdEntry<'a> {
         Self { topic_id_partition, id, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         self.topic_id_partition.write(w, v);
         w.uuid(self.id);
@@ -129,7 +129,7 @@ impl<'a> TopicIdPartitionEntry<'a> {
         Self { name, id, partition, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.uuid(self.id);

@@ -89,7 +89,7 @@ impl<'a> TopicIdPartitionEntry<'a> {
         Self { name, id, partition, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.uuid(self.id);

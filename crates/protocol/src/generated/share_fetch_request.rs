@@ -114,7 +114,7 @@ impl FetchTopic {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -150,7 +150,7 @@ impl FetchPartition {
         Self { partition_index, acknowledgement_batches, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.length(flex, Some(self.acknowledgement_batches.len())); for e in &self.acknowledgement_batches { e.write(w, v); }
@@ -189,7 +189,7 @@ impl AcknowledgementBatch {
         Self { first_offset, last_offset, acknowledge_types, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.first_offset);
         w.i64(self.last_offset);
@@ -226,7 +226,7 @@ impl ForgottenTopic {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -90,7 +90,7 @@ impl<'a> ShareFetchableTopicResponse<'a> {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -144,7 +144,7 @@ impl<'a> PartitionData<'a> {
         Self { partition_index, error_code, error_message, acknowledge_error_code, acknowledge_error_message, current_leader, records, acquired_records, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i16(self.error_code);
@@ -186,7 +186,7 @@ impl LeaderIdAndEpoch {
         Self { leader_id, leader_epoch, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);
@@ -225,7 +225,7 @@ impl AcquiredRecords {
         Self { first_offset, last_offset, delivery_count, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.first_offset);
         w.i64(self.last_offset);
@@ -268,7 +268,7 @@ impl<'a> NodeEndpoint<'a> {
         Self { node_id, host, port, rack, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.node_id);
         w.string(flex, &self.host);

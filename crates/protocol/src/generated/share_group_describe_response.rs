@@ -95,7 +95,7 @@ impl<'a> DescribedGroup<'a> {
         Self { error_code, error_message, group_id, group_state, group_epoch, assignment_epoch, assignor_name, members, authorized_operations, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.error_code);
         match &self.error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -153,7 +153,7 @@ impl<'a> Member<'a> {
         Self { member_id, rack_id, member_epoch, client_id, client_host, subscribed_topic_names, assignment, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.member_id);
         match &self.rack_id { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -191,7 +191,7 @@ impl<'a> Assignment<'a> {
         Self { topic_partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.topic_partitions.len())); for e in &self.topic_partitions { e.write(w, v); }
         if flex {
@@ -229,7 +229,7 @@ impl<'a> TopicPartitions<'a> {
         Self { topic_id, topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.string(flex, &self.topic_name);

@@ -85,7 +85,7 @@ impl<'a> TopicPartitionsInfo<'a> {
         Self { topic_id, topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.string(flex, &self.topic_name);
@@ -122,7 +122,7 @@ impl<'a> TopicInfo<'a> {
         Self { topic_id, topic_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.string(flex, &self.topic_name);

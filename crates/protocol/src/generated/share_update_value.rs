@@ -110,7 +110,7 @@ impl StateBatch {
         Self { first_offset, last_offset, delivery_state, delivery_count, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.first_offset);
         w.i64(self.last_offset);

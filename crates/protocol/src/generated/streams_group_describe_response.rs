@@ -104,7 +104,7 @@ impl<'a> DescribedGroup<'a> {
         Self { error_code, error_message, group_id, group_state, group_epoch, assignment_epoch, topology, members, authorized_operations, topology_description, topology_description_status, assignor_name, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.error_code);
         match &self.error_message { Some(x) => { w.string(flex, x); } None => { w.nullable_string(flex, None); } }
@@ -150,7 +150,7 @@ impl<'a> Topology<'a> {
         Self { epoch, subtopologies, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.epoch);
         match &self.subtopologies { Some(x) => { w.length(flex, Some(x.len())); for e in x { e.write(w, v); } } None => { w.length(flex, None); } }
@@ -195,7 +195,7 @@ impl<'a> Subtopology<'a> {
         Self { subtopology_id, source_topics, repartition_sink_topics, state_changelog_topics, repartition_source_topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.source_topics.len())); for e in &self.source_topics { w.string(flex, e); }
@@ -240,7 +240,7 @@ impl<'a> TopicInfo<'a> {
         Self { name, partitions, replication_factor, topic_configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i32(self.partitions);
@@ -317,7 +317,7 @@ impl<'a> Member<'a> {
         Self { member_id, member_epoch, instance_id, rack_id, client_id, client_host, topology_epoch, process_id, user_endpoint, client_tags, task_offsets, task_end_offsets, assignment, target_assignment, is_classic, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.member_id);
         w.i32(self.member_epoch);
@@ -366,7 +366,7 @@ impl<'a> Endpoint<'a> {
         Self { host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.host);
         w.u16(self.port);
@@ -402,7 +402,7 @@ impl<'a> KeyValue<'a> {
         Self { key, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.key);
         w.string(flex, &self.value);
@@ -441,7 +441,7 @@ impl<'a> TaskOffset<'a> {
         Self { subtopology_id, partition, offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.i32(self.partition);
@@ -481,7 +481,7 @@ impl<'a> Assignment<'a> {
         Self { active_tasks, standby_tasks, warmup_tasks, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.active_tasks.len())); for e in &self.active_tasks { e.write(w, v); }
         w.length(flex, Some(self.standby_tasks.len())); for e in &self.standby_tasks { e.write(w, v); }
@@ -518,7 +518,7 @@ impl<'a> TopologyDescription<'a> {
         Self { subtopologies, global_stores, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 1 { w.length(flex, Some(self.subtopologies.len())); for e in &self.subtopologies { e.write(w, v); } } else if !self.subtopologies.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Subtopologies", version: v }); }
         if v >= 1 { w.length(flex, Some(self.global_stores.len())); for e in &self.global_stores { e.write(w, v); } } else if !self.global_stores.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "GlobalStores", version: v }); }
@@ -554,7 +554,7 @@ impl<'a> TaskIds<'a> {
         Self { subtopology_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }
@@ -590,7 +590,7 @@ impl<'a> TopologyDescriptionSubtopology<'a> {
         Self { subtopology_id, nodes, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 1 { w.string(flex, &self.subtopology_id); } else if !self.subtopology_id.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "SubtopologyId", version: v }); }
         if v >= 1 { w.length(flex, Some(self.nodes.len())); for e in &self.nodes { e.write(w, v); } } else if !self.nodes.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Nodes", version: v }); }
@@ -626,7 +626,7 @@ impl<'a> TopologyDescriptionGlobalStore<'a> {
         Self { source, processor, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 1 { self.source.write(w, v); } else if self.source != TopologyDescriptionNode::default() { w.fail(EncodeError::FieldNotInVersion { field: "Source", version: v }); }
         if v >= 1 { self.processor.write(w, v); } else if self.processor != TopologyDescriptionNode::default() { w.fail(EncodeError::FieldNotInVersion { field: "Processor", version: v }); }
@@ -674,7 +674,7 @@ impl<'a> TopologyDescriptionNode<'a> {
         Self { name, node_type, source_topics, sink_topic, stores, successors, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 1 { w.string(flex, &self.name); } else if !self.name.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Name", version: v }); }
         if v >= 1 { w.i8(self.node_type); } else if self.node_type != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeType", version: v }); }

@@ -134,7 +134,7 @@ impl<'a> Topology<'a> {
         Self { epoch, subtopologies, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.epoch);
         w.length(flex, Some(self.subtopologies.len())); for e in &self.subtopologies { e.write(w, v); }
@@ -185,7 +185,7 @@ impl<'a> Subtopology<'a> {
         Self { subtopology_id, source_topics, source_topic_regex, state_changelog_topics, repartition_sink_topics, repartition_source_topics, copartition_groups, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.source_topics.len())); for e in &self.source_topics { w.string(flex, e); }
@@ -232,7 +232,7 @@ impl<'a> TopicInfo<'a> {
         Self { name, partitions, replication_factor, topic_configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i32(self.partitions);
@@ -273,7 +273,7 @@ impl CopartitionGroup {
         Self { source_topics, source_topic_regex, repartition_source_topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.source_topics.len())); for e in &self.source_topics { w.i16(*e); }
         w.length(flex, Some(self.source_topic_regex.len())); for e in &self.source_topic_regex { w.i16(*e); }
@@ -310,7 +310,7 @@ impl<'a> TaskIds<'a> {
         Self { subtopology_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }
@@ -346,7 +346,7 @@ impl<'a> Endpoint<'a> {
         Self { host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.host);
         w.u16(self.port);
@@ -382,7 +382,7 @@ impl<'a> KeyValue<'a> {
         Self { key, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.key);
         w.string(flex, &self.value);
@@ -421,7 +421,7 @@ impl<'a> TaskOffset<'a> {
         Self { subtopology_id, partition, offset, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.i32(self.partition);

@@ -130,7 +130,7 @@ impl<'a> Status<'a> {
         Self { status_code, status_detail, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i8(self.status_code);
         w.string(flex, &self.status_detail);
@@ -166,7 +166,7 @@ impl<'a> TaskIds<'a> {
         Self { subtopology_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }
@@ -205,7 +205,7 @@ impl<'a> EndpointToPartitions<'a> {
         Self { user_endpoint, active_partitions, standby_partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         self.user_endpoint.write(w, v);
         w.length(flex, Some(self.active_partitions.len())); for e in &self.active_partitions { e.write(w, v); }
@@ -242,7 +242,7 @@ impl<'a> Endpoint<'a> {
         Self { host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.host);
         w.u16(self.port);
@@ -278,7 +278,7 @@ impl<'a> TopicPartition<'a> {
         Self { topic, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

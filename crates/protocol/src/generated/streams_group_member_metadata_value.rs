@@ -106,7 +106,7 @@ impl<'a> Endpoint<'a> {
         Self { host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.host);
         w.u16(self.port);
@@ -142,7 +142,7 @@ impl<'a> KeyValue<'a> {
         Self { key, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.key);
         w.string(flex, &self.value);

@@ -120,7 +120,7 @@ impl<'a> LastAssignmentConfig<'a> {
         Self { key, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.key);
         w.string(flex, &self.value);

@@ -82,7 +82,7 @@ impl<'a> TaskIds<'a> {
         Self { subtopology_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { w.i32(*e); }

@@ -82,7 +82,7 @@ impl<'a> TopologyDescription<'a> {
         Self { subtopologies, global_stores, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.subtopologies.len())); for e in &self.subtopologies { e.write(w, v); }
         w.length(flex, Some(self.global_stores.len())); for e in &self.global_stores { e.write(w, v); }
@@ -118,7 +118,7 @@ impl<'a> TopologyDescriptionSubtopology<'a> {
         Self { subtopology_id, nodes, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.nodes.len())); for e in &self.nodes { e.write(w, v); }
@@ -154,7 +154,7 @@ impl<'a> TopologyDescriptionGlobalStore<'a> {
         Self { source, processor, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         self.source.write(w, v);
         self.processor.write(w, v);
@@ -202,7 +202,7 @@ impl<'a> TopologyDescriptionNode<'a> {
         Self { name, node_type, source_topics, sink_topic, stores, successors, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i8(self.node_type);

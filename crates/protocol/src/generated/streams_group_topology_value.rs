@@ -93,7 +93,7 @@ impl<'a> Subtopology<'a> {
         Self { subtopology_id, source_topics, source_topic_regex, state_changelog_topics, repartition_sink_topics, repartition_source_topics, copartition_groups, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.subtopology_id);
         w.length(flex, Some(self.source_topics.len())); for e in &self.source_topics { w.string(flex, e); }
@@ -140,7 +140,7 @@ impl<'a> TopicInfo<'a> {
         Self { name, partitions, replication_factor, topic_configs, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.i32(self.partitions);
@@ -181,7 +181,7 @@ impl CopartitionGroup {
         Self { source_topics, source_topic_regex, repartition_source_topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.length(flex, Some(self.source_topics.len())); for e in &self.source_topics { w.i16(*e); }
         w.length(flex, Some(self.source_topic_regex.len())); for e in &self.source_topic_regex { w.i16(*e); }
@@ -218,7 +218,7 @@ impl<'a> TopicConfig<'a> {
         Self { key, value, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.key);
         w.string(flex, &self.value);

@@ -94,7 +94,7 @@ impl<'a> SyncGroupRequestAssignment<'a> {
         Self { member_id, assignment, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 4;
         w.string(flex, &self.member_id);
         w.bytes(flex, &self.assignment);

@@ -144,7 +144,7 @@ impl<'a> PartitionsSchema<'a> {
         Self { topic, partition_ids, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 1;
         w.string(flex, &self.topic);
         w.length(flex, Some(self.partition_ids.len())); for e in &self.partition_ids { w.i32(*e); }

@@ -101,7 +101,7 @@ impl<'a> TxnOffsetCommitRequestTopic<'a> {
         Self { name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v <= 5 { w.string(flex, &self.name); }
         if v >= 6 { w.uuid(self.topic_id); }
@@ -144,7 +144,7 @@ impl<'a> TxnOffsetCommitRequestPartition<'a> {
         Self { partition_index, committed_offset, committed_leader_epoch, committed_metadata, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.i32(self.partition_index);
         w.i64(self.committed_offset);

@@ -77,7 +77,7 @@ impl<'a> TxnOffsetCommitResponseTopic<'a> {
         Self { name, topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         if v <= 5 { w.string(flex, &self.name); }
         if v >= 6 { w.uuid(self.topic_id); }
@@ -114,7 +114,7 @@ impl TxnOffsetCommitResponsePartition {
         Self { partition_index, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = v >= 3;
         w.i32(self.partition_index);
         w.i16(self.error_code);

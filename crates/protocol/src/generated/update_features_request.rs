@@ -84,7 +84,7 @@ impl<'a> FeatureUpdateKey<'a> {
         Self { feature, max_version_level, allow_downgrade, upgrade_type, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.feature);
         w.i16(self.max_version_level);

@@ -85,7 +85,7 @@ impl<'a> UpdatableFeatureResult<'a> {
         Self { feature, error_code, error_message, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.feature);
         w.i16(self.error_code);

@@ -98,7 +98,7 @@ impl<'a> CurrentLeader<'a> {
         Self { leader_id, leader_epoch, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.leader_id);
         w.i32(self.leader_epoch);

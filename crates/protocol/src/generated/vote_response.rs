@@ -94,7 +94,7 @@ impl<'a> TopicData<'a> {
         Self { topic_name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.topic_name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -139,7 +139,7 @@ impl PartitionData {
         Self { partition_index, error_code, leader_id, leader_epoch, vote_granted, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i16(self.error_code);
@@ -181,7 +181,7 @@ impl<'a> NodeEndpoint<'a> {
         Self { node_id, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         if v >= 1 { w.i32(self.node_id); } else if self.node_id != 0 { w.fail(EncodeError::FieldNotInVersion { field: "NodeId", version: v }); }
         if v >= 1 { w.string(flex, &self.host); } else if !self.host.is_empty() { w.fail(EncodeError::FieldNotInVersion { field: "Host", version: v }); }

@@ -80,7 +80,7 @@ impl<'a> Voter<'a> {
         Self { voter_id, voter_directory_id, endpoints, kraft_version_feature, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.voter_id);
         w.uuid(self.voter_directory_id);
@@ -121,7 +121,7 @@ impl<'a> Endpoint<'a> {
         Self { name, host, port, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.string(flex, &self.host);
@@ -158,7 +158,7 @@ impl KRaftVersionFeature {
         Self { min_supported_version, max_supported_version, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i16(self.min_supported_version);
         w.i16(self.max_supported_version);

@@ -74,7 +74,7 @@ impl WriteStateData {
         Self { topic_id, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.uuid(self.topic_id);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -122,7 +122,7 @@ impl PartitionData {
         Self { partition, state_epoch, leader_epoch, start_offset, delivery_complete_count, state_batches, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition);
         w.i32(self.state_epoch);
@@ -168,7 +168,7 @@ impl StateBatch {
         Self { first_offset, last_offset, delivery_state, delivery_count, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.first_offset);
         w.i64(self.last_offset);

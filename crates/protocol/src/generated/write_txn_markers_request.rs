@@ -82,7 +82,7 @@ impl<'a> WritableTxnMarker<'a> {
         Self { producer_id, producer_epoch, transaction_result, topics, coordinator_epoch, transaction_version, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.producer_id);
         w.i16(self.producer_epoch);
@@ -122,7 +122,7 @@ impl<'a> WritableTxnMarkerTopic<'a> {
         Self { name, partition_indexes, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partition_indexes.len())); for e in &self.partition_indexes { w.i32(*e); }

@@ -70,7 +70,7 @@ impl<'a> WritableTxnMarkerResult<'a> {
         Self { producer_id, topics, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i64(self.producer_id);
         w.length(flex, Some(self.topics.len())); for e in &self.topics { e.write(w, v); }
@@ -106,7 +106,7 @@ impl<'a> WritableTxnMarkerTopicResult<'a> {
         Self { name, partitions, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.string(flex, &self.name);
         w.length(flex, Some(self.partitions.len())); for e in &self.partitions { e.write(w, v); }
@@ -142,7 +142,7 @@ impl WritableTxnMarkerPartitionResult {
         Self { partition_index, error_code, unknown_tags }
     }
 
-    fn write(&self, w: &mut Writer, v: i16) {
+    pub fn write(&self, w: &mut Writer, v: i16) {
         let flex = true;
         w.i32(self.partition_index);
         w.i16(self.error_code);

@@ -65,25 +65,30 @@ impl BatchBuilder {
         value: Option<&[u8]>,
         headers: &[(&[u8], Option<&[u8]>)],
     ) {
+        let mut tail = Writer::new();
+        sized(&mut tail, key);
+        sized(&mut tail, value);
+        tail.varint(headers.len() as i32);
+        for (key, value) in headers {
+            sized(&mut tail, Some(key));
+            sized(&mut tail, *value);
+        }
+        self.append_encoded(timestamp, &tail.finish_inline().expect("plain bytes fit"));
+    }
+
+    /// `tail` is the record's encoded key, value and headers.
+    pub(super) fn append_encoded(&mut self, timestamp: i64, tail: &[u8]) {
         if self.count == 0 {
             self.base_timestamp = timestamp;
         }
         self.max_timestamp = self.max_timestamp.max(timestamp);
-        let mut record = Writer::new();
-        record.i8(0);
         // Producers may send any timestamp, so the delta wraps. Readers wrap in the same way.
-        record.varlong(timestamp.wrapping_sub(self.base_timestamp));
-        record.varint(self.count);
-        sized(&mut record, key);
-        sized(&mut record, value);
-        record.varint(headers.len() as i32);
-        for (key, value) in headers {
-            sized(&mut record, Some(key));
-            sized(&mut record, *value);
-        }
-        let record = record.finish_inline().expect("plain bytes fit");
-        self.body.varint(record.len() as i32);
-        self.body.raw(&record);
+        let delta = timestamp.wrapping_sub(self.base_timestamp);
+        self.body.varint((1 + varint_len(delta) + varint_len(self.count.into()) + tail.len()) as i32);
+        self.body.i8(0);
+        self.body.varlong(delta);
+        self.body.varint(self.count);
+        self.body.raw(tail);
         self.count += 1;
     }
 
@@ -116,6 +121,11 @@ impl BatchBuilder {
         out[CRC_AT..ATTRIBUTES_AT].copy_from_slice(&crc.to_be_bytes());
         out
     }
+}
+
+/// The length of a zigzag varint or varlong.
+fn varint_len(value: i64) -> usize {
+    (((value << 1) ^ (value >> 63)) as u64 | 1).ilog2() as usize / 7 + 1
 }
 
 pub(super) fn sized(w: &mut Writer, bytes: Option<&[u8]>) {

@@ -4,7 +4,7 @@ use std::io::{self, Read, Write};
 
 use zstd::zstd_safe::{DCtx, ResetDirective};
 
-use super::{RecordError, gzip, lz4};
+use super::{DECOMPRESSED_BYTES_MAX, RecordError, gzip, lz4};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 #[repr(i8)]
@@ -51,13 +51,50 @@ impl Compression {
 }
 
 /// Buffers that are reused from batch to batch.
-#[derive(Debug, Default)]
+#[derive(Debug)]
 pub struct Scratch {
     buf: Vec<u8>,
     /// Holds one lz4 block, which is at most 4 MiB.
     block: Vec<u8>,
     zstd: ZstdContext,
+    /// The work that the validation of produced batches may still do, in decompressed bytes.
+    allowance: usize,
 }
+
+impl Default for Scratch {
+    fn default() -> Self {
+        Scratch { buf: Vec::new(), block: Vec::new(), zstd: ZstdContext::default(), allowance: usize::MAX }
+    }
+}
+
+impl Scratch {
+    /// Limits the work on the produced batches that follow. A batch that needs more fails, and leaves an allowance of 0.
+    pub fn set_allowance(&mut self, bytes: usize) {
+        self.allowance = bytes;
+    }
+
+    pub fn allowance(&self) -> usize {
+        self.allowance
+    }
+
+    pub(super) fn spend(&mut self, bytes: usize) -> Result<(), RecordError> {
+        self.allowance = self.allowance.saturating_sub(bytes);
+        if self.allowance == 0 { Err(RecordError::OverAllowance) } else { Ok(()) }
+    }
+
+    /// Decompresses a producer's batch within the allowance. A failed attempt costs the bytes that it has produced.
+    pub(super) fn unpack_produced(&mut self, compression: Compression, bytes: &[u8]) -> Result<&[u8], RecordError> {
+        // Input of many tiny blocks takes long and yields little.
+        self.spend(CODEC_SETUP_BYTES + 4 * bytes.len())?;
+        let max = self.allowance.min(DECOMPRESSED_BYTES_MAX);
+        let result = unpack(compression, bytes, Strictness::Strict, max, self).map(drop);
+        self.spend(if result == Err(RecordError::ExpandsBeyond(max)) { max } else { self.buf.len() })?;
+        result.map(|()| &self.buf[..])
+    }
+}
+
+/// Starting a codec takes about as long as decompressing and checking this many bytes.
+pub(super) const CODEC_SETUP_BYTES: usize = 2048;
 
 /// zstd's decoder state, which includes a window of megabytes.
 #[derive(Default)]
@@ -137,7 +174,7 @@ pub(super) fn unpack<'s>(
 }
 
 pub(super) fn check_limit(len: usize, max: usize) -> Result<(), RecordError> {
-    if len > max { Err(RecordError::Decompression(format!("more than {max} bytes"))) } else { Ok(()) }
+    if len > max { Err(RecordError::ExpandsBeyond(max)) } else { Ok(()) }
 }
 
 pub(super) fn read_bounded(reader: impl Read, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
@@ -185,9 +222,10 @@ fn unsnap_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), Recor
     let len = snap::raw::decompress_len(block).map_err(broken)?;
     let at = out.len();
     // A block of n bytes expands to at most about 64 n bytes, so a false length cannot cause a huge allocation.
-    if len > max - at.min(max) || len > block.len().saturating_mul(64) + 64 {
+    if len > block.len().saturating_mul(64) + 64 {
         return Err(RecordError::Decompression(format!("snappy block announces {len} bytes")));
     }
+    check_limit(at + len, max)?;
     out.resize(at + len, 0);
     let target = out.get_mut(at..).unwrap_or_default();
     snap::raw::Decoder::new().decompress(block, target).map_err(broken)?;
@@ -198,6 +236,16 @@ fn unsnap_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), Recor
 const LZ4_FAST: i32 = 9;
 /// The levels of the high-compression compressor. Kafka's levels 13 to 17 behave like 12.
 const LZ4_LEVELS: (i32, i32) = (2, 12);
+
+/// How many times longer compressing a byte takes than decompressing and checking it.
+pub(super) fn cost_factor(compression: Compression, level: Option<i32>) -> usize {
+    match (compression, level) {
+        (Compression::Zstd, Some(16..)) => 128,
+        (Compression::Zstd, Some(7..)) | (Compression::Gzip, _) => 8,
+        (Compression::Lz4, Some(level)) if level != LZ4_FAST => 32,
+        _ => 2,
+    }
+}
 
 /// Compresses as Kafka's Java code does. `level` must be valid for the codec's configuration key; `None` selects the
 /// default.

@@ -30,12 +30,10 @@ pub use old::MESSAGE_LEN_MIN;
 pub use record::{Headers, Record, RecordIter};
 pub use retain::{retain, retain_empty};
 pub use validate::{
-    BatchSummary, RecordFault, Rules, ValidatedBatch, ValidationError, check_size, inspect, recompress, validate,
+    BatchSummary, RecordFault, Rules, ValidatedBatch, ValidationError, inspect, prepare, recompress, validate,
 };
 
 use std::fmt;
-
-use compression::Strictness;
 
 /// The largest decompressed size of one batch. It bounds the memory that a decompression bomb can claim.
 pub const DECOMPRESSED_BYTES_MAX: usize = 100 << 20;
@@ -54,6 +52,10 @@ pub enum RecordError {
     },
     UnknownCompression(i8),
     Decompression(String),
+    /// The decompressed data would be longer than this.
+    ExpandsBeyond(usize),
+    /// See [`Scratch::set_allowance`].
+    OverAllowance,
     /// A record's fields do not match its length, or the record count is wrong.
     Malformed(&'static str),
 }
@@ -69,6 +71,8 @@ impl fmt::Display for RecordError {
             }
             Self::UnknownCompression(id) => write!(f, "unknown compression codec {id}"),
             Self::Decompression(reason) => write!(f, "record batch does not decompress: {reason}"),
+            Self::ExpandsBeyond(max) => write!(f, "record batch decompresses to more than the limit of {max} bytes"),
+            Self::OverAllowance => write!(f, "the request's batches exceed the limit on decompressed bytes"),
             Self::Malformed(what) => write!(f, "record batch is malformed: {what}"),
         }
     }
@@ -79,7 +83,7 @@ impl std::error::Error for RecordError {}
 impl RecordError {
     /// Whether the batch may decompress under a higher limit.
     pub fn is_over_limit(&self) -> bool {
-        matches!(self, Self::Decompression(why) if why.starts_with("more than") || why.contains("block announces"))
+        matches!(self, Self::ExpandsBeyond(_))
     }
 }
 
@@ -142,17 +146,17 @@ impl<'a> Batch<'a> {
         Ok(RecordIter::new(self.header, bytes))
     }
 
-    /// As [`Batch::records`], for a producer's batch of format 2. It fails if Kafka's Java consumer could not decompress it.
-    fn produced_records<'s>(&self, scratch: &'s mut Scratch) -> Result<RecordIter<'s>, RecordError>
+    /// Returns the encoded records of a producer's batch of format 2. It fails if Kafka's Java consumer could not
+    /// decompress them.
+    fn produced_bytes<'s>(&self, scratch: &'s mut Scratch) -> Result<&'s [u8], RecordError>
     where
         'a: 's,
     {
         let payload = self.bytes.get(HEADER_LEN..).ok_or(RecordError::Incomplete)?;
-        let bytes = match self.header.compression()? {
-            Compression::None => payload,
-            codec => compression::unpack(codec, payload, Strictness::Strict, DECOMPRESSED_BYTES_MAX, scratch)?,
-        };
-        Ok(RecordIter::new(self.header, bytes))
+        match self.header.compression()? {
+            Compression::None => Ok(payload),
+            codec => scratch.unpack_produced(codec, payload),
+        }
     }
 }
 

@@ -216,7 +216,8 @@ fn strict_decoding_bounds_empty_streams_and_the_output() {
         packed
     };
     let unpack = |codec, packed: &[u8], max| {
-        compression::unpack(codec, packed, Strictness::Strict, max, &mut Scratch::default()).map(<[u8]>::to_vec)
+        compression::unpack(codec, packed, compression::Strictness::Strict, max, &mut Scratch::default())
+            .map(<[u8]>::to_vec)
     };
     for codec in [Compression::Gzip, Compression::Snappy] {
         assert!(unpack(codec, &pack(codec, b"").repeat(100), 0).is_ok());

@@ -5,7 +5,8 @@
 
 use std::fmt;
 
-use super::{Batch, BatchHeader, Batches, Compression, RecordError, Scratch, TimestampType};
+use super::compression::{CODEC_SETUP_BYTES, cost_factor};
+use super::{Batch, BatchHeader, Batches, Compression, RecordError, RecordIter, Scratch, TimestampType};
 use crate::error::ErrorCode;
 use crate::messages::ProduceRequest;
 
@@ -86,6 +87,7 @@ impl From<RecordError> for ValidationError {
             // Kafka returns this code for any decompression failure. Clients would retry CORRUPT_MESSAGE with the same
             // bytes.
             RecordError::Decompression(_) => ErrorCode::UnknownServerError,
+            RecordError::ExpandsBeyond(_) | RecordError::OverAllowance => ErrorCode::MessageTooLarge,
             _ => ErrorCode::CorruptMessage,
         };
         let is_request_level = matches!(error, RecordError::UnsupportedMagic(_));
@@ -125,7 +127,7 @@ pub fn inspect(bytes: &[u8], scratch: &mut Scratch) -> Option<BatchSummary> {
     let batch = Batches::new(bytes).next()?.ok().filter(|batch| !batch.header.is_old())?;
     batch.verify_crc().ok()?;
     let mut summary = BatchSummary { latest: -1, earliest: None, has_keys: true, decompressed_bytes: 0 };
-    for (expected, record) in (0..).zip(batch.produced_records(scratch).ok()?) {
+    for (expected, record) in (0..).zip(RecordIter::new(batch.header, batch.produced_bytes(scratch).ok()?)) {
         let record = record.ok().filter(|record| record.offset_delta == expected)?;
         summary.latest = summary.latest.max(record.timestamp);
         if record.timestamp >= 0 {
@@ -199,8 +201,30 @@ pub fn validate(
     })
 }
 
+/// Validates the records of one partition. Returns the batch to append if it differs from `bytes`, because its maximum
+/// timestamp was wrong or the topic has another codec.
+pub fn prepare(
+    bytes: &[u8],
+    rules: &Rules,
+    summary: Option<BatchSummary>,
+    scratch: &mut Scratch,
+) -> Result<Option<Vec<u8>>, ValidationError> {
+    let validated = validate(bytes, rules, summary, scratch)?;
+    let corrected = validated.max_timestamp.map(|max_timestamp| {
+        let mut corrected = bytes.to_vec();
+        super::set_create_time(&mut corrected, max_timestamp);
+        corrected
+    });
+    let Some(codec) = validated.recompress else { return Ok(corrected) };
+    let batch = Batch::parse(corrected.as_deref().unwrap_or(bytes))?;
+    let mut other = recompress(&batch, codec, rules.level, scratch)?;
+    check_size(other.len(), rules)?;
+    other.shrink_to_fit();
+    Ok(Some(other))
+}
+
 /// The limit applies to the batch as received and, after recompression, also as stored.
-pub fn check_size(batch_bytes: usize, rules: &Rules) -> Result<(), ValidationError> {
+fn check_size(batch_bytes: usize, rules: &Rules) -> Result<(), ValidationError> {
     if batch_bytes <= rules.message_bytes_max {
         return Ok(());
     }
@@ -218,7 +242,7 @@ fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Res
     let mut faults = Vec::new();
     let mut last = -1;
     let bytes_max = if is_compressed(batch) { rules.decompressed_bytes_max } else { usize::MAX };
-    for (expected, record) in (0..).zip(batch.produced_records(scratch)?) {
+    for (expected, record) in (0..).zip(RecordIter::new(batch.header, batch.produced_bytes(scratch)?)) {
         let record = record?;
         if record.body_bytes > bytes_max {
             let message =
@@ -229,10 +253,10 @@ fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Res
             return Err(ValidationError::new(ErrorCode::InvalidRecord, "offsets within the batch are not consecutive"));
         }
         last = last.max(record.timestamp);
-        if let Some((fault, message)) = record_fault(&record, rules) {
+        if let Some(fault) = record_fault(&record, rules) {
             code = fault;
             if faults.len() < RECORD_FAULTS_MAX {
-                faults.push(RecordFault { index: expected, message });
+                faults.push(RecordFault { index: expected, message: fault_message(fault, &record, rules) });
             }
         }
     }
@@ -247,26 +271,30 @@ fn check_records(batch: &Batch<'_>, rules: &Rules, scratch: &mut Scratch) -> Res
     Err(ValidationError { faults, ..ValidationError::new(code, message) })
 }
 
-fn record_fault(record: &super::Record<'_>, rules: &Rules) -> Option<(ErrorCode, String)> {
+fn record_fault(record: &super::Record<'_>, rules: &Rules) -> Option<ErrorCode> {
     if rules.compacted && record.key.is_none() {
-        return Some((ErrorCode::InvalidRecord, "a compacted topic does not accept a record without a key".to_owned()));
+        return Some(ErrorCode::InvalidRecord);
     }
     if !rules.create_time || record.timestamp < 0 {
         return None;
     }
     let before = rules.now_ms.saturating_sub(record.timestamp);
     let after = record.timestamp.saturating_sub(rules.now_ms);
-    if before > rules.timestamp_before_max_ms || after > rules.timestamp_after_max_ms {
-        let message = format!(
-            "timestamp {} is not within {} ms before and {} ms after the broker's time {}",
-            record.timestamp, rules.timestamp_before_max_ms, rules.timestamp_after_max_ms, rules.now_ms
-        );
-        return Some((ErrorCode::InvalidTimestamp, message));
-    }
-    None
+    (before > rules.timestamp_before_max_ms || after > rules.timestamp_after_max_ms)
+        .then_some(ErrorCode::InvalidTimestamp)
 }
 
-/// Rewrites a batch with another codec and keeps its producer fields and offsets. `level` must be valid for that codec.
+fn fault_message(fault: ErrorCode, record: &super::Record<'_>, rules: &Rules) -> String {
+    match fault {
+        ErrorCode::InvalidTimestamp => format!(
+            "timestamp {} is not within {} ms before and {} ms after the broker's time {}",
+            record.timestamp, rules.timestamp_before_max_ms, rules.timestamp_after_max_ms, rules.now_ms
+        ),
+        _ => "a compacted topic does not accept a record without a key".to_owned(),
+    }
+}
+
+/// Rewrites a produced batch with another codec and keeps its producer fields and offsets. `level` must be valid for that codec.
 pub fn recompress(
     batch: &Batch<'_>,
     to: Compression,
@@ -286,10 +314,10 @@ pub fn recompress(
         control: false,
     };
     let mut builder = super::BatchBuilder::new(spec);
-    for record in batch.records(scratch)? {
+    for record in RecordIter::new(header, batch.produced_bytes(scratch)?) {
         let record = record?;
-        let headers: Vec<_> = record.headers.collect();
-        builder.append(record.timestamp, record.key, record.value, &headers);
+        builder.append_encoded(record.timestamp, &record.tail());
     }
+    scratch.spend((builder.size() + CODEC_SETUP_BYTES) * cost_factor(to, level))?;
     Ok(builder.build())
 }

@@ -252,7 +252,9 @@ impl Endpoint {
             self.poll.registry().deregister(connection.transport.socket())?;
             connection.transport.into_socket().into()
         };
-        (self.handoffs)(Handoff { stream, peer, is_encrypted, head, body_start, config: self.settings.config.clone() });
+        let (config, memory_bytes) =
+            (self.settings.config.clone(), broker::MemoryBudget::of(&self.settings.config).page());
+        (self.handoffs)(Handoff { stream, peer, is_encrypted, head, body_start, config, memory_bytes });
         Ok(())
     }
 

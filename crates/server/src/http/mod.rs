@@ -40,6 +40,8 @@ pub struct Handoff {
     pub body_start: Vec<u8>,
     /// The node's current configuration.
     pub config: Arc<NodeConfig>,
+    /// The page's share of the node's memory budget.
+    pub memory_bytes: usize,
 }
 
 pub type HandoffSink = Box<dyn Fn(Handoff) + Send>;

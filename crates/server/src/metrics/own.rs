@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use broker::{BrokerStatus, CleanerStatus, ClientSeries, DirStatus, QuarantineStatus, ScrubStatus};
+use broker::{BrokerStatus, CleanerStatus, ClientSeries, DirStatus, MemoryShare, QuarantineStatus, ScrubStatus};
 
 use super::Facts;
 use super::measures::SECONDS;
@@ -18,6 +18,7 @@ pub fn write(page: &mut Page, facts: &Facts) {
         self::broker(page, broker);
     }
     super::health::write(page, &status.health);
+    memory(page, &status.memory);
     moves(page, facts);
     network(page, facts);
     requests(page, facts);
@@ -42,6 +43,14 @@ pub fn clients<'a>(series: impl Iterator<Item = ClientSeries<'a>>) -> String {
         page.value("zwirn_client_metric", &labels, one.value);
     }
     page.text
+}
+
+fn memory(page: &mut Page, shares: &[MemoryShare]) {
+    let label = |share: &MemoryShare| format!("share=\"{}\"", share.name);
+    page.family("zwirn_memory_used_bytes", "gauge", "Estimated memory in use, by share of the node's budget.");
+    shares.iter().for_each(|share| page.value("zwirn_memory_used_bytes", &label(share), share.used));
+    page.family("zwirn_memory_limit_bytes", "gauge", "The size of each share of the node's memory budget.");
+    shares.iter().for_each(|share| page.value("zwirn_memory_limit_bytes", &label(share), share.limit));
 }
 
 fn broker(page: &mut Page, broker: &BrokerStatus) {

@@ -20,6 +20,8 @@ pub struct DirectoryWrites {
     has_ready: AtomicBool,
     blocked: Mutex<Vec<Weak<WriteQueue>>>,
     queued_bytes: AtomicU64,
+    /// While more than this is queued, producers wait and followers pause.
+    pub(super) congested_bytes: u64,
     unmeasured_bytes: AtomicU64,
 }
 
@@ -38,10 +40,21 @@ pub struct WriteOutput {
 }
 
 impl DirectoryWrites {
-    pub fn new(backlog: &Backlog, path: &Path) -> Arc<DirectoryWrites> {
+    /// `memory` is what the queued records should take.
+    pub fn new(backlog: &Backlog, path: &Path, memory: usize) -> Arc<DirectoryWrites> {
         let (ready, has_ready, blocked, queued_bytes, unmeasured_bytes) = Default::default();
         let (path, lane) = (path.to_owned(), backlog.lane(path).clone());
-        Arc::new(DirectoryWrites { path, lane, ready, has_ready, blocked, queued_bytes, unmeasured_bytes })
+        let congested_bytes = (memory as u64).clamp(8 << 20, 32 << 20);
+        Arc::new(DirectoryWrites {
+            congested_bytes,
+            path,
+            lane,
+            ready,
+            has_ready,
+            blocked,
+            queued_bytes,
+            unmeasured_bytes,
+        })
     }
 
     /// The bytes of records that are not written yet.

@@ -51,9 +51,12 @@ impl Log {
         self.unwritten.is_blocked
     }
 
-    /// The bytes that all logs of this log's directory have queued.
-    pub fn directory_queue_bytes(&self) -> u64 {
-        self.writes.owner.get().map_or(0, |(directory, _)| directory.queued_bytes())
+    /// Whether the directory's queue is this many times as long as producers should make it.
+    pub fn is_congested(&self, times: u64) -> bool {
+        self.writes
+            .owner
+            .get()
+            .is_some_and(|(directory, _)| directory.queued_bytes() > times * directory.congested_bytes)
     }
 
     /// Whether the files of a new segment, or the end of its predecessor's, are still queued.

@@ -91,6 +91,8 @@ impl Coordinators {
         let StateService { config, runtime, .. } = &mut self.share.service;
         let mut make = |_epoch: i32| ShareStateShard::new(*config, world.now);
         let busy = runtime.drive(topic, replicas, &mut make, &(), world.now);
+        // The footprint of a share group includes the state of its partitions.
+        runtime.take_resizes();
         for (partition, shard) in runtime.take_driven() {
             let Some((key, offset)) = topic.map(|topic| (topic, partition)).zip(shard.take_prunable_offset()) else {
                 continue;

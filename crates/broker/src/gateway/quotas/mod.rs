@@ -239,15 +239,15 @@ impl Quotas {
 }
 
 impl Gateway {
-    pub fn wants_request_times(&self) -> bool {
-        self.quotas.limits_requests()
-    }
-
     /// Records the thread time of the connection's last request.
     ///
     /// DIFFERS: for the `request_percentage` quota, Kafka measures a request before it responds. Zwirn knows the time
     /// only afterwards and throttles the client's next request.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
+        self.count_time(conn, nanos, now);
+        if !self.quotas.limits_requests() {
+            return;
+        }
         let Some(connection) = self.connections.get(conn).filter(|c| !c.is_follower) else { return };
         let Some(client) = connection.client.clone() else { return };
         // The unit is one percent of a thread's second.

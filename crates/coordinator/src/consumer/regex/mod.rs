@@ -25,22 +25,39 @@ const CACHE_BYTES: usize = 4 << 20;
 /// How often the cache may fill up during one pass over the topics. This limits a pass to about a second.
 const CACHES_MAX: usize = 4;
 
+/// The limits of a pass that the node makes itself. They allow a few milliseconds.
+const QUICK_PATTERN_BYTES_MAX: usize = 1 << 10;
+const QUICK_CACHE_BYTES: usize = 64 << 10;
+
 /// A compiled regular expression that selects topics.
 pub struct Pattern(DFA);
 
 impl Pattern {
     /// The error is a message that says why the pattern is invalid.
     pub fn compile(pattern: &str) -> Result<Self, &'static str> {
+        Self::compile_within(pattern, (PATTERN_BYTES_MAX, COMPILED_BYTES_MAX), (CACHE_BYTES, CACHES_MAX))
+    }
+
+    /// Compiles a pattern that gives up after a short time. It fails if the pattern is invalid or large.
+    pub fn compile_quick(pattern: &str) -> Result<Self, &'static str> {
+        Self::compile_within(pattern, (QUICK_PATTERN_BYTES_MAX, QUICK_CACHE_BYTES), (QUICK_CACHE_BYTES, 0))
+    }
+
+    fn compile_within(
+        pattern: &str,
+        (pattern_bytes_max, compiled_bytes_max): (usize, usize),
+        (cache_bytes, caches_max): (usize, usize),
+    ) -> Result<Self, &'static str> {
         const TOO_LARGE: &str = "expression too large";
-        if pattern.len() > PATTERN_BYTES_MAX {
+        if pattern.len() > pattern_bytes_max {
             return Err(TOO_LARGE);
         }
         let expression = parser::parse(pattern)?;
-        let states = states(&expression).ok_or(TOO_LARGE)?;
+        let states = states(&expression, compiled_bytes_max).ok_or(TOO_LARGE)?;
         let config = DFA::config()
-            .cache_capacity(CACHE_BYTES)
+            .cache_capacity(cache_bytes)
             .skip_cache_capacity_check(true)
-            .minimum_cache_clear_count(Some(CACHES_MAX));
+            .minimum_cache_clear_count(Some(caches_max));
         DFA::builder().configure(config).build_from_nfa(states).map(Pattern).map_err(|_| TOO_LARGE)
     }
 
@@ -50,8 +67,8 @@ impl Pattern {
     }
 
     /// Returns the names that match in full, or `None` if matching takes too long.
-    // DIFFERS: Zwirn gives up on a regular expression that is too expensive, because matching would block the node.
-    // Kafka uses a separate thread, which one pattern can keep busy for minutes.
+    // DIFFERS: Zwirn gives up on a regular expression that is too expensive. In Kafka, one pattern can keep the matching
+    // thread busy for minutes.
     pub fn matching<'a>(&self, names: impl Iterator<Item = &'a str>) -> Option<BTreeSet<&'a str>> {
         let mut cache = self.0.create_cache();
         let mut matching = BTreeSet::new();
@@ -70,9 +87,9 @@ impl Pattern {
 }
 
 /// Builds an NFA that is anchored at both ends of the name. Returns `None` if it would be too large.
-fn states(expression: &Expression) -> Option<NFA> {
+fn states(expression: &Expression, bytes_max: usize) -> Option<NFA> {
     let mut states = Builder::new();
-    states.set_size_limit(Some(COMPILED_BYTES_MAX)).ok()?;
+    states.set_size_limit(Some(bytes_max)).ok()?;
     states.start_pattern().ok()?;
     let matched = states.add_match().ok()?;
     let end = states.add_look(matched, Look::End).ok()?;

@@ -1,0 +1,99 @@
+//! The memory of groups and transactional ids, by the client that made each of them grow. That client is not stored, so a loaded
+//! group belongs to nobody until it grows again.
+
+use std::collections::BTreeMap;
+
+use coordinator::Footprint;
+
+use super::Coordinators;
+use crate::limits::{ClientKey, MemoryLedger};
+
+/// The latest callers of at least this many ids are remembered until their requests have taken effect.
+const CALLERS_MAX: usize = 10_000;
+
+/// A change of a shard's memory.
+pub(crate) enum Resize {
+    Changed(i32, Footprint),
+    Dropped(i32),
+}
+
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(super) enum StateKind {
+    Group,
+    Transaction,
+}
+
+/// How a request can make a coordinator hold more.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Growth {
+    /// It adds a group, a member, an offset or a transactional id.
+    Adds,
+    /// It replaces one, and the replacement may be larger.
+    Replaces,
+}
+
+/// Invariant: `ledger` holds the sum of `owners`.
+#[derive(Default)]
+pub(super) struct CoordinatorMemory {
+    ledger: MemoryLedger,
+    /// By the shard's partition and the id's key.
+    owners: BTreeMap<(StateKind, i32, u64), (ClientKey, usize)>,
+    /// The sender of the request that is being handled.
+    caller: ClientKey,
+    /// The current and the previous generation of the ids' latest callers.
+    callers: [BTreeMap<(StateKind, u64), ClientKey>; 2],
+}
+
+impl CoordinatorMemory {
+    pub fn note_call(&mut self, kind: StateKind, id: &str) {
+        self.callers[0].insert((kind, Footprint::key_of(id)), self.caller);
+        if self.callers[0].len() >= CALLERS_MAX {
+            self.callers[1] = std::mem::take(&mut self.callers[0]);
+        }
+    }
+
+    pub fn apply(&mut self, kind: StateKind, resizes: Vec<Resize>) {
+        for resize in resizes {
+            match resize {
+                Resize::Changed(partition, footprint) => self.set(kind, partition, footprint),
+                Resize::Dropped(partition) => {
+                    let of_shard = (kind, partition, 0)..=(kind, partition, u64::MAX);
+                    for (_, (owner, bytes)) in self.owners.extract_if(of_shard, |_, _| true) {
+                        self.ledger.remove(owner, bytes);
+                    }
+                }
+            }
+        }
+    }
+
+    fn set(&mut self, kind: StateKind, partition: i32, Footprint { key, bytes }: Footprint) {
+        let (owner, before) = self.owners.remove(&(kind, partition, key)).unwrap_or_default();
+        self.ledger.remove(owner, before);
+        if bytes > 0 {
+            let caller = self.callers.iter().find_map(|callers| callers.get(&(kind, key))).filter(|_| bytes > before);
+            let owner = caller.copied().unwrap_or(owner);
+            self.ledger.add(owner, bytes);
+            self.owners.insert((kind, partition, key), (owner, bytes));
+        }
+    }
+}
+
+impl Coordinators {
+    pub fn set_caller(&mut self, caller: ClientKey) {
+        self.memory.caller = caller;
+    }
+
+    pub fn memory_bytes(&self) -> usize {
+        self.memory.ledger.total()
+    }
+
+    /// A client that has used up its share can add nothing, but its groups keep working. Replacements are refused only once
+    /// the memory is a quarter beyond `limit`, and only if the client has more than a sixteenth of it.
+    pub fn has_memory_for(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {
+        let ledger = &self.memory.ledger;
+        match growth {
+            Growth::Adds => ledger.total() < limit && ledger.allows(client, 0, limit),
+            Growth::Replaces => ledger.total() <= limit + limit / 4 || ledger.held_by(client) <= limit / 16,
+        }
+    }
+}

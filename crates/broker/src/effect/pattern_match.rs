@@ -1,0 +1,58 @@
+//! Matches a client's regular expression against names. That can take a second, so a worker does it.
+
+use coordinator::Pattern;
+
+/// The time of regex-lite grows with the bytes of its automaton times the bytes of the text. This product takes a few seconds.
+const WORK_MAX: usize = 8 << 30;
+
+pub struct PatternMatch {
+    pattern: String,
+    names: Vec<String>,
+}
+
+impl PatternMatch {
+    pub(crate) fn new(pattern: &str, names: Vec<String>) -> Box<PatternMatch> {
+        Box::new(PatternMatch { pattern: pattern.to_owned(), names })
+    }
+
+    /// Returns the names that match the RE2/J pattern as a whole, or `None` if the pattern is invalid or takes too long.
+    // DIFFERS: Kafka matches the ListTransactions pattern with RE2/J. Zwirn does not support RE2/J's special classes and
+    // escapes, such as \pL, for transactional ids that exceed 255 bytes or contain anything but printable ASCII.
+    pub(super) fn run(self) -> Option<Vec<String>> {
+        let (usual, others): (Vec<&str>, Vec<&str>) =
+            self.names.iter().map(String::as_str).partition(|name| Pattern::fits(name));
+        let mut matching = Pattern::compile(&self.pattern).ok()?.matching(usual.into_iter())?;
+        let whole = format!("^(?:{})$", self.pattern);
+        if !others.is_empty() && regex_lite::Regex::new(&whole).is_ok() {
+            let size_limit = WORK_MAX / others.iter().map(|name| name.len()).sum::<usize>();
+            let of_others = regex_lite::RegexBuilder::new(&whole).size_limit(size_limit).build().ok()?;
+            matching.extend(others.into_iter().filter(|name| of_others.is_match(name)));
+        }
+        Some(matching.into_iter().map(str::to_owned).collect())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::PatternMatch;
+
+    fn matching(pattern: &str, names: &[&str]) -> Option<String> {
+        Some(PatternMatch::new(pattern, names.iter().map(|name| name.to_string()).collect()).run()?.join(" "))
+    }
+
+    #[test]
+    fn names_match_as_a_whole_and_as_re2j_reads_the_pattern() {
+        let ids = |pattern| matching(pattern, &["pay", "pay:eu", "payé", "repay"]);
+        assert_eq!(ids("pay").as_deref(), Some("pay"));
+        assert_eq!(ids("(?i)PAY.*").as_deref(), Some("pay pay:eu payé"));
+        assert_eq!(ids(r"\Qpay\E\p{Po}\pL+").as_deref(), Some("pay:eu"));
+        assert_eq!(ids("pay(?=:eu)"), None);
+    }
+
+    #[test]
+    fn a_large_pattern_is_refused_for_a_long_name() {
+        let name = "a".repeat(30_000);
+        assert_eq!(matching(&"(?:.*a){100}".repeat(100), &[&name]), None);
+        assert_eq!(matching("a+", &[&name]), Some(name));
+    }
+}

@@ -1,0 +1,278 @@
+//! Decides whether the node takes a request now. A large request is measured first. It waits while its client holds too much
+//! memory, or while other long requests have had their share of the node's time.
+//!
+//! DIFFERS: Kafka limits only the bytes of a request, and a request can exhaust its heap. Zwirn also limits the elements and the
+//! response, and delays clients that hold much memory or time; see docs/limits.md.
+
+use std::collections::BTreeMap;
+use std::mem::Discriminant;
+
+use chronicle::{EventKind, Repeats};
+use metadata::config::NodeConfig;
+use protocol::api::ApiKey;
+use protocol::codec::Decode;
+use protocol::messages::FetchRequest;
+use protocol::request_size::RequestSize;
+use protocol::time::Now;
+use protocol::wire::{DecodeError, Reader};
+
+use super::{Context, Destination, Gateway, Head};
+use crate::apis;
+use crate::effect::{ConnId, ListenerKind};
+use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES};
+use crate::world::World;
+
+/// A request may list each partition of the cluster with its topic, or with three replicas.
+const PARTITION_ELEMENTS: usize = 4;
+/// A request between nodes may have this many times the bytes, because an envelope holds a whole request.
+const NODE_BYTES_FACTOR: usize = 2;
+/// The memory that an element takes while its request waits, and the time that it takes in the turns that follow its handler.
+const ELEMENT_BYTES: usize = 256;
+const ELEMENT_NANOS: u64 = 300;
+/// A request that takes less memory is never delayed and not counted.
+const UNCOUNTED_BYTES: usize = 32 << 10;
+/// A request that waits for memory is offered again after this time.
+const RETRY_MS: i64 = 20;
+/// A prompt API's request with more elements takes turns with the other long requests.
+const PROMPT_ELEMENTS_MAX: usize = 2_000;
+/// Shorter requests cannot delay others by more than their turn in the driver's queue.
+const NEGLIGIBLE_NANOS: u64 = 100_000;
+/// After this much time on requests that are not prompt, they pause for [`PAUSE_MS`].
+const SLICE_NANOS: u64 = 4_000_000;
+const PAUSE_MS: i64 = 2;
+/// A longer time says more about the machine than about the request.
+const COUNTED_MS_MAX: i64 = 100;
+const LOG_INTERVAL_MS: i64 = 10_000;
+
+/// What the driver may do for a connection before the node sees its requests.
+#[derive(Clone, Copy, Debug, Default)]
+pub struct ConnectionRights {
+    pub is_authenticated: bool,
+    /// Everything is allowed, or the client was allowed to write all topics of its last produce request.
+    pub may_decompress: bool,
+    /// Another node uses the connection, so it may draw on the reserve of memory.
+    pub is_from_node: bool,
+}
+
+/// The result of measuring a request.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct RequestCost {
+    size: RequestSize,
+    /// The request must be refused without being decoded.
+    pub exceeds: Option<Limit>,
+    /// Another node has sent it. It draws on no budget, so that clients cannot stop replication or the quorum.
+    is_from_node: bool,
+}
+
+impl RequestCost {
+    #[inline]
+    pub fn of(head: &Head, frame: &[u8], kind: ListenerKind, world: &World<'_>) -> Result<RequestCost, DecodeError> {
+        if frame.len() <= SMALL_FRAME_BYTES || !head.key.versions().contains(&head.version) {
+            return Ok(RequestCost::default());
+        }
+        let Some(api) = apis::find(head.key) else { return Ok(RequestCost::default()) };
+        let (is_from_node, body) = (api.is_between_nodes(kind), &frame[head.body_at..]);
+        let factor = if is_from_node { apis::BETWEEN_NODES } else { api.elements_factor };
+        let mut elements_max = world.config.zwirn_request_max_elements.unsigned_abs() as usize * factor;
+        let mut size = RequestSize::of(head.key, head.version, body, elements_max)?;
+        if size.elements > elements_max {
+            let partitions: usize = world.image.topics.values().map(|topic| topic.partitions.len()).sum();
+            elements_max += partitions * PARTITION_ELEMENTS;
+            size = RequestSize::of(head.key, head.version, body, elements_max)?;
+        }
+        let exceeds = match EXPANDED_BYTES_MAX * if is_from_node { NODE_BYTES_FACTOR } else { 1 } {
+            _ if size.elements > elements_max => Some(Limit::Elements(elements_max)),
+            max => (size.expanded_bytes > max).then_some(Limit::ExpandedBytes(max)),
+        };
+        Ok(RequestCost { size, exceeds, is_from_node })
+    }
+
+    fn bytes(&self) -> usize {
+        let is_free = self.exceeds.is_some() || self.is_from_node;
+        if is_free { 0 } else { self.size.elements * ELEMENT_BYTES + self.size.expanded_bytes }
+    }
+}
+
+/// Requests that are not prompt share the node's time with those that are.
+#[derive(Default)]
+pub(super) struct Admission {
+    /// The time of such requests since their last pause.
+    spent_nanos: u64,
+    paused_until_ms: i64,
+    /// Connections whose last request was long take turns. This is the time of the last turn that was handed out.
+    last_turn_ms: i64,
+    /// The API and the elements of the last request that was admitted.
+    latest: Option<(ApiKey, usize)>,
+    /// The requests that were not admitted, so that they are measured only once.
+    pub(super) delayed: BTreeMap<ConnId, RequestCost>,
+    /// When each limit was last logged.
+    logged: Vec<(Discriminant<Limit>, i64)>,
+}
+
+fn is_prompt(key: ApiKey, elements: usize) -> bool {
+    elements <= PROMPT_ELEMENTS_MAX && apis::find(key).is_some_and(|api| api.is_prompt)
+}
+
+/// A client that only claims to be a follower is refused by the handler, and so holds nothing.
+fn is_follower_fetch(head: &Head, frame: &[u8]) -> bool {
+    let decode = || FetchRequest::decode(&mut Reader::new(&frame[head.body_at..]), head.version);
+    head.key == ApiKey::Fetch && decode().is_ok_and(|fetch| fetch.replica_id.max(fetch.replica_state.replica_id) >= 0)
+}
+
+impl Gateway {
+    /// Returns `None` if the request must wait. Its connection is then muted until it should be offered again.
+    #[inline]
+    pub fn admit_cost(
+        &mut self,
+        conn: ConnId,
+        (head, frame): (&Head, &[u8]),
+        world: &World<'_>,
+    ) -> Result<Option<RequestCost>, DecodeError> {
+        let Admission { paused_until_ms, last_turn_ms, delayed, .. } = &self.admission;
+        let is_calm = world.now.mono_ms >= *paused_until_ms.max(last_turn_ms) && delayed.is_empty();
+        if is_calm && frame.len() <= SMALL_FRAME_BYTES {
+            self.admission.latest = Some((head.key, 0));
+            return Ok(Some(RequestCost::default()));
+        }
+        self.measure_and_admit(conn, (head, frame), world)
+    }
+
+    fn measure_and_admit(
+        &mut self,
+        conn: ConnId,
+        (head, frame): (&Head, &[u8]),
+        world: &World<'_>,
+    ) -> Result<Option<RequestCost>, DecodeError> {
+        let Some(connection) = self.connections.get(conn) else { return Ok(Some(RequestCost::default())) };
+        let earlier = self.admission.delayed.remove(&conn);
+        let mut cost = earlier.map_or_else(|| RequestCost::of(head, frame, connection.kind, world), Ok)?;
+        cost.is_from_node |= connection.is_follower && head.key == ApiKey::Fetch;
+        let now_ms = world.now.mono_ms;
+        let mut until_ms = self.admission.paused_until_ms.max(connection.turn_ms);
+        if until_ms <= now_ms || cost.is_from_node || is_prompt(head.key, cost.size.elements) {
+            until_ms = now_ms;
+        }
+        let limit = MemoryBudget::of(world.config).requests();
+        let lacks_memory = cost.bytes() > UNCOUNTED_BYTES
+            && !self.connections.memory.allows(connection.client_key(), cost.bytes(), limit);
+        if lacks_memory {
+            until_ms = until_ms.max(now_ms + RETRY_MS);
+        }
+        if until_ms > now_ms && earlier.is_none() && cost.exceeds.is_none() && is_follower_fetch(head, frame) {
+            (cost.is_from_node, until_ms) = (true, now_ms);
+        }
+        if until_ms == now_ms {
+            self.admission.latest = Some((head.key, cost.size.elements));
+            return Ok(Some(cost));
+        }
+        if lacks_memory && earlier.is_none() {
+            self.note_client_id(conn, frame);
+            self.report_limit(Some(conn), "delayed a request", Limit::Requests(limit), world.now);
+        }
+        self.admission.delayed.insert(conn, cost);
+        self.connections.mute(conn, until_ms);
+        Ok(None)
+    }
+
+    /// Counts the memory of an admitted request until it is answered.
+    #[inline]
+    pub fn count_cost(&mut self, cx: &Context, cost: &RequestCost) {
+        if cost.bytes() > UNCOUNTED_BYTES
+            && let Destination::Client { conn, slot } = cx.reply.to
+        {
+            self.connections.memory.charge((conn, slot), cx.client_key(), cost.bytes(), cx.reply.key == ApiKey::Fetch);
+        }
+    }
+
+    /// Counts `bytes` more for a request until it is answered, unless its client has used up its share.
+    pub fn reserve(&mut self, cx: &Context, bytes: usize, world: &World<'_>) -> Result<(), Limit> {
+        let Destination::Client { conn, slot } = cx.reply.to else { return Ok(()) };
+        let limit = MemoryBudget::of(world.config).requests();
+        if bytes > UNCOUNTED_BYTES {
+            if !self.connections.memory.allows(cx.client_key(), bytes, limit) {
+                return Err(Limit::Requests(limit));
+            }
+            self.connections.memory.charge((conn, slot), cx.client_key(), bytes, false);
+        }
+        Ok(())
+    }
+
+    /// Counts the time of the request that was admitted last.
+    pub(super) fn count_time(&mut self, conn: ConnId, nanos: u64, now: Now) {
+        let Some((key, elements)) = self.admission.latest.take() else { return };
+        let nanos = nanos.max(elements as u64 * ELEMENT_NANOS);
+        if nanos < NEGLIGIBLE_NANOS || is_prompt(key, elements) {
+            return;
+        }
+        let Some(connection) = self.connections.get_mut(conn).filter(|connection| !connection.is_follower) else {
+            return;
+        };
+        let took_ms = ((nanos / 1_000_000) as i64).min(COUNTED_MS_MAX);
+        let (admission, ended_ms) = (&mut self.admission, now.mono_ms + took_ms);
+        admission.spent_nanos += nanos;
+        if admission.spent_nanos >= SLICE_NANOS {
+            (admission.spent_nanos, admission.paused_until_ms) = (0, ended_ms + PAUSE_MS);
+        }
+        if nanos >= SLICE_NANOS {
+            admission.last_turn_ms = admission.last_turn_ms.max(now.mono_ms) + 2 * took_ms + PAUSE_MS;
+            connection.turn_ms = admission.last_turn_ms;
+        }
+    }
+
+    /// Tells the log and `zwirn why` that a client has reached a limit. `action` is what the node did, such as "closed a connection".
+    #[cold]
+    pub fn report_limit(&mut self, conn: Option<ConnId>, action: &str, limit: Limit, now: Now) {
+        let Some(connection) = conn.and_then(|conn| self.connections.get(conn)) else { return };
+        let (user, host) = (connection.principal.name.clone(), connection.peer.to_string());
+        let client = connection.client_id.clone();
+        let (logged, kind) = (&mut self.admission.logged, std::mem::discriminant(&limit));
+        logged.retain(|(_, at_ms)| now.mono_ms - at_ms < LOG_INTERVAL_MS);
+        if logged.iter().all(|(other, _)| *other != kind) {
+            logged.push((kind, now.mono_ms));
+            tracing::warn!(user, client, host, "the node {action}: {limit}");
+        }
+        let (action, why) = (action.to_owned(), limit.to_string());
+        self.report(EventKind::ClientLimited { user, client, host, action, why, repeats: Repeats::ONCE });
+    }
+
+    /// Reports the refusal of a request.
+    pub fn report_refusal(&mut self, cx: &Context, limit: Limit, now: Now) {
+        // The connection of a forwarded request is that of a broker.
+        let conn = cx.reply.to.conn().filter(|_| cx.reply.to.envelope().is_none());
+        self.report_limit(conn, &format!("refused the {} request", cx.reply.key.name()), limit, now);
+    }
+
+    pub fn rights_of(&self, conn: ConnId, has_authorizer: bool) -> ConnectionRights {
+        self.connections.get(conn).map_or_else(ConnectionRights::default, |connection| ConnectionRights {
+            is_authenticated: connection.session.is_none() || self.is_authenticated(conn),
+            may_decompress: !has_authorizer || connection.may_produce,
+            is_from_node: connection.is_follower || connection.is_node,
+        })
+    }
+
+    /// Notes that the connection's client has sent a request that only nodes may send.
+    pub fn note_node(&mut self, to: Destination) {
+        if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
+            connection.is_node = true;
+        }
+    }
+
+    /// The bytes that a consumer's next response should not exceed, given the memory of the unsent ones.
+    pub fn response_room(&self, config: &NodeConfig) -> i32 {
+        if self.unsent_bytes == 0 {
+            return i32::MAX;
+        }
+        let free = (MemoryBudget::of(config).responses() / 2).saturating_sub(self.unsent_bytes);
+        i32::try_from((free / 4).max(64 << 10)).unwrap_or(i32::MAX)
+    }
+
+    pub fn waiting_request_bytes(&self) -> usize {
+        self.connections.memory.total()
+    }
+}
+
+impl Context {
+    pub fn client_key(&self) -> ClientKey {
+        ClientKey::of(self.principal.as_deref(), self.peer)
+    }
+}

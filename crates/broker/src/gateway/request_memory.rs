@@ -1,0 +1,68 @@
+//! The memory of the large requests that wait for their responses.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use super::connections::Slot;
+use crate::effect::ConnId;
+use crate::limits::{ClientKey, MemoryLedger};
+
+/// The request of a closed connection may still be carried out. It counts until its response, or for this long.
+const ORPHAN_MS: i64 = 30_000;
+
+struct Charge {
+    client: ClientKey,
+    bytes: usize,
+    /// The node drops the request when its connection closes.
+    ends_with_connection: bool,
+}
+
+/// Invariant: `ledger` holds the sum of `charges`.
+#[derive(Default)]
+pub(super) struct RequestMemory {
+    ledger: MemoryLedger,
+    charges: BTreeMap<(ConnId, Slot), Charge>,
+    /// The requests of closed connections, with the time at which they stop counting. The next survey sets that time.
+    orphans: VecDeque<(Option<i64>, (ConnId, Slot))>,
+}
+
+impl RequestMemory {
+    pub fn total(&self) -> usize {
+        self.ledger.total()
+    }
+
+    /// A client's only request may be of any size while half of the memory is free.
+    pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
+        self.ledger.allows(client, bytes, limit) || (self.ledger.held_by(client) == 0 && self.total() <= limit / 2)
+    }
+
+    pub fn charge(&mut self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {
+        self.charges.entry(request).or_insert(Charge { client, bytes: 0, ends_with_connection }).bytes += bytes;
+        self.ledger.add(client, bytes);
+    }
+
+    #[inline]
+    pub fn release(&mut self, request: (ConnId, Slot)) {
+        if !self.charges.is_empty()
+            && let Some(charge) = self.charges.remove(&request)
+        {
+            self.ledger.remove(charge.client, charge.bytes);
+        }
+    }
+
+    pub fn on_closed(&mut self, conn: ConnId) {
+        let of_connection = self.charges.range((conn, Slot::FIRST)..).take_while(|((of, _), _)| *of == conn);
+        let requests: Vec<_> = of_connection.map(|(request, charge)| (*request, charge.ends_with_connection)).collect();
+        for (request, has_ended) in requests {
+            if has_ended { self.release(request) } else { self.orphans.push_back((None, request)) }
+        }
+    }
+
+    pub fn expire_orphans(&mut self, now_ms: i64) {
+        for (until_ms, _) in self.orphans.iter_mut().rev().take_while(|(until_ms, _)| until_ms.is_none()) {
+            *until_ms = Some(now_ms + ORPHAN_MS);
+        }
+        while let Some((_, request)) = self.orphans.pop_front_if(|(until_ms, _)| *until_ms <= Some(now_ms)) {
+            self.release(request);
+        }
+    }
+}

@@ -1,0 +1,62 @@
+//! Responses with one result for each item of the request. The results are encoded as they are made, a slice at a time.
+
+use protocol::codec::Message;
+use protocol::wire::Writer;
+
+use super::Call;
+use crate::gateway::{ListSlice, Reply};
+
+/// A slice ends after the item with which it has done this much work, in bytes of the response.
+const SLICE_BYTES: usize = 256 << 10;
+/// Looking up an item takes about as long as making this many bytes of a result.
+const ITEM_BYTES: usize = 64;
+
+/// Each item writes exactly one result to one of the two writers.
+#[derive(Default)]
+pub(super) struct Results {
+    pub in_order: Writer,
+    /// These results follow all others.
+    pub last: Writer,
+    /// Work that the results do not show, in bytes.
+    pub hidden_work: usize,
+}
+
+impl Call<'_> {
+    /// `empty` is the response without results. Its list must be its first field after the throttle time.
+    pub(super) fn respond_with_list<T>(
+        &self,
+        items: &[T],
+        empty: &impl Message,
+        mut answer: impl FnMut(&T, &mut Results),
+    ) -> Reply {
+        let (to, mut next_item) = (self.cx.reply, self.cx.first_item);
+        let empty = match to.encode(empty) {
+            Ok(empty) => empty,
+            error => return to.encoded(error),
+        };
+        let is_flexible = to.key.is_flexible(to.version);
+        let list_at = to.key.throttle_at(to.version).map_or(8 + usize::from(is_flexible), |at| at + 4);
+        let (head, list) = empty.split_at(list_at);
+        let end = list.strip_prefix(if is_flexible { &[1][..] } else { &[0; 4] }).expect("the empty list comes first");
+        let mut results = Results::default();
+        if next_item == 0 {
+            results.in_order.raw(head);
+            results.in_order.length(is_flexible, Some(items.len()));
+        }
+        while results.in_order.len() + results.last.len() + results.hidden_work < SLICE_BYTES
+            && let Some(item) = items.get(next_item)
+        {
+            answer(item, &mut results);
+            results.hidden_work += ITEM_BYTES;
+            next_item += 1;
+        }
+        let end = (next_item == items.len()).then(|| end.to_vec());
+        match (results.in_order.finish_inline(), results.last.finish_inline(), end) {
+            (Ok(items), Ok(last_items), Some(end)) if self.cx.first_item == 0 => {
+                Reply::frame(ListSlice::with_length([items, last_items, end].concat()))
+            }
+            (Ok(items), Ok(last_items), end) => Reply::Slice(Box::new(ListSlice { items, last_items, end, next_item })),
+            (Err(error), ..) | (_, Err(error), _) => to.encoded(Err(error)),
+        }
+    }
+}

@@ -1,0 +1,192 @@
+//! The limits that keep one client from hurting the others: the node's memory budget, each request's budget, and the rule by which
+//! clients share memory. `docs/limits.md` lists them all.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::hash::BuildHasher;
+use std::net::IpAddr;
+
+use metadata::config::NodeConfig;
+use rustc_hash::FxBuildHasher;
+use security::Principal;
+
+/// A frame up to this size cannot exceed a limit, so it is not measured.
+pub(crate) const SMALL_FRAME_BYTES: usize = 4 << 10;
+/// See [`protocol::request_size::RequestSize::expanded_bytes`].
+pub(crate) const EXPANDED_BYTES_MAX: usize = 32 << 20;
+/// The work on the batches of one produce request, in decompressed bytes.
+pub(crate) const DECOMPRESSED_BYTES_MAX: usize = 1 << 30;
+/// Fetch responses are bounded by `fetch.max.bytes` instead.
+const RESPONSE_BYTES_MAX: usize = 256 << 20;
+
+/// The shares of the node's memory. Partitions, metadata and workers use what the shares leave unused.
+#[derive(Clone, Copy, Debug)]
+pub struct MemoryBudget(usize);
+
+impl MemoryBudget {
+    pub fn of(config: &NodeConfig) -> MemoryBudget {
+        let bytes = u64::try_from(config.zwirn_memory_max_bytes).unwrap_or(config.available_memory);
+        MemoryBudget(usize::try_from(bytes).unwrap_or(usize::MAX).max(256 << 20))
+    }
+
+    pub fn total(self) -> usize {
+        self.0
+    }
+
+    /// Frames that have arrived in part.
+    pub fn frames(self) -> usize {
+        self.0 / 8
+    }
+
+    /// Requests that wait for their response.
+    pub fn requests(self) -> usize {
+        self.0 / 8
+    }
+
+    /// Responses that their clients have not read yet.
+    pub fn responses(self) -> usize {
+        self.0 / 8
+    }
+
+    /// Appends that wait for a disk.
+    pub fn writes(self) -> usize {
+        self.0 / 16
+    }
+
+    /// Groups, offsets and transactional ids.
+    pub fn coordinators(self) -> usize {
+        self.0 / 4
+    }
+
+    /// Consumers' fetch sessions.
+    pub fn sessions(self) -> usize {
+        self.0 / 32
+    }
+
+    /// Share sessions and the state of their partitions.
+    pub fn share_partitions(self) -> usize {
+        self.0 / 16
+    }
+
+    /// The sequence numbers of idempotent producers.
+    pub fn producers(self) -> usize {
+        self.0 / 8
+    }
+
+    /// The page needs no more than this for the largest record that it shows.
+    pub fn page(self) -> usize {
+        (self.0 / 8).min(256 << 20)
+    }
+
+    pub(crate) fn response_bytes_max(self) -> usize {
+        self.responses().min(RESPONSE_BYTES_MAX)
+    }
+}
+
+/// The use of a share of the [`MemoryBudget`], in bytes.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub struct MemoryShare {
+    pub name: &'static str,
+    pub used: usize,
+    pub limit: usize,
+}
+
+/// A limit that a client has reached, with its value. It prints as the reason that the client, the log and `zwirn why` get.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Limit {
+    Elements(usize),
+    ExpandedBytes(usize),
+    ResponseBytes(usize),
+    DecompressedBytes,
+    Frames(usize),
+    Requests(usize),
+    Responses(usize),
+    Coordinators(usize),
+    Sessions(usize),
+    SharePartitions(usize),
+    Producers(usize),
+}
+
+impl fmt::Display for Limit {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let mib = |bytes: usize| bytes >> 20;
+        let (what, bytes) = match *self {
+            Limit::Elements(max) => {
+                return write!(f, "the request lists more than {max} elements (zwirn.request.max.elements)");
+            }
+            Limit::ExpandedBytes(max) => {
+                let how = "a name counts again for each element below it";
+                return write!(f, "the request has more than {} MiB of names and data ({how})", mib(max));
+            }
+            Limit::ResponseBytes(max) => {
+                return write!(f, "the response does not fit the {} MiB for responses that are being built", mib(max));
+            }
+            Limit::DecompressedBytes => {
+                return write!(f, "the request's batches take too much to decompress or to compress again");
+            }
+            Limit::Frames(bytes) => ("incomplete requests", bytes),
+            Limit::Requests(bytes) => ("waiting requests", bytes),
+            Limit::Responses(bytes) => ("unread responses", bytes),
+            Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
+            Limit::Sessions(bytes) => ("fetch sessions", bytes),
+            Limit::SharePartitions(bytes) => ("share sessions", bytes),
+            Limit::Producers(bytes) => {
+                let what = "for producer ids (zwirn.memory.max.bytes)";
+                return write!(f, "the partition has used up its share of the {} MiB {what}", mib(bytes));
+            }
+        };
+        write!(f, "the client has used up its share of the {} MiB for {what} (zwirn.memory.max.bytes)", mib(bytes))
+    }
+}
+
+/// A user at an address. Client ids do not count, because a client can have any number of them.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct ClientKey(u64);
+
+impl ClientKey {
+    pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
+        ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
+    }
+}
+
+/// Whether a user of a share may hold `own` of its `total` bytes. It may hold four times what remains free. One user therefore
+/// gets at most four fifths, and the largest users are the first to stop growing.
+pub(crate) fn may_hold(own: usize, total: usize, limit: usize) -> bool {
+    own <= limit.saturating_sub(total).saturating_mul(4)
+}
+
+/// The use of one share of the memory. Invariant: `total` is the sum of `by_client`, which has no zeros.
+#[derive(Default)]
+pub(crate) struct MemoryLedger {
+    total: usize,
+    by_client: BTreeMap<ClientKey, usize>,
+}
+
+impl MemoryLedger {
+    pub fn total(&self) -> usize {
+        self.total
+    }
+
+    pub fn held_by(&self, client: ClientKey) -> usize {
+        self.by_client.get(&client).copied().unwrap_or(0)
+    }
+
+    pub fn allows(&self, client: ClientKey, more: usize, limit: usize) -> bool {
+        may_hold(self.held_by(client) + more, self.total + more, limit)
+    }
+
+    pub fn add(&mut self, client: ClientKey, bytes: usize) {
+        if bytes > 0 {
+            self.total += bytes;
+            *self.by_client.entry(client).or_default() += bytes;
+        }
+    }
+
+    pub fn remove(&mut self, client: ClientKey, bytes: usize) {
+        self.total -= bytes;
+        match self.held_by(client) - bytes {
+            0 => self.by_client.remove(&client),
+            left => self.by_client.insert(client, left),
+        };
+    }
+}

@@ -1,0 +1,87 @@
+//! Requests that take too long for one turn. A list is built in slices, and a worker validates large or expanding batches.
+
+use protocol::api::ApiKey;
+use protocol::error::ErrorCode;
+use protocol::time::Now;
+use storage::Payload;
+
+use super::Node;
+use super::work::Task;
+use crate::effect::{BatchValidation, Job, Work};
+use crate::gateway::{Context, ListSlice, Reply};
+use crate::handlers::Handled;
+use crate::handlers::produce::{DeferredProduce, Progress};
+use crate::limits::{Limit, MemoryBudget};
+use crate::long_responses::LongResponse;
+
+impl Node {
+    /// Answers a request that has reached a limit. The response covers at least its first item, and names the limit if the API
+    /// has an error message.
+    #[cold]
+    pub(super) fn refuse_at_limit(&mut self, cx: &Context, body: &[u8], limit: Limit, now: Now) -> Handled {
+        self.gateway.report_refusal(cx, limit, now);
+        let code =
+            if cx.reply.key == ApiKey::Produce { ErrorCode::RecordListTooLarge } else { ErrorCode::InvalidRequest };
+        cx.reply.refuse_large(body, code, Some(&limit.to_string()))
+    }
+
+    #[cold]
+    pub(super) fn begin_long_response(&mut self, cx: &Context, request: (&[u8], usize), slice: ListSlice, now: Now) {
+        let mut response = LongResponse::new(cx, request);
+        response.add(slice);
+        self.requeue(response, now);
+    }
+
+    /// Advances one long response by one step.
+    pub(super) fn drive_long_responses(&mut self, now: Now) {
+        let Some(mut response) = self.long_responses.take_next() else { return };
+        let to = response.cx.reply;
+        if to.to.conn().is_some_and(|conn| !self.gateway.is_open(conn)) {
+            return self.reply(to, Reply::Nothing);
+        }
+        if response.needs_slice() {
+            match self.dispatch(&response.cx, Payload::shared(&response.request), response.body_at, now) {
+                Ok(Reply::Slice(slice)) => response.add(*slice),
+                handled => return self.finish(to, handled),
+            }
+        }
+        match response.assemble() {
+            Some(frame) => self.reply(to, Reply::frame(frame)),
+            None => self.requeue(response, now),
+        }
+    }
+
+    fn requeue(&mut self, response: LongResponse, now: Now) {
+        let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
+        if let Some(LongResponse { cx, request, body_at, .. }) = self.long_responses.put(response, bytes_max) {
+            let refusal = self.refuse_at_limit(&cx, &request[body_at..], Limit::ResponseBytes(bytes_max), now);
+            self.finish(cx.reply, refusal);
+        }
+    }
+
+    pub(super) fn validate_on_worker(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
+        self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);
+    }
+
+    pub(super) fn on_validation_step(
+        &mut self,
+        request: Box<DeferredProduce>,
+        mut work: Box<BatchValidation>,
+        now: Now,
+    ) {
+        if !work.is_done() {
+            if self.gateway.reserve(&request.cx, work.rewritten_bytes, &world!(self, now)).is_err() {
+                work.allowance = 0;
+            }
+            return self.validate_on_worker(request, work, now);
+        }
+        let DeferredProduce { cx, body_at, verified } = *request;
+        if work.allowance == 0 {
+            self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);
+        }
+        self.gateway.hold_back(cx.reply.to, false);
+        let progress = Progress { verified, prepared: std::mem::take(&mut work.prepared) };
+        let handled = self.produce(&cx, work.frame(), body_at, Some(progress), now);
+        self.finish(cx.reply, handled);
+    }
+}

@@ -1,0 +1,38 @@
+//! Limits the producer ids that the partitions remember. A client that takes a new id for each record would otherwise fill the
+//! memory, because ids expire only after `producer.id.expiration.ms`.
+
+use replication::Partition;
+
+use crate::limits::may_hold;
+
+/// The memory of one producer's state in one partition.
+const PRODUCER_BYTES: usize = 256;
+/// A partition always accepts this many ids, so that other partitions cannot lock out its producers.
+const GUARANTEED_IDS: usize = 1_000;
+
+/// The ids of all replicas at the last count, and those that producers have added since.
+#[derive(Clone, Copy, Default)]
+pub(crate) struct ProducerMemory {
+    ids: usize,
+}
+
+impl ProducerMemory {
+    pub fn count<'a>(partitions: impl Iterator<Item = &'a Partition>) -> ProducerMemory {
+        ProducerMemory { ids: partitions.map(|partition| partition.log().producers().entries().len()).sum() }
+    }
+
+    pub fn bytes(self) -> usize {
+        self.ids * PRODUCER_BYTES
+    }
+
+    /// Whether a partition that has `ids` may get another.
+    // DIFFERS: Kafka accepts any number of producer ids (KIP-936 proposes a quota). Zwirn refuses new ones with the retriable
+    // THROTTLING_QUOTA_EXCEEDED in the partitions that have the most, once their memory is used up.
+    pub fn admits(self, ids: usize, limit: impl FnOnce() -> usize) -> bool {
+        ids < GUARANTEED_IDS || may_hold(ids * PRODUCER_BYTES, self.bytes(), limit())
+    }
+
+    pub fn add(&mut self, ids: usize) {
+        self.ids += ids;
+    }
+}

@@ -1,0 +1,260 @@
+//! One client reaches a limit of its requests or of the node's memory, and the others go on.
+
+use std::net::IpAddr;
+
+use chronicle::EventKind;
+use protocol::messages::describe_configs_request::DescribeConfigsResource;
+use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+use protocol::records::Compression;
+
+use super::*;
+
+/// One node with the smallest budget, which gives requests and responses 32 MiB each, and groups 64 MiB.
+fn small_node() -> (Cluster, Uuid) {
+    let more = "zwirn.memory.max.bytes=0\noffsets.topic.replication.factor=1\noffset.metadata.max.bytes=32000\n";
+    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
+    cluster.run(3_000);
+    let topic = cluster.create_topic(1, "t", 30, 1);
+    let find = FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
+    cluster.ask(1, ApiKey::FindCoordinator, 4, &find);
+    cluster.run(1_000);
+    (cluster, topic)
+}
+
+impl Cluster {
+    /// Opens a connection from the address 10.0.0.`host`, and makes it the one that `send` and `ask` use.
+    fn reconnect_from(&mut self, host: u8) -> ConnId {
+        let (conn, now) = (ConnId(self.clients[&1].0 + 1_000), self.now);
+        self.node(1).unwrap().accepted(conn, 0, IpAddr::from([10, 0, 0, host]), now);
+        self.clients.insert(1, conn);
+        conn
+    }
+
+    fn has_answer(&self, conn: ConnId) -> bool {
+        self.answers.get(&conn).is_some_and(|answers| !answers.is_empty())
+    }
+
+    fn memory_of(&mut self, share: &str) -> usize {
+        self.node(1).unwrap().status().memory.iter().find(|of| of.name == share).unwrap().used
+    }
+
+    /// The host and the reason of each client that `why` names.
+    fn limited_clients(&mut self) -> Vec<(String, String)> {
+        self.run(100);
+        let events = self.node(1).unwrap().recording().events.into_iter();
+        let limited = events.filter_map(|event| match event.kind {
+            EventKind::ClientLimited { client, host, why, .. } if client == "test" => Some((host, why)),
+            _ => None,
+        });
+        limited.collect()
+    }
+
+    /// Returns the error code and the message of each result.
+    fn describe_topics(&mut self, names: &[&str]) -> Vec<(ErrorCode, String)> {
+        let response = self.ask(1, ApiKey::DescribeConfigs, 4, &describing(names));
+        let (_, response) = decode_response::<DescribeConfigsRequest<'_>>(&response, 4).unwrap();
+        let results = response.results.into_iter();
+        results.map(|r| (ErrorCode::from_i16(r.error_code), r.error_message.unwrap_or_default().into_owned())).collect()
+    }
+
+    /// Commits about 1 MB for the group.
+    fn commit_much(&mut self, group: &str) -> ErrorCode {
+        let committed_metadata = Some("m".repeat(32_000).into());
+        let offset = OffsetCommitRequestPartition { committed_metadata, ..Default::default() };
+        let partitions =
+            (0..30).map(|partition_index| OffsetCommitRequestPartition { partition_index, ..offset.clone() });
+        let topic =
+            OffsetCommitRequestTopic { name: "t".into(), partitions: partitions.collect(), ..Default::default() };
+        let request = OffsetCommitRequest { group_id: group.into(), topics: vec![topic], ..Default::default() };
+        let response = self.ask(1, ApiKey::OffsetCommit, 8, &request);
+        let (_, response) = decode_response::<OffsetCommitRequest<'_>>(&response, 8).unwrap();
+        ErrorCode::from_i16(response.topics[0].partitions[0].error_code)
+    }
+}
+
+fn describing<'a>(names: &[&'a str]) -> DescribeConfigsRequest<'a> {
+    let resource = |name: &&'a str| DescribeConfigsResource {
+        resource_type: TOPIC,
+        resource_name: (*name).into(),
+        configuration_keys: None,
+        ..Default::default()
+    };
+    DescribeConfigsRequest {
+        resources: names.iter().map(resource).collect(),
+        include_documentation: true,
+        ..Default::default()
+    }
+}
+
+fn producing(topic_id: Uuid, batches: &[Vec<u8>]) -> ProduceRequest<'_> {
+    let parts = (0..).zip(batches).map(|(index, batch)| PartitionProduceData {
+        index,
+        records: Some(Records::Inline(batch.into())),
+        ..Default::default()
+    });
+    let topic = TopicProduceData { topic_id, partition_data: parts.collect(), ..Default::default() };
+    ProduceRequest { acks: 1, timeout_ms: 5_000, topic_data: vec![topic], ..Default::default() }
+}
+
+fn zeros(mib: usize) -> Vec<u8> {
+    let mut builder = BatchBuilder::new(BatchSpec { compression: Compression::Zstd, ..Default::default() });
+    builder.append(-1, None, Some(&vec![0; mib << 20]), &[]);
+    builder.build()
+}
+
+/// A fetch for 20,000 partitions that do not exist, or that waits for one that does.
+fn wide_fetch(topic: Uuid, is_waiting: bool) -> FetchRequest<'static> {
+    let mut request =
+        FetchRequest { max_wait_ms: 600_000, session_epoch: -i32::from(is_waiting), ..fetch_request(topic, 0) };
+    let one = request.topics[0].partitions[0].clone();
+    let index = |number: i32| if is_waiting { 0 } else { number };
+    request.topics[0].partitions =
+        (0..20_000).map(|number| FetchPartition { partition: index(number), ..one.clone() }).collect();
+    request
+}
+
+#[test]
+fn a_request_with_too_many_elements_gets_an_error_that_names_the_limit() {
+    let (mut cluster, topic) = small_node();
+    let results = cluster.describe_topics(&vec!["t"; 500_000]);
+    let why = "the request lists more than 400132 elements (zwirn.request.max.elements)";
+    assert_eq!(results, [(ErrorCode::InvalidRequest, why.to_owned())]);
+    assert_eq!(cluster.limited_clients(), [("127.0.0.1".to_owned(), why.to_owned())]);
+    assert_eq!(cluster.produce(1, topic, "the connection still works"), (ErrorCode::None, 0));
+}
+
+#[test]
+fn a_long_response_is_built_between_other_requests_up_to_its_limit() {
+    let (mut cluster, topic) = small_node();
+    let long = cluster.send(1, ApiKey::DescribeConfigs, 4, &describing(&["t"; 1_000]));
+    let other = cluster.reconnect_from(2);
+    cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(0)]));
+    cluster.settle();
+    assert!(cluster.has_answer(other) && !cluster.has_answer(long));
+    cluster.reconnect_from(3);
+    let results = cluster.describe_topics(&[&["t"; 999][..], &["not a topic"]].concat());
+    assert!(results[..999].iter().all(|(code, _)| *code == ErrorCode::None));
+    assert_eq!((results.len(), results[999].0), (1_000, ErrorCode::InvalidTopicException));
+    let results = cluster.describe_topics(&vec!["t"; 20_000]);
+    assert!(results[0].0 == ErrorCode::InvalidRequest && results[0].1.contains("32 MiB"), "{:?}", results[0]);
+}
+
+#[test]
+fn a_worker_validates_expanding_batches_and_the_next_request_stays_behind_them() {
+    let (mut cluster, topic) = small_node();
+    let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(1), zeros(9), zeros(101), zeros(9)]));
+    cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(0), zeros(0)]));
+    cluster.run(100);
+    let results = cluster.answers.remove(&conn).unwrap().into_iter().flat_map(|response| {
+        let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
+        let parts = response.responses[0].partition_responses.iter();
+        parts.map(|part| (ErrorCode::from_i16(part.error_code), part.base_offset)).collect::<Vec<_>>()
+    });
+    let (first, second) = ((ErrorCode::None, 0), (ErrorCode::None, 1));
+    assert_eq!(results.collect::<Vec<_>>(), [first, first, (ErrorCode::MessageTooLarge, -1), first, second, second]);
+}
+
+#[test]
+fn a_client_that_fills_the_coordinators_can_add_nothing_but_others_can() {
+    let (mut cluster, _) = small_node();
+    cluster.reconnect_from(1);
+    let accepted = (0..100).take_while(|number| cluster.commit_much(&format!("g{number}")) == ErrorCode::None).count();
+    assert!((45..60).contains(&accepted), "{accepted} MB of 64 were accepted");
+    assert_eq!(cluster.commit_much("another"), ErrorCode::InvalidCommitOffsetSize);
+    assert_eq!(cluster.commit_much("g0"), ErrorCode::None, "its groups keep working");
+    assert!(
+        matches!(&cluster.limited_clients()[..], [(host, why), ..] if host == "10.0.0.1" && why.contains("groups"))
+    );
+    cluster.reconnect_from(2);
+    assert_eq!(cluster.commit_much("of-a-neighbour"), ErrorCode::None);
+    let before = cluster.memory_of("coordinators");
+    cluster.kill(1);
+    cluster.start(1);
+    cluster.run(20_000);
+    assert_eq!(cluster.memory_of("coordinators"), before, "a load counts the same");
+    let groups_names =
+        (0..accepted).map(|number| format!("g{number}").into()).chain(["of-a-neighbour".into()]).collect();
+    cluster.ask(1, ApiKey::DeleteGroups, 2, &DeleteGroupsRequest { groups_names, ..Default::default() });
+    assert_eq!(cluster.memory_of("coordinators"), 0);
+}
+
+#[test]
+fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
+    let (mut cluster, topic) = small_node();
+    let mut connections = Vec::new();
+    for _ in 0..8 {
+        connections.push(cluster.reconnect_from(1));
+        cluster.send(1, ApiKey::Fetch, 17, &wide_fetch(topic, true));
+    }
+    cluster.settle();
+    let each = cluster.memory_of("requests") / 5;
+    assert!((5_000_000..5_500_000).contains(&each), "five of them are admitted");
+    assert!(
+        matches!(&cluster.limited_clients()[..], [(host, why), ..] if host == "10.0.0.1" && why.contains("waiting"))
+    );
+    cluster.reconnect_from(2);
+    assert_eq!(cluster.describe_topics(&["t"; 2_000]).len(), 2_000);
+    cluster.produce(1, topic, "ends the waits");
+    cluster.run(100);
+    assert!(connections.iter().all(|conn| cluster.has_answer(*conn)));
+    assert_eq!(cluster.memory_of("requests"), 0);
+}
+
+#[test]
+fn a_fetch_session_that_does_not_fit_is_not_kept() {
+    let (mut cluster, topic) = small_node();
+    let mut has_session = |request: &FetchRequest<'_>| {
+        let response = cluster.ask(1, ApiKey::Fetch, 17, request);
+        decode_response::<FetchRequest<'_>>(&response, 17).unwrap().1.session_id != 0
+    };
+    assert!(has_session(&wide_fetch(topic, false)));
+    assert!(!has_session(&wide_fetch(topic, false)));
+    assert!(has_session(&FetchRequest { session_epoch: 0, ..fetch_request(topic, 0) }));
+}
+
+#[test]
+fn after_a_long_request_only_prompt_ones_are_taken_at_once() {
+    let (mut cluster, topic) = small_node();
+    let slow = cluster.reconnect_from(1);
+    cluster.describe_topics(&["t"]);
+    let now = cluster.now;
+    cluster.node(1).unwrap().request_took(slow, 40_000_000, now);
+    cluster.send(1, ApiKey::DescribeConfigs, 4, &describing(&["t"]));
+    let admin = cluster.reconnect_from(2);
+    cluster.send(1, ApiKey::DescribeConfigs, 4, &describing(&["t"]));
+    let producer = cluster.reconnect_from(3);
+    cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(0)]));
+    let answered = [0, 50, 50].map(|ms| {
+        cluster.run(ms);
+        [producer, admin, slow].map(|conn| cluster.has_answer(conn))
+    });
+    assert_eq!(answered, [[true, false, false], [true, true, false], [true, true, true]]);
+}
+
+#[test]
+fn a_worker_matches_a_large_subscription_pattern() {
+    let (mut cluster, topic) = small_node();
+    let names: Vec<String> = (0..500).map(|number| format!("other-{number}")).collect();
+    let mut request = ConsumerGroupHeartbeatRequest {
+        group_id: "g".into(),
+        member_id: "m".into(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_regex: Some(format!("{}|t", names.join("|")).into()),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    };
+    let assigned = [0, 1].map(|_| {
+        let response = cluster.ask(1, ApiKey::ConsumerGroupHeartbeat, 1, &request);
+        let (_, response) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&response, 1).unwrap();
+        let (group_id, member_id) = ("g".into(), "m".into());
+        request = ConsumerGroupHeartbeatRequest {
+            group_id,
+            member_id,
+            member_epoch: response.member_epoch,
+            ..Default::default()
+        };
+        cluster.run(2_000);
+        response.assignment.into_iter().flat_map(|a| a.topic_partitions).map(|t| t.topic_id).collect::<Vec<_>>()
+    });
+    assert_eq!(assigned, [vec![], vec![topic]]);
+}

@@ -1,0 +1,116 @@
+//! Matches a group's regular expressions against the topics. A worker does that for those that take long.
+
+use std::collections::BTreeSet;
+
+use protocol::time::Now;
+
+use super::changes::{Change, Changes};
+use super::group::{ConsumerGroup, ResolvedRegex};
+use super::regex::Pattern;
+use crate::cluster::ClusterView;
+use crate::context::Context;
+use crate::footprint::{ChangedGroups, of_names};
+
+/// New topics cause a group's regular expressions to be resolved again at most this often.
+const REGEX_REFRESH_MIN_MS: i64 = 10_000;
+/// One heartbeat matches at most this many expressions itself.
+const QUICK_MATCHES_MAX: usize = 4;
+
+/// A regular expression that a worker has to match against `topics`.
+pub struct RegexQuery {
+    pub group: String,
+    pub regex: String,
+    pub topics: Vec<String>,
+    /// The version of the metadata that `topics` come from.
+    version: i64,
+}
+
+#[derive(Clone, Debug)]
+pub(crate) enum SlowRegex {
+    /// A worker has a query of this many bytes.
+    Matching(usize),
+    /// The topics, and the version of the metadata that they come from.
+    Matched(BTreeSet<String>, i64),
+}
+
+impl SlowRegex {
+    pub fn bytes(&self) -> usize {
+        match self {
+            SlowRegex::Matching(bytes) => *bytes,
+            SlowRegex::Matched(topics, _) => of_names(topics),
+        }
+    }
+}
+
+impl ConsumerGroup {
+    pub(super) fn are_regexes_resolved(&self, cx: &Context, now: Now) -> bool {
+        self.slow_regexes.is_empty() && self.regexes.values().all(|known| !is_regex_due(known, cx, now))
+    }
+
+    /// Resolves the regular expressions that are new or due for a refresh. Returns whether the matched topics changed.
+    // DIFFERS: a member that subscribes with a new, simple regular expression gets its partitions in the first response.
+    // Kafka resolves every expression after it has responded, so the partitions arrive with a later heartbeat and the next
+    // epoch.
+    pub(super) fn resolve_regexes(
+        &mut self,
+        cluster: &dyn ClusterView,
+        changes: &mut Changes,
+        cx: &mut Context,
+        now: Now,
+    ) -> bool {
+        let used: BTreeSet<String> =
+            self.members.values().filter(|m| !m.info.regex.is_empty()).map(|m| m.info.regex.clone()).collect();
+        self.slow_regexes.retain(|regex, slow| used.contains(regex) || matches!(slow, SlowRegex::Matching(_)));
+        let (mut changed, mut attempts) = (false, 0..QUICK_MATCHES_MAX);
+        for regex in used {
+            let (topics, version) = match self.slow_regexes.get(&regex) {
+                Some(SlowRegex::Matching(_)) => continue,
+                Some(SlowRegex::Matched(topics, version)) => (topics.clone(), *version),
+                None if self.regexes.get(&regex).is_some_and(|known| !is_regex_due(known, cx, now)) => continue,
+                None if attempts.next().is_none() => {
+                    self.ask_worker(regex, cluster, cx);
+                    continue;
+                }
+                None => {
+                    match Pattern::compile_quick(&regex).ok().and_then(|quick| quick.matching(cluster.topic_names())) {
+                        Some(topics) => (topics.into_iter().map(str::to_owned).collect(), cluster.version()),
+                        None => {
+                            self.ask_worker(regex, cluster, cx);
+                            continue;
+                        }
+                    }
+                }
+            };
+            self.slow_regexes.remove(&regex);
+            changed |= self.regexes.get(&regex).is_none_or(|known| known.topics != topics);
+            changes
+                .make(self, Change::Regex(regex, Some(ResolvedRegex { topics, version, resolved_at_ms: now.wall_ms })));
+        }
+        changed
+    }
+
+    fn ask_worker(&mut self, regex: String, cluster: &dyn ClusterView, cx: &mut Context) {
+        let topics: Vec<String> = cluster.topic_names().map(str::to_owned).collect();
+        let bytes = topics.iter().map(|topic| size_of::<String>() + topic.len()).sum();
+        self.slow_regexes.insert(regex.clone(), SlowRegex::Matching(bytes));
+        cx.changed.note(&self.id, ChangedGroups::LARGE);
+        cx.regex_queries.push(RegexQuery { group: self.id.clone(), regex, topics, version: cluster.version() });
+    }
+
+    pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>) {
+        let Some(slow) = self.slow_regexes.get_mut(&query.regex) else { return };
+        if topics.is_none() {
+            // An invalid expression is refused at subscription. This one came from the log, or is too slow for the
+            // number of topics.
+            let (group, regex) = (&self.id, &query.regex);
+            tracing::warn!(group, regex, "regular expression is too expensive to evaluate and matches no topics");
+        }
+        *slow = SlowRegex::Matched(topics.into_iter().flatten().collect(), query.version);
+    }
+}
+
+fn is_regex_due(known: &ResolvedRegex, cx: &Context, now: Now) -> bool {
+    let age_ms = now.wall_ms.saturating_sub(known.resolved_at_ms);
+    let has_new_topics = known.version < cx.new_topics_version && age_ms > REGEX_REFRESH_MIN_MS;
+    has_new_topics || age_ms > cx.config.regex_refresh_ms
+}

@@ -1,0 +1,194 @@
+//! Measures a request without decoding it, so that a node can refuse one that would cost too much. The walk follows the
+//! schema's layout, allocates nothing, and stops as soon as the request has too many elements.
+
+use crate::api::ApiKey;
+use crate::codec::Message;
+use crate::layout::{self, Field, Kind};
+use crate::messages::ProduceRequest;
+use crate::messages::produce_request::TopicProduceData;
+use crate::wire::{DecodeError, Reader};
+
+/// What a request can cost its handler, apart from its record batches.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct RequestSize {
+    /// The elements of all arrays, and the tagged fields beyond those that the schema defines.
+    pub elements: usize,
+    /// The bytes of all strings and byte fields. A string counts again for each element below it, because handlers
+    /// copy a topic's name for each of its partitions, and a group's id for each of its offsets.
+    pub expanded_bytes: usize,
+}
+
+impl RequestSize {
+    /// If the request has more than `elements_max` elements, the result covers only its beginning.
+    pub fn of(key: ApiKey, version: i16, body: &[u8], elements_max: usize) -> Result<RequestSize, DecodeError> {
+        let shortcut = (key == ApiKey::Produce).then(|| of_plain_produce(version, body, elements_max));
+        shortcut.flatten().map_or_else(|| Self::walk(key, version, body, elements_max), Ok)
+    }
+
+    fn walk(key: ApiKey, version: i16, body: &[u8], elements_max: usize) -> Result<RequestSize, DecodeError> {
+        let layout = layout::of_request(key);
+        if !layout.has_version(version) {
+            return Err(DecodeError::UnsupportedVersion { message: layout.name, version });
+        }
+        let mut walk = Walk { version, flexible: version >= layout.flexible_from, elements_max, size: Self::default() };
+        match walk.fields(layout.fields, &mut Reader::new(body)) {
+            Ok(_) | Err(DecodeError::TooLarge) => Ok(walk.size),
+            Err(error) => Err(error),
+        }
+    }
+}
+
+/// Most large requests are produce requests, and this takes a tenth of the walk's instructions for them. It returns `None` for
+/// anything unusual, such as tagged fields.
+fn of_plain_produce(version: i16, body: &[u8], elements_max: usize) -> Option<RequestSize> {
+    let (r, flexible) = (&mut Reader::new(body), version >= ProduceRequest::FLEXIBLE_FROM);
+    let name = |r: &mut Reader<'_>| {
+        let len = r.string_len(flexible).ok()?.unwrap_or(0);
+        r.take(len).ok()?.is_ascii().then_some(len)
+    };
+    let id_bytes = name(r)?;
+    let _acks_and_timeout = r.chunk::<6>()?;
+    let topics = r.long_len(flexible).ok()??;
+    let mut size = RequestSize { elements: topics, expanded_bytes: 0 };
+    for _ in 0..topics {
+        let name_bytes =
+            if version >= TopicProduceData::TOPIC_ID_SINCE { r.chunk::<16>().map(|_| 0)? } else { name(r)? };
+        let partitions = r.long_len(flexible).ok()??;
+        size.elements = Some(size.elements + partitions).filter(|elements| *elements <= elements_max)?;
+        size.expanded_bytes += name_bytes * (1 + partitions);
+        for _ in 0..partitions {
+            let _index = r.chunk::<4>()?;
+            let records = r.long_len(flexible).ok()?.unwrap_or(0);
+            r.take(records).ok().filter(|_| !flexible || r.skip_zero())?;
+        }
+        (!flexible || r.skip_zero()).then_some(())?;
+    }
+    size.expanded_bytes += id_bytes * (1 + size.elements);
+    (!flexible || r.skip_zero()).then_some(size)
+}
+
+/// Each method returns the bytes of the strings that it has passed outside of arrays.
+struct Walk {
+    version: i16,
+    flexible: bool,
+    elements_max: usize,
+    size: RequestSize,
+}
+
+impl Walk {
+    fn count(&mut self, elements: usize) -> Result<(), DecodeError> {
+        self.size.elements += elements;
+        if self.size.elements > self.elements_max { Err(DecodeError::TooLarge) } else { Ok(()) }
+    }
+
+    fn add_bytes(&mut self, bytes: usize, times: usize) {
+        self.size.expanded_bytes = self.size.expanded_bytes.saturating_add(bytes.saturating_mul(times));
+    }
+
+    fn fields(&mut self, fields: &'static [Field], r: &mut Reader<'_>) -> Result<usize, DecodeError> {
+        let (before, mut names) = (self.size.elements, 0);
+        for field in fields {
+            if field.tag.is_none() && field.is_in(self.version) {
+                names += self.field(field, r)?;
+            }
+        }
+        let tags = if self.flexible { r.uvarint()? as usize } else { 0 };
+        if tags > r.left() {
+            return Err(DecodeError::BadLength(tags as i64));
+        }
+        // The fields that the schema defines are part of their struct.
+        if tags > 0 {
+            self.count(tags.saturating_sub(fields.iter().filter(|field| field.tag.is_some()).count()))?;
+        }
+        for _ in 0..tags {
+            let (tag, len) = (r.uvarint()?, r.uvarint()? as usize);
+            let bytes = r.take(len)?;
+            match fields.iter().find(|field| field.tag == Some(tag) && field.is_in(self.version)) {
+                Some(field) => names += self.field(field, &mut Reader::new(bytes))?,
+                None => self.add_bytes(len, 1),
+            }
+        }
+        self.add_bytes(names, self.size.elements - before);
+        Ok(names)
+    }
+
+    fn field(&mut self, field: &'static Field, r: &mut Reader<'_>) -> Result<usize, DecodeError> {
+        if field.is_array {
+            let len = r.array_len(self.flexible, 1, 0)?.unwrap_or(0);
+            self.count(len)?;
+            for _ in 0..len {
+                self.value(field.kind, r)?;
+            }
+            return Ok(0);
+        }
+        let is_null = match field.kind {
+            Kind::Struct(_) if field.is_nullable(self.version) && field.tag.is_some() => r.uvarint()? == 0,
+            Kind::Struct(_) if field.is_nullable(self.version) => r.i8()? < 0,
+            _ => false,
+        };
+        if is_null { Ok(0) } else { self.value(field.kind, r) }
+    }
+
+    fn value(&mut self, kind: Kind, r: &mut Reader<'_>) -> Result<usize, DecodeError> {
+        let len = match kind {
+            Kind::Bool | Kind::Int8 => 1,
+            Kind::Int16 | Kind::UInt16 => 2,
+            Kind::Int32 | Kind::UInt32 => 4,
+            Kind::Int64 | Kind::Float64 => 8,
+            Kind::Uuid => 16,
+            Kind::Records => r.long_len(self.flexible)?.unwrap_or(0),
+            Kind::Bytes => {
+                let len = r.long_len(self.flexible)?.unwrap_or(0);
+                self.add_bytes(len, 1);
+                len
+            }
+            Kind::String => {
+                let len = r.string_len(self.flexible)?.unwrap_or(0);
+                // The decoder replaces each invalid byte with three.
+                let decoded = if std::str::from_utf8(r.take(len)?).is_ok() { len } else { 3 * len };
+                self.add_bytes(decoded, 1);
+                return Ok(decoded);
+            }
+            Kind::Struct(fields) => return self.fields(fields, r),
+        };
+        r.take(len).map(|_| 0)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::codec::encode_all;
+    use crate::messages::OffsetDeleteRequest;
+    use crate::messages::offset_delete_request::OffsetDeleteRequestTopic;
+
+    #[test]
+    fn the_shortcut_for_produce_requests_agrees_with_the_walk() {
+        for version in ProduceRequest::VERSIONS {
+            let topic = |name: &'static str, partitions| TopicProduceData {
+                name: name.into(),
+                partition_data: vec![Default::default(); partitions],
+                ..Default::default()
+            };
+            let topic_data = vec![topic("one", 1), topic("three", 3)];
+            let request = ProduceRequest { transactional_id: Some("id".into()), topic_data, ..Default::default() };
+            let body = encode_all(&request, version).unwrap();
+            assert_eq!(
+                of_plain_produce(version, &body, 6),
+                Some(RequestSize::walk(ApiKey::Produce, version, &body, 6).unwrap())
+            );
+            assert_eq!(of_plain_produce(version, &body, 5), None);
+        }
+    }
+
+    #[test]
+    fn a_name_counts_for_each_element_below_it() {
+        let partitions = vec![Default::default(); 4];
+        let topic = OffsetDeleteRequestTopic { name: "t".repeat(100).into(), partitions };
+        let body = encode_all(&OffsetDeleteRequest { group_id: "g".into(), topics: vec![topic; 2] }, 0).unwrap();
+        let size = |elements_max| RequestSize::of(ApiKey::OffsetDelete, 0, &body, elements_max);
+        assert_eq!(size(10), Ok(RequestSize { elements: 10, expanded_bytes: 11 + 2 * 5 * 100 }));
+        assert_eq!(size(5).map(|size| size.elements), Ok(6), "the walk stops in the first topic");
+        assert!(RequestSize::of(ApiKey::OffsetDelete, 0, &body[..50], 10).is_err());
+    }
+}
