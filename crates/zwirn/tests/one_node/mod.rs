@@ -31,7 +31,7 @@ impl Node {
             "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@127.0.0.1:{controller}\n\
              listeners=PLAINTEXT://127.0.0.1:{port},CONTROLLER://127.0.0.1:{controller}\ncontroller.listener.names=CONTROLLER\n\
              log.dirs={}/logs\nzwirn.http.listen=127.0.0.1:{http_port}\noffsets.topic.replication.factor=1\n\
-             offsets.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\n{settings}",
+             offsets.topic.num.partitions=1\ngroup.initial.rebalance.delay.ms=0\nzwirn.memory.max.bytes=1073741824\n{settings}",
             dir.display()
         );
         std::fs::write(&file, text).unwrap();
