@@ -30,13 +30,14 @@ mod settings;
 mod share_partitions;
 mod status;
 mod topics;
+mod validations;
 mod world;
 
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
 pub use gateway::{
     ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, TopicTraffic, Traffic,
 };
-pub use limits::{Limit, MemoryBudget, MemoryShare};
+pub use limits::{ClientKey, Limit, MemoryBudget, MemoryShare};
 pub use links::QuorumChannel;
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
 pub use node::{HostFault, Node, OVER_LIMIT, StartError};

@@ -7,8 +7,11 @@ use std::hash::BuildHasher;
 use std::net::IpAddr;
 
 use metadata::config::NodeConfig;
+use protocol::time::Now;
 use rustc_hash::FxBuildHasher;
 use security::Principal;
+
+use crate::world::World;
 
 /// A frame up to this size cannot exceed a limit, so it is not measured.
 pub(crate) const SMALL_FRAME_BYTES: usize = 4 << 10;
@@ -78,6 +81,11 @@ impl MemoryBudget {
         (self.0 / 8).min(256 << 20)
     }
 
+    /// The batches of one produce request, after the topics' `compression.type` has been applied.
+    pub(crate) fn rewritten_bytes_max(self) -> usize {
+        self.0 / 8
+    }
+
     pub(crate) fn response_bytes_max(self) -> usize {
         self.responses().min(RESPONSE_BYTES_MAX)
     }
@@ -141,10 +149,10 @@ impl fmt::Display for Limit {
 
 /// A user at an address. Client ids do not count, because a client can have any number of them.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) struct ClientKey(u64);
+pub struct ClientKey(u64);
 
 impl ClientKey {
-    pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
+    pub(crate) fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
         ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
     }
 }
@@ -153,6 +161,40 @@ impl ClientKey {
 /// gets at most four fifths, and the largest users are the first to stop growing.
 pub(crate) fn may_hold(own: usize, total: usize, limit: usize) -> bool {
     own <= limit.saturating_sub(total).saturating_mul(4)
+}
+
+/// The bytes of the large fetch responses of the current turn. The driver counts their memory only after the turn.
+#[derive(Default)]
+pub(crate) struct TurnResponses {
+    at_ms: i64,
+    bytes: usize,
+}
+
+impl TurnResponses {
+    /// A response may always have this many bytes of records.
+    const ROOM_BYTES_MIN: usize = 64 << 10;
+
+    fn bytes_at(&self, now: Now) -> usize {
+        if self.at_ms == now.mono_ms { self.bytes } else { 0 }
+    }
+
+    #[inline]
+    pub fn add(&mut self, bytes: usize, now: Now) {
+        if bytes > Self::ROOM_BYTES_MIN {
+            *self = TurnResponses { at_ms: now.mono_ms, bytes: self.bytes_at(now) + bytes };
+        }
+    }
+
+    /// The bytes that a consumer's next response should not exceed. `unsent_bytes` are those of earlier turns.
+    #[inline]
+    pub fn room(&self, unsent_bytes: usize, world: &World<'_>) -> u32 {
+        let used = unsent_bytes + self.bytes_at(world.now);
+        if used == 0 {
+            return u32::MAX;
+        }
+        let free = (MemoryBudget::of(world.config).responses() / 2).saturating_sub(used);
+        u32::try_from((free / 4).max(Self::ROOM_BYTES_MIN)).unwrap_or(u32::MAX)
+    }
 }
 
 /// The use of one share of the memory. Invariant: `total` is the sum of `by_client`, which has no zeros.

@@ -6,7 +6,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{ConnId, ConnectionRights, Inspection, LinkId, Node};
+use broker::{ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Node};
 use mio::Token;
 use mio::net::TcpStream;
 use protocol::api::ApiKey;
@@ -16,7 +16,7 @@ use tls::Session;
 
 use crate::client_sockets::Registration;
 use crate::clock;
-use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Room, Shortage, frames};
+use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Reserve, Room, Shortage, frames};
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::output::{Output, Progress, Staging};
@@ -104,6 +104,9 @@ pub struct Channel {
     may_decompress: bool,
     /// It carries replication or the quorum, and may use their reserve of memory.
     pub is_from_node: bool,
+    pub client: ClientKey,
+    /// Its current frame may use the reserve of the clients that hold little memory.
+    pub has_reserve: bool,
     /// The work that this channel has caused since the threads last compared their load, in bytes.
     pub work: u64,
 }
@@ -127,6 +130,8 @@ impl Channel {
             is_authenticated: false,
             may_decompress: false,
             is_from_node: matches!(purpose, Purpose::Link { .. }),
+            client: ClientKey::default(),
+            has_reserve: false,
             work: 0,
         }
     }
@@ -137,6 +142,10 @@ impl Channel {
             Purpose::Conn { id, .. } => self.output.bytes() >= OUTPUT_BYTES_MAX || !node.may_read(id),
             Purpose::Link { .. } => false,
         }
+    }
+
+    pub fn reserve(&self) -> Option<Reserve> {
+        if self.is_from_node { Some(Reserve::Nodes) } else { self.has_reserve.then_some(Reserve::SmallClients) }
     }
 
     /// Writes as much as the socket accepts; see `Output::write`.
@@ -154,7 +163,8 @@ impl Channel {
             return Ok(Received::default());
         }
         loop {
-            let allows = |budget: &Budget, lack: &Shortage| at.over_budget || budget.allows(lack, self.is_from_node);
+            let reserve = self.reserve();
+            let allows = |budget: &Budget, lack: &Shortage| at.over_budget || budget.allows(lack, reserve);
             let (room, is_shared) = match self.reader.make_room(at.budget, allows) {
                 Room::Shared if at.budget.is_exhausted() => (&mut at.scratch[..SCARCE_READ_BYTES], true),
                 Room::Shared => (&mut at.scratch[..], true),
@@ -213,6 +223,7 @@ impl Channel {
                 is_authenticated: self.is_authenticated,
                 may_decompress: self.may_decompress,
                 is_from_node: self.is_from_node,
+                client: self.client,
             } = at.node.rights_of(id);
         }
         let is_held_back = self.is_held_back(at.node);
@@ -221,6 +232,7 @@ impl Channel {
             true => Delivery::Retry,
             false => {
                 at.frames += 1;
+                self.has_reserve = false;
                 hand_on(purpose, (frame, inspections.next().unwrap_or_default()), (at.node, at.metrics), &mut at.took)
             }
         };

@@ -44,6 +44,13 @@ impl std::fmt::Display for FrameError {
     }
 }
 
+/// Memory beyond the limit of a [`Budget`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reserve {
+    SmallClients,
+    Nodes,
+}
+
 /// The memory that incomplete frames hold, and its limit.
 #[derive(Debug)]
 pub struct Budget {
@@ -76,10 +83,15 @@ impl Budget {
         self.used.saturating_sub(self.exempt) >= self.limit
     }
 
-    /// Large frames leave a part of the memory to smaller ones, and other nodes have a reserve beyond the limit.
-    pub fn allows(&self, shortage: &Shortage, is_from_node: bool) -> bool {
+    pub fn limit(&self) -> usize {
+        self.limit
+    }
+
+    /// Large frames leave a part of the memory to smaller ones.
+    pub fn allows(&self, shortage: &Shortage, reserve: Option<Reserve>) -> bool {
         let eighths = match shortage.frame_bytes {
-            _ if is_from_node => 16,
+            _ if reserve == Some(Reserve::Nodes) => 16,
+            _ if reserve == Some(Reserve::SmallClients) => 12,
             ..=SMALL_FRAME_BYTES => 8,
             bytes if bytes <= ORDINARY_FRAME_BYTES => 7,
             _ => 5,
@@ -181,6 +193,11 @@ impl FrameReader {
 
     pub fn memory(&self) -> usize {
         self.own.len()
+    }
+
+    /// The length of the first buffered frame, or 0 if it is not known yet.
+    pub fn announced(&self) -> usize {
+        length(self.own()).and_then(|announced| usize::try_from(announced).ok()).unwrap_or(0)
     }
 
     /// Whether a complete frame is buffered for `pump` to deliver.
@@ -359,7 +376,7 @@ mod tests {
         };
         while !bytes.is_empty() {
             let mut shared = [0; 64];
-            let room = match reader.make_room(budget, |budget, lack| budget.allows(lack, false)) {
+            let room = match reader.make_room(budget, |budget, lack| budget.allows(lack, None)) {
                 Room::Shared => &mut shared[..],
                 Room::Own => reader.spare(),
                 Room::Exhausted(_) => panic!("the budget suffices"),
@@ -403,7 +420,7 @@ mod tests {
         assert_eq!(read_all(&mut reader, &mut budget, &bytes, usize::MAX), Ok(vec![]));
         assert_eq!(reader.kept(), 10);
         assert_eq!(budget.used(), 10);
-        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, false)), Room::Own);
+        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, None)), Room::Own);
         assert!(budget.used() <= GROWTH_BYTES_MIN);
         reader.discard(&mut budget);
         assert_eq!(budget.used(), 0);
@@ -446,7 +463,7 @@ mod tests {
         feed(&mut reader, &bytes, &mut budget, &mut |_| CONTINUE).expect("valid");
         let exhausted =
             Room::Exhausted(Shortage { frame_bytes: 100_004, missing: 99_980, growth: GROWTH_BYTES_MIN - 24 });
-        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, false)), exhausted);
+        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, None)), exhausted);
         assert_eq!(reader.make_room(&mut budget, |_, _| true), Room::Own);
     }
 }

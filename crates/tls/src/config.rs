@@ -55,7 +55,13 @@ impl Server {
             }
             _ => builder.with_no_client_auth(),
         };
-        Ok(Server { config: Arc::new(builder.with_cert_resolver(Arc::new(own))), expiries })
+        let mut config = builder.with_cert_resolver(Arc::new(own));
+        if matches!(client_auth.as_str(), "required" | "requested") {
+            // A resumed session would skip the verification, so a client could stay after its certificate has expired.
+            config.session_storage = Arc::new(rustls::server::NoServerSessionStorage {});
+            config.send_tls13_tickets = 0;
+        }
+        Ok(Server { config: Arc::new(config), expiries })
     }
 }
 

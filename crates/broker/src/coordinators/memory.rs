@@ -87,13 +87,15 @@ impl Coordinators {
         self.memory.ledger.total()
     }
 
-    /// A client that has used up its share can add nothing, but its groups keep working. Replacements are refused only once
-    /// the memory is a quarter beyond `limit`, and only if the client has more than a sixteenth of it.
+    /// A client that has used up its share can add nothing, but its groups keep working until the memory is a quarter beyond
+    /// `limit`. That must not lock out the clients that hold little, so they may add until it is half beyond.
     pub fn has_memory_for(&self, client: ClientKey, growth: Growth, limit: usize) -> bool {
         let ledger = &self.memory.ledger;
+        let (total, is_small) = (ledger.total(), ledger.held_by(client) <= limit / 16);
         match growth {
-            Growth::Adds => ledger.total() < limit && ledger.allows(client, 0, limit),
-            Growth::Replaces => ledger.total() <= limit + limit / 4 || ledger.held_by(client) <= limit / 16,
+            Growth::Adds if is_small => total <= limit + limit / 2,
+            Growth::Adds => ledger.allows(client, 0, limit),
+            Growth::Replaces => is_small || total <= limit + limit / 4,
         }
     }
 }

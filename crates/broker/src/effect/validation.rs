@@ -30,7 +30,7 @@ pub struct BatchValidation {
     pub(crate) prepared: PreparedBatches,
     /// See [`Scratch::set_allowance`].
     pub(crate) allowance: usize,
-    /// The bytes of the batches that the last step has rewritten.
+    /// The bytes of the batches that the steps have rewritten.
     pub(crate) rewritten_bytes: usize,
 }
 
@@ -60,7 +60,6 @@ impl BatchValidation {
     pub(super) fn step(&mut self) {
         let (mut scratch, mut scanned) = (Scratch::default(), 0);
         scratch.set_allowance(self.allowance);
-        self.rewritten_bytes = 0;
         while scanned + (self.allowance - scratch.allowance()) < STEP_BYTES
             && let Some(PendingBatch { key, place, rules, summary }) = self.pending.pop_front()
         {

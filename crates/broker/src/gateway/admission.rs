@@ -8,7 +8,6 @@ use std::collections::BTreeMap;
 use std::mem::Discriminant;
 
 use chronicle::{EventKind, Repeats};
-use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
 use protocol::messages::FetchRequest;
@@ -16,10 +15,11 @@ use protocol::request_size::RequestSize;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 
+use super::connections::DelayedClose;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
 use crate::effect::{ConnId, ListenerKind};
-use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES};
+use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES, TurnResponses};
 use crate::world::World;
 
 /// A request may list each partition of the cluster with its topic, or with three replicas.
@@ -42,6 +42,7 @@ const SLICE_NANOS: u64 = 4_000_000;
 const PAUSE_MS: i64 = 2;
 /// A longer time says more about the machine than about the request.
 const COUNTED_MS_MAX: i64 = 100;
+const CLOSE_DELAY_MS: i64 = 1_000;
 const LOG_INTERVAL_MS: i64 = 10_000;
 
 /// What the driver may do for a connection before the node sees its requests.
@@ -52,12 +53,15 @@ pub struct ConnectionRights {
     pub may_decompress: bool,
     /// Another node uses the connection, so it may draw on the reserve of memory.
     pub is_from_node: bool,
+    pub client: ClientKey,
 }
 
 /// The result of measuring a request.
 #[derive(Clone, Copy, Debug, Default)]
 pub(crate) struct RequestCost {
     size: RequestSize,
+    /// A handler may keep the whole frame, which can be longer than the request. Produce counts it only if it has to wait.
+    kept_bytes: usize,
     /// The request must be refused without being decoded.
     pub exceeds: Option<Limit>,
     /// Another node has sent it. It draws on no budget, so that clients cannot stop replication or the quorum.
@@ -84,12 +88,13 @@ impl RequestCost {
             _ if size.elements > elements_max => Some(Limit::Elements(elements_max)),
             max => (size.expanded_bytes > max).then_some(Limit::ExpandedBytes(max)),
         };
-        Ok(RequestCost { size, exceeds, is_from_node })
+        let kept_bytes = if head.key == ApiKey::Produce { 0 } else { frame.len() };
+        Ok(RequestCost { size, kept_bytes, exceeds, is_from_node })
     }
 
     fn bytes(&self) -> usize {
         let is_free = self.exceeds.is_some() || self.is_from_node;
-        if is_free { 0 } else { self.size.elements * ELEMENT_BYTES + self.size.expanded_bytes }
+        if is_free { 0 } else { self.size.elements * ELEMENT_BYTES + self.size.expanded_bytes.max(self.kept_bytes) }
     }
 }
 
@@ -105,6 +110,7 @@ pub(super) struct Admission {
     latest: Option<(ApiKey, usize)>,
     /// The requests that were not admitted, so that they are measured only once.
     pub(super) delayed: BTreeMap<ConnId, RequestCost>,
+    responses: TurnResponses,
     /// When each limit was last logged.
     logged: Vec<(Discriminant<Limit>, i64)>,
 }
@@ -153,8 +159,10 @@ impl Gateway {
             until_ms = now_ms;
         }
         let limit = MemoryBudget::of(world.config).requests();
-        let lacks_memory = cost.bytes() > UNCOUNTED_BYTES
-            && !self.connections.memory.allows(connection.client_key(), cost.bytes(), limit);
+        let (memory, is_produce) = (&self.connections.memory, head.key == ApiKey::Produce);
+        let bytes = cost.bytes() + if is_produce { frame.len() } else { 0 };
+        let lacks_memory =
+            bytes > UNCOUNTED_BYTES && memory.total() > 0 && !memory.allows(connection.client_key(), bytes, limit);
         if lacks_memory {
             until_ms = until_ms.max(now_ms + RETRY_MS);
         }
@@ -184,16 +192,22 @@ impl Gateway {
         }
     }
 
-    /// Counts `bytes` more for a request until it is answered, unless its client has used up its share.
-    pub fn reserve(&mut self, cx: &Context, bytes: usize, world: &World<'_>) -> Result<(), Limit> {
-        let Destination::Client { conn, slot } = cx.reply.to else { return Ok(()) };
-        let limit = MemoryBudget::of(world.config).requests();
-        if bytes > UNCOUNTED_BYTES {
-            if !self.connections.memory.allows(cx.client_key(), bytes, limit) {
-                return Err(Limit::Requests(limit));
-            }
+    /// Counts `bytes` more for a request until it is answered.
+    pub fn charge(&mut self, cx: &Context, bytes: usize) {
+        if let Destination::Client { conn, slot } = cx.reply.to
+            && bytes > UNCOUNTED_BYTES
+        {
             self.connections.memory.charge((conn, slot), cx.client_key(), bytes, false);
         }
+    }
+
+    /// Like [`Gateway::charge`], unless the client has used up its share.
+    pub fn reserve(&mut self, cx: &Context, bytes: usize, world: &World<'_>) -> Result<(), Limit> {
+        let limit = MemoryBudget::of(world.config).requests();
+        if bytes > UNCOUNTED_BYTES && !self.connections.memory.allows(cx.client_key(), bytes, limit) {
+            return Err(Limit::Requests(limit));
+        }
+        self.charge(cx, bytes);
         Ok(())
     }
 
@@ -242,11 +256,20 @@ impl Gateway {
         self.report_limit(conn, &format!("refused the {} request", cx.reply.key.name()), limit, now);
     }
 
+    /// Reads no further request from the connection, and closes it once the client has had time to get its responses.
+    pub fn close_after_refusal(&mut self, cx: &Context, limit: Limit, now: Now) {
+        if let Some(conn) = cx.reply.to.conn() {
+            let close = DelayedClose { reason: limit.to_string(), answer: None };
+            self.connections.mute_and_close(conn, close, now.mono_ms + CLOSE_DELAY_MS);
+        }
+    }
+
     pub fn rights_of(&self, conn: ConnId, has_authorizer: bool) -> ConnectionRights {
         self.connections.get(conn).map_or_else(ConnectionRights::default, |connection| ConnectionRights {
             is_authenticated: connection.session.is_none() || self.is_authenticated(conn),
             may_decompress: !has_authorizer || connection.may_produce,
             is_from_node: connection.is_follower || connection.is_node,
+            client: connection.client_key(),
         })
     }
 
@@ -258,12 +281,14 @@ impl Gateway {
     }
 
     /// The bytes that a consumer's next response should not exceed, given the memory of the unsent ones.
-    pub fn response_room(&self, config: &NodeConfig) -> i32 {
-        if self.unsent_bytes == 0 {
-            return i32::MAX;
-        }
-        let free = (MemoryBudget::of(config).responses() / 2).saturating_sub(self.unsent_bytes);
-        i32::try_from((free / 4).max(64 << 10)).unwrap_or(i32::MAX)
+    #[inline]
+    pub fn response_room(&self, world: &World<'_>) -> u32 {
+        self.admission.responses.room(self.unsent_bytes, world)
+    }
+
+    #[inline]
+    pub fn count_response(&mut self, bytes: usize, now: Now) {
+        self.admission.responses.add(bytes, now);
     }
 
     pub fn waiting_request_bytes(&self) -> usize {

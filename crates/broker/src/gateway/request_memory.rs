@@ -30,9 +30,13 @@ impl RequestMemory {
         self.ledger.total()
     }
 
-    /// A client's only request may be of any size while half of the memory is free.
+    /// A client's only request may be of any size while half of the memory is free. It can exceed the limit, so clients that
+    /// hold little may exceed it too.
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
-        self.ledger.allows(client, bytes, limit) || (self.ledger.held_by(client) == 0 && self.total() <= limit / 2)
+        let held = self.ledger.held_by(client);
+        self.ledger.allows(client, bytes, limit)
+            || (held == 0 && self.total() <= limit / 2)
+            || (held + bytes <= limit / 32 && self.total() <= 2 * limit)
     }
 
     pub fn charge(&mut self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {

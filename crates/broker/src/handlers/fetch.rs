@@ -88,7 +88,8 @@ pub(crate) fn handle(
 
 fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gateway) -> i32 {
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref())).unwrap_or(i32::MAX);
-    request.max_bytes.min(quota).min(gateway.response_room(call.world.config)).min(call.world.config.fetch_max_bytes)
+    let room = i32::try_from(gateway.response_room(&call.world)).unwrap_or(i32::MAX);
+    request.max_bytes.min(quota).min(room).min(call.world.config.fetch_max_bytes)
 }
 
 /// A consumer has asked for a session and got none.

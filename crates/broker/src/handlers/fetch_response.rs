@@ -24,9 +24,13 @@ pub(crate) fn respond(
     replicas: &mut Replicas,
     gateway: &mut Gateway,
 ) -> Reply {
+    let by_follower = matches!(fetch.wait.reader, Reader::Follower { .. });
+    if !by_follower {
+        // One append can end the waits of many consumers.
+        fetch.wait.max_bytes = fetch.wait.max_bytes.min(gateway.response_room(world));
+    }
     let result = replicas.read(&mut fetch, world);
     let wait = &fetch.wait;
-    let by_follower = matches!(wait.reader, Reader::Follower { .. });
     let mut response = FetchResponse { session_id: wait.session_id(), ..Default::default() };
     let mut last_topic = None;
     for (key, read) in result.partitions {
@@ -59,7 +63,11 @@ pub(crate) fn respond(
             );
         }
     }
-    wait.reply.respond_with_regions(&response, result.regions)
+    let reply = wait.reply.respond_with_regions(&response, result.regions);
+    if !by_follower && let Reply::Send(frame) = &reply {
+        gateway.count_response(frame.bytes.len(), world.now);
+    }
+    reply
 }
 
 fn topic_response(name: String, topic_id: Uuid, first: PartitionData<'static>) -> FetchableTopicResponse<'static> {

@@ -197,12 +197,12 @@ pub(crate) fn handle(
     }
     let (has_waited, Progress { mut verified, mut prepared }) = (progress.is_some(), progress.unwrap_or_default());
     // The node keeps the frame while the request waits.
-    let mut reserve = || if has_waited { Ok(()) } else { gateway.reserve(call.cx, frame.len(), &call.world) };
+    let kept_bytes = if has_waited { 0 } else { frame.len() };
     if let Some(id) = request.transactional_id.as_deref().filter(|_| is_new) {
         verified = match begin_verifications(call, id, &targets, &pieces, frame, replicas) {
             Ok(verified) => verified,
-            Err(_) if let Err(limit) = reserve() => return refuse_to_wait(call, body, limit, gateway),
             Err(asked) => {
+                gateway.charge(call.cx, kept_bytes);
                 let request = HeldFrame { cx: call.cx.clone(), frame: frame.to_vec(), body_at };
                 hold_produce(call, request, *asked, coordinators, gateway);
                 return Ok(Reply::Later);
@@ -211,9 +211,7 @@ pub(crate) fn handle(
     }
     let pending = prepare_batches(call, (&targets, &mut pieces), frame, &mut prepared, replicas, scratch);
     if !pending.is_empty() {
-        if let Err(limit) = reserve() {
-            return refuse_to_wait(call, body, limit, gateway);
-        }
+        gateway.charge(call.cx, kept_bytes);
         for piece in pieces {
             let key = (targets[piece.topic].id, piece.partition);
             prepared.extend(piece.prepared.map(|result| (key, result)));
@@ -225,13 +223,6 @@ pub(crate) fn handle(
         return Ok(Reply::Later);
     }
     Ok(append_all(call, (&targets, pieces), payload, (acks, timeout_ms), &verified, replicas, gateway))
-}
-
-/// Nothing was appended, and the producer sends the request again.
-#[cold]
-fn refuse_to_wait(call: &Call<'_>, body: &[u8], limit: Limit, gateway: &mut Gateway) -> Handled {
-    gateway.report_refusal(call.cx, limit, call.world.now);
-    call.refuse_raw(body, ErrorCode::NotEnoughReplicas, Some(&limit.to_string()))
 }
 
 /// Validates the batches that the client may write and this broker leads, and returns those that are left for a worker. All of
@@ -277,7 +268,7 @@ fn append_all(
 ) -> Reply {
     let frame = payload.bytes();
     let mut response = empty_response(targets);
-    let (mut waiting, mut failed) = (Vec::new(), None);
+    let (mut waiting, mut failed, mut is_at_limit) = (Vec::new(), None, false);
     for piece in pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
         let key = (target.id, piece.partition);
@@ -290,14 +281,19 @@ fn append_all(
         match &result {
             Ok(_) if acks == 0 => {}
             Ok((info, _)) => waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1)),
-            Err(refused) => failed = failed.or(Some(refused.code)),
+            Err(refused) => {
+                failed = failed.or(Some(refused.code));
+                is_at_limit |= refused.code == ErrorCode::ThrottlingQuotaExceeded;
+            }
         }
         topic.partition_responses.push(partition_response(key, result, replicas));
     }
     response.throttle_time_ms = throttle_produce(call, frame.len(), gateway);
-    if failed == Some(ErrorCode::ThrottlingQuotaExceeded) {
+    if is_at_limit {
         let limit = Limit::Producers(MemoryBudget::of(call.world.config).producers());
         gateway.report_refusal(call.cx, limit, call.world.now);
+        // A partition accepts any sequence from a new producer, so the batches behind the refused one must not be read.
+        gateway.close_after_refusal(call.cx, limit, call.world.now);
     }
     if failed.is_some() || response.throttle_time_ms > 0 {
         super::produce_trouble::report(call, frame, &response, replicas, gateway);

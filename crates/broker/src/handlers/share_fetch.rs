@@ -140,7 +140,8 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
 fn response_bytes_max(call: &Call<'_>, gateway: &Gateway) -> i32 {
     let windows = u64::from((call.world.config.quota_window_num - 1).max(1).unsigned_abs());
     let quota = i32::try_from(gateway.fetch_bytes_max(call.cx.client.as_deref()) / windows).unwrap_or(i32::MAX);
-    quota.max(1).min(call.world.config.fetch_max_bytes.max(0))
+    let room = i32::try_from(gateway.response_room(&call.world)).unwrap_or(i32::MAX);
+    quota.max(1).min(room).min(call.world.config.fetch_max_bytes.max(0))
 }
 
 pub(crate) fn share_acknowledge(

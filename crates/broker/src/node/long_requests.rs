@@ -60,21 +60,25 @@ impl Node {
     }
 
     pub(super) fn validate_on_worker(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
+        for (dropped, _) in self.validations.add((request, work), |conn| self.gateway.is_open(conn)) {
+            self.reply(dropped.cx.reply, Reply::Nothing);
+        }
+        self.begin_validation_step(now);
+    }
+
+    fn begin_validation_step(&mut self, now: Now) {
+        let bytes_max = MemoryBudget::of(&self.config).rewritten_bytes_max();
+        let Some((request, mut work)) = self.validations.begin_step(bytes_max / 4) else { return };
+        if work.rewritten_bytes > bytes_max {
+            work.allowance = 0;
+        }
         self.run(Task::Validation(request), Work::Job(Job::Validate(work)), now);
     }
 
-    pub(super) fn on_validation_step(
-        &mut self,
-        request: Box<DeferredProduce>,
-        mut work: Box<BatchValidation>,
-        now: Now,
-    ) {
-        if !work.is_done() {
-            if self.gateway.reserve(&request.cx, work.rewritten_bytes, &world!(self, now)).is_err() {
-                work.allowance = 0;
-            }
-            return self.validate_on_worker(request, work, now);
-        }
+    pub(super) fn on_validation_step(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {
+        let done = self.validations.end_step((request, work));
+        self.begin_validation_step(now);
+        let Some((request, mut work)) = done else { return };
         let DeferredProduce { cx, body_at, verified } = *request;
         if work.allowance == 0 {
             self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);

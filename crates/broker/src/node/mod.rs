@@ -79,6 +79,7 @@ use crate::registration::Registration;
 use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
 use crate::share_partitions::SharePartitions;
+use crate::validations::Validations;
 use outbound::{Loopback, Pending};
 use stop::Shutdown;
 use turn_schedule::TurnSchedule;
@@ -118,6 +119,7 @@ pub struct Node {
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
     long_responses: LongResponses,
+    validations: Validations,
     recorder: Recorder,
     load: LoadHistory,
     loggers: Loggers,

@@ -26,7 +26,7 @@ impl ProducerMemory {
     }
 
     /// Whether a partition that has `ids` may get another.
-    // DIFFERS: Kafka accepts any number of producer ids (KIP-936 proposes a quota). Zwirn refuses new ones with the retriable
+    // DIFFERS: Kafka accepts any number of producer ids (KIP-936 proposes a quota). Zwirn refuses new ones with
     // THROTTLING_QUOTA_EXCEEDED in the partitions that have the most, once their memory is used up.
     pub fn admits(self, ids: usize, limit: impl FnOnce() -> usize) -> bool {
         ids < GUARANTEED_IDS || may_hold(ids * PRODUCER_BYTES, self.bytes(), limit())

@@ -150,7 +150,10 @@ impl Encoder<'_> {
         // letters. Zwirn gives such a dead letter the key `group:topic:partition:offset`.
         let own_key = needs_keys.then(|| format!("{group}:{topic}:{partition}:{offset}"));
         let own_key = own_key.as_deref().map(str::as_bytes);
-        let (key, value) = (content[0].or(own_key), content[1]);
+        // DIFFERS: in a compacted dead-letter topic, Kafka's dead letter without a value is a tombstone, and the cleaner removes it.
+        // Zwirn gives it an empty value.
+        let own_value = needs_keys.then_some(&[][..]);
+        let (key, value) = (content[0].or(own_key), content[1].or(own_value));
         let bytes = self.batch.size() + header_bytes + key.map_or(0, <[u8]>::len) + value.map_or(0, <[u8]>::len);
         let is_full = bytes + RECORD_OVERHEAD > bytes_max.min(BATCH_BYTES_MAX) || self.batch.count() >= count_max;
         if self.batch.count() > 0 && is_full {
@@ -161,7 +164,7 @@ impl Encoder<'_> {
         }
         if bytes > bytes_max || self.batch.size() > bytes_max {
             self.batch = BatchBuilder::new(BatchSpec::default());
-            self.batch.append(now_ms, own_key, None, &headers);
+            self.batch.append(now_ms, own_key, own_value, &headers);
         }
         Ok(())
     }

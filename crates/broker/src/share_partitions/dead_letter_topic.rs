@@ -75,12 +75,12 @@ impl SharePartitions {
         };
         let (name, topic, dead_letter_topic) = (&*group.name, &*cached.topic, &*group.settings.dead_letter_topic);
         *group.copy_verdicts.entry(key.0.0).or_insert_with(|| {
-            let held = [
+            let rights = [
                 (Operation::AlterConfigs, ResourceType::Group, name),
                 (Operation::Read, ResourceType::Topic, dead_letter_topic),
+                (Operation::Read, ResourceType::Topic, topic),
             ];
-            let lacked = (Operation::Read, ResourceType::Topic, topic);
-            let Some(principal) = authorizer.find_principal(world.image.acls.index(), &held, lacked) else { return true };
+            let Some(principal) = authorizer.find_principal(world.image.acls.index(), rights) else { return true };
             tracing::warn!(
                 group = name,
                 topic,

@@ -261,8 +261,9 @@ impl SharePartitions {
         let first = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % ready.len();
         ready.rotate_left(first);
         ready.sort_by_key(|(turn, _)| *turn);
-        let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, fetch.max_bytes, Attempt::Nothing);
-        let mut read_ahead_left = fetch.max_bytes;
+        let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
+        let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
+        let mut read_ahead_left = max_bytes;
         for (position, (_, index)) in ready.iter().enumerate() {
             if limits.max_records <= 0 {
                 break;
@@ -295,6 +296,7 @@ impl SharePartitions {
                 Err(code) => (part.result, attempt) = (Some(Err(code)), Attempt::Done),
             }
         }
+        self.responses.add((max_bytes - bytes_left) as usize, world.now);
         attempt
     }
 

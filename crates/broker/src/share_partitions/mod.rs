@@ -26,6 +26,7 @@ use protocol::error::ErrorCode;
 use replication::{Isolation, PartitionKey};
 
 use crate::effect::ConnId;
+use crate::limits::TurnResponses;
 use crate::replicas::{ReadResults, Replicas};
 use crate::status::ShareStatus;
 use crate::world::World;
@@ -85,6 +86,7 @@ pub(crate) struct SharePartitions {
     planted: PlantedSharePartitionFaults,
     /// The last id of a group, a request, a generation, a turn or an operation.
     last_id: u64,
+    responses: TurnResponses,
     group_ids: BTreeMap<Arc<str>, GroupId>,
     groups: BTreeMap<GroupId, Group>,
     session_count: usize,

@@ -59,7 +59,11 @@ impl Cluster {
 
     /// Commits about 1 MB for the group.
     fn commit_much(&mut self, group: &str) -> ErrorCode {
-        let committed_metadata = Some("m".repeat(32_000).into());
+        self.commit_with(group, 32_000)
+    }
+
+    fn commit_with(&mut self, group: &str, metadata_bytes: usize) -> ErrorCode {
+        let committed_metadata = Some("m".repeat(metadata_bytes).into());
         let offset = OffsetCommitRequestPartition { committed_metadata, ..Default::default() };
         let partitions =
             (0..30).map(|partition_index| OffsetCommitRequestPartition { partition_index, ..offset.clone() });
@@ -155,6 +159,37 @@ fn a_worker_validates_expanding_batches_and_the_next_request_stays_behind_them()
 }
 
 #[test]
+fn clients_take_turns_on_the_worker_and_none_is_refused_for_memory() {
+    let (mut cluster, _) = small_node();
+    let topic = cluster.create_topic(1, "plain", 30, 1);
+    cluster.set_configs(TOPIC, "plain", &[("compression.type", "uncompressed"), ("max.message.bytes", "10000000")]);
+    cluster.run(100);
+    let connections = [1, 1, 1, 2, 3].map(|host| {
+        cluster.reconnect_from(host);
+        cluster.send(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(4); 5]))
+    });
+    cluster.run(1_000);
+    let offsets = connections.map(|conn| {
+        let response = cluster.answers.remove(&conn).unwrap().into_iter().next().unwrap();
+        let (_, response) = decode_response::<ProduceRequest<'_>>(&response, 13).unwrap();
+        assert!(response.responses[0].partition_responses.iter().all(|part| part.error_code == 0));
+        response.responses[0].partition_responses[0].base_offset
+    });
+    assert_eq!(offsets[1..3], [3, 4], "the other clients come before the first one's further requests");
+}
+
+#[test]
+fn a_client_whose_offsets_grow_locks_out_nobody() {
+    let (mut cluster, _) = small_node();
+    cluster.reconnect_from(1);
+    let groups = || (0..100).map(|number| format!("g{number}"));
+    assert!(groups().all(|group| cluster.commit_with(&group, 0) == ErrorCode::None));
+    assert!(groups().any(|group| cluster.commit_much(&group) == ErrorCode::InvalidCommitOffsetSize));
+    cluster.reconnect_from(2);
+    assert_eq!(cluster.commit_much("of-a-neighbour"), ErrorCode::None);
+}
+
+#[test]
 fn a_client_that_fills_the_coordinators_can_add_nothing_but_others_can() {
     let (mut cluster, _) = small_node();
     cluster.reconnect_from(1);
@@ -187,8 +222,8 @@ fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
         cluster.send(1, ApiKey::Fetch, 17, &wide_fetch(topic, true));
     }
     cluster.settle();
-    let each = cluster.memory_of("requests") / 5;
-    assert!((5_000_000..5_500_000).contains(&each), "five of them are admitted");
+    let each = cluster.memory_of("requests") / 4;
+    assert!((5_500_000..6_000_000).contains(&each), "four of them are admitted");
     assert!(
         matches!(&cluster.limited_clients()[..], [(host, why), ..] if host == "10.0.0.1" && why.contains("waiting"))
     );

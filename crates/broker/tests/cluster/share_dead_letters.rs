@@ -189,6 +189,17 @@ fn a_compacted_dead_letter_topic_gets_the_records_without_a_key_too() {
 }
 
 #[test]
+fn a_dead_letter_without_a_value_is_no_tombstone_in_a_compacted_topic() {
+    let (mut cluster, topic) = queue(1, 2, &[]);
+    cluster.copy_dead_letters(&[("cleanup.policy", "compact"), ("max.message.bytes", "1000")]);
+    cluster.produce(1, topic, &"x".repeat(2_000));
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 3, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 2, REJECT)]);
+    assert_eq!(cluster.dead_letter_sizes(), [1, 1, 0].map(Some));
+}
+
+#[test]
 fn offsets_that_compaction_has_removed_get_no_dead_letters() {
     for copies in ["true", "false"] {
         let (mut cluster, topic) = queue(1, 0, &COMPACTED);

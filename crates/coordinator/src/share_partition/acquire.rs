@@ -100,8 +100,8 @@ impl SharePartition {
         true
     }
 
-    /// Completes offsets whose records a compaction has removed. A new leader finds the same gap, so nothing is stored.
-    fn skip_gap(&mut self, gap: OffsetRange) {
+    /// Completes offsets whose records the log no longer has. A new leader finds the same gap, so nothing is stored.
+    pub(super) fn skip_gap(&mut self, gap: OffsetRange) {
         self.ranges.update(gap, |state| (*state == RecordState::Available).then_some(RecordState::Complete));
         self.ranges.set(OffsetRange::new(self.in_flight.end, gap.end), InFlight::undelivered(RecordState::Complete));
         self.in_flight.end = self.in_flight.end.max(gap.end);

@@ -234,10 +234,9 @@ impl SharePartition {
         std::mem::take(&mut self.outputs)
     }
 
-    /// Forgets the records below the log start offset. Their holders' acknowledgements succeed without an effect.
+    /// Completes the records below the log start offset, except those that a member holds or that wait for their dead letters.
     pub fn skip_deleted(&mut self, log_start: i64) {
-        self.move_start(log_start);
-        self.advance();
+        self.skip_gap(OffsetRange::new(self.in_flight.start, log_start));
     }
 
     /// Completes dead letters that were written or given up.

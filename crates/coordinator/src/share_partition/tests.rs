@@ -169,7 +169,10 @@ fn compacted_aborted_and_deleted_records_are_skipped() {
     s.log = vec![aborted(5_000, 5_010), batch(5_010, 5_012), aborted(5_012, 5_020), batch(5_020, 5_021)];
     assert_eq!(s.fetch("a", 50), [(5_010, 5_011, 1), (5_020, 5_020, 1)]);
     s.partition.skip_deleted(5_020);
-    assert_eq!(s.acknowledge("a", &[(5_010, 5_011, Release), (5_020, 5_020, Gap)]), ErrorCode::None);
+    let acknowledgements = [(5_010, 5_010, Release), (5_011, 5_011, Reject), (5_020, 5_020, Gap)];
+    assert_eq!(s.acknowledge("a", &acknowledgements), ErrorCode::None);
+    assert!(s.failed.iter().any(|failed| (failed.offsets.start, failed.cause) == (5_011, FailureCause::Rejected)));
+    s.partition.skip_deleted(5_020);
     assert_eq!(s.partition.in_flight(), OffsetRange::new(5_021, 5_021));
 }
 

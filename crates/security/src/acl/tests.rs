@@ -193,12 +193,14 @@ fn the_search_for_a_principal_considers_wildcards_denials_and_hosts() {
         (&["+User:a WRITE x@10.0.0.1", "+User:a READ y@2001:db8::/32"], false, Some("User:a")),
         (&["+User:a WRITE x", "+User:a READ y@10.0.0.0/8", "-User:a READ y@10.0.0.0/9"], false, Some("User:a")),
         (&["+User:a WRITE x", "+User:a READ y@10.0.0.0/9", "-User:a READ y@10.0.0.0/8"], false, None),
-        (&["+User:a WRITE x", "+User:a READ y", "+User:a READ z@10.0.0.1"], false, None),
+        (&["+User:a WRITE x", "+User:a READ y", "+User:a READ z@10.0.0.1"], false, Some("User:a")),
+        (&["+User:a WRITE x", "+User:a READ y@10.0.0.1", "+User:a READ z@10.0.0.0/8"], false, None),
         (&[], true, None),
         (&["+User:a READ z"], true, Some("User:*")),
     ] {
-        let (index, held) = (index(acls), [(Operation::Write, TOPIC, "x"), (Operation::Read, TOPIC, "y")]);
-        let found = authorizer(allows_if_none).find_principal(&index, &held, (Operation::Read, TOPIC, "z"));
+        let rights = [(Operation::Write, TOPIC, "x"), (Operation::Read, TOPIC, "y"), (Operation::Read, TOPIC, "z")];
+        let index = index(acls);
+        let found = authorizer(allows_if_none).find_principal(&index, rights);
         assert_eq!(found, expected, "{acls:?}");
     }
 }

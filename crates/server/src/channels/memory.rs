@@ -5,7 +5,7 @@ use std::cmp::Reverse;
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use broker::{Limit, MemoryBudget};
+use broker::{ClientKey, Limit, MemoryBudget};
 use metadata::config::NodeConfig;
 use mio::Token;
 
@@ -21,6 +21,7 @@ const HUGE_BYTES: usize = 16 << 20;
 const STARVED_MS: i64 = 1_000;
 /// A connection is slow if it has neither finished a frame nor received a MiB for this long.
 const SLOW_MS: i64 = 2_000;
+const SURVEY_INTERVAL_MS: i64 = 20;
 /// A client has stopped reading if its socket has taken nothing for this long.
 const STALLED_MS: i64 = 1_000;
 
@@ -33,9 +34,24 @@ pub(super) struct Starvation {
     pub over_budget: Option<Token>,
     /// This is set while that frame is a huge one.
     huge_frame: Option<Arc<()>>,
+    /// The memory that each client held at the last survey, with the reserve that it has got since.
+    by_client: BTreeMap<ClientKey, usize>,
+    next_survey_ms: i64,
 }
 
 impl Starvation {
+    fn survey<'a>(&mut self, channels: impl Iterator<Item = &'a Channel>, now_ms: i64) {
+        if now_ms >= self.next_survey_ms {
+            self.next_survey_ms = now_ms + SURVEY_INTERVAL_MS;
+            self.by_client.clear();
+            for channel in channels.filter(|channel| channel.reader.memory() > 0) {
+                // A frame with the reserve counts in full.
+                let bytes = if channel.has_reserve { channel.reader.announced() } else { 0 };
+                *self.by_client.entry(channel.client).or_default() += bytes.max(channel.reader.memory());
+            }
+        }
+    }
+
     pub fn end_exception(&mut self, token: Token) {
         if self.over_budget == Some(token) {
             (self.over_budget, self.huge_frame) = (None, None);
@@ -50,14 +66,19 @@ pub fn receive_bytes_max(config: &NodeConfig) -> usize {
 }
 
 impl Channels {
-    /// Queues the connections for which memory has been freed. The frame that lacks the fewest bytes may continue without.
+    /// Queues the connections for which memory has been freed, and those of clients that hold at most an eighth of it. One frame
+    /// may continue without memory: the one that lacks the least, of the client that holds the least.
     pub(super) fn resume_starved(&mut self, node: &NodeLock) {
         let Channels { starvation, budget, ready, all, .. } = self;
         if starvation.over_budget.is_none() && starvation.waiting.is_empty() {
             return budget.exempt(0);
         }
+        let now_ms = clock::mono_ms();
+        starvation.survey(all.values(), now_ms);
+        let held = |token: &Token| all.get(token).and_then(|channel| starvation.by_client.get(&channel.client));
         if starvation.over_budget.is_none()
-            && let Some((token, (shortage, _))) = starvation.waiting.iter().min_by_key(|(_, (lack, _))| lack.missing)
+            && let Some((token, (shortage, _))) =
+                starvation.waiting.iter().min_by_key(|(token, (lack, _))| (held(token), lack.missing))
         {
             let is_huge = shortage.missing > HUGE_BYTES;
             starvation.huge_frame = is_huge.then(|| node.shared_ref().take_huge_frame()).flatten();
@@ -67,9 +88,13 @@ impl Channels {
         budget.exempt(over_budget.and_then(|token| all.get(&token)).map_or(0, |channel| channel.reader.memory()));
         starvation.waiting.retain(|token, (shortage, _)| {
             let Some(channel) = all.get_mut(token) else { return false };
-            let goes_on = over_budget == Some(*token) || budget.allows(shortage, channel.is_from_node);
+            let held = starvation.by_client.entry(channel.client).or_default();
+            if !channel.has_reserve && *held + shortage.missing <= budget.limit() / 8 {
+                (channel.has_reserve, *held) = (true, *held + shortage.missing);
+            }
+            let goes_on = over_budget == Some(*token) || budget.allows(shortage, channel.reserve());
             if goes_on {
-                channel.progress = (clock::mono_ms(), 0);
+                channel.progress = (now_ms, 0);
                 queue(ready, *token, channel);
             }
             !goes_on
