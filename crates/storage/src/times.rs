@@ -3,13 +3,18 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
+use std::sync::Mutex;
 
-use protocol::records::{Batch, BatchHeader, Scratch};
+use protocol::records::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX, RecordError, Scratch};
 
 use crate::index::Stamp;
 use crate::log::TimestampOffset;
 use crate::scan::Step;
 use crate::segment::Segment;
+
+/// Only one thread at a time decompresses a larger batch, because clients can keep all disks' threads searching.
+const ORDINARY_BATCH_BYTES: usize = 8 << 20;
+static LARGE_BATCH: Mutex<()> = Mutex::new(());
 
 /// The result of a search by timestamp.
 pub enum TimeSearch {
@@ -102,11 +107,18 @@ fn record_in(
     header: &BatchHeader,
     is_match: impl Fn((i64, i64)) -> bool,
 ) -> io::Result<Option<TimestampOffset>> {
-    let (mut bytes, mut scratch) = (vec![0; header.size()], Scratch::default());
+    let mut bytes = vec![0; header.size()];
     let n = segment.file()?.read_at(&mut bytes, u64::from(at))?;
-    let batch = bytes.get(..n).and_then(|b| Batch::parse(b).ok());
-    let Some(Ok(records)) = batch.map(|batch| batch.records(&mut scratch)) else { return Ok(None) };
-    let found = records.flatten().find(|r| is_match((r.timestamp, r.offset)));
+    let Some(batch) = bytes.get(..n).and_then(|b| Batch::parse(b).ok()) else { return Ok(None) };
+    let find = |bytes_max: usize| {
+        let mut scratch = Scratch::default();
+        let records = batch.records_up_to(bytes_max, &mut scratch)?;
+        Ok(records.flatten().map(|record| (record.timestamp, record.offset)).find(|record| is_match(*record)))
+    };
+    let found = find(ORDINARY_BATCH_BYTES).or_else(|_: RecordError| {
+        let _turn = LARGE_BATCH.lock();
+        find(DECOMPRESSED_BYTES_MAX)
+    });
     let leader_epoch = Some(header.partition_leader_epoch).filter(|e| *e >= 0);
-    Ok(found.map(|r| TimestampOffset { timestamp: r.timestamp, offset: r.offset, leader_epoch }))
+    Ok(found.ok().flatten().map(|(timestamp, offset)| TimestampOffset { timestamp, offset, leader_epoch }))
 }

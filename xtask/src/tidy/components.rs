@@ -8,13 +8,13 @@ const ROOT: &str = "crates/broker/src/";
 #[rustfmt::skip]
 const ORDER: &[&str] = &[
     // Shared types and facts.
-    "effect", "planted", "random", "rate", "limits", "settings", "topics", "world", "loggers", "apis",
+    "effect", "planted", "random", "rate", "settings", "topics", "world", "limits", "loggers", "apis",
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "registration",
     "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
     "forwarding", "controller",
     // Handlers use components, and the node connects both.
-    "handlers", "node", "lib",
+    "handlers", "validations", "node", "lib",
 ];
 
 pub fn check(sources: &[Source], faults: &mut Vec<String>) {

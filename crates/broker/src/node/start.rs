@@ -78,8 +78,7 @@ impl Node {
         now: Now,
     ) -> Result<Node, StartError> {
         let mut rng = fastrand::Rng::with_seed(seed);
-        let backlog =
-            Backlog::new(disk, &[&config.log_dirs[..], std::slice::from_ref(&config.metadata_log_dir)].concat());
+        let backlog = Backlog::new(disk, &[config.log_dirs.clone(), vec![config.metadata_log_dir.clone()]].concat());
         let disk: DiskRef = backlog.clone();
         let new_disks = unformatted_dirs(&config, &disk);
         let OpenDirectories { log_dirs, missing, cluster_id } = open_dirs(&config, &disk, &mut rng)?;
