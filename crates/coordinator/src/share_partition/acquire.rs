@@ -50,8 +50,12 @@ impl Acquisition {
 impl SharePartition {
     /// The offset at which the next acquisition begins, or `None` while too many records are in flight.
     pub fn next_offset(&self) -> Option<i64> {
-        let has_room = self.in_flight.len() < self.config.in_flight_max;
-        self.ranges.first_available().or(has_room.then_some(self.in_flight.end))
+        self.ranges.first_available().or((self.room() > 0).then_some(self.in_flight.end))
+    }
+
+    /// The number of offsets that may still come in flight.
+    fn room(&self) -> i64 {
+        self.config.in_flight_max - (self.in_flight.end - self.in_flight.start.max(self.log_start))
     }
 
     /// Locks records for a member. `batches` is a contiguous part of the log, and the log has no records between
@@ -93,8 +97,7 @@ impl SharePartition {
             Some((_, Some(batch))) => return self.redeliver(acquisition, batch, readable),
             Some((offsets, None)) => self.acquire_new(acquisition, offsets, acquisition.records_left(), rest),
             None => {
-                let room = self.config.in_flight_max - self.in_flight.len();
-                self.acquire_new(acquisition, readable, acquisition.records_left().min(room), rest);
+                self.acquire_new(acquisition, readable, acquisition.records_left().min(self.room()), rest);
             }
         }
         true

@@ -127,6 +127,8 @@ pub struct SharePartition {
     leader_epoch: i32,
     /// The start offset, and the first offset that was never acquired.
     in_flight: OffsetRange,
+    /// The offsets below this one are deleted, and do not count as in flight.
+    log_start: i64,
     /// This is false while the start offset only follows from `share.auto.offset.reset`.
     is_start_stored: bool,
     ranges: InFlightRanges,
@@ -152,6 +154,7 @@ impl SharePartition {
             state_epoch: stored.state_epoch,
             leader_epoch,
             in_flight: OffsetRange::new(start_offset, start_offset),
+            log_start: 0,
             is_start_stored: stored.start_offset >= 0,
             ranges: InFlightRanges::default(),
             next_expiry_ms: i64::MAX,
@@ -236,6 +239,7 @@ impl SharePartition {
 
     /// Completes the records below the log start offset, except those that a member holds or that wait for their dead letters.
     pub fn skip_deleted(&mut self, log_start: i64) {
+        self.log_start = log_start;
         self.skip_gap(OffsetRange::new(self.in_flight.start, log_start));
     }
 

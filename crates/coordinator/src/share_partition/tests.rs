@@ -176,6 +176,16 @@ fn compacted_aborted_and_deleted_records_are_skipped() {
     assert_eq!(s.partition.in_flight(), OffsetRange::new(5_021, 5_021));
 }
 
+#[test]
+fn a_held_record_below_the_log_start_does_not_block_new_ones() {
+    let mut s = Scenario::new(CONFIG, &[]);
+    s.log = vec![batch(0, 1)];
+    assert_eq!(s.fetch("a", 1), [(0, 0, 1)]);
+    s.log = vec![batch(5_000, 5_010)];
+    s.partition.skip_deleted(5_000);
+    assert_eq!(s.fetch("b", 50), [(5_000, 5_009, 1)]);
+}
+
 #[derive(Clone, Copy, Default)]
 struct ModelRecord {
     /// The member that may acknowledge it, and the end of its lock.
