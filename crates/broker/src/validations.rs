@@ -42,15 +42,15 @@ impl Validations {
         &mut self.clients[at].1
     }
 
-    /// Returns the request for the worker's next step, unless a step is running. Once the rewritten batches of all requests
-    /// exceed `rewritten_bytes_max`, only the request with the most continues.
+    /// Returns the request for the worker's next step, unless a step is running. The request with the most rewritten bytes
+    /// continues alone while those of the others exceed `rewritten_bytes_max`.
     pub fn begin_step(&mut self, rewritten_bytes_max: usize) -> Option<Validation> {
         if self.is_running {
             return None;
         }
         let rewritten = || self.clients.iter().map(|(_, queue)| queue[0].1.rewritten_bytes);
-        let largest = rewritten().enumerate().max_by_key(|(_, bytes)| *bytes)?.0;
-        let next = if rewritten().sum::<usize>() > rewritten_bytes_max { largest } else { 0 };
+        let (largest, bytes) = rewritten().enumerate().max_by_key(|(_, bytes)| *bytes)?;
+        let next = if rewritten().sum::<usize>() - bytes > rewritten_bytes_max { largest } else { 0 };
         let (client, mut queue) = self.clients.remove(next)?;
         let validation = queue.pop_front();
         self.clients.extend(Some((client, queue)).filter(|(_, queue)| !queue.is_empty()));

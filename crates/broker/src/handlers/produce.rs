@@ -254,6 +254,16 @@ fn prepare_batches(
             pending.push(PendingBatch { key, place, rules, summary: piece.inspected });
         }
     }
+    if !pending.is_empty() {
+        // A rewritten batch or an error can be much larger than the frame, so the worker produces them again.
+        for piece in pieces.iter_mut().filter(|piece| matches!(piece.prepared, Some(Ok(Some(_)) | Err(_)))) {
+            let (key, place) = ((targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
+            piece.prepared = None;
+            let rules =
+                replicas.led(key).map(|(_, config)| settings::produce_rules(config, call.version(), call.world.now));
+            pending.extend(rules.map(|rules| PendingBatch { key, place, rules, summary: piece.inspected }));
+        }
+    }
     pending
 }
 

@@ -192,7 +192,10 @@ impl Node {
         verified: Result<Guard, ErrorCode>,
         now: Now,
     ) {
-        let handled = txn_offsets::resume(call!(self, cx, now), body, verified, &mut self.coordinators);
+        let call = call!(self, cx, now);
+        let handled = coordinator_memory::check(call, body, &mut self.coordinators, &mut self.gateway)
+            .transpose()
+            .unwrap_or_else(|| txn_offsets::resume(call, body, verified, &mut self.coordinators));
         self.finish(cx.reply, handled);
     }
 

@@ -9,9 +9,11 @@ use replication::PartitionKey;
 use storage::{ColdRead, OutOfRange, ReadAnswer};
 
 use super::future_replicas::CopyId;
+use super::searches::{Search, SearchQueue, SearchStep};
 use super::{Outcome, Replicas, Task, World};
-use crate::effect::Job;
+use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
+use crate::limits::ClientKey;
 
 /// A directory whose oldest read has run for this long counts as stalled.
 pub(super) const STALLED_READ_MS: i64 = 500;
@@ -43,6 +45,8 @@ pub(crate) struct ReadPart {
     operation: u64,
     dir: usize,
     keys: Vec<PartitionKey>,
+    /// This is set for a step of a search.
+    searcher: Option<ClientKey>,
 }
 
 struct Operation {
@@ -57,6 +61,8 @@ pub(super) struct ColdReads {
     operations: BTreeMap<u64, Operation>,
     /// The start time of each running part, by directory and operation.
     running: BTreeMap<(usize, u64), i64>,
+    /// By directory. A waiting search counts as one part of its operation.
+    searches: BTreeMap<usize, SearchQueue>,
 }
 
 impl ColdReads {
@@ -74,21 +80,69 @@ impl Replicas {
 
     /// Resumes `then` when all reads have completed. There must be at least one.
     pub(super) fn read_first(&mut self, reads: Vec<(PartitionKey, ColdRead)>, then: Continuation, now: Now) {
-        let mut parts: BTreeMap<usize, (Vec<PartitionKey>, Vec<ColdRead>)> = BTreeMap::new();
+        let mut parts: BTreeMap<usize, Vec<(PartitionKey, ColdRead)>> = BTreeMap::new();
         for (key, read) in reads {
-            parts.entry(self.all[&key].dir).or_default().extend([(key, read)]);
+            parts.entry(self.all[&key].dir).or_default().push((key, read));
         }
+        let searcher = match &then {
+            Continuation::Other(Reader::Offsets { cx, .. }) => Some((cx.client_key(), cx.reply.to.conn())),
+            _ => None,
+        };
         let operation = self.reads.next;
         self.reads.next += 1;
         self.reads.operations.insert(operation, Operation { then, parts_left: parts.len(), results: BTreeMap::new() });
-        for (dir, (keys, reads)) in parts {
-            self.reads.running.insert((dir, operation), now.mono_ms);
-            self.outcomes.push(Outcome::Run(Task::ColdReads(ReadPart { operation, dir, keys }), Job::ColdReads(reads)));
+        for (dir, reads) in parts {
+            if let Some((client, conn)) = searcher {
+                self.reads.searches.entry(dir).or_default().add(client, Search { operation, conn, reads });
+                self.begin_search_steps(dir, now);
+            } else {
+                self.begin_part((dir, operation), reads, None, now);
+            }
+        }
+    }
+
+    fn begin_part(
+        &mut self,
+        (dir, operation): (usize, u64),
+        reads: Vec<(PartitionKey, ColdRead)>,
+        searcher: Option<ClientKey>,
+        now: Now,
+    ) {
+        let (keys, reads) = reads.into_iter().unzip();
+        self.reads.running.insert((dir, operation), now.mono_ms);
+        let part = ReadPart { operation, dir, keys, searcher };
+        self.outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
+    }
+
+    fn begin_search_steps(&mut self, dir: usize, now: Now) {
+        while let Some(SearchStep { client, search, has_more }) =
+            self.reads.searches.entry(dir).or_default().begin_step()
+        {
+            self.reads.operations.entry(search.operation).and_modify(|of| of.parts_left += usize::from(has_more));
+            self.begin_part((dir, search.operation), search.reads, Some(client), now);
+        }
+    }
+
+    pub(super) fn cancel_searches(&mut self, conn: ConnId) {
+        let canceled: Vec<u64> = self.reads.searches.values_mut().flat_map(|queue| queue.cancel(conn)).collect();
+        for id in canceled {
+            let mut operation = self.reads.operations.remove(&id).expect("it waits for this search");
+            operation.parts_left -= 1;
+            match operation {
+                Operation { then: Continuation::Other(reader), parts_left: 0, results } => {
+                    self.outcomes.push(Outcome::Read(reader, results));
+                }
+                operation => drop(self.reads.operations.insert(id, operation)),
+            }
         }
     }
 
     pub(super) fn on_cold_reads(&mut self, part: ReadPart, reads: Vec<ColdRead>, world: &World<'_>) {
         self.reads.running.remove(&(part.dir, part.operation));
+        if let Some(client) = part.searcher {
+            self.reads.searches.entry(part.dir).or_default().end_step(client);
+            self.begin_search_steps(part.dir, world.now);
+        }
         let mut operation = self.reads.operations.remove(&part.operation).expect("it waits for this part");
         operation.parts_left -= 1;
         for (key, read) in part.keys.into_iter().zip(reads) {

@@ -42,6 +42,7 @@ mod replica_report;
 mod retention;
 mod rollback;
 mod scrub;
+mod searches;
 mod share_reads;
 mod throttles;
 mod truncation;
@@ -575,6 +576,7 @@ impl Replicas {
 
     pub fn forget_connection(&mut self, conn: ConnId) {
         self.fetches.forget_connection(conn);
+        self.cancel_searches(conn);
     }
 
     pub fn next_deadline(&self) -> i64 {

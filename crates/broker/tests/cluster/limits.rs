@@ -4,6 +4,7 @@ use std::net::IpAddr;
 
 use chronicle::EventKind;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
+use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use protocol::records::Compression;
 
@@ -176,6 +177,27 @@ fn clients_take_turns_on_the_worker_and_none_is_refused_for_memory() {
         response.responses[0].partition_responses[0].base_offset
     });
     assert_eq!(offsets[1..3], [3, 4], "the other clients come before the first one's further requests");
+}
+
+#[test]
+fn searches_by_timestamp_are_answered_in_steps() {
+    let (mut cluster, topic) = small_node();
+    cluster.ask(1, ApiKey::Produce, 13, &producing(topic, &vec![zeros(0); 30]));
+    let timestamp = protocol::enums::list_offsets_timestamp::MAX_TIMESTAMP;
+    let partitions =
+        (0..30).map(|partition_index| ListOffsetsPartition { partition_index, timestamp, ..Default::default() });
+    let topic = ListOffsetsTopic { name: "t".into(), partitions: partitions.collect(), ..Default::default() };
+    let request = ListOffsetsRequest { replica_id: -1, topics: vec![topic], ..Default::default() };
+    let connections = [1, 1, 1, 2, 3].map(|host| {
+        cluster.reconnect_from(host);
+        cluster.send(1, ApiKey::ListOffsets, 8, &request)
+    });
+    cluster.run(1_000);
+    for conn in connections {
+        let response = cluster.answers.remove(&conn).unwrap().into_iter().next().unwrap();
+        let (_, response) = decode_response::<ListOffsetsRequest<'_>>(&response, 8).unwrap();
+        assert_eq!(response.topics[0].partitions.iter().filter(|part| part.error_code == 0).count(), 30);
+    }
 }
 
 #[test]

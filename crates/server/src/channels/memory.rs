@@ -111,9 +111,21 @@ impl Channels {
         let is_slow = |token: &Token, channel: &Channel| {
             now_ms - channel.progress.0 >= SLOW_MS && !self.starvation.waiting.contains_key(token)
         };
-        let slow = self.all.iter().filter(|(token, channel)| channel.reader.memory() > 0 && is_slow(token, channel));
+        let largest = self.client_that_starves_another(now_ms);
+        let is_due = |token: &Token, channel: &Channel| is_slow(token, channel) || largest == Some(channel.client);
+        let slow = self.all.iter().filter(|(token, channel)| channel.reader.memory() > 0 && is_due(token, channel));
         let slow = slow.map(|(token, channel)| (*token, channel, channel.reader.memory()));
-        evict(slow.collect(), self.budget.used() / 2, Limit::Frames(limit), node)
+        let bytes = if largest.is_some() { usize::MAX } else { self.budget.used() / 2 };
+        evict(slow.collect(), bytes, Limit::Frames(limit), node)
+    }
+
+    /// Returns the client that holds the most, if one that holds less than half as much has waited for [`SLOW_MS`].
+    fn client_that_starves_another(&self, now_ms: i64) -> Option<ClientKey> {
+        let Starvation { by_client, waiting, .. } = &self.starvation;
+        let (largest, most) = by_client.iter().max_by_key(|(_, bytes)| **bytes)?;
+        let starved = waiting.iter().filter(|(_, (_, since_ms))| now_ms - since_ms >= SLOW_MS);
+        let mut held = starved.filter_map(|(token, _)| by_client.get(&self.all.get(token)?.client));
+        held.any(|bytes| *bytes < most / 2).then_some(*largest)
     }
 
     /// Returns the connections that have to give up their unsent responses. A thread's largest response is always sent while its

@@ -1,0 +1,76 @@
+//! Searches by timestamp that wait for a disk's readers. A search can take long, so clients take turns, and searches never occupy
+//! all readers.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use replication::PartitionKey;
+use storage::ColdRead;
+
+use crate::effect::ConnId;
+use crate::limits::ClientKey;
+
+/// The steps that run at once in one directory. Each client has at most one of them.
+const RUNNING_MAX: usize = 2;
+/// The partitions of one step while no other client searches in the directory. Otherwise a step has one.
+const STEP_PARTITIONS_MAX: usize = 16;
+
+/// One request's searches in one directory.
+pub(super) struct Search {
+    pub operation: u64,
+    pub conn: Option<ConnId>,
+    pub reads: Vec<(PartitionKey, ColdRead)>,
+}
+
+pub(super) struct SearchStep {
+    pub client: ClientKey,
+    pub search: Search,
+    /// The request has further steps in this directory.
+    pub has_more: bool,
+}
+
+/// The searches of one directory. Invariant: no client's queue is empty.
+#[derive(Default)]
+pub(super) struct SearchQueue {
+    waiting: BTreeMap<ClientKey, VecDeque<Search>>,
+    running: BTreeSet<ClientKey>,
+    last_client: ClientKey,
+}
+
+impl SearchQueue {
+    pub fn add(&mut self, client: ClientKey, search: Search) {
+        self.waiting.entry(client).or_default().push_back(search);
+    }
+
+    pub fn begin_step(&mut self) -> Option<SearchStep> {
+        let idle = || self.waiting.keys().copied().filter(|client| !self.running.contains(client));
+        let client = idle().find(|client| *client > self.last_client).or_else(|| idle().next());
+        let client = client.filter(|_| self.running.len() < RUNNING_MAX)?;
+        let mut queue = self.waiting.remove(&client)?;
+        let mut search = queue.pop_front()?;
+        let partitions = if self.waiting.is_empty() && self.running.is_empty() { STEP_PARTITIONS_MAX } else { 1 };
+        let reads = search.reads.split_off(search.reads.len().saturating_sub(partitions));
+        let (step, has_more) = (Search { reads, ..search }, !search.reads.is_empty());
+        queue.extend(has_more.then_some(search));
+        if !queue.is_empty() {
+            self.waiting.insert(client, queue);
+        }
+        self.running.insert(client);
+        self.last_client = client;
+        Some(SearchStep { client, search: step, has_more })
+    }
+
+    pub fn end_step(&mut self, client: ClientKey) {
+        self.running.remove(&client);
+    }
+
+    /// Drops the connection's waiting searches, and returns their operations.
+    pub fn cancel(&mut self, conn: ConnId) -> Vec<u64> {
+        let mut operations = Vec::new();
+        self.waiting.retain(|_, queue| {
+            operations.extend(queue.iter().filter(|search| search.conn == Some(conn)).map(|search| search.operation));
+            queue.retain(|search| search.conn != Some(conn));
+            !queue.is_empty()
+        });
+        operations
+    }
+}
