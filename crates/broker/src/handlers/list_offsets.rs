@@ -12,7 +12,7 @@ use storage::{ReadAnswer, TimestampOffset};
 
 use super::{Call, Handled};
 use crate::gateway::Reply;
-use crate::replicas::{ReadResults, Reader, Replicas};
+use crate::replicas::{ReadResults, Replicas};
 use crate::request_holds::RequestHolds;
 
 /// `searched` has the results of the searches by timestamp, once workers have run them.
@@ -83,19 +83,19 @@ pub(crate) fn handle(
 
 /// Whether the request has lookups by timestamp. If so, it is handled again after them.
 fn begin_searches(call: &Call<'_>, body: &[u8], request: &ListOffsetsRequest<'_>, replicas: &mut Replicas) -> bool {
-    let mut reads = BTreeMap::new();
+    let mut queries = BTreeMap::new();
     for topic in &request.topics {
         let needs_search = |timestamp| timestamp >= 0 || timestamp == list_offsets_timestamp::MAX_TIMESTAMP;
         for p in topic.partitions.iter().filter(|p| needs_search(p.timestamp)) {
             let Some(key) = call.world.image.partition_key(&topic.name, p.partition_index) else { continue };
-            let Some(partition) = replicas.get(key) else { continue };
-            reads.entry(key).or_insert_with(|| partition.log().cold_search((p.timestamp >= 0).then_some(p.timestamp)));
+            if replicas.get(key).is_some() {
+                queries.entry(key).or_insert((p.timestamp >= 0).then_some(p.timestamp));
+            }
         }
     }
-    let has_any = !reads.is_empty();
+    let has_any = !queries.is_empty();
     if has_any {
-        let reader = Reader::Offsets { cx: call.cx.clone(), body: body.to_vec() };
-        replicas.read_for(reads.into_iter().collect(), reader, call.world.now);
+        replicas.search_for(queries.into_iter().collect(), call.cx, body, call.world.now);
     }
     has_any
 }

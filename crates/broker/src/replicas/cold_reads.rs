@@ -80,25 +80,37 @@ impl Replicas {
 
     /// Resumes `then` when all reads have completed. There must be at least one.
     pub(super) fn read_first(&mut self, reads: Vec<(PartitionKey, ColdRead)>, then: Continuation, now: Now) {
-        let mut parts: BTreeMap<usize, Vec<(PartitionKey, ColdRead)>> = BTreeMap::new();
-        for (key, read) in reads {
-            parts.entry(self.all[&key].dir).or_default().push((key, read));
+        let (operation, parts) = self.begin_operation(reads, then);
+        for (dir, reads) in parts {
+            self.begin_part((dir, operation), reads, None, now);
         }
-        let searcher = match &then {
-            Continuation::Other(Reader::Offsets { cx, .. }) => Some((cx.client_key(), cx.reply.to.conn())),
-            _ => None,
-        };
+    }
+
+    /// Searches at least one partition by timestamp. [`Outcome::Read`] follows.
+    pub fn search_for(&mut self, queries: Vec<(PartitionKey, Option<i64>)>, cx: &Context, body: &[u8], now: Now) {
+        let reader = Reader::Offsets { cx: cx.clone(), body: body.to_vec() };
+        let (operation, parts) = self.begin_operation(queries, Continuation::Other(reader));
+        for (dir, queries) in parts {
+            let search = Search { operation, conn: cx.reply.to.conn(), queries };
+            self.reads.searches.entry(dir).or_default().add(cx.client_key(), search);
+            self.begin_search_steps(dir, now);
+        }
+    }
+
+    /// Returns the operation's id, and its items by directory.
+    fn begin_operation<T>(
+        &mut self,
+        items: Vec<(PartitionKey, T)>,
+        then: Continuation,
+    ) -> (u64, BTreeMap<usize, Vec<(PartitionKey, T)>>) {
+        let mut parts: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        for (key, item) in items {
+            parts.entry(self.all[&key].dir).or_default().push((key, item));
+        }
         let operation = self.reads.next;
         self.reads.next += 1;
         self.reads.operations.insert(operation, Operation { then, parts_left: parts.len(), results: BTreeMap::new() });
-        for (dir, reads) in parts {
-            if let Some((client, conn)) = searcher {
-                self.reads.searches.entry(dir).or_default().add(client, Search { operation, conn, reads });
-                self.begin_search_steps(dir, now);
-            } else {
-                self.begin_part((dir, operation), reads, None, now);
-            }
-        }
+        (operation, parts)
     }
 
     fn begin_part(
@@ -119,7 +131,9 @@ impl Replicas {
             self.reads.searches.entry(dir).or_default().begin_step()
         {
             self.reads.operations.entry(search.operation).and_modify(|of| of.parts_left += usize::from(has_more));
-            self.begin_part((dir, search.operation), search.reads, Some(client), now);
+            let read = |(key, timestamp)| Some((key, self.get(key)?.log().cold_search(timestamp)));
+            let reads = search.queries.into_iter().filter_map(read).collect();
+            self.begin_part((dir, search.operation), reads, Some(client), now);
         }
     }
 

@@ -4,7 +4,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use replication::PartitionKey;
-use storage::ColdRead;
 
 use crate::effect::ConnId;
 use crate::limits::ClientKey;
@@ -18,7 +17,8 @@ const STEP_PARTITIONS_MAX: usize = 16;
 pub(super) struct Search {
     pub operation: u64,
     pub conn: Option<ConnId>,
-    pub reads: Vec<(PartitionKey, ColdRead)>,
+    /// See [`storage::Log::cold_search`]. A read copies parts of the indexes, so it is made only for its step.
+    pub queries: Vec<(PartitionKey, Option<i64>)>,
 }
 
 pub(super) struct SearchStep {
@@ -48,8 +48,8 @@ impl SearchQueue {
         let mut queue = self.waiting.remove(&client)?;
         let mut search = queue.pop_front()?;
         let partitions = if self.waiting.is_empty() && self.running.is_empty() { STEP_PARTITIONS_MAX } else { 1 };
-        let reads = search.reads.split_off(search.reads.len().saturating_sub(partitions));
-        let (step, has_more) = (Search { reads, ..search }, !search.reads.is_empty());
+        let queries = search.queries.split_off(search.queries.len().saturating_sub(partitions));
+        let (step, has_more) = (Search { queries, ..search }, !search.queries.is_empty());
         queue.extend(has_more.then_some(search));
         if !queue.is_empty() {
             self.waiting.insert(client, queue);

@@ -2,7 +2,7 @@
 //! a frame waits for it. If that lasts, or if responses pile up, the connections that hold the most and move the least are closed.
 
 use std::cmp::Reverse;
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker::{ClientKey, Limit, MemoryBudget};
@@ -111,21 +111,27 @@ impl Channels {
         let is_slow = |token: &Token, channel: &Channel| {
             now_ms - channel.progress.0 >= SLOW_MS && !self.starvation.waiting.contains_key(token)
         };
-        let largest = self.client_that_starves_another(now_ms);
-        let is_due = |token: &Token, channel: &Channel| is_slow(token, channel) || largest == Some(channel.client);
+        let surplus = self.surplus_frames(now_ms).unwrap_or_default();
+        let is_due = |token: &Token, channel: &Channel| is_slow(token, channel) || surplus.contains(token);
         let slow = self.all.iter().filter(|(token, channel)| channel.reader.memory() > 0 && is_due(token, channel));
         let slow = slow.map(|(token, channel)| (*token, channel, channel.reader.memory()));
-        let bytes = if largest.is_some() { usize::MAX } else { self.budget.used() / 2 };
+        let bytes = if surplus.is_empty() { self.budget.used() / 2 } else { usize::MAX };
         evict(slow.collect(), bytes, Limit::Frames(limit), node)
     }
 
-    /// Returns the client that holds the most, if one that holds less than half as much has waited for [`SLOW_MS`].
-    fn client_that_starves_another(&self, now_ms: i64) -> Option<ClientKey> {
-        let Starvation { by_client, waiting, .. } = &self.starvation;
+    /// Returns the frames of the client that holds the most, if one that holds less than half as much has waited for [`SLOW_MS`].
+    /// It keeps one, so that equal clients cannot stop each other: the frame that may exceed the budget, or else its largest.
+    fn surplus_frames(&self, now_ms: i64) -> Option<BTreeSet<Token>> {
+        let Starvation { by_client, waiting, over_budget, .. } = &self.starvation;
         let (largest, most) = by_client.iter().max_by_key(|(_, bytes)| **bytes)?;
         let starved = waiting.iter().filter(|(_, (_, since_ms))| now_ms - since_ms >= SLOW_MS);
         let mut held = starved.filter_map(|(token, _)| by_client.get(&self.all.get(token)?.client));
-        held.any(|bytes| *bytes < most / 2).then_some(*largest)
+        held.find(|bytes| **bytes < most / 2)?;
+        let frames =
+            || self.all.iter().filter(|(_, channel)| channel.client == *largest && channel.reader.memory() > 0);
+        let (kept, _) =
+            frames().max_by_key(|(token, channel)| (*over_budget == Some(**token), channel.reader.memory()))?;
+        Some(frames().map(|(token, _)| *token).filter(|token| token != kept).collect())
     }
 
     /// Returns the connections that have to give up their unsent responses. A thread's largest response is always sent while its
