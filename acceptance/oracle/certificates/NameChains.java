@@ -60,7 +60,10 @@ final class NameChains {
         return Stream.of(values).map(value -> type + ":" + value).toList();
     }
 
-    /** Permits and excludes each base for each name. Java ignores a root's constraints, so Zwirn must treat them as an intermediate's. */
+    /**
+     * Permits and excludes each base for each name. Java ignores a root's constraints. Zwirn treats them as an intermediate's, except
+     * that they ignore a client's common name.
+     */
     private static void cross(List<String> bases, List<String> names, List<String> moreNames) throws Exception {
         for (String base : bases) {
             for (String name : Stream.concat(names.stream(), moreNames.stream()).toList()) {
@@ -76,7 +79,9 @@ final class NameChains {
                         chain.expectIf(isForced, "accepts");
                     };
                     boolean isAccepted = (Chains.print(label, 1, constrain) && !isRefused) || isForced;
-                    Chains.print(label + " in a root", 0, constrain.andThen(chain -> chain.expectation = isAccepted ? "accepts" : "refuses"));
+                    boolean isIgnored = name.startsWith("cn:") && !base.equals("ip:0a0000");
+                    String inRoot = isAccepted ? "accepts" : isIgnored ? "refuses servers" : "refuses";
+                    Chains.print(label + " in a root", 0, constrain.andThen(chain -> chain.expectation = inRoot));
                 }
             }
         }

@@ -176,7 +176,8 @@ impl PathBuilder<'_> {
     fn check_path(&self, path: &[&X509Certificate<'_>], anchor: &X509Certificate<'_>) -> Result<(), Rejection> {
         check_anchor(anchor)?;
         path.last().map_or(Ok(()), |first| check_anchor_id(first, anchor))?;
-        // DIFFERS: Java ignores the name constraints of an authority in the trust store. Zwirn enforces them.
+        // DIFFERS: Java ignores the name constraints of an authority in the trust store. Zwirn enforces them, except on a client's
+        // common name.
         self.check_names(anchor, path, CommonName::Ignored)?;
         let mut policies = Policies::new();
         for (depth, certificate) in path.iter().enumerate().rev() {

@@ -15,7 +15,8 @@ const NOW: u64 = 1_900_000_000;
 /// One line of the Java program.
 struct Case<'a> {
     name: &'a str,
-    /// `same` as Java, `legacy` if Java's verdict needs the legacy key, or `accepts` or `refuses` for a deliberate difference.
+    /// `same` as Java, `legacy` if Java's verdict needs the legacy key, or `accepts`, `refuses` or `refuses servers` for a
+    /// deliberate difference.
     expectation: &'a str,
     /// This is empty if the host is not checked.
     host: &'a str,
@@ -90,6 +91,7 @@ fn compare(case: &Case<'_>, purpose: Purpose, java: &str) -> Result<&'static str
         let must_accept = match expectation {
             "accepts" => true,
             "refuses" => false,
+            "refuses servers" => purpose == Purpose::Client,
             "legacy" => allows_legacy && java.is_empty(),
             _ => java.is_empty(),
         };
