@@ -355,6 +355,7 @@ impl<'a> Reader<'a> {
         self.checked_len(len)
     }
 
+    #[inline]
     pub(crate) fn long_len(&mut self, flexible: bool) -> Result<Option<usize>, DecodeError> {
         let len = if flexible { self.compact_len()? } else { self.i32()? };
         self.checked_len(len)

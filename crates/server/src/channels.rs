@@ -400,7 +400,7 @@ impl Channels {
         let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
             && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
             && !self.starvation.waiting.contains_key(&token)
-            && self.starvation.over_budget != Some(token);
+            && !self.starvation.has_exception(token);
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
         self.budget.hand_over(&channel.reader);
         self.unsent_bytes -= channel.output.memory();

@@ -119,6 +119,15 @@ fn is_prompt(key: ApiKey, elements: usize) -> bool {
     elements <= PROMPT_ELEMENTS_MAX && apis::find(key).is_some_and(|api| api.is_prompt)
 }
 
+/// Whether the request is an ordinary producer's, which costs nothing apart from its batches.
+#[inline]
+fn is_narrow_produce(head: &Head, frame: &[u8]) -> bool {
+    const ELEMENTS_MAX: usize = 64;
+    let size = || RequestSize::of(ApiKey::Produce, head.version, &frame[head.body_at..], ELEMENTS_MAX);
+    head.key == ApiKey::Produce
+        && size().is_ok_and(|size| size.elements <= ELEMENTS_MAX && size.expanded_bytes <= SMALL_FRAME_BYTES)
+}
+
 /// A client that only claims to be a follower is refused by the handler, and so holds nothing.
 fn is_follower_fetch(head: &Head, frame: &[u8]) -> bool {
     let decode = || FetchRequest::decode(&mut Reader::new(&frame[head.body_at..]), head.version);
@@ -136,7 +145,8 @@ impl Gateway {
     ) -> Result<Option<RequestCost>, DecodeError> {
         let Admission { paused_until_ms, last_turn_ms, delayed, .. } = &self.admission;
         let is_calm = world.now.mono_ms >= *paused_until_ms.max(last_turn_ms) && delayed.is_empty();
-        if is_calm && frame.len() <= SMALL_FRAME_BYTES {
+        let has_memory = || self.connections.memory.total() == 0;
+        if is_calm && (frame.len() <= SMALL_FRAME_BYTES || (has_memory() && is_narrow_produce(head, frame))) {
             self.admission.latest = Some((head.key, 0));
             return Ok(Some(RequestCost::default()));
         }

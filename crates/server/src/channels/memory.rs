@@ -32,7 +32,9 @@ pub(super) struct Starvation {
     pub waiting: BTreeMap<Token, (Shortage, i64)>,
     /// The one frame that may exceed the budget, so that at least one connection makes progress.
     pub over_budget: Option<Token>,
-    /// This is set while that frame is a huge one.
+    /// A frame of another client that uses the reserve meanwhile, so that a slow sender of the first one does not stop all others.
+    overtaking: Option<Token>,
+    /// This is set while the frame over the budget is a huge one.
     huge_frame: Option<Arc<()>>,
     /// The memory that each client held at the last survey, with the reserve that it has got since.
     by_client: BTreeMap<ClientKey, usize>,
@@ -52,7 +54,12 @@ impl Starvation {
         }
     }
 
+    pub fn has_exception(&self, token: Token) -> bool {
+        [self.over_budget, self.overtaking].contains(&Some(token))
+    }
+
     pub fn end_exception(&mut self, token: Token) {
+        self.overtaking.take_if(|overtaking| *overtaking == token);
         if self.over_budget == Some(token) {
             (self.over_budget, self.huge_frame) = (None, None);
         }
@@ -86,11 +93,16 @@ impl Channels {
         }
         let over_budget = starvation.over_budget;
         budget.exempt(over_budget.and_then(|token| all.get(&token)).map_or(0, |channel| channel.reader.memory()));
-        starvation.waiting.retain(|token, (shortage, _)| {
+        let first_client = over_budget.and_then(|token| all.get(&token)).map(|channel| channel.client);
+        starvation.waiting.retain(|token, (shortage, since_ms)| {
             let Some(channel) = all.get_mut(token) else { return false };
             let held = starvation.by_client.entry(channel.client).or_default();
             if !channel.has_reserve && *held + shortage.missing <= budget.limit() / 8 {
                 (channel.has_reserve, *held) = (true, *held + shortage.missing);
+            }
+            let may_overtake = now_ms - *since_ms >= STARVED_MS && first_client != Some(channel.client);
+            if may_overtake && starvation.overtaking.is_none() && shortage.missing <= budget.limit() / 2 {
+                (channel.has_reserve, starvation.overtaking) = (true, Some(*token));
             }
             let goes_on = over_budget == Some(*token) || budget.allows(shortage, channel.reserve());
             if goes_on {
