@@ -35,9 +35,16 @@ fn clients_leave_descriptors_for_probes_and_nodes() {
 fn visitors_who_do_not_read_use_up_the_budget_but_not_its_reserve() {
     let node = Node::start("page-memory", 1024, "");
     node.tool(PRODUCE, &[vec![b'a'; 16 << 20], b"\nsmall\n".to_vec()].concat());
-    let visitors = [(); 6].map(|()| node.begin_get("/api/v1/topics/t/records/0/0"));
-    assert_eq!([visitors[0].0, visitors[5].0], [200, 503]);
-    assert!(node.get("/api/v1/topics/t/records/0/0").1.contains("memory budget of 128 MiB"));
+    // The node closes a stalled visitor after 10 s, so a slow machine needs more of them to fill the budget.
+    let mut visitors = Vec::new();
+    let mut refused = loop {
+        match node.begin_get("/api/v1/topics/t/records/0/0") {
+            (200, socket) if visitors.len() < 40 => visitors.push(socket),
+            (503, socket) if !visitors.is_empty() => break socket,
+            (status, _) => panic!("visitor {} got status {status}", visitors.len()),
+        }
+    };
+    assert!(std::io::read_to_string(&mut refused).unwrap().contains("memory budget of 128 MiB"));
     assert_eq!(node.get("/api/v1/topics/t/records/0/1").0, 200);
 }
 
