@@ -8,7 +8,7 @@ use crate::messages::ProduceRequest;
 use crate::messages::produce_request::TopicProduceData;
 use crate::wire::{DecodeError, Reader};
 
-/// What a request can cost its handler, apart from its record batches.
+/// The size of a request, without its record batches. It bounds the handler's work and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestSize {
     /// The elements of all arrays, and the tagged fields beyond those that the schema defines.

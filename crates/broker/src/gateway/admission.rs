@@ -45,7 +45,7 @@ const COUNTED_MS_MAX: i64 = 100;
 const CLOSE_DELAY_MS: i64 = 1_000;
 const LOG_INTERVAL_MS: i64 = 10_000;
 
-/// What the driver may do for a connection before the node sees its requests.
+/// A connection's rights, which the driver applies before the node sees its requests.
 #[derive(Clone, Copy, Debug, Default)]
 pub struct ConnectionRights {
     pub is_authenticated: bool,

@@ -44,7 +44,7 @@ struct PartitionRecords {
     prepared: Option<PreparedBatch>,
 }
 
-/// What a request has gained by waiting.
+/// The results of the verifications and validations that a produce request has waited for.
 #[derive(Default)]
 pub(crate) struct Progress {
     pub verified: VerificationResults,

@@ -21,7 +21,7 @@ pub(super) struct DeadLetters {
     pub cause: FailureCause,
 }
 
-/// What the log has at the first dead letter's offset.
+/// The source log's content at the first dead letter's offset.
 pub(super) enum Originals {
     /// Whole batches, from that offset on.
     Batches(Vec<u8>),

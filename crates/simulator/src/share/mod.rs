@@ -37,7 +37,7 @@ const CONSUMERS: usize = 3;
 const SETUP_MS: i64 = 20_000;
 const BACKLOG_MS: i64 = 120_000;
 
-/// What holds the worker on the backlog back.
+/// The obstacle that delays the worker on the backlog.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Pace {
     Slow,
