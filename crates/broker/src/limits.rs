@@ -152,7 +152,7 @@ impl fmt::Display for Limit {
 pub struct ClientKey(u64);
 
 impl ClientKey {
-    pub(crate) fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
+    pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
         ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
     }
 }

@@ -16,7 +16,7 @@ use tls::Session;
 
 use crate::client_sockets::Registration;
 use crate::clock;
-use crate::frame::{Budget, Delivery, FrameError, FrameReader, Limit, Reserve, Room, Shortage, frames};
+use crate::frame::{Budget, Delivery, FrameError, FrameReader, GROWTH_BYTES_MIN, Limit, Room, frames};
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::output::{Output, Progress, Staging};
@@ -25,10 +25,8 @@ use crate::output::{Output, Progress, Staging};
 const OUTPUT_BYTES_MAX: usize = 16 * 1024 * 1024;
 /// Other connections get their turn once the frames of one read have taken this long.
 const READ_TIME: Duration = Duration::from_millis(2);
-/// While the budget is exhausted, a new frame is read only this far without asking for memory.
-const SCARCE_READ_BYTES: usize = 4096;
-/// A long frame counts as making progress each time that it grows by this much.
-const PROGRESS_BYTES: usize = 1024 * 1024;
+/// A frame with a reservation makes progress each time that it gets this fraction of its length.
+const PROGRESS_STEPS: usize = 16;
 /// The work on the compressed batches of one read, in decompressed bytes. The node deals with the rest.
 const INSPECTED_BYTES_MAX: usize = 12 << 20;
 
@@ -49,14 +47,26 @@ pub enum ReadEnd {
     More,
     /// The node or the output is full.
     Paused,
-    /// The budget of receive memory is used up.
-    Exhausted(Shortage),
+    /// The frame needs a reservation of memory.
+    Exhausted,
     /// The peer closed.
     Closed,
     /// The network or the peer broke the connection.
     Broken(io::Error),
     /// The peer sent bytes that are not a valid frame.
     Refused(FrameError),
+}
+
+/// The state of a frame's claim in [`crate::reservations`].
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Reservation {
+    None,
+    Waiting,
+    /// The frame had `bytes` when it last made progress, which was `checks` checks for slow senders ago.
+    Granted {
+        bytes: usize,
+        checks: u8,
+    },
 }
 
 /// The TLS layer between the socket and the frames.
@@ -97,16 +107,13 @@ pub struct Channel {
     pub write_blocked: bool,
     pub last_active_ms: i64,
     pub last_written_ms: i64,
-    /// When it last began a frame or made progress with one, and the bytes that it has received since.
-    pub progress: (i64, usize),
+    pub reservation: Reservation,
     /// Only an authenticated client's records are inspected, and only an authorized client's are decompressed.
     pub is_authenticated: bool,
     may_decompress: bool,
     /// It carries replication or the quorum, and may use their reserve of memory.
     pub is_from_node: bool,
     pub client: ClientKey,
-    /// Its current frame may use the reserve of the clients that hold little memory.
-    pub has_reserve: bool,
     /// The work that this channel has caused since the threads last compared their load, in bytes.
     pub work: u64,
 }
@@ -126,12 +133,11 @@ impl Channel {
             write_blocked: false,
             last_active_ms: now_ms,
             last_written_ms: now_ms,
-            progress: (now_ms, 0),
+            reservation: Reservation::None,
             is_authenticated: false,
             may_decompress: false,
             is_from_node: matches!(purpose, Purpose::Link { .. }),
             client: ClientKey::default(),
-            has_reserve: false,
             work: 0,
         }
     }
@@ -144,8 +150,15 @@ impl Channel {
         }
     }
 
-    pub fn reserve(&self) -> Option<Reserve> {
-        if self.is_from_node { Some(Reserve::Nodes) } else { self.has_reserve.then_some(Reserve::SmallClients) }
+    /// Returns the number of successive checks at which a frame with a reservation has made no progress.
+    pub fn check_progress(&mut self, is_excused: bool) -> u8 {
+        let Reservation::Granted { bytes, checks } = &mut self.reservation else { return 0 };
+        if is_excused || self.reader.kept() >= *bytes + self.reader.announced() / PROGRESS_STEPS {
+            (*bytes, *checks) = (self.reader.kept(), 0);
+        } else {
+            *checks = checks.saturating_add(1);
+        }
+        *checks
     }
 
     /// Writes as much as the socket accepts; see `Output::write`.
@@ -163,13 +176,12 @@ impl Channel {
             return Ok(Received::default());
         }
         loop {
-            let reserve = self.reserve();
-            let allows = |budget: &Budget, lack: &Shortage| at.over_budget || budget.allows(lack, reserve);
-            let (room, is_shared) = match self.reader.make_room(at.budget, allows) {
-                Room::Shared if at.budget.is_exhausted() => (&mut at.scratch[..SCARCE_READ_BYTES], true),
+            let has_reservation = self.reservation != Reservation::None;
+            let (room, is_shared) = match self.reader.make_room(at.budget, has_reservation) {
+                Room::Shared if !at.budget.has_room(0) => (&mut at.scratch[..GROWTH_BYTES_MIN], true),
                 Room::Shared => (&mut at.scratch[..], true),
                 Room::Own => (self.reader.spare(), false),
-                Room::Exhausted(shortage) => return Err(ReadEnd::Exhausted(shortage)),
+                Room::Exhausted => return Err(ReadEnd::Exhausted),
             };
             let wanted = room.len();
             let read = match &mut self.encryption {
@@ -184,10 +196,6 @@ impl Channel {
                 Err(error) => return Err(ReadEnd::Broken(error)),
             };
             self.last_active_ms = at.now_ms;
-            self.progress.1 += len;
-            if is_shared || self.progress.1 >= PROGRESS_BYTES {
-                self.progress = (at.now_ms, 0);
-            }
             if !is_shared {
                 self.reader.advance(len);
             }
@@ -232,7 +240,6 @@ impl Channel {
             true => Delivery::Retry,
             false => {
                 at.frames += 1;
-                self.has_reserve = false;
                 hand_on(purpose, (frame, inspections.next().unwrap_or_default()), (at.node, at.metrics), &mut at.took)
             }
         };
@@ -278,7 +285,6 @@ pub struct Intake<'a> {
     pub wire: &'a mut [u8],
     pub budget: &'a mut Budget,
     pub now_ms: i64,
-    pub over_budget: bool,
     /// Scratch space for records, if they are inspected before the node gets them.
     pub records: Option<&'a mut Scratch>,
 }

@@ -14,16 +14,13 @@ use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
 use rustc_hash::{FxHashMap, FxHashSet};
 
-use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received};
+use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation};
 use crate::clock;
 use crate::frame::Budget;
 use crate::metrics::Metrics;
 use crate::network_thread::LoadMeter;
 use crate::output::{Progress, Staging};
-use crate::shared::NodeLock;
-use memory::Starvation;
-
-pub use memory::receive_bytes_max;
+use crate::shared::{NodeLock, Shared};
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// Queued writes keep the scratch buffers that hold their records. The thread runs them once this many are in use.
@@ -48,7 +45,6 @@ pub struct Channels {
     /// Reads use this buffer for encrypted bytes, and writes for their [`Staging`].
     wire: Vec<u8>,
     budget: Budget,
-    starvation: Starvation,
     /// The memory of all connections' output, and the amount that the other threads know of.
     unsent_bytes: usize,
     reported_unsent_bytes: usize,
@@ -69,14 +65,13 @@ pub struct Channels {
 pub type Pass = Vec<(Token, Result<(Received, Range<usize>), ReadEnd>)>;
 
 impl Channels {
-    pub fn new(receive_bytes_max: usize) -> Channels {
+    pub fn new(shared: &Shared) -> Channels {
         Channels {
             all: FxHashMap::default(),
             scratches: VecDeque::new(),
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
-            budget: Budget::new(receive_bytes_max),
-            starvation: Starvation::default(),
+            budget: Budget::new(shared.frame_bytes.clone(), shared.frame_share() / 2),
             unsent_bytes: 0,
             reported_unsent_bytes: 0,
             paused: FxHashSet::default(),
@@ -104,7 +99,7 @@ impl Channels {
         self.all.insert(token, channel);
     }
 
-    /// The memory that unfinished frames hold.
+    /// The memory that the unfinished frames of all threads hold.
     pub fn receive_bytes(&self) -> usize {
         self.budget.used()
     }
@@ -151,14 +146,8 @@ impl Channels {
         let mut channel = self.all.remove(&token)?;
         channel.reader.discard(&mut self.budget);
         self.unsent_bytes -= channel.output.memory();
-        self.forget(token);
-        Some(channel)
-    }
-
-    fn forget(&mut self, token: Token) {
         self.paused.remove(&token);
-        self.starvation.waiting.remove(&token);
-        self.starvation.end_exception(token);
+        Some(channel)
     }
 
     pub fn send(&mut self, token: Token, frame: Frame) {
@@ -189,10 +178,14 @@ impl Channels {
                         let end = channel.hand_on(received, (&mut self.scratches[0], place), &mut at);
                         frames += at.frames;
                         took += at.took;
+                        if channel.reservation != Reservation::None && channel.reader.kept() == 0 {
+                            channel.reservation = Reservation::None;
+                            node.shared().release_frame(token);
+                        }
                         end
                     }
                 };
-                if let Some(end) = self.on_read(token, end) {
+                if let Some(end) = self.on_read(token, end, node) {
                     over.push((token, end));
                 }
             }
@@ -247,7 +240,7 @@ impl Channels {
             return Pass::new();
         }
         self.free_scratch();
-        let Channels { all, scratches, wire, budget, starvation, paused, ready, handshaking, .. } = self;
+        let Channels { all, scratches, wire, budget, paused, ready, handshaking, .. } = self;
         let scratch = Arc::get_mut(&mut scratches[0]).expect("no write uses it");
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
@@ -258,16 +251,15 @@ impl Channels {
         {
             let Some(channel) = all.get_mut(&token) else { continue };
             channel.is_queued = false;
-            if !channel.readable || paused.contains(&token) || starvation.waiting.contains_key(&token) {
+            if !channel.readable || paused.contains(&token) || channel.reservation == Reservation::Waiting {
                 continue;
             }
             if matches!(channel.encryption, Encryption::Handshaking { .. }) {
                 handshaking.push(token);
                 continue;
             }
-            let over_budget = starvation.over_budget == Some(token);
             let (scratch, records) = (&mut scratch[filled..], records.as_deref_mut());
-            let mut at = Intake { scratch, wire, budget, now_ms, over_budget, records };
+            let mut at = Intake { scratch, wire, budget, now_ms, records };
             let received = channel.receive(&mut at).map(|received| {
                 channel.work += received.len as u64 + CALL_WORK;
                 let start = filled;
@@ -280,19 +272,16 @@ impl Channels {
     }
 
     /// Records why reading stopped, and returns the reason if the connection has ended.
-    fn on_read(&mut self, token: Token, end: ReadEnd) -> Option<ReadEnd> {
+    fn on_read(&mut self, token: Token, end: ReadEnd, node: &mut NodeLock) -> Option<ReadEnd> {
         let channel = self.all.get_mut(&token)?;
         if channel.encryption.has_output() {
             self.dirty.push(token);
-        }
-        if channel.reader.kept() == 0 {
-            self.starvation.end_exception(token);
         }
         match end {
             ReadEnd::Drained => channel.readable = false,
             ReadEnd::More => queue(&mut self.ready, token, channel),
             ReadEnd::Paused => drop(self.paused.insert(token)),
-            ReadEnd::Exhausted(shortage) => drop(self.starvation.waiting.insert(token, (shortage, clock::mono_ms()))),
+            ReadEnd::Exhausted => self.reserve_frame(token, node),
             ReadEnd::Closed | ReadEnd::Broken(_) | ReadEnd::Refused(_) => return Some(end),
         }
         None
@@ -365,7 +354,6 @@ impl Channels {
             }
             is_held
         });
-        self.resume_starved(node);
     }
 
     /// Returns the client connections that the node holds back.
@@ -394,23 +382,19 @@ impl Channels {
         self.all.iter_mut().map(|(token, channel)| (*token, std::mem::take(&mut channel.work))).collect()
     }
 
-    /// Removes a channel for another thread, unless it is connecting, in a handshake, or short of memory.
+    /// Removes a channel for another thread, unless it is connecting or in a handshake.
     pub fn give(&mut self, token: Token) -> Option<Channel> {
         let channel = self.all.get(&token)?;
         let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
-            && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
-            && !self.starvation.waiting.contains_key(&token)
-            && !self.starvation.has_exception(token);
+            && !matches!(channel.purpose, Purpose::Link { connected: false, .. });
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
-        self.budget.hand_over(&channel.reader);
         self.unsent_bytes -= channel.output.memory();
-        self.forget(token);
+        self.paused.remove(&token);
         Some(channel)
     }
 
     /// Takes a channel from another thread. It goes on both lists, which is harmless if it has nothing to do.
     pub fn adopt(&mut self, token: Token, mut channel: Channel) {
-        self.budget.take_over(&channel.reader);
         self.unsent_bytes += channel.output.memory();
         (channel.is_queued, channel.write_blocked) = (false, false);
         self.all.insert(token, channel);

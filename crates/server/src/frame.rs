@@ -7,18 +7,17 @@
 use std::cmp::min;
 use std::ops::Range;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
+use std::sync::atomic::Ordering::Relaxed;
 
 use storage::Payload;
 
-/// The minimum size of a reader's own buffer once a frame needs a second read.
-const GROWTH_BYTES_MIN: usize = 4096;
+/// The minimum size of a reader's own buffer once a frame needs a second read. A reader may always have this much.
+pub const GROWTH_BYTES_MIN: usize = 4096;
 /// Buffers between 64 KiB and 2 MiB are reused, because their pages are already mapped.
 const SPARE_BYTES_MIN: usize = 64 * 1024;
 const SPARE_BYTES_MAX: usize = 2 * 1024 * 1024;
 const SPARES_MAX: usize = 16;
-/// Most requests other than Produce are small, and producers' default limits lie below the size of an ordinary frame.
-const SMALL_FRAME_BYTES: usize = 64 * 1024;
-const ORDINARY_FRAME_BYTES: usize = 2 * 1024 * 1024;
 
 /// The maximum frame size, and the configuration key that sets it.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -44,65 +43,34 @@ impl std::fmt::Display for FrameError {
     }
 }
 
-/// Memory beyond the limit of a [`Budget`].
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Reserve {
-    SmallClients,
-    Nodes,
-}
-
-/// The memory that incomplete frames hold, and its limit.
+/// One thread's view of the memory that the incomplete frames of all threads hold.
 #[derive(Debug)]
 pub struct Budget {
-    limit: usize,
-    used: usize,
-    /// The part of `used` that belongs to the one frame which may exceed the limit.
-    exempt: usize,
+    used: Arc<AtomicUsize>,
+    /// From this size on, only frames with a reservation grow.
+    pub scarce_from: usize,
     /// Queued writes may still use some of them.
     spares: Vec<Arc<Vec<u8>>>,
 }
 
 impl Budget {
-    pub fn new(limit: usize) -> Budget {
-        Budget { limit, used: 0, exempt: 0, spares: Vec::new() }
+    pub fn new(used: Arc<AtomicUsize>, scarce_from: usize) -> Budget {
+        Budget { used, scarce_from, spares: Vec::new() }
     }
 
     pub fn used(&self) -> usize {
-        self.used
+        self.used.load(Relaxed)
     }
 
-    pub fn set_limit(&mut self, limit: usize) {
-        self.limit = limit;
-    }
-
-    pub fn exempt(&mut self, bytes: usize) {
-        self.exempt = bytes;
-    }
-
-    pub fn is_exhausted(&self) -> bool {
-        self.used.saturating_sub(self.exempt) >= self.limit
-    }
-
-    pub fn limit(&self) -> usize {
-        self.limit
-    }
-
-    /// Large frames leave a part of the memory to smaller ones.
-    pub fn allows(&self, shortage: &Shortage, reserve: Option<Reserve>) -> bool {
-        let eighths = match shortage.frame_bytes {
-            _ if reserve == Some(Reserve::Nodes) => 16,
-            _ if reserve == Some(Reserve::SmallClients) => 12,
-            ..=SMALL_FRAME_BYTES => 8,
-            bytes if bytes <= ORDINARY_FRAME_BYTES => 7,
-            _ => 5,
-        };
-        self.used.saturating_sub(self.exempt) + shortage.growth <= (self.limit / 8).saturating_mul(eighths)
+    pub fn has_room(&self, bytes: usize) -> bool {
+        self.used() + bytes <= self.scarce_from
     }
 
     /// Replaces `old` with a new or reused buffer of at least `len` bytes that starts with `filled`.
     fn grow(&mut self, old: Vec<u8>, filled: usize, len: usize) -> Vec<u8> {
-        self.used -= old.len();
-        let spare = (len >= SPARE_BYTES_MIN)
+        let before = old.len();
+        // A spare can be larger than a frame's reservation.
+        let spare = (len >= SPARE_BYTES_MIN && self.has_room(SPARE_BYTES_MAX))
             .then(|| self.spares.iter().position(|s| s.len() >= len && Arc::strong_count(s) == 1))
             .flatten();
         let new = match spare {
@@ -117,22 +85,12 @@ impl Budget {
                 old
             }
         };
-        self.used += new.len();
+        self.used.fetch_add(new.len() - before, Relaxed);
         new
     }
 
-    /// Adds the buffer of a connection that arrives from another thread.
-    pub fn take_over(&mut self, reader: &FrameReader) {
-        self.used += reader.own.len();
-    }
-
-    /// Removes the buffer of a connection that leaves for another thread.
-    pub fn hand_over(&mut self, reader: &FrameReader) {
-        self.used -= reader.own.len();
-    }
-
     fn release(&mut self, buffer: Arc<Vec<u8>>) {
-        self.used -= buffer.len();
+        self.used.fetch_sub(buffer.len(), Relaxed);
         if (SPARE_BYTES_MIN..=SPARE_BYTES_MAX).contains(&buffer.len()) && self.spares.len() < SPARES_MAX {
             self.spares.push(buffer);
         }
@@ -155,15 +113,8 @@ pub enum Room {
     Shared,
     /// The caller reads into `spare()` and calls `advance`.
     Own,
-    Exhausted(Shortage),
-}
-
-/// A frame of `frame_bytes` lacks `missing` of them, and its buffer needs `growth` more now.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Shortage {
-    pub frame_bytes: usize,
-    pub missing: usize,
-    pub growth: usize,
+    /// The buffer cannot grow without a reservation.
+    Exhausted,
 }
 
 #[derive(Debug)]
@@ -189,10 +140,6 @@ impl FrameReader {
     /// The number of buffered bytes, of incomplete frames and of frames not yet taken.
     pub fn kept(&self) -> usize {
         self.filled - self.start
-    }
-
-    pub fn memory(&self) -> usize {
-        self.own.len()
     }
 
     /// The length of the first buffered frame, or 0 if it is not known yet.
@@ -234,7 +181,9 @@ impl FrameReader {
 
     fn keep(&mut self, rest: &[u8], budget: &mut Budget) {
         (self.own, self.start, self.filled) = (rest.to_vec(), 0, rest.len());
-        budget.used += self.own.len();
+        if !rest.is_empty() {
+            budget.used.fetch_add(rest.len(), Relaxed);
+        }
     }
 
     /// Delivers the frames in a part of `input` and buffers the rest. The reader's own buffer must be empty.
@@ -250,8 +199,8 @@ impl FrameReader {
         Ok(())
     }
 
-    /// Makes room for the incomplete frame, if `allows` agrees that the buffer grows.
-    pub fn make_room(&mut self, budget: &mut Budget, allows: impl Fn(&Budget, &Shortage) -> bool) -> Room {
+    /// Makes room for the incomplete frame.
+    pub fn make_room(&mut self, budget: &mut Budget, has_reservation: bool) -> Room {
         if self.filled == self.start {
             return Room::Shared;
         }
@@ -268,10 +217,8 @@ impl FrameReader {
             return Room::Own;
         }
         let len = min(wanted, (2 * self.filled).max(GROWTH_BYTES_MIN)).max(self.filled + 1);
-        let shortage =
-            Shortage { frame_bytes: wanted, missing: wanted.saturating_sub(self.filled), growth: len - self.own.len() };
-        if !allows(budget, &shortage) {
-            return Room::Exhausted(shortage);
+        if len > GROWTH_BYTES_MIN && !has_reservation && !budget.has_room(len - self.own.len()) {
+            return Room::Exhausted;
         }
         self.own = budget.grow(std::mem::take(&mut self.own), self.filled, len);
         Room::Own
@@ -376,10 +323,10 @@ mod tests {
         };
         while !bytes.is_empty() {
             let mut shared = [0; 64];
-            let room = match reader.make_room(budget, |budget, lack| budget.allows(lack, None)) {
+            let room = match reader.make_room(budget, false) {
                 Room::Shared => &mut shared[..],
                 Room::Own => reader.spare(),
-                Room::Exhausted(_) => panic!("the budget suffices"),
+                Room::Exhausted => panic!("the budget suffices"),
             };
             let n = step.min(bytes.len()).min(room.len());
             room[..n].copy_from_slice(&bytes[..n]);
@@ -404,7 +351,7 @@ mod tests {
             [1, 3, 70, 200_000, 2, 5000].iter().map(|&n| (0..n).map(|i| i as u8).collect()).collect();
         let bytes = framed(&bodies);
         for step in [1, 2, 3, 5, 63, 64, 1000, usize::MAX] {
-            let mut budget = Budget::new(1 << 20);
+            let mut budget = Budget::new(Arc::default(), 1 << 20);
             let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
             assert_eq!(read_all(&mut reader, &mut budget, &bytes, step).expect("valid"), bodies, "step {step}");
             assert_eq!((reader.kept(), budget.used()), (0, 0), "step {step}");
@@ -413,14 +360,14 @@ mod tests {
 
     #[test]
     fn a_promise_costs_nothing() {
-        let mut budget = Budget::new(1 << 20);
+        let mut budget = Budget::new(Arc::default(), 1 << 20);
         let mut reader = FrameReader::new(Limit(100 << 20, "a.key"));
         let mut bytes = (50_i32 << 20).to_be_bytes().to_vec();
         bytes.extend([7; 6]);
         assert_eq!(read_all(&mut reader, &mut budget, &bytes, usize::MAX), Ok(vec![]));
         assert_eq!(reader.kept(), 10);
         assert_eq!(budget.used(), 10);
-        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, None)), Room::Own);
+        assert_eq!(reader.make_room(&mut budget, false), Room::Own);
         assert!(budget.used() <= GROWTH_BYTES_MIN);
         reader.discard(&mut budget);
         assert_eq!(budget.used(), 0);
@@ -430,7 +377,7 @@ mod tests {
     fn oversized_and_negative_lengths_are_refused_at_once() {
         for announced in [-1, 0, 1001, i32::MAX, i32::MIN, i32::from_be_bytes(*b"GET ")] {
             let mut reader = FrameReader::new(Limit(1000, "a.key"));
-            let read = read_all(&mut reader, &mut Budget::new(1 << 20), &announced.to_be_bytes(), 2);
+            let read = read_all(&mut reader, &mut Budget::new(Arc::default(), 1 << 20), &announced.to_be_bytes(), 2);
             assert_eq!(read, Err(FrameError::BadLength { announced, limit: Limit(1000, "a.key") }));
         }
     }
@@ -438,7 +385,7 @@ mod tests {
     #[test]
     fn a_reader_that_is_told_to_stop_keeps_the_rest() {
         let bodies = [vec![1; 3], vec![2; 3], vec![3; 3]];
-        let mut budget = Budget::new(1 << 20);
+        let mut budget = Budget::new(Arc::default(), 1 << 20);
         let mut reader = FrameReader::new(Limit(1000, "a.key"));
         let mut seen = 0;
         let mut one = |_: Payload<'_>| {
@@ -455,15 +402,14 @@ mod tests {
     }
 
     #[test]
-    fn without_budget_a_large_frame_waits_until_it_may_exceed_it() {
-        let mut budget = Budget::new(64);
-        let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
-        let mut bytes = 100_000_i32.to_be_bytes().to_vec();
-        bytes.extend([1; 20]);
-        feed(&mut reader, &bytes, &mut budget, &mut |_| CONTINUE).expect("valid");
-        let exhausted =
-            Room::Exhausted(Shortage { frame_bytes: 100_004, missing: 99_980, growth: GROWTH_BYTES_MIN - 24 });
-        assert_eq!(reader.make_room(&mut budget, |budget, lack| budget.allows(lack, None)), exhausted);
-        assert_eq!(reader.make_room(&mut budget, |_, _| true), Room::Own);
+    fn while_memory_is_scarce_only_a_small_frame_grows_without_a_reservation() {
+        for (announced, without) in [(4_000_i32, Room::Own), (100_000, Room::Exhausted)] {
+            let mut budget = Budget::new(Arc::default(), 64);
+            let mut reader = FrameReader::new(Limit(1 << 20, "a.key"));
+            let bytes = [&announced.to_be_bytes()[..], &[1; 3_000]].concat();
+            feed(&mut reader, &bytes, &mut budget, &mut |_| CONTINUE).expect("valid");
+            assert_eq!(reader.make_room(&mut budget, false), without);
+            assert_eq!(reader.make_room(&mut budget, true), Room::Own);
+        }
     }
 }

@@ -35,6 +35,7 @@ mod output;
 mod platform;
 mod reactor;
 mod reload;
+mod reservations;
 mod secured;
 mod shared;
 mod signals;

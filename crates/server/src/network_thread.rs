@@ -10,7 +10,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
 use crate::channel::{Purpose, ReadEnd};
-use crate::channels::{Channels, Pass, receive_bytes_max};
+use crate::channels::{Channels, Pass};
 use crate::clock;
 use crate::logging;
 use crate::metrics::{Idle, Metrics};
@@ -128,13 +128,14 @@ impl NetworkThread {
         let mutex = node.mutex();
         let config = node.config().clone();
         let watchdog = node.shared_ref().watchdog.clone();
+        let channels = Channels::new(node.shared_ref());
         let work = move || {
             let mut thread = NetworkThread {
                 events: Some(Events::with_capacity(EVENTS_MAX)),
                 number,
                 poll,
                 node: NodeLock::at(mutex),
-                channels: Channels::new(receive_bytes_max(&config) / (number + 1)),
+                channels,
                 metrics: Metrics::default(),
                 load: LoadMeter::default(),
                 housekeeping_ms: 0,
@@ -194,6 +195,7 @@ impl NetworkThread {
                 ThreadMessage::Adopt(token, channel) => adopt(&self.poll, &mut self.channels, token, *channel),
                 ThreadMessage::Send(token, frame) => self.channels.send(token, frame),
                 ThreadMessage::Close(token, reason) => self.close(token, reason),
+                ThreadMessage::Reserved(token) => self.channels.on_reserved(token),
                 ThreadMessage::Drop(token) => {
                     self.channels.remove(token);
                     self.node.shared().closed(token);
@@ -303,7 +305,7 @@ impl NetworkThread {
         }
         self.housekeeping_ms = now_ms + HOUSEKEEPING_MS;
         let idle_ms = self.node.config().connections_max_idle_ms;
-        let slow = self.channels.evict_slow_senders(&mut self.node, now_ms);
+        let slow = self.channels.evict_slow_senders(&mut self.node);
         for token in self.channels.idle(idle_ms, now_ms).into_iter().chain(slow) {
             self.on_closed(token, None);
         }

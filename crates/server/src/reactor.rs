@@ -20,7 +20,7 @@ use mio::{Events, Interest, Poll, Token, Waker};
 use protocol::time::Now;
 
 use crate::channel::{Channel, Encryption, Purpose, ReadEnd, connect_result};
-use crate::channels::{Channels, Pass, receive_bytes_max};
+use crate::channels::{Channels, Pass};
 use crate::client_sockets::SocketKind;
 use crate::clock;
 use crate::complaints::Complaints;
@@ -125,10 +125,12 @@ impl Reactor {
         }
         let settings = HttpSettings { config: config.clone(), tls: secured.of_pages().cloned() };
         let http = http.start(settings, waker.clone(), DescriptorReserve::current().http_connections_max())?;
+        let shared = Shared::new(node, waker, watchdog);
         Ok(Reactor {
+            channels: Channels::new(&shared),
             poll,
             events: Some(Events::with_capacity(EVENTS_MAX)),
-            node: NodeLock::first(Shared::new(node, waker, watchdog)),
+            node: NodeLock::first(shared),
             token_next,
             listening,
             pages: pages::Pages::new(http, names),
@@ -136,7 +138,6 @@ impl Reactor {
             supervisor: Supervisor::default(),
             workers,
             dials: Dials::default(),
-            channels: Channels::new(receive_bytes_max(&config)),
             per_ip: HashMap::new(),
             per_ip_max: per_ip_max(&config.max_connections_per_ip_overrides, true),
             accept_rate: AcceptRate::new(config.max_connection_creation_rate, now.mono_ms),
@@ -282,6 +283,7 @@ impl Reactor {
     /// Drops the socket and the loop's state for it.
     fn forget(&mut self, token: Token) -> Option<Purpose> {
         let channel = self.channels.remove(token)?;
+        self.node.shared().closed(token);
         self.count_out(channel.purpose);
         Some(channel.purpose)
     }
@@ -469,6 +471,7 @@ impl Reactor {
         match message {
             ThreadMessage::Send(token, frame) => self.channels.send(token, frame),
             ThreadMessage::Close(token, reason) => self.close(token, &reason),
+            ThreadMessage::Reserved(token) => self.channels.on_reserved(token),
             ThreadMessage::Effect(effect) => self.carry_out(effect, now),
             ThreadMessage::Adopt(token, channel) => {
                 network_thread::adopt(&self.poll, &mut self.channels, token, *channel)
@@ -679,7 +682,7 @@ impl Reactor {
         for token in self.channels.idle(self.config.connections_max_idle_ms, now.mono_ms) {
             self.on_closed(token, now);
         }
-        for token in self.channels.evict_slow_senders(&mut self.node, now.mono_ms) {
+        for token in self.channels.evict_slow_senders(&mut self.node) {
             self.on_closed(token, now);
         }
         let counted = std::mem::take(&mut self.node.shared().metrics);

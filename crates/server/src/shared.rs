@@ -7,9 +7,10 @@
 
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-use broker::{ConnId, Effect, Frame, LinkId, Node, WorkId};
+use broker::{ConnId, Effect, Frame, LinkId, MemoryBudget, Node, WorkId};
 use mio::{Token, Waker};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
@@ -19,6 +20,7 @@ use crate::channel::{Channel, Purpose};
 use crate::clock;
 use crate::metrics::Metrics;
 use crate::network_thread::LoadSample;
+use crate::reservations::{Reservations, Sender};
 use crate::watchdog::Watchdog;
 
 /// The first thread also accepts and opens connections, and handles signals, workers and timers.
@@ -39,6 +41,8 @@ pub enum ThreadMessage {
     Drop(Token),
     /// The receiver owns this connection from now on.
     Adopt(Token, Box<Channel>),
+    /// The connection's frame has got its reservation of memory.
+    Reserved(Token),
     /// Only the first thread can carry out this effect.
     Effect(Effect),
     /// Tells the first thread that a connection has closed, with the reason if it should be logged.
@@ -84,8 +88,9 @@ pub struct Shared {
     pub unfinished: usize,
     /// The time for which any thread has held the lock.
     pub lock_held: Duration,
-    /// The thread that receives a huge frame beyond its budget has a second reference.
-    huge_frame: Arc<()>,
+    /// The memory of all threads' incomplete frames, which they count without the lock.
+    pub frame_bytes: Arc<AtomicUsize>,
+    pub reservations: Reservations,
 }
 
 /// The thread that should get connections, and how much work they should amount to.
@@ -107,7 +112,8 @@ impl Shared {
             metrics: Metrics::default(),
             unfinished: 0,
             lock_held: Duration::ZERO,
-            huge_frame: Arc::default(),
+            frame_bytes: Arc::default(),
+            reservations: Reservations::default(),
         };
         shared.add_thread(waker);
         shared
@@ -134,9 +140,23 @@ impl Shared {
         self.states.len()
     }
 
-    /// Returns the permission to receive a huge frame, unless another thread has it.
-    pub fn take_huge_frame(&self) -> Option<Arc<()>> {
-        (Arc::strong_count(&self.huge_frame) == 1).then(|| self.huge_frame.clone())
+    /// The share of the memory budget for incomplete frames.
+    pub fn frame_share(&self) -> usize {
+        let config = self.node.config();
+        let most = usize::try_from(config.queued_max_request_bytes).ok().filter(|&bytes| bytes > 0);
+        most.unwrap_or(MemoryBudget::of(config).frames())
+    }
+
+    pub fn reserve_frame(&mut self, token: Token, sender: Sender, bytes: usize) {
+        for granted in self.reservations.request(token, sender, bytes, self.frame_share()) {
+            self.post(granted, ThreadMessage::Reserved(granted));
+        }
+    }
+
+    pub fn release_frame(&mut self, token: Token) {
+        for granted in self.reservations.release(token) {
+            self.post(granted, ThreadMessage::Reserved(granted));
+        }
     }
 
     /// Records the memory of a thread's output, and returns that of all threads.
@@ -193,6 +213,7 @@ impl Shared {
 
     pub fn closed(&mut self, token: Token) {
         self.owners.remove(&token);
+        self.release_frame(token);
     }
 
     /// Marks the thread as asleep, unless its mailbox has messages.

@@ -2,6 +2,7 @@
 
 mod one_node;
 
+use std::io::Write;
 use std::net::TcpStream;
 
 use one_node::Node;
@@ -29,6 +30,18 @@ fn clients_leave_descriptors_for_probes_and_nodes() {
     assert!((100..192).contains(&clients.len()), "{}", clients.len());
     assert!(node.greet("1").is_some());
     assert_eq!(["/healthz", "/readyz", "/metrics"].map(|path| node.get(path).0), [200; 3]);
+}
+
+#[test]
+fn stalled_frames_give_way_to_a_request_that_needs_their_memory() {
+    let node = Node::start("stalled-frames", 1024, "message.max.bytes=20000000\n");
+    // The first frame fills the memory that needs no reservation, and then reserves all that its client may have.
+    let mut stalled = node.connect();
+    stalled.write_all(&[&100_000_000_u32.to_be_bytes()[..], &vec![0; 90_000_000]].concat()).unwrap();
+    node.tool("producer-perf-test --topic t --num-records 3 --record-size 9000000 --throughput -1 --command-property max.request.size=99000000", b"");
+    assert_eq!(node.tool("get-offsets --topic t", b""), "t:0:3\n");
+    assert!(stalled.write_all(&vec![0; 9_000_000]).is_err());
+    assert!(node.get("/metrics").1.contains("\nzwirn_receive_buffer_bytes 0\n"));
 }
 
 #[test]

@@ -272,7 +272,7 @@ table! {
     internal("producer.id.expiration.check.interval.ms", Int, Is("600000"), AtLeast(1), ReadOnly, Brokers, "How often the broker removes the state of expired producers.") => producer_id_expiration_check_interval_ms: i64,
     key("producer.id.expiration.ms", Int, Is("86400000"), AtLeast(1), ClusterWide, Brokers, "How long a partition keeps the state of an idempotent producer after its last write.") => producer_id_expiration_ms: i64,
     key("producer.purgatory.purge.interval.requests", Int, Is("1000"), Any, ReadOnly, Nowhere, PURGATORY),
-    key("queued.max.request.bytes", Long, Is("-1"), Any, ReadOnly, Nodes, "The maximum memory for requests that are being received; -1 means an eighth of zwirn.memory.max.bytes. Connections that need more wait.") => queued_max_request_bytes: i64,
+    key("queued.max.request.bytes", Long, Is("-1"), Any, ReadOnly, Nodes, "The share of memory for requests that are being received, as docs/limits.md describes; -1 means an eighth of zwirn.memory.max.bytes. Connections that need more wait.") => queued_max_request_bytes: i64,
     key("queued.max.requests", Int, Is("500"), AtLeast(1), ReadOnly, Nowhere, "Requests are not queued; queued.max.request.bytes limits their memory."),
     key("quota.window.num", Int, Is("11"), AtLeast(1), ReadOnly, Nodes, "The number of windows over which client quotas for bytes, request time and connections are measured.") => quota_window_num: i32,
     key("quota.window.size.seconds", Int, Is("1"), AtLeast(1), ReadOnly, Nodes, "The length of each window of quota.window.num.") => quota_window_size_seconds: i32,

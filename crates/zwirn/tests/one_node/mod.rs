@@ -71,6 +71,10 @@ impl Node {
         self.call(&[&header, client_id.as_bytes(), b"\0\x06zwirn\x021\0"].concat())
     }
 
+    pub fn connect(&self) -> TcpStream {
+        connect(self.port)
+    }
+
     /// Sends a request on a new connection, and returns that if the broker answers.
     pub fn call(&self, request: &[u8]) -> Option<TcpStream> {
         let mut socket = connect(self.port);
