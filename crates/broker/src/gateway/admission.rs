@@ -267,9 +267,9 @@ impl Gateway {
     }
 
     /// Reads no further request from the connection, and closes it once the client has had time to get its responses.
-    pub fn close_after_refusal(&mut self, cx: &Context, limit: Limit, now: Now) {
+    pub fn close_after_refusal(&mut self, cx: &Context, reason: String, now: Now) {
         if let Some(conn) = cx.reply.to.conn() {
-            let close = DelayedClose { reason: limit.to_string(), answer: None };
+            let close = DelayedClose { reason, answer: None };
             self.connections.mute_and_close(conn, close, now.mono_ms + CLOSE_DELAY_MS);
         }
     }

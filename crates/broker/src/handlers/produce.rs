@@ -11,7 +11,7 @@ use protocol::messages::produce_response::{
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
 use protocol::wire::Uuid;
-use replication::{AppendRefused, PartitionKey};
+use replication::{AppendRefused, Partition, PartitionKey};
 use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
 
@@ -235,33 +235,33 @@ fn prepare_batches(
     replicas: &mut Replicas,
     scratch: &mut Scratch,
 ) -> Vec<PendingBatch> {
+    let mut batch_of = |piece: &PartitionRecords| {
+        let (key, place) = ((targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
+        let rules = settings::produce_rules(replicas.led(key)?.1, call.version(), call.world.now);
+        Some(PendingBatch { key, place, rules, summary: piece.inspected })
+    };
     let (mut pending, mut scanned) = (Vec::new(), 0);
     scratch.set_allowance(INLINE_ALLOWANCE);
     for piece in pieces.iter_mut().filter(|piece| targets[piece.topic].error.is_none()) {
-        let (key, place) = ((targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
-        if let Some(result) = earlier.remove(&key) {
+        if let Some(result) = earlier.remove(&(targets[piece.topic].id, piece.partition)) {
             piece.prepared = Some(result);
             continue;
         }
-        let Some((_, config)) = replicas.led(key) else { continue };
-        let rules = settings::produce_rules(config, call.version(), call.world.now);
+        let Some(batch) = batch_of(piece) else { continue };
         scanned += piece.len;
         if scanned <= INLINE_BYTES_MAX {
-            let result = prepare(&frame[place.clone()], &rules, piece.inspected, scratch);
+            let result = prepare(&frame[batch.place.clone()], &batch.rules, batch.summary, scratch);
             piece.prepared = (result.is_ok() || scratch.allowance() > 0).then(|| result.map_err(Box::new));
         }
         if piece.prepared.is_none() {
-            pending.push(PendingBatch { key, place, rules, summary: piece.inspected });
+            pending.push(batch);
         }
     }
     if !pending.is_empty() {
         // A rewritten batch or an error can be much larger than the frame, so the worker produces them again.
         for piece in pieces.iter_mut().filter(|piece| matches!(piece.prepared, Some(Ok(Some(_)) | Err(_)))) {
-            let (key, place) = ((targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
             piece.prepared = None;
-            let rules =
-                replicas.led(key).map(|(_, config)| settings::produce_rules(config, call.version(), call.world.now));
-            pending.extend(rules.map(|rules| PendingBatch { key, place, rules, summary: piece.inspected }));
+            pending.extend(batch_of(piece));
         }
     }
     pending
@@ -278,7 +278,7 @@ fn append_all(
 ) -> Reply {
     let frame = payload.bytes();
     let mut response = empty_response(targets);
-    let (mut waiting, mut failed, mut is_at_limit) = (Vec::new(), None, false);
+    let (mut waiting, mut failed) = (Vec::new(), None);
     for piece in pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
         let key = (target.id, piece.partition);
@@ -293,18 +293,13 @@ fn append_all(
             Ok((info, _)) => waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1)),
             Err(refused) => {
                 failed = failed.or(Some(refused.code));
-                is_at_limit |= refused.code == ErrorCode::ThrottlingQuotaExceeded;
+                let batch = &frame[piece.start..piece.start + piece.len];
+                guard_order(call, (key, batch), refused.code, replicas, gateway);
             }
         }
         topic.partition_responses.push(partition_response(key, result, replicas));
     }
     response.throttle_time_ms = throttle_produce(call, frame.len(), gateway);
-    if is_at_limit {
-        let limit = Limit::Producers(MemoryBudget::of(call.world.config).producers());
-        gateway.report_refusal(call.cx, limit, call.world.now);
-        // A partition accepts any sequence from a new producer, so the batches behind the refused one must not be read.
-        gateway.close_after_refusal(call.cx, limit, call.world.now);
-    }
     if failed.is_some() || response.throttle_time_ms > 0 {
         super::produce_trouble::report(call, frame, &response, replicas, gateway);
     }
@@ -320,6 +315,37 @@ fn append_all(
         ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener, appended_ms: call.world.now.mono_ms };
     let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms);
     done.map_or(Reply::Later, |done| respond(done, &call.world, gateway))
+}
+
+/// A partition accepts any sequence number from a producer that it does not know. If it refuses such a producer's batch for lack of
+/// room, the next batch may fit. The retry of the first would then count as a duplicate, and its records would be lost.
+///
+/// DIFFERS: Kafka has no such refusals. Zwirn reads no further request from that connection, and closes it after its responses.
+#[cold]
+fn guard_order(
+    call: &Call<'_>,
+    (key, batch): (PartitionKey, &[u8]),
+    code: ErrorCode,
+    replicas: &Replicas,
+    gateway: &mut Gateway,
+) {
+    let reason = match (code, replicas.get(key)) {
+        (ErrorCode::ThrottlingQuotaExceeded, _) => {
+            let limit = Limit::Producers(MemoryBudget::of(call.world.config).producers());
+            gateway.report_refusal(call.cx, limit, call.world.now);
+            limit.to_string()
+        }
+        (ErrorCode::KafkaStorageError, Some(partition)) if is_of_new_producer(batch, partition) => {
+            format!("{}-{} has no room for a producer's first batch", partition.topic, key.1)
+        }
+        _ => return,
+    };
+    gateway.close_after_refusal(call.cx, reason, call.world.now);
+}
+
+fn is_of_new_producer(batch: &[u8], partition: &Partition) -> bool {
+    let known = partition.log().producers().entries();
+    BatchHeader::parse(batch).is_ok_and(|header| header.has_producer_id() && !known.contains_key(&header.producer_id))
 }
 
 fn partition_response(
@@ -512,12 +538,9 @@ fn append_produced(
     let (partition, _) = replicas.writable(key, by_id, len, &call.world)?;
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
-    let (producers, limit) =
-        (partition.log().producers().entries(), || MemoryBudget::of(call.world.config).producers());
-    let (ids, is_new) = (producers.len(), |header: BatchHeader| {
-        header.has_producer_id() && !producers.contains_key(&header.producer_id)
-    });
-    if !producer_memory.admits(ids, limit) && BatchHeader::parse(&bytes).is_ok_and(is_new) {
+    let (ids, limit) =
+        (partition.log().producers().entries().len(), || MemoryBudget::of(call.world.config).producers());
+    if !producer_memory.admits(ids, limit) && is_of_new_producer(&bytes, partition) {
         return Err(AppendRejection::at_limit(Limit::Producers(limit())));
     }
     let origin = AppendOrigin::Client(verified.for_partition(key));

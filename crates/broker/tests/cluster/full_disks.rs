@@ -200,3 +200,27 @@ fn the_last_in_sync_replica_leads_again_after_a_shutdown_on_a_full_disk() {
     cluster.run(20_000);
     assert_eq!(cluster.fetch(leader, topic, 0), (ErrorCode::None, vec!["kept".to_owned()]));
 }
+
+/// The producer's next batch might fit, and the partition would accept its sequence number.
+#[test]
+fn nothing_is_read_after_a_new_producers_batch_did_not_fit() {
+    let mut cluster = Cluster::new(1);
+    cluster.run_until_ready();
+    let topic_id = cluster.create_topic(1, "t", 1, 1);
+    cluster.members[&1].disk.limit_free_space("/", 200_000);
+    cluster.run(1_500);
+    cluster.close_reasons = Some(Vec::new());
+    let reads_on = [-1, 7].map(|producer_id| {
+        let spec = BatchSpec { producer_id, producer_epoch: 0, base_sequence: 0, ..Default::default() };
+        let mut builder = BatchBuilder::new(spec);
+        builder.append(0, None, Some(&vec![0; 300_000]), &[]);
+        let part =
+            PartitionProduceData { records: Some(Records::Inline(builder.build().into())), ..Default::default() };
+        let topic_data = vec![TopicProduceData { topic_id, partition_data: vec![part], ..Default::default() }];
+        cluster.ask(1, ApiKey::Produce, 13, &ProduceRequest { acks: 1, topic_data, ..Default::default() });
+        cluster.may_read(1)
+    });
+    assert_eq!(reads_on, [true, false]);
+    cluster.run(3_000);
+    assert_eq!(cluster.close_reasons, Some(vec!["t-0 has no room for a producer's first batch".to_owned()]));
+}
