@@ -1,47 +1,70 @@
-//! Responses that list a result for each item of their request, and take too long to build in one turn. The node passes such a
-//! request to its handler again in each turn, and the handler adds one slice.
+//! Responses that list a result for each item of their request, and take too long to build in one turn. In each turn the node passes
+//! the next items to the request's handler, which adds one slice.
 
 use std::collections::VecDeque;
-use std::sync::Arc;
+
+use protocol::request_size::RequestList;
+use protocol::wire::DecodeError;
 
 use crate::gateway::{Context, ListSlice};
 
 /// One turn copies this much of a finished response into its frame.
 const COPY_BYTES: usize = 8 << 20;
+/// The handler gets about this many bytes of items for a slice.
+const ITEMS_BYTES: usize = 16 << 10;
 
 pub(crate) struct LongResponse {
-    /// Its `first_item` is where the next slice begins.
     pub cx: Context,
-    pub request: Arc<Vec<u8>>,
-    pub body_at: usize,
-    /// The pieces of the frame in order, and those that the handler wants at the end of the list.
+    pub body: Vec<u8>,
+    /// The first turn has done enough, so the second one locates the list.
+    list: Option<RequestList>,
+    /// The number of items in the latest slice, which `list` still has.
+    answered: usize,
+    /// The pieces of the frame in order, those that the handler wants at the end of the list, and the bytes after the list.
     pieces: VecDeque<Vec<u8>>,
     last_pieces: Vec<Vec<u8>>,
+    end: Vec<u8>,
     bytes: usize,
-    /// This is set once the handler has added the last slice.
+    /// This is set once all items are answered.
     frame: Option<Vec<u8>>,
 }
 
 impl LongResponse {
-    pub fn new(cx: &Context, (request, body_at): (&[u8], usize)) -> LongResponse {
-        let (cx, request) = (Context { has_waited: true, ..cx.clone() }, Arc::new(request.to_vec()));
-        LongResponse { cx, request, body_at, pieces: VecDeque::new(), last_pieces: Vec::new(), bytes: 0, frame: None }
+    pub fn new(cx: &Context, body: &[u8]) -> LongResponse {
+        LongResponse {
+            cx: Context { has_waited: true, is_later_slice: true, ..cx.clone() },
+            body: body.to_vec(),
+            list: None,
+            answered: 0,
+            pieces: VecDeque::new(),
+            last_pieces: Vec::new(),
+            end: Vec::new(),
+            bytes: 0,
+            frame: None,
+        }
     }
 
     pub fn add(&mut self, slice: ListSlice) {
         self.bytes += slice.items.len() + slice.last_items.len();
-        self.cx.first_item = slice.next_item;
         self.pieces.push_back(slice.items);
         self.last_pieces.push(slice.last_items);
-        if let Some(end) = slice.end {
-            self.bytes += end.len();
-            self.pieces.extend(self.last_pieces.drain(..).chain([end]));
-            self.frame = Some(Vec::with_capacity(self.bytes));
-        }
+        (self.answered, self.end) = (slice.answered, slice.end);
     }
 
-    pub fn needs_slice(&self) -> bool {
-        self.frame.is_none()
+    /// Returns the request's body with only the items for the next slice, unless all are answered.
+    pub fn next_body(&mut self) -> Result<Option<Vec<u8>>, DecodeError> {
+        let list = match &mut self.list {
+            _ if self.frame.is_some() => return Ok(None),
+            Some(list) => list,
+            none => none.insert(RequestList::of(self.cx.reply.key, self.cx.reply.version, &self.body)?),
+        };
+        list.advance(&self.body, self.answered)?;
+        if !list.is_empty() {
+            return list.next_body(&self.body, ITEMS_BYTES).map(Some);
+        }
+        self.frame = Some(Vec::with_capacity(self.bytes + self.end.len()));
+        self.pieces.extend(self.last_pieces.drain(..).chain([std::mem::take(&mut self.end)]));
+        Ok(None)
     }
 
     /// Copies some pieces into the frame, and returns it once it is whole.

@@ -1,12 +1,14 @@
 //! Measures a request without decoding it, so that a node can refuse one that would cost too much. The walk follows the
 //! schema's layout, allocates nothing, and stops as soon as the request has too many elements.
 
+use std::ops::Range;
+
 use crate::api::ApiKey;
 use crate::codec::Message;
 use crate::layout::{self, Field, Kind};
 use crate::messages::ProduceRequest;
 use crate::messages::produce_request::TopicProduceData;
-use crate::wire::{DecodeError, Reader};
+use crate::wire::{DecodeError, Reader, Writer};
 
 /// The size of a request, without its record batches. It bounds the handler's work and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -35,6 +37,64 @@ impl RequestSize {
             Ok(_) | Err(DecodeError::TooLarge) => Ok(walk.size),
             Err(error) => Err(error),
         }
+    }
+}
+
+/// The items of a request's first list that are still unanswered. A handler that answers them in slices gets a short request for each
+/// slice, so that it does not decode the whole list each time.
+pub struct RequestList {
+    walk: Walk,
+    kind: Kind,
+    /// The positions in the body of the fields before the list, of the remaining items, and of the fields after the list.
+    before: Range<usize>,
+    items: Range<usize>,
+    after: Range<usize>,
+}
+
+impl RequestList {
+    pub fn of(key: ApiKey, version: i16, body: &[u8]) -> Result<RequestList, DecodeError> {
+        let (layout, r) = (layout::of_request(key), &mut Reader::new(body));
+        let flexible = version >= layout.flexible_from;
+        let mut walk = Walk { version, flexible, elements_max: usize::MAX, size: RequestSize::default() };
+        for (at, field) in layout.fields.iter().enumerate().filter(|(_, f)| f.tag.is_none() && f.is_in(version)) {
+            let before = 0..r.position();
+            if !field.is_array {
+                walk.field(field, r)?;
+                continue;
+            }
+            let (len, start) = (r.array_len(flexible, 1, 0)?.unwrap_or(0), r.position());
+            (0..len).try_for_each(|_| walk.value(field.kind, r).map(drop))?;
+            let end = r.position();
+            walk.fields(&layout.fields[at + 1..], r)?;
+            return Ok(RequestList { walk, kind: field.kind, before, items: start..end, after: end..r.position() });
+        }
+        Err(DecodeError::UnsupportedVersion { message: layout.name, version })
+    }
+
+    pub fn is_empty(&self) -> bool {
+        self.items.is_empty()
+    }
+
+    /// Drops the first `count` items.
+    pub fn advance(&mut self, body: &[u8], count: usize) -> Result<(), DecodeError> {
+        let r = &mut Reader::new(&body[self.items.clone()]);
+        (0..count).try_for_each(|_| self.walk.value(self.kind, r).map(drop))?;
+        self.items.start += r.position();
+        Ok(())
+    }
+
+    /// Returns the body of the same request with only the next items. The last of them reaches `bytes`.
+    pub fn next_body(&mut self, body: &[u8], bytes: usize) -> Result<Vec<u8>, DecodeError> {
+        let (items, mut count) = (&body[self.items.clone()], 0);
+        let r = &mut Reader::new(items);
+        while r.position() < bytes && r.left() > 0 {
+            self.walk.value(self.kind, r)?;
+            count += 1;
+        }
+        let mut len = Writer::new();
+        len.length(self.walk.flexible, Some(count));
+        let len = len.finish_inline().map_err(|_| DecodeError::TooLarge)?;
+        Ok([&body[self.before.clone()], &len, &items[..r.position()], &body[self.after.clone()]].concat())
     }
 }
 
@@ -179,6 +239,20 @@ mod tests {
             );
             assert_eq!(of_plain_produce(version, &body, 5), None);
         }
+    }
+
+    #[test]
+    fn the_short_requests_of_a_list_have_each_item_once_and_all_other_fields() {
+        let topics = (0..5).map(|n| OffsetDeleteRequestTopic { name: format!("t{n}").into(), ..Default::default() });
+        let request = OffsetDeleteRequest { group_id: "g".into(), topics: topics.collect() };
+        let body = [encode_all(&request, 0).unwrap(), b"padding".to_vec()].concat();
+        let mut list = RequestList::of(ApiKey::OffsetDelete, 0, &body).unwrap();
+        for (answered, next) in [(0, 0..2), (1, 1..3), (3, 4..5)] {
+            list.advance(&body, answered).unwrap();
+            let expected = OffsetDeleteRequest { topics: request.topics[next].to_vec(), ..request.clone() };
+            assert_eq!(list.next_body(&body, 9).unwrap(), encode_all(&expected, 0).unwrap());
+        }
+        assert!(!list.is_empty() && list.advance(&body, 1).is_ok() && list.is_empty());
     }
 
     #[test]

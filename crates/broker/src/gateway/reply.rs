@@ -35,9 +35,10 @@ pub(crate) struct ListSlice {
     pub items: Vec<u8>,
     /// Results that belong at the end of the list.
     pub last_items: Vec<u8>,
-    /// The last slice has the bytes that follow the list.
-    pub end: Option<Vec<u8>>,
-    pub next_item: usize,
+    /// The bytes that follow the list.
+    pub end: Vec<u8>,
+    /// The number of results.
+    pub answered: usize,
 }
 
 impl ListSlice {

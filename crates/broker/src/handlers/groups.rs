@@ -120,7 +120,7 @@ pub(crate) fn find_coordinator(
     };
     let mut find = |key: &str| coordinator_of(call, key, request.key_type, gateway, topic_creation);
     // A longer list does not wait for coordinators. Its client asks again for the missing ones.
-    if keys.len() > WAITING_KEYS_MAX {
+    if keys.len() > WAITING_KEYS_MAX || call.cx.is_later_slice {
         return Ok(call.respond_with_list(keys, &FindCoordinatorResponse::default(), |key, results| {
             find(key).write(&mut results.in_order, call.version());
         }));

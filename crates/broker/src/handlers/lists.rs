@@ -22,14 +22,15 @@ pub(super) struct Results {
 }
 
 impl Call<'_> {
-    /// `empty` is the response without results. Its list must be its first field after the throttle time.
+    /// `empty` is the response without results. Its list must be its first field after the throttle time. `items` must be the
+    /// request's first list.
     pub(super) fn respond_with_list<T>(
         &self,
         items: &[T],
         empty: &impl Message,
         mut answer: impl FnMut(&T, &mut Results),
     ) -> Reply {
-        let (to, mut next_item) = (self.cx.reply, self.cx.first_item);
+        let (to, mut answered) = (self.cx.reply, 0);
         let empty = match to.encode(empty) {
             Ok(empty) => empty,
             error => return to.encoded(error),
@@ -39,23 +40,23 @@ impl Call<'_> {
         let (head, list) = empty.split_at(list_at);
         let end = list.strip_prefix(if is_flexible { &[1][..] } else { &[0; 4] }).expect("the empty list comes first");
         let mut results = Results::default();
-        if next_item == 0 {
+        if !self.cx.is_later_slice {
             results.in_order.raw(head);
             results.in_order.length(is_flexible, Some(items.len()));
         }
         while results.in_order.len() + results.last.len() + results.hidden_work < SLICE_BYTES
-            && let Some(item) = items.get(next_item)
+            && let Some(item) = items.get(answered)
         {
             answer(item, &mut results);
             results.hidden_work += ITEM_BYTES;
-            next_item += 1;
+            answered += 1;
         }
-        let end = (next_item == items.len()).then(|| end.to_vec());
-        match (results.in_order.finish_inline(), results.last.finish_inline(), end) {
-            (Ok(items), Ok(last_items), Some(end)) if self.cx.first_item == 0 => {
+        let is_whole = answered == items.len() && !self.cx.is_later_slice;
+        match (results.in_order.finish_inline(), results.last.finish_inline(), end.to_vec()) {
+            (Ok(items), Ok(last_items), end) if is_whole => {
                 Reply::frame(ListSlice::with_length([items, last_items, end].concat()))
             }
-            (Ok(items), Ok(last_items), end) => Reply::Slice(Box::new(ListSlice { items, last_items, end, next_item })),
+            (Ok(items), Ok(last_items), end) => Reply::Slice(Box::new(ListSlice { items, last_items, end, answered })),
             (Err(error), ..) | (_, Err(error), _) => to.encoded(Err(error)),
         }
     }

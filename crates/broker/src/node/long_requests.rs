@@ -26,8 +26,8 @@ impl Node {
     }
 
     #[cold]
-    pub(super) fn begin_long_response(&mut self, cx: &Context, request: (&[u8], usize), slice: ListSlice, now: Now) {
-        let mut response = LongResponse::new(cx, request);
+    pub(super) fn begin_long_response(&mut self, cx: &Context, body: &[u8], slice: ListSlice, now: Now) {
+        let mut response = LongResponse::new(cx, body);
         response.add(slice);
         self.requeue(response, now);
     }
@@ -39,8 +39,8 @@ impl Node {
         if to.to.conn().is_some_and(|conn| !self.gateway.is_open(conn)) {
             return self.reply(to, Reply::Nothing);
         }
-        if response.needs_slice() {
-            match self.dispatch(&response.cx, Payload::shared(&response.request), response.body_at, now) {
+        if let Some(body) = response.next_body().transpose() {
+            match body.and_then(|body| self.dispatch(&response.cx, Payload::from(&body), 0, now)) {
                 Ok(Reply::Slice(slice)) => response.add(*slice),
                 handled => return self.finish(to, handled),
             }
@@ -53,8 +53,8 @@ impl Node {
 
     fn requeue(&mut self, response: LongResponse, now: Now) {
         let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
-        if let Some(LongResponse { cx, request, body_at, .. }) = self.long_responses.put(response, bytes_max) {
-            let refusal = self.refuse_at_limit(&cx, &request[body_at..], Limit::ResponseBytes(bytes_max), now);
+        if let Some(LongResponse { cx, body, .. }) = self.long_responses.put(response, bytes_max) {
+            let refusal = self.refuse_at_limit(&cx, &body, Limit::ResponseBytes(bytes_max), now);
             self.finish(cx.reply, refusal);
         }
     }

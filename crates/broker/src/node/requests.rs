@@ -110,7 +110,7 @@ impl Node {
     /// Passes the request to its handler. A malformed request closes its connection.
     pub(super) fn handle(&mut self, cx: &Context, frame: Payload<'_>, body_at: usize, now: Now) {
         let handled = match self.dispatch(cx, frame, body_at, now) {
-            Ok(Reply::Slice(slice)) => return self.begin_long_response(cx, (&frame, body_at), *slice, now),
+            Ok(Reply::Slice(slice)) => return self.begin_long_response(cx, &frame[body_at..], *slice, now),
             Ok(Reply::Send(response)) if response.bytes.len() > SMALL_FRAME_BYTES => {
                 let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
                 match response.bytes.len() <= bytes_max || matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) {

@@ -178,11 +178,11 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Caches the last topic's configuration, because the partitions of a topic usually arrive together.
+    /// Caches the last configuration, because partitions that arrive together usually have the same.
     fn config_of_new(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
-        let last = &mut self.new.config;
-        if last.as_ref().is_none_or(|(name, _)| name != topic) {
-            *last = Some((topic.to_owned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
+        let (last, own) = (&mut self.new.config, world.image.topic_configs(topic));
+        if last.as_ref().is_none_or(|(of_last, _)| of_last.as_ref() != own) {
+            *last = Some((own.cloned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
         }
         last.as_ref().expect("set above").1.clone()
     }
@@ -285,6 +285,7 @@ impl Replicas {
             return;
         }
         if all {
+            self.new.config = None;
             self.throttles.update(world.image, world.config);
             self.cleaner.on_config(world.config);
         }

@@ -31,8 +31,8 @@ pub(crate) struct NewReplicas {
     strays_without_id: BTreeMap<(String, i32), PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
-    /// The cached configuration of the most recent new replica's topic.
-    pub config: Option<(String, Arc<TopicConfig>)>,
+    /// The own settings of the most recent new replica's topic, and the configuration that results from them.
+    pub config: Option<(Option<BTreeMap<String, String>>, Arc<TopicConfig>)>,
 }
 
 impl NewReplicas {

@@ -74,3 +74,27 @@ impl SearchQueue {
         operations
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn clients_take_turns_with_one_partition_each_on_two_readers() {
+        let mut queue = SearchQueue::default();
+        for (operation, host) in (0..).zip([1, 1, 1, 2, 3]) {
+            let search = Search { operation, conn: None, queries: vec![Default::default(); 30] };
+            queue.add(ClientKey::of(None, [10, 0, 0, host].into()), search);
+        }
+        let mut running: VecDeque<SearchStep> = std::iter::from_fn(|| queue.begin_step()).collect();
+        assert_eq!(running.len(), RUNNING_MAX);
+        let mut steps = BTreeMap::<ClientKey, usize>::new();
+        for _ in 0..30 {
+            let step = running.pop_front().expect("two are running");
+            *steps.entry(step.client).or_default() += step.search.queries.len();
+            queue.end_step(step.client);
+            running.extend(queue.begin_step());
+        }
+        assert_eq!(steps.into_values().collect::<Vec<_>>(), [10; 3]);
+    }
+}
