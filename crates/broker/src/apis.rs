@@ -33,6 +33,10 @@ pub(crate) struct Api {
     pub is_prompt: bool,
     /// A request may have this many times `zwirn.request.max.elements`.
     pub elements_factor: usize,
+    /// Only the elements that consist of numbers may use that factor.
+    pub has_many_numbers: bool,
+    /// Its handler answers with `respond_with_list`.
+    pub is_sliced: bool,
 }
 
 /// The response is built in slices, and lists things of which a cluster can have more than partitions.
@@ -55,6 +59,8 @@ impl Api {
             is_telemetry: false,
             needs_metadata: false,
             elements_factor: 1,
+            has_many_numbers: false,
+            is_sliced: false,
             is_prompt: matches!(access, Access::Cluster([.., Operation::ClusterAction])),
         }
     }
@@ -77,6 +83,14 @@ impl Api {
 
     const fn elements(self, elements_factor: usize) -> Api {
         Api { elements_factor, ..self }
+    }
+
+    const fn numbers(self, elements_factor: usize) -> Api {
+        Api { elements_factor, has_many_numbers: true, ..self }
+    }
+
+    const fn sliced(self) -> Api {
+        Api { elements_factor: SLICED, is_sliced: true, ..self }
     }
 
     const fn prompt(self) -> Api {
@@ -115,12 +129,12 @@ static APIS: &[Api] = {
         Api::local(ApiKey::Metadata, B, Named).needs_metadata(),
         Api::local(ApiKey::OffsetCommit, B, Named).prompt(),
         Api::local(ApiKey::OffsetFetch, B, Named),
-        Api::local(ApiKey::FindCoordinator, B, Named).needs_metadata().elements(SLICED),
+        Api::local(ApiKey::FindCoordinator, B, Named).needs_metadata().sliced(),
         Api::local(ApiKey::JoinGroup, B, Named),
         Api::local(ApiKey::Heartbeat, B, Named).prompt(),
         Api::local(ApiKey::LeaveGroup, B, Named),
         Api::local(ApiKey::SyncGroup, B, Named),
-        Api::local(ApiKey::DescribeGroups, B, Named).elements(SLICED),
+        Api::local(ApiKey::DescribeGroups, B, Named).sliced(),
         Api::local(ApiKey::ListGroups, B, Named).needs_metadata(),
         Api::local(ApiKey::SaslHandshake, BC, Anybody).prompt(),
         Api::local(ApiKey::ApiVersions, BC, Anybody).prompt(),
@@ -137,12 +151,12 @@ static APIS: &[Api] = {
         Api::local(ApiKey::DescribeAcls, BC, DESCRIBE),
         Api::forwarded(ApiKey::CreateAcls, BC, ALTER),
         Api::forwarded(ApiKey::DeleteAcls, BC, ALTER),
-        Api::local(ApiKey::DescribeConfigs, BC, Named).needs_metadata().elements(SLICED),
+        Api::local(ApiKey::DescribeConfigs, BC, Named).needs_metadata().sliced(),
         Api::forwarded(ApiKey::AlterConfigs, BC, Named),
         Api::local(ApiKey::AlterReplicaLogDirs, B, ALTER),
         Api::local(ApiKey::DescribeLogDirs, B, DESCRIBE),
         Api::local(ApiKey::SaslAuthenticate, BC, Anybody).prompt(),
-        Api::forwarded(ApiKey::CreatePartitions, BC, Named).elements(ASSIGNMENTS),
+        Api::forwarded(ApiKey::CreatePartitions, BC, Named).numbers(ASSIGNMENTS),
         Api::forwarded(ApiKey::CreateDelegationToken, BC, Named),
         Api::forwarded(ApiKey::RenewDelegationToken, BC, Named),
         Api::forwarded(ApiKey::ExpireDelegationToken, BC, Named),
@@ -170,11 +184,11 @@ static APIS: &[Api] = {
         Api::local(ApiKey::BrokerRegistration, C, ACT),
         Api::local(ApiKey::BrokerHeartbeat, C, ACT),
         Api::forwarded(ApiKey::UnregisterBroker, BC, ALTER),
-        Api::local(ApiKey::DescribeTransactions, B, Named).elements(SLICED),
+        Api::local(ApiKey::DescribeTransactions, B, Named).sliced(),
         Api::local(ApiKey::ListTransactions, B, Named),
         Api::forwarded(ApiKey::AllocateProducerIds, C, ACT),
         Api::local(ApiKey::ConsumerGroupHeartbeat, B, Named).prompt(),
-        Api::local(ApiKey::ConsumerGroupDescribe, B, Named).elements(SLICED),
+        Api::local(ApiKey::ConsumerGroupDescribe, B, Named).sliced(),
         Api::local(ApiKey::ControllerRegistration, C, ACT),
         Api::local(ApiKey::GetTelemetrySubscriptions, B, Anybody).telemetry(),
         Api::local(ApiKey::PushTelemetry, B, Anybody).telemetry(),
@@ -182,9 +196,9 @@ static APIS: &[Api] = {
         Api::local(ApiKey::ListConfigResources, B, DESCRIBE_CONFIGS),
         Api::local(ApiKey::DescribeTopicPartitions, B, Named).needs_metadata(),
         Api::local(ApiKey::ShareGroupHeartbeat, B, Named).prompt(),
-        Api::local(ApiKey::ShareGroupDescribe, B, Named).elements(SLICED),
-        Api::local(ApiKey::ShareFetch, B, Named).needs_metadata().prompt().elements(NUMBERS),
-        Api::local(ApiKey::ShareAcknowledge, B, Named).needs_metadata().prompt().elements(NUMBERS),
+        Api::local(ApiKey::ShareGroupDescribe, B, Named).sliced(),
+        Api::local(ApiKey::ShareFetch, B, Named).needs_metadata().prompt().numbers(NUMBERS),
+        Api::local(ApiKey::ShareAcknowledge, B, Named).needs_metadata().prompt().numbers(NUMBERS),
         Api::forwarded(ApiKey::AddRaftVoter, BC, ALTER),
         Api::forwarded(ApiKey::RemoveRaftVoter, BC, ALTER),
         Api::local(ApiKey::UpdateRaftVoter, C, ACT),
@@ -193,7 +207,7 @@ static APIS: &[Api] = {
         Api::local(ApiKey::WriteShareGroupState, B, ACT),
         Api::local(ApiKey::DeleteShareGroupState, B, ACT),
         Api::local(ApiKey::ReadShareGroupStateSummary, B, ACT),
-        Api::local(ApiKey::StreamsGroupHeartbeat, B, Named).prompt().elements(NUMBERS),
+        Api::local(ApiKey::StreamsGroupHeartbeat, B, Named).prompt().numbers(NUMBERS),
         Api::local(ApiKey::StreamsGroupDescribe, B, Named),
         Api::local(ApiKey::DescribeShareGroupOffsets, B, Named),
         Api::local(ApiKey::AlterShareGroupOffsets, B, Named),

@@ -16,55 +16,49 @@ const ITEMS_BYTES: usize = 16 << 10;
 pub(crate) struct LongResponse {
     pub cx: Context,
     pub body: Vec<u8>,
-    /// The first turn has done enough, so the second one locates the list.
-    list: Option<RequestList>,
-    /// The number of items in the latest slice, which `list` still has.
-    answered: usize,
-    /// The pieces of the frame in order, those that the handler wants at the end of the list, and the bytes after the list.
+    /// The items that are still unanswered.
+    list: RequestList,
+    /// The pieces of the frame in order, and those that the handler wants at the end of the list.
     pieces: VecDeque<Vec<u8>>,
     last_pieces: Vec<Vec<u8>>,
-    end: Vec<u8>,
     bytes: usize,
     /// This is set once all items are answered.
     frame: Option<Vec<u8>>,
 }
 
 impl LongResponse {
-    pub fn new(cx: &Context, body: &[u8]) -> LongResponse {
+    pub fn new(cx: &Context, body: &[u8], list: RequestList) -> LongResponse {
         LongResponse {
-            cx: Context { has_waited: true, is_later_slice: true, ..cx.clone() },
+            cx: Context { has_waited: true, slice_of: Some(list.len), ..cx.clone() },
             body: body.to_vec(),
-            list: None,
-            answered: 0,
+            list,
             pieces: VecDeque::new(),
             last_pieces: Vec::new(),
-            end: Vec::new(),
             bytes: 0,
             frame: None,
         }
     }
 
-    pub fn add(&mut self, slice: ListSlice) {
-        self.bytes += slice.items.len() + slice.last_items.len();
-        self.pieces.push_back(slice.items);
-        self.last_pieces.push(slice.last_items);
-        (self.answered, self.end) = (slice.answered, slice.end);
+    pub fn add(&mut self, slice: ListSlice) -> Result<(), DecodeError> {
+        let ListSlice { head, items, last_items, end, answered } = slice;
+        if self.pieces.is_empty() {
+            self.bytes = head.len() + end.len();
+            self.pieces.push_back(head);
+        }
+        self.bytes += items.len() + last_items.len();
+        self.pieces.push_back(items);
+        self.last_pieces.push(last_items);
+        self.list.advance(&self.body, answered)?;
+        if self.list.is_empty() {
+            self.pieces.extend(self.last_pieces.drain(..).chain([end]));
+            self.frame = Some(Vec::with_capacity(self.bytes));
+        }
+        Ok(())
     }
 
     /// Returns the request's body with only the items for the next slice, unless all are answered.
-    pub fn next_body(&mut self) -> Result<Option<Vec<u8>>, DecodeError> {
-        let list = match &mut self.list {
-            _ if self.frame.is_some() => return Ok(None),
-            Some(list) => list,
-            none => none.insert(RequestList::of(self.cx.reply.key, self.cx.reply.version, &self.body)?),
-        };
-        list.advance(&self.body, self.answered)?;
-        if !list.is_empty() {
-            return list.next_body(&self.body, ITEMS_BYTES).map(Some);
-        }
-        self.frame = Some(Vec::with_capacity(self.bytes + self.end.len()));
-        self.pieces.extend(self.last_pieces.drain(..).chain([std::mem::take(&mut self.end)]));
-        Ok(None)
+    pub fn next_body(&mut self) -> Option<Result<Vec<u8>, DecodeError>> {
+        self.frame.is_none().then(|| self.list.next_body(&self.body, ITEMS_BYTES))
     }
 
     /// Copies some pieces into the frame, and returns it once it is whole.

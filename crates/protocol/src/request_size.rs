@@ -15,6 +15,8 @@ use crate::wire::{DecodeError, Reader, Writer};
 pub struct RequestSize {
     /// The elements of all arrays, and the tagged fields beyond those that the schema defines.
     pub elements: usize,
+    /// The elements that consist only of numbers, and so are cheap to handle.
+    pub numbers: usize,
     /// The bytes of all strings and byte fields. A string counts again for each element below it, because handlers
     /// copy a topic's name for each of its partitions, and a group's id for each of its offsets.
     pub expanded_bytes: usize,
@@ -49,6 +51,9 @@ pub struct RequestList {
     before: Range<usize>,
     items: Range<usize>,
     after: Range<usize>,
+    /// The number of all items, and the elements of the largest.
+    pub len: usize,
+    pub item_elements_max: usize,
 }
 
 impl RequestList {
@@ -63,10 +68,15 @@ impl RequestList {
                 continue;
             }
             let (len, start) = (r.array_len(flexible, 1, 0)?.unwrap_or(0), r.position());
-            (0..len).try_for_each(|_| walk.value(field.kind, r).map(drop))?;
+            let mut item_elements_max = 0;
+            for _ in 0..len {
+                walk.value(field.kind, r)?;
+                item_elements_max = item_elements_max.max(std::mem::take(&mut walk.size.elements));
+            }
             let end = r.position();
             walk.fields(&layout.fields[at + 1..], r)?;
-            return Ok(RequestList { walk, kind: field.kind, before, items: start..end, after: end..r.position() });
+            let (items, after) = (start..end, end..r.position());
+            return Ok(RequestList { walk, kind: field.kind, before, items, after, len, item_elements_max });
         }
         Err(DecodeError::UnsupportedVersion { message: layout.name, version })
     }
@@ -109,7 +119,7 @@ fn of_plain_produce(version: i16, body: &[u8], elements_max: usize) -> Option<Re
     let id_bytes = name(r)?;
     let _acks_and_timeout = r.chunk::<6>()?;
     let topics = r.long_len(flexible).ok()??;
-    let mut size = RequestSize { elements: topics, expanded_bytes: 0 };
+    let mut size = RequestSize { elements: topics, ..Default::default() };
     for _ in 0..topics {
         let name_bytes =
             if version >= TopicProduceData::TOPIC_ID_SINCE { r.chunk::<16>().map(|_| 0)? } else { name(r)? };
@@ -125,6 +135,14 @@ fn of_plain_produce(version: i16, body: &[u8], elements_max: usize) -> Option<Re
     }
     size.expanded_bytes += id_bytes * (1 + size.elements);
     (!flexible || r.skip_zero()).then_some(size)
+}
+
+fn has_only_numbers(kind: Kind) -> bool {
+    let is_number = |kind| matches!(kind, Kind::Int8 | Kind::Int16 | Kind::Int32 | Kind::Int64);
+    match kind {
+        Kind::Struct(fields) => fields.iter().all(|field| is_number(field.kind)),
+        kind => is_number(kind),
+    }
 }
 
 /// Each method returns the bytes of the strings that it has passed outside of arrays.
@@ -175,6 +193,7 @@ impl Walk {
     fn field(&mut self, field: &'static Field, r: &mut Reader<'_>) -> Result<usize, DecodeError> {
         if field.is_array {
             let len = r.array_len(self.flexible, 1, 0)?.unwrap_or(0);
+            self.size.numbers += if has_only_numbers(field.kind) { len } else { 0 };
             self.count(len)?;
             for _ in 0..len {
                 self.value(field.kind, r)?;
@@ -261,7 +280,7 @@ mod tests {
         let topic = OffsetDeleteRequestTopic { name: "t".repeat(100).into(), partitions };
         let body = encode_all(&OffsetDeleteRequest { group_id: "g".into(), topics: vec![topic; 2] }, 0).unwrap();
         let size = |elements_max| RequestSize::of(ApiKey::OffsetDelete, 0, &body, elements_max);
-        assert_eq!(size(10), Ok(RequestSize { elements: 10, expanded_bytes: 11 + 2 * 5 * 100 }));
+        assert_eq!(size(10), Ok(RequestSize { elements: 10, numbers: 8, expanded_bytes: 11 + 2 * 5 * 100 }));
         assert_eq!(size(5).map(|size| size.elements), Ok(6), "the walk stops in the first topic");
         assert!(RequestSize::of(ApiKey::OffsetDelete, 0, &body[..50], 10).is_err());
     }

@@ -77,15 +77,18 @@ impl RequestCost {
         let Some(api) = apis::find(head.key) else { return Ok(RequestCost::default()) };
         let (is_from_node, body) = (api.is_between_nodes(kind), &frame[head.body_at..]);
         let factor = if is_from_node { apis::BETWEEN_NODES } else { api.elements_factor };
-        let mut elements_max = world.config.zwirn_request_max_elements.unsigned_abs() as usize * factor;
+        let mut base = world.config.zwirn_request_max_elements.unsigned_abs() as usize;
+        let mut elements_max = base * factor;
         let mut size = RequestSize::of(head.key, head.version, body, elements_max)?;
-        if size.elements > elements_max {
-            let partitions: usize = world.image.topics.values().map(|topic| topic.partitions.len()).sum();
-            elements_max += partitions * PARTITION_ELEMENTS;
+        let others = |size: RequestSize| if api.has_many_numbers { size.elements - size.numbers } else { 0 };
+        if size.elements > elements_max || others(size) > base {
+            let more = world.image.partition_count() * PARTITION_ELEMENTS;
+            (base, elements_max) = (base + more, elements_max + more);
             size = RequestSize::of(head.key, head.version, body, elements_max)?;
         }
         let exceeds = match EXPANDED_BYTES_MAX * if is_from_node { NODE_BYTES_FACTOR } else { 1 } {
             _ if size.elements > elements_max => Some(Limit::Elements(elements_max)),
+            _ if others(size) > base => Some(Limit::Elements(base)),
             max => (size.expanded_bytes > max).then_some(Limit::ExpandedBytes(max)),
         };
         let kept_bytes = if head.key == ApiKey::Produce { 0 } else { frame.len() };

@@ -31,7 +31,8 @@ pub(crate) enum Reply {
 
 /// A part of a response that lists a result for each item of the request.
 pub(crate) struct ListSlice {
-    /// The encoded results. In the first slice, the beginning of the frame precedes them.
+    /// The frame up to the first result.
+    pub head: Vec<u8>,
     pub items: Vec<u8>,
     /// Results that belong at the end of the list.
     pub last_items: Vec<u8>,

@@ -35,8 +35,8 @@ pub(crate) struct Context {
     pub throttle_ms: i32,
     /// Whether the request was already held once. If so, it is answered now even if its condition is not met.
     pub has_waited: bool,
-    /// The request lists only the next items of a response that is built in slices.
-    pub is_later_slice: bool,
+    /// The request lists only the next items of a response that is built in slices. This is the number of all items.
+    pub slice_of: Option<usize>,
     /// The permissions that the request was denied so far.
     pub denials: Cell<u32>,
     pub inspection: Inspection,
@@ -168,7 +168,7 @@ impl Gateway {
             client,
             throttle_ms,
             has_waited: false,
-            is_later_slice: false,
+            slice_of: None,
             denials: Cell::new(0),
             inspection: Inspection::default(),
         })
@@ -186,7 +186,7 @@ impl Gateway {
             client: self.quota_client(frame, client.map(|client| &*client.principal)),
             throttle_ms: 0,
             has_waited: false,
-            is_later_slice: false,
+            slice_of: None,
             denials: Cell::new(0),
             inspection: Inspection::default(),
         }

@@ -27,6 +27,8 @@ use crate::topics::{coordinator_topic, leader_hint};
 
 const NOT_AVAILABLE: &str = "the coordinator's partition has no leader yet";
 const WAITING_KEYS_MAX: usize = 2_000;
+/// Each description of a group searches its members' protocols. Real members offer a few.
+const PROTOCOLS_MAX: usize = 1_000;
 
 fn may_be_member(call: &Call<'_>, group: &str) -> bool {
     call.authorize(Operation::Read, ResourceType::Group, group)
@@ -38,6 +40,9 @@ pub(crate) fn join_group(call: &Call<'_>, frame: &[u8], body_at: usize, coordina
     let client = client_info(call.cx, frame)?;
     if !may_be_member(call, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
+    }
+    if request.protocols.len() > PROTOCOLS_MAX {
+        return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     }
     let world = call.world;
     match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
@@ -120,7 +125,7 @@ pub(crate) fn find_coordinator(
     };
     let mut find = |key: &str| coordinator_of(call, key, request.key_type, gateway, topic_creation);
     // A longer list does not wait for coordinators. Its client asks again for the missing ones.
-    if keys.len() > WAITING_KEYS_MAX || call.cx.is_later_slice {
+    if keys.len() > WAITING_KEYS_MAX || call.cx.slice_of.is_some() {
         return Ok(call.respond_with_list(keys, &FindCoordinatorResponse::default(), |key, results| {
             find(key).write(&mut results.in_order, call.version());
         }));

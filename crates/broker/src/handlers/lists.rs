@@ -39,11 +39,9 @@ impl Call<'_> {
         let list_at = to.key.throttle_at(to.version).map_or(8 + usize::from(is_flexible), |at| at + 4);
         let (head, list) = empty.split_at(list_at);
         let end = list.strip_prefix(if is_flexible { &[1][..] } else { &[0; 4] }).expect("the empty list comes first");
-        let mut results = Results::default();
-        if !self.cx.is_later_slice {
-            results.in_order.raw(head);
-            results.in_order.length(is_flexible, Some(items.len()));
-        }
+        let (mut start, mut results) = (Writer::new(), Results::default());
+        start.raw(head);
+        start.length(is_flexible, Some(self.cx.slice_of.unwrap_or(items.len())));
         while results.in_order.len() + results.last.len() + results.hidden_work < SLICE_BYTES
             && let Some(item) = items.get(answered)
         {
@@ -51,13 +49,15 @@ impl Call<'_> {
             results.hidden_work += ITEM_BYTES;
             answered += 1;
         }
-        let is_whole = answered == items.len() && !self.cx.is_later_slice;
-        match (results.in_order.finish_inline(), results.last.finish_inline(), end.to_vec()) {
-            (Ok(items), Ok(last_items), end) if is_whole => {
-                Reply::frame(ListSlice::with_length([items, last_items, end].concat()))
+        let is_whole = answered == items.len() && self.cx.slice_of.is_none();
+        match [start, results.in_order, results.last].map(Writer::finish_inline) {
+            [Ok(head), Ok(items), Ok(last_items)] if is_whole => {
+                Reply::frame(ListSlice::with_length([&head, &items, &last_items, end].concat()))
             }
-            (Ok(items), Ok(last_items), end) => Reply::Slice(Box::new(ListSlice { items, last_items, end, answered })),
-            (Err(error), ..) | (_, Err(error), _) => to.encoded(Err(error)),
+            [Ok(head), Ok(items), Ok(last_items)] => {
+                Reply::Slice(Box::new(ListSlice { head, items, last_items, end: end.to_vec(), answered }))
+            }
+            [Err(error), ..] | [_, Err(error), _] | [.., Err(error)] => to.encoded(Err(error)),
         }
     }
 }

@@ -2,6 +2,7 @@
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
+use protocol::request_size::RequestList;
 use protocol::time::Now;
 use storage::Payload;
 
@@ -25,11 +26,25 @@ impl Node {
         cx.reply.refuse_large(body, code, Some(&limit.to_string()))
     }
 
+    /// `first` is the slice that the handler has made from the whole request, if it has seen that.
     #[cold]
-    pub(super) fn begin_long_response(&mut self, cx: &Context, body: &[u8], slice: ListSlice, now: Now) {
-        let mut response = LongResponse::new(cx, body);
-        response.add(slice);
+    pub(super) fn begin_long_response(
+        &mut self,
+        cx: &Context,
+        body: &[u8],
+        first: Option<ListSlice>,
+        now: Now,
+    ) -> Handled {
+        let list = RequestList::of(cx.reply.key, cx.reply.version, body)?;
+        // A slice has at least one item.
+        let elements_max = self.config.zwirn_request_max_elements.unsigned_abs() as usize;
+        if first.is_none() && list.item_elements_max > elements_max {
+            return self.refuse_at_limit(cx, body, Limit::Elements(elements_max), now);
+        }
+        let mut response = LongResponse::new(cx, body, list);
+        first.map_or(Ok(()), |slice| response.add(slice))?;
         self.requeue(response, now);
+        Ok(Reply::Later)
     }
 
     /// Advances one long response by one step.
@@ -39,10 +54,13 @@ impl Node {
         if to.to.conn().is_some_and(|conn| !self.gateway.is_open(conn)) {
             return self.reply(to, Reply::Nothing);
         }
-        if let Some(body) = response.next_body().transpose() {
-            match body.and_then(|body| self.dispatch(&response.cx, Payload::from(&body), 0, now)) {
+        if let Some(body) = response.next_body() {
+            let added = match body.and_then(|body| self.dispatch(&response.cx, Payload::from(&body), 0, now)) {
                 Ok(Reply::Slice(slice)) => response.add(*slice),
                 handled => return self.finish(to, handled),
+            };
+            if let Err(error) = added {
+                return self.finish(to, Err(error));
             }
         }
         match response.assemble() {

@@ -9,12 +9,16 @@ use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
+use crate::apis;
 use crate::effect::{ConnId, ListenerKind};
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost};
 use crate::handlers::{Handled, fetch_response};
 use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
 use crate::links::Outgoing;
 use crate::replicas::ReadyFetch;
+
+/// A longer request of a sliced API is never decoded as a whole.
+const UNSLICED_BYTES_MAX: usize = 256 << 10;
 
 impl Node {
     /// Submits a request from a client, broker or controller. `frame` excludes the length prefix. If this returns
@@ -109,8 +113,12 @@ impl Node {
 
     /// Passes the request to its handler. A malformed request closes its connection.
     pub(super) fn handle(&mut self, cx: &Context, frame: Payload<'_>, body_at: usize, now: Now) {
+        if frame.len() > UNSLICED_BYTES_MAX && apis::find(cx.reply.key).is_some_and(|api| api.is_sliced) {
+            let handled = self.begin_long_response(cx, &frame[body_at..], None, now);
+            return self.finish(cx.reply, handled);
+        }
         let handled = match self.dispatch(cx, frame, body_at, now) {
-            Ok(Reply::Slice(slice)) => return self.begin_long_response(cx, &frame[body_at..], *slice, now),
+            Ok(Reply::Slice(slice)) => self.begin_long_response(cx, &frame[body_at..], Some(*slice), now),
             Ok(Reply::Send(response)) if response.bytes.len() > SMALL_FRAME_BYTES => {
                 let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
                 match response.bytes.len() <= bytes_max || matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) {

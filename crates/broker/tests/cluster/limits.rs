@@ -145,6 +145,22 @@ fn a_long_response_is_built_between_other_requests_up_to_its_limit() {
 }
 
 #[test]
+fn a_list_that_is_never_decoded_as_a_whole_gets_each_result_in_order() {
+    let (mut cluster, _) = small_node();
+    let coordinator_keys = (0..50_000).map(|number| format!("group-{number}").into()).collect();
+    let request = FindCoordinatorRequest { coordinator_keys, ..Default::default() };
+    let response = cluster.ask(1, ApiKey::FindCoordinator, 4, &request);
+    let (_, response) = decode_response::<FindCoordinatorRequest<'_>>(&response, 4).unwrap();
+    let found = response.coordinators.iter().filter(|found| found.node_id == 1).map(|found| &found.key);
+    assert!(found.eq(&request.coordinator_keys));
+    let mut request = describing(&["t"]);
+    request.resources[0].configuration_keys = Some(vec!["retention.ms".into(); 30_000]);
+    let response = cluster.ask(1, ApiKey::DescribeConfigs, 4, &request);
+    let (_, response) = decode_response::<DescribeConfigsRequest<'_>>(&response, 4).unwrap();
+    assert_eq!(response.results[0].error_code, ErrorCode::InvalidRequest as i16, "one item cannot be sliced");
+}
+
+#[test]
 fn a_worker_validates_expanding_batches_and_the_next_request_stays_behind_them() {
     let (mut cluster, topic) = small_node();
     let conn = cluster.send(1, ApiKey::Produce, 13, &producing(topic, &[zeros(1), zeros(9), zeros(101), zeros(9)]));

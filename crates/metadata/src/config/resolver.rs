@@ -78,10 +78,11 @@ impl<'a> Resolver<'a> {
             return canonical(key, value);
         }
         for synonym in synonyms::of_topic_key(key) {
+            let Some(value) = self.broker_value(synonym.name) else { continue };
             let broker_key = broker_key(synonym.name).expect("synonyms name keys of the table");
-            let Some(value) = self.broker_value(synonym.name).filter(|value| is_valid(broker_key, value)) else {
+            if !is_valid(broker_key, value) {
                 continue;
-            };
+            }
             let value = canonical(broker_key, value);
             return match value.parse::<i64>() {
                 Ok(number) if synonym.factor != 1 => number.saturating_mul(synonym.factor).max(-1).to_string(),

@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::TopicConfig;
 use super::keys::{ConfigKey, ConfigType, Update, Valid, broker_key, broker_keys, topic_key};
+use super::resolver::Resolver;
 use super::{DynamicConfigs, NodeConfig, synonyms};
 
 /// Checks that a topic key is known and that its value is valid.
@@ -24,11 +24,12 @@ pub fn validate_topic_configs(
     for (name, value) in overrides {
         validate_topic_config(name, value)?;
     }
-    let config = TopicConfig::resolve(Some(overrides), dynamic, node);
-    if config.min_compaction_lag_ms > config.max_compaction_lag_ms {
+    let lag_ms = |name| Resolver::new(Some(overrides), dynamic, node).topic_value(name).parse::<i64>();
+    if let (Ok(min), Ok(max)) = (lag_ms("min.compaction.lag.ms"), lag_ms("max.compaction.lag.ms"))
+        && min > max
+    {
         return Err(format!(
-            "conflict topic config setting min.compaction.lag.ms ({}) > max.compaction.lag.ms ({})",
-            config.min_compaction_lag_ms, config.max_compaction_lag_ms
+            "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
         ));
     }
     // The broker never runs tiered storage (`node` refuses the key that would switch it on).
