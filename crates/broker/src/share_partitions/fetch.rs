@@ -169,7 +169,7 @@ impl SharePartitions {
         let isolation = cached.reader.isolation;
         let Some(state) = cached.state_mut() else { return Ok(Supply::Loading) };
         let log_start = partition.log().log_start_offset();
-        if state.next_offset().is_some_and(|offset| offset < log_start) {
+        if state.next_offset().unwrap_or(state.in_flight().start) < log_start {
             state.skip_deleted(log_start);
         }
         Ok(match state.next_offset() {

@@ -191,7 +191,7 @@ fn read_latest(
         }
         total += batch.bytes;
         let offsets = OffsetRange::new(batch.base_offset, batch.next_offset);
-        batches.push(LogBatch { offsets, at: batch.at, bytes: batch.bytes, is_aborted: false });
+        batches.push(LogBatch { offsets, records: offsets.len(), at: batch.at, bytes: batch.bytes, is_aborted: false });
     }
     let Some(end) = batches.last().map(|last| last.offsets.end) else { return Ok(None) };
     let offset = wanted.start;
@@ -224,7 +224,13 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
     let batches = std::mem::take(&mut records.headers).into_iter().map(|header| {
         let (offsets, bytes) = (OffsetRange::new(header.base_offset, header.next_offset()), header.size() as u32);
         at += bytes;
-        LogBatch { offsets, at: at - bytes, bytes, is_aborted: is_aborted(&header) }
+        LogBatch {
+            offsets,
+            records: header.records_count.into(),
+            at: at - bytes,
+            bytes,
+            is_aborted: is_aborted(&header),
+        }
     });
     // The plan ends before a damaged range.
     batches.take_while(|batch| batch.at + batch.bytes <= end).collect()
