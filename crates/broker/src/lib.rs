@@ -4,6 +4,7 @@ mod apis;
 mod authorization;
 mod auto_topic_creation;
 mod can_stop;
+mod client_queues;
 mod controller;
 mod coordinators;
 mod effect;

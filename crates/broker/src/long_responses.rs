@@ -6,7 +6,9 @@ use std::collections::VecDeque;
 use protocol::request_size::RequestList;
 use protocol::wire::DecodeError;
 
+use crate::client_queues::ClientQueues;
 use crate::gateway::{Context, ListSlice};
+use crate::limits::{ClientKey, MemoryLedger};
 
 /// One turn copies this much of a finished response into its frame.
 const COPY_BYTES: usize = 8 << 20;
@@ -30,7 +32,7 @@ impl LongResponse {
     pub fn new(cx: &Context, body: &[u8], list: RequestList) -> LongResponse {
         LongResponse {
             cx: Context { has_waited: true, slice_of: Some(list.len), ..cx.clone() },
-            body: body.to_vec(),
+            body: body[..list.end()].to_vec(),
             list,
             pieces: VecDeque::new(),
             last_pieces: Vec::new(),
@@ -73,26 +75,44 @@ impl LongResponse {
     }
 }
 
-/// The responses take turns.
+/// Clients take turns, and so do each client's responses.
 #[derive(Default)]
-pub(crate) struct LongResponses(VecDeque<LongResponse>);
+pub(crate) struct LongResponses {
+    waiting: ClientQueues<LongResponse>,
+    memory: MemoryLedger,
+}
 
 impl LongResponses {
     pub fn next_deadline(&self) -> i64 {
-        if self.0.is_empty() { i64::MAX } else { i64::MIN }
+        if self.waiting.is_empty() { i64::MAX } else { i64::MIN }
     }
 
     pub fn take_next(&mut self) -> Option<LongResponse> {
-        self.0.pop_front()
+        let client = self.waiting.first()?;
+        self.waiting.end_turn(client);
+        self.take(client, |_| Some(0))
     }
 
-    /// Returns the largest response if all of them together have more than `bytes_max`. Its request must be refused.
+    /// Returns the largest response of the client that has the most, if all together have more than `bytes_max`. Its request must be
+    /// refused.
     pub fn put(&mut self, response: LongResponse, bytes_max: usize) -> Option<LongResponse> {
-        self.0.push_back(response);
-        if self.0.iter().map(|response| response.bytes).sum::<usize>() <= bytes_max {
+        let client = response.cx.client_key();
+        self.memory.add(client, response.bytes);
+        self.waiting.update(client, |queue| queue.push_back(response));
+        if self.memory.total() <= bytes_max {
             return None;
         }
-        let largest = (0..self.0.len()).max_by_key(|at| self.0[*at].bytes)?;
-        self.0.remove(largest)
+        let (largest, _) = self.waiting.iter().max_by_key(|(client, _)| self.memory.held_by(*client))?;
+        self.take(largest, |queue| (0..queue.len()).max_by_key(|at| queue[*at].bytes))
+    }
+
+    fn take(
+        &mut self,
+        client: ClientKey,
+        choose: fn(&VecDeque<LongResponse>) -> Option<usize>,
+    ) -> Option<LongResponse> {
+        let response = self.waiting.update(client, |queue| queue.remove(choose(queue)?))?;
+        self.memory.remove(client, response.bytes);
+        Some(response)
     }
 }

@@ -10,10 +10,13 @@ use crate::messages::ProduceRequest;
 use crate::messages::produce_request::TopicProduceData;
 use crate::wire::{DecodeError, Reader, Writer};
 
+/// Each slice of a [`RequestList`] repeats the fields beside the list. Real requests have a few bytes there.
+const OTHER_FIELDS_BYTES_MAX: usize = 4 << 10;
+
 /// The size of a request, without its record batches. It bounds the handler's work and memory.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct RequestSize {
-    /// The elements of all arrays, and the tagged fields beyond those that the schema defines.
+    /// The elements of all arrays, and for each struct the square of its unknown tagged fields.
     pub elements: usize,
     /// The elements that consist only of numbers, and so are cheap to handle.
     pub numbers: usize,
@@ -76,6 +79,9 @@ impl RequestList {
             let end = r.position();
             walk.fields(&layout.fields[at + 1..], r)?;
             let (items, after) = (start..end, end..r.position());
+            if before.len() + after.len() > OTHER_FIELDS_BYTES_MAX {
+                return Err(DecodeError::TooLarge);
+            }
             return Ok(RequestList { walk, kind: field.kind, before, items, after, len, item_elements_max });
         }
         Err(DecodeError::UnsupportedVersion { message: layout.name, version })
@@ -83,6 +89,11 @@ impl RequestList {
 
     pub fn is_empty(&self) -> bool {
         self.items.is_empty()
+    }
+
+    /// The length of the body, without the bytes that may follow the request.
+    pub fn end(&self) -> usize {
+        self.after.end
     }
 
     /// Drops the first `count` items.
@@ -155,7 +166,7 @@ struct Walk {
 
 impl Walk {
     fn count(&mut self, elements: usize) -> Result<(), DecodeError> {
-        self.size.elements += elements;
+        self.size.elements = self.size.elements.saturating_add(elements);
         if self.size.elements > self.elements_max { Err(DecodeError::TooLarge) } else { Ok(()) }
     }
 
@@ -176,7 +187,9 @@ impl Walk {
         }
         // The fields that the schema defines are part of their struct.
         if tags > 0 {
-            self.count(tags.saturating_sub(fields.iter().filter(|field| field.tag.is_some()).count()))?;
+            let unknown = tags.saturating_sub(fields.iter().filter(|field| field.tag.is_some()).count());
+            // A handler may search them once for each of its items.
+            self.count(unknown.saturating_mul(unknown))?;
         }
         for _ in 0..tags {
             let (tag, len) = (r.uvarint()?, r.uvarint()? as usize);

@@ -382,11 +382,13 @@ impl Channels {
         self.all.iter_mut().map(|(token, channel)| (*token, std::mem::take(&mut channel.work))).collect()
     }
 
-    /// Removes a channel for another thread, unless it is connecting or in a handshake.
+    /// Removes a channel for another thread, unless it is connecting, in a handshake, or about to get a message for its
+    /// reservation.
     pub fn give(&mut self, token: Token) -> Option<Channel> {
         let channel = self.all.get(&token)?;
         let is_settled = !matches!(channel.encryption, Encryption::Handshaking { .. })
-            && !matches!(channel.purpose, Purpose::Link { connected: false, .. });
+            && !matches!(channel.purpose, Purpose::Link { connected: false, .. })
+            && channel.reservation != Reservation::Waiting;
         let channel = if is_settled { self.all.remove(&token)? } else { return None };
         self.unsent_bytes -= channel.output.memory();
         self.paused.remove(&token);

@@ -1,8 +1,8 @@
 //! Splits a byte stream into frames, each with a four-byte length prefix.
 //!
 //! A connection owns no memory between frames: the loop reads into a shared buffer and delivers complete frames in
-//! place. The reader keeps only an incomplete frame, in a buffer that grows with the bytes received and never with the
-//! announced length. A queued write may keep either buffer after the delivery.
+//! place. The reader keeps only an incomplete frame, in a buffer that grows with the bytes received and takes the
+//! announced length only with a reservation. A queued write may keep either buffer after the delivery.
 
 use std::cmp::min;
 use std::ops::Range;
@@ -78,6 +78,12 @@ impl Budget {
                 let mut spare = Arc::unwrap_or_clone(self.spares.swap_remove(at));
                 spare[..filled].copy_from_slice(&old[..filled]);
                 spare
+            }
+            // The pages of a new buffer take no memory before their bytes arrive.
+            None if len > 2 * old.len().max(SPARE_BYTES_MAX) => {
+                let mut new = vec![0; len];
+                new[..filled].copy_from_slice(&old[..filled]);
+                new
             }
             None => {
                 let mut old = old;
@@ -216,7 +222,9 @@ impl FrameReader {
         if self.filled < self.own.len() {
             return Room::Own;
         }
-        let len = min(wanted, (2 * self.filled).max(GROWTH_BYTES_MIN)).max(self.filled + 1);
+        // Each further step would leave a freed buffer behind, which the allocator keeps for a while.
+        let step = if has_reservation { self.limit.0 + 4 } else { (2 * self.filled).max(GROWTH_BYTES_MIN) };
+        let len = min(wanted, step).max(self.filled + 1);
         if len > GROWTH_BYTES_MIN && !has_reservation && !budget.has_room(len - self.own.len()) {
             return Room::Exhausted;
         }

@@ -119,21 +119,29 @@ impl Pool {
         }
     }
 
-    /// Serves the sender that holds the least. No frame overtakes that sender's, so a large frame cannot starve.
-    fn grant(&mut self) -> Vec<Token> {
-        let mut granted = Vec::new();
-        while let Some(&(held, _, sender)) = self.queue.first()
-            && let Some((&number, &(token, bytes))) = self.accounts[&sender].waiting.first_key_value()
-        {
+    /// Returns the next frame that fits. No frame overtakes that of a sender which holds nothing, so a large one cannot starve.
+    fn next_frame(&self) -> Option<(Sender, u64, Token, usize)> {
+        let free = self.limit.saturating_sub(self.used);
+        for &(held, _, sender) in &self.queue {
+            let (&number, &(token, bytes)) = self.accounts[&sender].waiting.first_key_value()?;
             // A sender's further frames must leave as much free as it holds.
             let spare = if held == 0 { 0 } else { held + bytes };
-            if self.used > 0 && self.used + bytes + spare > self.limit {
+            if self.used == 0 || bytes + spare <= free {
+                return Some((sender, number, token, bytes));
+            } else if held == 0 || held > free {
                 break;
             }
+        }
+        None
+    }
+
+    fn grant(&mut self) -> Vec<Token> {
+        let mut granted = Vec::new();
+        while let Some((sender, number, token, bytes)) = self.next_frame() {
             let turn = Some(self.next_number());
             self.update(sender, |account| {
                 account.waiting.remove(&number);
-                (account.held, account.turn) = (held + bytes, turn);
+                (account.held, account.turn) = (account.held + bytes, turn);
             });
             granted.push(token);
         }
@@ -166,6 +174,14 @@ mod tests {
             assert_eq!(reservations.request(Token(0), client(2), innocent, SHARE), [Token(0)], "{hostile} {innocent}");
             assert!(!reservations.is_contested(Token(0)) || innocent >= hostile, "{hostile} {innocent}");
         }
+    }
+
+    #[test]
+    fn a_client_whose_next_frame_cannot_fit_holds_up_nobody() {
+        let mut reservations = Reservations::default();
+        reservations.request(Token(1), client(1), 3 * MIB, SHARE);
+        assert_eq!(reservations.request(Token(2), client(1), 100 * MIB, SHARE), []);
+        assert_eq!(flood(&mut reservations, 10, client(2), 5 * MIB).len(), 12);
     }
 
     #[test]

@@ -8,7 +8,7 @@ const ROOT: &str = "crates/broker/src/";
 #[rustfmt::skip]
 const ORDER: &[&str] = &[
     // Shared types and facts.
-    "effect", "planted", "random", "rate", "settings", "topics", "world", "limits", "loggers", "apis",
+    "effect", "planted", "random", "rate", "settings", "topics", "world", "limits", "client_queues", "loggers", "apis",
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "registration",
     "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",

@@ -1,10 +1,11 @@
 //! Searches by timestamp that wait for a disk's readers. A search can take long, so clients take turns, and searches never occupy
 //! all readers.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::collections::{BTreeSet, VecDeque};
 
 use replication::PartitionKey;
 
+use crate::client_queues::ClientQueues;
 use crate::effect::ConnId;
 use crate::limits::ClientKey;
 
@@ -28,34 +29,31 @@ pub(super) struct SearchStep {
     pub has_more: bool,
 }
 
-/// The searches of one directory. Invariant: no client's queue is empty.
+/// The searches of one directory.
 #[derive(Default)]
 pub(super) struct SearchQueue {
-    waiting: BTreeMap<ClientKey, VecDeque<Search>>,
+    waiting: ClientQueues<Search>,
     running: BTreeSet<ClientKey>,
-    last_client: ClientKey,
 }
 
 impl SearchQueue {
     pub fn add(&mut self, client: ClientKey, search: Search) {
-        self.waiting.entry(client).or_default().push_back(search);
+        self.waiting.update(client, |queue| queue.push_back(search));
     }
 
     pub fn begin_step(&mut self) -> Option<SearchStep> {
-        let idle = || self.waiting.keys().copied().filter(|client| !self.running.contains(client));
-        let client = idle().find(|client| *client > self.last_client).or_else(|| idle().next());
-        let client = client.filter(|_| self.running.len() < RUNNING_MAX)?;
-        let mut queue = self.waiting.remove(&client)?;
-        let mut search = queue.pop_front()?;
-        let partitions = if self.waiting.is_empty() && self.running.is_empty() { STEP_PARTITIONS_MAX } else { 1 };
+        let (client, _) = self.waiting.iter().find(|(client, _)| !self.running.contains(client))?;
+        if self.running.len() >= RUNNING_MAX {
+            return None;
+        }
+        let is_alone = self.running.is_empty() && self.waiting.iter().count() == 1;
+        let mut search = self.waiting.update(client, VecDeque::pop_front)?;
+        let partitions = if is_alone { STEP_PARTITIONS_MAX } else { 1 };
         let queries = search.queries.split_off(search.queries.len().saturating_sub(partitions));
         let (step, has_more) = (Search { queries, ..search }, !search.queries.is_empty());
-        queue.extend(has_more.then_some(search));
-        if !queue.is_empty() {
-            self.waiting.insert(client, queue);
-        }
+        self.waiting.update(client, |queue| queue.extend(has_more.then_some(search)));
+        self.waiting.end_turn(client);
         self.running.insert(client);
-        self.last_client = client;
         Some(SearchStep { client, search: step, has_more })
     }
 
@@ -66,10 +64,9 @@ impl SearchQueue {
     /// Drops the connection's waiting searches, and returns their operations.
     pub fn cancel(&mut self, conn: ConnId) -> Vec<u64> {
         let mut operations = Vec::new();
-        self.waiting.retain(|_, queue| {
-            operations.extend(queue.iter().filter(|search| search.conn == Some(conn)).map(|search| search.operation));
-            queue.retain(|search| search.conn != Some(conn));
-            !queue.is_empty()
+        self.waiting.retain(|search| {
+            operations.extend((search.conn == Some(conn)).then_some(search.operation));
+            search.conn != Some(conn)
         });
         operations
     }
@@ -88,7 +85,7 @@ mod tests {
         }
         let mut running: VecDeque<SearchStep> = std::iter::from_fn(|| queue.begin_step()).collect();
         assert_eq!(running.len(), RUNNING_MAX);
-        let mut steps = BTreeMap::<ClientKey, usize>::new();
+        let mut steps = std::collections::BTreeMap::<ClientKey, usize>::new();
         for _ in 0..30 {
             let step = running.pop_front().expect("two are running");
             *steps.entry(step.client).or_default() += step.search.queries.len();

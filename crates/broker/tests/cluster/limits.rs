@@ -145,6 +145,19 @@ fn a_long_response_is_built_between_other_requests_up_to_its_limit() {
 }
 
 #[test]
+fn clients_take_turns_with_their_long_responses() {
+    let (mut cluster, _) = small_node();
+    let connections = [1, 1, 1, 1, 1, 1, 2].map(|host| {
+        cluster.reconnect_from(host);
+        cluster.send(1, ApiKey::DescribeConfigs, 4, &describing(&["t"; 300]))
+    });
+    while !connections.iter().any(|conn| cluster.has_answer(*conn)) {
+        cluster.run(1);
+    }
+    assert!(cluster.has_answer(connections[6]) && !cluster.has_answer(connections[5]));
+}
+
+#[test]
 fn a_list_that_is_never_decoded_as_a_whole_gets_each_result_in_order() {
     let (mut cluster, _) = small_node();
     let coordinator_keys = (0..50_000).map(|number| format!("group-{number}").into()).collect();

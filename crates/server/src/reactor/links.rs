@@ -55,7 +55,10 @@ impl Reactor {
                     return self.dial(link, next);
                 }
                 let purpose = Purpose::Link { id: link, connected: false };
-                let frame_max = Limit(self.config.socket_request_max_bytes.max(0) as usize, "socket.request.max.bytes");
+                // A fetch response has at least one batch, which can be as large as the request that brought it.
+                let sizes = [self.config.socket_request_max_bytes, self.config.replica_fetch_response_max_bytes];
+                let bytes = sizes.iter().map(|bytes| bytes.unsigned_abs() as usize).sum();
+                let frame_max = Limit(bytes, "socket.request.max.bytes plus replica.fetch.response.max.bytes");
                 self.channels.insert(token, Channel::new(stream, purpose, frame_max, clock::mono_ms()));
                 self.node.shared().links.insert(link, token);
             }
