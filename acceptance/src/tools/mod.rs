@@ -251,5 +251,8 @@ fn words(line: &str) -> Result<Vec<String>, String> {
 }
 
 fn ours(env: &Env, words: &[String], stdin: &str) -> Result<Output, String> {
-    env.zwirn_with_input(&words.iter().map(String::as_str).collect::<Vec<_>>(), stdin)
+    // Only under the name of Kafka's script does a tool have Kafka's exit codes and messages.
+    let script = words.first().filter(|name| class(name).is_ok()).map(|name| format!("kafka-{name}"));
+    let words = script.iter().chain(words.iter().skip(usize::from(script.is_some())));
+    env.zwirn_with_input(&words.map(String::as_str).collect::<Vec<_>>(), stdin)
 }

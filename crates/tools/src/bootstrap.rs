@@ -2,16 +2,11 @@
 
 use crate::argparse::{Option_, Parsed, value};
 use crate::client::{Client, ClientError, Settings};
+use crate::profile::{DEFAULT_SERVER as DEFAULT, SERVER_VARIABLE as VARIABLE};
 use crate::props::Props;
 
-const VARIABLE: &str = "ZWIRN_BOOTSTRAP_SERVER";
-const DEFAULT: &str = "localhost:9092";
-
-pub const SERVER: Option_ = value(
-    "bootstrap-server",
-    "",
-    "Brokers to start from. The default is $ZWIRN_BOOTSTRAP_SERVER, then localhost:9092.",
-);
+pub const SERVER: Option_ =
+    value("bootstrap-server", "", "The brokers to start from, as host:port separated by commas.");
 
 /// Returns the addresses, and a sentence that says how to choose others.
 pub fn addresses(parsed: &Parsed) -> (String, String) {

@@ -4,8 +4,10 @@ use serde_json::Value;
 
 use crate::client::consumer::TopicPartition;
 use crate::client::{Client, Settings, Topics};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::java::{self, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, value};
+use crate::json_file;
 use crate::progress::Progress;
 use crate::props::Props;
 use crate::terminal::Terminal;
@@ -43,7 +45,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Err(stop) => return stop.report(&USAGE, terminal),
     };
     match run(&parsed, terminal) {
-        Ok(()) => 0,
+        Ok(code) => code,
         Err(failure) => {
             terminal.error(&failure.message);
             terminal.error(format_args!("{}: {}", failure.class, failure.message));
@@ -52,7 +54,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, Failure> {
     let option = |name: &str| {
         parsed.get(name).map(|value| value.map(str::to_owned)).map_err(|stop| {
             let (Stop::Usage(message) | Stop::Message(message)) = stop else {
@@ -64,6 +66,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
     let path = option("offset-json-file")?.unwrap_or_default();
     let text = crate::files::read_text(&path)
         .map_err(|_| failure("java.io.IOException")(format!("Unable to read file {path}")))?;
+    if parsed.is_native {
+        json_file::OFFSETS.check(&path, &text).map_err(failure(OPERATION))?;
+    }
     let mut offsets = parse(&text)?;
     let io = failure("java.io.IOException");
     let props = match option("command-config")? {
@@ -81,6 +86,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
         .map_err(|error| failure("java.util.concurrent.ExecutionException")(error.exception()))?;
     terminal.line("Records delete operation completed:");
     partition_order(&mut offsets, |((topic, partition), _)| (topic, *partition));
+    let mut code = 0;
     let mut progress = Progress::of_output();
     for (done, ((topic, partition), offset)) in (0..).zip(&offsets) {
         progress.update(done, offsets.len() as u64, || format!("Deleting records of {} partitions", offsets.len()));
@@ -96,10 +102,11 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
                     terminal.log("ERROR", &message, "org.apache.kafka.clients.admin.internals.DeleteRecordsHandler");
                 }
                 terminal.line(format_args!("partition: {topic}-{partition}\terror: {}", error.exception()));
+                code = TOLERATED_FAILURE;
             }
         }
     }
-    Ok(())
+    Ok(code)
 }
 
 fn parse(text: &str) -> Result<Vec<(TopicPartition, i64)>, Failure> {

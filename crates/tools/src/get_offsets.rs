@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use regex_lite::Regex;
 
 use crate::client::{Client, ClientError, Settings};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::java;
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
@@ -59,7 +60,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Err(stop) => return stop.report(&USAGE, terminal),
     };
     match run(&parsed, terminal) {
-        Ok(()) => 0,
+        Ok(code) => code,
         Err(message) => {
             terminal.error(format_args!("Error occurred: {message}"));
             1
@@ -78,7 +79,7 @@ fn message(stop: Stop) -> String {
     }
 }
 
-fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     if parsed.has("topic-partitions") && (parsed.has("topic") || parsed.has("partitions")) {
         return Err("--topic-partitions cannot be used with --topic or --partitions".to_owned());
     }
@@ -106,7 +107,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if wanted.is_empty() {
         return Err("Could not match any topic-partitions with the specified filters".to_owned());
     }
-    let mut lines = Vec::new();
+    let (mut lines, mut code) = (Vec::new(), 0);
     for ((topic, partition), result) in client.offsets(&wanted, false) {
         match result {
             Ok(found) if found.offset >= 0 => {
@@ -114,10 +115,13 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             }
             Ok(_) => {}
             Err(error @ ClientError::Timeout(_)) => return Err(error.to_string()),
-            Err(error) => terminal.error(format_args!(
-                "Skip getting offsets for topic-partition {topic}-{partition} due to error: {}",
-                error.exception()
-            )),
+            Err(error) => {
+                terminal.error(format_args!(
+                    "Skip getting offsets for topic-partition {topic}-{partition} due to error: {}",
+                    error.exception()
+                ));
+                code = TOLERATED_FAILURE;
+            }
         }
     }
     // Sorted as text: partition 10 comes before partition 2.
@@ -125,7 +129,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     for (_, line) in lines {
         terminal.line(line);
     }
-    Ok(())
+    Ok(code)
 }
 
 fn parse_time(text: &str) -> Result<i64, String> {

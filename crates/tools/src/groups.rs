@@ -3,12 +3,14 @@
 use crate::client::groups::GroupListing;
 use crate::client::{Client, ClientError, Settings};
 use crate::java::hash_order;
-use crate::jopt::{Parsed, Stop, Usage, flag, value};
+use crate::jopt::{Opt, Parsed, Stop, Usage, flag, native, value};
 use crate::props::Props;
 use crate::terminal::Terminal;
 
 const CLASS: &str = "org.apache.kafka.tools.GroupsCommand";
 const TYPES: &[&str] = &["classic", "consumer", "share", "streams"];
+
+pub const JSON: Opt = native(flag("json", "With --list: print one JSON object per line."));
 
 pub(crate) const USAGE: Usage = Usage {
     about: "Lists groups of every type.",
@@ -17,6 +19,7 @@ pub(crate) const USAGE: Usage = Usage {
         value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         value("command-config", "Properties file for the client."),
         flag("list", "List the groups with their type and protocol."),
+        JSON,
         value("group-type", "Only groups of this type: classic, consumer, share or streams."),
         value("protocol", "Only groups of this protocol."),
         flag("consumer", "Only consumer groups, of either protocol."),
@@ -36,7 +39,11 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     };
     match list(&parsed, client) {
         Ok(groups) => {
-            print(&groups, terminal);
+            if parsed.has("json") {
+                print_json(&groups, terminal)
+            } else {
+                print(&groups, terminal)
+            }
             0
         }
         Err(error) => {
@@ -98,6 +105,28 @@ fn list(parsed: &Parsed, mut client: Client) -> Result<Vec<GroupListing>, Client
 pub fn capital(kind: &str) -> String {
     let mut chars = kind.chars();
     chars.next().map_or_else(String::new, |first| first.to_uppercase().chain(chars).collect())
+}
+
+pub fn check_json(parsed: &Parsed) -> Result<(), Stop> {
+    match parsed.has("json") && !parsed.has("list") {
+        true => Err(Stop::Message("--json works only with --list.".to_owned())),
+        false => Ok(()),
+    }
+}
+
+/// Prints the groups in the order of their names. A field is null if the broker is too old to report it.
+pub fn print_json(groups: &[GroupListing], terminal: &mut Terminal<'_>) {
+    let mut groups: Vec<&GroupListing> = groups.iter().collect();
+    groups.sort_by_key(|group| &group.group_id);
+    let known = |text: String| Some(text).filter(|text| !text.is_empty());
+    for group in groups {
+        terminal.row(serde_json::json!({
+            "group": group.group_id,
+            "type": known(group.kind.to_lowercase()),
+            "protocol": group.protocol_type,
+            "state": known(group.state.clone()),
+        }));
+    }
 }
 
 fn print(groups: &[GroupListing], terminal: &mut Terminal<'_>) {

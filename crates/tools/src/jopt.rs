@@ -19,19 +19,28 @@ pub struct Opt {
     pub name: &'static str,
     pub arg: Arg,
     pub help: &'static str,
+    /// Only `zwirn NAME` has this option, and Kafka's script does not.
+    pub is_native: bool,
 }
 
 pub const fn flag(name: &'static str, help: &'static str) -> Opt {
-    Opt { name, arg: Arg::None, help }
+    Opt { name, arg: Arg::None, help, is_native: false }
 }
 
 pub const fn value(name: &'static str, help: &'static str) -> Opt {
-    Opt { name, arg: Arg::Required, help }
+    Opt { name, arg: Arg::Required, help, is_native: false }
 }
 
 pub const fn optional(name: &'static str, help: &'static str) -> Opt {
-    Opt { name, arg: Arg::Optional, help }
+    Opt { name, arg: Arg::Optional, help, is_native: false }
 }
+
+pub const fn native(opt: Opt) -> Opt {
+    Opt { is_native: true, ..opt }
+}
+
+/// The first argument of a tool that was called as `zwirn NAME`. No user can pass it, because it contains a NUL.
+pub(crate) const NATIVE_MARKER: &str = "\0zwirn";
 
 /// A tool's description and options, for its help text.
 #[derive(Clone, Copy, Debug)]
@@ -76,10 +85,25 @@ pub const KAFKA_VERSION: &str = "4.4.0";
 #[derive(Clone, Debug, Default)]
 pub struct Parsed {
     found: BTreeMap<&'static str, Vec<String>>,
+    /// The tool was called as `zwirn NAME`, and not by the name of Kafka's script.
+    pub is_native: bool,
 }
 
 impl Usage {
+    /// The help of Kafka's script.
     pub fn text(&self) -> String {
+        self.text_with(self.options.iter().copied().filter(|opt| !opt.is_native))
+    }
+
+    /// The help of `zwirn NAME`, which needs no address.
+    pub fn native_text(&self) -> String {
+        self.text_with(self.options.iter().map(|opt| match opt.help.strip_suffix(" Required.") {
+            Some(help) if help.starts_with("The brokers to connect to") => Opt { help, ..*opt },
+            _ => *opt,
+        }))
+    }
+
+    fn text_with(&self, options: impl Iterator<Item = Opt>) -> String {
         let mut out = format!("{}\n", self.about);
         if !self.examples.is_empty() {
             out.push_str("\nExamples:\n");
@@ -88,7 +112,7 @@ impl Usage {
             }
         }
         out.push_str("\nOptions:\n");
-        for opt in self.options.iter().chain(COMMON) {
+        for opt in options.chain(COMMON.iter().copied()) {
             let shown = match opt.arg {
                 Arg::None => format!("--{}", opt.name),
                 Arg::Required => format!("--{} <value>", opt.name),
@@ -134,7 +158,8 @@ impl Usage {
     }
 
     fn parse_options(&self, args: &[String]) -> Result<Parsed, String> {
-        let mut parsed = Parsed::default();
+        let is_native = args.first().is_some_and(|first| first == NATIVE_MARKER);
+        let mut parsed = Parsed { is_native, ..Parsed::default() };
         let mut args = args.iter().peekable();
         while let Some(token) = args.next() {
             if token == "--" {
@@ -148,7 +173,7 @@ impl Usage {
                 Some((name, value)) => (name, Some(value.to_owned())),
                 None => (body, None),
             };
-            let Some(opt) = self.find(name) else {
+            let Some(opt) = self.find(name).filter(|opt| is_native || !opt.is_native) else {
                 return Err(format!("{name} is not a recognized option"));
             };
             let found = parsed.found.entry(opt.name).or_default();

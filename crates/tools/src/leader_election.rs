@@ -9,6 +9,7 @@ use crate::client::consumer::TopicPartition;
 use crate::client::{Client, ClientError, Election, ElectionResult, Settings};
 use crate::java::{self, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
+use crate::json_file;
 use crate::props::Props;
 use crate::terminal::Terminal;
 
@@ -154,6 +155,9 @@ fn partitions(parsed: &Parsed) -> Result<Option<Vec<TopicPartition>>, Failure> {
         let text = crate::files::read_text(path).map_err(|_| {
             failure("java.lang.RuntimeException", format!("java.io.IOException: Unable to read file {path}"))
         })?;
+        if parsed.is_native {
+            json_file::ELECTION.check(path, &text).map_err(|why| failure(OPERATION, why))?;
+        }
         return parse(&text).map(Some);
     }
     let (Some(topic), Some(partition)) = (option(parsed, "topic")?, option(parsed, "partition")?) else {

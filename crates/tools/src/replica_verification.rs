@@ -14,7 +14,7 @@ use regex_lite::Regex;
 
 use crate::client::consumer::{LATEST, TopicPartition};
 use crate::client::{Answer, Client, ClientError, Settings, Topics};
-use crate::jopt::{Parsed, Stop, Usage, value};
+use crate::jopt::{Parsed, Stop, Usage, native, value};
 use crate::props::Props;
 use crate::terminal::{Terminal, timestamp, wall_ms};
 
@@ -23,6 +23,7 @@ pub(crate) const USAGE: Usage = Usage {
     examples: &["zwirn replica-verification --broker-list localhost:9092 --topics-include 'orders|bills' --time -2"],
     options: &[
         value("broker-list", "The brokers to connect to, as host:port separated by commas. Required."),
+        native(value("command-config", "Properties file for the client.")),
         value("topics-include", "A regular expression for the topics' names; all if left out."),
         value("time", "Where to begin: a timestamp, -1 for the end (default) or -2 for the beginning."),
         value("fetch-size", "The maximum bytes per partition in one fetch (1048576)."),
@@ -96,7 +97,8 @@ impl Verification {
         let wanted = Regex::new(&format!("^(?:{pattern})$"));
         let wanted = wanted.map_err(|_| Stop::Message(format!("{pattern} is an invalid regex")))?;
         let time = parsed.number::<i64>("time")?.unwrap_or(LATEST);
-        let settings = Settings::admin(bootstrap, &Props::default()).map_err(|error| failed(&error))?;
+        let props = parsed.get("command-config")?.map(Props::load).transpose().map_err(Stop::Message)?;
+        let settings = Settings::admin(bootstrap, &props.unwrap_or_default()).map_err(|error| failed(&error))?;
         let mut client = Client::new(settings);
         client.refresh("listTopics", Topics::All, false).map_err(|error| failed(&error))?;
         let mut verification = Verification {

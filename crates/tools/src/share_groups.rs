@@ -9,6 +9,7 @@ use crate::client::groups::{GroupDescription, GroupListing};
 use crate::client::{Client, ClientError};
 use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_missing};
 use crate::consumer_groups::{Failure, available, delete_groups, group_error, names_of, reset, run_command};
+use crate::groups::{JSON, check_json, print_json};
 use crate::java::{hash_order, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::terminal::{Terminal, printable};
@@ -31,6 +32,7 @@ pub(crate) const USAGE: Usage = Usage {
         value("command-config", "Properties file for the client."),
         value("timeout", "Milliseconds that a call may take (30000)."),
         flag("list", "List share groups, one name per line."),
+        JSON,
         flag("describe", "Show start offsets and lag, or what --members or --state asks for."),
         flag("delete", "Delete groups without members."),
         flag("reset-offsets", "Reset the start offsets of a group without members. Needs --to-… or --from-file."),
@@ -82,6 +84,7 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
         available(parsed, name, &["describe"])?;
     }
     available(parsed, "state", &["describe", "list"])?;
+    check_json(parsed)?;
     parsed.require(&["bootstrap-server"])?;
     let count = |names: &[&str]| names.iter().filter(|name| parsed.has(name)).count();
     let list = |names: &[&str]| names.iter().map(|name| format!("[{name}]")).collect::<Vec<_>>().join(", ");
@@ -131,8 +134,7 @@ fn run(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Res
     if parsed.has("reset-offsets") {
         return reset_offsets(parsed, group.unwrap_or_default(), client, terminal);
     }
-    delete_offsets(group.unwrap_or_default(), parsed.all("topic"), client, terminal);
-    Ok(())
+    delete_offsets(group.unwrap_or_default(), parsed.all("topic"), client, terminal)
 }
 
 /// Returns the share groups in the order in which Kafka's tool shows them.
@@ -177,6 +179,10 @@ fn print(
 }
 
 fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
+    if parsed.has("json") {
+        print_json(&share_groups(client, &names_of(parsed, "state", ["state", "states"], STATES)?)?, terminal);
+        return Ok(());
+    }
     if !parsed.has("state") {
         let groups = share_groups(client, &[]).map_err(Failure::nested)?;
         groups.iter().for_each(|group| terminal.row(&group.group_id));
@@ -267,11 +273,15 @@ fn delete(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> 
             Some("Dead") => Err(format!("java.lang.IllegalStateException: Share group '{id}' group state is DEAD.")),
             Some(_) => refuse(ErrorCode::NonEmptyGroup, format!("Share group '{id}' is not EMPTY.")),
         }
-    });
-    Ok(())
+    })
 }
 
-fn delete_offsets(group: &str, topics: &[String], client: &mut Client, terminal: &mut Terminal<'_>) {
+fn delete_offsets(
+    group: &str,
+    topics: &[String],
+    client: &mut Client,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), Failure> {
     use ErrorCode::*;
     let topics: Vec<&str> = topics.iter().map(String::as_str).collect::<BTreeSet<_>>().into_iter().collect();
     let results = client
@@ -286,11 +296,13 @@ fn delete_offsets(group: &str, topics: &[String], client: &mut Client, terminal:
             _ => group_error(&format!("Encounter some unknown error: {}", error.exception()), terminal),
         }
     }
+    let is_complete = results.values().all(Result::is_ok);
     let mut rows = header(&["TOPIC", "STATUS"]);
     rows.extend(results.into_iter().map(|(topic, result)| {
         vec![topic, result.map_or_else(|error| format!("Error: {error}"), |()| "Successful".to_owned())]
     }));
     terminal.line(format_args!("\n{}", table(&rows, &[width(&rows, 0, 15)])));
+    Failure::partial_unless(is_complete)
 }
 
 fn start_offsets(client: &mut Client, group: &str) -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
@@ -328,5 +340,5 @@ fn reset_offsets(
     }
     let plans = if plan.is_empty() { vec![] } else { vec![(group.to_owned(), plan)] };
     reset::show(parsed, &plans, terminal);
-    Ok(())
+    Failure::partial_unless(reset::is_file_used(parsed, &plans))
 }

@@ -57,10 +57,11 @@ impl From<ClientError> for Exception {
 
 impl From<Failure> for Exception {
     fn from(failure: Failure) -> Exception {
-        let (Failure::Usage(text)
-        | Failure::Refused(text)
-        | Failure::Failed(_, Some(text))
-        | Failure::Failed(text, None)) = failure;
+        let text = match failure {
+            Failure::Usage(text) | Failure::Refused(text) => text,
+            Failure::Failed(message, exception) => exception.unwrap_or(message),
+            Failure::Partial => "A part of the reset has failed.".to_owned(),
+        };
         Exception(text)
     }
 }
@@ -254,7 +255,7 @@ fn input_offsets(
     } else if let Some(path) = parsed.get("from-file")? {
         let text =
             crate::files::read_spreadsheet(path).map_err(|e| Exception(format!("java.io.IOException: {path}: {e}")))?;
-        let plans = plan_file::parse(&text, &[group.to_owned()])
+        let plans = plan_file::parse(&text, &[group.to_owned()], parsed.is_native)
             .map_err(|why| Exception(format!("java.text.ParseException: {why}")));
         Some(plans?.remove(group).into_iter().flatten().collect())
     } else {

@@ -62,6 +62,13 @@ impl Table {
                 subcommands: text.lines().filter_map(|line| text_subcommand(line, command)).collect(),
             },
         };
+        let of_subcommands = syntax.subcommands.iter_mut().map(|sub| &mut sub.flags);
+        for flags in of_subcommands.chain([&mut syntax.flags]) {
+            if flags.iter().any(|flag| flag.names[0] == "--command-config") {
+                let help = crate::invocation::PROFILE_HELP.to_owned();
+                flags.push(Flag { names: vec!["--profile".to_owned()], takes_value: true, help });
+            }
+        }
         if syntax.flags.iter().all(|flag| flag.names != ["--help"]) {
             let help = "Show the help text.".to_owned();
             syntax.flags.push(Flag { names: vec!["--help".to_owned()], takes_value: false, help });

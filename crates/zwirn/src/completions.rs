@@ -50,7 +50,7 @@ fn summary(help: &str) -> &str {
 }
 
 /// Quotes a word for bash and zsh.
-fn quoted(text: &str) -> String {
+pub fn quoted(text: &str) -> String {
     format!("'{}'", text.replace('\'', "'\\''"))
 }
 

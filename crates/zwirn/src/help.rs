@@ -1,8 +1,11 @@
 //! The list of commands, the text of `zwirn help`, and the message for an unknown command.
 
 use std::fmt::Write;
+use std::process::ExitCode;
 
 use tools::syntax::{Syntax, Table};
+
+use crate::say::{complain, say};
 
 pub const SUMMARY: &str = "an Apache Kafka broker and controller, and Kafka's tools, in one program";
 
@@ -17,7 +20,7 @@ const OWN: &[(&str, &str, &str)] = &[
     ("completions", "print a completion script for bash, zsh or fish", crate::completions::HELP),
     ("man", "print or install man pages", crate::man::HELP),
     ("version", "print the version", "Prints the version of Zwirn and that of the Kafka protocol."),
-    ("help", "list the commands", "Lists the commands. Each command explains itself with --help."),
+    ("help", "list the commands", "Lists the commands. `zwirn help COMMAND` explains one."),
 ];
 
 pub struct Command {
@@ -45,7 +48,7 @@ pub fn commands() -> Vec<Command> {
 
 pub fn overview() -> String {
     let mut out = format!(
-        "zwirn: {SUMMARY}.\n\nUsage: zwirn <command> [arguments]      zwirn <command> --help explains a command\n\n"
+        "zwirn: {SUMMARY}.\n\nUsage: zwirn <command> [arguments]      zwirn help <command> explains a command\n\n"
     );
     let (own, kafkas): (Vec<Command>, Vec<Command>) = commands().into_iter().partition(|c| c.script.is_empty());
     let list = |out: &mut String, commands: &[Command]| {
@@ -57,6 +60,20 @@ pub fn overview() -> String {
     out.push_str("\nKafka's tools (same flags and results as Apache Kafka's; kafka-<name> works as well):\n");
     list(&mut out, &kafkas);
     out
+}
+
+/// `zwirn help COMMAND [SUBCOMMAND]`. `run` executes a command.
+pub fn explain(args: &[String], run: impl FnOnce(&str, &[String]) -> Option<ExitCode>) -> ExitCode {
+    let name = args[0].as_str();
+    if let Some((.., help)) = OWN.iter().find(|(own, ..)| *own == name || (*own == "help" && name.starts_with('-'))) {
+        say!("{}", help.trim_end());
+        return ExitCode::SUCCESS;
+    }
+    let args = [&args[1..], &["--help".to_owned()]].concat();
+    tools::find(name).and_then(|tool| run(tool.name, &args)).unwrap_or_else(|| {
+        complain!("{}", unknown(name).trim_end());
+        ExitCode::from(2)
+    })
 }
 
 /// The message for an unknown command, which suggests the most similar one.

@@ -24,6 +24,7 @@ mod test_cluster;
 use std::process::ExitCode;
 
 use crate::say::{complain, say};
+use tools::profile::Environment;
 use tools::terminal::Terminal;
 
 #[global_allocator]
@@ -46,6 +47,7 @@ fn main() -> ExitCode {
     {
         return code;
     }
+    let args = profile_after_command(args);
     let Some((command, rest)) = args.split_first() else {
         say!("{}", help::overview().trim_end());
         return ExitCode::from(1);
@@ -59,9 +61,28 @@ fn main() -> ExitCode {
     }
 }
 
+/// Turns `--profile NAME topics …` into `topics --profile NAME …`.
+fn profile_after_command(mut args: Vec<String>) -> Vec<String> {
+    let words = match args.first() {
+        Some(first) if first == "--profile" => 2,
+        Some(first) if first.starts_with("--profile=") => 1,
+        _ => 0,
+    };
+    if let Some(head) = args.get_mut(..=words) {
+        head.rotate_right(1);
+    }
+    args
+}
+
+/// Calls `work` with this process's variables and development cluster.
+fn with_environment<T>(work: impl FnOnce(&Environment<'_>) -> T) -> T {
+    work(&Environment { variable: &|name| std::env::var(name).ok(), dev_cluster: &dev::running_cluster })
+}
+
 /// `called` is the path by which the program was called, which may be a link.
 fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
     match command {
+        "help" if !args.is_empty() => return Some(help::explain(args, |name, args| dispatch(name, args, called))),
         "help" | "--help" | "-h" => {
             say!("{}", help::overview().trim_end());
             return Some(ExitCode::SUCCESS);
@@ -93,6 +114,10 @@ fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
     }
     let tool = tools::find(command)?;
     let (mut out, mut err) = (std::io::stdout().lock(), std::io::stderr().lock());
-    let code = (tool.main)(args, &mut Terminal { out: &mut out, err: &mut err });
+    let terminal = &mut Terminal { out: &mut out, err: &mut err };
+    let code = match command == tool.name {
+        true => with_environment(|environment| tool.run(args, environment, terminal)),
+        false => tool.run_as_script(args, terminal),
+    };
     Some(ExitCode::from(code))
 }

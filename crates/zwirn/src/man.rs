@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::process::ExitCode;
 
+use tools::profile::{CONFIG_VARIABLE, PROFILE_VARIABLE, SERVER_VARIABLE};
 use tools::syntax::Flag;
 
 use crate::help::{Command, SUMMARY, commands};
@@ -76,8 +77,14 @@ fn overview(commands: &[Command]) -> String {
     for command in commands {
         let _ = writeln!(out, ".TP\n\\fBzwirn\\-{}\\fR(1)\n{}", escaped(command.name), escaped(command.about));
     }
-    let variable = "The brokers for the commands that Kafka does not have. The default is localhost:9092.";
-    let _ = writeln!(out, ".SH ENVIRONMENT\n.TP\n.B ZWIRN_BOOTSTRAP_SERVER\n{variable}");
+    out.push_str(".SH ENVIRONMENT\nA tool that is called by the name of Kafka's script ignores these variables.\n");
+    for (variable, meaning) in [
+        (SERVER_VARIABLE, "The brokers to start from. The default is localhost:9092."),
+        (CONFIG_VARIABLE, "The properties file for the client."),
+        (PROFILE_VARIABLE, "The NAME of ~/.config/zwirn/profiles/NAME.properties, which has an address and a login."),
+    ] {
+        let _ = writeln!(out, ".TP\n.B {variable}\n{}", escaped(meaning));
+    }
     out
 }
 

@@ -141,8 +141,9 @@ pub fn run_class(args: &[String], called: &str, run: impl FnOnce(&str, &[String]
         }
     };
     let last = class.rsplit('.').next().unwrap_or_default();
-    let command = CLASSES.iter().find(|(known, _)| *known == last).map(|(_, command)| *command);
-    match command {
+    let command = CLASSES.iter().find(|(known, _)| *known == last);
+    // A tool behaves as Kafka's only under the name of its script.
+    match command.map(|(_, command)| tools::find(command).map_or(*command, |tool| tool.script)) {
         Some(command) if is_daemon => background(command, rest, name, called),
         Some(command) => run(command, rest).unwrap_or(ExitCode::FAILURE),
         None => {

@@ -415,6 +415,10 @@ fn read_length(stream: &mut impl Read) -> std::io::Result<u32> {
         let why = "that listener speaks TLS, and this client plain text; set security.protocol=SSL or SASL_SSL";
         return Err(std::io::Error::new(ErrorKind::InvalidData, why));
     }
+    if len == *b"HTTP" {
+        let why = "that port speaks HTTP, like a node's web page; use the port of a listener for Kafka clients";
+        return Err(std::io::Error::new(ErrorKind::InvalidData, why));
+    }
     let len = u32::from_be_bytes(len);
     if len > ANSWER_BYTES_MAX {
         return Err(std::io::Error::other(format!("a frame of {len} bytes is no answer of a Kafka broker")));

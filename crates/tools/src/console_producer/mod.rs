@@ -15,6 +15,7 @@ use signal_hook::consts::{SIGINT, SIGTERM};
 
 use crate::client::producer::{Producer, Record};
 use crate::client::{ClientError, Settings};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::terminal::{Terminal, wall_ms};
 use lines::LineReader;
 use options::Options;
@@ -32,7 +33,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Err(stop) => return stop.report(&USAGE, terminal),
     };
     match run(options, terminal) {
-        Ok(()) => 0,
+        Ok(true) => 0,
+        Ok(false) => TOLERATED_FAILURE,
         Err(exception) => {
             terminal.error(exception);
             1
@@ -40,7 +42,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
-fn run(options: Options, terminal: &mut Terminal<'_>) -> Result<(), String> {
+/// Returns whether every record was delivered.
+fn run(options: Options, terminal: &mut Terminal<'_>) -> Result<bool, String> {
     let mut reader = LineReader::new(&options.reader)?;
     let (settings, config) = options.producer()?;
     check_resolvable(&settings)?;
@@ -55,7 +58,7 @@ fn run(options: Options, terminal: &mut Terminal<'_>) -> Result<(), String> {
     }
     let prompt = std::io::stdin().is_terminal() && std::io::stdout().is_terminal();
     let mut number = 0u64;
-    let mut show_prompt = true;
+    let (mut show_prompt, mut is_delivered) = (true, true);
     while !stop.load(Ordering::Relaxed) {
         if prompt && std::mem::take(&mut show_prompt) {
             let _ = write!(terminal.out, ">").and_then(|()| terminal.out.flush());
@@ -70,28 +73,27 @@ fn run(options: Options, terminal: &mut Terminal<'_>) -> Result<(), String> {
             },
             Err(TryRecvError::Empty) => {
                 producer.poll(Duration::from_millis(5));
-                report(&mut producer, &options.topic, terminal);
+                is_delivered &= report(&mut producer, &options.topic, terminal);
                 continue;
             }
         };
         show_prompt = true;
         number += 1;
-        if let Err(exception) = produce(&mut producer, &mut reader, &line, number, &options, terminal) {
+        is_delivered &= produce(&mut producer, &mut reader, &line, number, &options, terminal).inspect_err(|_| {
             // The records before the bad line are still sent.
             producer.flush();
             report(&mut producer, &options.topic, terminal);
-            return Err(exception);
-        }
+        })?;
         if number.is_multiple_of(64) {
             producer.poll(Duration::ZERO);
-            report(&mut producer, &options.topic, terminal);
+            is_delivered &= report(&mut producer, &options.topic, terminal);
         }
     }
     producer.flush();
-    report(&mut producer, &options.topic, terminal);
-    Ok(())
+    Ok(report(&mut producer, &options.topic, terminal) && is_delivered)
 }
 
+/// Returns false if the producer has refused the record.
 fn produce(
     producer: &mut Producer,
     reader: &mut LineReader,
@@ -99,7 +101,7 @@ fn produce(
     number: u64,
     options: &Options,
     terminal: &mut Terminal<'_>,
-) -> Result<(), String> {
+) -> Result<bool, String> {
     let parsed = reader.parse(line, number)?;
     let headers: Vec<(&[u8], Option<&[u8]>)> =
         parsed.headers.iter().map(|(k, v)| (k.as_slice(), v.as_deref())).collect();
@@ -118,6 +120,7 @@ fn produce(
         }
         let (key, value) = (record.key.map(<[u8]>::len), record.value.map(<[u8]>::len));
         log_failure(terminal, &options.topic, key, value, &error);
+        return Ok(false);
     }
     if options.sync {
         producer.flush();
@@ -125,18 +128,22 @@ fn produce(
             return Err(format!("java.util.concurrent.ExecutionException: {}", error.exception()));
         }
     }
-    Ok(())
+    Ok(true)
 }
 
-fn report(producer: &mut Producer, topic: &str, terminal: &mut Terminal<'_>) {
+/// Logs the records that have failed, and returns whether there were none.
+fn report(producer: &mut Producer, topic: &str, terminal: &mut Terminal<'_>) -> bool {
+    let mut is_delivered = true;
     for outcome in producer.outcomes() {
         if let Err(error) = outcome.result {
             log_failure(terminal, topic, outcome.key_len, outcome.value_len, &error);
+            is_delivered = false;
         }
     }
+    is_delivered
 }
 
-/// Logs a failed record as Kafka's callback does. The tool continues and exits with 0.
+/// Logs a failed record as Kafka's callback does. The tool continues.
 fn log_failure(
     terminal: &mut Terminal<'_>,
     topic: &str,

@@ -1,6 +1,6 @@
 //! `kafka-consumer-groups`: lists, describes and deletes groups of consumers, resets and deletes offsets.
 //!
-//! As in Kafka, a failure that the cluster reports is printed on stdout and the exit code stays 0. The tools for
+//! As in Kafka, a failure that the cluster reports is printed on stdout, and the script exits with 0. The tools for
 //! the other types of group use the public functions of these modules.
 
 pub mod describe;
@@ -14,7 +14,8 @@ use std::time::Duration;
 use crate::client::consumer::TopicPartition;
 use crate::client::groups::GroupListing;
 use crate::client::{Client, ClientError};
-use crate::groups::{capital, connect};
+use crate::groups::{JSON, capital, check_json, connect, print_json};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::java::{self, hash_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::terminal::{Terminal, printable};
@@ -34,6 +35,7 @@ pub(crate) const USAGE: Usage = Usage {
         value("command-config", "Properties file for the client."),
         value("timeout", "Milliseconds that a call may take (30000)."),
         flag("list", "List groups, one name per line."),
+        JSON,
         flag("describe", "Show offsets and lag, or what --members or --state asks for."),
         flag("delete", "Delete groups without members."),
         flag(
@@ -74,9 +76,15 @@ pub enum Failure {
     Refused(String),
     /// The message, and the exception text if it differs.
     Failed(String, Option<String>),
+    /// A part of the command has failed, and the output already says so.
+    Partial,
 }
 
 impl Failure {
+    pub fn partial_unless(is_complete: bool) -> Result<(), Failure> {
+        if is_complete { Ok(()) } else { Err(Failure::Partial) }
+    }
+
     pub fn plain(error: ClientError) -> Failure {
         Failure::Failed(error.to_string(), Some(error.exception()))
     }
@@ -101,8 +109,9 @@ impl Failure {
             Failure::Failed(message, exception) => {
                 group_error(&format!("Executing {kind} group command failed due to {message}"), terminal);
                 terminal.error(printable(exception.unwrap_or(message)));
-                0
+                TOLERATED_FAILURE
             }
+            Failure::Partial => TOLERATED_FAILURE,
         }
     }
 
@@ -179,6 +188,7 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     }
     available(parsed, "state", &["describe", "list"])?;
     available(parsed, "type", &["list"])?;
+    check_json(parsed)?;
     if !parsed.has("validate-regex") {
         parsed.require(&["bootstrap-server"])?;
     }
@@ -237,8 +247,9 @@ fn run(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Res
     if parsed.has("describe") {
         Ok(describe::run(parsed, &groups, client, terminal)?)
     } else if parsed.has("delete") {
-        delete(groups, client, terminal);
-        Ok(())
+        delete_groups("consumer", groups, terminal, |group| {
+            client.delete_group(group).map_err(|error| error.exception())
+        })
     } else if parsed.has("reset-offsets") {
         reset::run(parsed, &groups, client, terminal)
     } else {
@@ -275,6 +286,10 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
     let types = names_of(parsed, "type", ["types", "types"], TYPES)?;
     let states = names_of(parsed, "state", ["state", "states"], STATES)?;
     let groups = consumers(client, &states, &types)?;
+    if parsed.has("json") {
+        print_json(&groups, terminal);
+        return Ok(());
+    }
     let (with_type, with_state) = (parsed.has("type"), parsed.has("state"));
     if !with_type && !with_state {
         groups.iter().for_each(|group| terminal.row(&group.group_id));
@@ -297,17 +312,13 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
     Ok(())
 }
 
-fn delete(groups: Vec<String>, client: &mut Client, terminal: &mut Terminal<'_>) {
-    delete_groups("consumer", groups, terminal, |group| client.delete_group(group).map_err(|error| error.exception()));
-}
-
 /// Calls `delete` for each group and prints the results. An error is the text of an exception.
 pub fn delete_groups(
     kind: &str,
     mut groups: Vec<String>,
     terminal: &mut Terminal<'_>,
     mut delete: impl FnMut(&str) -> Result<(), String>,
-) {
+) -> Result<(), Failure> {
     let mut named = BTreeSet::new();
     groups.retain(|group| named.insert(group.clone()));
     hash_order(&mut groups, |group| group, false);
@@ -321,7 +332,7 @@ pub fn delete_groups(
     let done = done.join(", ");
     if failed.is_empty() {
         terminal.row(format_args!("Deletion of requested {kind} groups ({done}) was successful."));
-        return;
+        return Ok(());
     }
     terminal.paragraph(format_args!("Error: Deletion of some {kind} groups failed:"));
     for (group, exception) in failed {
@@ -330,6 +341,7 @@ pub fn delete_groups(
     if !done.is_empty() {
         terminal.paragraph(format_args!("These {kind} groups were deleted successfully: {done}"));
     }
+    Err(Failure::Partial)
 }
 
 /// `topic`, or `topic:0,1`.
@@ -388,5 +400,5 @@ pub fn delete_offsets(
         let status = status.map_or("Successful".to_owned(), |error| format!("Error: {}", error.exception()));
         terminal.row(format_args!("{:width$} {:<10} {status:15}", key.0, key.1));
     }
-    Ok(())
+    Failure::partial_unless(unknown.is_empty() && results.is_ok_and(|results| results.values().all(Result::is_ok)))
 }

@@ -30,18 +30,54 @@ struct Columns {
     count: usize,
 }
 
+/// The titles of the columns for the group, the topic, the partition and the offset. An earlier title is preferred.
+const TITLES: [&[&str]; 4] = [
+    &["group", "groupid", "consumergroup"],
+    &["topic", "topicname"],
+    &["partition", "partitionid"],
+    &["newoffset", "offset"],
+];
+
+fn titles(cells: &[String]) -> Vec<String> {
+    cells.iter().map(|cell| cell.to_lowercase().replace([' ', '_', '-', '.', '#'], "")).collect()
+}
+
+/// Returns the index of each column of [`TITLES`] that the row names.
+fn find_columns(cells: &[String]) -> [Option<usize>; 4] {
+    let names = titles(cells);
+    TITLES.map(|wanted| wanted.iter().find_map(|wanted| names.iter().position(|name| name == wanted)))
+}
+
 impl Columns {
     fn from_header(cells: &[String]) -> Option<Columns> {
-        let letters = |cell: &String| cell.to_lowercase().replace([' ', '_', '-', '.', '#'], "");
-        let names: Vec<String> = cells.iter().map(letters).collect();
-        let find = |wanted: &[&str]| wanted.iter().find_map(|wanted| names.iter().position(|name| name == wanted));
-        Some(Columns {
-            group: find(&["group", "groupid", "consumergroup"]),
-            topic: find(&["topic", "topicname"])?,
-            partition: find(&["partition", "partitionid"])?,
-            offset: find(&["newoffset", "offset"])?,
-            count: cells.len(),
-        })
+        let [group, topic, partition, offset] = find_columns(cells);
+        Some(Columns { group, topic: topic?, partition: partition?, offset: offset?, count: cells.len() })
+    }
+
+    /// Refuses a header that leaves a choice between columns.
+    fn check_unambiguous(self, cells: &[String]) -> Result<(), String> {
+        let names = titles(cells);
+        let mut used = [self.topic, self.partition, self.offset].into_iter().chain(self.group);
+        if let Some(at) = used.find(|at| names.iter().filter(|name| **name == names[*at]).count() > 1) {
+            return Err(format!("has two columns \"{}\"", cells[at]));
+        }
+        // The rows of all groups would otherwise apply to the one that --group names.
+        let is_like_group = |name: &String| name.starts_with("gr") || name.contains("group") || name == "consumer";
+        match names.iter().position(is_like_group).filter(|_| self.group.is_none()) {
+            Some(at) => Err(format!("has the unknown column \"{}\"; the groups' column is \"group\"", cells[at])),
+            None => Ok(()),
+        }
+    }
+
+    /// Checks that a header with unknown titles agrees with the default order. `is_strict` requires the titles of both numbers.
+    fn check_order(self, header: &[String], is_strict: bool) -> Result<(), String> {
+        let found @ [_, _, partition, offset] = find_columns(header);
+        let default = [self.group, Some(self.topic), Some(self.partition), Some(self.offset)];
+        let agrees = found.iter().zip(default).all(|(found, default)| found.is_none() || *found == default);
+        match agrees && (!is_strict || (partition.is_some() && offset.is_some())) {
+            true => Ok(()),
+            false => Err("is a header that does not name the columns topic, partition and offset".to_owned()),
+        }
     }
 
     /// Without a header, the number of cells tells whether a row starts with a group.
@@ -57,26 +93,38 @@ impl Columns {
     }
 }
 
-/// Returns the plan of each group. `groups` are the values of `--group`.
-pub fn parse(text: &str, groups: &[String]) -> Result<BTreeMap<String, Plan>, String> {
+/// Returns the plan of each group. `groups` are the values of `--group`. `is_strict` also refuses a repeated partition and a
+/// doubtful header.
+pub fn parse(text: &str, groups: &[String], is_strict: bool) -> Result<BTreeMap<String, Plan>, String> {
     let text = text.replace("\r\n", "\n").replace('\r', "\n");
-    let rows = read_rows(&text);
-    let header = rows.iter().enumerate().find_map(|(at, row)| Some((at, Columns::from_header(&row.cells)?)));
+    let refuse = |row: &Row, problem: String| {
+        format!("line {} of the plan {problem}: {}", row.line, text.lines().nth(row.line - 1).unwrap_or_default())
+    };
+    let (mut header, mut unknown_header) = (None, None);
     let mut plans: BTreeMap<String, Plan> = BTreeMap::new();
-    let mut places: BTreeMap<(String, TopicPartition), usize> = BTreeMap::new();
-    for (at, row) in rows.iter().enumerate() {
-        let header = header.filter(|(header_at, _)| *header_at < at).map(|(_, columns)| columns);
-        if Columns::from_header(&row.cells).is_some() || (plans.is_empty() && header.is_none() && is_title(row)) {
+    // The index in the group's plan, and the line.
+    let mut places: BTreeMap<(String, TopicPartition), (usize, usize)> = BTreeMap::new();
+    for row in &read_rows(&text) {
+        if let Some(columns) = Columns::from_header(&row.cells) {
+            if is_strict {
+                columns.check_unambiguous(&row.cells).map_err(|problem| refuse(row, problem))?;
+            }
+            (header, unknown_header) = (Some(columns), None);
             continue;
         }
-        let (group, key, offset) = read_entry(row, header, groups).map_err(|problem| {
-            let line = text.lines().nth(row.line - 1).unwrap_or_default();
-            format!("line {} of the plan {problem}: {line}", row.line)
-        })?;
-        // The last row for a partition wins, as in Kafka's tool.
+        if plans.is_empty() && header.is_none() && is_title(row) {
+            unknown_header = Some(row).filter(|row| row.cells.len() >= 3).or(unknown_header);
+            continue;
+        }
+        let (group, key, offset) = read_entry(row, header, groups).map_err(|problem| refuse(row, problem))?;
+        if let Some((titles, columns)) = unknown_header.zip(Columns::from_position(&row.cells)) {
+            columns.check_order(&titles.cells, is_strict).map_err(|problem| refuse(titles, problem))?;
+        }
         let plan = plans.entry(group.clone()).or_default();
-        let place = *places.entry((group, key.clone())).or_insert(plan.len());
+        let (place, line) = *places.entry((group, key.clone())).or_insert((plan.len(), row.line));
         match plan.get_mut(place) {
+            Some(_) if is_strict => return Err(refuse(row, format!("repeats the partition of line {line}"))),
+            // The last row for a partition wins, as in Kafka's tool.
             Some(earlier) => earlier.1 = offset,
             None => plan.push((key, offset)),
         }
@@ -178,7 +226,7 @@ mod tests {
     use super::*;
 
     fn of_one_group(text: &str) -> Result<BTreeMap<String, Plan>, String> {
-        parse(text, &["g".to_owned()])
+        parse(text, &["g".to_owned()], false)
     }
 
     fn plan() -> Plan {
@@ -191,7 +239,7 @@ mod tests {
         assert_eq!(format(&[("g".into(), plan())], false), "g,t,3,1\ng,t,0,7000\n");
         for group in ["g", "a b", "a,b", "a;b;c;d", "say \"hi\"", "\"q\"", "#g", "Köln"] {
             let plans = [(group.to_owned(), plan())];
-            assert_eq!(parse(&format(&plans, false), &[]), Ok(BTreeMap::from(plans)));
+            assert_eq!(parse(&format(&plans, false), &[], true), Ok(BTreeMap::from(plans)));
         }
     }
 
@@ -209,6 +257,7 @@ mod tests {
             "Note,NEW-OFFSET,PARTITION,TOPIC,GROUP\nlate,1,3,t,g\n,7000,0,t,g\n",
             ",t,3,1,,\n,t,0,7000,,\n",
             "t,3.0,1.0\n# replay\nt,0,7000.00\n",
+            "topic,partition,offset\nt,3,1\ntopic,offset,partition\nt,7000,0\n",
             "t,3,5\nt,0,7000\nt,3,1\n",
         ] {
             assert_eq!(of_one_group(text), Ok(BTreeMap::from([("g".to_owned(), plan())])), "{text:?}");
@@ -225,11 +274,31 @@ mod tests {
             ("t,0,\nt,1,1\n", "line 1 of the plan is not topic,partition,offset"),
             ("t 0 5\nt,1,1\n", "line 1 of the plan is not topic,partition,offset"),
             ("t,0,1\nt,x,y\n", "line 2"),
+            ("topic,target_offset,partition\nt,1,3\n", "line 1 of the plan is a header that does not name"),
+            ("Thema,Offset,Partition\nt,1,3\n", "line 1 of the plan is a header that does not name"),
             ("topic,partition,offset\nt,0,7,000\n", "more cells than the header"),
         ] {
             let error = of_one_group(text).expect_err(text);
             assert!(error.contains(problem), "{error}");
         }
-        assert!(parse("t,0,1\n", &["g".to_owned(), "h".to_owned()]).expect_err("ambiguous").contains("no group"));
+        assert!(
+            parse("t,0,1\n", &["g".to_owned(), "h".to_owned()], false).expect_err("ambiguous").contains("no group")
+        );
+    }
+
+    #[test]
+    fn the_strict_form_guesses_nothing() {
+        let strict = |text: &str| parse(text, &["g".to_owned()], true);
+        assert!(strict("Plan\nThema;Partition;Offset\nt;3;1\n").is_ok());
+        for (text, problem) in [
+            ("t,3,5\nt,0,7\nt,3,1\n", "line 3 of the plan repeats the partition of line 1"),
+            ("Thema;Position;Teil\nt;1;3\n", "does not name the columns"),
+            ("topic,partition,lag\nt,1,3\n", "does not name the columns"),
+            ("topic,partition,offset,offset\nt,1,3,4\n", "two columns \"offset\""),
+            ("grup,topic,partition,offset\nh,t,1,3\n", "unknown column \"grup\""),
+        ] {
+            let error = strict(text).expect_err(text);
+            assert!(error.contains(problem), "{error}");
+        }
     }
 }

@@ -68,6 +68,7 @@ pub fn run(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), Failure> {
     let mut plans: Vec<(String, Plan)> = Vec::new();
+    let mut is_complete = true;
     for group in groups {
         if plans.iter().any(|(known, _)| known == group) {
             continue;
@@ -87,6 +88,7 @@ pub fn run(
                     ),
                     terminal,
                 );
+                is_complete = false;
                 vec![]
             }
         };
@@ -94,7 +96,13 @@ pub fn run(
     }
     hash_order(&mut plans, |(group, _)| group, false);
     show(parsed, &plans, terminal);
-    Ok(())
+    Failure::partial_unless(is_complete && is_file_used(parsed, &plans))
+}
+
+/// Returns false if `--from-file` has no rows for a group that `--group` names, or for any group at all.
+pub fn is_file_used(parsed: &Parsed, plans: &[(String, Plan)]) -> bool {
+    let used = plans.iter().filter(|(_, plan)| !plan.is_empty()).count();
+    !parsed.has("from-file") || (used > 0 && (used == plans.len() || parsed.has("all-groups")))
 }
 
 /// Prints the plans as a table, or as CSV with `--export`.
@@ -277,7 +285,7 @@ pub fn plan(
         return at_time(partitions, wall_ms().saturating_sub(by), client, terminal);
     }
     if let Some(path) = parsed.get("from-file").map_err(of_stop)? {
-        let all = from_file(path, parsed.all("group"))?;
+        let all = from_file(path, parsed)?;
         warn_of_unused_groups(&all, group, parsed.all("group"), terminal);
         // An exported plan has the printable form of each group id.
         let Some(wanted) = all.get(group).or_else(|| all.get(&printable(group))) else {
@@ -358,7 +366,7 @@ fn in_range(mut wanted: Plan, client: &mut Client, terminal: &mut Terminal<'_>) 
 }
 
 /// Lines `topic,partition,offset` of the one group that is given, or `group,topic,partition,offset`.
-fn from_file(path: &str, groups: &[String]) -> Result<BTreeMap<String, Plan>, Failure> {
+fn from_file(path: &str, parsed: &Parsed) -> Result<BTreeMap<String, Plan>, Failure> {
     let failed = |text: String| {
         let exception = format!("java.lang.RuntimeException: {text}");
         Failure::Failed(text, Some(exception))
@@ -367,7 +375,7 @@ fn from_file(path: &str, groups: &[String]) -> Result<BTreeMap<String, Plan>, Fa
         std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
         _ => failed(format!("java.io.IOException: {path}: {error}")),
     })?;
-    plan_file::parse(&text, groups).map_err(failed)
+    plan_file::parse(&text, parsed.all("group"), parsed.is_native).map_err(failed)
 }
 
 fn print(plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {

@@ -8,6 +8,7 @@ use std::fmt::Display;
 
 use crate::client::{Client, ClientError, Settings};
 use crate::jopt::{Parsed, Stop};
+use crate::json_file;
 use crate::props::Props;
 use crate::terminal::Terminal;
 pub(crate) use options::USAGE;
@@ -109,8 +110,13 @@ fn connect(parsed: &Parsed) -> Result<Client, Failure> {
 
 fn file(parsed: &Parsed, option: &str) -> Result<String, Failure> {
     let path = parsed.get(option).map_err(text)?.unwrap_or_default();
-    crate::files::read_text(path)
-        .map_err(|error| Failure::thrown("java.io.IOException", format!("Unable to read file {path}: {error}")))
+    let content = crate::files::read_text(path)
+        .map_err(|error| Failure::thrown("java.io.IOException", format!("Unable to read file {path}: {error}")))?;
+    if parsed.is_native {
+        let layout = if option == "topics-to-move-json-file" { json_file::TOPICS } else { json_file::REASSIGNMENT };
+        layout.check(path, &content).map_err(|why| Failure::Terse(format!("Error: {why}")))?;
+    }
+    Ok(content)
 }
 
 #[cfg(test)]

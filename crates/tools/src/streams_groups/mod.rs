@@ -14,6 +14,8 @@ use crate::client::groups::GroupListing;
 use crate::client::{Client, ClientError};
 use crate::consumer_groups::plan_file::Plan;
 use crate::consumer_groups::{self, Failure, available, group_error, names_of, reset};
+use crate::groups::{JSON, check_json, print_json};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::java::{hash_order, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
 use crate::terminal::Terminal;
@@ -36,6 +38,7 @@ pub(crate) const USAGE: Usage = Usage {
         value("command-config", "Properties file for the client."),
         value("timeout", "Milliseconds that a call may take (30000)."),
         flag("list", "List streams groups, one name per line."),
+        JSON,
         flag("describe", "Show the lag, or what --members, --state or --topology asks for."),
         flag("delete", "Delete groups without members."),
         flag(
@@ -81,7 +84,11 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Ok(connected) => connected,
         Err(stop) => return stop.report(&USAGE, terminal),
     };
-    run(&parsed, &mut client, terminal).unwrap_or_else(|failure| failure.report(&USAGE, "streams", terminal).max(1))
+    run(&parsed, &mut client, terminal).unwrap_or_else(|failure| match failure {
+        Failure::Partial => TOLERATED_FAILURE,
+        // Unlike the other group tools of Kafka, this one exits with 1.
+        failure => failure.report(&USAGE, "streams", terminal).min(1),
+    })
 }
 
 fn check(parsed: &Parsed) -> Result<(), Stop> {
@@ -95,6 +102,7 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
             "Option(s) [{name}] are unavailable given other options on the command line"
         )));
     }
+    check_json(parsed)?;
     parsed.require(&["bootstrap-server"])?;
     let has = |name: &str| parsed.has(name);
     let has_groups = has("group") || has("all-groups");
@@ -199,6 +207,10 @@ fn listings(client: &mut Client, states: &[String]) -> Result<Vec<GroupListing>,
 
 fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), Failure> {
     let groups = listings(client, &names_of(parsed, "state", ["state", "states"], STATES)?)?;
+    if parsed.has("json") {
+        print_json(&groups, terminal);
+        return Ok(());
+    }
     if !parsed.has("state") {
         groups.iter().for_each(|group| terminal.row(&group.group_id));
         return Ok(());
@@ -245,6 +257,7 @@ fn delete(
         errors.iter().for_each(|(topic, _)| terminal.row(format_args!("Failed to delete internal topic: {topic}")));
         undeleted.extend(errors.first().map(|(_, error)| (group, error.exception())));
     }
+    let is_complete = failed.is_empty() && undeleted.is_empty();
     let names = deleted.join("', '");
     if failed.is_empty() {
         terminal.row(format_args!("Deletion of requested streams groups ('{names}') was successful."));
@@ -271,7 +284,7 @@ fn delete(
             "Deletion of associated internal topics of the streams groups ('{names}') was successful."
         ));
     }
-    Ok(())
+    Failure::partial_unless(is_complete)
 }
 
 /// Returns the partitions of the topology's source topics for which the group has offsets.
@@ -288,6 +301,7 @@ fn reset_offsets(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), Failure> {
     let mut plans: Vec<(String, Plan)> = Vec::new();
+    let mut is_complete = true;
     for group in groups {
         let state = match client.describe_streams_group(&group) {
             Ok(described) => Some(described.state),
@@ -299,10 +313,12 @@ fn reset_offsets(
                 "Assignments can only be reset if the group '{group}' is inactive, but the current state is {state}."
             );
             group_error(&text, terminal);
+            is_complete = false;
             plans.push((group, Plan::new()));
             continue;
         }
         let partitions = reset_scope(parsed, &group, client, terminal)?;
+        is_complete &= !(partitions.is_empty() && parsed.has("input-topic"));
         let mut plan = reset::plan(parsed, &group, &partitions, reset::committed_offsets, client, terminal)?;
         partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
         if parsed.has("execute") {
@@ -313,9 +329,10 @@ fn reset_offsets(
         }
         plans.push((group, plan));
     }
+    let result = Failure::partial_unless(is_complete && reset::is_file_used(parsed, &plans));
     if parsed.has("export") {
         reset::show(parsed, &plans, terminal);
-        return Ok(());
+        return result;
     }
     terminal.row("");
     let mut row = |group: &str, topic: &str, partition: &str, offset: &str| {
@@ -327,7 +344,7 @@ fn reset_offsets(
     for (group, plan) in &plans {
         plan.iter().for_each(|((topic, p), offset)| row(group, topic, &p.to_string(), &offset.to_string()));
     }
-    Ok(())
+    result
 }
 
 /// Returns the partitions that the options select. The group must have offsets for all that are named.

@@ -6,7 +6,7 @@ mod options;
 use protocol::error::ErrorCode;
 use regex_lite::Regex;
 
-use crate::client::{Client, ClientError, NewTopic, Settings};
+use crate::client::{Client, ClientError, NewTopic, Settings, Topic};
 use crate::java;
 use crate::jopt::{Parsed, Stop, key_values};
 use crate::progress::Progress;
@@ -91,13 +91,28 @@ fn run(parsed: &Parsed, mut client: Client, terminal: &mut Terminal<'_>) -> Resu
         alter(parsed, &mut client)
     } else if parsed.has("list") {
         let names = matching(parsed, &mut client)?;
-        terminal.line(names.join("\n"));
+        match parsed.has("json") {
+            true => names.iter().for_each(|name| terminal.row(json(name, &client.metadata.topics[name]))),
+            false => terminal.line(names.join("\n")),
+        }
         Ok(())
     } else if parsed.has("describe") {
         describe::run(parsed, &mut client, terminal)
     } else {
         delete(parsed, &mut client)
     }
+}
+
+/// The counts are null if the broker reports an error for the topic.
+fn json(name: &str, topic: &Topic) -> serde_json::Value {
+    let first = topic.partitions.values().next();
+    serde_json::json!({
+        "topic": name,
+        "id": topic.id.to_string(),
+        "internal": topic.internal,
+        "partitions": first.map(|_| topic.partitions.len()),
+        "replication_factor": first.map(|partition| partition.replicas.len()),
+    })
 }
 
 fn create(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), Failure> {

@@ -1,5 +1,6 @@
 //! The options of `kafka-topics` and which of them go together.
 
+use crate::groups::{JSON, check_json};
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::terminal::Terminal;
 
@@ -14,6 +15,7 @@ pub const USAGE: Usage = Usage {
         value("bootstrap-server", "The brokers to connect to, as host:port separated by commas. Required."),
         flag("create", "Create the topic."),
         flag("list", "List topics, one name per line."),
+        JSON,
         flag("describe", "Show partitions, leaders, replicas and configuration."),
         flag("alter", "Add partitions (--partitions is the new total)."),
         flag("delete", "Delete the matching topics, with their records."),
@@ -67,6 +69,7 @@ pub fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     if parsed.has("delete-config") {
         terminal.error("--delete-config does nothing since Kafka 4.0; configs are changed with kafka-configs.");
     }
+    check_json(parsed)?;
     required(parsed, terminal)?;
     combinations(parsed)
 }

@@ -5,23 +5,28 @@ mod control;
 mod status;
 mod supervisor;
 
+use std::os::unix::fs::MetadataExt;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
+use tools::profile::Endpoint;
+
 use crate::say::{complain, say};
+use crate::security::{CLIENT, ClusterSecurity};
 use cluster_dir::ClusterDir;
 
 pub const HELP: &str = "\
 zwirn dev [--secure] [--brokers 3] [--port 9092] [--dir .zwirn | --ephemeral]
 
 Runs a cluster in the foreground until Ctrl-C. Clients connect to ports 9092, 9192, 9292, …; the data stays in
-./.zwirn for the next time. From a second terminal, in the same directory:
+./.zwirn for the next time. In the same directory, zwirn's commands find the cluster without an address, and these
+control it:
 
   zwirn dev status       show the nodes, and whether all partitions are in sync
   zwirn dev kill N       crash node N with kill -9
   zwirn dev pause N      freeze node N; its connections stay open
   zwirn dev resume N     continue a paused node
-  zwirn dev restart N    stop node N if it runs, and start it
+  zwirn dev restart N    stop node N if it runs, start it, and wait until it serves
   zwirn dev stop         stop the cluster
   zwirn dev purge        stop the cluster and remove its data
 
@@ -78,7 +83,7 @@ pub fn run(args: &[String]) -> ExitCode {
         Action::Kill(id) => control::ask(&place.existing(), &format!("kill {id}")),
         Action::Pause(id) => control::ask(&place.existing(), &format!("pause {id}")),
         Action::Resume(id) => control::ask(&place.existing(), &format!("resume {id}")),
-        Action::Restart(id) => control::ask(&place.existing(), &format!("restart {id}")),
+        Action::Restart(id) => restart(&place.existing(), id),
         Action::Stop => control::ask(&place.existing(), "stop"),
         Action::Purge => place.existing().purge(),
     };
@@ -89,6 +94,23 @@ pub fn run(args: &[String]) -> ExitCode {
             ExitCode::FAILURE
         }
     }
+}
+
+/// This process waits for the node, so that the supervisor can execute other commands meanwhile.
+fn restart(place: &ClusterDir, id: i32) -> Result<(), String> {
+    control::ask(place, &format!("restart {id}"))?;
+    status::wait_until_serving(place, id)
+}
+
+/// Returns the address and the login of the cluster that `zwirn dev status` would show, if it runs and belongs to this user.
+pub fn running_cluster() -> Option<Endpoint> {
+    let place = ClusterDir::of(None, false).existing();
+    let is_own = std::fs::metadata(&place.dir).ok()?.uid() == rustix::process::geteuid().as_raw();
+    let known = place.known().ok().flatten().filter(|_| is_own)?;
+    let servers = status::running_servers(&place)?;
+    let security = known.passwords.map(|passwords| ClusterSecurity::new(&place.dir, passwords));
+    let config = security.map(|security| security.client_file(CLIENT).display().to_string());
+    Some(Endpoint { servers: Some(servers), config })
 }
 
 fn parse(args: &[String]) -> Result<Args, String> {

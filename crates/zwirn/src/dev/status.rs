@@ -1,14 +1,16 @@
 //! `zwirn dev status`: gets the nodes' states from the supervisor, and the partitions' from the cluster.
 
 use std::collections::BTreeMap;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use tools::client::{Client, Settings};
+use tools::client::{Client, Settings, Topics};
 
 use super::cluster_dir::ClusterDir;
 use super::control;
 use crate::say::say;
 use crate::security::ClusterSecurity;
+
+const SERVING_TIMEOUT: Duration = Duration::from_secs(120);
 
 struct Node {
     id: i32,
@@ -75,15 +77,48 @@ impl Report {
     }
 }
 
-/// Queries only running nodes, because a paused one would not answer.
-fn report(nodes: &[Node], place: &ClusterDir) -> Result<Report, String> {
-    let running: Vec<String> =
-        nodes.iter().filter(|node| node.state == "running").map(|node| format!("localhost:{}", node.port)).collect();
-    if running.is_empty() {
-        return Err("no node is running".to_owned());
+fn nodes(place: &ClusterDir) -> Result<Vec<Node>, String> {
+    Ok(control::query(place, "status")?.iter().skip(1).filter_map(|line| node(line)).collect())
+}
+
+/// Lists only the running nodes, because a paused one would not answer.
+fn servers(nodes: &[Node]) -> Option<String> {
+    let running = nodes.iter().filter(|node| node.state == "running");
+    running.map(|node| format!("localhost:{}", node.port)).reduce(|all, one| format!("{all},{one}"))
+}
+
+/// If no node runs, the result is the first node. A command then fails there and does not reach another cluster.
+pub fn running_servers(place: &ClusterDir) -> Option<String> {
+    let nodes = nodes(place).ok()?;
+    servers(&nodes).or_else(|| Some(format!("localhost:{}", nodes.first()?.port)))
+}
+
+/// Waits until the node lists itself as a broker. Without a majority of the nodes it cannot, and the function says so.
+pub fn wait_until_serving(place: &ClusterDir, id: i32) -> Result<(), String> {
+    let deadline = Instant::now() + SERVING_TIMEOUT;
+    let log = place.dir.join(format!("node-{id}.log"));
+    while Instant::now() < deadline {
+        let nodes = nodes(place)?;
+        let running: Vec<&Node> = nodes.iter().filter(|node| node.state == "running").collect();
+        let node = running.iter().find(|node| node.id == id);
+        let node = node.ok_or_else(|| format!("node {id} is not running; its log is {}", log.display()))?;
+        if running.len() * 2 <= nodes.len() {
+            say!("Node {id} cannot serve clients until {} of the {} nodes run.", nodes.len() / 2 + 1, nodes.len());
+            return Ok(());
+        }
+        let mut client = client(&format!("localhost:{}", node.port), place)?;
+        if client.refresh_once(Topics::None, false).is_ok() && client.metadata.brokers.contains_key(&id) {
+            say!("Node {id} serves clients.");
+            return Ok(());
+        }
+        std::thread::sleep(Duration::from_millis(50));
     }
+    Err(format!("node {id} does not serve clients after {} s; its log is {}", SERVING_TIMEOUT.as_secs(), log.display()))
+}
+
+fn client(servers: &str, place: &ClusterDir) -> Result<Client, String> {
     let text = |error: tools::client::ClientError| error.to_string();
-    let mut settings = Settings::new(&running.join(","), "zwirn-dev").map_err(text)?;
+    let mut settings = Settings::new(servers, "zwirn-dev").map_err(text)?;
     if let Some(passwords) = place.known()?.and_then(|known| known.passwords) {
         let dir = std::path::absolute(&place.dir).map_err(|error| error.to_string())?;
         settings.apply(&ClusterSecurity::new(&dir, passwords).admin()).map_err(text)?;
@@ -91,9 +126,13 @@ fn report(nodes: &[Node], place: &ClusterDir) -> Result<Report, String> {
     settings.connect_timeout = Duration::from_secs(1);
     settings.request_timeout = Duration::from_secs(2);
     settings.api_timeout = Duration::from_secs(3);
-    let mut client = Client::new(settings);
+    Ok(Client::new(settings))
+}
+
+fn report(nodes: &[Node], place: &ClusterDir) -> Result<Report, String> {
+    let mut client = client(&servers(nodes).ok_or("no node is running")?, place)?;
     let controller = client.describe_quorum().map_or(-1, |quorum| quorum.leader);
-    client.topic_names().map_err(text)?;
+    client.topic_names().map_err(|error| error.to_string())?;
     let mut report =
         Report { controller, leads: BTreeMap::new(), topics: 0, partitions: 0, leaderless: 0, under_replicated: 0 };
     for topic in client.metadata.topics.values() {

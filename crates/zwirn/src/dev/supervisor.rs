@@ -2,12 +2,14 @@
 
 use std::collections::BTreeSet;
 use std::net::TcpListener;
+use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
 use rustix::process::Signal;
 use signal_hook::consts::{SIGHUP, SIGINT, SIGTERM};
+use tools::profile::{CONFIG_VARIABLE, PROFILE_VARIABLE, SERVER_VARIABLE};
 use tools::terminal::Terminal;
 
 use super::cluster_dir::{ClusterDir, ClusterInfo};
@@ -50,8 +52,12 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
     check_ports(&nodes)?;
     let dir = std::path::absolute(&place.dir).map_err(|error| error.to_string())?;
     let mut cluster = LocalCluster::new(dir, known.cluster_id.clone(), nodes);
-    // The user owns the cluster, and only this machine can reach the page.
-    cluster.extra = "zwirn.console.write.enable=true\n".to_owned();
+    // The page may make changes, because the user owns the cluster and only this machine can reach it.
+    cluster.extra = format!(
+        "zwirn.console.write.enable=true\ndefault.replication.factor={}\ngroup.initial.rebalance.delay.ms=0\n\
+         group.streams.initial.rebalance.delay.ms=0\n",
+        known.brokers.min(3)
+    );
     cluster.security = known.passwords.clone().map(|passwords| ClusterSecurity::new(&cluster.dir, passwords));
     if let Some(security) = &cluster.security {
         security.prepare()?;
@@ -146,14 +152,11 @@ fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
             cluster.log_path(node.id).display()
         );
     }
-    let first = cluster.nodes.first().map_or(0, |node| node.client_port);
-    let copies = cluster.nodes.len().min(3);
     let kept = if place.ephemeral { "removed at the end" } else { "kept for the next time" };
     say!("\nBootstrap servers: {}\nData: {} ({kept})\n", cluster.bootstrap(), place.dir.display());
     if let Some(node) = cluster.nodes.first() {
         say!("Web page: {}\n", node.page());
     }
-    let mut login = String::new();
     if let Some(security) = &cluster.security {
         let (admin, client) = (security.client_file(ADMIN), security.client_file(CLIENT));
         say!("The cluster requires logins. These client properties are also in {}:\n", client.display());
@@ -164,17 +167,36 @@ fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
             "\nThis client may use all topics and groups and log in to the page; zwirn acls changes that. {ADMIN} is a super user:"
         );
         say!("{}\n", admin.display());
-        login = format!(" --command-config {}", client.display());
     }
-    say!("Try these commands:");
-    say!(
-        "  zwirn topics --bootstrap-server localhost:{first}{login} --create --topic first --partitions 3 --replication-factor {copies}"
-    );
-    say!("  echo hello | zwirn console-producer --bootstrap-server localhost:{first}{login} --topic first");
-    say!("  zwirn console-consumer --bootstrap-server localhost:{first}{login} --topic first --from-beginning");
-    say!("From a second terminal, in this directory:");
-    say!("  zwirn dev status | kill 2 | pause 2 | resume 2 | restart 2 | stop | purge");
+    // A variable would direct the commands to another cluster, and they find only the default directories.
+    let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
+    let is_found = ClusterDir::of(None, false).existing().dir == place.dir;
+    let mut address = String::new();
+    if !is_found || [SERVER_VARIABLE, CONFIG_VARIABLE, PROFILE_VARIABLE].iter().any(is_set) {
+        address = format!(" --bootstrap-server {}", cluster.bootstrap());
+        if let Some(security) = &cluster.security {
+            address += &format!(" --command-config {}", shell_word(&security.client_file(CLIENT)));
+        }
+    }
+    let dir = if is_found { String::new() } else { format!(" --dir {}", shell_word(&place.dir)) };
+    say!("Try these commands in a second terminal, in this directory:");
+    say!("  zwirn topics{address} --create --topic first --partitions 3");
+    say!("  echo hello | zwirn produce first{address}");
+    say!("  zwirn console-consumer{address} --topic first --from-beginning --max-messages 1");
+    if cluster.nodes.len() >= 3 {
+        say!("  zwirn dev kill 2{dir}\n  zwirn why first{address}\n  zwirn dev restart 2{dir}");
+    }
+    say!("  zwirn dev status{dir}");
     say!("\nCtrl-C stops the cluster.");
+}
+
+fn shell_word(path: &Path) -> String {
+    let text = path.display().to_string();
+    if text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
+        text
+    } else {
+        crate::completions::quoted(&text)
+    }
 }
 
 impl Supervisor {
