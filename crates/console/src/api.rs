@@ -97,7 +97,7 @@ impl Session {
     pub fn read<'a>(&'a mut self, topic: &'a str) -> (LogReader<'a, TopicSource<'a>>, Decoder<'a>) {
         let Session { client, shared, memory, .. } = self;
         let decoder = Decoder::new(shared.registry.as_ref(), &shared.processes, memory.account.clone());
-        (LogReader::new(TopicSource { client, topic }, &shared.budget, memory), decoder)
+        (LogReader::new(TopicSource::new(client, topic), &shared.budget, memory), decoder)
     }
 
     /// Queries brokers in parallel, so that a stalled one delays the result by one `timeout` at most.
@@ -176,7 +176,7 @@ fn route(session: &mut Session, path: &str, request: &Request) -> Result<Option<
         ["topics", topic, "search"] => in_background(|| search::respond(session, topic, request))?,
         ["topics", topic, "records"] => in_background(|| records::read(session, topic, request))?,
         ["topics", topic, "records", partition, offset] => {
-            in_background(|| records::read_one(session, topic, partition, offset))?
+            in_background(|| records::read_one(session, topic, (partition, offset), request))?
         }
         ["topics", topic, "groups"] => groups::readers(session, topic, request)?,
         ["topics", topic, "configs"] => topics::configs(client, topic)?,

@@ -8,12 +8,12 @@ use protocol::records::Record;
 use serde_json::{Value, json};
 
 use crate::api::{ApiError, Result, Session};
-use crate::decoder::Decoder;
+use crate::decoder::{Decoded, Decoder, Format, Formats, Part, is_binary, lenient_text};
 use crate::memory::{Account, Lease, OBJECT_BYTES, Shortage, tree_bytes};
 use crate::request::Request;
 use crate::response::LeasedJson;
-use crate::schema;
-use crate::search::{self, FETCH_BYTES, Filter, Keep, Matcher, RECORDS_MAX, ReadError};
+use crate::schema::{self, SchemaId};
+use crate::search::{self, Examined, FETCH_BYTES, Filter, Keep, Matcher, RECORDS_MAX, ReadError};
 use crate::topics::require_topic;
 use crate::{offsets, share_groups};
 
@@ -47,7 +47,23 @@ impl RecordList {
     }
 }
 
-pub fn read_one(session: &mut Session, topic: &str, partition: &str, offset: &str) -> Result<Value> {
+/// Returns the formats that a request has chosen for keys and values.
+pub fn formats(topic: &str, request: &Request) -> Result<Formats> {
+    Formats::of(topic, ["key_format", "value_format"].map(|name| request.text(name))).map_err(ApiError::invalid)
+}
+
+/// Refuses a parameter that is not a number, because ignoring it would answer another question.
+pub fn number<T: std::str::FromStr>(request: &Request, name: &str) -> Result<Option<T>> {
+    let parse = |text: &str| text.parse().map_err(|_| ApiError::invalid(format!("the {name} must be a whole number")));
+    request.text(name).map(parse).transpose()
+}
+
+pub fn read_one(
+    session: &mut Session,
+    topic: &str,
+    (partition, offset): (&str, &str),
+    request: &Request,
+) -> Result<Value> {
     let (Ok(partition), Ok(offset @ 0..)) = (partition.parse::<i32>(), offset.parse::<i64>()) else {
         return Err(ApiError::invalid("the partition and the offset must be numbers"));
     };
@@ -57,18 +73,19 @@ pub fn read_one(session: &mut Session, topic: &str, partition: &str, offset: &st
         return Err(missing());
     }
     let ((mut reader, mut decoder), mut found) = (session.read(topic), None);
-    reader.read_batch(partition, offset..offset + 1, |record| {
-        Ok(found.insert(record_json(partition, record, WHOLE_BYTES, &mut decoder)?).lease.bytes())
+    decoder.formats = formats(topic, request)?;
+    reader.fetch(partition, offset, 1)?.revisit(&[offset].into(), |record, outcome| {
+        Ok(found.insert(record_json(partition, record, outcome, WHOLE_BYTES, &mut decoder)?).lease.bytes())
     })?;
     found.map(|record| record.json).ok_or_else(missing)
 }
 
 pub fn read(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
     let partitions: Vec<i32> = require_topic(&mut session.client, topic)?.partitions.keys().copied().collect();
-    let named = request.number::<i32>("partition");
+    let (named, formats) = (number::<i32>(request, "partition")?, formats(topic, request)?);
     let partition = named.unwrap_or_else(|| first_with_records(session, topic, &partitions));
     let limit = request.number("limit").unwrap_or(50).clamp(1, RECORDS_MAX);
-    let (text, offset, time) = (request.text("q"), request.number::<i64>("offset"), request.number::<i64>("time"));
+    let (text, offset, time) = (request.text("q"), number::<i64>(request, "offset")?, number::<i64>(request, "time")?);
     let (start, end) = (offset_at(session, topic, partition, EARLIEST)?, offset_at(session, topic, partition, LATEST)?);
     let from = match (offset, time) {
         (Some(offset), _) => offset,
@@ -78,26 +95,32 @@ pub fn read(session: &mut Session, topic: &str, request: &Request) -> Result<Val
         (None, None) => end - limit as i64,
     };
     let from = from.min(end).max(start);
-    let (found, next) = if text.is_some() && named.is_none() && offset.is_none() {
+    let mut json = json!({ "partition": partition, "start": start, "end": end, "from": from });
+    if text.is_some() && named.is_none() && offset.is_none() {
         let filter = Filter::containing(text, time.map(|ms| ms.max(0)));
-        let (mut found, is_complete) = search::everywhere(session, topic, filter, (limit, READ_TIME))?;
-        found.0.reverse();
-        (found, if is_complete { end } else { from })
-    } else {
-        read_forwards(session, (topic, partition), from..end, Filter::containing(text, None), limit)?
-    };
-    Ok(found.into_field_of(json!({ "partition": partition, "start": start, "end": end, "from": from, "next": next })))
+        let (mut result, is_complete) = search::everywhere(session, (topic, formats), filter, (limit, READ_TIME))?;
+        result.records.0.reverse();
+        (json["next"], json["is_complete"]) = (if is_complete { end } else { from }.into(), is_complete.into());
+        json["undecoded"] = result.undecoded_json();
+        return Ok(result.records.into_field_of(json));
+    }
+    let filter = Filter::containing(text, None);
+    let (found, next, examined) = read_forwards(session, (topic, partition, formats), from..end, filter, limit)?;
+    (json["next"], json["is_complete"]) = (next.into(), (next >= end).into());
+    json["undecoded"] = examined.tally(from..next).undecoded_json(examined.reason.as_deref());
+    Ok(found.into_field_of(json))
 }
 
-/// Returns the matches, and the offset at which to continue.
+/// Returns the matches, the offset at which to continue, and the records that were read.
 fn read_forwards(
     session: &mut Session,
-    (topic, partition): (&str, i32),
+    (topic, partition, formats): (&str, i32, Formats),
     offsets: std::ops::Range<i64>,
     mut filter: Filter,
     limit: usize,
-) -> Result<(RecordList, i64)> {
-    let (mut reader, mut decoder) = session.read(topic);
+) -> Result<(RecordList, i64, Examined)> {
+    let ((mut reader, mut decoder), mut examined) = (session.read(topic), Examined::default());
+    decoder.formats = formats;
     let account = decoder.account().clone();
     let (mut found, mut next, deadline) = (RecordList::default(), offsets.start, Instant::now() + READ_TIME);
     while found.has_room(limit, &account) && next < offsets.end && Instant::now() < deadline {
@@ -110,25 +133,24 @@ fn read_forwards(
             Err(ReadError::Throttled) => break,
             Err(error) => return Err(error.into()),
         };
-        let mut matcher = Matcher::new(&mut filter, &mut decoder, Keep::Oldest(limit - found.0.len()));
+        let mut matcher = Matcher::new(&mut filter, &mut decoder, Keep::Oldest(limit - found.0.len()), &mut examined);
         let progress = fetch.visit(next..offsets.end, |record| matcher.examine(record))?;
         let (matches, work) = matcher.finish()?;
         fetch.charge(work);
-        fetch.revisit(&matches.offsets, |record| {
+        fetch.revisit(&matches.offsets, |record, outcome| {
             let spent = decoder.spent();
             if found.has_room(limit, &account) {
-                found.0.push(record_json(partition, record, PREVIEW_BYTES, &mut decoder)?);
+                found.0.push(record_json(partition, record, outcome, PREVIEW_BYTES, &mut decoder)?);
                 next = record.offset + 1;
             }
             Ok(decoder.spent() - spent)
         })?;
-        // This route has no field for the records that it had to leave out.
         progress.skipped.map_or(Ok(()), |(_, shortage)| Err(shortage))?;
         if found.has_room(limit, &account) {
             next = progress.next_offset.min(offsets.end);
         }
     }
-    Ok((found, next))
+    Ok((found, next, examined))
 }
 
 fn offset_at(session: &mut Session, topic: &str, partition: i32, time: i64) -> Result<i64> {
@@ -147,10 +169,11 @@ fn first_with_records(session: &mut Session, topic: &str, partitions: &[i32]) ->
     partitions.iter().copied().find(has_records).unwrap_or(0)
 }
 
-/// The tree is built by assignment, because `json!` would copy its large strings.
+/// `outcome` is that of the record's transaction. The tree is built by assignment, because `json!` would copy its large strings.
 pub fn record_json(
     partition: i32,
     record: &Record<'_>,
+    outcome: Option<&str>,
     bytes_max: usize,
     decoder: &mut Decoder<'_>,
 ) -> std::result::Result<LeasedJson, Shortage> {
@@ -170,8 +193,11 @@ pub fn record_json(
         headers.push(header);
     }
     json["headers"] = headers.into();
-    for (name, bytes) in [("key", record.key), ("value", record.value)] {
-        json[name] = bytes.map(|bytes| content_json(bytes, bytes_max, decoder, &mut lease)).transpose()?.into();
+    for (name, part) in ["key", "value"].into_iter().zip(decoder.parts(record)) {
+        json[name] = part.map(|part| content_json(part, bytes_max, decoder, &mut lease)).transpose()?.into();
+    }
+    if let Some(outcome) = outcome {
+        json["transaction"] = outcome.into();
     }
     if let Some(origin) = share_groups::origin(record) {
         lease.grow(tree_bytes(&origin))?;
@@ -181,20 +207,48 @@ pub fn record_json(
 }
 
 fn content_json(
-    bytes: &[u8],
+    mut part: Part<'_>,
     bytes_max: usize,
     decoder: &mut Decoder<'_>,
     lease: &mut Lease,
 ) -> std::result::Result<Value, Shortage> {
-    let mut json = raw_json(bytes, bytes_max, lease)?;
-    if let Some((id, _)) = schema::split(bytes) {
-        json["schema_id"] = id.into();
-    }
-    let decoded = decoder.decode(bytes, |format, text| (format.to_owned(), raw_json(text, bytes_max, lease)));
-    match decoded {
-        Some(Ok((format, Ok(decoded)))) => (json["format"], json["decoded"]) = (format.into(), decoded),
-        Some(Ok((_, Err(Shortage(why)))) | Err(why)) => json["decode_error"] = why.into(),
+    let mut json = raw_json(part.bytes, bytes_max, lease)?;
+    match part.frame().map(|frame| frame.id) {
+        Some(SchemaId::Number(id)) => json["schema_id"] = id.into(),
+        Some(guid) => json["schema_guid"] = guid.to_string().into(),
         None => {}
+    }
+    let is_cut = matches!(part.format, Format::Auto | Format::Text | Format::Hex) && part.bytes.len() > bytes_max;
+    if is_cut {
+        part.bytes = &part.bytes[..bytes_max];
+    }
+    let is_latin1 = part.format == Format::Auto && json["hex"].is_string() && !is_binary(part.bytes);
+    let is_converted = is_latin1 || matches!(part.format, Format::Text | Format::Hex);
+    let _converted = decoder.account().lease(if is_converted { 2 * part.bytes.len() } else { 0 })?;
+    let mut show = |Decoded { format, text, gap }: Decoded<'_>| match raw_json(text, bytes_max, lease) {
+        Ok(decoded) => {
+            (json["format"], json["decoded"]) = (format.into(), decoded);
+            if is_cut {
+                json["decoded"]["is_cut"] = true.into();
+            }
+            gap.map(str::to_owned)
+        }
+        Err(Shortage(why)) => Some(why),
+    };
+    let error = match (decoder.decode(&part, &mut show), part.as_integer()) {
+        (Some(result), _) => result.unwrap_or_else(Some),
+        // Only the first byte tells an integer from short text or a hash.
+        (None, Some(number)) if !is_cut && matches!(part.bytes[0], 0 | 0xff) => {
+            show(Decoded { format: number.format, text: number.text.as_bytes(), gap: None })
+        }
+        _ if is_converted => {
+            let format = if is_latin1 { "Latin-1" } else { "text" };
+            show(Decoded { format, text: lenient_text(part.bytes).as_bytes(), gap: None })
+        }
+        _ => None,
+    };
+    if let Some(why) = error {
+        json["decode_error"] = why.into();
     }
     Ok(json)
 }

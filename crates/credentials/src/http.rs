@@ -84,12 +84,17 @@ impl Http {
     }
 
     pub fn get(&self, url: &str, authorization: Option<&Secret>) -> Result<Answer, String> {
+        self.try_get(url, authorization)?
+    }
+
+    /// The outer error means that the server did not respond, and the inner one that this response is unusable.
+    pub fn try_get(&self, url: &str, authorization: Option<&Secret>) -> Result<Result<Answer, String>, String> {
         let request = self.agent.get(url).header("Accept", "application/json");
         let request = match authorization {
             Some(value) => request.header("Authorization", value.reveal()),
             None => request,
         };
-        self.read(request.call())
+        request.call().map(|response| self.read(Ok(response))).map_err(|error| self.describe(error))
     }
 
     /// `form` must be encoded already.

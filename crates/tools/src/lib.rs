@@ -52,7 +52,7 @@ mod replica_verification;
 mod share_consumer_perf;
 mod share_groups;
 pub mod storage;
-mod stored_records;
+pub mod stored_records;
 mod streams_application_reset;
 mod streams_groups;
 pub mod syntax;

@@ -27,7 +27,7 @@ export const tool = (line, cwd, input = "") => execFileSync(zwirn, line.split(" 
 
 const SCHEMAS = {
   "/schemas/ids/1": { schema: JSON.stringify({ type: "record", name: "Payment", fields: [{ name: "id", type: "long" }, { name: "payer", type: "Payer" }] }), references: [{ subject: "shop/payer", version: 2 }] },
-  "/subjects/shop%2Fpayer/versions/2": { schema: JSON.stringify({ type: "record", name: "Payer", fields: [{ name: "name", type: "string" }] }) },
+  "/subjects/shop%2Fpayer/versions/2?deleted=true": { schema: JSON.stringify({ type: "record", name: "Payer", fields: [{ name: "name", type: "string" }] }) },
   "/schemas/ids/2": { schemaType: "PROTOBUF", schema: 'syntax = "proto3"; message Refund { int64 cents = 1; string reason = 2; }' },
   "/schemas/ids/3": { schemaType: "JSON", schema: '{"$ref": "/elsewhere"}' },
 };

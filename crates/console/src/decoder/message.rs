@@ -3,6 +3,8 @@
 
 use std::io::{self, Read, Write};
 
+use super::format::{Format, Part};
+
 const NULL: u32 = u32::MAX;
 
 pub type Field<'a> = Option<&'a [u8]>;
@@ -14,11 +16,17 @@ pub mod operation {
     pub const DOCUMENT: &[u8] = b"document";
     /// A schema's id, type and texts. The process keeps the schema.
     pub const SCHEMA: &[u8] = b"schema";
-    /// A key or a value. The reply has the format and the JSON text.
+    /// The fields of a key or a value. The reply has the format, the text, and the reason if some of it is not decoded.
     pub const DECODE: &[u8] = b"decode";
     /// The three conditions of a search, and a field for each record with the fields of its key, value and headers. The reply has
     /// a field for each record: empty for a match, null for none, and otherwise the reason why it could not be examined.
     pub const MATCH: &[u8] = b"match";
+}
+
+pub fn part_fields<'a>(part: Option<&'a Part<'_>>) -> [Field<'a>; 4] {
+    part.map_or([None; 4], |Part { bytes, format, context, problem }| {
+        [Some(*bytes), Some(format.name().as_bytes()), context.as_deref(), problem.as_deref().map(str::as_bytes)]
+    })
 }
 
 pub fn encoded_len<'a>(fields: impl Iterator<Item = Field<'a>>) -> usize {
@@ -66,6 +74,13 @@ impl<'a> Iterator for Fields<'a> {
 impl<'a> Fields<'a> {
     pub fn bytes(&mut self) -> Field<'a> {
         self.next().flatten()
+    }
+
+    /// Reads what [`part_fields`] has written.
+    pub fn part(&mut self) -> Option<Part<'a>> {
+        let (bytes, format, context, problem) = (self.bytes(), self.text(), self.bytes(), self.text());
+        let format = Format::parse(format?).ok()?;
+        Some(Part { bytes: bytes?, format, context: context.map(Into::into), problem: problem.map(Into::into) })
     }
 
     pub fn text(&mut self) -> Option<&'a str> {

@@ -12,7 +12,7 @@ use std::time::Duration;
 use super::Launcher;
 use super::message::{self, Field, Fields, operation};
 use crate::memory::{Account, Lease, lock};
-use crate::schema::Source;
+use crate::schema::{SchemaId, Source};
 
 /// The program and its allocator take half of this.
 const MEMORY_BYTES_FIRST: usize = 8 << 20;
@@ -50,7 +50,7 @@ pub struct Sandbox {
 struct Process {
     input: BufWriter<UnixStream>,
     output: BufReader<UnixStream>,
-    schemas: BTreeSet<i32>,
+    schemas: BTreeSet<SchemaId>,
     _child: Box<dyn Send>,
     memory: Lease,
 }
@@ -160,9 +160,9 @@ impl Sandbox {
             if process.schemas.contains(&source.id) {
                 continue;
             }
-            let id = source.id.to_string();
-            let texts = [&id, &source.kind].into_iter().chain(&source.texts).map(String::as_bytes);
-            let load: Vec<Field<'_>> = [operation::SCHEMA].into_iter().chain(texts).map(Some).collect();
+            let (id, texts) =
+                (source.id.to_bytes(), [&source.kind].into_iter().chain(&source.texts).map(String::as_bytes));
+            let load: Vec<Field<'_>> = [operation::SCHEMA, &id].into_iter().chain(texts).map(Some).collect();
             if let Err(why) = self.exchange(process, &load)? {
                 return Ok(Err(why));
             }

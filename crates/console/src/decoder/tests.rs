@@ -31,7 +31,11 @@ fn verdicts(values: &[&str]) -> Vec<Result<bool, String>> {
     values.iter().for_each(|value| builder.append(0, None, Some(value.as_bytes()), &[]));
     let (bytes, mut scratch) = (builder.build(), Scratch::default());
     let records = Batch::parse(&bytes).unwrap().records(&mut scratch).unwrap();
-    let questions: Vec<Question> = records.map(|record| decoder.question(&record.unwrap()).unwrap()).collect();
+    let mut question = |record: Record<'_>| {
+        let parts = decoder.parts(&record);
+        decoder.question(&record, &parts).unwrap()
+    };
+    let questions: Vec<Question> = records.map(|record| question(record.unwrap())).collect();
     let verdicts = decoder.answer([None, None, Some("id=7")], &questions);
     drop((decoder, questions));
     assert!(account.lease(24 << 20).is_ok(), "the memory has not returned");

@@ -5,8 +5,9 @@ use std::io::{self, BufReader, BufWriter, Read, Write};
 
 use serde_json::Value;
 
+use super::format::{Format, Part};
 use super::message::{self, Field, Fields, operation};
-use crate::schema::SchemaSet;
+use crate::schema::{SchemaId, SchemaSet};
 use crate::search::{Content, Filter};
 
 type Reply = Result<Vec<Option<Cow<'static, str>>>, String>;
@@ -30,19 +31,19 @@ fn answer(request: &[u8], schemas: &mut SchemaSet) -> Reply {
     match fields.bytes().unwrap_or_default() {
         operation::DOCUMENT => document(fields.bytes().unwrap_or_default()),
         operation::SCHEMA => {
-            let (id, kind) = (fields.text().and_then(|id| id.parse().ok()), fields.text());
+            let (id, kind) = (fields.bytes().and_then(SchemaId::read).ok_or("the id is not valid")?.0, fields.text());
             let texts: Vec<String> = std::iter::from_fn(|| fields.text().map(str::to_owned)).collect();
-            schemas.add(id.unwrap_or(0), kind.unwrap_or_default(), &texts).map(|()| Vec::new())
+            schemas.add(id, kind.unwrap_or_default(), &texts).map(|()| Vec::new())
         }
         operation::DECODE => {
-            let decoded = schemas.decode(fields.bytes().unwrap_or_default()).ok_or("the schema is not loaded")??;
-            Ok(vec![Some(decoded.format.into()), Some(decoded.json.into())])
+            let decoded = fields.part().and_then(|part| part.decode(schemas)).ok_or("the bytes have no decoder")??;
+            Ok(vec![Some(decoded.format.into()), Some(decoded.text.into()), decoded.gap.map(Into::into)])
         }
         operation::MATCH => {
             let mut filter = Filter::with([(); 3].map(|()| fields.text()))?;
             let verdict = |record: Field<'_>| {
                 let mut parts = Fields(record.unwrap_or_default());
-                let content = Content { key: parts.bytes(), value: parts.bytes(), headers: parts.flatten() };
+                let content = Content { key: parts.part(), value: parts.part(), headers: parts.flatten() };
                 filter
                     .matches(content, schemas)
                     .map_or_else(|why| Some(why.into()), |is_match| is_match.then(Cow::default))
@@ -78,7 +79,10 @@ pub fn exercise_decoders(kind: &str, schema: &[u8], payload: &[u8], field: &[u8]
     let (mut schemas, value) = (SchemaSet::default(), [&[0, 0, 0, 0, 1], payload].concat());
     let mut ask = |fields: &[Field<'_>]| answer(&encode(fields), &mut schemas).is_ok();
     ask(&[Some(operation::DOCUMENT), Some(schema)]);
-    ask(&[Some(operation::SCHEMA), Some(b"1"), Some(kind.as_bytes()), Some(schema)]);
-    ask(&[Some(operation::MATCH), None, None, Some(field), Some(&encode(&[Some(payload), Some(&value)]))]);
-    ask(&[Some(operation::DECODE), Some(&value)])
+    ask(&[Some(operation::SCHEMA), Some(&value[..5]), Some(kind.as_bytes()), Some(schema)]);
+    let key = Part { bytes: payload, ..Part::default() };
+    let value = Part { bytes: &value, format: Format::Schema, ..Part::default() };
+    let [key, value] = [&key, &value].map(|part| message::part_fields(Some(part)));
+    ask(&[Some(operation::MATCH), None, Some(field), Some(field), Some(&encode(&[key, value].concat()))]);
+    ask(&[&[Some(operation::DECODE)][..], &value].concat())
 }

@@ -1,21 +1,23 @@
-//! Decodes keys and values in the schema registry's wire format: a zero byte, a four-byte schema id, and the payload.
+//! Decodes keys and values that name a schema of the registry.
 //!
-//! The parsers and decoders run only in the decoder process (`crate::decoder`). Each one still limits its depth and writes to an
-//! [`Output`] whose budget bounds both memory and time, so that a bad value costs no restart. They are our own, because the Avro
-//! and Protobuf libraries build a whole value tree without such a budget, and would add dozens of crates to every build.
+//! The parsers and decoders run only in the decoder process (`crate::decoder`). Libraries parse the schemas. The decoders of
+//! payloads are our own, because those of the libraries build a whole value tree. Ours limit their depth and write to an
+//! [`Output`] whose budget bounds both memory and time, so that a bad value costs no restart.
 
 mod avro;
+mod avro_types;
+mod frame;
 mod proto_descriptor;
-mod proto_parser;
 mod protobuf;
 mod registry;
 
 use std::collections::BTreeMap;
 use std::fmt::Write;
 
-pub use registry::{Document, LOOKUPS_MAX, LookupBudget, Registry, Source};
+pub use frame::{Frame, SchemaId, schema_header};
+pub use registry::{Document, LOOKUPS_MAX, LookupBudget, LookupError, Registry, Source};
 
-/// Values and schemas may nest this deeply.
+/// Values may nest this deeply.
 const DEPTH_MAX: usize = 64;
 /// The limit of a type's name with its namespace.
 const NAME_BYTES_MAX: usize = 512;
@@ -30,60 +32,61 @@ pub enum Schema {
     Json,
 }
 
-/// A payload as JSON text.
+/// A key or a value as text. For a schema, the text is JSON.
 pub struct DecodedValue {
     pub format: &'static str,
-    pub json: String,
+    pub text: String,
+    /// The reason why some of its fields appear in hexadecimal.
+    pub gap: Option<&'static str>,
 }
 
-/// Returns the schema id and the payload of bytes in the registry's format. Ids start at 1, so small big-endian integers
-/// do not qualify.
-pub fn split(bytes: &[u8]) -> Option<(i32, &[u8])> {
-    let (id, payload) = bytes.strip_prefix(&[0])?.split_first_chunk()?;
-    Some((i32::from_be_bytes(*id), payload)).filter(|(id, _)| *id > 0)
+impl DecodedValue {
+    pub fn new(format: &'static str, text: String) -> DecodedValue {
+        DecodedValue { format, text, gap: None }
+    }
 }
 
 /// The parsed schemas of one decoder process.
 #[derive(Default)]
 pub struct SchemaSet {
-    schemas: BTreeMap<i32, Schema>,
+    schemas: BTreeMap<SchemaId, Schema>,
     /// The bytes of output so far, including that of failed attempts.
     pub spent: usize,
 }
 
 impl SchemaSet {
     /// `kind` is the registry's `schemaType`. Each source follows those that it refers to.
-    pub fn add(&mut self, id: i32, kind: &str, sources: &[String]) -> Result<(), String> {
+    pub fn add(&mut self, id: SchemaId, kind: &str, sources: &[String]) -> Result<(), String> {
         let parsed = match kind {
             "JSON" => Ok(Schema::Json),
             "AVRO" => avro::Schema::parse(sources).map(Schema::Avro),
             "PROTOBUF" => protobuf::Schema::parse(sources).map(Schema::Protobuf),
-            _ => Err("it is not Avro, Protobuf or JSON Schema"),
+            _ => Err("it is not Avro, Protobuf or JSON Schema".to_owned()),
         };
-        self.schemas.insert(id, parsed.map_err(|why| format!("schema {id} cannot be used: {why}"))?);
+        // A parser's message may quote any part of the schema.
+        self.schemas.insert(id, parsed.map_err(|why| format!("schema {id} cannot be used: {why:.200}"))?);
         Ok(())
     }
 
-    /// Returns `None` unless the bytes name one of these schemas.
-    pub fn decode(&mut self, bytes: &[u8]) -> Option<Result<DecodedValue, String>> {
-        let (id, payload) = split(bytes)?;
-        let schema = self.schemas.get(&id)?;
-        let mut out = Output::for_payload(payload);
-        let format = schema.write_json(payload, &mut out);
+    pub fn decode(&mut self, frame: &Frame<'_>) -> Result<DecodedValue, String> {
+        let schema = self.schemas.get(&frame.id).ok_or("the schema is not loaded")?;
+        let mut out = Output::for_payload(frame.payload);
+        let format = schema.write_json(frame, &mut out);
         self.spent += out.spent;
-        let format = format.map_err(|why| format!("schema {id} does not decode the bytes: {why}"));
-        Some(format.map(|format| DecodedValue { format, json: out.text }))
+        let format = format.map_err(|why| format!("schema {} does not decode the bytes: {why}", frame.id))?;
+        Ok(DecodedValue { format, text: out.text, gap: out.gap })
     }
 }
 
 impl Schema {
     /// Returns the name of the format.
-    fn write_json(&self, payload: &[u8], out: &mut Output) -> Result<&'static str, &'static str> {
+    fn write_json(&self, frame: &Frame<'_>, out: &mut Output) -> DecodeResult<&'static str> {
         match self {
-            Schema::Avro(schema) => schema.write_json(payload, out).map(|()| "Avro"),
-            Schema::Protobuf(schema) => schema.write_json(payload, out).map(|()| "Protobuf"),
+            Schema::Avro(schema) => schema.write_json(frame.payload, out).map(|()| "Avro"),
+            Schema::Protobuf(schema) => schema.write_json(frame, out).map(|()| "Protobuf"),
             Schema::Json => {
-                out.raw(std::str::from_utf8(payload).map_err(|_| "the text is not UTF-8")?).map(|()| "JSON Schema")
+                let text = std::str::from_utf8(frame.payload).map_err(|_| "the text is not UTF-8")?;
+                out.raw(text).map(|()| "JSON Schema")
             }
         }
     }
@@ -99,12 +102,13 @@ struct Output {
     text: String,
     spent: usize,
     budget: usize,
+    gap: Option<&'static str>,
 }
 
 impl Output {
     fn for_payload(payload: &[u8]) -> Output {
         let budget = (OUTPUT_BYTES_FREE + payload.len().saturating_mul(EXPANSION_MAX)).min(OUTPUT_BYTES_MAX);
-        Output { text: String::new(), spent: 0, budget }
+        Output { text: String::new(), spent: 0, budget, gap: None }
     }
 
     fn spend(&mut self, amount: usize) -> DecodeResult {

@@ -1,100 +1,174 @@
-//! Reads the messages and enums of an encoded `FileDescriptorProto`. Serializers other than Java's register a schema in
-//! this form, in Base64, and some registries serve it as they received it. The numbers are those of `descriptor.proto`.
+//! Links the messages and enums of Protobuf files. Registries serve a file as text, or as the Base64 of its descriptor if a
+//! serializer other than Java's has registered it. Nothing is validated, because the registry has done that.
 
 use std::collections::BTreeMap;
 
-use super::proto_parser::{Definitions, Field, Label, Message, TypeIndex};
-use super::protobuf::WireValue;
-use super::{DecodeResult, varint};
+use base64::Engine;
+use base64::engine::general_purpose::STANDARD;
+use prost::Message as _;
+use prost_types::field_descriptor_proto::{Label as DeclaredLabel, Type};
+use prost_types::{DescriptorProto, EnumDescriptorProto, FieldDescriptorProto, FileDescriptorProto, MessageOptions};
 
-/// The scalar types by their number, which starts at 1. The others are named by the field's `type_name`.
-const TYPES: [&str; 18] = [
-    "double", "float", "int64", "uint64", "int32", "fixed64", "fixed32", "bool", "string", "", "", "bytes", "uint32",
-    "", "sfixed32", "sfixed64", "sint32", "sint64",
+use super::{DecodeResult, NAME_BYTES_MAX};
+
+/// Registries have these files built in, so they are missing from a schema's references.
+const BUILT_IN: [&str; 3] = [
+    include_str!("builtin/google_protobuf.proto"),
+    include_str!("builtin/google_type.proto"),
+    include_str!("builtin/confluent_type.proto"),
 ];
-const LABEL_REPEATED: u64 = 3;
 
-/// The fields of one encoded message.
-struct Descriptor<'a>(Vec<(u64, WireValue<'a>)>);
+#[derive(Default)]
+pub struct Definitions {
+    pub messages: Vec<Message>,
+    /// The names of each enum's numbers.
+    pub enums: Vec<BTreeMap<i32, String>>,
+    /// The messages that the record's own file declares at its top level.
+    pub top_level: Vec<usize>,
+    names: BTreeMap<String, FieldType>,
+}
 
-impl<'a> Descriptor<'a> {
-    fn read(mut input: &'a [u8]) -> DecodeResult<Descriptor<'a>> {
-        let mut fields = Vec::new();
-        while !input.is_empty() {
-            let tag = varint(&mut input)?;
-            fields.push((tag >> 3, WireValue::read(tag & 7, &mut input)?));
-        }
-        Ok(Descriptor(fields))
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum FieldType {
+    Scalar(Type),
+    Message(usize),
+    Enum(usize),
+    /// No file declares the type.
+    Unknown,
+}
 
-    fn bytes(&self, wanted: u64) -> impl Iterator<Item = &'a [u8]> {
-        self.0.iter().filter_map(move |field| match *field {
-            (number, WireValue::Bytes(bytes)) if number == wanted => Some(bytes),
-            _ => None,
-        })
-    }
+#[derive(Default)]
+pub struct Message {
+    pub name: String,
+    pub fields: Vec<Field>,
+    /// The messages that this one declares, in order. A record names its type by such positions.
+    pub nested: Vec<usize>,
+    pub is_map_entry: bool,
+}
 
-    fn children(&self, wanted: u64) -> impl Iterator<Item = DecodeResult<Descriptor<'a>>> {
-        self.bytes(wanted).map(Descriptor::read)
-    }
+pub struct Field {
+    pub name: String,
+    pub number: u64,
+    pub kind: FieldType,
+    pub label: Label,
+    type_name: String,
+}
 
-    fn text(&self, wanted: u64) -> DecodeResult<&'a str> {
-        std::str::from_utf8(self.bytes(wanted).last().unwrap_or_default()).map_err(|_| "a name is not UTF-8")
-    }
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Label {
+    /// A writer omits the field if it has its default value, as in proto3.
+    Implicit,
+    Optional,
+    Repeated,
+}
 
-    fn number(&self, wanted: u64) -> Option<u64> {
-        self.0.iter().rev().find_map(|field| match *field {
-            (number, WireValue::Varint(value)) if number == wanted => Some(value),
-            _ => None,
-        })
-    }
+#[derive(Clone, Copy)]
+struct FileStyle {
+    is_proto3: bool,
+    is_text: bool,
 }
 
 impl Definitions {
-    /// Adds a file's types, and returns its top-level messages.
-    pub fn add_descriptor(&mut self, bytes: &[u8]) -> DecodeResult<Vec<usize>> {
-        let file = Descriptor::read(bytes)?;
-        let (package, is_proto3) = (file.text(2)?, file.text(12)? == "proto3");
-        file.children(5).try_for_each(|enumeration| self.add_enum(package, &enumeration?))?;
-        file.children(4).map(|message| self.add_message(package, &message?, is_proto3)).collect()
+    /// The last source is the record's schema, and the others are its imports.
+    pub fn parse(sources: &[String]) -> Result<Definitions, String> {
+        let mut definitions = Definitions::default();
+        for source in BUILT_IN.into_iter().chain(sources.iter().map(String::as_str)) {
+            // The text of a file has characters that Base64 lacks.
+            let (file, is_text) = match STANDARD.decode(source.trim()) {
+                Ok(bytes) => (FileDescriptorProto::decode(&bytes[..]).map_err(|error| error.to_string())?, false),
+                Err(_) => (parse_text(source)?, true),
+            };
+            let (package, style) = (file.package(), FileStyle { is_proto3: file.syntax() == "proto3", is_text });
+            file.enum_type.iter().try_for_each(|declared| definitions.add_enum(package, declared))?;
+            let messages = file.message_type.iter().map(|message| definitions.add_message(package, message, style));
+            definitions.top_level = messages.collect::<DecodeResult<_>>()?;
+        }
+        definitions.link();
+        Ok(definitions)
     }
 
-    fn add_enum(&mut self, scope: &str, enumeration: &Descriptor<'_>) -> DecodeResult {
-        self.declare(scope, enumeration.text(1)?, TypeIndex::Enum(self.enums.len()))?;
-        let mut values = BTreeMap::new();
-        for value in enumeration.children(2) {
-            let value = value?;
-            values.entry(value.number(2).unwrap_or(0) as i32).or_insert(value.text(1)?.to_owned());
+    /// Registers a type and returns its full name.
+    fn declare(&mut self, scope: &str, name: &str, kind: FieldType) -> DecodeResult<String> {
+        if scope.len() + name.len() > NAME_BYTES_MAX {
+            return Err("a name is too long");
         }
-        self.enums.push(values);
+        let full = if scope.is_empty() { name.to_owned() } else { format!("{scope}.{name}") };
+        self.names.insert(full.clone(), kind);
+        Ok(full)
+    }
+
+    fn add_enum(&mut self, scope: &str, declared: &EnumDescriptorProto) -> DecodeResult {
+        self.declare(scope, declared.name(), FieldType::Enum(self.enums.len()))?;
+        // The first of a number's aliases counts.
+        self.enums.push(declared.value.iter().rev().map(|value| (value.number(), value.name().to_owned())).collect());
         Ok(())
     }
 
-    /// The limit on the parts of a name bounds the recursion.
-    fn add_message(&mut self, scope: &str, message: &Descriptor<'_>, is_proto3: bool) -> DecodeResult<usize> {
-        let index = self.messages.len();
+    /// Both parsers limit the nesting of messages.
+    fn add_message(&mut self, scope: &str, message: &DescriptorProto, style: FileStyle) -> DecodeResult<usize> {
+        let (index, mut nested) = (self.messages.len(), Vec::new());
         self.messages.push(Message::default());
-        let name = self.declare(scope, message.text(1)?, TypeIndex::Message(index))?;
-        message.children(4).try_for_each(|enumeration| self.add_enum(&name, &enumeration?))?;
-        let nested = message.children(3).map(|nested| self.add_message(&name, &nested?, is_proto3));
-        let nested = nested.collect::<DecodeResult<_>>()?;
-        let fields: Vec<Field> =
-            message.children(2).map(|field| self.read_field(&field?, is_proto3)).collect::<DecodeResult<_>>()?;
-        let options = message.children(7).next().transpose()?;
-        let is_map_entry = fields.len() == 2 && options.is_some_and(|options| options.number(7) == Some(1));
+        let name = self.declare(scope, message.name(), FieldType::Message(index))?;
+        message.enum_type.iter().try_for_each(|declared| self.add_enum(&name, declared))?;
+        for inner in &message.nested_type {
+            let inner_index = self.add_message(&name, inner, style)?;
+            // The parser generates an entry type for each map. Message indexes count only the types that the text declares.
+            let is_generated = style.is_text && inner.options.as_ref().is_some_and(MessageOptions::map_entry);
+            nested.extend((!is_generated).then_some(inner_index));
+        }
+        let mut fields: Vec<Field> =
+            message.field.iter().map(|field| Field::of(field, style)).collect::<DecodeResult<_>>()?;
+        let is_map_entry = fields.len() == 2 && message.options.as_ref().is_some_and(declares_map_entry);
+        if is_map_entry {
+            fields.sort_by_key(|field| field.number);
+        }
         self.messages[index] = Message { name, fields, nested, is_map_entry };
         Ok(index)
     }
 
-    fn read_field(&mut self, field: &Descriptor<'_>, is_proto3: bool) -> DecodeResult<Field> {
-        let scalar = field.number(5).and_then(|number| TYPES.get(usize::try_from(number).ok()?.checked_sub(1)?));
-        let type_name = scalar.copied().filter(|name| !name.is_empty()).unwrap_or(field.text(6)?);
-        // An optional field of proto3 is the only member of a oneof.
-        let label = match (field.number(4), field.number(9)) {
-            (Some(LABEL_REPEATED), _) => Label::Repeated,
-            (_, None) if is_proto3 => Label::Implicit,
+    /// Resolves each field's type, from the innermost scope outwards.
+    fn link(&mut self) {
+        for message in &mut self.messages {
+            for field in message.fields.iter_mut().filter(|field| field.kind == FieldType::Unknown) {
+                let scopes = std::iter::successors(Some(message.name.as_str()), |name| Some(name.rsplit_once('.')?.0));
+                let mut inner = scopes.filter_map(|scope| self.names.get(&format!("{scope}.{}", field.type_name)));
+                let outermost = || self.names.get(field.type_name.trim_start_matches('.'));
+                field.kind = inner.next().or_else(outermost).copied().unwrap_or(FieldType::Unknown);
+            }
+        }
+    }
+}
+
+impl Field {
+    fn of(field: &FieldDescriptorProto, style: FileStyle) -> DecodeResult<Field> {
+        let (name, type_name) = (field.name().to_owned(), field.type_name().to_owned());
+        if type_name.len() > NAME_BYTES_MAX {
+            return Err("a name is too long");
+        }
+        let label = match field.label() {
+            DeclaredLabel::Repeated => Label::Repeated,
+            _ if style.is_proto3 && field.oneof_index.is_none() && !field.proto3_optional() => Label::Implicit,
             _ => Label::Optional,
         };
-        self.new_field(field.text(1)?, field.number(3).unwrap_or(0), type_name, label)
+        let kind = if type_name.is_empty() { FieldType::Scalar(field.r#type()) } else { FieldType::Unknown };
+        Ok(Field { name, number: field.number() as u64, kind, label, type_name })
     }
+}
+
+/// The parser does not know editions. Their fields are declared as in proto3, and are absent unless they were set.
+fn parse_text(source: &str) -> Result<FileDescriptorProto, String> {
+    let parse = |text: &str| protox_parse::parse("schema.proto", text).map_err(|error| error.to_string());
+    let statement = regex_lite::Regex::new(r#"(?m)^\s*edition\s*=\s*["']\w+["']"#).expect("the pattern is valid");
+    parse(source).or_else(|why| match statement.is_match(source) {
+        true => Ok(FileDescriptorProto { syntax: None, ..parse(&statement.replace(source, "syntax = 'proto3'"))? }),
+        false => Err(why),
+    })
+}
+
+/// A registry that prints a descriptor as text may write a map's entry type with `option map_entry = true`.
+fn declares_map_entry(options: &MessageOptions) -> bool {
+    options.map_entry()
+        || options.uninterpreted_option.iter().any(|option| {
+            matches!(&option.name[..], [name] if name.name_part == "map_entry") && option.identifier_value() == "true"
+        })
 }

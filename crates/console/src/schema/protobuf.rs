@@ -1,32 +1,19 @@
 //! Protobuf's wire format as JSON, with the schema's field names. A field that the schema lacks appears under its number.
 
-use base64::Engine;
-use base64::engine::general_purpose::STANDARD;
+use prost_types::field_descriptor_proto::Type;
 
-use super::proto_parser::{Definitions, Field, Label, Message, TypeIndex};
-use super::{DEPTH_MAX, DecodeResult, Output, TOO_DEEP, take, take_array, varint, zigzag};
+use super::proto_descriptor::{Definitions, Field, FieldType, Label, Message};
+use super::{DEPTH_MAX, DecodeResult, Frame, Output, TOO_DEEP, take, take_array, varint, zigzag};
 
-/// Registries do not list these imports among a schema's references.
-const WELL_KNOWN: &str = "syntax = 'proto3'; package google.protobuf;
-    message Timestamp { int64 seconds = 1; int32 nanos = 2; } message Duration { int64 seconds = 1; int32 nanos = 2; }
-    message Any { string type_url = 1; bytes value = 2; } message Empty {} message FieldMask { repeated string paths = 1; }
-    message DoubleValue { double value = 1; } message FloatValue { float value = 1; } message BoolValue { bool value = 1; }
-    message Int64Value { int64 value = 1; } message UInt64Value { uint64 value = 1; } message Int32Value { int32 value = 1; }
-    message UInt32Value { uint32 value = 1; } message StringValue { string value = 1; } message BytesValue { bytes value = 1; }
-    message Struct { map<string, Value> fields = 1; } message ListValue { repeated Value values = 1; }
-    enum NullValue { NULL_VALUE = 0; }
-    message Value { oneof kind { NullValue null_value = 1; double number_value = 2; string string_value = 3;
-        bool bool_value = 4; Struct struct_value = 5; ListValue list_value = 6; } }";
 /// Each field on the wire costs this much of the budget, for its entry in a list.
 const WIRE_FIELD_COST: usize = 16;
 
 pub struct Schema {
     definitions: Definitions,
-    top_level: Vec<usize>,
 }
 
 #[derive(Clone, Copy)]
-pub enum WireValue<'a> {
+enum WireValue<'a> {
     Varint(u64),
     Fixed64([u8; 8]),
     Bytes(&'a [u8]),
@@ -42,7 +29,7 @@ const BYTES: u64 = 2;
 const FIXED32: u64 = 5;
 
 impl<'a> WireValue<'a> {
-    pub fn read(wire_type: u64, input: &mut &'a [u8]) -> DecodeResult<WireValue<'a>> {
+    fn read(wire_type: u64, input: &mut &'a [u8]) -> DecodeResult<WireValue<'a>> {
         Ok(match wire_type {
             VARINT => WireValue::Varint(varint(input)?),
             FIXED64 => WireValue::Fixed64(take_array(input)?),
@@ -64,11 +51,13 @@ impl<'a> WireValue<'a> {
 }
 
 fn wire_type(field: &Field) -> u64 {
-    match (field.type_name.as_str(), field.target) {
-        ("int32" | "int64" | "uint32" | "uint64" | "sint32" | "sint64" | "bool", _) => VARINT,
-        ("double" | "fixed64" | "sfixed64", _) => FIXED64,
-        ("float" | "fixed32" | "sfixed32", _) => FIXED32,
-        (_, Some(TypeIndex::Enum(_))) => VARINT,
+    use Type::{
+        Bool, Double, Fixed32, Fixed64, Float, Int32, Int64, Sfixed32, Sfixed64, Sint32, Sint64, Uint32, Uint64,
+    };
+    match field.kind {
+        FieldType::Scalar(Int32 | Int64 | Uint32 | Uint64 | Sint32 | Sint64 | Bool) | FieldType::Enum(_) => VARINT,
+        FieldType::Scalar(Double | Fixed64 | Sfixed64) => FIXED64,
+        FieldType::Scalar(Float | Fixed32 | Sfixed32) => FIXED32,
         _ => BYTES,
     }
 }
@@ -95,37 +84,39 @@ fn occurrences(fields: &[WireField<'_>], number: u64) -> std::ops::Range<usize> 
 }
 
 impl Schema {
-    /// The last source is the record's schema, and the others are its imports.
-    pub fn parse(sources: &[String]) -> DecodeResult<Schema> {
-        let mut definitions = Definitions::default();
-        let mut top_level = definitions.add_file(WELL_KNOWN)?;
-        for source in sources {
-            // The text of a file has characters that Base64 lacks.
-            top_level = match STANDARD.decode(source) {
-                Ok(descriptor) => definitions.add_descriptor(&descriptor)?,
-                Err(_) => definitions.add_file(source)?,
-            };
-        }
-        definitions.link();
-        Ok(Schema { definitions, top_level })
+    pub fn parse(sources: &[String]) -> Result<Schema, String> {
+        Definitions::parse(sources).map(|definitions| Schema { definitions })
     }
 
-    /// The payload begins with the path to its message type in the file. An empty path means the first message.
-    pub(super) fn write_json(&self, mut input: &[u8], out: &mut Output) -> DecodeResult {
+    pub(super) fn write_json(&self, frame: &Frame<'_>, out: &mut Output) -> DecodeResult {
+        let mut input = frame.payload;
+        let message = match frame.header_rest {
+            Some([]) => return Err("the header does not name the message type"),
+            Some(mut indexes) => self.read_message_type(&mut indexes)?,
+            None => self.read_message_type(&mut input)?,
+        };
+        self.message(message, input, out, 0)
+    }
+
+    /// Reads the path to a message type in the file. An empty path means the first message.
+    fn read_message_type(&self, input: &mut &[u8]) -> DecodeResult<&Message> {
         const MISSING: &str = "the schema lacks the record's message type";
-        let mut message = &self.definitions.messages[*self.top_level.first().ok_or(MISSING)?];
-        let mut choices = &self.top_level;
-        for _ in 0..zigzag(varint(&mut input)?) {
-            let index = usize::try_from(zigzag(varint(&mut input)?)).ok().and_then(|index| choices.get(index));
+        let mut choices = &self.definitions.top_level;
+        let mut message = &self.definitions.messages[*choices.first().ok_or(MISSING)?];
+        for _ in 0..zigzag(varint(input)?) {
+            let index = usize::try_from(zigzag(varint(input)?)).ok().and_then(|index| choices.get(index));
             message = &self.definitions.messages[*index.ok_or(MISSING)?];
             choices = &message.nested;
         }
-        self.message(message, input, out, 0)
+        Ok(message)
     }
 
     fn message(&self, message: &Message, input: &[u8], out: &mut Output, depth: usize) -> DecodeResult {
         if depth > DEPTH_MAX {
             return Err(TOO_DEEP);
+        }
+        if message.name == "google.protobuf.Any" {
+            out.gap = Some("the content of a google.protobuf.Any is not decoded");
         }
         out.spend(message.fields.len())?;
         let found = read_fields(input, out)?;
@@ -135,7 +126,7 @@ impl Schema {
             let range = occurrences(&found, field.number);
             out.spend(range.len())?;
             is_known[range.clone()].fill(true);
-            let has_default = wire_type(field) != BYTES || matches!(field.type_name.as_str(), "string" | "bytes");
+            let has_default = matches!(field.kind, FieldType::Scalar(_) | FieldType::Enum(_));
             if range.is_empty() && !(field.label == Label::Implicit && has_default) {
                 continue;
             }
@@ -159,7 +150,7 @@ impl Schema {
     }
 
     fn repeated(&self, field: &Field, found: &[WireField<'_>], out: &mut Output, depth: usize) -> DecodeResult {
-        if let Some(TypeIndex::Message(index)) = field.target
+        if let FieldType::Message(index) = field.kind
             && let Message { is_map_entry: true, fields, .. } = &self.definitions.messages[index]
         {
             return self.map(&fields[0], &fields[1], found, out, depth);
@@ -199,30 +190,36 @@ impl Schema {
     }
 
     fn value(&self, field: &Field, value: WireValue<'_>, out: &mut Output, depth: usize) -> DecodeResult {
+        use FieldType::Scalar;
         use WireValue::{Bytes, Fixed32, Fixed64, Varint};
-        match (field.type_name.as_str(), value, field.target) {
-            ("int32", Varint(number), _) => out.number(number as i32),
-            ("int64", Varint(number), _) => out.number(number as i64),
-            ("sint32" | "sint64", Varint(number), _) => out.number(zigzag(number)),
-            ("bool", Varint(number), _) => out.number(number != 0),
-            ("double", Fixed64(bytes), _) => out.float(f64::from_le_bytes(bytes)),
-            ("fixed64", Fixed64(bytes), _) => out.number(u64::from_le_bytes(bytes)),
-            ("sfixed64", Fixed64(bytes), _) => out.number(i64::from_le_bytes(bytes)),
-            ("float", Fixed32(bytes), _) => out.float(f32::from_le_bytes(bytes)),
-            ("fixed32", Fixed32(bytes), _) => out.number(u32::from_le_bytes(bytes)),
-            ("sfixed32", Fixed32(bytes), _) => out.number(i32::from_le_bytes(bytes)),
-            ("string", Bytes(bytes), _) => out.utf8(bytes),
-            (_, Varint(number), Some(TypeIndex::Enum(index))) => {
-                match self.definitions.enums[index].get(&(number as i32)) {
-                    Some(name) => out.string(name),
-                    None => out.number(number as i32),
-                }
-            }
-            (_, Bytes(bytes), Some(TypeIndex::Message(index))) => {
+        match (field.kind, value) {
+            (Scalar(Type::Int32), Varint(number)) => out.number(number as i32),
+            (Scalar(Type::Int64), Varint(number)) => out.number(number as i64),
+            (Scalar(Type::Uint32 | Type::Uint64), Varint(number)) => out.number(number),
+            (Scalar(Type::Sint32 | Type::Sint64), Varint(number)) => out.number(zigzag(number)),
+            (Scalar(Type::Bool), Varint(number)) => out.number(number != 0),
+            (Scalar(Type::Double), Fixed64(bytes)) => out.float(f64::from_le_bytes(bytes)),
+            (Scalar(Type::Fixed64), Fixed64(bytes)) => out.number(u64::from_le_bytes(bytes)),
+            (Scalar(Type::Sfixed64), Fixed64(bytes)) => out.number(i64::from_le_bytes(bytes)),
+            (Scalar(Type::Float), Fixed32(bytes)) => out.float(f32::from_le_bytes(bytes)),
+            (Scalar(Type::Fixed32), Fixed32(bytes)) => out.number(u32::from_le_bytes(bytes)),
+            (Scalar(Type::Sfixed32), Fixed32(bytes)) => out.number(i32::from_le_bytes(bytes)),
+            (Scalar(Type::String), Bytes(bytes)) => out.utf8(bytes),
+            (Scalar(Type::Bytes), Bytes(bytes)) => out.hex(bytes),
+            (FieldType::Enum(index), Varint(number)) => match self.definitions.enums[index].get(&(number as i32)) {
+                Some(name) => out.string(name),
+                None => out.number(number as i32),
+            },
+            (FieldType::Message(index), Bytes(bytes)) => {
                 self.message(&self.definitions.messages[index], bytes, out, depth + 1)
             }
-            // This covers unsigned integers, bytes, and types from imports that the registry does not have.
-            _ => value.write_untyped(out),
+            (kind, _) => {
+                out.gap = Some(match kind {
+                    FieldType::Unknown => "a field has a type that neither the schema nor its references define",
+                    _ => "a field is not encoded as its type requires",
+                });
+                value.write_untyped(out)
+            }
         }
     }
 }

@@ -12,10 +12,11 @@ use metadata::config::NodeConfig;
 use security::Secret;
 use security::url::split_user_info;
 
+use super::SchemaId;
 use crate::memory::{Account, Lease};
 
 const TIMEOUT: Duration = Duration::from_secs(2);
-/// One request of a visitor looks up at most this many ids, in at most this time. Binary records can resemble any id.
+/// A [`LookupBudget`] covers this many ids and this time. Binary records can resemble any id.
 pub const LOOKUPS_MAX: usize = 64;
 const LOOKUP_TIME_MAX: Duration = Duration::from_secs(5);
 /// A schema with its references has at most this many documents and bytes.
@@ -40,7 +41,7 @@ pub struct Registry {
 
 #[derive(Default)]
 struct Cache {
-    entries: BTreeMap<i32, (Instant, Result<Arc<Source>, String>, Lease)>,
+    entries: BTreeMap<SchemaId, (Instant, Result<Arc<Source>, LookupError>, Lease)>,
     bytes: usize,
     outage: Option<(Instant, String)>,
 }
@@ -52,9 +53,36 @@ pub struct LookupBudget {
     time: Duration,
 }
 
+#[derive(Clone)]
+pub enum LookupError {
+    /// The registry does not have the id.
+    Missing,
+    /// The request has used up its [`LookupBudget`].
+    OverBudget,
+    Failed(String),
+}
+
+impl From<String> for LookupError {
+    fn from(why: String) -> LookupError {
+        LookupError::Failed(why)
+    }
+}
+
+impl LookupError {
+    pub fn describe(&self, id: SchemaId) -> String {
+        match self {
+            LookupError::Missing => format!("the schema registry does not have schema {id}"),
+            LookupError::OverBudget => {
+                format!("schema {id} was not looked up, because the records name too many schemas")
+            }
+            LookupError::Failed(why) => why.clone(),
+        }
+    }
+}
+
 /// A schema's text and that of its references, each after those that it needs.
 pub struct Source {
-    pub id: i32,
+    pub id: SchemaId,
     pub kind: String,
     pub texts: Vec<String>,
     lease: Lease,
@@ -80,23 +108,29 @@ struct Lookup<'a> {
 
 impl Registry {
     pub fn of(config: &NodeConfig) -> Option<Registry> {
-        let url = Some(config.zwirn_console_schema_registry_url.trim_end_matches('/')).filter(|url| !url.is_empty())?;
-        let (url, url_user_info) = match split_user_info(url) {
-            Some((scheme, info, rest)) => (format!("{scheme}{rest}"), Some(basic_user_info(info))),
-            None => (url.to_owned(), None),
-        };
-        let trust_store = &config.zwirn_console_schema_registry_ssl_truststore_location;
+        let (url, trust_store) =
+            (&config.zwirn_console_schema_registry_url, &config.zwirn_console_schema_registry_ssl_truststore_location);
         let ssl_key = |key: &str| match key {
             _ if trust_store.is_empty() => None,
             "ssl.truststore.location" => Some(trust_store.clone()),
             "ssl.truststore.type" => Some("PEM".to_owned()),
             _ => None,
         };
-        let http = match url.starts_with("http://") || url.starts_with("https://") {
-            true => Http::direct(&url, TIMEOUT, &ssl_key),
-            false => Err("zwirn.console.schema.registry.url must start with http:// or https://".to_owned()),
+        Registry::new(url, config.zwirn_console_schema_registry_basic_auth_user_info.clone(), &ssl_key)
+    }
+
+    /// Returns `None` for an empty URL. `user_info` is `USER:PASSWORD`, and `ssl_key` reads a client's `ssl.*` keys.
+    pub fn new(url: &str, user_info: Option<String>, ssl_key: &dyn Fn(&str) -> Option<String>) -> Option<Registry> {
+        let url = Some(url.trim_end_matches('/')).filter(|url| !url.is_empty())?;
+        let (url, url_user_info) = match split_user_info(url) {
+            Some((scheme, info, rest)) => (format!("{scheme}{rest}"), Some(basic_user_info(info))),
+            None => (url.to_owned(), None),
         };
-        let user_info = config.zwirn_console_schema_registry_basic_auth_user_info.clone().or(url_user_info);
+        let http = match url.starts_with("http://") || url.starts_with("https://") {
+            true => Http::direct(&url, TIMEOUT, ssl_key),
+            false => Err("the schema registry's URL must start with http:// or https://".to_owned()),
+        };
+        let user_info = user_info.or(url_user_info);
         let authorization = user_info.map(|info| Secret::new(format!("Basic {}", STANDARD.encode(info))));
         Some(Registry { url, authorization, http, cache: Mutex::default() })
     }
@@ -108,18 +142,16 @@ impl Registry {
     /// `parse` reads the JSON of a response.
     pub fn source(
         &self,
-        id: i32,
+        id: SchemaId,
         budget: &mut LookupBudget,
         account: &Arc<Account>,
         parse: &mut dyn FnMut(&str) -> Result<Document, String>,
-    ) -> Result<Arc<Source>, String> {
+    ) -> Result<Arc<Source>, LookupError> {
         let cache = self.cache();
         match (cache.entries.get(&id), &cache.outage) {
             (Some((at, result, _)), _) if result.is_ok() || at.elapsed() < RETRY_AFTER => return result.clone(),
-            (_, Some((at, why))) if at.elapsed() < RETRY_AFTER => return Err(why.clone()),
-            _ if budget.count >= LOOKUPS_MAX || budget.time >= LOOKUP_TIME_MAX => {
-                return Err(format!("schema {id} was not looked up, because the records name too many schemas"));
-            }
+            (_, Some((at, why))) if at.elapsed() < RETRY_AFTER => return Err(why.clone().into()),
+            _ if budget.count >= LOOKUPS_MAX || budget.time >= LOOKUP_TIME_MAX => return Err(LookupError::OverBudget),
             _ => drop(cache),
         }
         // These leases come first, so that one request's shortage is not cached for others.
@@ -141,8 +173,9 @@ impl Registry {
         result
     }
 
-    fn load(&self, id: i32, lookup: &mut Lookup<'_>) -> Result<Source, String> {
-        let document = self.get(&format!("schemas/ids/{id}"), &format!("schema {id}"), lookup)?;
+    fn load(&self, id: SchemaId, lookup: &mut Lookup<'_>) -> Result<Source, LookupError> {
+        let path = format!("schemas/{}/{id}", if let SchemaId::Guid(_) = id { "guids" } else { "ids" });
+        let document = self.get(&path, &format!("schema {id}"), lookup)?.ok_or(LookupError::Missing)?;
         let mut source = Source { id, kind: String::new(), texts: Vec::new(), lease: lookup.account.empty_lease() };
         source.kind.extend(document.kind.chars().take(16));
         if matches!(source.kind.as_str(), "AVRO" | "PROTOBUF") {
@@ -157,7 +190,8 @@ impl Registry {
         let text = document.text.take().ok_or("the registry's response has no schema")?;
         lookup.bytes += text.len();
         for (subject, version) in &document.references {
-            let path = format!("subjects/{}/versions/{}", escape(subject), escape(version));
+            // Old records may refer to a subject that has been soft-deleted since.
+            let path = format!("subjects/{}/versions/{}?deleted=true", escape(subject), escape(version));
             if !lookup.paths.insert(path.clone()) {
                 continue;
             }
@@ -166,7 +200,8 @@ impl Registry {
             if is_too_much || Instant::now() >= lookup.deadline {
                 return Err("a schema's references are too many, too large or too slow".to_owned());
             }
-            self.collect(self.get(&path, "a referenced schema", lookup)?, source, lookup)?;
+            let referenced = self.get(&path, "a referenced schema", lookup)?;
+            self.collect(referenced.ok_or("the schema registry does not have a referenced schema")?, source, lookup)?;
         }
         drop(document.lease);
         source.lease.grow(text.len()).map_err(|shortage| shortage.0)?;
@@ -174,16 +209,19 @@ impl Registry {
         Ok(())
     }
 
-    fn get(&self, path: &str, what: &str, lookup: &mut Lookup<'_>) -> Result<Document, String> {
-        let answer = self.http.as_ref()?.get(&format!("{}/{path}", self.url), self.authorization.as_ref());
+    /// Only a registry that does not respond counts as unreachable, so that one bad schema does not hide the others.
+    fn get(&self, path: &str, what: &str, lookup: &mut Lookup<'_>) -> Result<Option<Document>, String> {
+        let answer = self.http.as_ref()?.try_get(&format!("{}/{path}", self.url), self.authorization.as_ref());
         let answer = answer.map_err(|why| {
             let why = format!("the schema registry cannot be read: {why}");
             self.cache().outage = Some((Instant::now(), why.clone()));
             why
         })?;
+        let answer =
+            answer.map_err(|why| format!("the schema registry's response for {what} cannot be read: {why}"))?;
         match answer.status {
-            200 => (lookup.parse)(answer.body.reveal()),
-            404 => Err(format!("the schema registry does not have {what}")),
+            200 => (lookup.parse)(answer.body.reveal()).map(Some),
+            404 => Ok(None),
             status => Err(format!("the schema registry answered the request for {what} with status {status}")),
         }
     }

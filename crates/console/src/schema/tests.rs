@@ -38,17 +38,17 @@ fn bytes(hex: &str) -> Vec<u8> {
     (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).unwrap()).collect()
 }
 
-fn avro(sources: &[&str]) -> DecodeResult<Schema> {
+fn avro(sources: &[&str]) -> Result<Schema, String> {
     avro::Schema::parse(&sources.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()).map(Schema::Avro)
 }
 
-fn proto(sources: &[&str]) -> DecodeResult<Schema> {
+fn proto(sources: &[&str]) -> Result<Schema, String> {
     protobuf::Schema::parse(&sources.iter().map(|text| (*text).to_owned()).collect::<Vec<_>>()).map(Schema::Protobuf)
 }
 
 fn decode(schema: &Schema, payload: &[u8]) -> DecodeResult<String> {
     let mut out = Output::for_payload(payload);
-    schema.write_json(payload, &mut out).map(|_| out.text)
+    schema.write_json(&Frame { id: SchemaId::Number(1), header_rest: None, payload }, &mut out).map(|_| out.text)
 }
 
 #[test]
@@ -88,6 +88,52 @@ fn a_protobuf_schema_may_be_a_descriptor() {
 }
 
 #[test]
+fn avro_has_wide_decimals_and_optional_fields_add_no_depth() {
+    let wide = r#"{"type": "fixed", "name": "F", "size": 17, "logicalType": "decimal", "precision": 40, "scale": 2}"#;
+    let pair = format!(
+        r#"{{"type": "record", "name": "R", "fields": [{{"name": "a", "type": {wide}}}, {{"name": "b", "type": "F"}}]}}"#
+    );
+    let payload = [vec![0; 16], vec![125, 0xfe], vec![0; 16]].concat();
+    let expected = r#"{"a":1.25,"b":-6805647338418769269267492148635364229.12}"#;
+    assert_eq!(decode(&avro(&[&pair]).unwrap(), &payload).as_deref(), Ok(expected));
+    let list =
+        avro(&[r#"{"type": "record", "name": "R", "fields": [{"name": "next", "type": ["null", "R"]}]}"#]).unwrap();
+    assert_eq!([63, 64].map(|links| decode(&list, &[vec![2; links], vec![0]].concat()).is_ok()), [true, false]);
+}
+
+#[test]
+fn avro_schemas_that_only_java_accepts_are_read() {
+    let reference = r#"{"type": "enum", "name": "State", "symbols": ["größer"], "default": "none"}"#;
+    let schema = r#"{"type": "error", "name": "Value", "namespace": "db-1.shop", "doc": 1, "fields": [
+        {"name": "a-b", "type": ["null", "State"], "default": "null"}, {"name": "c", "type": "int", "default": null}]}"#;
+    assert_eq!(decode(&avro(&[reference, schema]).unwrap(), &[2, 0, 2]).as_deref(), Ok(r#"{"a-b":"größer","c":1}"#));
+}
+
+#[test]
+fn protobuf_knows_built_in_types_explicit_map_entries_and_editions() {
+    let text = r#"syntax = "proto3"; import "google/type/money.proto"; import "confluent/meta.proto";
+        message O { google.type.Money price = 1 [(confluent.field_meta) = { params: [{ key: "a" }] }]; repeated .O.E m = 2;
+        message E { option map_entry = true; string key = 1; string value = 2; } }"#;
+    let expected = r#"{"price":{"currency_code":"EUR","units":0,"nanos":0},"m":{"k":"v"}}"#;
+    assert_eq!(
+        decode(&proto(&[text]).unwrap(), b"\0\x0a\x05\x0a\x03EUR\x12\x06\x0a\x01k\x12\x01v").as_deref(),
+        Ok(expected)
+    );
+    let edition = proto(&[r#"edition = "2023"; message M { int32 a = 1; int32 b = 2; }"#]).unwrap();
+    assert_eq!(decode(&edition, b"\0\x08\x07").as_deref(), Ok(r#"{"a":7}"#));
+}
+
+#[test]
+fn a_header_selects_the_message_and_an_unknown_type_is_a_gap() {
+    let (mut schemas, id) = (SchemaSet::default(), SchemaId::Guid([7; 16]));
+    let text = "syntax = 'proto3'; message A {} message B { other.C c = 1; }";
+    schemas.add(id, "PROTOBUF", &[text.to_owned()]).unwrap();
+    let header = [id.to_bytes(), vec![2, 2]].concat();
+    let decoded = schemas.decode(&Frame::of(b"\x0a\x01\xff", Some(&header)).unwrap()).unwrap();
+    assert_eq!((decoded.text.as_str(), decoded.gap.is_some()), (r#"{"c":"ff"}"#, true));
+}
+
+#[test]
 fn depth_and_size_are_bounded() {
     let endless = avro(&[r#"{"type": "record", "name": "A", "fields": [{"name": "a", "type": "A"}]}"#]).unwrap();
     assert_eq!(decode(&endless, b""), Err(TOO_DEEP));
@@ -106,7 +152,7 @@ fn depth_and_size_are_bounded() {
 
 #[test]
 fn damaged_schemas_and_payloads_give_an_error_or_valid_json() {
-    type Parse = fn(&[&str]) -> DecodeResult<Schema>;
+    type Parse = fn(&[&str]) -> Result<Schema, String>;
     let formats: [(Parse, _, _, _); 2] =
         [(avro, AVRO_REFERENCE, AVRO, AVRO_PAYLOAD), (proto, PROTO_IMPORT, PROTO, PROTO_PAYLOAD)];
     for (parse, import, source, payload) in formats {

@@ -8,13 +8,13 @@ use protocol::wire::{DecodeError, Reader, Uuid, Writer};
 /// A new range's first step reads this many offsets.
 const WINDOW_FIRST: i64 = 32;
 
-/// The offsets `start..end` of a partition. A search consumes them from the end.
+/// The offsets `start..end` of a partition. A search consumes them from one end.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Range {
     pub partition: i32,
     pub start: i64,
     pub end: i64,
-    /// The timestamp of the record that was read last, which estimates that of the newest record left.
+    /// The timestamp of the record that was read last, which estimates that of the next one.
     pub frontier_ms: Option<i64>,
     /// The number of offsets that the next step reads.
     pub window: i64,

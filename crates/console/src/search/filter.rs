@@ -1,19 +1,14 @@
 //! The conditions of a search: a time range, a key, a text and a JSON field. A record must meet all that are given.
 
-use std::borrow::Cow;
-
 use memchr::memmem::Finder;
-use serde_json::{Number, Value};
 
+use super::field::FieldCondition;
+use crate::decoder::{Format, Part, is_binary, lenient_text};
 use crate::request::Request;
-use crate::schema::{self, SchemaSet};
+use crate::schema::{self, DecodedValue, SchemaSet};
 
-/// A field is looked up only in JSON of at most this size, because parsing takes many times as much memory.
-const JSON_BYTES_MAX: usize = 4 << 20;
 /// A larger buffer for lower-case text is freed after each use.
 const LOWERED_BYTES_KEPT: usize = 32 << 10;
-/// An `f64` holds every decimal number with this many digits.
-const EXACT_DIGITS: usize = 15;
 
 #[derive(Default)]
 pub struct Filter {
@@ -30,26 +25,25 @@ pub type Conditions<'a> = [Option<&'a str>; 3];
 
 /// The parts of a record that conditions read. `headers` yields the names and the values.
 pub struct Content<'a, H> {
-    pub key: Option<&'a [u8]>,
-    pub value: Option<&'a [u8]>,
+    pub key: Option<Part<'a>>,
+    pub value: Option<Part<'a>>,
     pub headers: H,
 }
 
 /// Matches a text in any letter case, also where JSON has escaped it.
 struct TextCondition {
     source: String,
-    needles: Vec<Finder<'static>>,
+    needle: Finder<'static>,
     is_ascii: bool,
     lowered: Vec<u8>,
 }
 
-struct FieldCondition {
-    source: String,
-    path: Vec<String>,
-    wanted: String,
-    number: Option<Number>,
-    /// A text without these bytes and without an escape cannot match, so it is not parsed.
-    needle: Finder<'static>,
+/// A key or a value after decoding.
+struct Readable<'a> {
+    part: Part<'a>,
+    decoded: Option<DecodedValue>,
+    /// The reason why a condition that does not match might match the whole content.
+    doubt: Option<String>,
 }
 
 impl Filter {
@@ -85,10 +79,10 @@ impl Filter {
         self.field.is_some()
     }
 
-    /// A comparison without parsing holds up to this many times the record's size. An invalid byte becomes three, and so does
-    /// its lower case.
+    /// A comparison without parsing holds up to this many times the record's size: in hexadecimal or without escapes, as UTF-8,
+    /// and in lower case.
     pub fn copies(&self) -> usize {
-        self.text.as_ref().map_or(0, |text| if text.is_ascii { 1 } else { 8 })
+        self.text.as_ref().map_or(0, |text| if text.is_ascii { 2 } else { 8 })
     }
 
     pub fn covers(&self, timestamp: i64) -> bool {
@@ -101,67 +95,102 @@ impl Filter {
         mut record: Content<'a, impl Iterator<Item = &'a [u8]>>,
         schemas: &mut SchemaSet,
     ) -> Result<bool, String> {
-        let mut failure = None;
-        let key = record.key.map(|key| readable(key, schemas, &mut failure));
-        let is_key =
-            |wanted: &String| record.key.zip(key.as_deref()).is_some_and(|(raw, key)| is_key(wanted, raw, key));
-        let mut is_match = self.key.as_ref().is_none_or(is_key);
-        if is_match && (self.text.is_some() || self.field.is_some()) {
-            let value = record.value.map(|value| readable(value, schemas, &mut failure));
-            let parts = || value.as_deref().into_iter().chain(key.as_deref());
-            if let Some(text) = &mut self.text {
-                is_match = parts().any(|bytes| text.is_in(bytes)) || record.headers.any(|bytes| text.is_in(bytes));
-            }
-            if let Some(field) = self.field.as_ref().filter(|_| is_match) {
-                is_match = parts().any(|bytes| field.is_in(bytes, &mut failure));
+        let mut key = record.key.map(|key| Readable::new(key, schemas));
+        if self.key.as_ref().is_some_and(|wanted| !key.as_ref().is_some_and(|key| key.equals(wanted))) {
+            return key.and_then(|key| key.doubt).map_or(Ok(false), Err);
+        }
+        if self.text.is_none() && self.field.is_none() {
+            return Ok(true);
+        }
+        let mut value = record.value.map(|value| Readable::new(value, schemas));
+        let mut is_match = self.text.as_mut().is_none_or(|text| {
+            value.iter().chain(&key).any(|part| part.contains(text)) || record.headers.any(|bytes| text.is_in(bytes))
+        });
+        if let Some(field) = self.field.as_ref().filter(|_| is_match) {
+            is_match = value.iter_mut().chain(&mut key).any(|part| part.has_field(field));
+            if let Some(value) = value.as_mut().filter(|value| !is_match && value.is_opaque()) {
+                value.doubt.get_or_insert_with(|| "the value is binary and names no schema".to_owned());
             }
         }
-        failure.filter(|_| !is_match).map_or(Ok(is_match), Err)
+        let doubt = value.into_iter().chain(key).find_map(|part| part.doubt);
+        doubt.filter(|_| !is_match).map_or(Ok(is_match), Err)
     }
 }
 
-/// Returns the decoded JSON if the bytes have a schema, and otherwise the bytes.
-fn readable<'a>(bytes: &'a [u8], schemas: &mut SchemaSet, failure: &mut Option<String>) -> Cow<'a, [u8]> {
-    match schemas.decode(bytes) {
-        Some(Ok(decoded)) => return Cow::Owned(decoded.json.into_bytes()),
-        Some(Err(why)) => *failure = Some(why),
-        None => {}
+impl<'a> Readable<'a> {
+    fn new(part: Part<'a>, schemas: &mut SchemaSet) -> Readable<'a> {
+        let (decoded, doubt) = match part.decode(schemas).transpose() {
+            Ok(decoded) => {
+                let gap = decoded.as_ref().and_then(|decoded| decoded.gap);
+                (decoded, gap.map(str::to_owned))
+            }
+            // A JSON Schema payload is readable without its schema.
+            Err(_) if part.frame().is_some_and(|frame| is_json_object(frame.payload)) => (None, None),
+            Err(why) => (None, Some(why)),
+        };
+        Readable { part, decoded, doubt }
     }
-    Cow::Borrowed(bytes)
+
+    /// A key matches as text, as decoded, as the integer of one of Kafka's serializers, or in hexadecimal if it is binary.
+    fn equals(&self, wanted: &str) -> bool {
+        let (raw, decoded) = (self.part.bytes, self.decoded.as_ref().map(|decoded| decoded.text.as_str()));
+        let is_unprintable = || raw.iter().any(u8::is_ascii_control) || std::str::from_utf8(raw).is_err();
+        let is_quoted = |json: &str| json.starts_with('"') && json == protocol::json::quoted(wanted);
+        raw.len() <= wanted.len() && lenient_text(raw) == wanted
+            || decoded.is_some_and(|text| text == wanted || is_quoted(text))
+            || decoded.is_none() && self.part.as_integer().is_some_and(|number| number.text == wanted)
+            || wanted.len() == 2 * raw.len() && is_unprintable() && wanted.eq_ignore_ascii_case(&schema::hex(raw))
+    }
+
+    fn contains(&self, text: &mut TextCondition) -> bool {
+        let Part { bytes, format, .. } = self.part;
+        let integer = || self.part.as_integer().filter(|_| is_binary(bytes));
+        match &self.decoded {
+            // The decoded text has fields of bytes in hexadecimal.
+            Some(decoded) => text.is_in(decoded.text.as_bytes()) || format == Format::Schema && text.is_in(bytes),
+            None => text.is_in(bytes) || integer().is_some_and(|number| text.is_in(number.text.as_bytes())),
+        }
+    }
+
+    fn has_field(&mut self, field: &FieldCondition) -> bool {
+        let found = match &self.decoded {
+            Some(decoded) => field.is_in(decoded.text.as_bytes()),
+            None => field.is_in(self.part.frame().map_or(self.part.bytes, |frame| frame.payload)),
+        };
+        found.unwrap_or_else(|why| {
+            self.doubt.get_or_insert(why);
+            false
+        })
+    }
+
+    /// The bytes may have fields in a format that nothing here reads.
+    fn is_opaque(&self) -> bool {
+        self.part.format == Format::Auto && is_binary(self.part.bytes) && self.part.as_integer().is_none()
+    }
 }
 
-/// A key matches as the page shows it: as text, as decoded JSON, or in hexadecimal if it is binary.
-fn is_key(wanted: &str, raw: &[u8], readable: &[u8]) -> bool {
-    let unquoted = readable.strip_prefix(b"\"").and_then(|rest| rest.strip_suffix(b"\"")).filter(|_| raw != readable);
-    let is_binary = || raw.iter().any(u8::is_ascii_control) || std::str::from_utf8(raw).is_err();
-    [Some(raw), Some(readable), unquoted].contains(&Some(wanted.as_bytes()))
-        || wanted.len() == 2 * raw.len() && is_binary() && wanted.eq_ignore_ascii_case(&schema::hex(raw))
+fn is_json_object(bytes: &[u8]) -> bool {
+    matches!(bytes.trim_ascii(), [b'{', .., b'}']) && !is_binary(bytes)
 }
 
 impl TextCondition {
     fn new(text: &str) -> TextCondition {
-        // Many JSON writers escape every character outside ASCII.
-        let escaped = |text: &str| {
-            let unit = |unit: u16| match u8::try_from(unit) {
-                Ok(ascii @ ..0x80) => char::from(ascii).to_ascii_lowercase().to_string(),
-                _ => format!("\\u{unit:04x}"),
-            };
-            text.encode_utf16().map(unit).collect::<String>()
-        };
-        let mut needles = vec![text.to_lowercase(), escaped(text), escaped(&text.to_lowercase())];
-        needles.dedup();
-        let needles = needles.iter().map(|needle| Finder::new(needle).into_owned()).collect();
-        TextCondition { source: text.to_owned(), needles, is_ascii: text.is_ascii(), lowered: Vec::new() }
+        let needle = Finder::new(&text.to_lowercase()).into_owned();
+        TextCondition { source: text.to_owned(), needle, is_ascii: text.is_ascii(), lowered: Vec::new() }
     }
 
     fn is_in(&mut self, bytes: &[u8]) -> bool {
+        self.is_literally_in(bytes) || memchr::memchr(b'\\', bytes).is_some() && self.is_literally_in(&unescape(bytes))
+    }
+
+    fn is_literally_in(&mut self, bytes: &[u8]) -> bool {
         if self.is_ascii || bytes.is_ascii() {
             bytes.clone_into(&mut self.lowered);
             self.lowered.make_ascii_lowercase();
         } else {
-            self.lowered = String::from_utf8_lossy(bytes).to_lowercase().into_bytes();
+            self.lowered = lenient_text(bytes).to_lowercase().into_bytes();
         }
-        let is_in = self.needles.iter().any(|needle| needle.find(&self.lowered).is_some());
+        let is_in = self.needle.find(&self.lowered).is_some();
         if self.lowered.capacity() > LOWERED_BYTES_KEPT {
             self.lowered = Vec::new();
         }
@@ -169,115 +198,78 @@ impl TextCondition {
     }
 }
 
-impl FieldCondition {
-    /// Parses `customer.id=7`. A value in quotes matches only strings.
-    fn parse(text: &str) -> Result<FieldCondition, &'static str> {
-        const FORM: &str = "a field condition has the form path=value, for example customer.id=7";
-        let (path, value) = text.split_once('=').ok_or(FORM)?;
-        let path = path.trim().trim_start_matches("$.").split(['.', '[', ']']).filter(|part| !part.is_empty());
-        let (path, value) = (path.map(str::to_owned).collect::<Vec<_>>(), value.trim());
-        let quoted = value.strip_prefix('"').and_then(|rest| rest.strip_suffix('"'));
-        let (wanted, number) = (quoted.unwrap_or(value), value.parse::<Number>().ok());
-        let name = path.first().ok_or(FORM)?;
-        let is_respelled = number.is_some() && wanted.len() <= EXACT_DIGITS;
-        let needle = if !is_respelled {
-            wanted
-        } else if name.parse::<usize>().is_ok() {
-            ""
-        } else {
-            name
+/// Replaces JSON's escapes with their characters.
+fn unescape(mut rest: &[u8]) -> Vec<u8> {
+    let unit =
+        |bytes: &[u8]| u16::from_str_radix(std::str::from_utf8(bytes.strip_prefix(b"\\u")?.get(..4)?).ok()?, 16).ok();
+    let mut out = Vec::with_capacity(rest.len());
+    while let Some(at) = memchr::memchr(b'\\', rest) {
+        out.extend_from_slice(&rest[..at]);
+        rest = &rest[at..];
+        let units = rest.chunks(6).take(2).map_while(unit);
+        let (character, len) = match (char::decode_utf16(units).next(), rest.get(1)) {
+            (Some(Ok(character)), _) => (character, 6 * character.len_utf16()),
+            (_, Some(b'n')) => ('\n', 2),
+            (_, Some(b'r')) => ('\r', 2),
+            (_, Some(b't')) => ('\t', 2),
+            (_, Some(byte @ (b'"' | b'\\' | b'/'))) => (char::from(*byte), 2),
+            _ => ('\\', 1),
         };
-        let needle = Finder::new(needle).into_owned();
-        Ok(FieldCondition { source: text.to_owned(), needle, wanted: wanted.to_owned(), number, path })
+        out.extend_from_slice(character.encode_utf8(&mut [0; 4]).as_bytes());
+        rest = &rest[len..];
     }
-
-    fn is_in(&self, bytes: &[u8], failure: &mut Option<String>) -> bool {
-        // A JSON Schema payload is readable without a registry.
-        let json = schema::split(bytes).map_or(bytes, |(_, payload)| payload).trim_ascii_start();
-        let may_match = || self.needle.find(json).is_some() || memchr::memchr(b'\\', json).is_some();
-        if !matches!(json.first(), Some(b'{' | b'[')) || !may_match() {
-            return false;
-        }
-        if json.len() > JSON_BYTES_MAX {
-            *failure = Some("a field search skips JSON values above 4 MiB".to_owned());
-            return false;
-        }
-        serde_json::from_slice(json).is_ok_and(|value| self.is_at(&value, &self.path, json))
-    }
-
-    /// Any element of an array may match, unless the path has an index.
-    fn is_at(&self, value: &Value, path: &[String], json: &[u8]) -> bool {
-        match (value, path.split_first()) {
-            (Value::Array(items), step) => {
-                match step.and_then(|(name, rest)| Some((name.parse::<usize>().ok()?, rest))) {
-                    Some((index, rest)) => items.get(index).is_some_and(|item| self.is_at(item, rest, json)),
-                    None => items.iter().any(|item| self.is_at(item, path, json)),
-                }
-            }
-            (_, Some((name, rest))) => value.get(name).is_some_and(|value| self.is_at(value, rest, json)),
-            (Value::String(text), None) => *text == self.wanted,
-            (Value::Number(found), None) => {
-                self.number.as_ref().is_some_and(|wanted| match wanted.is_f64() || found.is_f64() {
-                    // A float cannot tell long numbers apart, so their digits must appear as written.
-                    true => wanted.as_f64() == found.as_f64() && self.needle.find(json).is_some(),
-                    false => wanted == found,
-                })
-            }
-            (Value::Bool(found), None) => self.wanted.parse() == Ok(*found),
-            (Value::Null, None) => self.wanted == "null",
-            (Value::Object(_), None) => false,
-        }
-    }
+    out.extend_from_slice(rest);
+    out
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::schema::SchemaId;
 
-    #[test]
-    fn a_field_matches_by_path_and_exact_value() {
-        let json = br#"{"id":9007199254740993,"big":123456789012345678901234567891,"price":1.0,"ok":true,"note":null,
-            "name":"M\u00fcller","items":[{"sku":"A-5"},{"sku":"B-1","qty":2}]}"#;
-        let is_in = |condition: &str| FieldCondition::parse(condition).unwrap().is_in(json, &mut None);
-        for condition in [
-            "id=9007199254740993",
-            "big=123456789012345678901234567891",
-            "price=1",
-            "price = 1.00",
-            "ok=true",
-            "note=null",
-            "name=Müller",
-            "items.sku=B-1",
-            "$.items[0].sku=\"A-5\"",
-            "items.qty=2",
-        ] {
-            assert!(is_in(condition), "{condition}");
-        }
-        for condition in [
-            "id=9007199254740992",
-            "big=123456789012345678901234567890",
-            "price=\"1.0\"",
-            "sku=A-5",
-            "items.0.sku=B-1",
-            "items.sku=A",
-            "missing=null",
-        ] {
-            assert!(!is_in(condition), "{condition}");
-        }
-        assert!(FieldCondition::parse("id").is_err() && FieldCondition::parse("=1").is_err());
+    /// Schema 1 is an Avro string.
+    fn matches(conditions: Conditions<'_>, key: &[u8], value: &[u8]) -> Result<bool, String> {
+        let mut schemas = SchemaSet::default();
+        schemas.add(SchemaId::Number(1), "AVRO", &[r#""string""#.to_owned()]).unwrap();
+        let part = |bytes| {
+            let format = if schema::Frame::of(bytes, None).is_some() { Format::Schema } else { Format::Auto };
+            Some(Part { bytes, format, ..Part::default() })
+        };
+        let content = Content { key: part(key), value: part(value), headers: std::iter::empty() };
+        Filter::with(conditions).unwrap().matches(content, &mut schemas)
     }
 
     #[test]
     fn a_text_matches_in_any_case_and_through_json_escapes() {
-        for text in ["Herr MÜLLER", r#"{"name":"M\u00FCller"}"#] {
-            assert!(TextCondition::new("Müller").is_in(text.as_bytes()), "{text}");
+        let found: [(&str, &[u8]); 8] = [
+            ("Müller", "Herr MÜLLER".as_bytes()),
+            ("Müller", br#"{"name":"M\u00DCller"}"#),
+            ("Müller", b"Herr M\xfcller"),
+            ("ORDER", b"\xff an Order"),
+            ("a/\"😀\"", br#"["a\/\"\ud83d\ude00\""]"#),
+            (r"C:\tmp", br#"{"path":"C:\\tmp"}"#),
+            (r"C:\tmp", b"\0\0\0\0\x01\x0cC:\\tmp"),
+            ("291", b"\0\0\0\0\0\0\x01\x23"),
+        ];
+        for (text, value) in found {
+            assert_eq!(matches([None, Some(text), None], b"", value), Ok(true), "{text} in {value:?}");
         }
-        assert!(TextCondition::new("ORDER").is_in(b"\xff an Order") && !TextCondition::new("Müller").is_in(b"Muller"));
+        assert_eq!(matches([None, Some("Müller"), None], b"", br"Muller\u00\"), Ok(false));
     }
 
     #[test]
-    fn only_binary_keys_match_in_hexadecimal() {
-        assert!(is_key("00FF", &[0, 255], &[0, 255]) && !is_key("31", b"1", b"1"));
-        assert!(is_key("a", b"\0\0\0\0\x01\x02a", b"\"a\"") && !is_key("a", b"\"a\"", b"\"a\""));
+    fn a_key_matches_as_it_is_shown() {
+        let is_key = |wanted: &str, key: &[u8]| matches([Some(wanted), None, None], key, b"") == Ok(true);
+        assert!(is_key("00FF", &[0, 255]) && !is_key("31", b"1") && is_key("291", &291_i64.to_be_bytes()));
+        assert!(is_key("a\\", b"\0\0\0\0\x01\x04a\\") && !is_key("a", b"\"a\""));
+    }
+
+    #[test]
+    fn only_content_that_a_condition_needs_makes_a_miss_doubtful() {
+        let (field, unknown_schema) = ([None, None, Some("id=7")], b"\0\0\0\0\x02\x0e");
+        assert!(matches(field, b"", unknown_schema).is_err() && matches(field, b"", b"\x1f\x8b\x08\0\0").is_err());
+        assert_eq!(matches(field, b"", b"plain text"), Ok(false));
+        assert_eq!(matches(field, b"", b"\0\0\0\0\x02{\"id\":8}"), Ok(false));
+        assert_eq!(matches([Some("a"), None, None], b"b", unknown_schema), Ok(false));
     }
 }

@@ -1,7 +1,7 @@
 //! Reads one topic's records from the partition leaders. Every fetch waits for its turn in the node's [`Budget`], and
 //! batches are decompressed within the request's memory.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -14,6 +14,7 @@ use protocol::wire::Uuid;
 use tools::client::{Client, ClientError, Target, Topics};
 
 use super::budget::{Budget, Turn};
+use super::transactions::FetchedBatches;
 use crate::api::ApiError;
 use crate::memory::{Lease, SessionMemory, Shortage};
 
@@ -71,24 +72,29 @@ impl From<ReadError> for ApiError {
 
 pub trait RecordSource {
     /// Returns batches from the one that holds `offset`. The first is complete, even if it exceeds `max_bytes`.
-    fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<Vec<u8>, ReadError>;
+    fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<FetchedBatches, ReadError>;
 }
 
+/// The batches and the throttle time.
+type FetchResult = Result<(FetchedBatches, i32), ClientError>;
+
 pub struct TopicSource<'a> {
-    pub client: &'a mut Client,
-    pub topic: &'a str,
+    client: &'a mut Client,
+    topic: &'a str,
+    /// The last stable offsets of the partitions in which transactions have appeared.
+    stable_ends: BTreeMap<i32, i64>,
 }
 
 impl RecordSource for TopicSource<'_> {
-    fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<Vec<u8>, ReadError> {
+    fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<FetchedBatches, ReadError> {
         let mut why = String::new();
         for attempt in 0..ATTEMPTS {
             if attempt > 0 {
                 std::thread::sleep(self.client.settings.retry_backoff);
                 let _ = self.client.refresh_once(Topics::Named(&[self.topic]), false);
             }
-            match self.fetch_once(partition, offset, max_bytes as i32) {
-                Ok((bytes, _)) if !bytes.is_empty() => return Ok(bytes),
+            match self.fetch_with_outcomes(partition, offset, max_bytes as i32) {
+                Ok((batches, _)) if !batches.bytes.is_empty() => return Ok(batches),
                 Ok((_, throttle_ms @ 1..)) => {
                     std::thread::sleep(Duration::from_millis(throttle_ms as u64).min(THROTTLE_WAIT_MAX));
                     return Err(ReadError::Throttled);
@@ -108,9 +114,29 @@ impl RecordSource for TopicSource<'_> {
     }
 }
 
-impl TopicSource<'_> {
-    /// Returns the batches and the throttle time.
-    fn fetch_once(&mut self, partition: i32, fetch_offset: i64, max_bytes: i32) -> Result<(Vec<u8>, i32), ClientError> {
+impl<'a> TopicSource<'a> {
+    pub fn new(client: &'a mut Client, topic: &'a str) -> TopicSource<'a> {
+        TopicSource { client, topic, stable_ends: BTreeMap::new() }
+    }
+
+    /// Only a `read_committed` fetch names the aborted transactions, and only a `read_uncommitted` one reaches the end of the log.
+    fn fetch_with_outcomes(&mut self, partition: i32, offset: i64, max_bytes: i32) -> FetchResult {
+        let is_stable = self.stable_ends.get(&partition).is_some_and(|end| offset < *end);
+        let has_batches = |result: &FetchResult| result.as_ref().is_ok_and(|(batches, _)| !batches.bytes.is_empty());
+        let first = self.fetch_once(partition, offset, max_bytes, is_stable);
+        let needs_other = match &first {
+            _ if is_stable => !has_batches(&first),
+            Ok((batches, _)) if batches.has_stable_transaction() => {
+                self.stable_ends.insert(partition, batches.last_stable_offset);
+                true
+            }
+            _ => false,
+        };
+        let second = needs_other.then(|| self.fetch_once(partition, offset, max_bytes, !is_stable));
+        second.filter(has_batches).unwrap_or(first)
+    }
+
+    fn fetch_once(&mut self, partition: i32, fetch_offset: i64, max_bytes: i32, read_committed: bool) -> FetchResult {
         let (name, metadata) = (self.topic, &self.client.metadata);
         let leader = metadata.leader(name, partition);
         let leader =
@@ -126,6 +152,7 @@ impl TopicSource<'_> {
                 max_wait_ms: FETCH_WAIT_MS,
                 min_bytes: 1,
                 max_bytes,
+                isolation_level: i8::from(read_committed),
                 session_epoch: -1,
                 topics,
                 ..Default::default()
@@ -136,8 +163,16 @@ impl TopicSource<'_> {
         let data = response.responses.first().and_then(|topic| topic.partitions.first());
         match ErrorCode::from_i16(data.map_or(response.error_code, |data| data.error_code)) {
             ErrorCode::None => {
-                let records = data.and_then(|data| data.records.as_ref());
-                Ok((records.map(|records| records.bytes().to_vec()).unwrap_or_default(), response.throttle_time_ms))
+                let batches = data.map_or_else(FetchedBatches::default, |data| {
+                    let aborted = data.aborted_transactions.iter().flatten();
+                    FetchedBatches {
+                        bytes: data.records.as_ref().map(|records| records.bytes().to_vec()).unwrap_or_default(),
+                        last_stable_offset: data.last_stable_offset,
+                        aborted: read_committed
+                            .then(|| aborted.map(|one| (one.first_offset, one.producer_id)).collect()),
+                    }
+                });
+                Ok((batches, response.throttle_time_ms))
             }
             code => Err(ClientError::server(code, None)),
         }
@@ -162,7 +197,7 @@ pub struct LogReader<'a, S> {
 
 /// The batches of one fetch. The turn lasts until this is dropped.
 pub struct Fetch<'a> {
-    bytes: Vec<u8>,
+    batches: FetchedBatches,
     offset: i64,
     turn: Turn<'a>,
     memory: &'a SessionMemory,
@@ -188,10 +223,11 @@ impl<'a, S: RecordSource> LogReader<'a, S> {
     pub fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<Fetch<'a>, ReadError> {
         self.memory.account.check()?;
         let mut turn = self.budget.take_turn();
-        let bytes = self.source.fetch(partition, offset, max_bytes)?;
+        let batches = self.source.fetch(partition, offset, max_bytes)?;
+        let bytes = &batches.bytes;
         self.memory.keep_fetched(bytes.len());
         (self.bytes, turn.bytes) = (self.bytes + bytes.len(), bytes.len());
-        Ok(Fetch { bytes, offset, turn, memory: self.memory })
+        Ok(Fetch { batches, offset, turn, memory: self.memory })
     }
 
     /// Visits the `wanted` records of the batch in which they begin, and returns the offset after that batch.
@@ -214,7 +250,7 @@ impl Fetch<'_> {
     ) -> Result<ReadProgress, ReadError> {
         let mut progress = ReadProgress { next_offset: self.offset, bytes_in_range: 0, skipped: None };
         let (mut unpacker, mut work) = (Unpacker::new(self.memory), 0);
-        for batch in Batches::new(&self.bytes) {
+        for batch in Batches::new(&self.batches.bytes) {
             let batch = batch?;
             progress.next_offset = progress.next_offset.max(batch.header.next_offset());
             if batch.header.base_offset >= wanted.end {
@@ -234,7 +270,7 @@ impl Fetch<'_> {
                     Some((batch.header.base_offset..batch.header.next_offset().min(wanted.end), shortage));
                 work += TURN_BYTES_MAX + self.memory.account.limit() / 2;
             }
-            self.turn.bytes = work.max(self.bytes.len());
+            self.turn.bytes = work.max(self.batches.bytes.len());
             // Highly compressed batches would otherwise make one turn arbitrarily long.
             if work > TURN_BYTES_MAX {
                 progress.bytes_in_range = progress.bytes_in_range.max(work);
@@ -249,18 +285,24 @@ impl Fetch<'_> {
         }
     }
 
-    /// Visits some records again.
+    /// Visits some records again, each with the outcome of its transaction if it has one.
     pub fn revisit(
         &mut self,
         offsets: &BTreeSet<i64>,
-        mut take: impl FnMut(&Record<'_>) -> Work,
+        mut take: impl FnMut(&Record<'_>, Option<&str>) -> Work,
     ) -> Result<(), ReadError> {
-        let mut unpacker = Unpacker::new(self.memory);
-        for batch in Batches::new(&self.bytes).map_while(Result::ok) {
+        if offsets.is_empty() {
+            return Ok(());
+        }
+        let (mut unpacker, outcomes) = (Unpacker::new(self.memory), self.batches.outcomes());
+        for batch in Batches::new(&self.batches.bytes).map_while(Result::ok).filter(|batch| !batch.header.is_control())
+        {
             if offsets.range(batch.header.base_offset..).next().is_some_and(|first| *first < batch.header.next_offset())
             {
+                batch.verify_crc()?;
+                let outcome = outcomes.get(&batch.header.base_offset).copied();
                 let skipped = unpacker.for_each(&batch, |record| {
-                    self.turn.bytes += if offsets.contains(&record.offset) { take(record)? } else { 0 };
+                    self.turn.bytes += if offsets.contains(&record.offset) { take(record, outcome)? } else { 0 };
                     Ok(())
                 })?;
                 skipped.map_or(Ok(()), Err)?;

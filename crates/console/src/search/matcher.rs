@@ -7,7 +7,8 @@ use protocol::records::Record;
 
 use super::filter::{Content, Filter};
 use super::log_reader::{Work, size};
-use crate::decoder::{Decoder, Question};
+use super::tally::Examined;
+use crate::decoder::{Decoder, Format, Part, Question};
 use crate::memory::Shortage;
 use crate::schema::SchemaSet;
 
@@ -29,44 +30,39 @@ pub struct Matches {
     pub offsets: BTreeSet<i64>,
     /// There were more matches than wanted.
     pub has_dropped: bool,
-    /// The number of records that could not be examined completely, and the last reason.
-    pub undecoded: Option<(u64, String)>,
 }
 
 pub struct Matcher<'a, 'd> {
     filter: &'a mut Filter,
     decoder: &'a mut Decoder<'d>,
     keep: Keep,
+    examined: &'a mut Examined,
     group: Vec<(i64, Question)>,
     group_bytes: usize,
     matches: Matches,
 }
 
-/// Adds to a count of records that could not be examined.
-pub fn add_undecoded(total: &mut Option<(u64, String)>, more: Option<(u64, String)>) {
-    if let Some((count, why)) = more {
-        *total = Some((total.take().map_or(0, |(earlier, _)| earlier) + count, why));
-    }
-}
-
 impl<'a, 'd> Matcher<'a, 'd> {
-    pub fn new(filter: &'a mut Filter, decoder: &'a mut Decoder<'d>, keep: Keep) -> Self {
-        Matcher { filter, decoder, keep, group: Vec::new(), group_bytes: 0, matches: Matches::default() }
+    pub fn new(filter: &'a mut Filter, decoder: &'a mut Decoder<'d>, keep: Keep, examined: &'a mut Examined) -> Self {
+        Matcher { filter, decoder, keep, examined, group: Vec::new(), group_bytes: 0, matches: Matches::default() }
     }
 
     pub fn examine(&mut self, record: &Record<'_>) -> Work {
+        self.examined.records.add(record.offset..record.offset + 1);
         if !self.filter.covers(record.timestamp) {
             return Ok(0);
         }
-        let verdict = if !self.filter.reads_content() {
-            Ok(true)
-        } else if self.filter.parses_json() || self.decoder.may_decode(record) {
-            match self.decoder.question(record) {
+        if !self.filter.reads_content() {
+            return self.note(record.offset, Ok(true)).map(|()| 0);
+        }
+        let parts = self.decoder.parts(record);
+        let verdict = if self.filter.parses_json() || parts.iter().flatten().any(Part::needs_parser) {
+            match self.decoder.question(record, &parts) {
                 Ok(question) => return self.queue(record, question),
                 Err(Shortage(why)) => Err(why),
             }
         } else {
-            self.compare(record)
+            self.compare(record, parts)
         };
         self.note(record.offset, verdict).map(|()| 0)
     }
@@ -76,12 +72,14 @@ impl<'a, 'd> Matcher<'a, 'd> {
         self.flush().map(|work| (self.matches, work))
     }
 
-    fn compare(&mut self, record: &Record<'_>) -> Result<bool, String> {
+    fn compare<'r>(&mut self, record: &Record<'r>, [key, value]: [Option<Part<'r>>; 2]) -> Result<bool, String> {
+        let is_hex = key.iter().chain(&value).any(|part| part.format == Format::Hex);
+        let copies = self.filter.copies() + if is_hex { 2 } else { 0 };
         let bytes = Some(size(record)).filter(|bytes| *bytes > UNLEASED_BYTES);
-        let lease = bytes.map(|bytes| self.decoder.account().lease(bytes * self.filter.copies()));
+        let lease = bytes.map(|bytes| self.decoder.account().lease(bytes * copies));
         let _lease = lease.transpose().map_err(|shortage| shortage.0)?;
         let headers = record.headers.clone().flat_map(|(name, value)| [name, value.unwrap_or_default()]);
-        self.filter.matches(Content { key: record.key, value: record.value, headers }, &mut SchemaSet::default())
+        self.filter.matches(Content { key, value, headers }, &mut SchemaSet::default())
     }
 
     fn queue(&mut self, record: &Record<'_>, question: Question) -> Work {
@@ -101,7 +99,7 @@ impl<'a, 'd> Matcher<'a, 'd> {
     }
 
     fn note(&mut self, offset: i64, verdict: Result<bool, String>) -> Result<(), Shortage> {
-        let Matches { offsets, has_dropped, undecoded } = &mut self.matches;
+        let Matches { offsets, has_dropped } = &mut self.matches;
         match verdict {
             Ok(false) => {}
             Ok(true) => {
@@ -113,7 +111,7 @@ impl<'a, 'd> Matcher<'a, 'd> {
             }
             Err(why) => {
                 self.decoder.account().check()?;
-                add_undecoded(undecoded, Some((1, why)));
+                self.examined.add_undecoded(offset..offset + 1, why);
             }
         }
         Ok(())

@@ -2,10 +2,13 @@
 
 mod budget;
 mod cursor;
+mod field;
 mod filter;
 mod log_reader;
 mod matcher;
 mod scan;
+mod tally;
+mod transactions;
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -15,8 +18,9 @@ use serde_json::{Value, json};
 use tools::client::Client;
 
 use crate::api::{ApiError, Result, Session};
+use crate::decoder::Formats;
 use crate::offsets;
-use crate::records::RecordList;
+use crate::records::{self, number};
 use crate::request::Request;
 use crate::topics::require_topic;
 pub use budget::Budget;
@@ -25,7 +29,8 @@ pub use filter::{Conditions, Content, Filter};
 pub use log_reader::{LogReader, ReadError, TopicSource};
 pub use matcher::{Keep, Matcher};
 pub use scan::FETCH_BYTES;
-use scan::{Scan, ScanResult};
+use scan::{Order, Scan, ScanResult};
+pub use tally::Examined;
 
 pub const RECORDS_MAX: usize = 200;
 const SLICE: Duration = Duration::from_secs(1);
@@ -52,6 +57,12 @@ pub fn in_background(query: impl FnOnce() -> Result<Value> + Send) -> Result<Val
 
 pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
     let filter = Filter::of(request).map_err(ApiError::invalid)?;
+    let (formats, offset) = (records::formats(topic, request)?, number::<i64>(request, "offset")?);
+    let (order, offsets) = match request.text("order") {
+        None | Some("newest") => (Order::NewestFirst, 0..offset.map_or(i64::MAX, |last| last.saturating_add(1))),
+        Some("oldest") => (Order::OldestFirst, offset.unwrap_or(0)..i64::MAX),
+        Some(_) => return Err(ApiError::invalid("the order is newest or oldest")),
+    };
     let described = require_topic(&mut session.client, topic)?;
     let (id, count) = (described.id, described.partitions.len());
     let partitions: Vec<i32> = match request.text("partition").map(str::parse) {
@@ -70,11 +81,11 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
         (Some(ranges), _) if ranges.len() > 2 * count => return Err(ApiError::invalid("the cursor is not valid")),
         (Some(ranges), _) => Plan { ranges, ..Plan::default() },
         (None, Some(mark)) => plan_new_records(client, topic, &partitions, &mark),
-        (None, None) => plan(client, topic, &partitions, &filter, request.number("offset")),
+        (None, None) => plan(client, topic, &partitions, &filter, offsets),
     };
-    let total = sum(&plan.ranges);
     let limit = request.number("limit").unwrap_or(50).clamp(1, RECORDS_MAX);
-    let (result, bytes) = scan(session, topic, plan.ranges, filter, (limit, SLICE))?;
+    let (result, bytes) = scan(session, (topic, formats), plan.ranges, filter, (limit, SLICE, order))?;
+    let undecoded = result.undecoded_json();
     let unavailable = plan.unavailable.iter().map(|partition| (*partition, "no leader answers"));
     let failed = result.failures.iter().map(|(range, why)| (range.partition, why.as_str()));
     let problems: BTreeMap<i32, &str> = unavailable.chain(failed).collect();
@@ -82,44 +93,48 @@ pub fn respond(session: &mut Session, topic: &str, request: &Request) -> Result<
     let frontiers = result.ranges.iter().filter(|range| !range.is_late).map(|range| range.frontier_ms);
     let named =
         problems.iter().take(PROBLEMS_MAX).map(|(partition, why)| json!({ "partition": partition, "error": why }));
+    let reached =
+        |all: Vec<i64>| if order == Order::NewestFirst { all.into_iter().max() } else { all.into_iter().min() };
     Ok(result.records.into_field_of(json!({
         "cursor": (!result.ranges.is_empty()).then(|| cursor::encode(id, &result.ranges)),
         "mark": cursor::encode(id, &mark),
         "partitions": count,
-        "searched": total - sum(&result.ranges) - sum(result.failures.iter().map(|(range, _)| range)),
+        "searched": result.tally.records,
         "remaining": sum(result.ranges.iter().filter(|range| !range.is_late)),
         "remaining_late": sum(result.ranges.iter().filter(|range| range.is_late)),
-        "reached_ms": frontiers.collect::<Option<Vec<i64>>>().and_then(|all| all.into_iter().max()),
+        "reached_ms": frontiers.collect::<Option<Vec<i64>>>().and_then(reached),
         "bytes": bytes,
         "unsearched": named.collect::<Vec<_>>(),
         "unsearched_count": problems.len(),
-        "undecoded": result.undecoded.map(|(count, why)| json!({ "count": count, "error": why })),
+        "undecoded": undecoded,
     })))
 }
 
-/// Searches all partitions for up to `time`. Returns the matches, newest first, and whether there can be no others.
+/// Searches all partitions for up to `time`, newest first. Also returns whether it has read all records.
 pub fn everywhere(
     session: &mut Session,
-    topic: &str,
+    (topic, formats): (&str, Formats),
     filter: Filter,
-    limits: (usize, Duration),
-) -> Result<(RecordList, bool)> {
+    (limit, time): (usize, Duration),
+) -> Result<(ScanResult, bool)> {
     let partitions: Vec<i32> = require_topic(&mut session.client, topic)?.partitions.keys().copied().collect();
-    let plan = plan(&mut session.client, topic, &partitions, &filter, None);
-    let (result, _) = scan(session, topic, plan.ranges, filter, limits)?;
-    Ok((result.records, result.ranges.is_empty() && result.failures.is_empty() && plan.unavailable.is_empty()))
+    let plan = plan(&mut session.client, topic, &partitions, &filter, 0..i64::MAX);
+    let (result, _) = scan(session, (topic, formats), plan.ranges, filter, (limit, time, Order::NewestFirst))?;
+    let is_complete = result.ranges.is_empty() && result.failures.is_empty() && plan.unavailable.is_empty();
+    Ok((result, is_complete))
 }
 
 /// Returns the result and the bytes that were fetched.
 fn scan(
     session: &mut Session,
-    topic: &str,
+    (topic, formats): (&str, Formats),
     ranges: Vec<Range>,
     filter: Filter,
-    (limit, time): (usize, Duration),
+    (limit, time, order): (usize, Duration, Order),
 ) -> Result<(ScanResult, usize)> {
-    let (reader, decoder) = session.read(topic);
-    let mut scan = Scan { reader, filter, decoder, limit };
+    let (reader, mut decoder) = session.read(topic);
+    decoder.formats = formats;
+    let mut scan = Scan { reader, filter, decoder, limit, order };
     let deadline = Instant::now() + time;
     Ok((scan.run(ranges, || Instant::now() >= deadline)?, scan.reader.bytes))
 }
@@ -128,8 +143,8 @@ fn sum<'a>(ranges: impl IntoIterator<Item = &'a Range>) -> i64 {
     ranges.into_iter().map(Range::offsets).fold(0, i64::saturating_add)
 }
 
-/// Narrows each partition to the filter's time range, and to the offsets up to `last`.
-fn plan(client: &mut Client, topic: &str, partitions: &[i32], filter: &Filter, last: Option<i64>) -> Plan {
+/// Narrows each partition to the filter's time range, and to the `wanted` offsets.
+fn plan(client: &mut Client, topic: &str, partitions: &[i32], filter: &Filter, wanted: std::ops::Range<i64>) -> Plan {
     let ends = offsets::of_topic(client, topic, partitions.iter().copied(), LATEST);
     let mut look_up = |time: i64| offsets::of_topic(client, topic, ends.keys().copied(), time);
     let starts = look_up(filter.from_ms.unwrap_or(EARLIEST));
@@ -140,9 +155,9 @@ fn plan(client: &mut Client, topic: &str, partitions: &[i32], filter: &Filter, l
             plan.unavailable.push(partition);
             continue;
         };
-        let end = last.map_or(end, |last| last.saturating_add(1).clamp(0, end.max(0)));
+        let end = wanted.end.clamp(0, end.max(0));
         // A lookup by time returns −1 if no record is that new.
-        let start = if start < 0 { end } else { start.min(end) };
+        let start = if start < 0 { end } else { start.max(wanted.start).min(end) };
         let split = splits.get(&partition).filter(|split| **split >= 0).map_or(end, |split| (*split).clamp(start, end));
         plan.ranges.push(Range::new(partition, start, split));
         plan.ranges.push(Range { is_late: true, ..Range::new(partition, split, end) });

@@ -1,14 +1,15 @@
-//! Searches many partitions, newest records first.
+//! Searches many partitions, newest or oldest records first.
 //!
-//! A log can be read only forwards, so each step reads a window at the end of a range and then moves the end back. The next step
-//! goes to the range whose records are newest. A match is returned once no other range can have a newer one.
+//! A log can be read only forwards, so a step towards the past reads a window at the end of a range and then moves the end back.
+//! The next step goes to the range whose records come first. A match is returned once no other range can have an earlier one.
 
 use std::collections::VecDeque;
 
 use super::cursor::Range;
 use super::filter::Filter;
 use super::log_reader::{LogReader, ReadError, RecordSource};
-use super::matcher::{Keep, Matcher, add_undecoded};
+use super::matcher::{Keep, Matcher};
+use super::tally::{Examined, Tally};
 use crate::decoder::Decoder;
 use crate::memory::Shortage;
 use crate::records::{PREVIEW_BYTES, RecordList, list_bytes_max, record_json};
@@ -22,13 +23,21 @@ const WINDOW_FACTOR: i64 = 8;
 /// A step that has read this much without finishing its window starts again with a smaller one.
 const WINDOW_BYTES_MAX: usize = 4 << 20;
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Order {
+    NewestFirst,
+    OldestFirst,
+}
+
 struct Match {
     offset: i64,
     timestamp: i64,
     record: LeasedJson,
+    /// The records of its step from this one on, in the search's order. They are examined again if this one is not returned.
+    rest: Tally,
 }
 
-/// A range, and the matches above its end that have not been returned yet, oldest first.
+/// A range, and the matches outside it that have not been returned yet. The next one to return is at the back.
 struct Lane {
     range: Range,
     pending: VecDeque<Match>,
@@ -36,33 +45,57 @@ struct Lane {
 
 impl Lane {
     /// The lane with the highest rank is next. On a tie, returning a match comes before reading.
-    fn rank(&self) -> Option<(bool, i64, bool)> {
+    fn rank(&self, order: Order) -> Option<(bool, i64, bool)> {
+        let priority = |ms: i64| if order == Order::NewestFirst { ms } else { ms.saturating_neg() };
         match self.pending.back() {
-            Some(newest) => Some((!self.range.is_late, newest.timestamp, true)),
+            Some(next) => Some((!self.range.is_late, priority(next.timestamp), true)),
             None if self.range.offsets() == 0 => None,
-            None => Some((!self.range.is_late, self.range.frontier_ms.unwrap_or(i64::MAX), false)),
+            None => Some((!self.range.is_late, self.range.frontier_ms.map_or(i64::MAX, priority), false)),
         }
     }
 
     /// Returns the pending matches to the range.
-    fn rewind(&mut self) {
-        if let Some(newest) = self.pending.back() {
-            (self.range.end, self.range.frontier_ms) = (newest.offset + 1, Some(newest.timestamp));
+    fn rewind(&mut self, order: Order, tally: &mut Tally) {
+        if let Some(next) = self.pending.back() {
+            match order {
+                Order::NewestFirst => self.range.end = next.offset + 1,
+                Order::OldestFirst => self.range.start = next.offset,
+            }
+            self.range.frontier_ms = Some(next.timestamp);
+            tally.subtract(next.rest);
         }
         self.pending.clear();
     }
 }
 
+/// The progress of one step.
+#[derive(Default)]
+struct Step {
+    /// The matches, in the order of their offsets.
+    found: VecDeque<Match>,
+    found_bytes: usize,
+    /// There were more matches than `found` keeps.
+    has_dropped: bool,
+    examined: Examined,
+    /// The first offset that was read.
+    first_offset: Option<i64>,
+    /// The timestamps of the first and of the last record that was read.
+    first_ms: Option<i64>,
+    last_ms: Option<i64>,
+    bytes: usize,
+}
+
 #[derive(Default)]
 pub struct ScanResult {
-    /// The matches, newest first.
+    /// The matches, in the search's order.
     pub records: RecordList,
     /// The ranges that are left to search.
     pub ranges: Vec<Range>,
     /// The ranges that could not be read, with the reason.
     pub failures: Vec<(Range, String)>,
-    /// The number of records that could not be examined completely, and the last reason.
-    pub undecoded: Option<(u64, String)>,
+    pub tally: Tally,
+    /// The last reason why a record could not be examined completely.
+    pub undecoded_reason: Option<String>,
 }
 
 pub struct Scan<'a, S> {
@@ -70,6 +103,7 @@ pub struct Scan<'a, S> {
     pub filter: Filter,
     pub decoder: Decoder<'a>,
     pub limit: usize,
+    pub order: Order,
 }
 
 impl<S: RecordSource> Scan<'_, S> {
@@ -77,13 +111,13 @@ impl<S: RecordSource> Scan<'_, S> {
     pub fn run(&mut self, ranges: Vec<Range>, mut is_due: impl FnMut() -> bool) -> Result<ScanResult, ReadError> {
         let mut lanes: Vec<Lane> = ranges.into_iter().map(|range| Lane { range, pending: VecDeque::new() }).collect();
         let (mut result, mut has_read, mut pending_bytes) = (ScanResult::default(), false, 0);
-        let account = self.decoder.account().clone();
+        let (account, order) = (self.decoder.account().clone(), self.order);
         while result.records.has_room(self.limit, &account) {
-            let ranks = lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank()?, index)));
+            let ranks = lanes.iter().enumerate().filter_map(|(index, lane)| Some((lane.rank(order)?, index)));
             let Some((_, index)) = ranks.max() else { break };
-            if let Some(newest) = lanes[index].pending.pop_back() {
-                pending_bytes -= newest.record.lease.bytes();
-                result.records.0.push(newest.record);
+            if let Some(next) = lanes[index].pending.pop_back() {
+                pending_bytes -= next.record.lease.bytes();
+                result.records.0.push(next.record);
                 continue;
             }
             if has_read && is_due() {
@@ -91,12 +125,16 @@ impl<S: RecordSource> Scan<'_, S> {
             }
             // Matches that wait for other partitions are dropped, and found again later.
             if pending_bytes > list_bytes_max(&account) {
-                lanes.iter_mut().for_each(Lane::rewind);
+                lanes.iter_mut().for_each(|lane| lane.rewind(order, &mut result.tally));
                 pending_bytes = 0;
             }
             has_read = true;
             let lane = &mut lanes[index];
-            match self.step(lane, &mut result) {
+            let stepped = match order {
+                Order::NewestFirst => self.step_back(lane, &mut result),
+                Order::OldestFirst => self.step_forward(lane, &mut result),
+            };
+            match stepped {
                 Ok(()) => pending_bytes += lane.pending.iter().map(|found| found.record.lease.bytes()).sum::<usize>(),
                 Err(ReadError::Deleted { start }) => lane.range.start = start.min(lane.range.end),
                 Err(ReadError::Throttled) => break,
@@ -108,71 +146,121 @@ impl<S: RecordSource> Scan<'_, S> {
                 Err(denied @ ReadError::Denied(_)) => return Err(denied),
             }
         }
-        lanes.iter_mut().for_each(Lane::rewind);
+        lanes.iter_mut().for_each(|lane| lane.rewind(order, &mut result.tally));
         result.ranges = lanes.into_iter().map(|lane| lane.range).filter(|range| range.offsets() > 0).collect();
         Ok(result)
     }
 
     /// Reads the window at the end of a lane's range.
-    fn step(&mut self, lane: &mut Lane, result: &mut ScanResult) -> Result<(), ReadError> {
-        let Scan { reader, filter, decoder, limit } = self;
-        let (range, wanted) = (&mut lane.range, *limit - result.records.0.len());
-        let is_selective = filter.reads_content() || range.is_late;
-        let from = range.end.saturating_sub(range.window).max(range.start);
-        let (mut found, mut oldest, mut undecoded) = (VecDeque::<Match>::new(), None, None);
-        let (mut position, mut bytes, mut has_dropped) = (from, 0, false);
+    fn step_back(&mut self, lane: &mut Lane, result: &mut ScanResult) -> Result<(), ReadError> {
+        let (range, keep) = (&mut lane.range, Keep::Newest(self.limit - result.records.0.len()));
+        let is_selective = self.filter.reads_content() || range.is_late;
+        let (from, end) = (range.end.saturating_sub(range.window).max(range.start), range.end);
+        let (mut step, mut position) = (Step::default(), from);
         let mut fetch_bytes = if range.frontier_ms.is_some() { FETCH_BYTES } else { FETCH_BYTES_MIN };
-        let (mut start, mut found_bytes, found_bytes_max) = (from, 0, list_bytes_max(decoder.account()));
-        while position < range.end {
-            if bytes > WINDOW_BYTES_MAX {
-                range.window = ((range.end - from) / WINDOW_FACTOR).max(1);
+        while position < end {
+            if step.bytes > WINDOW_BYTES_MAX {
+                range.window = ((end - from) / WINDOW_FACTOR).max(1);
                 return Ok(());
             }
             // The first batch may begin before the window. A selective search scans all of it instead of fetching it again.
             let first = if position == from && is_selective { range.start } else { position };
-            let mut fetch = reader.fetch(range.partition, position, fetch_bytes)?;
-            let mut matcher = Matcher::new(filter, decoder, Keep::Newest(wanted));
-            let read = fetch.visit(first..range.end, |record| {
-                start = start.min(record.offset);
-                oldest.get_or_insert(record.timestamp);
-                matcher.examine(record)
-            })?;
-            let (matches, work) = matcher.finish()?;
-            fetch.charge(work);
-            has_dropped |= matches.has_dropped;
-            add_undecoded(&mut undecoded, matches.undecoded);
-            if let Some((offsets, Shortage(why))) = read.skipped {
-                // The whole batch is skipped, or each later window would decompress it again.
-                let first = offsets.start.max(range.start);
-                start = start.min(first);
-                add_undecoded(&mut undecoded, Some(((offsets.end - first).max(0) as u64, why)));
-            }
-            fetch.revisit(&matches.offsets, |matched| {
-                let (spent, record) = (decoder.spent(), record_json(range.partition, matched, PREVIEW_BYTES, decoder)?);
-                found_bytes += record.lease.bytes();
-                found.push_back(Match { offset: matched.offset, timestamp: matched.timestamp, record });
-                while found.len() > wanted || found.len() > 1 && found_bytes > found_bytes_max {
-                    found_bytes -= found.pop_front().map_or(0, |dropped| dropped.record.lease.bytes());
-                    has_dropped = true;
-                }
-                Ok(decoder.spent() - spent)
-            })?;
-            (position, bytes, fetch_bytes) = (read.next_offset, bytes + read.bytes_in_range, FETCH_BYTES);
+            position = self.read(range, (position, fetch_bytes), first, keep, &mut step)?;
+            fetch_bytes = FETCH_BYTES;
         }
         // The window aims at nine tenths of a fetch, so that one fetch usually covers it.
-        let offsets = range.end - start;
-        let fitting = offsets as f64 * 0.9 * FETCH_BYTES as f64 / bytes.max(1) as f64;
-        range.window = (fitting as i64).clamp(1, offsets.saturating_mul(WINDOW_FACTOR));
-        if !is_selective && !found.is_empty() {
-            range.window = range.window.min(*limit as i64);
+        let start = step.first_offset.map_or(from, |first| first.min(from));
+        let fitting = (end - start) as f64 * 0.9 * FETCH_BYTES as f64 / step.bytes.max(1) as f64;
+        range.window = (fitting as i64).clamp(1, (end - start).saturating_mul(WINDOW_FACTOR));
+        if !is_selective && !step.found.is_empty() {
+            range.window = range.window.min(self.limit as i64);
         }
-        (range.end, range.frontier_ms) = match found.front().filter(|_| has_dropped) {
+        (range.end, range.frontier_ms) = match step.found.front().filter(|_| step.has_dropped) {
             Some(kept) => (kept.offset, Some(kept.timestamp)),
-            None => (start, oldest.or(range.frontier_ms)),
+            None => (start, step.first_ms.or(range.frontier_ms)),
         };
-        lane.pending = found;
-        add_undecoded(&mut result.undecoded, undecoded);
+        step.found.iter_mut().for_each(|found| found.rest = step.examined.tally(range.end..found.offset + 1));
+        result.count(step.examined, range.end..end);
+        lane.pending = step.found;
         Ok(())
+    }
+
+    /// Reads one fetch at the start of a lane's range.
+    fn step_forward(&mut self, lane: &mut Lane, result: &mut ScanResult) -> Result<(), ReadError> {
+        let (range, keep) = (&mut lane.range, Keep::Oldest(self.limit - result.records.0.len()));
+        let (start, mut step) = (range.start, Step::default());
+        let fetch_bytes = if range.frontier_ms.is_some() { FETCH_BYTES } else { FETCH_BYTES_MIN };
+        let next = self.read(range, (start, fetch_bytes), start, keep, &mut step)?;
+        (range.start, range.frontier_ms) = match step.found.back().filter(|_| step.has_dropped) {
+            Some(kept) => (kept.offset + 1, Some(kept.timestamp)),
+            None => (next.min(range.end), step.last_ms.or(range.frontier_ms)),
+        };
+        step.found.iter_mut().for_each(|found| found.rest = step.examined.tally(found.offset..range.start));
+        result.count(step.examined, start..range.start);
+        lane.pending = step.found.into_iter().rev().collect();
+        Ok(())
+    }
+
+    /// Fetches at `position`, examines the range's records from `first` on, and returns the next position.
+    fn read(
+        &mut self,
+        range: &Range,
+        (position, fetch_bytes): (i64, usize),
+        first: i64,
+        keep: Keep,
+        step: &mut Step,
+    ) -> Result<i64, ReadError> {
+        let Scan { reader, filter, decoder, .. } = self;
+        let mut fetch = reader.fetch(range.partition, position, fetch_bytes)?;
+        let mut matcher = Matcher::new(filter, decoder, keep, &mut step.examined);
+        let read = fetch.visit(first..range.end, |record| {
+            step.first_offset.get_or_insert(record.offset);
+            step.first_ms.get_or_insert(record.timestamp);
+            step.last_ms = Some(record.timestamp);
+            matcher.examine(record)
+        })?;
+        let (matches, work) = matcher.finish()?;
+        fetch.charge(work);
+        step.has_dropped |= matches.has_dropped;
+        step.bytes += read.bytes_in_range;
+        if let Some((offsets, Shortage(why))) = read.skipped {
+            // The whole batch is skipped, or each later window would decompress it again.
+            let offsets = offsets.start.max(range.start)..offsets.end;
+            step.first_offset.get_or_insert(offsets.start);
+            step.examined.records.add(offsets.clone());
+            step.examined.add_undecoded(offsets, why);
+        }
+        let found_bytes_max = list_bytes_max(decoder.account());
+        fetch.revisit(&matches.offsets, |matched, outcome| {
+            if matches!(keep, Keep::Oldest(_)) && step.found_bytes > found_bytes_max {
+                step.has_dropped = true;
+                return Ok(0);
+            }
+            let (spent, record) =
+                (decoder.spent(), record_json(range.partition, matched, outcome, PREVIEW_BYTES, decoder)?);
+            step.found_bytes += record.lease.bytes();
+            let (offset, timestamp) = (matched.offset, matched.timestamp);
+            step.found.push_back(Match { offset, timestamp, record, rest: Tally::default() });
+            while let Keep::Newest(wanted) = keep
+                && (step.found.len() > wanted || step.found.len() > 1 && step.found_bytes > found_bytes_max)
+            {
+                step.found_bytes -= step.found.pop_front().map_or(0, |dropped| dropped.record.lease.bytes());
+                step.has_dropped = true;
+            }
+            Ok(decoder.spent() - spent)
+        })?;
+        Ok(read.next_offset)
+    }
+}
+
+impl ScanResult {
+    fn count(&mut self, examined: Examined, offsets: std::ops::Range<i64>) {
+        self.tally.add(examined.tally(offsets));
+        self.undecoded_reason = examined.reason.or(self.undecoded_reason.take());
+    }
+
+    pub fn undecoded_json(&self) -> serde_json::Value {
+        self.tally.undecoded_json(self.undecoded_reason.as_deref())
     }
 }
 
@@ -181,6 +269,7 @@ mod tests {
     use protocol::records::{BatchBuilder, BatchSpec, Compression};
     use protocol::wire::Uuid;
 
+    use super::super::transactions::FetchedBatches;
     use super::super::{Budget, cursor};
     use super::*;
     use crate::decoder::ProcessPool;
@@ -191,7 +280,7 @@ mod tests {
     struct MemoryLogs(Vec<Vec<(i64, Vec<u8>)>>);
 
     impl RecordSource for &MemoryLogs {
-        fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<Vec<u8>, ReadError> {
+        fn fetch(&mut self, partition: i32, offset: i64, max_bytes: usize) -> Result<FetchedBatches, ReadError> {
             let log = self.0.get(partition as usize).ok_or(ReadError::Unavailable("it has no leader".to_owned()))?;
             let mut out = Vec::new();
             for (_, batch) in log.iter().filter(|(next, _)| *next > offset) {
@@ -200,7 +289,7 @@ mod tests {
                 }
                 out.extend_from_slice(batch);
             }
-            Ok(out)
+            Ok(FetchedBatches { bytes: out, ..Default::default() })
         }
     }
 
@@ -228,6 +317,16 @@ mod tests {
 
     /// Runs one request with a small memory budget.
     fn scan(logs: &MemoryLogs, ranges: Vec<Range>, filter: Filter, limit: usize, is_due: bool) -> ScanResult {
+        scan_in(Order::NewestFirst, logs, ranges, filter, (limit, is_due))
+    }
+
+    fn scan_in(
+        order: Order,
+        logs: &MemoryLogs,
+        ranges: Vec<Range>,
+        filter: Filter,
+        (limit, is_due): (usize, bool),
+    ) -> ScanResult {
         let (budget, memory) = (
             Budget::new(i64::MAX),
             SessionMemory::new(MemoryBudget::new(if filter.parses_json() { 32 << 20 } else { 8 << 20 }).account()),
@@ -236,27 +335,43 @@ mod tests {
             LogReader::new(logs, &budget, &memory),
             Decoder::new(None, &ProcessPool::new(in_thread), memory.account.clone()),
         );
-        Scan { reader, filter, decoder, limit }.run(ranges, || is_due).unwrap()
+        Scan { reader, filter, decoder, limit, order }.run(ranges, || is_due).unwrap()
     }
 
-    /// Continues a search through its cursor until it ends, and returns the timestamps of the matches.
-    fn search(logs: &MemoryLogs, text: Option<&str>, limit: usize, is_due: bool) -> Vec<i64> {
-        let ends = logs.0.iter().map(|log| log.last().unwrap().0);
-        let mut ranges: Vec<Range> = (0..).zip(ends).map(|(partition, end)| Range::new(partition, 0, end)).collect();
-        let mut found = Vec::new();
-        while !ranges.is_empty() {
-            let result = scan(logs, ranges, Filter::containing(text, None), limit, is_due);
-            assert!(result.records.0.len() <= limit && result.failures.is_empty());
-            found.extend(result.records.0.iter().map(|record| record.json["timestamp"].as_i64().unwrap()));
-            ranges = cursor::decode(&cursor::encode(Uuid::ZERO, &result.ranges), Uuid::ZERO).unwrap();
-        }
-        found.reverse();
-        found
+    /// Continues a search through its cursor until it ends, in both orders. Returns the timestamps of the matches, oldest first,
+    /// and the tally.
+    fn search(logs: &MemoryLogs, text: Option<&str>, limit: usize, is_due: bool) -> (Vec<i64>, [i64; 2]) {
+        let [(mut newest_first, tally), oldest_first] = [Order::NewestFirst, Order::OldestFirst].map(|order| {
+            let ends = logs.0.iter().map(|log| log.last().unwrap().0);
+            let mut ranges: Vec<Range> =
+                (0..).zip(ends).map(|(partition, end)| Range::new(partition, 0, end)).collect();
+            let (mut found, mut tally) = (Vec::new(), Tally::default());
+            while !ranges.is_empty() {
+                let result = scan_in(order, logs, ranges, Filter::containing(text, None), (limit, is_due));
+                assert!(result.records.0.len() <= limit && result.failures.is_empty());
+                found.extend(result.records.0.iter().map(|record| record.json["timestamp"].as_i64().unwrap()));
+                tally.add(result.tally);
+                ranges = cursor::decode(&cursor::encode(Uuid::ZERO, &result.ranges), Uuid::ZERO).unwrap();
+            }
+            (found, [tally.records, tally.undecoded])
+        });
+        newest_first.reverse();
+        assert_eq!((newest_first, tally), oldest_first);
+        oldest_first
     }
 
     #[test]
-    fn every_match_is_returned_once_and_newest_first_wherever_the_search_pauses() {
+    fn a_record_without_its_schema_is_counted_once_wherever_the_search_pauses() {
+        let values =
+            Vec::from_iter((0..90).map(|at| if at % 3 == 0 { b"hit".to_vec() } else { b"\0\0\0\0\x01?".to_vec() }));
+        assert_eq!(search(&log_of(&values, Compression::None), Some("hit"), 4, false).1, [90, 60]);
+    }
+
+    #[test]
+    fn every_match_is_returned_once_and_in_order_wherever_the_search_pauses() {
         let (logs, all, hits) = logs();
+        let tally = [all.len() as i64, 0];
+        let (all, hits) = ((all, tally), (hits, tally));
         assert_eq!(search(&logs, Some("hit"), 200, false), hits);
         assert_eq!(search(&logs, Some("hit"), 20, true), hits);
         assert_eq!(search(&logs, None, 37, false), all);
@@ -285,7 +400,7 @@ mod tests {
             let logs = log_of(&[300_000, 2_500_000, 1].map(|size| vec![b'a'; size]), codec);
             let result = scan(&logs, vec![Range::new(0, 0, 3)], Filter::containing(Some("a"), None), 50, false);
             assert_eq!((result.records.0.len(), result.failures.len()), (2, 0), "{codec:?}");
-            assert!(result.undecoded.is_some_and(|(count, why)| count == 1 && why.contains("8 MiB")), "{codec:?}");
+            assert!(result.tally.undecoded == 1 && result.undecoded_reason.unwrap().contains("8 MiB"), "{codec:?}");
         }
     }
 
@@ -295,14 +410,14 @@ mod tests {
         (0..2500).for_each(|time| builder.append(time, None, Some(&[0; 1000]), &[]));
         let logs = MemoryLogs(vec![vec![(2500, builder.build())]]);
         let result = scan(&logs, vec![Range::new(0, 0, 2500)], Filter::default(), 50, true);
-        assert_eq!((result.undecoded.map(|(count, _)| count), result.ranges.len()), (Some(2500), 0));
+        assert_eq!((result.tally.undecoded, result.ranges.len()), (2500, 0));
     }
 
     #[test]
     fn large_matches_come_in_shorter_lists() {
         let logs = log_of(&vec![vec![0xff; PREVIEW_BYTES]; 50], Compression::None);
         assert!(scan(&logs, vec![Range::new(0, 0, 50)], Filter::default(), 50, false).records.0.len() < 50);
-        assert_eq!(search(&logs, None, 50, false), Vec::from_iter(0..50));
+        assert_eq!(search(&logs, None, 50, false).0, Vec::from_iter(0..50));
     }
 
     #[test]
