@@ -84,11 +84,13 @@ fn in_foreground(
 }
 
 fn second_terminal(env: &Env, dir: &Path, base: u16, started: Instant, notes: &mut Vec<String>) -> Result<(), String> {
-    let dev = |line: &str| -> Result<Output, String> {
+    let zwirn = |line: &str, input: &str| -> Result<Output, String> {
         let mut command = Command::new(&env.binary);
-        command.arg("dev").args(line.split_whitespace()).current_dir(dir);
-        finish(command, "", Duration::from_secs(30))
+        command.args(line.split_whitespace()).current_dir(dir);
+        command.env_remove("ZWIRN_BOOTSTRAP_SERVER").env_remove("ZWIRN_COMMAND_CONFIG").env_remove("ZWIRN_PROFILE");
+        finish(command, input, Duration::from_secs(60))
     };
+    let dev = |line: &str| zwirn(&format!("dev {line}"), "");
     let see = |count: usize, asked: u16| {
         wait_until(Duration::from_secs(20), &format!("{count} brokers"), || {
             let brokers = wire::metadata(asked, "dev")?.brokers;
@@ -98,12 +100,14 @@ fn second_terminal(env: &Env, dir: &Path, base: u16, started: Instant, notes: &m
     see(3, base)?;
     notes.push(format!("ready {} ms after the start", started.elapsed().as_millis()));
     wait_until(Duration::from_secs(5), "zwirn dev status", || dev("status")?.good().map(drop))?;
-    let servers = format!("127.0.0.1:{base},127.0.0.1:{},127.0.0.1:{}", base + 100, base + 200);
-    let create = format!("topics --bootstrap-server {servers} --create --topic dev --replication-factor 3");
-    env.line(&create)?.good()?;
+    // The commands find the cluster by the directory, and a topic with the defaults survives the loss of a node.
+    zwirn("topics --create --topic spread --partitions 3", "")?.good()?;
     dev("kill 2")?.good()?;
     see(2, base)?;
-    dev("restart 2")?.good()?;
+    for partition in 0..3 {
+        zwirn(&format!("produce spread --partition {partition}"), "a\n")?.good()?;
+    }
+    dev("restart 2")?.good()?.has("Node 2 serves clients.")?;
     see(3, base)?;
     dev("pause 3")?.good()?;
     dev("resume 3")?.good()?;

@@ -45,7 +45,11 @@ pub fn parse_entries(text: &str) -> Result<Vec<Entry>, String> {
     let mut tokens = Tokens::new(text);
     let mut entries = Vec::new();
     while let Some(token) = tokens.next()? {
-        entries.push(entry(token, &mut tokens)?);
+        let hint = |why| match text.trim_end().ends_with(';') {
+            true => why,
+            false => format!("{why}; if the value continues on the next line, this line must end with a backslash"),
+        };
+        entries.push(entry(token, &mut tokens).map_err(hint)?);
     }
     Ok(entries)
 }

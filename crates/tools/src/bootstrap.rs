@@ -1,7 +1,7 @@
 //! Finds the cluster for the tools that Kafka does not have. They need no address, and fail fast at a wrong one.
 
 use crate::argparse::{Option_, Parsed, value};
-use crate::client::{Client, ClientError, Settings};
+use crate::client::{Client, ClientError, HTTP_RESPONSE, Settings};
 use crate::profile::{DEFAULT_SERVER as DEFAULT, SERVER_VARIABLE as VARIABLE};
 use crate::props::Props;
 
@@ -22,14 +22,23 @@ pub fn addresses(parsed: &Parsed) -> (String, String) {
 
 /// Returns a client that has reached one of the addresses.
 pub fn connect(parsed: &Parsed) -> Result<Client, String> {
-    let props = parsed.get("command-config").map_or(Ok(Props::default()), Props::load)?;
+    connect_with(parsed, &properties(parsed)?)
+}
+
+/// Reads the client's properties. The file may be a pipe, which can be read only once.
+pub fn properties(parsed: &Parsed) -> Result<Props, String> {
+    parsed.get("command-config").map_or(Ok(Props::default()), Props::load)
+}
+
+pub fn connect_with(parsed: &Parsed, props: &Props) -> Result<Client, String> {
     let (addresses, advice) = addresses(parsed);
-    let mut settings = Settings::admin(&addresses, &props).map_err(|error| format!("{error}. {advice}"))?;
+    let mut settings = Settings::admin(&addresses, props).map_err(|error| format!("{error}. {advice}"))?;
     settings.controllers = parsed.has("bootstrap-controller");
     let patience = props.get("socket.connection.setup.timeout.ms").map(|_| settings.connect_timeout);
     let mut client = Client::new(settings);
     match client.reach(patience) {
         Ok(()) => Ok(client),
+        Err(error) if error.is_http_response() => Err(format!("{addresses} is not a broker: {HTTP_RESPONSE}.")),
         Err(ClientError::Network(why)) => {
             let why = why.rsplit(": ").next().unwrap_or_default();
             Err(format!("Nothing listens at {addresses}: {why}. {advice}"))

@@ -6,7 +6,7 @@ use std::fmt::Write;
 use metadata::config::{
     ConfigEntry, ConfigKey, ConfigSource, DefaultValue, DynamicConfigs, Effect, Update, Valid, broker_key,
     broker_key_synonyms, broker_keys, describe_broker_configs, describe_topic_configs, group_key, group_keys,
-    nearest_broker_key, topic_key, topic_key_synonyms, topic_keys,
+    nearest_key, topic_key, topic_key_synonyms, topic_keys,
 };
 
 use crate::terminal::Terminal;
@@ -94,7 +94,7 @@ fn explain_key(name: &str, brokers: &[ConfigEntry], topics: &[ConfigEntry]) -> R
         let value = entry.value.as_deref().unwrap_or("(not shown: it may be a secret)");
         return Ok(format!("{name}\n  Value       {value}\n  Source      {}\n", source(entry.source)));
     }
-    let nearest = nearest_broker_key(name).map(|nearest| format!("; did you mean {nearest}?"));
+    let nearest = nearest_key(name).map(|nearest| format!("; did you mean {nearest}?"));
     Err(format!("{name} is not a known key{}", nearest.unwrap_or_default()))
 }
 
@@ -232,6 +232,8 @@ const RULES: &str = "
 `zwirn server FILE --check` and the first start of a formatted directory refuse settings that break the rules below, as
 Apache Kafka 4.3 and 4.4 do. A node that has run before starts with a warning, so that an upgrade does not stop it.
 `--check-start` tells whether the next start would accept the file. A dynamic change must not add a contradiction.
+A value is taken literally, as in Java, so the check and the start warn about a trailing `# comment`, quotes, `~` or `$` in a path,
+and UTF-8.
 
 - A broker listener on `0.0.0.0` needs `advertised.listeners`.
 - Each `group.consumer.*`, `group.share.*` and `group.streams.*` value lies between its `min` and `max` keys, and each
@@ -327,6 +329,7 @@ mod tests {
         assert!(text.contains("Value       7200000") && text.contains("log.retention.hours"), "{text}");
         let text = explain_key("log.retention.hours", &brokers, &topics).unwrap();
         assert!(text.contains("the properties file") && text.contains("with a restart"), "{text}");
+        assert!(explain_key("retension.ms", &[], &[]).unwrap_err().ends_with("did you mean retention.ms?"));
         assert!(explain_key("node.idd", &[], &[]).unwrap_err().ends_with("did you mean node.id?"));
         assert!(overview(&brokers).contains("node.id=1\n") && !overview(&brokers).contains("num.partitions"));
     }

@@ -34,11 +34,13 @@ mod invocation;
 mod java;
 mod jopt;
 mod json_file;
+mod lag;
 mod leader_election;
 mod links;
 mod log_dirs;
 mod metadata_shell;
 mod moves;
+mod produce;
 mod producer_perf;
 pub mod profile;
 mod progress;
@@ -67,6 +69,7 @@ mod verify;
 pub mod why;
 
 pub use credentials::kerberos::apply_jvm_options;
+pub use invocation::{complete_names, profile_after_command};
 pub use jopt::KAFKA_VERSION;
 use metadata::config::NodeConfig;
 use syntax::Table::{self, Argparse, Jopt, Text};
@@ -301,6 +304,8 @@ pub const TOOLS: &[Tool] = &[
         Jopt(&replica_verification::USAGE),
         replica_verification::main,
     ),
+    tool("produce", "", "send the lines of standard input to a topic", Argparse(&produce::PROGRAM), produce::main),
+    tool("lag", "", "show how far groups are behind", Argparse(&lag::PROGRAM), lag::main),
     tool("why", "", "explain what happened to a topic, a broker or a group", Argparse(&why::PROGRAM), why::main),
     tool(
         "quarantine",

@@ -1,6 +1,7 @@
 //! `zwirn completions SHELL` prints a completion script that it builds from the commands' flag tables.
 //!
-//! Each script also completes the names of Kafka's scripts. A flag's value is completed as a file name.
+//! Each script also completes the names of Kafka's scripts. It asks `zwirn completions names SHELL LINE` for the names of
+//! topics, groups and profiles, and completes any other value as a file name.
 
 use std::fmt::Write;
 use std::process::ExitCode;
@@ -11,7 +12,7 @@ use crate::help::{Command, commands};
 use crate::say::{complain, say};
 
 pub const HELP: &str = "\
-Prints a script that completes commands and flags. The Debian package installs all three.
+Prints a script that completes commands, flags, topics, groups and profiles. The Debian package installs all three.
 
   zwirn completions bash   load it with: source <(zwirn completions bash)
   zwirn completions zsh    load it after compinit with: source <(zwirn completions zsh)
@@ -23,6 +24,7 @@ pub fn run(args: &[String]) -> ExitCode {
         ["bash"] => bash(&commands()),
         ["zsh"] => zsh(&commands()),
         ["fish"] => fish(&commands()),
+        ["names", shell, line] => return names_for(shell, line),
         ["--help" | "-h"] => HELP.to_owned(),
         _ => {
             complain!("{}", HELP.trim_end());
@@ -31,6 +33,14 @@ pub fn run(args: &[String]) -> ExitCode {
     };
     say!("{}", text.trim_end());
     ExitCode::SUCCESS
+}
+
+/// Prints one candidate per line. It fails if the line does not end in a name, and the script then completes the word itself.
+fn names_for(shell: &str, line: &str) -> ExitCode {
+    let names =
+        crate::with_environment(|environment| tools::complete_names(line, shell == "bash", tools::find, environment));
+    names.iter().flatten().for_each(|name| say!("{name}"));
+    ExitCode::from(u8::from(names.is_none()))
 }
 
 /// Returns all names under which the program is called.
@@ -86,7 +96,15 @@ fn bash(commands: &[Command]) -> String {
 _zwirn() {{
   local word=${{COMP_WORDS[COMP_CWORD]}} previous=${{COMP_WORDS[COMP_CWORD-1]}} command=${{COMP_WORDS[0]##*/}}
   local before=" ${{COMP_WORDS[*]:1:COMP_CWORD-1}} " flags= valued= subcommands= chosen=
+  local program=zwirn names name
   COMPREPLY=()
+  [[ $command == zwirn && -x ${{COMP_WORDS[0]}} && ${{COMP_WORDS[0]}} == */* ]] && program=${{COMP_WORDS[0]}}
+  # compgen would expand a name, so the names are only read.
+  if names=$("$program" completions names bash "${{COMP_LINE:0:COMP_POINT}}" 2>/dev/null </dev/null); then
+    while IFS= read -r name; do [[ -n $name ]] && COMPREPLY+=("$name"); done <<< "$names"
+    compopt +o default 2>/dev/null
+    return 0
+  fi
   if [[ $command == zwirn ]]; then
     if ((COMP_CWORD == 1)); then
       COMPREPLY=($(compgen -W '{}' -- "$word"))
@@ -138,6 +156,13 @@ fn zsh(commands: &[Command]) -> String {
 _zwirn() {{
   local command=${{words[1]:t}} before=" ${{words[2,CURRENT-1]}} " chosen=
   local -a flags valued subcommands
+  local program=zwirn names
+  [[ $command == zwirn && -x $words[1] && $words[1] == */* ]] && program=$words[1]
+  if names=$($program completions names zsh "${{words[1,CURRENT]}}" 2>/dev/null </dev/null); then
+    [[ $PREFIX == --*=* ]] && compset -P 1 '*='
+    compadd -- ${{(f)names}}
+    return
+  fi
   if [[ $command == zwirn ]]; then
     if ((CURRENT == 2)); then
       subcommands=({})
@@ -172,10 +197,19 @@ fn fish(commands: &[Command]) -> String {
             None => format!("-{} {}", if name.len() == 2 { 's' } else { 'o' }, &name[1..]),
         };
         let names: Vec<String> = flag.names.iter().map(name).collect();
-        format!("{}{} {}", names.join(" "), if flag.takes_value { " -r -F" } else { "" }, described(&flag.help))
+        let is_name =
+            ["topic", "group", "group-id", "-profile", "entity-name"].iter().any(|end| flag.names[0].ends_with(end));
+        let value = match (flag.takes_value, is_name) {
+            (true, true) => " -x -a '(__zwirn_names; string join \\n -- $__zwirn_found)'",
+            (true, false) => " -r -F",
+            (false, _) => "",
+        };
+        format!("{}{value} {}", names.join(" "), described(&flag.help))
     };
     let mut out = "# The fish completion of zwirn. `zwirn completions fish` generates this file.\n\
-                   function __zwirn_runs\n    set -l words (commandline -opc)\n    test \"$words[2]\" = \"$argv[1]\"\nend\n"
+                   function __zwirn_runs\n    set -l words (commandline -opc)\n    test \"$words[2]\" = \"$argv[1]\"\nend\n\
+                   function __zwirn_names\n    set -g __zwirn_found (zwirn completions names fish (commandline -cp | string collect) 2>/dev/null)\nend\n\
+                   complete -c zwirn -n __zwirn_names -f -a '$__zwirn_found'\n"
         .to_owned();
     for command in commands {
         let (name, syntax) = (command.name, &command.syntax);

@@ -47,7 +47,7 @@ fn main() -> ExitCode {
     {
         return code;
     }
-    let args = profile_after_command(args);
+    let args = tools::profile_after_command(args);
     let Some((command, rest)) = args.split_first() else {
         say!("{}", help::overview().trim_end());
         return ExitCode::from(1);
@@ -59,19 +59,6 @@ fn main() -> ExitCode {
             ExitCode::from(2)
         }
     }
-}
-
-/// Turns `--profile NAME topics …` into `topics --profile NAME …`.
-fn profile_after_command(mut args: Vec<String>) -> Vec<String> {
-    let words = match args.first() {
-        Some(first) if first == "--profile" => 2,
-        Some(first) if first.starts_with("--profile=") => 1,
-        _ => 0,
-    };
-    if let Some(head) = args.get_mut(..=words) {
-        head.rotate_right(1);
-    }
-    args
 }
 
 /// Calls `work` with this process's variables and development cluster.

@@ -174,10 +174,17 @@ pub fn group_keys() -> &'static [ConfigKey] {
 
 /// The known key that a mistyped one most likely means: at most three edits away, and less than a third of its length.
 pub fn nearest_broker_key(name: &str) -> Option<&'static str> {
+    nearest(name, broker_keys().iter())
+}
+
+/// Like `nearest_broker_key`, among the keys of nodes, topics and groups.
+pub fn nearest_key(name: &str) -> Option<&'static str> {
+    nearest(name, broker_keys().iter().chain(topic_keys()).chain(group_keys()))
+}
+
+fn nearest(name: &str, keys: impl Iterator<Item = &'static ConfigKey>) -> Option<&'static str> {
     let limit = (name.len() / 3).min(3);
-    BROKER_KEYS
-        .iter()
-        .filter(|key| !key.internal && key.name.len().abs_diff(name.len()) <= limit)
+    keys.filter(|key| !key.internal && key.name.len().abs_diff(name.len()) <= limit)
         .map(|key| (edits(key.name, name), key.name))
         .filter(|&(distance, _)| distance <= limit)
         .min()

@@ -13,6 +13,7 @@ mod group;
 mod group_keys;
 mod keys;
 mod listeners;
+mod literals;
 mod node;
 mod offset_reset;
 mod properties;
@@ -38,7 +39,7 @@ pub use group::{validate_client_metrics_configs, validate_group_configs};
 pub use keys::{
     ConfigKey, ConfigType, DefaultValue, Effect, Update, Valid, broker_key, broker_keys, group_key, group_keys,
 };
-pub use keys::{nearest_broker_key, topic_key, topic_keys};
+pub use keys::{nearest_broker_key, nearest_key, topic_key, topic_keys};
 pub use listeners::{Listener, ListenerLimits, SecurityProtocol};
 pub use node::{ConfigError, NodeConfig, RACK_AWARE_SELECTOR, Roles, Warning};
 pub use offset_reset::{OffsetReset, parse_duration_ms};

@@ -259,6 +259,9 @@ impl NodeConfig {
         }
         refuse_unsupported(&values, &mut problems);
         warn_unknown(&values, &mut problems);
+        for (key, value) in &values {
+            super::literals::doubts(key, value).into_iter().for_each(|doubt| problems.warn(key, doubt));
+        }
         // The code below assumes that every value parses as its key's type.
         if !problems.errors.is_empty() {
             return Err(problems.errors);

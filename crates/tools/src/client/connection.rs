@@ -405,6 +405,9 @@ fn failed(error: &std::io::Error) -> ClientError {
     }
 }
 
+pub const HTTP_RESPONSE: &str =
+    "that port speaks HTTP, like a node's web page; use the port of a listener for Kafka clients";
+
 /// The first bytes of a TLS alert record.
 const ALERT: [u8; 2] = [0x15, 3];
 
@@ -416,8 +419,7 @@ fn read_length(stream: &mut impl Read) -> std::io::Result<u32> {
         return Err(std::io::Error::new(ErrorKind::InvalidData, why));
     }
     if len == *b"HTTP" {
-        let why = "that port speaks HTTP, like a node's web page; use the port of a listener for Kafka clients";
-        return Err(std::io::Error::new(ErrorKind::InvalidData, why));
+        return Err(std::io::Error::other(HTTP_RESPONSE));
     }
     let len = u32::from_be_bytes(len);
     if len > ANSWER_BYTES_MAX {

@@ -64,6 +64,11 @@ impl ClientError {
         }
     }
 
+    /// The error is transient, because a proxy may answer with HTTP until its broker is up.
+    pub fn is_http_response(&self) -> bool {
+        matches!(self, ClientError::Network(why) if why.ends_with(super::HTTP_RESPONSE))
+    }
+
     pub fn is_transient(&self) -> bool {
         match self {
             ClientError::Network(_) => true,

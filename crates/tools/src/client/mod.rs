@@ -49,7 +49,9 @@ pub use admin::{
 pub use admin_more::{
     ConfigDescription, Election, ElectionResult, FeatureLevels, FeatureUpdate, LogDir, Resource, Upgrade,
 };
-pub use connection::{ANSWER_BYTES_MAX, Address, Answer, Connection, Reservation, ResponseMeter, Versions, read_frame};
+pub use connection::{
+    ANSWER_BYTES_MAX, Address, Answer, Connection, HTTP_RESPONSE, Reservation, ResponseMeter, Versions, read_frame,
+};
 use error::not_enabled;
 pub use error::{ClientError, exception_class, not_of_controllers};
 pub use metadata::{Broker, Metadata, Partition, Topic, Topics};
@@ -390,6 +392,9 @@ impl Client {
         greeted.inspect_err(|error| {
             if error.code() == Some(ErrorCode::RebootstrapRequired) {
                 return self.warn(&format!("Node {id} ({}) has another cluster id or node id.", shown(address)));
+            }
+            if error.is_http_response() {
+                return self.warn(&format!("Node {id} ({}) is not a broker: {HTTP_RESPONSE}.", shown(address)));
             }
             let message = format!("Connection to node {id} ({}) failed authentication due to: {error}", shown(address));
             match error.is_transient() {

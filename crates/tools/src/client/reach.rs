@@ -47,7 +47,7 @@ impl Client {
         match self.greet(id, socket, &self.settings.bootstrap[index], deadline) {
             Ok(connection) => drop(self.connections.insert(id, connection)),
             // Something listens there, so the first call retries as usual.
-            Err(error) if error.is_transient() => {}
+            Err(error) if error.is_transient() && !error.is_http_response() => {}
             Err(error) => return Err(error),
         }
         Ok(())

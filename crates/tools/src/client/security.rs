@@ -27,6 +27,10 @@ const CLASSES: [&str; 6] = [
     "ssl.provider",
 ];
 
+/// The keys of librdkafka that people copy into a tool's file, and their counterparts.
+const LIBRDKAFKA_KEYS: [(&str, &str); 3] =
+    [("sasl.mechanisms", MECHANISM), ("sasl.username", JAAS), ("sasl.password", JAAS)];
+
 /// The default has neither TLS nor a login.
 #[derive(Clone, Default)]
 pub struct Security {
@@ -59,7 +63,11 @@ impl Security {
             if key.starts_with("javax.") { jvm.get(key).cloned() } else { props.get(key).map(str::to_owned) }
         };
         let tls = protocol.has_tls().then(|| tls::Client::load(&key)).transpose()?;
-        let (login, external) = protocol.has_login().then(|| login(props)).transpose()?.unzip();
+        let (login, external) = protocol
+            .has_login()
+            .then(|| login(props).map_err(|why| with_foreign_keys(why, props)))
+            .transpose()?
+            .unzip();
         Ok(Security { tls, login, external: external.flatten() })
     }
 }
@@ -87,6 +95,11 @@ impl Security {
         });
         Ok(Security { tls, login, external: None })
     }
+}
+
+fn with_foreign_keys(why: String, props: &Props) -> String {
+    let found = LIBRDKAFKA_KEYS.iter().filter(|(key, _)| props.get(key).is_some());
+    found.fold(why, |why, (key, own)| format!("{why} {key} is a key of librdkafka; use {own}."))
 }
 
 fn login(props: &Props) -> Result<(Login, Option<credentials::Client>), String> {
@@ -125,12 +138,25 @@ fn login(props: &Props) -> Result<(Login, Option<credentials::Client>), String> 
     }
     let option = |key: &str| {
         let value = entry.option(key).cloned();
-        value.ok_or_else(|| format!("{JAAS}: {module} needs {key}=\"…\""))
+        match value.ok_or_else(|| format!("{JAAS}: {module} needs {key}=\"…\""))? {
+            value if has_typographic_quotes(value.reveal()) => {
+                Err(format!("{JAAS}: the {key} stands between typographic quotes; use {key}=\"…\""))
+            }
+            value => Ok(value),
+        }
     };
     let password: Secret = option("password")?;
     let by_token = entry.option("tokenauth").is_some_and(|value| value.reveal().eq_ignore_ascii_case("true"));
     let user = option("username")?.reveal().clone();
     Ok((Login { mechanism, user, password: Password::new(password), by_token }, None))
+}
+
+/// A properties file is read as ISO-8859-1, so the quotes of a UTF-8 file arrive as three characters each.
+fn has_typographic_quotes(value: &str) -> bool {
+    let bytes: Option<Vec<u8>> = value.chars().map(|c| u8::try_from(c).ok()).collect();
+    let text = bytes.and_then(|bytes| String::from_utf8(bytes).ok()).unwrap_or_else(|| value.to_owned());
+    let is_quote = |c: char| ('\u{2018}'..='\u{201e}').contains(&c);
+    text.starts_with(is_quote) && text.ends_with(is_quote)
 }
 
 fn jvm_properties() -> BTreeMap<String, String> {
@@ -168,6 +194,9 @@ mod tests {
             (&*by("PLAIN", "required password=\"hunter2\";"), "for PLAIN it is PlainLoginModule"),
             (&*by("SCRAM-SHA-256", "required password=\"hunter2\""), "semicolon"),
             (&*by("SCRAM-SHA-256", "required password=\"hunter2\";"), "ScramLoginModule needs username"),
+            (&*by("SCRAM-SHA-256", "required\n password=\"hunter2\";"), "backslash"),
+            (&*by("SCRAM-SHA-256", "required username=\"a\" password=“hunter2”;"), "typographic quotes"),
+            ("security.protocol=SASL_PLAINTEXT\nsasl.password=hunter2", "sasl.password is a key of librdkafka"),
             ("security.protocol=SSL\nssl.engine.factory.class=a.B", "ssl.engine.factory.class"),
             ("security.protocol=SSL\nssl.truststore.location=/nowhere", "ssl.truststore.location=/nowhere"),
         ] {

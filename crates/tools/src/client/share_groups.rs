@@ -67,15 +67,29 @@ impl Client {
         })
     }
 
-    /// Returns all partitions of a share group.
+    /// Returns the partitions of a share group for which the coordinator reports no error.
     pub fn share_offsets(&mut self, group: &str) -> Result<ShareOffsets, ClientError> {
+        Ok(self.share_offsets_and_failures(group)?.0)
+    }
+
+    /// Like `share_offsets`, and also returns the partitions with an error.
+    pub fn share_offsets_and_failures(
+        &mut self,
+        group: &str,
+    ) -> Result<(ShareOffsets, Vec<TopicPartition>), ClientError> {
         let (answer, _) = self.group_call(
             "describeShareGroupOffsets",
             group,
             |_| offsets_request(&[group]),
             |response| response.groups.first().map_or(ErrorCode::None, |group| ErrorCode::from_i16(group.error_code)),
         )?;
-        self.offsets_of(answer.get()?.groups.first().ok_or_else(|| incomplete("DescribeShareGroupOffsets"))?)
+        let response = answer.get()?;
+        let found = response.groups.first().ok_or_else(|| incomplete("DescribeShareGroupOffsets"))?;
+        let failed = found.topics.iter().flat_map(|topic| {
+            let failed = topic.partitions.iter().filter(|p| p.error_code != 0);
+            failed.map(|p| (topic.topic_name.to_string(), p.partition_index))
+        });
+        Ok((self.offsets_of(found)?, failed.collect()))
     }
 
     /// Asks a coordinator once for the offsets of several groups. A group with an error is left out.

@@ -4,6 +4,10 @@
 //! [`crate::profile`], refuses doubtful files, and exits with 1 after every failure. This module adds the address and the login to
 //! the arguments, so no tool knows about profiles.
 
+mod names;
+
+pub use names::complete_names;
+
 use crate::Tool;
 use crate::argparse::{self, Kind};
 use crate::jopt::{self, Arg};
@@ -61,6 +65,19 @@ impl Tool {
     }
 }
 
+/// Turns `--profile NAME topics …` into `topics --profile NAME …`.
+pub fn profile_after_command(mut args: Vec<String>) -> Vec<String> {
+    let words = match args.first() {
+        Some(first) if first == "--profile" => 2,
+        Some(first) if first.starts_with("--profile=") => 1,
+        _ => 0,
+    };
+    if let Some(head) = args.get_mut(..=words) {
+        head.rotate_right(1);
+    }
+    args
+}
+
 #[derive(Clone, Copy)]
 struct KnownOption {
     long: &'static str,
@@ -76,21 +93,21 @@ impl KnownOption {
 }
 
 /// A tool's arguments, scanned without validation. The tool's own parser reports the mistakes.
-pub(crate) struct CommandLine<'a> {
+struct CommandLine<'a> {
     tool: &'a Tool,
     /// The arguments without `--profile`.
     args: Vec<String>,
     known: Vec<KnownOption>,
     /// The long name and the value of each option, in their order.
-    pub options: Vec<(&'static str, Option<String>)>,
+    options: Vec<(&'static str, Option<String>)>,
     /// The words that belong to no option, without the subcommand.
-    pub operands: Vec<String>,
+    operands: Vec<String>,
     subcommand: &'static str,
     wants_help: bool,
 }
 
 impl<'a> CommandLine<'a> {
-    pub fn scan(tool: &'a Tool, args: &[String]) -> CommandLine<'a> {
+    fn scan(tool: &'a Tool, args: &[String]) -> CommandLine<'a> {
         let mut known = match tool.table {
             Table::Jopt(usage) => {
                 usage.options.iter().map(|opt| KnownOption { long: opt.name, short: "", arg: opt.arg }).collect()
@@ -180,7 +197,7 @@ impl<'a> CommandLine<'a> {
     }
 
     /// Returns the address and the login that the command uses.
-    pub fn endpoint(&self, environment: &Environment<'_>, warn: &mut dyn FnMut(String)) -> Result<Endpoint, String> {
+    fn endpoint(&self, environment: &Environment<'_>, warn: &mut dyn FnMut(String)) -> Result<Endpoint, String> {
         let properties = self.options.iter().filter(|(name, _)| PROPERTY_OPTIONS.contains(name));
         // producer-perf-test takes several properties after one option.
         let properties = properties.flat_map(|(_, value)| value).chain(&self.operands);

@@ -47,8 +47,12 @@ impl Node {
 
     /// Returns the tool's output. `line` has its arguments, separated by single spaces.
     pub fn tool(&self, line: &str, input: &[u8]) -> String {
-        let line = line.replacen(' ', &format!(" --bootstrap-server 127.0.0.1:{} ", self.port), 1);
+        let line = line.replacen(' ', &format!(" --bootstrap-server {} ", self.address()), 1);
         run(&line.split(' ').collect::<Vec<_>>(), input)
+    }
+
+    pub fn address(&self) -> String {
+        format!("127.0.0.1:{}", self.port)
     }
 
     /// Returns the status, and the connection with the rest of the response.

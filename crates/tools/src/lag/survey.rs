@@ -1,0 +1,362 @@
+//! Collects the offsets of groups and partitions, and decides for each partition whether its lag is known.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use protocol::error::ErrorCode;
+use security::acl::{AclFilter, ResourceType, WILDCARD};
+
+use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
+use crate::client::groups::GroupDescription;
+use crate::client::{Client, ClientError, Topics};
+use crate::props::Props;
+use crate::random::random_uuid;
+
+const OFFSETS_TOPIC: &str = "__consumer_offsets";
+/// A person waits for the answer, and "unknown" is one.
+const CALL_TIMEOUT: Duration = Duration::from_secs(5);
+
+pub struct Survey {
+    pub groups: Vec<GroupLag>,
+    /// The reasons why groups may be missing from the list.
+    pub omissions: Vec<String>,
+}
+
+#[derive(Default)]
+pub struct GroupLag {
+    pub name: String,
+    pub kind: Option<&'static str>,
+    pub state: Option<String>,
+    pub members: Option<usize>,
+    pub partitions: Vec<PartitionLag>,
+    /// The reason why `partitions` may be incomplete.
+    pub gap: Option<String>,
+}
+
+pub struct PartitionLag {
+    pub topic: String,
+    /// The partitions of a hidden topic are unknown.
+    pub partition: Option<i32>,
+    /// The committed offset, or the start offset of a share group.
+    pub offset: Option<i64>,
+    pub start: Option<i64>,
+    pub end: Option<i64>,
+    pub lag: Lag,
+    pub clients: Vec<String>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Lag {
+    Known(i64),
+    /// The log starts after the group's offset.
+    Overtaken {
+        deleted: i64,
+        left: i64,
+    },
+    Unknown(&'static str),
+}
+
+impl Lag {
+    /// `range` has the start and the end of the log.
+    fn of(position: Option<Position>, range: Result<(i64, i64), &'static str>) -> Lag {
+        match (position, range) {
+            (_, Err(reason)) => Lag::Unknown(reason),
+            // The partition has never had a record.
+            (None, Ok((_, 0))) => Lag::Known(0),
+            (None, _) => Lag::Unknown("no committed offset"),
+            (Some(at), Ok((_, end))) if at.offset > end => Lag::Unknown("the offset is beyond the end of the log"),
+            (Some(at), Ok((start, end))) if at.offset < start => {
+                Lag::Overtaken { deleted: start - at.offset, left: (end - start).max(0) }
+            }
+            (Some(Position { share_lag: Some(lag), .. }), _) => lag,
+            (Some(at), Ok((_, end))) => Lag::Known(end - at.offset),
+        }
+    }
+
+    pub fn count(self) -> Option<i64> {
+        if let Lag::Known(count) = self { Some(count) } else { None }
+    }
+
+    pub fn reason(self) -> Option<&'static str> {
+        match self {
+            Lag::Known(_) => None,
+            Lag::Overtaken { .. } => Some("records were deleted unread"),
+            Lag::Unknown(reason) => Some(reason),
+        }
+    }
+}
+
+impl GroupLag {
+    pub fn total(&self) -> Option<i64> {
+        let is_known = self.gap.is_none() && self.partitions.iter().all(|row| row.lag.count().is_some());
+        is_known.then(|| self.known_sum())
+    }
+
+    pub fn known_sum(&self) -> i64 {
+        self.partitions.iter().filter_map(|row| row.lag.count()).fold(0, i64::saturating_add)
+    }
+}
+
+#[derive(Clone, Copy)]
+struct Position {
+    offset: i64,
+    /// A share group acknowledges records out of order, so only its coordinator knows the lag.
+    share_lag: Option<Lag>,
+}
+
+/// What a coordinator reports about a group.
+#[derive(Default)]
+struct GroupState {
+    /// The partitions are still missing.
+    summary: GroupLag,
+    topics: BTreeSet<String>,
+    positions: BTreeMap<TopicPartition, Position>,
+    /// The coordinator has reported an error for these partitions.
+    failed: BTreeSet<TopicPartition>,
+    clients: BTreeMap<TopicPartition, Vec<String>>,
+}
+
+type Ranges = BTreeMap<TopicPartition, (i64, i64)>;
+
+/// Surveys the named groups, or all if `named` is empty.
+pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey, String> {
+    client.settings.warn_as = None;
+    if props.get("default.api.timeout.ms").is_none() {
+        client.settings.api_timeout = CALL_TIMEOUT;
+    }
+    client.settings.request_timeout = client.settings.request_timeout.min(client.settings.api_timeout);
+    client.settings.connect_timeout = client.settings.connect_timeout.min(client.settings.api_timeout);
+    let text = |error: ClientError| error.to_string();
+    let visibility = Visibility::ask(&mut client).map_err(text)?;
+    let (names, omissions) = match named {
+        [] => list(&mut client, &visibility).map_err(|error| format!("The groups cannot be listed: {error}"))?,
+        named => (named.iter().cloned().collect(), Vec::new()),
+    };
+    let mut states = Vec::new();
+    for name in names {
+        let mut state = GroupState { summary: GroupLag { name, ..GroupLag::default() }, ..GroupState::default() };
+        match state.read(&mut client) {
+            Err(error) if is_not_found(&error) && named.is_empty() => continue,
+            Err(error) if is_not_found(&error) => return Err(format!("There is no group {}.", state.summary.name)),
+            Err(error) => state.summary.gap = Some(error.to_string().trim_end_matches('.').to_owned()),
+            Ok(()) if !visibility.has_all_topics => state.summary.gap = Some("ACLs may hide topics from you".into()),
+            Ok(()) if state.topics.is_empty() => state.summary.gap = Some("the group has no offsets".into()),
+            Ok(()) => {}
+        }
+        states.push(state);
+    }
+    // The ends are read after the offsets, so an active group is never ahead of them.
+    let ranges = ranges(&mut client, &states).map_err(text)?;
+    let groups = states.into_iter().map(|state| state.into_lag(&client, &ranges)).collect();
+    Ok(Survey { groups, omissions })
+}
+
+fn is_not_found(error: &ClientError) -> bool {
+    error.code() == Some(ErrorCode::GroupIdNotFound)
+}
+
+/// Brokers leave hidden topics and groups out of their responses without an error.
+struct Visibility {
+    has_all_groups: bool,
+    has_all_topics: bool,
+}
+
+impl Visibility {
+    fn ask(client: &mut Client) -> Result<Visibility, ClientError> {
+        let filter = AclFilter { resource_type: ResourceType::Topic as i8, ..AclFilter::ALL };
+        let acls = match client.describe_acls(&filter) {
+            Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {
+                return Ok(Visibility { has_all_groups: true, has_all_topics: true });
+            }
+            // The same permission shows the ACLs and lists all groups.
+            Err(ClientError::Server { .. } | ClientError::Unsupported(_)) => {
+                return Ok(Visibility { has_all_groups: false, has_all_topics: false });
+            }
+            acls => acls?,
+        };
+        // A broker checks the permission before the topic's existence. A random name stands for the topics that no ACL names.
+        let other = random_uuid().to_string();
+        let names = acls.iter().map(|acl| acl.resource_name.as_str()).filter(|name| *name != WILDCARD);
+        let names: Vec<&str> = names.chain([other.as_str()]).collect::<BTreeSet<_>>().into_iter().collect();
+        client.refresh("describeTopics", Topics::Named(&names), false)?;
+        let is_hidden = client.metadata.topics.values().any(|topic| topic.error == ErrorCode::TopicAuthorizationFailed);
+        Ok(Visibility { has_all_groups: true, has_all_topics: !is_hidden })
+    }
+}
+
+/// Returns the groups that read topics, and the reasons why some may be missing.
+fn list(client: &mut Client, visibility: &Visibility) -> Result<(BTreeSet<String>, Vec<String>), ClientError> {
+    // Kafka Connect and others use classic groups only for membership.
+    let reads_topics = |protocol: &str| matches!(protocol, "" | "consumer" | "share" | "streams");
+    let groups = client.list_groups(&[], &[])?.into_iter().filter(|group| reads_topics(&group.protocol_type));
+    let names = groups.map(|group| group.group_id).collect();
+    client.refresh("describeTopics", Topics::Named(&[OFFSETS_TOPIC]), false)?;
+    let partitions = client.metadata.topics.get(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.keys());
+    let offline = partitions.filter(|partition| client.metadata.leader(OFFSETS_TOPIC, **partition).is_none()).count();
+    let mut omissions = Vec::new();
+    if offline > 0 {
+        omissions
+            .push(format!("Groups may be missing: {OFFSETS_TOPIC} has no leader for {offline} of its partitions."));
+    }
+    if !visibility.has_all_groups {
+        omissions.push("Groups may be missing: you lack the permission Describe on the cluster.".to_owned());
+    }
+    Ok((names, omissions))
+}
+
+impl GroupState {
+    /// Reads the offsets even if the members are hidden, which they are if one of them reads a hidden topic.
+    fn read(&mut self, client: &mut Client) -> Result<(), ClientError> {
+        let name = self.summary.name.clone();
+        let described = self.describe(&name, client);
+        if described.as_ref().is_err_and(|error| error.code() != Some(ErrorCode::TopicAuthorizationFailed)) {
+            return described;
+        }
+        if self.summary.kind == Some("share") {
+            let (offsets, failed) = client.share_offsets_and_failures(&name)?;
+            self.topics.extend(failed.iter().map(|(topic, _)| topic.clone()));
+            self.failed.extend(failed);
+            for (key, found) in offsets {
+                self.topics.insert(key.0.clone());
+                let share_lag = Some(found.lag.map_or(Lag::Unknown("the coordinator reports no lag"), Lag::Known));
+                self.positions.extend(found.start_offset.map(|offset| (key, Position { offset, share_lag })));
+            }
+        } else {
+            for (key, committed) in client.committed(&name, None)? {
+                self.topics.insert(key.0.clone());
+                self.positions.insert(key, Position { offset: committed.offset, share_lag: None });
+            }
+        }
+        described
+    }
+
+    /// Each type of group has its own request, which answers "not found" for the other types.
+    fn describe(&mut self, name: &str, client: &mut Client) -> Result<(), ClientError> {
+        let is_other_type = |error: &ClientError| is_not_found(error) || error.is_unsupported_version();
+        match client.describe_group(name) {
+            Ok(group) if group.state != "Dead" => {
+                self.add_members(if group.group_epoch.is_some() { "consumer" } else { "classic" }, group);
+                return Ok(());
+            }
+            Err(error) if !is_other_type(&error) => return Err(error),
+            _ => {}
+        }
+        match client.describe_share_group(name) {
+            Ok(group) => {
+                self.add_members("share", group);
+                return Ok(());
+            }
+            Err(error) if !is_other_type(&error) => {
+                self.summary.kind = Some("share");
+                return Err(error);
+            }
+            Err(_) => {}
+        }
+        let not_found =
+            |error| if is_other_type(&error) { ClientError::server(ErrorCode::GroupIdNotFound, None) } else { error };
+        let group = client.describe_streams_group(name).map_err(not_found)?;
+        for member in &group.members {
+            self.assign(&member.client_id, group.partitions_of(&member.assignment.active));
+        }
+        for subtopology in &group.subtopologies {
+            self.topics.extend(subtopology.source_topics.iter().chain(&subtopology.repartition_source_topics).cloned());
+        }
+        self.summarize("streams", group.state, group.members.len());
+        Ok(())
+    }
+
+    fn add_members(&mut self, kind: &'static str, group: GroupDescription) {
+        self.summarize(kind, group.state, group.members.len());
+        group.members.into_iter().for_each(|member| self.assign(&member.client_id, member.assignment));
+    }
+
+    fn summarize(&mut self, kind: &'static str, state: String, members: usize) {
+        (self.summary.kind, self.summary.state, self.summary.members) = (Some(kind), Some(state), Some(members));
+    }
+
+    fn assign(&mut self, client_id: &str, partitions: Vec<TopicPartition>) {
+        for key in partitions {
+            self.topics.insert(key.0.clone());
+            self.clients.entry(key).or_default().push(client_id.to_owned());
+        }
+    }
+
+    /// Every partition of a topic gets a row, because one without a commit has a lag too.
+    fn into_lag(mut self, client: &Client, ranges: &Ranges) -> GroupLag {
+        for topic in self.topics {
+            let known = client.metadata.topics.get(&topic);
+            let partitions: Vec<i32> = known.into_iter().flat_map(|known| known.partitions.keys().copied()).collect();
+            if partitions.is_empty() {
+                let lag = Lag::Unknown(match known.map(|known| known.error) {
+                    Some(ErrorCode::TopicAuthorizationFailed) => "you may not describe the topic",
+                    _ if client.metadata.is_missing(&topic) => "the topic does not exist",
+                    _ => "the topic has no metadata",
+                });
+                let (partition, offset, start, end, clients) = Default::default();
+                let row = PartitionLag { topic: topic.clone(), partition, offset, start, end, lag, clients };
+                self.summary.partitions.push(row);
+            }
+            for partition in partitions {
+                let key = (topic.clone(), partition);
+                let (position, range) = (self.positions.get(&key).copied(), ranges.get(&key).copied());
+                let has_leader = client.metadata.leader(&topic, partition).is_some();
+                let why = if has_leader { "the leader reports no offsets" } else { "the partition is offline" };
+                self.summary.partitions.push(PartitionLag {
+                    topic: topic.clone(),
+                    partition: Some(partition),
+                    offset: position.map(|position| position.offset),
+                    start: range.map(|(start, _)| start),
+                    end: range.map(|(_, end)| end),
+                    lag: match range {
+                        Some(_) if self.failed.contains(&key) => Lag::Unknown("the coordinator reports an error"),
+                        _ => Lag::of(position, range.ok_or(why)),
+                    },
+                    clients: self.clients.remove(&key).unwrap_or_default(),
+                });
+            }
+        }
+        self.summary
+    }
+}
+
+/// Returns the start and the end of each partition whose leader reports both.
+fn ranges(client: &mut Client, states: &[GroupState]) -> Result<Ranges, ClientError> {
+    let topics: BTreeSet<&str> = states.iter().flat_map(|state| &state.topics).map(String::as_str).collect();
+    let topics: Vec<&str> = topics.into_iter().collect();
+    client.refresh("describeTopics", Topics::Named(&topics), false)?;
+    let mut wanted = Vec::new();
+    for topic in topics {
+        let partitions = client.metadata.topics.get(topic).into_iter().flat_map(|known| known.partitions.keys());
+        let online = partitions.filter(|partition| client.metadata.leader(topic, **partition).is_some());
+        wanted.extend(online.map(|partition| (topic.to_owned(), *partition)));
+    }
+    let mut ask = |keys: Vec<TopicPartition>, timestamp: i64| -> BTreeMap<TopicPartition, i64> {
+        let wanted: Vec<(TopicPartition, i64)> = keys.into_iter().map(|key| (key, timestamp)).collect();
+        let found =
+            client.offsets(&wanted, false).into_iter().filter_map(|(key, found)| Some((key, found.ok()?.offset)));
+        found.filter(|(_, offset)| *offset >= 0).collect()
+    };
+    let starts = ask(wanted, EARLIEST);
+    let ends = ask(starts.keys().cloned().collect(), LATEST);
+    Ok(ends.into_iter().filter_map(|(key, end)| Some((key.clone(), (*starts.get(&key)?, end)))).collect())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_is_known_only_inside_the_log() {
+        let at = |offset| Some(Position { offset, share_lag: None });
+        assert_eq!(Lag::of(at(7), Ok((5, 10))), Lag::Known(3));
+        assert_eq!(Lag::of(None, Ok((0, 0))), Lag::Known(0));
+        assert_eq!(Lag::of(at(2), Ok((10, 10))), Lag::Overtaken { deleted: 8, left: 0 });
+        let shared = Some(Position { offset: 7, share_lag: Some(Lag::Known(1)) });
+        assert_eq!(Lag::of(shared, Ok((5, 10))), Lag::Known(1));
+        for (position, range) in
+            [(None, Ok((10, 10))), (at(11), Ok((5, 10))), (at(7), Err("offline")), (shared, Err(""))]
+        {
+            assert_eq!(Lag::of(position, range).count(), None);
+        }
+    }
+}

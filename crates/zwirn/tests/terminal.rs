@@ -1,0 +1,120 @@
+//! The short commands, profiles and exit codes, against one real node.
+
+#[expect(dead_code, reason = "the tests of the limits use the rest")]
+mod one_node;
+
+use std::io::Write;
+use std::path::{Path, PathBuf};
+use std::process::{Command, Stdio};
+
+use one_node::Node;
+
+/// A home directory whose profile `test` names the node.
+struct User {
+    home: PathBuf,
+    node: Node,
+}
+
+impl User {
+    fn new(name: &str, settings: &str) -> User {
+        let node = Node::start(name, 1024, settings);
+        let home = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
+        std::fs::create_dir_all(home.join("zwirn/profiles")).unwrap();
+        let profile = format!("bootstrap.servers={}\nacks=0\n", node.address());
+        std::fs::write(home.join("zwirn/profiles/test.properties"), &profile).unwrap();
+        User { home, node }
+    }
+
+    /// Returns the exit code and both streams.
+    fn run_words(&self, words: &[&str], input: &str) -> (i32, String) {
+        let mut command = Command::new(env!("CARGO_BIN_EXE_zwirn"));
+        command.args(words).current_dir(&self.home).env_remove("ZWIRN_BOOTSTRAP_SERVER");
+        command.env("XDG_CONFIG_HOME", &self.home).env("ZWIRN_PROFILE", "test");
+        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        // A command that refuses its arguments does not read its input.
+        let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
+        let output = child.wait_with_output().unwrap();
+        (output.status.code().unwrap(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
+    }
+
+    #[track_caller]
+    fn expect(&self, line: &str, input: &str, code: i32, text: &str) {
+        let said = self.run_words(&line.split(' ').collect::<Vec<_>>(), input);
+        assert!(said.0 == code && said.1.contains(text), "{line}: {said:?}");
+    }
+}
+
+#[test]
+fn produce_reports_every_record_that_is_not_acknowledged() {
+    let user = User::new("produce", "auto.create.topics.enable=false\n");
+    user.expect("topics --create --topic t --partitions 2 --config max.message.bytes=1000", "", 0, "Created");
+    user.expect("--profile test topics --list --json", "", 0, r#""partitions":2"#);
+    user.expect("produce t --partition 1 --key-separator :: --header h=1 --tombstones", "a::b::c\nd::", 0, "");
+    let print = "--formatter-property print.key=true --formatter-property print.headers=true";
+    let read = format!("console-consumer --topic t --partition 1 --offset 0 --max-messages 2 {print}");
+    user.expect(&read, "", 0, "h:1\ta\tb::c\nh:1\td\tnull\n");
+    user.expect("produce t --key-separator :", "a:b\nc\n", 1, "Line 2 failed: The line has no key separator.");
+    user.expect("produce t", &"x".repeat(2000), 1, "acknowledged 0 of the 1 lines");
+    user.expect("produce t --partition 2", "a\n", 1, "has no partition 2");
+    user.expect("produce typo", "a\n", 1, "The topic typo does not exist");
+}
+
+#[test]
+fn lag_is_unknown_without_a_commit_or_after_a_deletion() {
+    let user = User::new("lag", "");
+    user.expect("topics --create --topic t --partitions 2", "", 0, "Created");
+    user.expect("produce t --partition 0", "a\nb\nc\n", 0, "");
+    user.expect("consumer-groups --group g --reset-offsets --topic t:0 --to-offset 1 --execute", "", 0, "NEW-OFFSET");
+    user.expect("lag g", "", 0, "The lag of g (classic, Empty) is 2.");
+    user.expect("groups --list --json", "", 0, r#""group":"g""#);
+    user.expect("produce t --partition 1", "a\n", 0, "");
+    user.expect("lag", "", 2, "at least 2  no committed offset (1 of 2 partitions)");
+    let offsets = r#"{"partitions": [{"topic": "t", "partition": 0, "offset": 3}]}"#;
+    user.expect("delete-records --offset-json-file /dev/stdin", offsets, 0, "low_watermark: 3");
+    user.expect("lag g", "", 2, "2 offsets were deleted unread, and 0 remain");
+    user.expect("lag g --json", "", 2, r#""lag":null,"lag_at_least":0"#);
+    user.expect("lag typo", "", 1, "There is no group typo.");
+    assert_eq!(user.run_words(&["completions", "names", "bash", "zwirn lag "], ""), (0, "g\n".to_owned()));
+}
+
+#[test]
+fn lag_is_unknown_if_acls_hide_a_topic() {
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let user = User::new("lag-acls", &format!("{authorizer}\nallow.everyone.if.no.acl.found=true\n"));
+    for topic in ["open", "secret"] {
+        user.expect(&format!("produce {topic}"), "a\n", 0, "The broker has created the topic");
+    }
+    user.expect(
+        "consumer-groups --group g --reset-offsets --topic open --topic secret --to-latest --execute",
+        "",
+        0,
+        "",
+    );
+    user.expect("lag g", "", 0, "is 0.");
+    user.expect("acls --add --allow-principal User:other --operation Read --topic secret", "", 0, "");
+    user.expect("lag g", "", 2, "is unknown: ACLs may hide topics from you.");
+}
+
+#[test]
+fn only_the_name_of_the_script_keeps_the_behaviour_of_kafka() {
+    let user = User::new("script-names", "");
+    user.expect("produce t", "a\n", 0, "");
+    let server = format!("--bootstrap-server {}", user.node.address());
+    let beyond_end = r#"{"partitions": [{"topic": "t", "partition": 0, "offset": 9}]}"#;
+    let reset = "consumer-groups --group g --reset-offsets --dry-run --from-file /dev/stdin";
+    for (line, input, text) in [
+        ("delete-records --offset-json-file /dev/stdin", beyond_end, "error:"),
+        (reset, "t,0,x\n", "not a plain integer"),
+        (reset, "t,0,0\nt,0,1\n", ""),
+        ("consumer-groups --delete --group typo", "", "could not be deleted"),
+    ] {
+        user.expect(line, input, 1, text);
+        user.expect(&format!("kafka-{line} {server}"), input, 0, text);
+    }
+    user.expect("kafka-topics.sh --list", "", 1, "--bootstrap-server must be specified");
+    user.expect("kafka-run-class.sh TopicCommand --list", "", 1, "--bootstrap-server must be specified");
+    user.expect(&format!("kafka-topics.sh --list --json {server}"), "", 1, "json is not a recognized option");
+    for line in ["help topics", "topics -h"] {
+        user.expect(line, "", 0, "--replication-factor");
+    }
+}
