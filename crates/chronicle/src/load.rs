@@ -1,11 +1,14 @@
 //! A broker's traffic, disk usage and recent consumer lag. The web page requests them in a tagged field of DescribeCluster.
 
+use std::collections::BTreeSet;
+
 use protocol::wire::{DecodeError, Reader, Writer};
 
-/// The request's field is one byte of [`WITH_TOPICS`] and [`WITH_LAGS`]. The response's field is a [`LoadReport`].
+/// The request's field is one byte of the flags below. The response's field is a [`LoadReport`].
 pub const TAG: u32 = crate::TAG + 8;
 pub const WITH_TOPICS: u8 = 1;
 pub const WITH_LAGS: u8 = 2;
+pub const WITH_GAPS: u8 = 4;
 /// The time between two samples of a [`LagHistory`].
 pub const LAG_PERIOD_MS: i64 = 10_000;
 
@@ -20,6 +23,19 @@ pub struct LoadReport {
     pub dirs: Vec<DirLoad>,
     pub topics: Vec<TopicLoad>,
     pub lags: Vec<LagHistory>,
+    /// An older broker does not send this.
+    pub gaps: Option<Gaps>,
+}
+
+/// What Kafka's own responses omit without saying so. Nothing here names a topic or group that the requester may not describe.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct Gaps {
+    pub has_hidden_topics: bool,
+    /// This broker coordinates a group that the requester may not list.
+    pub has_hidden_groups: bool,
+    /// A partition of `__consumer_offsets` has no leader, so no broker lists its groups.
+    pub has_offline_groups: bool,
+    pub groups_with_hidden_topics: BTreeSet<String>,
 }
 
 /// Client traffic per second. Replication does not count.
@@ -98,12 +114,23 @@ impl LoadReport {
             w.string(true, &lag.topic);
             write_list(w, &lag.samples, |w, sample| w.varlong(*sample));
         });
+        write_list(&mut w, self.gaps.as_slice(), |w, gaps| {
+            [gaps.has_hidden_topics, gaps.has_hidden_groups, gaps.has_offline_groups]
+                .into_iter()
+                .for_each(|is| w.bool(is));
+            write_list(w, &Vec::from_iter(&gaps.groups_with_hidden_topics), |w, group| w.string(true, group));
+        });
         w.finish_inline().unwrap_or_default()
     }
 
     pub fn decode(bytes: &[u8]) -> Result<LoadReport, DecodeError> {
         let r = &mut Reader::new(bytes);
         let text = |r: &mut Reader<'_>| r.string(true).map(|text| text.to_string());
+        let gaps = |r: &mut Reader<'_>| {
+            let (has_hidden_topics, has_hidden_groups, has_offline_groups) = (r.bool()?, r.bool()?, r.bool()?);
+            let groups_with_hidden_topics = read_list(r, text)?.into_iter().collect();
+            Ok(Gaps { has_hidden_topics, has_hidden_groups, has_offline_groups, groups_with_hidden_topics })
+        };
         Ok(LoadReport {
             page: text(r)?,
             is_page_local: r.bool()?,
@@ -123,6 +150,7 @@ impl LoadReport {
             lags: read_list(r, |r| {
                 Ok(LagHistory { group: text(r)?, topic: text(r)?, samples: read_list(r, |r| r.varlong())? })
             })?,
+            gaps: if r.rest().is_empty() { None } else { read_list(r, gaps)?.pop() },
         })
     }
 }
@@ -155,9 +183,17 @@ mod tests {
             dirs: vec![dir],
             topics: vec![TopicLoad { topic: "t".into(), bytes: 1 << 40, traffic }],
             lags: vec![LagHistory { group: "g".into(), topic: "t".into(), samples: vec![0, 7] }],
+            gaps: Some(Gaps {
+                has_hidden_topics: true,
+                groups_with_hidden_topics: ["g".into()].into(),
+                ..Default::default()
+            }),
         };
         let bytes = report.encode();
-        assert_eq!(LoadReport::decode(&[&bytes[..], b"a later field"].concat()).ok(), Some(report));
-        assert!((0..bytes.len()).all(|len| LoadReport::decode(&bytes[..len]).is_err()));
+        assert_eq!(LoadReport::decode(&[&bytes[..], b"a later field"].concat()).ok(), Some(report.clone()));
+        // One prefix is the report of an older broker.
+        let accepted: Vec<LoadReport> =
+            (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
+        assert_eq!(accepted, [LoadReport { gaps: None, ..report }]);
     }
 }

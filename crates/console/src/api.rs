@@ -14,7 +14,7 @@ use crate::memory::{SessionMemory, THREAD_BYTES, tree_bytes};
 use crate::request::{Request, decode};
 use crate::response::{LeasedJson, Response};
 use crate::search::{LogReader, TopicSource, in_background};
-use crate::{Shared, actions, cluster, events, groups, lag, load, records, search, topics};
+use crate::{Shared, actions, cluster, events, groups, lag, load, parameters, records, search, topics};
 
 pub type Result<T> = std::result::Result<T, ApiError>;
 
@@ -138,7 +138,7 @@ pub fn parts(path: &str) -> std::result::Result<Vec<String>, String> {
 
 pub fn respond(session: &mut Session, path: &str, request: &Request) -> Response {
     if !request.is_read_only() {
-        let response = actions::respond(&mut session.client, path, request);
+        let response = actions::respond(session, path, request);
         // A change that has succeeded must be reported as such.
         return session.memory.end_query().filter(|_| response.status != "200 OK").map_or(response, Response::from);
     }
@@ -165,13 +165,14 @@ pub fn query(session: &mut Session, path: &str, request: &Request) -> Result<Opt
 fn route(session: &mut Session, path: &str, request: &Request) -> Result<Option<Value>> {
     let parts = parts(path).map_err(ApiError::invalid)?;
     let parts: Vec<&str> = parts.iter().map(String::as_str).collect();
+    parameters::check_query(&parts, request)?;
     let client = &mut session.client;
     Ok(Some(match parts[..] {
         ["visitor"] => json!({ "user": session.user, "may_write": session.may_write, "node": session.node }),
         ["cluster"] => cluster::overview(session)?,
         ["load"] => load::describe(session, request)?,
         ["pages"] => load::pages(session)?,
-        ["topics"] => topics::list(client, request)?,
+        ["topics"] => topics::list(session, request)?,
         ["topics", topic] => topics::replicas(session, topic, request)?,
         ["topics", topic, "search"] => in_background(|| search::respond(session, topic, request))?,
         ["topics", topic, "records"] => in_background(|| records::read(session, topic, request))?,

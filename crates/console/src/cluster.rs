@@ -1,15 +1,15 @@
 //! The cluster overview: the nodes, the active controller and current problems.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use metadata::config::broker_key;
 use protocol::error::ErrorCode;
-use protocol::messages::DescribeClusterRequest;
 use serde_json::{Value, json};
-use tools::client::{Client, Cluster, ConfigDescription, Quorum, Resource, Target};
+use tools::client::{Client, Cluster, ConfigDescription, Quorum, Resource};
 
 use crate::api::{Result, Session};
+use crate::load::Survey;
 use crate::offsets::with_timeout;
 use crate::situation::ClusterState;
 use crate::topics::refresh_all;
@@ -18,7 +18,6 @@ use crate::topics::refresh_all;
 const NAMED_MAX: usize = 50;
 /// An election takes less than this, so it raises no alarm.
 const QUORUM_TIMEOUT: Duration = Duration::from_secs(5);
-const PROBE_TIMEOUT: Duration = Duration::from_secs(2);
 /// Voters fetch twice a second. One that is this far behind the others counts as down.
 const VOTER_SILENCE_MS: i64 = 10_000;
 
@@ -28,9 +27,10 @@ pub fn overview(session: &mut Session) -> Result<Value> {
     let is_controller_down =
         quorum.as_ref().is_err_and(|error| error.code() != Some(ErrorCode::ClusterAuthorizationFailed));
     let quorum = quorum.ok();
+    let survey = Survey::take(session)?;
     let cluster = session.client.describe_cluster(true)?;
     refresh_all(&mut session.client)?;
-    let situation = situation(session, &cluster, quorum.as_ref(), is_controller_down);
+    let situation = situation(session, &cluster, &survey, quorum.as_ref(), is_controller_down);
     let client = &session.client;
     let mut leads = BTreeMap::<i32, usize>::new();
     let (mut count, mut offline, mut late) = (0, Vec::new(), Vec::new());
@@ -38,9 +38,9 @@ pub fn overview(session: &mut Session) -> Result<Value> {
         for (number, partition) in &described.partitions {
             count += 1;
             *leads.entry(partition.leader).or_default() += 1;
-            if partition.leader < 0 {
+            if partition.leader < 0 || survey.silent.contains(&partition.leader) {
                 offline.push(format!("{topic}-{number}"));
-            } else if partition.isr.len() < partition.replicas.len() {
+            } else if partition.isr.iter().filter(|id| !survey.silent.contains(id)).count() < partition.replicas.len() {
                 late.push(format!("{topic}-{number}"));
             }
         }
@@ -53,13 +53,21 @@ pub fn overview(session: &mut Session) -> Result<Value> {
             "address": format!("{}:{}", node.host, node.port),
             "rack": node.rack,
             "is_away": node.fenced,
+            "is_silent": !node.fenced && survey.silent.contains(&node.id),
             "is_voter": voters.contains(&node.id),
             "is_controller": node.id == controller,
             "leads": leads.get(&node.id).copied().unwrap_or(0),
         })
     });
     let nodes: Vec<Value> = nodes.collect();
-    let wrong = problems(&cluster, &offline, &late, is_controller_down);
+    let wrong = problems(&cluster, &survey, &offline, &late, is_controller_down);
+    let unknown = [
+        (quorum.is_none() && !is_controller_down)
+            .then_some("This user may not describe the cluster, so the state of the controllers and disks is unknown."),
+        survey
+            .has_hidden_topics()
+            .then_some("This user may not describe every topic, so the state of the others is unknown."),
+    ];
     offline.extend(late);
     offline.truncate(NAMED_MAX);
     Ok(json!({
@@ -72,48 +80,66 @@ pub fn overview(session: &mut Session) -> Result<Value> {
         "wrong": wrong,
         "partitions_in_trouble": offline,
         "situation": situation,
+        "unknown": unknown.into_iter().flatten().collect::<Vec<_>>(),
     }))
 }
 
 fn situation(
     session: &mut Session,
     cluster: &Cluster,
+    survey: &Survey,
     quorum: Option<&Quorum>,
     is_controller_down: bool,
 ) -> Option<Value> {
-    let mut up: Vec<i32> = cluster.nodes.iter().filter(|node| !node.fenced).map(|node| node.id).collect();
-    // Only a controller fences dead brokers. Without one, the metadata still list them.
-    if is_controller_down {
-        let probe = |client: &mut Client, id| {
-            client.once(Target::Broker(id), |_| DescribeClusterRequest::default()).ok().map(drop)
-        };
-        up = session.ask_each(&up, PROBE_TIMEOUT, probe).into_keys().collect();
-    }
-    let down = cluster.nodes.iter().filter(|node| !up.contains(&node.id)).map(|node| (node.id, node.host.clone()));
+    let down = cluster.nodes.iter().filter(|node| node.fenced || survey.silent.contains(&node.id));
+    // Without a controller, nobody fences a dead broker.
+    let unfenced = down.clone().filter(|node| !node.fenced && !is_controller_down).map(|node| node.id).collect();
     let mut voters = BTreeMap::new();
     if let Some(quorum) = quorum {
         let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
         let is_up = |id, fetch_ms: i64| id == quorum.leader || latest_ms.saturating_sub(fetch_ms) <= VOTER_SILENCE_MS;
         voters.extend(quorum.voters.iter().map(|voter| (voter.id, is_up(voter.id, voter.last_fetch_ms))));
     }
-    let metadata = &session.client.metadata;
-    let state = ClusterState { metadata, down: down.collect(), min_isr: BTreeMap::new(), is_controller_down, voters };
+    let mut state = ClusterState {
+        down: down.map(|node| (node.id, node.host.clone())).collect(),
+        unfenced,
+        full: full_disks(survey),
+        min_isr: BTreeMap::new(),
+        has_hidden_topics: survey.has_hidden_topics(),
+        is_controller_down,
+        voters,
+    };
     // A healthy cluster is spared the request for every topic's configuration.
-    state.statement()?;
-    let (ClusterState { down, voters, .. }, names) = (state, metadata.topics.keys().cloned().collect::<Vec<_>>());
-    let min_isr = session.client.min_isr(&names).unwrap_or_default();
-    ClusterState { metadata: &session.client.metadata, down, min_isr, is_controller_down, voters }.statement()
+    state.statement(&session.client.metadata)?;
+    let names: Vec<String> = session.client.metadata.topics.keys().cloned().collect();
+    state.min_isr = session.client.min_isr(&names).unwrap_or_default();
+    state.statement(&session.client.metadata)
 }
 
-fn problems(cluster: &Cluster, offline: &[String], late: &[String], is_controller_down: bool) -> Vec<String> {
+fn full_disks(survey: &Survey) -> BTreeSet<i32> {
+    survey.reports.iter().filter(|(_, report)| report.dirs.iter().any(|dir| dir.is_full)).map(|(id, _)| *id).collect()
+}
+
+fn problems(
+    cluster: &Cluster,
+    survey: &Survey,
+    offline: &[String],
+    late: &[String],
+    is_controller_down: bool,
+) -> Vec<String> {
     let mut wrong = Vec::new();
-    for node in cluster.nodes.iter().filter(|node| node.fenced) {
-        wrong.push(format!("Broker {} is away: the controller has fenced it.", node.id));
+    for node in &cluster.nodes {
+        if node.fenced {
+            wrong.push(format!("Broker {} is away: the controller has fenced it.", node.id));
+        } else if survey.silent.contains(&node.id) {
+            wrong.push(format!("Broker {} does not answer.", node.id));
+        }
     }
+    wrong.extend(full_disks(survey).iter().map(|id| format!("A disk of broker {id} is full.")));
     if !offline.is_empty() {
         wrong.push(match offline.len() {
-            1 => "One partition has no leader: clients cannot read or write it.".to_owned(),
-            count => format!("{count} partitions have no leader: clients cannot read or write them."),
+            1 => "One partition has no leader that answers: clients cannot read or write it.".to_owned(),
+            count => format!("{count} partitions have no leader that answers: clients cannot read or write them."),
         });
     }
     if !late.is_empty() {

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::{EventKind, Sentence, Subject};
+use metadata::INTERNAL_TOPICS;
 use serde_json::{Value, json};
 use tools::client::Client;
 use tools::why::{self, Why};
@@ -62,7 +63,9 @@ fn fold_json(why: &Why, fold: &[usize]) -> Value {
     json["count"] = fold.len().into();
     json["first_ms"] = why.sentences[fold[0]].at_ms.into();
     json["earlier"] = sentences.take(EARLIER_MAX).map(sentence_json).collect();
-    json["topics"] = topics.into_iter().take(LINKS_MAX).collect();
+    let (internal, own): (Vec<_>, Vec<_>) =
+        topics.into_iter().partition(|name| INTERNAL_TOPICS.contains(&name.as_str()));
+    json["topics"] = own.into_iter().chain(internal).take(LINKS_MAX).collect();
     json["groups"] = groups.into_iter().collect();
     json["is_failure"] = fenced_broker(why, newest).is_some().into();
     json

@@ -1,17 +1,18 @@
 //! Consumer lag in records and in time. The lag in time is the age of the oldest record that a group has not committed.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::time::{Duration, Instant, SystemTime};
 
-use chronicle::load::WITH_LAGS;
-use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
 use protocol::wire::Uuid;
 use tools::client::Topics;
 use tools::client::consumer::TopicPartition;
 
 use crate::api::{Result, Session};
+use crate::group_offsets::Group;
+use crate::load::Survey;
+use crate::offsets;
 use crate::search::ReadError;
-use crate::{load, offsets};
 
 /// One query reads at most this many records for their timestamps, in at most this time. A live view keeps the timestamps,
 /// so its next query reads others.
@@ -33,69 +34,92 @@ pub enum Position {
         start_offset: i64,
         lag: Option<i64>,
     },
+    /// The group has no offset here. Its reset policy decides where it starts, and its members may have read further.
+    Uncommitted,
+    /// The coordinator has returned an error for the partition.
+    Unavailable,
 }
 
 impl Position {
-    pub fn offset(self) -> i64 {
-        let (Position::Committed(offset) | Position::Shared { start_offset: offset, .. }) = self;
-        offset
+    pub fn offset(self) -> Option<i64> {
+        match self {
+            Position::Committed(offset) | Position::Shared { start_offset: offset, .. } => Some(offset),
+            Position::Uncommitted | Position::Unavailable => None,
+        }
     }
 
-    fn lag(self, end: Option<i64>) -> Option<i64> {
-        match self {
-            Position::Committed(offset) => end.map(|end| end.saturating_sub(offset).max(0)),
-            Position::Shared { lag, .. } => lag,
+    /// Returns the lag, or why it is unknown. `log` has the partition's offsets if its leader has answered.
+    fn lag(self, log: Option<&Range<i64>>) -> std::result::Result<i64, &'static str> {
+        match (self, log) {
+            (Position::Unavailable | Position::Shared { lag: None, .. }, _) | (_, None) => Err("unavailable"),
+            (Position::Shared { lag: Some(lag), .. }, _) => Ok(lag),
+            (Position::Committed(offset), Some(log)) if offset > log.end => Err("beyond-end"),
+            (Position::Committed(offset), Some(log)) => Ok(log.end - offset),
+            (Position::Uncommitted, Some(log)) if log.is_empty() => Ok(0),
+            (Position::Uncommitted, _) => Err("no-commit"),
         }
     }
 }
 
-#[derive(Clone, Copy, Default)]
 pub struct PartitionLag {
-    pub end: Option<i64>,
-    pub records: Option<i64>,
+    pub log: Option<Range<i64>>,
+    pub records: std::result::Result<i64, &'static str>,
     /// This is unknown if the visitor may not read the topic, or if the query has read its share of records.
     pub ms: Option<i64>,
 }
 
 #[derive(Default)]
-pub struct GroupLag(pub BTreeMap<TopicPartition, PartitionLag>);
+pub struct GroupLag {
+    pub partitions: BTreeMap<TopicPartition, PartitionLag>,
+    /// The totals lack a partition, so they are lower bounds.
+    pub is_partial: bool,
+    has_topics: bool,
+}
 
 impl GroupLag {
     pub fn records(&self) -> Option<i64> {
-        self.0.values().filter_map(|lag| lag.records).reduce(i64::saturating_add)
+        let sum = self.partitions.values().filter_map(|lag| lag.records.ok()).reduce(i64::saturating_add);
+        sum.or((self.has_topics && !self.is_partial).then_some(0))
     }
 
-    /// A group with lag has no time until that of a lagging partition is known.
+    /// A group that has or may have lag has no time until that of a lagging partition is known.
     pub fn ms(&self) -> Option<i64> {
-        let is_behind = self.records()? > 0;
-        self.0.values().filter(|lag| !is_behind || lag.records != Some(0)).filter_map(|lag| lag.ms).max()
-    }
-
-    /// Whether a partition is missing from the totals.
-    pub fn is_partial(&self) -> bool {
-        self.0.values().any(|lag| lag.records.is_none())
+        if self.records()? == 0 && !self.is_partial {
+            return Some(0);
+        }
+        self.partitions.values().filter(|lag| lag.records != Ok(0)).filter_map(|lag| lag.ms).max()
     }
 }
 
-/// Returns the lag of each group, in the same order.
-pub fn measure(session: &mut Session, groups: &[&Positions]) -> Result<Vec<GroupLag>> {
-    let partitions: BTreeSet<&TopicPartition> = groups.iter().flat_map(|positions| positions.keys()).collect();
-    let topics: BTreeSet<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
-    session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics)), false)?;
-    let starts = offsets::look_up(&mut session.client, partitions.iter().copied().cloned(), EARLIEST);
-    let ends = offsets::look_up(&mut session.client, partitions.into_iter().cloned(), LATEST);
+/// Returns the lag of each group, in the same order. Every partition of a group's topics counts, with or without a position.
+pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>> {
+    let topics: BTreeSet<&str> = groups.iter().flat_map(|group| &group.topics).map(String::as_str).collect();
+    session.client.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics.iter().copied())), false)?;
+    let logs = offsets::bounds(session, topics.iter().copied(), offsets::TIMEOUT);
+    // These partitions have records or may have some. A topic that the visitor may not describe has no entry.
+    let mut occupied: BTreeMap<&str, Vec<TopicPartition>> = BTreeMap::new();
+    for name in topics {
+        if let Some(topic) = session.client.metadata.topics.get(name).filter(|topic| !topic.partitions.is_empty()) {
+            let keys = topic.partitions.keys().map(|partition| (name.to_owned(), *partition));
+            occupied.insert(name, keys.filter(|key| logs.get(key).is_none_or(|log| !log.is_empty())).collect());
+        }
+    }
     let (mut lags, mut reads) = (Vec::new(), Vec::new());
-    for (group, positions) in groups.iter().enumerate() {
-        let (mut lag, mut behind) = (GroupLag::default(), Vec::new());
-        for (key, position) in *positions {
-            let end = ends.get(key).copied();
-            let records = position.lag(end);
-            lag.0.insert(key.clone(), PartitionLag { end, records, ms: records.filter(|records| *records == 0) });
-            if let Some((records @ 1.., end)) = records.zip(end) {
+    for (index, group) in groups.iter().enumerate() {
+        let is_covered = |topic: &String| {
+            occupied.get(topic.as_str()).is_some_and(|keys| keys.iter().all(|key| group.positions.contains_key(key)))
+        };
+        let is_partial = group.lacks_offsets || group.lacks_topics || !group.topics.iter().all(is_covered);
+        let mut lag = GroupLag { is_partial, has_topics: !group.topics.is_empty(), ..Default::default() };
+        let mut behind = Vec::new();
+        for (key, position) in &group.positions {
+            let (log, records) = (logs.get(key).cloned(), position.lag(logs.get(key)));
+            if let (Ok(records @ 1..), Some(log)) = (records, &log) {
                 // The stored start offset of a share group may still point at a finished record, so it is not used here.
-                let next = end.saturating_sub(records).max(starts.get(key).copied().unwrap_or(0));
-                behind.push((-records, key, next..end));
+                behind.push((-records, key, log.end.saturating_sub(records).max(log.start)..log.end));
             }
+            lag.is_partial |= records.is_err();
+            lag.partitions.insert(key.clone(), PartitionLag { log, records, ms: (records == Ok(0)).then_some(0) });
         }
         // Each group's worst partition is read before any group's second worst.
         behind.sort_by_key(|(records, ..)| *records);
@@ -103,7 +127,7 @@ pub fn measure(session: &mut Session, groups: &[&Positions]) -> Result<Vec<Group
             behind
                 .into_iter()
                 .enumerate()
-                .map(|(rank, (records, key, offsets))| ((rank, records), group, key, offsets)),
+                .map(|(rank, (records, key, offsets))| ((rank, records), index, key, offsets)),
         );
         lags.push(lag);
     }
@@ -111,7 +135,7 @@ pub fn measure(session: &mut Session, groups: &[&Positions]) -> Result<Vec<Group
     let mut lookup = TimestampLookup::new(session);
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
     for (_, group, key, offsets) in reads {
-        if let Some(lag) = lags[group].0.get_mut(key) {
+        if let Some(lag) = lags[group].partitions.get_mut(key) {
             lag.ms = lookup.age_ms(key, offsets, now_ms);
         }
     }
@@ -134,12 +158,7 @@ impl TimestampLookup<'_> {
     }
 
     /// Returns the age of the first record among `offsets`, or 0 if they hold no record.
-    fn age_ms(
-        &mut self,
-        (topic, partition): &TopicPartition,
-        offsets: std::ops::Range<i64>,
-        now_ms: i64,
-    ) -> Option<i64> {
+    fn age_ms(&mut self, (topic, partition): &TopicPartition, offsets: Range<i64>, now_ms: i64) -> Option<i64> {
         let session = &mut *self.session;
         let key = (session.client.metadata.topics.get(topic)?.id, *partition, offsets.start);
         let mut timestamp = session.timestamps.get(&key).or(self.previous.get(&key)).copied();
@@ -166,16 +185,32 @@ impl TimestampLookup<'_> {
 }
 
 /// Returns each group's recent lag from its coordinator, oldest sample first. `topic` limits it to one topic.
-pub fn trends(session: &mut Session, topic: Option<&str>) -> Result<BTreeMap<String, Vec<i64>>> {
+pub fn trends(survey: &Survey, topic: Option<&str>) -> BTreeMap<String, Vec<i64>> {
     let mut trends: BTreeMap<String, Vec<i64>> = BTreeMap::new();
-    let histories = load::reports(session, WITH_LAGS)?.into_values().flat_map(|report| report.lags);
+    let histories = survey.reports.values().flat_map(|report| &report.lags);
     for history in histories.filter(|history| topic.is_none_or(|topic| topic == history.topic)) {
         // The histories of a group's topics end at the same time, but may have begun at different times.
-        let (sum, mut other) = (trends.entry(history.group).or_default(), history.samples);
+        let (sum, mut other) = (trends.entry(history.group.clone()).or_default(), history.samples.clone());
         if other.len() > sum.len() {
             std::mem::swap(sum, &mut other);
         }
         sum.iter_mut().rev().zip(other.iter().rev()).for_each(|(sum, lag)| *sum = sum.saturating_add(*lag));
     }
-    Ok(trends)
+    trends
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_lag_is_zero_only_if_the_position_and_the_log_are_known() {
+        let shared = Position::Shared { start_offset: 5, lag: Some(0) };
+        for position in [Position::Committed(9), shared, Position::Uncommitted] {
+            assert_eq!(position.lag(None), Err("unavailable"));
+        }
+        assert_eq!(Position::Unavailable.lag(Some(&(0..0))), Err("unavailable"));
+        assert_eq!([3..9, 9..9].map(|log| Position::Uncommitted.lag(Some(&log))), [Err("no-commit"), Ok(0)]);
+        assert_eq!([4, 9, 10].map(|at| Position::Committed(at).lag(Some(&(3..9)))), [Ok(5), Ok(0), Err("beyond-end")]);
+    }
 }

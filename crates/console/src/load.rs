@@ -1,16 +1,17 @@
 //! Traffic, sizes and disk space by node and topic, and the addresses of the nodes' pages. Each broker reports its own.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use chronicle::load::{DirLoad, LoadReport, Rates, TAG, WITH_TOPICS};
+use chronicle::load::{DirLoad, Gaps, LoadReport, Rates, TAG, WITH_GAPS, WITH_TOPICS};
 use protocol::messages::DescribeClusterRequest;
 use protocol::wire::UnknownTags;
 use serde_json::{Value, json};
 use tools::client::{Target, Topics};
 
 use crate::api::{Result, Session};
+use crate::group_offsets::Group;
 use crate::request::Request;
 use crate::topics::TOPICS_MAX;
 
@@ -18,21 +19,52 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A disk that lasts longer than this has no forecast.
 const FORECAST_SECONDS_MAX: f64 = 365.0 * 86_400.0;
 
-/// Returns the reports by node. Apache Kafka, older releases and brokers that do not answer have none.
-pub fn reports(session: &mut Session, flags: u8) -> Result<BTreeMap<i32, LoadReport>> {
-    session.client.refresh("describeCluster", Topics::None, false)?;
-    let nodes: Vec<i32> = session.client.metadata.brokers.keys().copied().collect();
-    Ok(session.ask_each(&nodes, NODE_TIMEOUT, |client, node| {
-        let build =
-            |_: i16| DescribeClusterRequest { unknown_tags: UnknownTags::one(TAG, &[flags]), ..Default::default() };
-        let answer = client.once(Target::Broker(node), build).ok()?;
-        let response = answer.get().ok()?;
-        LoadReport::decode(response.unknown_tags.get(TAG)?).ok()
-    }))
+/// What all brokers say when they are asked at once. The metadata alone list a frozen broker as alive.
+pub struct Survey {
+    /// Apache Kafka and older releases answer without a report.
+    pub reports: BTreeMap<i32, LoadReport>,
+    /// The brokers that are not fenced and do not answer.
+    pub silent: BTreeSet<i32>,
+}
+
+impl Survey {
+    pub fn take(session: &mut Session) -> Result<Survey> {
+        Survey::with(session, WITH_GAPS)
+    }
+
+    pub fn with(session: &mut Session, flags: u8) -> Result<Survey> {
+        session.client.refresh("describeCluster", Topics::None, false)?;
+        let nodes: Vec<i32> = session.client.metadata.brokers.keys().copied().collect();
+        let answers = session.ask_each(&nodes, NODE_TIMEOUT, |client, node| {
+            let unknown_tags = UnknownTags::one(TAG, &[flags]);
+            let build = |_: i16| DescribeClusterRequest { unknown_tags: unknown_tags.clone(), ..Default::default() };
+            let answer = client.once(Target::Broker(node), build).ok()?;
+            let response = answer.get().ok()?;
+            Some(response.unknown_tags.get(TAG).and_then(|bytes| LoadReport::decode(bytes).ok()))
+        });
+        let silent = nodes.into_iter().filter(|node| !answers.contains_key(node)).collect();
+        Ok(Survey { silent, reports: answers.into_iter().filter_map(|(node, report)| Some((node, report?))).collect() })
+    }
+
+    pub fn gaps(&self) -> impl Iterator<Item = &Gaps> {
+        self.reports.values().filter_map(|report| report.gaps.as_ref())
+    }
+
+    pub fn has_hidden_topics(&self) -> bool {
+        self.gaps().any(|gaps| gaps.has_hidden_topics)
+    }
+
+    /// Only a group's coordinator knows whether it has offsets in a topic that the visitor may not describe.
+    pub fn may_hide_topics_of(&self, group: &Group) -> bool {
+        match self.reports.get(&group.coordinator).and_then(|report| report.gaps.as_ref()) {
+            Some(gaps) => gaps.groups_with_hidden_topics.contains(&group.name),
+            None => self.has_hidden_topics(),
+        }
+    }
 }
 
 pub fn describe(session: &mut Session, request: &Request) -> Result<Value> {
-    let mut reports = reports(session, WITH_TOPICS)?;
+    let mut reports = Survey::with(session, WITH_TOPICS)?.reports;
     reports.retain(|_, report| report.traffic.is_some());
     let missing: Vec<&i32> = session.client.metadata.brokers.keys().filter(|id| !reports.contains_key(id)).collect();
     let (node, part, name) =
@@ -87,7 +119,7 @@ fn disk_json(dir: &DirLoad) -> Value {
 
 /// Lists the nodes' pages. A page that serves only its own machine is listed if that is this node's machine.
 pub fn pages(session: &mut Session) -> Result<Value> {
-    let reports = reports(session, 0)?;
+    let reports = Survey::with(session, 0)?.reports;
     let host = |id: i32| session.client.metadata.brokers.get(&id).map(|broker| broker.address.host.as_str());
     let is_loopback = |host: &str| host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback());
     let is_here = |id: i32| host(id) == host(session.node) || host(id).is_some_and(is_loopback);

@@ -33,13 +33,16 @@ pub struct Request {
     pub method: String,
     pub path: String,
     parameters: BTreeMap<String, String>,
+    /// Why the query string is ambiguous or malformed.
+    pub query_fault: Option<String>,
     headers: BTreeMap<String, String>,
     body: Vec<u8>,
 }
 
 impl Request {
     pub fn new(RequestHead { method, path, query, headers }: RequestHead) -> Request {
-        Request { method, path, parameters: parse_query(&query), headers, body: Vec::new() }
+        let (parameters, query_fault) = parse_query(&query);
+        Request { method, path, parameters, query_fault, headers, body: Vec::new() }
     }
 
     /// Returns the lease for the body and for everything that is decoded from the request.
@@ -71,8 +74,8 @@ impl Request {
     /// Returns the request for one query of a combined stream, such as `why?topic=orders`.
     pub fn get(target: &str) -> Request {
         let (path, query) = target.split_once('?').unwrap_or((target, ""));
-        let (headers, body) = Default::default();
-        Request { method: "GET".to_owned(), path: path.to_owned(), parameters: parse_query(query), headers, body }
+        let (method, headers) = ("GET".to_owned(), BTreeMap::new());
+        Request::new(RequestHead { method, path: path.to_owned(), query: query.to_owned(), headers })
     }
 
     /// A search may use POST for a long cursor, and still changes nothing.
@@ -94,6 +97,10 @@ impl Request {
         self.text(name)?.parse().ok()
     }
 
+    pub fn flag(&self, name: &str) -> bool {
+        matches!(self.text(name), Some("1" | "true"))
+    }
+
     /// An empty body counts as an empty object.
     pub fn json(&self) -> Result<Value, String> {
         if self.body.is_empty() {
@@ -101,6 +108,10 @@ impl Request {
         }
         let value: Value =
             serde_json::from_slice(&self.body).map_err(|error| format!("the body is not JSON: {error}"))?;
+        // The parser keeps only the last of two fields with one name.
+        if fields_in_text(&self.body) != fields_in_tree(&value) {
+            return Err("the body has the same field twice".to_owned());
+        }
         if value.is_object() { Ok(value) } else { Err("the body is not a JSON object".to_owned()) }
     }
 
@@ -149,14 +160,43 @@ impl Request {
     }
 }
 
-/// A plus sign stands for a space in a query, but not in a path.
-fn parse_query(query: &str) -> BTreeMap<String, String> {
-    let parameter = |part: &str| {
-        let part = part.replace('+', " ");
-        let (name, value) = part.split_once('=')?;
-        Some((decode(name)?, decode(value)?))
-    };
-    query.split('&').filter_map(parameter).collect()
+/// Returns the parameters, and the first fault. A plus sign stands for a space in a query, but not in a path.
+fn parse_query(query: &str) -> (BTreeMap<String, String>, Option<String>) {
+    let (mut parameters, mut first_fault) = (BTreeMap::new(), None);
+    for part in query.replace('+', " ").split('&').filter(|part| !part.is_empty()) {
+        let fault = match part.split_once('=').map(|(name, value)| decode(name).zip(decode(value))) {
+            None => format!("the parameter {part} has no value"),
+            Some(None) => format!("the parameter {part} is not percent-encoded UTF-8"),
+            Some(Some((name, value))) => match parameters.insert(name.clone(), value) {
+                Some(_) => format!("the parameter {name} appears twice"),
+                None => continue,
+            },
+        };
+        first_fault.get_or_insert(fault);
+    }
+    (parameters, first_fault)
+}
+
+/// Counts the colons outside the strings of valid JSON.
+fn fields_in_text(json: &[u8]) -> usize {
+    let (mut count, mut is_in_string, mut bytes) = (0, false, json.iter());
+    while let Some(byte) = bytes.next() {
+        match byte {
+            b'\\' => _ = bytes.next(),
+            b'"' => is_in_string = !is_in_string,
+            b':' if !is_in_string => count += 1,
+            _ => {}
+        }
+    }
+    count
+}
+
+fn fields_in_tree(value: &Value) -> usize {
+    match value {
+        Value::Object(fields) => fields.len() + fields.values().map(fields_in_tree).sum::<usize>(),
+        Value::Array(items) => items.iter().map(fields_in_tree).sum(),
+        _ => 0,
+    }
 }
 
 /// Removes the port, and the brackets of an IPv6 address.

@@ -38,11 +38,14 @@ pub fn deliveries<'a>(
     group: &str,
     partitions: impl Iterator<Item = &'a TopicPartition>,
 ) -> Value {
-    let mut leaders: Vec<i32> = partitions.filter_map(|key| session.client.metadata.leader(&key.0, key.1)).collect();
+    let leaders: Vec<Option<i32>> = partitions.map(|key| session.client.metadata.leader(&key.0, key.1)).collect();
+    let has_offline = leaders.contains(&None);
+    let mut leaders: Vec<i32> = leaders.into_iter().flatten().collect();
     leaders.sort_unstable();
     leaders.dedup();
     let reports = session.ask_each(&leaders, NODE_TIMEOUT, |client, node| report(client, node, group));
     leaders.retain(|node| !reports.contains_key(node));
+    let is_partial = has_offline || !leaders.is_empty();
     let loaded = || reports.values().flat_map(|report| &report.partitions);
     let mut ranges: Vec<_> = loaded().flat_map(|p| p.ranges.iter().map(move |range| (p, range))).collect();
     // Records that keep failing come first.
@@ -71,6 +74,7 @@ pub fn deliveries<'a>(
         "dead_letters": letters.iter().take(DEAD_LETTERS_MAX).map(|(p, l)| dead_letter_json(p, l)).collect::<Vec<_>>(),
         "dead_letter_topic": topic.and_then(|config| config.value).filter(|name| !name.is_empty()),
         "missing": leaders,
+        "is_partial": is_partial,
     })
 }
 

@@ -9,10 +9,15 @@ use tools::client::Metadata;
 /// A sentence names at most this many nodes.
 const NAMED_MAX: usize = 5;
 
-pub struct ClusterState<'a> {
-    pub metadata: &'a Metadata,
+#[derive(Default)]
+pub struct ClusterState {
     /// The hosts of the brokers that are fenced or do not answer, by id.
     pub down: BTreeMap<i32, String>,
+    /// Those of `down` that the controller still considers alive. They may be frozen, or unreachable only from this node.
+    pub unfenced: BTreeSet<i32>,
+    /// The brokers with a full disk.
+    pub full: BTreeSet<i32>,
+    pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
     pub min_isr: BTreeMap<String, usize>,
     pub is_controller_down: bool,
@@ -29,7 +34,7 @@ struct Impact {
 }
 
 #[derive(Default)]
-struct Survey {
+struct PartitionCounts {
     partitions: usize,
     now: Impact,
     /// The additional impact if a broker stops.
@@ -38,50 +43,59 @@ struct Survey {
     topics: BTreeSet<String>,
     /// The running brokers with replicas outside the ISR.
     lagging: BTreeSet<i32>,
+    /// This concerns the affected topics only.
     is_min_isr_unknown: bool,
+    is_every_min_isr_known: bool,
 }
 
-impl ClusterState<'_> {
-    fn survey(&self) -> Survey {
-        let mut survey = Survey::default();
+impl ClusterState {
+    fn count(&self, metadata: &Metadata) -> PartitionCounts {
+        let is_every_min_isr_known = metadata.topics.keys().all(|name| self.min_isr.contains_key(name));
+        let mut counts = PartitionCounts { is_every_min_isr_known, ..Default::default() };
         let is_up = |id: &&i32| !self.down.contains_key(id);
-        for (name, topic) in &self.metadata.topics {
+        for (name, topic) in &metadata.topics {
             for partition in topic.partitions.values() {
                 let in_sync: Vec<i32> = partition.isr.iter().filter(is_up).copied().collect();
                 let needed = self.min_isr.get(name).map_or(1, |min| partition.replicas.len().min(*min));
                 let is_offline = partition.leader < 0 || self.down.contains_key(&partition.leader);
-                // Without a controller, the leader cannot remove a dead follower from the ISR.
-                let is_unwritable =
-                    in_sync.len() < needed || self.is_controller_down && in_sync.len() < partition.isr.len();
-                survey.partitions += 1;
-                survey.now.offline += usize::from(is_offline);
-                survey.now.unwritable += usize::from(!is_offline && is_unwritable);
+                // Writes wait for a dead follower until the controller has removed it from the ISR.
+                let is_unwritable = in_sync.len() < needed || in_sync.len() < partition.isr.len();
+                counts.partitions += 1;
+                counts.now.offline += usize::from(is_offline);
+                counts.now.unwritable += usize::from(!is_offline && is_unwritable);
                 if is_offline || in_sync.len() < partition.replicas.len() {
-                    survey.under_replicated += usize::from(!is_offline);
-                    survey.topics.insert(name.clone());
-                    survey.is_min_isr_unknown |= !self.min_isr.contains_key(name);
-                    survey.lagging.extend(partition.replicas.iter().filter(is_up).filter(|id| !in_sync.contains(id)));
+                    counts.under_replicated += usize::from(!is_offline);
+                    counts.topics.insert(name.clone());
+                    counts.is_min_isr_unknown |= !self.min_isr.contains_key(name);
+                    counts.lagging.extend(partition.replicas.iter().filter(is_up).filter(|id| !in_sync.contains(id)));
                 }
                 for id in in_sync.iter().filter(|_| !is_offline) {
-                    let impact = survey.without.entry(*id).or_default();
+                    let impact = counts.without.entry(*id).or_default();
                     impact.offline += usize::from(in_sync.len() == 1);
                     impact.unwritable += usize::from(in_sync.len() > 1 && in_sync.len() == needed);
                 }
             }
         }
-        survey
+        counts
     }
 
     /// Returns `None` for a healthy cluster.
-    pub fn statement(&self) -> Option<Value> {
-        let survey = self.survey();
-        let silent = self.voters.iter().filter(|(id, is_up)| !**is_up && !self.metadata.brokers.contains_key(id));
+    pub fn statement(&self, metadata: &Metadata) -> Option<Value> {
+        let counts = self.count(metadata);
+        let silent = self.voters.iter().filter(|(id, is_up)| !**is_up && !metadata.brokers.contains_key(id));
         let silent: Vec<i32> = silent.map(|(id, _)| *id).filter(|id| !self.down.contains_key(id)).collect();
         let down: Vec<i32> = self.down.keys().copied().collect();
-        let lagging: Vec<i32> = survey.lagging.iter().copied().collect();
+        let lagging: Vec<i32> = counts.lagging.iter().copied().collect();
         let it = |ids: &[i32]| if ids.len() == 1 { "it" } else { "them" };
         let is = |ids: &[i32]| if ids.len() == 1 { "is" } else { "are" };
-        let (headline, next_step) = if let Some((first, host)) = self.down.first_key_value() {
+        let (headline, next_step) = if !down.is_empty() && down.len() == self.unfenced.len() {
+            let step = "Check whether the process hangs, and whether this node can reach its advertised address";
+            let verb = if down.len() == 1 { "does" } else { "do" };
+            (
+                format!("{} {verb} not answer.", nodes("Broker", &down)),
+                format!("{step}: zwirn why --broker {}", down[0]),
+            )
+        } else if let Some((first, host)) = self.down.first_key_value() {
             let place = if down.len() == 1 { format!(" on {host}") } else { String::new() };
             let step = format!(
                 "Start {}{place} again. If the process is running, check its network and disks: zwirn why --broker {first}",
@@ -92,31 +106,34 @@ impl ClusterState<'_> {
             let step =
                 "Start the stopped controllers, or restore the network between them. The quorum needs a majority.";
             ("No controller answers.".to_owned(), step.to_owned())
+        } else if let Some(first) = self.full.first() {
+            let step = format!("Free some space, lower a retention or move replicas away: zwirn why --broker {first}");
+            (format!("A disk of broker {first} is full."), step)
         } else if let Some(first) = lagging.first() {
             let step =
                 format!("Wait while the replicas catch up. If the count does not fall, run zwirn why --broker {first}");
             (format!("{} {} out of sync.", nodes("Broker", &lagging), is(&lagging)), step)
         } else if !silent.is_empty() {
             (format!("{} {} down.", nodes("Controller", &silent), is(&silent)), format!("Start {} again.", it(&silent)))
-        } else if survey.now.offline > 0 {
+        } else if counts.now.offline > 0 {
             ("Some partitions have no leader.".to_owned(), "Find the cause with zwirn why".to_owned())
         } else {
             return None;
         };
         Some(json!({
-            "is_outage": self.is_controller_down || survey.now != Impact::default(),
+            "is_outage": self.is_controller_down || !self.full.is_empty() || counts.now != Impact::default(),
             "headline": headline,
-            "works": self.what_works(&survey),
-            "next_failure": self.next_failure(&survey),
+            "works": self.what_works(&counts),
+            "next_failure": self.next_failure(&counts),
             "next_step": next_step,
             "down": down,
-            "topics": survey.topics.len(),
-            "under_replicated": survey.under_replicated,
+            "topics": counts.topics.len(),
+            "under_replicated": counts.under_replicated,
         }))
     }
 
-    fn what_works(&self, survey: &Survey) -> String {
-        let Impact { offline, unwritable } = survey.now;
+    fn what_works(&self, counts: &PartitionCounts) -> String {
+        let Impact { offline, unwritable } = counts.now;
         let mut sentences = Vec::new();
         if offline > 0 {
             sentences.push(format!("Clients cannot read or write {}.", partitions(offline)));
@@ -124,11 +141,18 @@ impl ClusterState<'_> {
         if unwritable > 0 {
             sentences.push(format!("Writes with acks=all fail on {}.", partitions(unwritable)));
         }
-        let verb = if survey.is_min_isr_unknown { "read" } else { "read and write" };
-        match survey.partitions - offline - unwritable {
+        let verb = if counts.is_min_isr_unknown || !self.full.is_empty() { "read" } else { "read and write" };
+        let visible = if self.has_hidden_topics { " that this user may describe" } else { "" };
+        match counts.partitions - offline - unwritable {
             0 => {}
-            _ if sentences.is_empty() => sentences.push(format!("Clients can still {verb} every partition.")),
-            rest => sentences.push(format!("Clients can still {verb} the other {}.", partitions(rest))),
+            _ if sentences.is_empty() => sentences.push(format!("Clients can still {verb} every partition{visible}.")),
+            rest => sentences.push(format!("Clients can still {verb} the other {}{visible}.", partitions(rest))),
+        }
+        if !self.full.is_empty() {
+            sentences.push("The replicas on a full disk refuse new records.".to_owned());
+        }
+        if self.has_hidden_topics {
+            sentences.push("The state of the other topics is unknown.".to_owned());
         }
         if self.is_controller_down {
             sentences
@@ -138,17 +162,17 @@ impl ClusterState<'_> {
     }
 
     /// Describes the worst failure of one more node.
-    fn next_failure(&self, survey: &Survey) -> Option<String> {
+    fn next_failure(&self, counts: &PartitionCounts) -> Option<String> {
         if self.is_controller_down {
             return Some("If another broker stops, the partitions that it leads go offline.".to_owned());
         }
         let voters_up = self.voters.iter().filter(|(id, is_up)| **is_up && !self.down.contains_key(id)).count();
         let is_quorum_at_risk = self.voters.len() > 1 && voters_up <= self.voters.len() / 2 + 1;
-        let worst = survey.without.values().max().copied().unwrap_or_default();
+        let worst = counts.without.values().max().copied().unwrap_or_default();
         let mut sentences = Vec::new();
         if worst != Impact::default() {
             let who: Vec<i32> =
-                survey.without.iter().filter(|(_, impact)| **impact == worst).map(|(id, _)| *id).collect();
+                counts.without.iter().filter(|(_, impact)| **impact == worst).map(|(id, _)| *id).collect();
             let offline = (worst.offline > 0).then(|| format!("clients lose access to {}", partitions(worst.offline)));
             let unwritable = (worst.unwritable > 0)
                 .then(|| format!("writes with acks=all fail on {}", partitions(worst.unwritable)));
@@ -160,7 +184,8 @@ impl ClusterState<'_> {
                 "If one more controller stops, the quorum loses its majority, and no leader can be elected.".to_owned(),
             );
         }
-        if sentences.is_empty() && !survey.is_min_isr_unknown && !self.voters.is_empty() {
+        let is_all_known = counts.is_every_min_isr_known && !self.has_hidden_topics && !self.voters.is_empty();
+        if sentences.is_empty() && is_all_known && counts.now == Impact::default() {
             sentences.push("The partitions would survive the loss of one more broker.".to_owned());
         }
         Some(sentences.join(" ")).filter(|text| !text.is_empty())
@@ -196,6 +221,10 @@ mod tests {
 
     /// Each partition is given by its replicas and its ISR, whose first member leads. The topic needs two in-sync replicas.
     fn statement(partitions: &[(&[i32], &[i32])], down: &[i32], is_controller_down: bool) -> Option<String> {
+        statement_with(partitions, down, ClusterState { is_controller_down, ..Default::default() })
+    }
+
+    fn statement_with(partitions: &[(&[i32], &[i32])], down: &[i32], state: ClusterState) -> Option<String> {
         let partition = |(replicas, isr): &(&[i32], &[i32])| {
             let leader = isr.first().copied().unwrap_or(-1);
             Partition {
@@ -210,13 +239,13 @@ mod tests {
         let partitions = (0..).zip(partitions.iter().map(partition)).collect();
         let topic = Topic { error: ErrorCode::None, id: Uuid::ZERO, internal: false, partitions };
         let state = ClusterState {
-            metadata: &Metadata { topics: [("t".to_owned(), topic)].into(), ..Default::default() },
             down: down.iter().map(|id| (*id, format!("kafka-{id}"))).collect(),
             min_isr: [("t".to_owned(), 2)].into(),
-            is_controller_down,
             voters: [1, 2, 3].map(|id| (id, !down.contains(&id))).into(),
+            ..state
         };
-        let statement = state.statement()?;
+        let statement =
+            state.statement(&Metadata { topics: [("t".to_owned(), topic)].into(), ..Default::default() })?;
         Some(
             ["headline", "works", "next_failure", "next_step"]
                 .map(|name| statement[name].as_str().unwrap_or(""))
@@ -243,5 +272,23 @@ mod tests {
             "{text}"
         );
         assert!(statement(&[(ALL, &[1, 3])], &[], false).unwrap().starts_with("Broker 2 is out of sync."));
+    }
+
+    #[test]
+    fn frozen_brokers_full_disks_and_hidden_topics_get_no_promise() {
+        const ALL: &[i32] = &[1, 2, 3];
+        let frozen = ClusterState { unfenced: [3].into(), ..Default::default() };
+        let text = statement_with(&[(&[3], &[3]), (ALL, ALL)], &[3], frozen).unwrap();
+        let expected =
+            "Broker 3 does not answer. Clients cannot read or write 1 partition. Writes with acks=all fail on 1";
+        assert!(text.starts_with(expected), "{text}");
+        let text = statement_with(&[(ALL, ALL)], &[], ClusterState { full: [2].into(), ..Default::default() }).unwrap();
+        assert!(text.starts_with("A disk of broker 2 is full. Clients can still read every partition."), "{text}");
+        let hidden = ClusterState { has_hidden_topics: true, ..Default::default() };
+        let text = statement_with(&[(ALL, &[1, 3])], &[2], hidden).unwrap();
+        assert!(
+            text.contains("every partition that this user may describe. The state of the other topics is"),
+            "{text}"
+        );
     }
 }

@@ -1,25 +1,28 @@
 //! The topic list, and each partition's leader, followers and log end offsets.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::time::Duration;
 
 use metadata::config::topic_key;
 use protocol::enums::list_offsets_timestamp::LATEST;
 use protocol::enums::replica_id;
 use protocol::error::ErrorCode;
-use protocol::messages::ListOffsetsRequest;
-use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use serde_json::{Value, json};
-use tools::client::{Client, ClientError, PartitionDescription, Resource, Target, Topic, Topics};
+use tools::client::consumer::TopicPartition;
+use tools::client::{Client, ClientError, Partition, PartitionDescription, Resource, Topic, Topics};
 
 use crate::api::{ApiError, Result, Session};
 use crate::cluster::explained;
-use crate::offsets::with_timeout;
+use crate::load::Survey;
+use crate::offsets::{self, with_timeout};
 use crate::request::Request;
 
 pub const TOPICS_MAX: usize = 1_000;
 /// One response has at most this many partitions.
 const PARTITIONS_MAX: usize = 200;
+/// One response counts the records of at most this many partitions.
+const COUNTED_PARTITIONS_MAX: usize = 10_000;
 /// A stalled node must not delay the other nodes' offsets for long.
 const NODE_TIMEOUT: Duration = Duration::from_millis(800);
 /// The request for reassignments needs a controller, which may be down.
@@ -58,28 +61,61 @@ fn is_degraded(topic: &Topic) -> bool {
     topic.partitions.values().any(|p| p.leader < 0 || p.isr.len() < p.replicas.len())
 }
 
-pub fn list(client: &mut Client, request: &Request) -> Result<Value> {
-    refresh_all(client)?;
-    let (wanted, only_degraded) = (request.text("q").unwrap_or_default(), request.text("degraded").is_some());
-    let fitting = client
-        .metadata
-        .topics
-        .iter()
-        .filter(|(name, topic)| name.contains(wanted) && (!only_degraded || is_degraded(topic)));
+pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
+    let survey = Survey::take(session)?;
+    refresh_all(&mut session.client)?;
+    // A leader that has not answered is not asked again.
+    session.client.metadata.brokers.retain(|id, _| !survey.silent.contains(id));
+    let is_silent = |p: &&Partition| survey.silent.contains(&p.leader);
+    let is_late = |p: &&Partition| {
+        p.leader >= 0
+            && !is_silent(p)
+            && p.isr.iter().filter(|id| !survey.silent.contains(id)).count() < p.replicas.len()
+    };
+    let is_affected = |topic: &Topic| topic.partitions.values().any(|p| p.leader < 0 || is_silent(&p) || is_late(&p));
+    let (wanted, only_degraded) = (request.text("q").unwrap_or_default(), request.flag("degraded"));
+    let topics = session.client.metadata.topics.iter();
+    let fitting = topics.filter(|(name, topic)| name.contains(wanted) && (!only_degraded || is_affected(topic)));
     let count = fitting.clone().count();
-    let topics = fitting.take(TOPICS_MAX).map(|(name, topic)| {
+    let names: Vec<String> = fitting.take(TOPICS_MAX).map(|(name, _)| name.clone()).collect();
+    let bounds = countable_bounds(session, &names);
+    let topics = names.iter().map(|name| {
+        let topic = &session.client.metadata.topics[name];
         let partitions = topic.partitions.values();
+        let (records, is_partial) = record_count(&bounds, name, topic.partitions.len());
         json!({
             "name": name,
             "partitions": topic.partitions.len(),
             "replicas": partitions.clone().next().map_or(0, |p| p.replicas.len()),
             "offline": partitions.clone().filter(|p| p.leader < 0).count(),
-            "late": partitions.filter(|p| p.leader >= 0 && p.isr.len() < p.replicas.len()).count(),
+            "silent": partitions.clone().filter(is_silent).count(),
+            "late": partitions.filter(is_late).count(),
             "is_internal": topic.internal,
+            "records": records,
+            "is_partial": is_partial,
         })
     });
     let topics: Vec<Value> = topics.collect();
-    Ok(json!({ "count": count, "topics": topics }))
+    Ok(json!({ "count": count, "topics": topics, "has_hidden_topics": survey.has_hidden_topics() }))
+}
+
+type Bounds = BTreeMap<TopicPartition, Range<i64>>;
+
+fn countable_bounds(session: &mut Session, names: &[String]) -> Bounds {
+    let mut room = COUNTED_PARTITIONS_MAX;
+    let fits = |name: &&str| {
+        let count = session.client.metadata.topics.get(*name).map_or(0, |topic| topic.partitions.len());
+        room.checked_sub(count).map(|left| room = left).is_some()
+    };
+    let names: Vec<&str> = names.iter().map(String::as_str).filter(fits).collect();
+    offsets::bounds(session, names, NODE_TIMEOUT)
+}
+
+/// Returns the number of offsets in a topic, and whether partitions are missing from it.
+fn record_count(bounds: &Bounds, topic: &str, partitions: usize) -> (Option<i64>, bool) {
+    let known = bounds.range((topic.to_owned(), 0)..=(topic.to_owned(), i32::MAX));
+    let counts = known.map(|(_, offsets)| offsets.end - offsets.start);
+    (counts.clone().reduce(i64::saturating_add), counts.count() < partitions)
 }
 
 pub fn replicas(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
@@ -90,6 +126,8 @@ pub fn replicas(session: &mut Session, topic: &str, request: &Request) -> Result
     let count = described.partitions.len();
     let shown: Vec<PartitionDescription> = described.partitions.into_iter().skip(from).take(PARTITIONS_MAX).collect();
     let ends = ends(session, topic, &shown);
+    let bounds = countable_bounds(session, &[topic.to_owned()]);
+    let (records, is_partial) = record_count(&bounds, topic, count);
     let partitions = shown.iter().map(|partition| {
         let replica = |id: &i32| {
             json!({
@@ -100,10 +138,25 @@ pub fn replicas(session: &mut Session, topic: &str, request: &Request) -> Result
             })
         };
         let replicas: Vec<Value> = partition.replicas.iter().map(replica).collect();
-        json!({ "partition": partition.partition, "leader": partition.leader, "epoch": partition.leader_epoch, "replicas": replicas })
+        let offsets = bounds.get(&(topic.to_owned(), partition.partition));
+        json!({
+            "partition": partition.partition,
+            "leader": partition.leader,
+            "epoch": partition.leader_epoch,
+            "replicas": replicas,
+            "start": offsets.map(|offsets| offsets.start),
+            "end": offsets.map(|offsets| offsets.end),
+        })
     });
     let partitions: Vec<Value> = partitions.collect();
-    Ok(json!({ "name": topic, "count": count, "from": from, "partitions": partitions }))
+    Ok(json!({
+        "name": topic,
+        "count": count,
+        "from": from,
+        "partitions": partitions,
+        "records": records,
+        "is_partial": is_partial,
+    }))
 }
 
 /// Asks each broker for its replicas' log end offsets, keyed by node and partition. An unreachable broker has no
@@ -117,23 +170,13 @@ fn ends(session: &mut Session, topic: &str, partitions: &[PartitionDescription])
         }
     }
     let nodes: Vec<i32> = by_node.keys().copied().collect();
-    let ends = session.ask_each(&nodes, NODE_TIMEOUT, |client, node| ends_of(client, node, topic, &by_node[&node]));
-    ends.into_values().flatten().collect()
-}
-
-fn ends_of(client: &mut Client, node: i32, topic: &str, numbers: &[i32]) -> Option<Vec<((i32, i32), i64)>> {
-    let partition =
-        |number: &i32| ListOffsetsPartition { partition_index: *number, timestamp: LATEST, ..Default::default() };
-    let build = |_: i16| {
-        let partitions = numbers.iter().map(partition).collect();
-        let topic = ListOffsetsTopic { name: topic.to_owned().into(), partitions, ..Default::default() };
-        ListOffsetsRequest { replica_id: replica_id::DEBUGGING, topics: vec![topic], ..Default::default() }
+    let ends = session.ask_each(&nodes, NODE_TIMEOUT, |client, node| {
+        offsets::ask_broker(client, node, replica_id::DEBUGGING, &[(topic, by_node[&node].clone())].into(), LATEST)
+    });
+    let by_replica = |(node, ends): (i32, BTreeMap<TopicPartition, i64>)| {
+        ends.into_iter().map(move |((_, partition), end)| ((node, partition), end))
     };
-    let answer = client.once(Target::Broker(node), build).ok()?;
-    let response = answer.get().ok()?;
-    let partitions = response.topics.iter().flat_map(|topic| &topic.partitions);
-    let known = partitions.filter(|partition| partition.error_code == 0 && partition.offset >= 0);
-    Some(known.map(|partition| ((node, partition.partition_index), partition.offset)).collect())
+    ends.into_iter().flat_map(by_replica).collect()
 }
 
 pub fn configs(client: &mut Client, topic: &str) -> Result<Value> {

@@ -1,11 +1,15 @@
 //! Requests of the web page for this broker's load, which arrive in a tagged field of DescribeCluster.
 
-use chronicle::load::{DirLoad, LagHistory, LoadReport, TAG, TopicLoad, WITH_LAGS, WITH_TOPICS};
+use std::collections::BTreeSet;
+
+use chronicle::load::{DirLoad, Gaps, LagHistory, LoadReport, TAG, TopicLoad, WITH_GAPS, WITH_LAGS, WITH_TOPICS};
+use coordinator::OFFSETS_TOPIC;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
-use protocol::wire::UnknownTags;
+use protocol::wire::{UnknownTags, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled};
+use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
 use crate::gateway::Gateway;
 use crate::load::LoadHistory;
@@ -25,6 +29,7 @@ pub(crate) fn handle(
     history: &mut LoadHistory,
     gateway: &Gateway,
     replicas: &Replicas,
+    coordinators: &Coordinators,
 ) -> Handled {
     let (flags, rights, now_ms) = (requested(call, body).unwrap_or(0), call.rights(), call.world.now.mono_ms);
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
@@ -58,6 +63,36 @@ pub(crate) fn handle(
             report.lags.push(LagHistory { group: group.clone(), topic: topic.clone(), samples });
         }
     }
+    report.gaps = (flags & WITH_GAPS != 0).then(|| gaps(call, coordinators));
     let unknown_tags = UnknownTags::one(TAG, &report.encode());
     Ok(call.respond(&DescribeClusterResponse { unknown_tags, ..Default::default() }))
+}
+
+fn gaps(call: &Call<'_>, coordinators: &Coordinators) -> Gaps {
+    let (image, rights) = (call.world.image, call.rights());
+    let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
+    let names = image.topics.values().map(|topic| topic.name.as_str());
+    let hidden: BTreeSet<&str> = names.filter(|name| !may_describe(ResourceType::Topic, name)).collect();
+    let offsets_topic = image.topic(OFFSETS_TOPIC);
+    let mut gaps = Gaps {
+        has_hidden_topics: !hidden.is_empty(),
+        has_offline_groups: offsets_topic.is_some_and(|topic| {
+            (0..topic.partition_count()).any(|number| image.partition(topic.id, number).is_some_and(|p| p.leader < 0))
+        }),
+        ..Default::default()
+    };
+    let lists_all = may_describe(ResourceType::Cluster, CLUSTER_NAME);
+    let is_hidden = |id: &Uuid| image.topics.get(id).is_some_and(|topic| hidden.contains(topic.name.as_str()));
+    for shard in coordinators.serving_groups().filter(|_| !lists_all || !hidden.is_empty()) {
+        for summary in shard.summaries() {
+            if !may_describe(ResourceType::Group, summary.group) {
+                gaps.has_hidden_groups |= !lists_all;
+            } else if summary.offsets().any(|(topic, ..)| hidden.contains(topic))
+                || shard.share_partitions(summary.group).iter().any(|(id, _)| is_hidden(id))
+            {
+                gaps.groups_with_hidden_topics.insert(summary.group.to_owned());
+            }
+        }
+    }
+    gaps
 }

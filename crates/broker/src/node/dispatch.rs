@@ -280,7 +280,7 @@ impl Node {
                 metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng, holds)
             }
             ApiKey::DescribeCluster if load::requested(call, body).is_some() => {
-                load::handle(call, body, &mut self.load, gateway, replicas)
+                load::handle(call, body, &mut self.load, gateway, replicas, &self.coordinators)
             }
             ApiKey::DescribeCluster if let Some(group) = share_fetch::requested_report(call, body) => {
                 share_fetch::report(call, &group, &self.shares, replicas)

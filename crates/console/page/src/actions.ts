@@ -1,115 +1,100 @@
-// The forms that change something, if the node's configuration allows that. The cluster decides, and its errors are shown as they are.
+// The forms that change topics and groups, if the node's configuration allows that. The cluster decides, and its errors are shown as they are.
 
-import { act, asError } from "./api";
-import { Child, formValues, h } from "./dom";
-import { timeZone } from "./format";
-import { target } from "./route";
+import { propose } from "./changes";
+import type { Child } from "./dom";
+import { changeForm, Field, integer, pairs } from "./form";
+import { count, timeZone } from "./format";
+import { withoutUnit } from "./units";
 
-type Values = Record<string, string>;
+const PARTITION: Field = { name: "partition", label: "Partition", type: "number", placeholder: "all" };
 
-interface Field {
-  name: string;
-  label: string;
-  value?: string;
-  type?: string;
-  options?: [string, string][];
-  list?: string[];
-  required?: boolean;
+function selection(partition: string): number[] | undefined {
+  const number = integer(partition);
+  return number === undefined ? undefined : [number];
 }
 
-function input(field: Field): HTMLElement {
-  const { name, label, value = "", type = "text", required = false } = field;
-  if (field.options) {
-    return h("label", {}, label, h("select", { name }, ...field.options.map(([value, text]) => h("option", { value }, text))));
-  }
-  const min = type === "number" ? "0" : false;
-  const id = field.list ? `${name}-known` : false;
-  return h("label", {}, label,
-    h("input", { name, type, value, min, list: id, required, autocomplete: "off", spellcheck: "false" }),
-    field.list && id && h("datalist", { id }, ...field.list.map((value) => h("option", { value }))));
+function settings(text: string): Record<string, string> {
+  const entries = pairs(text).map(([key, value]) => [key, withoutUnit(key, value.trim())]);
+  const repeated = entries.find(([key], at) => entries.findIndex(([other]) => other === key) < at);
+  if (repeated) throw new Error(`${repeated[0]} appears twice`);
+  return Object.fromEntries(entries);
 }
-
-/** `submit` returns a sentence that says what it has done. */
-function action(title: string, about: Child, fields: Field[], verb: string, submit: (values: Values) => Promise<string>, danger = false): HTMLElement {
-  const status = h("p", { role: "status" });
-  const button = h("button", { class: danger ? "danger" : "" }, verb);
-  const form = h("form", {
-    submit: async (event) => {
-      const values = Object.fromEntries(Object.entries(formValues(event)).map(([name, value]) => [name, value.trim()]));
-      button.disabled = true;
-      status.className = "quiet";
-      status.textContent = "…";
-      try {
-        status.textContent = await submit(values);
-        status.className = "good";
-      } catch (error) {
-        status.textContent = asError(error).message;
-        status.className = "bad";
-      }
-      button.disabled = false;
-    },
-  }, ...fields.map(input), button);
-  return h("section", { class: "action" }, h("h3", {}, title), about && h("p", { class: "quiet" }, about), form, status);
-}
-
-const whole = (text: string): number | undefined => (text === "" ? undefined : Number(text));
-const list = (text: string): number[] => text.split(/[\s,]+/).filter((id) => id !== "").map(Number);
 
 export function newTopic(created: (name: string) => void): HTMLElement {
-  const fields = [{ name: "name", label: "Name", required: true }, { name: "partitions", label: "Partitions", type: "number" },
-    { name: "replicas", label: "Replicas", type: "number" }];
-  return action("New topic", "Empty fields take the cluster's defaults.", fields, "Create", async (values) => {
-    await act("POST", target(["topics"]), { name: values.name, partitions: whole(values.partitions), replicas: whole(values.replicas) });
-    created(values.name);
-    return `${values.name} was created.`;
+  return changeForm({
+    title: "New topic", about: "Empty fields take the cluster's defaults.", verb: "Create",
+    fields: [
+      { name: "name", label: "Name", required: true }, { name: "partitions", label: "Partitions", type: "number" }, { name: "replicas", label: "Replicas", type: "number" },
+      { name: "configs", label: "Settings, one in each line", type: "lines", placeholder: "retention.ms=3 days\ncleanup.policy=compact" },
+    ],
+    submit: async ({ name, partitions, replicas, configs }) => {
+      const body = { name: name.trim(), partitions: integer(partitions), replicas: integer(replicas), configs: settings(configs) };
+      if (await propose({ method: "POST", path: ["topics"], body, verb: "Create" })) created(body.name);
+      return null;
+    },
   });
 }
 
 export function topic(name: string, gone: () => void): Child[] {
+  const post = (route: string, verb: string, body: object) => propose({ method: "POST", path: ["topics", name, route], body, verb });
   return [
-    action("More partitions", "New records with an existing key may then go to another partition.", [{ name: "count", label: "New total", type: "number", required: true }], "Add",
-      async ({ count }) => {
-        await act("POST", target(["topics", name, "partitions"]), { count: Number(count) });
-        return `The topic has ${count} partitions.`;
-      }),
-    action("Move replicas", "The first broker becomes the leader. Without a partition, all partitions move and the brokers share the leaders.",
-      [{ name: "partition", label: "Partition", type: "number" }, { name: "brokers", label: "Brokers, as 1, 2, 3", required: true }], "Move",
-      async ({ partition, brokers }) => {
-        const ids = list(brokers);
-        await act("POST", target(["topics", name, "replicas"]), partition === "" ? { brokers: ids } : { partitions: { [partition]: ids } });
-        return "The reassignment has started. The Replicas tab shows its progress.";
-      }),
-    action("Elect leaders", "Each partition's preferred replica becomes its leader, if it is in sync.", [], "Elect", async () => {
-      await act("POST", target(["topics", name, "leaders"]), {});
-      return "The preferred replicas lead.";
+    changeForm({
+      title: "More partitions", verb: "Add", fields: [{ name: "total", label: "New total", type: "number", required: true }],
+      submit: async ({ total }) => (await post("partitions", "Add", { count: integer(total) })) && `The topic has ${total} partitions.`,
     }),
-    action("Delete this topic", "This deletes all of its records and cannot be undone.",
-      [{ name: "confirm", label: "Type its name to confirm", required: true }], "Delete", async ({ confirm }) => {
-        await act("DELETE", target(["topics", name], { confirm }));
-        gone();
-        return `${name} was deleted.`;
-      }, true),
+    changeForm({
+      title: "Move replicas", about: "The first broker is the preferred leader. If all partitions move, the brokers share the leaders.", verb: "Move",
+      fields: [PARTITION, { name: "brokers", label: "Brokers, as 1, 2, 3", required: true }],
+      submit: async ({ partition, brokers }) => {
+        const [ids, number] = [brokers.split(/[\s,]+/).filter((id) => id !== "").map(integer), integer(partition)];
+        const report = await post("replicas", "Move", number === undefined ? { brokers: ids } : { partitions: { [number]: ids } });
+        return report && "The reassignment has started. The Replicas tab shows its progress.";
+      },
+    }),
+    changeForm({
+      title: "Elect leaders", about: "Each partition's preferred replica becomes its leader, if it is in sync.", verb: "Elect", fields: [],
+      submit: async () => (await post("leaders", "Elect", {})) && "The preferred replicas lead.",
+    }),
+    changeForm({
+      title: "Empty this topic", about: "This deletes the records and keeps the topic and its settings.", verb: "Empty", fields: [PARTITION], isDangerous: true,
+      submit: async ({ partition }) => {
+        const report = await propose({ method: "DELETE", path: ["topics", name, "records"], body: { partitions: selection(partition) }, verb: "Delete the records" });
+        return report && "The records were deleted.";
+      },
+    }),
+    changeForm({
+      title: "Delete this topic", verb: "Delete", fields: [], isDangerous: true,
+      submit: async () => {
+        if (await propose({ method: "DELETE", path: ["topics", name], verb: "Delete the topic" })) gone();
+        return null;
+      },
+    }),
   ];
 }
 
-export function configuration(name: string, keys: string[], changed: () => void): HTMLElement {
-  const fields = [{ name: "key", label: "Key", required: true, list: keys }, { name: "value", label: "Value; empty for the default" }];
-  return action("Change", null, fields, "Set", async ({ key, value }) => {
-    await act("POST", target(["topics", name, "configs"]), { [key]: value === "" ? null : value });
-    changed();
-    return value === "" ? `${key} has its default.` : `${key} is ${value}.`;
-  });
-}
-
-export function offsets(group: string, topics: string[]): HTMLElement {
-  const fields: Field[] = [
-    { name: "topic", label: "Topic", required: true, list: topics, value: topics.length === 1 ? topics[0] : "" },
-    { name: "to", label: "To", options: [["earliest", "the first record"], ["latest", "the end"], ["offset", "an offset"], ["time", "a time"]] },
-    { name: "offset", label: "Offset", type: "number" }, { name: "time", label: `Time (${timeZone})`, type: "datetime-local" },
+export function group(name: string, topics: string[], gone: () => void): HTMLElement[] {
+  return [
+    changeForm({
+      title: "Set offsets", about: "The group continues from these offsets. Stop its members first.", verb: "Set",
+      fields: [
+        { name: "topic", label: "Topic", required: true, list: topics, value: topics.length === 1 ? topics[0] : "" }, PARTITION,
+        { name: "to", label: "To", options: [["offset", "an offset"], ["time", "a time"], ["earliest", "the first record"], ["latest", "the end"]] },
+        { name: "offset", label: "Offset", type: "number", required: true, appliesIf: ({ to }) => to === "offset" },
+        { name: "time", label: `Time (${timeZone})`, type: "datetime-local", required: true, appliesIf: ({ to }) => to === "time" },
+      ],
+      submit: async ({ topic, partition, to, offset, time }) => {
+        const where = to === "offset" ? { offset: integer(offset) } : to === "time" ? { time: Date.parse(time) } : { to };
+        const body = { topic: topic.trim(), partitions: selection(partition), ...where };
+        const report = await propose({ method: "POST", path: ["groups", name, "offsets"], body, verb: "Set the offsets" });
+        return report && `The group has a new offset in ${count(report.change_count, "partition")}.`;
+      },
+    }),
+    changeForm({
+      title: "Delete this group", verb: "Delete", fields: [], isDangerous: true,
+      submit: async () => {
+        if (await propose({ method: "DELETE", path: ["groups", name], verb: "Delete the group" })) gone();
+        return null;
+      },
+    }),
   ];
-  return action("Set offsets", "The group continues from these offsets. Stop its members first.", fields, "Set", async ({ topic, to, offset, time }) => {
-    const where = to === "offset" ? { offset: whole(offset) } : to === "time" ? { time: Date.parse(time) } : { to };
-    const done = await act<{ offsets: Record<string, number> }>("POST", target(["groups", group, "offsets"]), { topic, ...where });
-    return `The group continues at ${Object.entries(done.offsets).map(([partition, at]) => `${partition}: ${at}`).join(", ")}.`;
-  });
 }

@@ -5,6 +5,8 @@ import { Parameters, target } from "./route";
 
 const API = "api/v1/";
 const RECONNECT_MS = 2000;
+/** A stream that is silent for this long is checked with a request, which may take as long again. */
+const SILENCE_MS = 5000;
 
 export class ApiError extends Error {
   constructor(message: string, readonly status: number) {
@@ -64,6 +66,22 @@ export function live<T>(queries: Record<keyof T & string, string>, signal: Abort
   const draw = (): void => render(results as Results<T>);
   let stream: EventSource | undefined;
   let retry = 0;
+  let lastEventAt = Date.now();
+  const fail = (error: unknown): void => {
+    for (const result of Object.values(results)) result.error = asError(error);
+    if (!signal.aborted) draw();
+  };
+  // A frozen node keeps the stream open, and its last results would look current.
+  const checkNode = (): void => {
+    if (document.hidden || Date.now() - lastEventAt < SILENCE_MS) return;
+    const [asked, timeout] = [Date.now(), AbortSignal.timeout(SILENCE_MS)];
+    get("visitor", timeout).catch(() => {
+      if (!timeout.aborted || signal.aborted || lastEventAt > asked) return;
+      setConnection("lost");
+      fail(new ApiError("this node does not answer", 0));
+      connect();
+    });
+  };
   const connect = (): void => {
     stream?.close();
     clearTimeout(retry);
@@ -74,21 +92,22 @@ export function live<T>(queries: Record<keyof T & string, string>, signal: Abort
       stream?.close();
       retry = window.setTimeout(connect, RECONNECT_MS);
       // This request tells a dead node from one that refuses the visitor.
-      get("visitor", signal).catch((error) => {
-        for (const result of Object.values(results)) result.error = asError(error);
-        if (!signal.aborted) draw();
-      });
+      get("visitor", signal).catch(fail);
     };
     for (const name of Object.keys(queries)) {
       stream.addEventListener(name, (event: MessageEvent<string>) => {
         const value = JSON.parse(event.data) as { error?: string; status: number };
+        lastEventAt = Date.now();
         // The last value stays while the cluster fails, but not once its subject is gone.
         results[name] = value.error ? { value: value.status >= 500 ? results[name].value : undefined, error: new ApiError(value.error, value.status) } : { value };
         draw();
       });
     }
   };
-  const ages = setInterval(draw, 5000);
+  const ages = setInterval(() => {
+    draw();
+    checkNode();
+  }, SILENCE_MS);
   document.addEventListener("visibilitychange", connect, { signal });
   signal.addEventListener("abort", () => {
     clearInterval(ages);

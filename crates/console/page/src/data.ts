@@ -15,6 +15,7 @@ export interface ClusterNode {
   address: string;
   rack: string | null;
   is_away: boolean;
+  is_silent: boolean;
   is_controller: boolean;
   leads: number;
 }
@@ -36,6 +37,7 @@ export interface Cluster {
   topics: number;
   partitions: number;
   situation: Situation | null;
+  unknown: string[];
 }
 
 export interface Traffic {
@@ -66,11 +68,17 @@ export interface Load {
   missing: number[];
 }
 
-export interface TopicSummary {
+export interface RecordCount {
+  records: number | null;
+  is_partial: boolean;
+}
+
+export interface TopicSummary extends RecordCount {
   name: string;
   partitions: number;
   replicas: number;
   offline: number;
+  silent: number;
   late: number;
   is_internal: boolean;
 }
@@ -78,15 +86,18 @@ export interface TopicSummary {
 export interface Topics {
   count: number;
   topics: TopicSummary[];
+  has_hidden_topics: boolean;
 }
 
 export interface Partition {
   partition: number;
   leader: number;
+  start: number | null;
+  end: number | null;
   replicas: { node: number; end: number | null; is_in_sync: boolean; is_leader: boolean }[];
 }
 
-export interface Topic {
+export interface Topic extends RecordCount {
   name: string;
   count: number;
   from: number;
@@ -132,8 +143,9 @@ export interface SearchSlice {
 
 export interface Readers {
   count: number;
-  groups: { name: string; kind: string; committed: number | null; record: InFlight | DeadLetter | { state: "new" | "finished" } | null }[];
+  groups: { name: string; kind: string; committed: number | null; is_unknown: boolean; record: InFlight | DeadLetter | { state: "new" | "finished" } | null }[];
   missing: number[];
+  unknown: string[];
 }
 
 export interface Config {
@@ -148,6 +160,7 @@ export interface GroupLag {
   name: string;
   kind: string;
   state: string;
+  topics: string[];
   lag: number | null;
   lag_ms: number | null;
   is_partial: boolean;
@@ -156,16 +169,21 @@ export interface GroupLag {
 
 export interface Groups {
   count: number;
-  groups: (GroupLag & { topics: string[] })[];
+  groups: GroupLag[];
   trend_period_ms: number;
-  missing: number[];
+  unknown: string[];
 }
 
 export interface Group extends GroupLag {
   coordinator: number;
   trend_period_ms: number;
   members: { id: string; instance: string | null; client: string; host: string; partitions: number }[];
-  partitions: { topic: string; partition: number; committed: number | null; end: number | null; lag: number | null; lag_ms: number | null; owner: string | null; owner_count: number }[];
+  partitions: {
+    topic: string; partition: number; committed: number | null; start: number | null; end: number | null; lag: number | null; lag_ms: number | null;
+    unknown: "unavailable" | "no-commit" | "beyond-end" | null; owner: string | null; owner_count: number;
+  }[];
+  partition_count: number;
+  unknown: string[];
   share?: Share;
   streams?: Streams;
 }
@@ -201,6 +219,7 @@ export interface Share {
   dead_letters: DeadLetter[];
   dead_letter_topic: string | null;
   missing: number[];
+  is_partial: boolean;
 }
 
 export interface TaskCopy {
@@ -241,4 +260,17 @@ export interface Why {
 export interface Verdict {
   may_stop: boolean;
   lines: string[];
+}
+
+export type ChangeValue = string | number | number[] | null;
+
+export interface ChangeReport {
+  summary: string;
+  changes: { subject: string; old: ChangeValue; new: ChangeValue }[];
+  change_count: number;
+  warnings: string[];
+  confirm?: string;
+  body?: object;
+  partition?: number;
+  offset?: number;
 }

@@ -8,6 +8,11 @@ export function count(value: number, one: string, many = `${one}s`): string {
   return `${number(value)} ${value === 1 ? one : many}`;
 }
 
+/** Formats a sum from which parts may be missing. Such a sum is a lower bound, and says nothing if it is 0. */
+export function atLeast(value: number | null, isPartial: boolean): string {
+  return !isPartial ? number(value) : value ? `≥\u00a0${number(value)}` : "unknown";
+}
+
 export function size(bytes: number): string {
   const units = ["B", "kB", "MB", "GB", "TB", "PB"];
   let unit = 0;

@@ -113,8 +113,8 @@ export async function startCluster(home, base, registryPort) {
     startNode(id);
   }
   const page = (id) => `http://localhost:${port("page", id)}/`;
-  const api = async (path, { body, user = "admin", node = 1, headers } = {}) => {
-    const options = { method: body ? "POST" : "GET", body: JSON.stringify(body), headers: { authorization: `Basic ${btoa(`${user}:${user}`)}`, "zwirn-request": "test", ...headers } };
+  const api = async (path, { body, method = body ? "POST" : "GET", user = "admin", node = 1, headers } = {}) => {
+    const options = { method, body: typeof body === "string" ? body : JSON.stringify(body), headers: { authorization: `Basic ${btoa(`${user}:${user}`)}`, "zwirn-request": "test", ...headers } };
     const response = await fetch(`http://127.0.0.1:${port("page", node)}/api/v1/${path}`, options);
     return { status: response.status, ...(await response.json()) };
   };
@@ -125,5 +125,5 @@ export async function startCluster(home, base, registryPort) {
   });
   const connected = (line) => `${line} --bootstrap-server 127.0.0.1:${port("plain", 1)}`;
   const startTool = (line) => start(null, connected(line).split(" "), home, "pipe");
-  return { port, page, api, write, startNode, startTool, kill: (id) => stop(nodes[id]), tool: (line) => tool(connected(line), home) };
+  return { port, page, api, write, startNode, startTool, signal: (id, name) => nodes[id].kill(name), kill: (id) => stop(nodes[id]), tool: (line) => tool(connected(line), home) };
 }

@@ -57,7 +57,7 @@ export async function load({ browser, cluster }) {
   await browser.visit(`${cluster.page(1)}#/topics`);
   await until("traffic", async () => {
     await cluster.write("clicks", 0, [{ value: "click ".repeat(5000) }]);
-    return /clicks\s+1\s+2\s+\d+ MB\s+[\d.]+ [kM]B\/s/.test(await browser.text());
+    return /clicks\s+1\s+2\s+[\d,]+\s+\d+ MB\s+[\d.]+ [kM]B\/s/.test(await browser.text());
   });
   await browser.inspect("topics");
   await browser.type("q", "pay");
@@ -145,15 +145,17 @@ export async function changes({ browser, base, home }) {
     await until("the cluster", async () => (await fetch(`${page}readyz`)).ok);
     await browser.logIn(page, "admin", await until("the password", () => readFileSync(admin, "utf8").match(/password="(.*)"/)[1]));
     await browser.click("//header//a[.='Topics']");
-    await browser.type("name", "orders");
-    await browser.click("//button[.='Create']");
-    await browser.says("leader, 0");
+    await browser.click("//button[.='New topic']");
+    await browser.type("name", "orders\n");
+    await browser.click("//dialog//button[.='Create']");
+    await browser.says("leader, end offset 0");
     tool(`console-producer --bootstrap-server localhost:${base + 50} --command-config ${admin} --topic orders`, home, "one\ntwo\n");
-    await browser.says("leader, 2");
+    await browser.says(/2 records, start offset 0[^]*leader, end offset 2/);
     await browser.click("//a[.='Change']");
-    await browser.type("confirm", "order\n");
-    await browser.says("confirm=orders has to be among the parameters");
     await browser.inspect("change");
+    await browser.click("//button[.='Delete…']");
+    await browser.type("confirm", "order\n");
+    await browser.says(/records\s+2\s+none[^]*The name is orders./);
     await browser.type("confirm", "s\n");
     await browser.says("There are no topics.");
   } finally {

@@ -4,7 +4,7 @@ import * as actions from "../actions";
 import { live } from "../api";
 import type { Group, GroupLag, Groups, Why } from "../data";
 import { Child, h, svg, update } from "../dom";
-import { clientAt, count, duration, number } from "../format";
+import { atLeast, clientAt, count, duration, number } from "../format";
 import { visitor } from "../header";
 import { Route, target } from "../route";
 import { Column, link, loaded, nameFilter, note, notice, recordLink, Sorting, table } from "../widgets";
@@ -20,12 +20,14 @@ const WARN_MS = 60_000;
 const BAD_MS = 600_000;
 const OVERVIEW_ROWS = 5;
 
-function delay(ms: number | null): Child {
-  return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "–" : duration(ms));
+const UNKNOWN_LAG = { "unavailable": "unavailable", "no-commit": "no commit", "beyond-end": "beyond the end" };
+
+function delay(ms: number | null, isPartial = false): Child {
+  return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "–" : (isPartial ? "≥\u00a0" : "") + duration(ms));
 }
 
-function lag(group: GroupLag): string {
-  return (group.is_partial && group.lag !== null ? "≥\u00a0" : "") + number(group.lag);
+function lag(group: GroupLag): Child {
+  return h("span", { class: group.is_partial && "warn" }, atLeast(group.lag, group.is_partial));
 }
 
 /** Marks the groups that are not consumer groups. */
@@ -49,25 +51,27 @@ function trend(samples: number[] | null, periodMs: number): Child {
 function lagColumns(periodMs: number): Column<Row>[] {
   return [
     { head: "Group", style: "grow", cell: (group) => [link(["group", group.name], group.name), " ", kind(group)], order: (group) => group.name },
-    { head: "Lag", style: "number", cell: lag, order: (group) => group.lag ?? -1 },
-    { head: "Behind by", style: "number", cell: (group) => delay(group.lag_ms), order: (group) => group.lag_ms ?? -1 },
+    { head: "Lag", style: "number", cell: lag, order: (group) => (group.lag || (group.is_partial ? 0.5 : group.lag)) ?? -1 },
+    { head: "Behind by", style: "number", cell: (group) => delay(group.lag_ms, group.is_partial), order: (group) => group.lag_ms ?? -1 },
     { head: "Trend", cell: (group) => !/^share$/i.test(group.kind) && trend(group.trend, periodMs) },
   ];
 }
 
-function gaps(found: Groups): Child {
-  return found.missing.length > 0 && notice("warn", `Broker ${found.missing.join(", ")} did not list its groups, so they are missing here.`);
+function gaps({ unknown }: { unknown: string[] }): Child {
+  return unknown.length > 0 && notice("warn", unknown.join(" "));
 }
 
 export function groupsBehind(found: Groups): Child {
-  const behind = found.groups.filter((group) => group.lag !== 0 && group.topics.length > 0);
+  const behind = found.groups.filter((group) => group.lag || group.is_partial);
   const shown = behind.sort((a, b) => (b.lag_ms ?? 0) - (a.lag_ms ?? 0)).slice(0, OVERVIEW_ROWS);
   const rest = found.count - shown.length;
-  const summary = shown.length < behind.length ? `${count(rest, "more group")}` : `${count(rest, shown.length ? "other group has" : "group has", shown.length ? "other groups have" : "groups have")} no lag.`;
+  const isRestCurrent = found.groups.filter((group) => group.lag === 0 && !group.is_partial).length === rest;
+  const other = shown.length > 0 ? "other " : "";
+  const summary = isRestCurrent ? `${count(rest, `${other}group has`, `${other}groups have`)} no lag.` : count(rest, `${other}group`);
   return [
     gaps(found),
     shown.length > 0 && table(lagColumns(found.trend_period_ms), shown, (group) => ({ "data-key": group.name })),
-    found.count === 0 ? h("p", {}, "There are no groups.") : rest > 0 && h("p", {}, link(["groups"], summary)),
+    found.count === 0 ? found.unknown.length === 0 && h("p", {}, "There are no groups.") : rest > 0 && h("p", {}, link(["groups"], summary)),
   ];
 }
 
@@ -79,10 +83,11 @@ export function groupList(place: HTMLElement, filter: { q?: string; topic?: stri
     sorting.changed = () => update(place, loaded(groups, (found) => {
       const columns = lagColumns(found.trend_period_ms);
       columns.splice(1, 0, { head: "Topics", style: "optional topics", cell: topics }, { head: "State", style: "optional", cell: (group) => group.state, order: (group) => group.state });
-      if (found.count === 0) return [gaps(found), h("p", {}, filter.topic ? "No group has committed offsets for this topic." : filter.q ? "No group has such a name." : "There are no groups.")];
+      if (found.count === 0) return gaps(found) || [h("p", {}, filter.topic ? "No group reads this topic." : filter.q ? "No group has such a name." : "There are no groups.")];
       return [
         gaps(found), table(columns, found.groups, (group) => ({ "data-key": group.name }), sorting),
         note("Lag counts records. A group is behind by the age of the oldest record that it has not committed. The trend covers up to five minutes.",
+          found.groups.some((group) => group.is_partial) && " A lag is unknown or a lower bound if a partition is unavailable, has no commit or is hidden from this user.",
           found.count > found.groups.length && ` ${number(found.count - found.groups.length)} groups with less lag are not listed.`),
       ];
     }));
@@ -94,6 +99,19 @@ export function groupsView(main: HTMLElement, { query }: Route, signal: AbortSig
   const place = h("div");
   const filter = nameFilter("Filter groups", query.q ?? "", signal, (q, inner) => groupList(place, { q }, query.sort, inner));
   main.append(h("div", { class: "title" }, h("h1", {}, "Groups"), filter), place);
+}
+
+function members(group: Group): Child {
+  const owned = (id: string): PartitionRow[] => group.partitions.filter((row) => row.owner === id);
+  const ownLag = ({ id, partitions }: Group["members"][0]): string =>
+    atLeast(owned(id).reduce((sum, row) => sum + (row.lag ?? 0), 0), owned(id).filter((row) => row.lag !== null).length < partitions);
+  const columns: Column<Group["members"][0]>[] = [
+    { head: "Client", style: "half", cell: (member) => [clientAt(member.client, member.host), member.instance !== null && ` (instance ${member.instance})`] },
+    { head: "Member", style: "half optional", cell: (member) => h("code", {}, member.id) },
+    { head: "Partitions", style: "number", cell: (member) => number(member.partitions) },
+    { head: "Lag", style: "number", cell: ownLag },
+  ];
+  return group.members.length > 0 && h("section", { "data-key": "members" }, h("h2", {}, "Members"), table(columns, group.members, (member) => ({ "data-key": member.id })));
 }
 
 function groupDetails(group: Group, sorting: Sorting): Child {
@@ -112,15 +130,20 @@ function groupDetails(group: Group, sorting: Sorting): Child {
     { head: "Consumer", style: "optional", cell: owner },
     { head: share ? "Start" : "Committed", style: "number", cell: next },
     { head: "End", style: "number optional", cell: (row) => number(row.end) },
-    { head: "Lag", style: "number", cell: (row) => number(row.lag), order: (row) => row.lag ?? -1 },
+    { head: "Lag", style: "number", cell: (row) => (row.unknown ? h("span", { class: "warn" }, UNKNOWN_LAG[row.unknown]) : number(row.lag)), order: (row) => row.lag ?? 0.5 },
     { head: "Behind by", style: "number", cell: (row) => delay(row.lag_ms), order: (row) => row.lag_ms ?? -1 },
   ];
   const figure = (name: string, value: Child): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));
+  const overtaken = group.partitions.filter(({ committed, start }) => !share && committed !== null && start !== null && committed < start);
   return [
-    h("dl", { class: "figures" }, figure("Lag", lag(group)), figure("Behind by", delay(group.lag_ms)),
-      share ? figure("Held", share.missing.length > 0 ? "–" : number(share.partitions.reduce((sum, row) => sum + row.acquired, 0))) : figure("Trend", trend(group.trend, group.trend_period_ms)),
+    gaps(group),
+    overtaken.length > 0 && notice("warn", `In ${count(overtaken.length, "partition")}, records were deleted before the group committed them. The lag still counts them.`),
+    h("dl", { class: "figures" }, figure("Lag", lag(group)), figure("Behind by", delay(group.lag_ms, group.is_partial)),
+      share ? figure("Held", atLeast(share.partitions.reduce((sum, row) => sum + row.acquired, 0), share.is_partial)) : figure("Trend", trend(group.trend, group.trend_period_ms)),
       figure("Type", group.kind), figure("State", group.state), figure("Members", number(group.members.length)), figure("Coordinator", link(["node", group.coordinator], `Node ${group.coordinator}`))),
     group.partitions.length > 0 && table(columns, group.partitions, (row) => ({ "data-key": `${row.topic}-${row.partition}` }), sorting),
+    group.partition_count > group.partitions.length && note(`${number(group.partition_count - group.partitions.length)} more partitions are not listed.`),
+    !share && !streams && members(group),
     share && shareDetails(group, share),
     streams && streamsDetails(group, streams),
   ];
@@ -133,6 +156,6 @@ export function groupView(main: HTMLElement, name: string, { query }: Route, sig
   live<{ group: Group; why: Why }>({ group: target(["groups", name]), why: target(["why"], { group: name, limit: 20 }) }, signal, ({ group, why }) => {
     sorting.changed = () => update(place, loaded(group, (found) => [groupDetails(found, sorting), h("h2", {}, "Recent events"), h("div", {}, loaded(why, timeline))]));
     sorting.changed();
-    if (group.value && visitor.may_write && !form.hasChildNodes()) form.append(actions.offsets(name, [...new Set(group.value.partitions.map(({ topic }) => topic))]));
+    if (group.value && visitor.may_write && !form.hasChildNodes()) form.append(...actions.group(name, group.value.topics, () => (location.hash = "#/groups")));
   });
 }

@@ -5,6 +5,7 @@ import { content, copy, download, formatted, visible } from "../content";
 import type { Bytes, KafkaRecord, Readers } from "../data";
 import { Child, h, update } from "../dom";
 import { ago, count, localTime, number, sentence, timeZone } from "../format";
+import { sendAgain } from "../produce";
 import { address, target } from "../route";
 import { button, facts, link, loaded, note, notice } from "../widgets";
 import { deadLetterOrigin, recordState } from "./share";
@@ -23,10 +24,10 @@ function description(bytes: Bytes): string {
 
 function readBy(readers: Readers, offset: number): Child {
   const groups = readers.groups.map((group) => h("li", { "data-key": group.name }, link(["group", group.name], group.name), " ",
-    /^share$/i.test(group.kind) ? recordState(group) : group.committed !== null && group.committed > offset ? "has read it" : h("span", { class: "warn" }, "not yet")));
+    /^share$/i.test(group.kind) ? recordState(group) : group.committed !== null && group.committed > offset ? "has read it" : h("span", { class: "warn" }, group.is_unknown ? "has an unknown offset" : "not yet")));
   return [
-    groups.length > 0 ? h("ul", { class: "plain" }, groups) : "No group has committed offsets for this topic.",
-    readers.missing.length > 0 && note(`The groups of broker ${readers.missing.join(", ")} are missing.`),
+    groups.length > 0 ? h("ul", { class: "plain" }, groups) : readers.unknown.length === 0 && "No group reads this topic.",
+    readers.unknown.map((line) => note(line)),
   ];
 }
 
@@ -78,7 +79,7 @@ export function showRecord(place: HTMLElement, topic: string, id: string, signal
       button("Copy value", () => copyText(found.value ? content(found.value).text : "", "Copied the value.")),
       button("Copy link", () => copyText(url, "Copied the link.")),
       button("JSON", () => save("json"), { class: "download", title: "Download this record as JSON" }),
-      button("CSV", () => save("csv"), { class: "download", title: "Download this record as CSV" }), status);
+      button("CSV", () => save("csv"), { class: "download", title: "Download this record as CSV" }), sendAgain(topic, found), status);
     update(bottom, found.value && valueView(found.value));
   });
   void once<Readers>(target(["topics", topic, "groups"], { partition, offset }), signal, (result) => {

@@ -2,7 +2,7 @@
 
 import type { DeadLetter, Group, InFlight, KafkaRecord, Readers, RecordRange, Share } from "../data";
 import { Child, h } from "../dom";
-import { ago, clientAt, count, duration, number } from "../format";
+import { ago, atLeast, clientAt, count, duration, number } from "../format";
 import { Column, link, note, notice, recordLink, table } from "../widgets";
 
 function offsets(range: RecordRange): Child {
@@ -35,9 +35,10 @@ function inFlight(group: Group, share: Share): Child {
     full.length > 0 && notice("warn", `No new records of ${full.slice(0, 5).join(", ")} are delivered until the oldest ones in flight are finished. `,
       "The limit is the group's ", h("code", {}, "share.partition.max.record.locks"), "."),
     share.in_flight.length > 0 ? table(columns, share.in_flight, (range) => ({ "data-key": `${range.topic}-${range.partition}:${range.first_offset}` }))
-      : share.missing.length === 0 && h("p", {}, group.members.length > 0 ? "No member holds a record." : "The group has no members."),
+      : !share.is_partial && h("p", {}, group.members.length > 0 ? "No member holds a record." : "The group has no members."),
     share.is_truncated && note("More records are in flight than this list shows."),
     share.missing.length > 0 && note(`Broker ${share.missing.join(", ")} did not report its records in flight. Apache Kafka brokers never do.`),
+    share.is_partial && share.missing.length === 0 && note("A partition has no leader, so its records in flight are unknown."),
   ];
 }
 
@@ -64,7 +65,7 @@ export function shareDetails(group: Group, share: Share): Child {
     { head: "Client", style: "grow", cell: (member) => clientAt(member.client, member.host) },
     { head: "Member", style: "optional", cell: (member) => h("code", {}, member.id) },
     { head: "Partitions", style: "number", cell: (member) => number(member.partitions) },
-    { head: "Holds", style: "number", cell: (member) => (share.is_truncated || share.missing.length > 0 ? "≥\u00a0" : "") + number(held(member.id)) },
+    { head: "Holds", style: "number", cell: (member) => atLeast(held(member.id), share.is_truncated || share.is_partial) },
   ];
   return [
     h("section", { "data-key": "in-flight" }, inFlight(group, share)),
@@ -74,7 +75,8 @@ export function shareDetails(group: Group, share: Share): Child {
 }
 
 /** Continues a share group's name with what the group has done with one record. */
-export function recordState({ record, committed }: Readers["groups"][0]): Child {
+export function recordState({ record, committed, is_unknown }: Readers["groups"][0]): Child {
+  if (!record && is_unknown) return h("span", { class: "warn" }, "has an unknown state here");
   if (!record) return h("span", { class: "quiet" }, committed === null ? "has not read this partition" : `has finished the records before offset ${number(committed)}`);
   if (!("delivery_count" in record) || record.delivery_count === 0) return record.state === "finished" ? "has finished it" : h("span", { class: "warn" }, "not yet");
   const deliveries = count(record.delivery_count, "delivery", "deliveries");

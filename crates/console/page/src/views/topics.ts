@@ -2,13 +2,14 @@
 
 import * as actions from "../actions";
 import { live, once } from "../api";
-import type { Config, Load, Partition, Readers, Topic, Topics, TopicSummary, Why } from "../data";
+import type { Load, Partition, Readers, Topic, Topics, TopicSummary, Why } from "../data";
 import { Child, h, update } from "../dom";
-import { number, rate, size } from "../format";
+import { atLeast, count, number, rate, size } from "../format";
 import { visitor } from "../header";
+import { produceForm } from "../produce";
 import { address, currentRoute, Route, target } from "../route";
-import { bar, Column, link, loaded, nameFilter, note, Sorting, table } from "../widgets";
-import { configTable } from "./configs";
+import { bar, button, Column, link, loaded, nameFilter, note, Sorting, table } from "../widgets";
+import { topicConfigView } from "./configs";
 import { timeline } from "./events";
 import { groupList } from "./groups";
 import { loadColumns, loadGaps } from "./load";
@@ -19,12 +20,13 @@ const PARTITIONS_PER_PAGE = 200;
 function topicTable(found: Topics, load: Load | undefined, sorting: Sorting): HTMLElement {
   const loads = new Map(load?.topics.map((topic) => [topic.name, topic]));
   const problem = (topic: TopicSummary): Child => topic.offline ? h("strong", { class: "state bad" }, `${number(topic.offline)} offline`)
-    : topic.late > 0 && h("strong", { class: "state warn" }, `${number(topic.late)} under-replicated`);
+    : topic.silent ? h("strong", { class: "state bad" }, `${number(topic.silent)} not answering`) : topic.late > 0 && h("strong", { class: "state warn" }, `${number(topic.late)} under-replicated`);
   const columns: Column<TopicSummary>[] = [
     { head: "Topic", style: "grow", cell: (topic) => [link(["topic", topic.name], topic.name), " ", problem(topic)], order: (topic) => `${Number(topic.is_internal)} ${topic.name}` },
     { head: "Partitions", style: "number optional", cell: (topic) => number(topic.partitions), order: (topic) => topic.partitions },
     { head: "Replicas", style: "number optional", cell: (topic) => number(topic.replicas), order: (topic) => topic.replicas },
-    ...loadColumns<TopicSummary>((topic) => loads.get(topic.name)),
+    { head: "Records", style: "number", cell: (topic) => atLeast(topic.records, topic.is_partial), order: (topic) => topic.records ?? -1 },
+    ...loadColumns<TopicSummary>((topic) => loads.get(topic.name)).map((column) => (column.head === "In" ? { ...column, style: "number optional" } : column)),
   ];
   return table(columns, found.topics, (topic) => ({ "data-key": topic.name }), sorting);
 }
@@ -37,33 +39,40 @@ export function topicsView(main: HTMLElement, { query }: Route, signal: AbortSig
     live<{ topics: Topics; load: Load }>(queries, inner, ({ topics, load }) => {
       sorting.changed = () => update(place,
         query.degraded && h("p", {}, "These topics have partitions that are offline or under-replicated. ", link(["topics"], "Show all topics")),
-        loaded(topics, (found) => found.count === 0 ? h("p", {}, q || query.degraded ? "No topic matches." : "There are no topics.") : [
+        loaded(topics, (found) => found.count === 0 ? h("p", {}, q || query.degraded ? "No topic matches." : found.has_hidden_topics ? "This user may not describe any topic." : "There are no topics.") : [
           topicTable(found, load.value, sorting),
-          note("The size covers all replicas. In and out count the traffic of clients.",
+          note("Records are counted by offsets, so compacted records and transaction markers count too. The size covers all replicas. In and out count the traffic of clients.",
+            found.has_hidden_topics && " The topics that this user may not describe are not listed.",
             found.count > found.topics.length && ` ${number(found.count - found.topics.length)} more topics are not listed; filter by name.`),
           loadGaps(load.value),
         ]));
       sorting.changed();
     });
   };
-  main.append(h("div", { class: "title" }, h("h1", {}, "Topics"), nameFilter("Filter topics", query.q ?? "", signal, start)), place);
-  if (visitor.may_write) main.append(actions.newTopic((name) => (location.hash = address(["topic", name]))));
+  const form = h("div", { hidden: true }, actions.newTopic((name) => (location.hash = address(["topic", name]))));
+  const toggle = (): void => {
+    form.hidden = !form.hidden;
+    form.querySelector("input")?.focus();
+  };
+  main.append(h("div", { class: "title" }, h("h1", {}, "Topics"),
+    h("div", { class: "controls" }, nameFilter("Filter topics", query.q ?? "", signal, start), visitor.may_write && button("New topic", toggle))), form, place);
 }
 
 /** Each replica is a bar that ends where its log ends. */
-function partitionCard({ partition, leader, replicas }: Partition, topic: string): HTMLElement {
+function partitionCard({ partition, leader, replicas, start, end }: Partition, topic: string): HTMLElement {
   const longest = Math.max(...replicas.map((replica) => replica.end ?? 0), 0);
   const shortest = Math.min(...replicas.map((replica) => replica.end ?? longest));
   // The scale makes a few missing records among a million visible.
   const scale = Math.max((longest - shortest) * 4, 20);
   const rows = replicas.map(({ node, end, is_leader, is_in_sync }) => {
     const behind = longest - (end ?? 0);
-    const [style, words] = end === null ? ["bad", "does not answer"] : is_leader ? ["leader", `leader, ${number(end)}`]
+    const [style, words] = end === null ? ["bad", "does not answer"] : is_leader ? ["leader", `leader, end offset ${number(end)}`]
       : is_in_sync ? ["good", behind ? `${number(behind)} behind` : "in sync"] : ["warn", `out of sync, ${number(behind)} behind`];
     return h("li", { "data-key": String(node) }, link(["node", node], `Node ${node}`), bar(end === null ? 0 : 1 - behind / scale, style), h("span", { class: style === "good" ? "quiet" : style }, words));
   });
   return h("li", { class: "partition", "data-key": String(partition) },
-    h("h3", {}, link(["topic", topic, "records"], `Partition ${partition}`, { partition }), " ", leader < 0 && h("strong", { class: "bad" }, "has no leader")), h("ul", {}, rows));
+    h("h3", {}, link(["topic", topic, "records"], `Partition ${partition}`, { partition }), " ", leader < 0 && h("strong", { class: "bad" }, "has no leader")),
+    note(start === null || end === null ? "The number of records is unknown." : `${count(end - start, "record")}, start offset ${number(start)}`), h("ul", {}, rows));
 }
 
 function replicasView(topic: Topic, load: Load | undefined): Child {
@@ -73,7 +82,7 @@ function replicasView(topic: Topic, load: Load | undefined): Child {
   const figure = (name: string, value: string): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));
   const own = load?.topics[0];
   return [
-    h("dl", { class: "figures" }, figure("Partitions", number(topic.count)), own && [figure("Size of all replicas", size(own.bytes)),
+    h("dl", { class: "figures" }, figure("Partitions", number(topic.count)), figure("Records", atLeast(topic.records, topic.is_partial)), own && [figure("Size of all replicas", size(own.bytes)),
       figure("In", rate(own.traffic.bytes_in)), figure("Out", rate(own.traffic.bytes_out)), figure("Records/s", number(own.traffic.records_in))]),
     starts.length > 1 && h("nav", { class: "tabs", "aria-label": "Partitions" }, starts.map(page)),
     h("ol", { class: "partitions" }, topic.partitions.map((partition) => partitionCard(partition, topic.name))),
@@ -81,24 +90,14 @@ function replicasView(topic: Topic, load: Load | undefined): Child {
   ];
 }
 
-function configurationView(place: HTMLElement, name: string, signal: AbortSignal): void {
-  const [form, list] = [h("div"), h("div")];
-  const read = (): void => void once<Config[]>(target(["topics", name, "configs"]), signal, (configs) => {
-    if (configs.value && visitor.may_write && !form.hasChildNodes()) form.append(actions.configuration(name, configs.value.map((config) => config.name), read));
-    update(list, loaded(configs, configTable));
-  });
-  place.append(form, list);
-  read();
-}
-
 export function topicView(main: HTMLElement, { path, query }: Route, signal: AbortSignal): void {
   const [name, tab, from] = [path[1], path[2] || "strands", path[3]];
-  const labels = { strands: "Replicas", records: "Records", groups: "Groups", configuration: "Configuration", why: "Why?", ...(visitor.may_write && { change: "Change" }) };
+  const labels = { strands: "Replicas", records: "Records", groups: "Groups", configuration: "Configuration", why: "Why?", ...(visitor.may_write && { produce: "Produce", change: "Change" }) };
   const links = Object.entries(labels).map(([id, label]) => h("a", { href: address(["topic", name, id]), "aria-current": id === tab && "page" }, label));
   const [tabs, place] = [h("nav", { class: "tabs", "aria-label": "Views" }, links), h("div")];
   main.append(h("h1", {}, name), tabs, place);
   void once<Readers>(target(["topics", name, "groups"]), signal, (readers) => {
-    if (readers.value) links[2].append(` (${number(readers.value.count)})`);
+    if (readers.value) links[2].append(` (${atLeast(readers.value.count, readers.value.unknown.length > 0)})`);
     // The events of a deleted topic still explain what happened to it.
     if (readers.error?.status === 404 && tab !== "why" && tab !== "strands") {
       place.replaceWith(h("div", {}, loaded(readers, () => null), h("p", {}, link(["topics"], "Show all topics"))));
@@ -106,7 +105,8 @@ export function topicView(main: HTMLElement, { path, query }: Route, signal: Abo
   });
   if (tab === "records") recordsView(place, name, () => currentRoute().query, signal);
   else if (tab === "groups") groupList(place, { topic: name }, query.sort, signal);
-  else if (tab === "configuration") configurationView(place, name, signal);
+  else if (tab === "configuration") topicConfigView(place, name, signal);
+  else if (tab === "produce" && visitor.may_write) place.append(produceForm(name));
   else if (tab === "change" && visitor.may_write) update(place, actions.topic(name, () => (location.hash = "#/topics")));
   else if (tab === "why") live<{ why: Why }>({ why: target(["why"], { topic: name }) }, signal, ({ why }) => update(place, loaded(why, timeline)));
   else {

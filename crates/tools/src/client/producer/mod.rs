@@ -14,6 +14,8 @@ mod partitioner;
 mod send;
 mod transaction;
 
+pub use partitioner::murmur2;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};

@@ -1,0 +1,69 @@
+// What the page cannot see must appear as unknown: hidden topics, partitions without a commit or a leader, and frozen brokers.
+
+import assert from "node:assert/strict";
+
+import { until } from "./browser.mjs";
+import { stop } from "./cluster.mjs";
+
+async function lagOf({ api }, name, user) {
+  const { lag, is_partial } = (await api("groups", { user })).groups.find((group) => group.name === name);
+  return [lag, is_partial];
+}
+
+export async function hiddenTopics({ cluster }) {
+  const { api } = cluster;
+  await api("groups/billing/offsets", { body: { topic: "orders", to: "latest" } });
+  assert.deepEqual(await lagOf(cluster, "billing", "reader"), [0, false]);
+  await api("groups/billing/offsets", { body: { topic: "history", to: "earliest" } });
+  assert.deepEqual(await lagOf(cluster, "billing", "reader"), [0, true]);
+  const billing = await api("groups/billing", { user: "reader" });
+  assert.ok(billing.is_partial && !JSON.stringify(billing).includes("history"));
+  // DESCRIBE on the cluster lists this group, but does not show its offsets.
+  assert.deepEqual(await lagOf(cluster, "archive", "reader"), [null, true]);
+  assert.match(String((await api("cluster", { user: "reader" })).unknown), /may not describe every topic/);
+  assert.deepEqual((await api("cluster")).unknown, []);
+}
+
+export async function unknownLag({ browser, cluster }) {
+  await cluster.api("groups/half/offsets", { body: { topic: "orders", partitions: [0], to: "latest" } });
+  assert.deepEqual(await lagOf(cluster, "half"), [0, true]);
+  const consumers = ["classic", "consumer"].map((kind) =>
+    cluster.startTool(`console-consumer --topic orders --group new-${kind} --command-property group.protocol=${kind} --command-property enable.auto.commit=false`));
+  for (const name of ["new-classic", "new-consumer"]) {
+    await until(`the topics of ${name}`, async () => (await cluster.api("groups?topic=orders")).groups.some((group) => group.name === name));
+    assert.deepEqual(await lagOf(cluster, name), [null, true]);
+  }
+  await browser.visit(`${cluster.page(1)}#/group/new-classic`);
+  await browser.says(/Lag\s+unknown[^]*no commit[^]*Members\s+Client[^]*127.0.0.1.*\s6\s+unknown/);
+  await browser.inspect("members");
+  await Promise.all(consumers.map((consumer) => stop(consumer)));
+}
+
+export async function frozenBroker({ browser, cluster }) {
+  const { api } = cluster;
+  cluster.tool("topics --create --topic single --replica-assignment 3");
+  await cluster.write("single", 0, [{ value: "waiting" }]);
+  await api("groups/lonely/offsets", { body: { topic: "single", to: "latest" } });
+  await api("groups/workers/offsets", { body: { topic: "single", to: "earliest" } });
+  await browser.logIn(cluster.page(3), "admin", "admin");
+  await browser.says("All brokers are up");
+  cluster.signal(3, "SIGSTOP");
+  const { situation } = await api("cluster");
+  assert.ok(situation.is_outage && situation.down.includes(3) && situation.works.startsWith("Clients cannot read or write"), JSON.stringify(situation));
+  await browser.says("Node 3, which serves this page, does not answer.");
+  assert.doesNotMatch(await browser.text(), /All brokers are up/);
+  await browser.visit(`${cluster.page(1)}#/topics`);
+  await browser.says(/single 1 (not answering|offline)\s+1\s+1\s+unknown/);
+  await cluster.kill(3);
+  await until("the partition to go offline", async () => (await api("topics/single")).partitions[0].leader < 0);
+  for (const name of ["lonely", "workers"]) {
+    await until(`the group ${name}`, async () => (await api("groups?topic=single")).groups.some((group) => group.name === name));
+    assert.equal((await lagOf(cluster, name))[1], true, name);
+  }
+  await browser.visit(`${cluster.page(1)}#/topic/single/records`);
+  await browser.says("single-0");
+  assert.doesNotMatch(await browser.text(), /No records/);
+  await browser.visit(`${cluster.page(1)}#/`);
+  await browser.says(/Broker 3 is down[^]*Groups that are behind[^]*unknown/);
+  await browser.inspect("unknown");
+}

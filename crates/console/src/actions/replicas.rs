@@ -1,0 +1,108 @@
+//! Reassigns a topic's replicas and elects its leaders.
+
+use std::collections::BTreeMap;
+
+use protocol::error::ErrorCode;
+use serde_json::Value;
+use tools::client::consumer::TopicPartition;
+use tools::client::{ClientError, Election};
+
+use super::body::{Body, ids};
+use super::{Action, ActionError, Result, check_results, counted};
+
+/// `partitions` gives the replicas of single partitions, and `null` cancels a reassignment. `brokers` applies to all
+/// partitions, whose leaders rotate through the list.
+pub fn reassign(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
+    let body = Body::of(body, &["partitions", "brokers"])?;
+    body.at_most_one_of(&["partitions", "brokers"])?;
+    let target = |value: &Value| if value.is_null() { Some(None) } else { ids(value).map(Some) };
+    let targets = match (body.by_partition("partitions", "lists of different brokers", target)?, body.ids("brokers")?) {
+        (Some(targets), _) => action.partitions(topic, Some(targets.keys().copied().collect())).map(|_| targets)?,
+        (None, Some(brokers)) => {
+            let rotated = |partition: i32| {
+                let mut replicas = brokers.clone();
+                replicas.rotate_left(partition as usize % brokers.len());
+                (partition, Some(replicas))
+            };
+            action.partitions(topic, None)?.into_iter().map(rotated).collect()
+        }
+        (None, None) => return Err("the body needs partitions or brokers".into()),
+    };
+    let moves: BTreeMap<TopicPartition, Option<Vec<i32>>> =
+        targets.into_iter().map(|(partition, replicas)| ((topic.to_owned(), partition), replicas)).collect();
+    describe_moves(action, &moves)?;
+    if !action.is_dry_run {
+        check_results(action.session.client.alter_reassignments(&moves, true)?)?;
+    }
+    Ok(format!("This reassigns {} of {topic}.", counted(moves.len(), "partition")))
+}
+
+fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Option<Vec<i32>>>) -> Result<()> {
+    let running = action.session.client.reassignments()?;
+    let nodes = action.session.client.describe_cluster(true)?.nodes;
+    let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
+    let in_fullest_rack = |replicas: &[i32]| {
+        let racks: Vec<&String> = replicas.iter().filter_map(|id| node(id)?.rack.as_ref()).collect();
+        racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count()).max().unwrap_or(0)
+    };
+    for (key @ (topic, partition), target) in moves {
+        let current = action.session.client.metadata.partition(topic, *partition).map(|p| p.replicas.clone());
+        let current = current.unwrap_or_default();
+        let mut original = current.clone();
+        match running.get(key) {
+            Some(running) => original.retain(|id| !running.adding.contains(id)),
+            None if target.is_none() => {
+                return Err(ActionError::conflict(format!("{topic}-{partition} is not moving")));
+            }
+            None => {}
+        }
+        let new = target.as_ref().unwrap_or(&original);
+        for id in target.iter().flatten() {
+            match node(id) {
+                // A broker that lacks the page's listener is not listed, so the controller has the last word.
+                None if action.is_dry_run => return Err(ActionError::conflict(format!("there is no broker {id}"))),
+                Some(node) if node.fenced => action.warn(format!("Broker {id} is down, so it cannot copy a replica.")),
+                _ => {}
+            }
+        }
+        if target.is_some() && running.contains_key(key) {
+            action.warn("This replaces a running reassignment.");
+        }
+        if new.len() < original.len() {
+            action.warn(format!("The number of replicas falls from {} to {}.", original.len(), new.len()));
+        } else if new.len() - in_fullest_rack(new) < original.len() - in_fullest_rack(&original) {
+            action.warn("Fewer replicas than before survive the loss of a rack.");
+        }
+        action.record_change(format!("replicas of {topic}-{partition}"), current, new.clone());
+    }
+    Ok(())
+}
+
+pub fn elect(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
+    let body = Body::of(body, &["partitions", "unclean"])?;
+    let is_unclean = body.typed("unclean", "true or false", Value::as_bool)?.unwrap_or(false);
+    if is_unclean {
+        action.require_confirmation(topic, "an unclean election may lose records")?;
+        action.warn("The new leader may lack acknowledged records.");
+    }
+    let partitions = action.partitions(topic, body.ids("partitions")?)?;
+    for number in &partitions {
+        let Some(partition) = action.session.client.metadata.partition(topic, *number).cloned() else { continue };
+        let (subject, leader) = (format!("leader of {topic}-{number}"), Some(partition.leader).filter(|id| *id >= 0));
+        match partition.replicas.first().copied() {
+            _ if is_unclean && leader.is_none() => action.record_change(subject, leader, "any running replica"),
+            preferred if is_unclean || preferred == leader => {}
+            Some(preferred) if partition.isr.contains(&preferred) => action.record_change(subject, leader, preferred),
+            _ => action.warn(format!("The preferred replica of {topic}-{number} is not in sync, so it cannot lead.")),
+        }
+    }
+    if !action.is_dry_run {
+        let partitions: Vec<TopicPartition> = partitions.into_iter().map(|number| (topic.to_owned(), number)).collect();
+        let election = if is_unclean { Election::Unclean } else { Election::Preferred };
+        let results = action.session.client.elect_leaders(election, Some(&partitions))?;
+        // A partition that already has the wanted leader is not an error.
+        let is_needless = |error: &ClientError| error.code() == Some(ErrorCode::ElectionNotNeeded);
+        check_results(results.into_iter().filter(|(_, result)| !result.as_ref().is_err_and(is_needless)))?;
+    }
+    Ok(format!("This changes the leader of {} of {topic}.", counted(action.change_count, "partition")))
+}

@@ -1,0 +1,242 @@
+//! Creates, configures, empties and deletes topics. A dry run has the controller validate the change.
+
+use std::collections::BTreeMap;
+
+use protocol::enums::config_operation;
+use protocol::enums::list_offsets_timestamp::{EARLIEST, LATEST};
+use protocol::error::ErrorCode;
+use protocol::messages::create_partitions_request::CreatePartitionsTopic;
+use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
+use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
+use protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest, IncrementalAlterConfigsRequest};
+use serde_json::{Value, json};
+use tools::client::{ConfigDescription, NewTopic, Resource, Target};
+
+use super::body::{Body, natural};
+use super::{Action, ActionError, Result, UNKNOWN, by_partition, check_results, counted, offsets_at, outcome};
+use crate::offsets;
+
+const VALIDATION_TIMEOUT_MS: i32 = 5_000;
+const TOPIC_SOURCE: i8 = metadata::config::ConfigSource::DynamicTopicConfig as i8;
+
+fn no_result() -> ActionError {
+    ActionError("502 Bad Gateway", "the cluster's response has no result".to_owned())
+}
+
+pub fn create(action: &mut Action<'_>, body: &Value) -> Result<String> {
+    let body = Body::of(body, &["name", "partitions", "replicas", "configs"])?;
+    let configs = body.typed("configs", "an object whose values are strings", |configs| {
+        configs.as_object()?.iter().map(|(key, value)| Some((key.clone(), value.as_str()?.to_owned()))).collect()
+    })?;
+    let topic = NewTopic {
+        name: body.text("name")?.ok_or("name is missing")?.to_owned(),
+        partitions: body.integer("partitions")?.unwrap_or(-1),
+        replication_factor: body.integer("replicas")?.unwrap_or(-1),
+        assignment: Vec::new(),
+        configs: configs.unwrap_or_default(),
+    };
+    let (partitions, replicas) = match action.is_dry_run {
+        true => validate_creation(action, &topic)?,
+        false => {
+            action.session.client.create_topic(&topic)?;
+            (topic.partitions, topic.replication_factor)
+        }
+    };
+    for (subject, count) in [("partitions", partitions), ("replicas", replicas.into())] {
+        action.record_change(subject, (), if count < 0 { json!("the cluster's default") } else { json!(count) });
+    }
+    topic.configs.iter().for_each(|(key, value)| action.record_change(key, (), value.as_str()));
+    if replicas == 1 {
+        action.warn(
+            "With one replica, the topic is offline while its broker is down, and a lost disk loses its records.",
+        );
+    }
+    Ok(format!("This creates the topic {}.", topic.name))
+}
+
+/// Returns the numbers of partitions and replicas, with the cluster's defaults filled in.
+fn validate_creation(action: &mut Action<'_>, topic: &NewTopic) -> Result<(i32, i16)> {
+    let build = |_: i16| {
+        let configs = topic.configs.iter().map(|(name, value)| CreatableTopicConfig {
+            name: name.as_str().into(),
+            value: Some(value.as_str().into()),
+            ..Default::default()
+        });
+        let topics = vec![CreatableTopic {
+            name: topic.name.as_str().into(),
+            num_partitions: topic.partitions,
+            replication_factor: topic.replication_factor,
+            configs: configs.collect(),
+            ..Default::default()
+        }];
+        CreateTopicsRequest { topics, timeout_ms: VALIDATION_TIMEOUT_MS, validate_only: true, ..Default::default() }
+    };
+    let answer = action.session.client.call("createTopics", Target::Any, build, |_| ErrorCode::None)?;
+    let result = answer.get()?.topics.pop().ok_or_else(no_result)?;
+    outcome(result.error_code, result.error_message.as_deref())?;
+    // The controller reports the numbers only to a user with DESCRIBE_CONFIGS.
+    Ok((result.num_partitions.max(topic.partitions), result.replication_factor.max(topic.replication_factor)))
+}
+
+pub fn add_partitions(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
+    let count: i32 = Body::of(body, &["count"])?.natural("count")?.ok_or("count is missing")?;
+    let before = action.partitions(topic, None)?.len();
+    let client = &mut action.session.client;
+    if action.is_dry_run {
+        let build = |_: i16| CreatePartitionsRequest {
+            topics: vec![CreatePartitionsTopic { name: topic.into(), count, assignments: None, ..Default::default() }],
+            timeout_ms: VALIDATION_TIMEOUT_MS,
+            validate_only: true,
+            ..Default::default()
+        };
+        let answer = client.call("createPartitions", Target::Any, build, |_| ErrorCode::None)?;
+        let result = answer.get()?.results.pop().ok_or_else(no_result)?;
+        outcome(result.error_code, result.error_message.as_deref())?;
+    } else {
+        client.create_partitions(topic, count, None)?;
+    }
+    action.record_change("partitions", before, count);
+    action.warn("New records with an existing key may go to another partition. Partitions cannot be removed.");
+    Ok(format!("This adds partitions to {topic}."))
+}
+
+/// `null` restores a key's default.
+pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
+    let mut wanted: Vec<(&str, Option<&str>)> = Vec::new();
+    for (key, value) in body.as_object().filter(|keys| !keys.is_empty()).ok_or("the body names no key")? {
+        // The controller accepts the deletion of a key that does not exist.
+        if value.is_null() && metadata::config::topic_key(key).is_none() {
+            return Err(format!("topics have no key {key}").into());
+        } else if !value.is_null() && !value.is_string() {
+            return Err(format!("the value of {key} is neither a string nor null").into());
+        }
+        wanted.push((key, value.as_str()));
+    }
+    action.partitions(topic, None)?;
+    let current =
+        action.session.client.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() })?;
+    alter_configs(action, topic, &wanted)?;
+    for (key, value) in &wanted {
+        let config = current.iter().find(|config| config.name == *key);
+        let old = config.map_or(Some(UNKNOWN), |config| config.value.as_deref());
+        let new = value.map(str::to_owned).or_else(|| config.map_or(Some(UNKNOWN.to_owned()), inherited_value));
+        action.record_change(*key, old, new.as_deref());
+        if deletes_more(key, old.unwrap_or_default(), &new.unwrap_or_default()) {
+            action.warn(format!("With this {key}, the brokers may delete records that the topic has now."));
+        }
+    }
+    Ok(format!("This changes {} of {topic}.", counted(wanted.len(), "setting")))
+}
+
+fn alter_configs(action: &mut Action<'_>, topic: &str, wanted: &[(&str, Option<&str>)]) -> Result<()> {
+    let validate_only = action.is_dry_run;
+    let build = |_: i16| {
+        let configs = wanted.iter().map(|(name, value)| AlterableConfig {
+            name: (*name).into(),
+            config_operation: if value.is_some() { config_operation::SET } else { config_operation::DELETE },
+            value: Some(value.unwrap_or_default().into()),
+            ..Default::default()
+        });
+        let (resource_type, resource_name, configs) = (Resource::TOPIC, topic.into(), configs.collect());
+        let resources = vec![AlterConfigsResource { resource_type, resource_name, configs, ..Default::default() }];
+        IncrementalAlterConfigsRequest { resources, validate_only, ..Default::default() }
+    };
+    let answer = action.session.client.call("incrementalAlterConfigs", Target::Any, build, |response| {
+        let code = response.responses.first().map(|result| ErrorCode::from_i16(result.error_code));
+        code.filter(|code| *code != ErrorCode::UnknownTopicOrPartition).unwrap_or(ErrorCode::None)
+    })?;
+    let result = answer.get()?.responses.pop().ok_or_else(no_result)?;
+    Ok(outcome(result.error_code, result.error_message.as_deref())?)
+}
+
+/// Returns the value that a key has once the topic no longer sets it.
+fn inherited_value(config: &ConfigDescription) -> Option<String> {
+    if config.source != TOPIC_SOURCE {
+        return config.value.clone();
+    }
+    let Some((_, name, value)) = config.synonyms.iter().find(|(source, ..)| *source != TOPIC_SOURCE) else {
+        return metadata::config::topic_key(&config.name)?.default_value().map(str::to_owned);
+    };
+    // A broker's key may have another unit, as log.retention.hours has.
+    let unit_ms = match name.rsplit('.').next() {
+        Some("hours") => 3_600_000,
+        Some("minutes") => 60_000,
+        _ => return value.clone(),
+    };
+    Some(value.as_deref()?.parse::<i64>().ok()?.saturating_mul(unit_ms).max(-1).to_string())
+}
+
+fn deletes_more(key: &str, old: &str, new: &str) -> bool {
+    let limit = |text: &str| text.trim().parse::<i64>().ok().map(|limit| if limit < 0 { i64::MAX } else { limit });
+    match key {
+        "retention.ms" | "retention.bytes" => limit(new).zip(limit(old)).is_none_or(|(new, old)| new < old),
+        "cleanup.policy" => ["delete", "compact"].iter().any(|policy| new.contains(policy) && !old.contains(policy)),
+        _ => false,
+    }
+}
+
+pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
+    action.require_confirmation(topic, "this deletes the topic's records")?;
+    let partitions = action.partitions(topic, None)?;
+    let bounds = offsets::bounds(action.session, [topic], offsets::TIMEOUT);
+    let records: i64 = bounds.values().map(|offsets| offsets.end - offsets.start).sum();
+    if !action.is_dry_run {
+        action.session.client.delete_topic(topic)?;
+    }
+    action.record_change("partitions", partitions.len(), ());
+    action.record_change("records", if bounds.len() < partitions.len() { json!(UNKNOWN) } else { json!(records) }, ());
+    action.warn("The records, the settings and the groups' offsets in this topic cannot be restored.");
+    Ok(format!("This deletes the topic {topic}."))
+}
+
+/// Raises the start offsets to the ends of the partitions, or to `offsets`.
+pub fn delete_records(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
+    let body = Body::of(body, &["partitions", "offsets"])?;
+    body.at_most_one_of(&["partitions", "offsets"])?;
+    let wanted: Option<BTreeMap<i32, i64>> = body.by_partition("offsets", "offsets", natural)?;
+    let listed = body.ids("partitions")?.or(wanted.as_ref().map(|wanted| wanted.keys().copied().collect()));
+    action.require_confirmation(topic, "this deletes the topic's records")?;
+    let partitions = action.partitions(topic, listed)?;
+    let client = &mut action.session.client;
+    // The visitor may lack DESCRIBE_CONFIGS. The leaders check the policy too.
+    let configs =
+        client.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() }).unwrap_or_default();
+    if configs.iter().any(|config| config.name == "cleanup.policy" && config.value.as_deref() == Some("compact")) {
+        return Err(ActionError::conflict(format!("{topic} is compacted; add delete to its cleanup.policy first")));
+    }
+    let starts = offsets_at(client, topic, &partitions, EARLIEST)?;
+    let ends = offsets_at(client, topic, &partitions, LATEST)?;
+    let (mut wanted, mut records) = (wanted.unwrap_or_else(|| ends.clone()), 0);
+    for (partition, offset) in &mut wanted {
+        let (start, end) = (starts[partition], ends[partition]);
+        if *offset > end {
+            return Err(ActionError::conflict(format!("{topic}-{partition} ends at offset {end}")));
+        }
+        *offset = start.max(*offset);
+        records += (*offset - start) as usize;
+        action.record_change(format!("start offset of {topic}-{partition}"), start, *offset);
+    }
+    if !action.is_dry_run {
+        let client = &mut action.session.client;
+        let changed = wanted.iter().filter(|(partition, offset)| **offset > starts[partition]);
+        check_results(changed.map(|(partition, offset)| {
+            ((topic.to_owned(), *partition), client.delete_records(topic, *partition, *offset).map(drop))
+        }))?;
+    }
+    action.pin(json!({ "offsets": by_partition(&wanted) }));
+    action.report["offsets"] = by_partition(&wanted);
+    action.warn("The records cannot be restored, and groups that have not read them never will.");
+    Ok(format!("This deletes up to {} of {topic}.", counted(records, "record")))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_a_setting_that_deletes_more_has_a_warning() {
+        assert!(deletes_more("retention.ms", "-1", "1000") && deletes_more("retention.bytes", "9", "8"));
+        assert!(deletes_more("cleanup.policy", "compact", "compact,delete"));
+        assert!(!deletes_more("retention.ms", "1000", "-1") && !deletes_more("segment.ms", "9", "8"));
+    }
+}
