@@ -1,12 +1,14 @@
 //! Automatic creation of the topics that clients ask for (`AutoTopicCreationManager`).
 //!
 //! The client only learns that it should retry, which it does forever. If the controller rejects a topic, the broker
-//! therefore logs the reason. The node's status also shows it while groups or transactions need the topic.
+//! therefore logs the reason. `zwirn why` shows it too, and so does the node's status while groups or transactions
+//! need the topic.
 
 mod streams;
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronicle::{EventKind, Query};
 use coordinator::OFFSETS_TOPIC;
 use coordinator::share_state::SHARE_STATE_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
@@ -19,6 +21,7 @@ use protocol::time::Now;
 
 pub(crate) use self::streams::{Creation, StreamsTopicCreation};
 use crate::topics::INTERNAL_TOPICS;
+use crate::world::World;
 
 /// The minimum interval between log lines for the same topic and reason.
 const SILENCE_MS: i64 = 60_000;
@@ -26,6 +29,8 @@ const SILENCE_MS: i64 = 60_000;
 const TOPICS_MAX: usize = 100;
 /// The limit on concurrent creations. Internal topics are exempt.
 const UNDER_WAY_MAX: usize = 1_000;
+/// A client that has not asked for its own topic for this long no longer waits for it.
+const WAITING_MS: i64 = 10 * 60_000;
 const CREATE_TIMEOUT_MS: i32 = 30_000;
 
 #[derive(Default)]
@@ -41,6 +46,7 @@ struct Refusal {
     code: ErrorCode,
     why: String,
     said_ms: i64,
+    refused_ms: i64,
 }
 
 impl AutoTopicCreation {
@@ -104,7 +110,7 @@ impl AutoTopicCreation {
     /// Records a failure and returns whether to log it.
     fn note(&mut self, topic: &str, code: ErrorCode, why: String, now: Now) -> bool {
         if let Some(known) = self.refused.get_mut(topic).filter(|known| known.code == code) {
-            known.why = why;
+            (known.why, known.refused_ms) = (why, now.mono_ms);
             let is_due = now.mono_ms - known.said_ms >= SILENCE_MS;
             known.said_ms = if is_due { now.mono_ms } else { known.said_ms };
             return is_due;
@@ -115,7 +121,7 @@ impl AutoTopicCreation {
                 return false;
             }
         }
-        self.refused.insert(topic.to_owned(), Refusal { code, why, said_ms: now.mono_ms });
+        self.refused.insert(topic.to_owned(), Refusal { code, why, said_ms: now.mono_ms, refused_ms: now.mono_ms });
         true
     }
 
@@ -123,6 +129,22 @@ impl AutoTopicCreation {
     pub fn waited_for(&self, image: &MetadataImage) -> Vec<(String, String)> {
         let refused = self.refused.iter().filter(|(name, _)| is_internal(name) && image.topic(name).is_none());
         refused.map(|(name, refusal)| (name.clone(), refusal.why.clone())).collect()
+    }
+
+    pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
+        let condition = |(topic, refusal): (&String, &Refusal)| {
+            let (is_internal, ago_ms) = (is_internal(topic), world.now.mono_ms - refusal.refused_ms);
+            let is_wanted = is_internal || (query.has_topic(topic) && ago_ms < WAITING_MS);
+            let factor = needed_by(topic, world.config).filter(|_| refusal.code == ErrorCode::InvalidReplicationFactor);
+            (is_wanted && world.image.topic(topic).is_none()).then(|| EventKind::TopicNotCreated {
+                topic: topic.clone(),
+                is_internal,
+                reason: refusal.why.clone(),
+                setting: factor.map(|(_, key, factor)| format!("{key}={factor}")).unwrap_or_default(),
+                ago_ms,
+            })
+        };
+        self.refused.iter().filter_map(condition).collect()
     }
 
     pub fn check(&self) {

@@ -25,6 +25,8 @@ use storage::mem::MemDisk;
 use storage::mem::Op;
 use testing::PORT_TAKEN;
 
+#[path = "cluster/changes.rs"]
+mod changes;
 #[path = "cluster/comparison.rs"]
 mod comparison;
 #[path = "cluster/completeness.rs"]

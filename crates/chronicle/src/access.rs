@@ -6,6 +6,7 @@
 
 use std::collections::BTreeSet;
 
+use crate::changes::GROUP_RESOURCE;
 use crate::codec::TEXT_CHARS_MAX;
 use crate::event::{Event, EventKind};
 use crate::merge::MergedEvent;
@@ -16,6 +17,8 @@ use Permission::*;
 
 /// Replaces a text that the user may not see. A withheld setting reads as 0, and a withheld producer id or epoch as −1.
 pub const WITHHELD: &str = "(withheld)";
+/// The value of this setting of a group is a topic's name.
+const DEAD_LETTER_KEY: &str = "errors.deadletterqueue.topic.name";
 /// Nodes cut the names that clients choose at this length or later. No topic name is that long.
 const CUT_NAME_CHARS_MIN: usize = 250;
 
@@ -101,6 +104,7 @@ impl<'a> Viewer<'a> {
         match event {
             // Metadata, DescribeQuorum and DescribeLogDirs show the state of the nodes.
             BrokerChanged { .. } | DiskReplaced { .. } | Membership { .. } | Withheld { .. } => true,
+            ReportTruncated { .. } => true,
             Started { .. } | Stopping { .. } | StoodStill { .. } | ClockJumped { .. } | OutOfDescriptors { .. } => true,
             DirectoryFormatted { .. } | DirectoryFull { .. } | CertificateExpired { .. } => true,
             QuorumLeader { .. } | QuorumLeaderLost { .. } | Decided { .. } | ClientsReleased { .. } => true,
@@ -118,7 +122,8 @@ impl<'a> Viewer<'a> {
             ConfigChanged { topic, .. } if topic.is_empty() => self.may(&[DescribeClusterConfigs]),
             Throttled { topics, .. } => self.may(&[DescribeClusterConfigs]) && self.hide_topics(topics),
 
-            TopicChanged { topic, .. } | PartitionChanged { topic, .. } => self.may(&[DescribeTopic(topic)]),
+            TopicChanged { .. } | ResourceConfigChanged { .. } | TopicNotCreated { .. } => self.redact_settings(event),
+            PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may(&[DescribeTopic(topic)]),
             FellBehind { topic, .. } | NoLeader { topic, .. } => self.may(&[DescribeTopic(topic)]),
             PartitionEnd { topic, .. } | Truncated { topic, .. } => self.may(&[DescribeTopic(topic)]),
             ExpiredEarly { topic, .. } | DamagedReplica { topic, .. } => self.may(&[DescribeTopic(topic)]),
@@ -131,13 +136,14 @@ impl<'a> Viewer<'a> {
                 self.may(&[DescribeTopic(topic)]) && self.hide_partition_names(error)
             }
             ConfigChanged { topic, .. } => self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic)]),
-            IdleThrottle { topic, .. } => {
+            IdleThrottle { topic, .. } | ThrottledMove { topic, .. } => {
                 self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic), DescribeClusterConfigs])
             }
             UnderMinIsr { topic, min_isr, .. } => {
                 self.may(&[DescribeTopic(topic)]) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])
             }
-            WriteRefused { .. } | BlockingTransaction { .. } | StrandedClient { .. } => self.redact_client(event),
+            WriteRefused { .. } | BlockingTransaction { .. } => self.redact_client(event),
+            StrandedClient { .. } | ReaderOvertaken { .. } => self.redact_client(event),
 
             OpenTransaction { transactional_id: id, .. } => self.may(&[DescribeTransactionalId(id)]),
             EpochRevoked { transactional_id: id, topics, .. } | ProducerFenced { transactional_id: id, topics, .. } => {
@@ -155,9 +161,10 @@ impl<'a> Viewer<'a> {
                 self.may(&[DescribeGroup(group)]) && self.hide_topics(topics) && topics != &[WITHHELD]
             }
             ShareSessionRefused { group, .. } => self.may(&[DescribeGroup(group), DescribeClusterConfigs]),
-            GroupOffset { group, topic, .. } | ShareStateFailed { group, topic, .. } => {
-                self.may(&[DescribeGroup(group), DescribeTopic(topic)])
-            }
+            GroupDeleted { group, .. } => self.may(&[DescribeGroup(group)]),
+            GroupOffset { group, topic, .. }
+            | ShareStateFailed { group, topic, .. }
+            | OffsetsChanged { group, topic, .. } => self.may(&[DescribeGroup(group), DescribeTopic(topic)]),
             RecordsArchived { group, topic, .. }
             | RecordLocksExpired { group, topic, .. }
             | DeadLettersLost { group, topic, .. }
@@ -193,10 +200,44 @@ impl<'a> Viewer<'a> {
                 }
                 is_visible
             }
+            EventKind::ReaderOvertaken { topic, group, .. } if !group.is_empty() => {
+                self.may(&[DescribeGroup(group), DescribeTopic(topic)])
+            }
+            EventKind::ReaderOvertaken { topic, client, host, .. } => {
+                self.may(&[DescribeTopic(topic)])
+                    && self.hide(client, &[ReadTopic(topic)])
+                    && self.hide(host, &[ReadTopic(topic)])
+            }
             EventKind::StrandedClient { topic, group, address, .. } => {
                 (topic.is_empty() || self.may(&[DescribeTopic(topic), ReadTopic(topic)]))
                     && (group.is_empty() || self.may(&[DescribeGroup(group)]))
                     && self.hide(address, &[DescribeClusterConfigs])
+            }
+            _ => false,
+        }
+    }
+
+    fn redact_settings(&mut self, event: &mut EventKind) -> bool {
+        match event {
+            EventKind::TopicChanged { topic, settings, .. } => {
+                self.may(&[DescribeTopic(topic)])
+                    && (settings.is_empty() || self.hide(settings, &[DescribeTopicConfigs(topic)]))
+            }
+            EventKind::ResourceConfigChanged { resource, name, key, value, old_value, .. }
+                if resource == GROUP_RESOURCE =>
+            {
+                let mut topics =
+                    [value, old_value].into_iter().filter(|value| key == DEAD_LETTER_KEY && !value.is_empty());
+                self.may(&[DescribeGroup(name), DescribeGroupConfigs(name)])
+                    && topics.all(|topic| self.hide_topic_names(topic))
+            }
+            EventKind::ResourceConfigChanged { .. } => self.may(&[DescribeClusterConfigs]),
+            // The reason quotes the brokers' settings, and can name a topic whose name collides with this one.
+            EventKind::TopicNotCreated { topic, reason, setting, .. } => {
+                self.may(&[DescribeTopic(topic)])
+                    && (setting.is_empty() || self.hide(setting, &[DescribeClusterConfigs]))
+                    && self.hide(reason, &[DescribeClusterConfigs])
+                    && (!setting.is_empty() || self.hide_topic_names(reason))
             }
             _ => false,
         }
@@ -288,6 +329,12 @@ trait Field {
 impl Field for String {
     fn withhold(&mut self) {
         *self = WITHHELD.to_owned();
+    }
+}
+
+impl Field for Vec<String> {
+    fn withhold(&mut self) {
+        *self = vec![WITHHELD.to_owned()];
     }
 }
 

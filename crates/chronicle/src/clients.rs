@@ -49,6 +49,9 @@ impl<'a> Clients<'a> {
                     out.topics.insert(topic);
                     out.members.insert(client);
                 }
+                EventKind::OffsetsChanged { group, topic, .. } if subject.is_group(group) => {
+                    out.topics.insert(topic);
+                }
                 EventKind::OffsetsDropped { group, topics } if subject.is_group(group) => {
                     out.topics.extend(topics.iter().map(String::as_str));
                 }
@@ -70,7 +73,7 @@ impl<'a> Clients<'a> {
             EventKind::StreamsGroupBlocked { group, .. } | EventKind::StreamsShutdown { group, .. } => {
                 return Some(crate::streams::concerns(self.subject, group));
             }
-            EventKind::WriteRefused { topic, .. } => vec![topic],
+            EventKind::WriteRefused { topic, .. } | EventKind::ReaderOvertaken { topic, .. } => vec![topic],
             EventKind::ProducerFenced { topics, producer_id, epoch, .. } => {
                 let revoked = self.revocations.get(&(*producer_id, *epoch)).map(|at| &self.all[*at].event.kind);
                 match revoked {
@@ -91,10 +94,24 @@ impl<'a> Clients<'a> {
             {
                 false
             }
+            // Repeats may have occurred in any partition of the topic.
+            (Subject::Topic { partition: Some(number), .. }, EventKind::ReaderOvertaken { partition, repeats, .. })
+                if number != partition && repeats.count <= 1 =>
+            {
+                false
+            }
             (Subject::Topic { topic, .. }, _) => topics.contains(&topic),
             (Subject::Group { .. }, EventKind::OffsetsDropped { group, .. }) => self.subject.is_group(group),
             (Subject::Group { .. }, EventKind::Throttled { client, quota, .. }) => {
                 quota != "produce" && self.members.contains(client.as_str())
+            }
+            (Subject::Group { .. }, EventKind::ReaderOvertaken { group, .. }) if !group.is_empty() => {
+                self.subject.is_group(group)
+            }
+            // A fetch names no group, and a consumer that assigns its partitions itself is no member.
+            (Subject::Group { .. }, EventKind::ReaderOvertaken { topic, client, .. }) => {
+                let may_be_member = self.members.contains(client.as_str()) || client == crate::access::WITHHELD;
+                self.is_consumed(topic) && (may_be_member || self.members.iter().all(|member| member.is_empty()))
             }
             (Subject::Group { .. }, EventKind::EpochRevoked { .. }) => {
                 topics.iter().any(|topic| self.is_consumed(topic))
@@ -107,6 +124,7 @@ impl<'a> Clients<'a> {
         let entry = &self.all[at];
         let text = match &entry.event.kind {
             EventKind::Throttled { .. } => describe_throttling(entry)?,
+            what @ EventKind::ReaderOvertaken { .. } => describe_overtaking(what)?,
             EventKind::WriteRefused { .. } => return self.describe_refusal(entry),
             EventKind::Rebalanced { .. } => return self.describe_rebalance(at),
             EventKind::ProducerFenced { transactional_id, producer_id, epoch, repeats, .. } => {
@@ -243,6 +261,23 @@ impl<'a> Clients<'a> {
         };
         Some((text, vec![departure]))
     }
+}
+
+fn describe_overtaking(what: &EventKind) -> Option<String> {
+    let EventKind::ReaderOvertaken { topic, partition, offset, log_start, group, client, host, repeats } = what else {
+        return None;
+    };
+    let (reader, effect) = match group.is_empty() {
+        true => (format!("client {client} at {host}"), "Its auto.offset.reset decides where it continues."),
+        false => (format!("share group {group}"), "It continues at the start of the log."),
+    };
+    Some(format!(
+        "{reader} needed offset {offset} of {topic}-{partition}, but retention or DeleteRecords had deleted the records up to \
+         offset {}, so it misses {} offsets{}. {effect} Raise retention.ms or retention.bytes of the topic, or read faster.",
+        log_start.saturating_sub(1),
+        log_start.saturating_sub(*offset),
+        repeats.suffix()
+    ))
 }
 
 fn describe_throttling(entry: &MergedEvent) -> Option<String> {

@@ -13,9 +13,9 @@ use crate::repeats::Repeats;
 const EVENT_BYTES_MAX: usize = 16 << 10;
 /// Strings are truncated to this length, because user, client and directory names are unbounded.
 pub(crate) const TEXT_CHARS_MAX: usize = 300;
-const LIST_MAX: usize = 200;
+pub(crate) const LIST_MAX: usize = 200;
 /// The limit on a list of topics.
-pub(crate) const NAMES_MAX: usize = 12;
+pub const NAMES_MAX: usize = 12;
 
 pub(crate) type Values<'a> = Vec<(&'static str, &'a dyn Value)>;
 
@@ -78,20 +78,26 @@ impl Value for String {
     }
 }
 
-impl Value for Vec<i32> {
-    fn write(&self, w: &mut Writer) {
-        let items = &self[..self.len().min(LIST_MAX)];
-        w.length(true, Some(items.len()));
-        items.iter().for_each(|item| w.varint(*item));
-    }
-    fn json(&self) -> String {
-        let items: Vec<String> = self.iter().map(ToString::to_string).collect();
-        format!("[{}]", items.join(","))
-    }
-    fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
-        r.array(true, 1, |r| r.varint())
-    }
+macro_rules! lists_of_numbers {
+    ($($number:ty),*) => {
+        $(impl Value for Vec<$number> {
+            fn write(&self, w: &mut Writer) {
+                let items = &self[..self.len().min(LIST_MAX)];
+                w.length(true, Some(items.len()));
+                items.iter().for_each(|item| Value::write(item, w));
+            }
+            fn json(&self) -> String {
+                let items: Vec<String> = self.iter().map(ToString::to_string).collect();
+                format!("[{}]", items.join(","))
+            }
+            fn read(r: &mut Reader<'_>) -> Result<Self, DecodeError> {
+                r.array(true, 1, <$number as Value>::read)
+            }
+        })*
+    };
 }
+
+lists_of_numbers!(i32, i64);
 
 impl Value for Vec<String> {
     fn write(&self, w: &mut Writer) {

@@ -31,6 +31,7 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
     let kinds = [
         scope.quorum().into_iter().collect(),
         scope.fenced_brokers(),
+        scope.uncreated_topics(),
         scope.leaderless(),
         scope.under_min_isr(),
         scope.damaged_replicas(),
@@ -38,8 +39,9 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         crate::streams::diagnose(all, subject),
         crate::groups::diagnose(all, subject),
         crate::share_groups::diagnose(all, subject),
-        scope.throttles(),
+        crate::throttles::diagnose(all, &|node, topic, partition| scope.covers(node, topic, partition)),
         scope.stranded_clients(),
+        scope.truncated_reports(),
     ];
     let mut out = Vec::new();
     for lines in kinds {
@@ -242,31 +244,49 @@ impl Scope<'_> {
         blocked.into_iter().map(line).collect()
     }
 
-    fn throttles(&self) -> Vec<String> {
-        let mut topics: BTreeMap<&str, (Vec<i32>, i64, i32)> = BTreeMap::new();
+    /// Any client may need an internal topic, so those belong to every subject.
+    fn uncreated_topics(&self) -> Vec<String> {
+        let mut latest = BTreeMap::new();
         for entry in self.all {
-            if let EventKind::IdleThrottle { topic, bytes_per_s, out_of_sync } = &entry.event.kind
-                && self.covers(entry.node, topic, None)
+            if let EventKind::TopicNotCreated { topic, is_internal, reason, setting, ago_ms } = &entry.event.kind
+                && (*is_internal || self.covers(entry.node, topic, None))
             {
-                let (brokers, rate, late) = topics.entry(topic).or_insert((Vec::new(), i64::MAX, 0));
-                brokers.push(entry.node);
-                brokers.sort_unstable();
-                (*rate, *late) = (*bytes_per_s.min(rate), *out_of_sync.max(late));
+                let attempt = (*ago_ms, entry.node, reason, setting);
+                let known = latest.entry((!is_internal, topic)).or_insert(attempt);
+                *known = attempt.min(*known);
             }
         }
-        let line = |(topic, (brokers, rate, late)): (&str, (Vec<i32>, i64, i32))| {
-            let effect = match late {
-                0 => "It will slow down any replica that has to catch up".to_owned(),
-                _ => format!("It slows down replicas that have to catch up, and the topic has {late} out of sync"),
+        let lines = latest.into_iter().map(|((_, topic), (ago_ms, node, reason, setting))| {
+            let effect = match topic.as_str() {
+                "__consumer_offsets" => "no group works without it",
+                "__transaction_state" => "no transaction can begin without it",
+                "__share_group_state" => "no share group works without it",
+                _ => "a client waits for it",
+            };
+            let hint = match setting.is_empty() {
+                true => String::new(),
+                false => format!(" Broker {node} has {setting}: start as many brokers, or lower that setting and restart."),
             };
             format!(
-                "Now a replication throttle of {rate} bytes/s applies to topic {topic} on {}, although no reassignment of the \
-                 topic is running. {effect}. If it was left behind, remove it with `zwirn configs --alter --topic {topic} \
-                 --delete-config leader.replication.throttled.replicas,follower.replication.throttled.replicas`.",
-                broker_list(&brokers)
+                "Now topic {topic} cannot be created, and {effect}. The controller refused the last attempt {} ago: {}.{hint}",
+                duration(ago_ms),
+                reason.trim_end_matches('.')
             )
+        });
+        lines.collect()
+    }
+
+    fn truncated_reports(&self) -> Vec<String> {
+        let line = |entry: &MergedEvent| {
+            let EventKind::ReportTruncated { has_more_groups } = entry.event.kind else { return None };
+            Some(format!(
+                "Broker {} has more {} than one answer covers, so the state of the others is unknown. Ask about one {}.",
+                entry.node,
+                if has_more_groups { "groups and offsets" } else { "partitions" },
+                if has_more_groups { "group" } else { "topic" }
+            ))
         };
-        topics.into_iter().map(line).collect()
+        self.all.iter().filter_map(line).collect()
     }
 
     fn stranded_clients(&self) -> Vec<String> {

@@ -85,10 +85,31 @@ events! {
     BrokerChanged = 2 { broker: i32, change: String }
     /// A broker registered with a new log directory in place of one that it had. This stands for its `registered` change.
     DiskReplaced = 83 { broker: i32 }
-    TopicChanged = 3 { topic: String, is_there: bool }
-    /// A topic or broker configuration changed. An empty `topic` and `broker` mean all brokers. Values that may be
-    /// secret are omitted.
-    ConfigChanged = 4 { topic: String, broker: String, key: String, value: String, is_set: bool }
+    /// Only a deletion has the last three fields. Each setting is `key=value`.
+    TopicChanged = 3 { topic: String, is_there: bool, partitions: i32, replication_factor: i32, settings: Vec<String> }
+    /// A topic or broker configuration changed. An empty `topic` and `broker` mean all brokers.
+    ConfigChanged = 4 {
+        topic: String,
+        broker: String,
+        key: String,
+        value: String,
+        is_set: bool,
+        old_value: String,
+        was_set: bool,
+        /// This is false for a secret, and in the recordings of earlier releases, which have only a topic's new value.
+        has_values: bool,
+        is_secret: bool,
+    }
+    /// A quota, or a setting of a group or of a client metrics subscription, changed. `resource` and `name` say whose.
+    ResourceConfigChanged = 5 {
+        resource: String,
+        name: String,
+        key: String,
+        value: String,
+        is_set: bool,
+        old_value: String,
+        was_set: bool,
+    }
 
     // The numbers 100 to 119 are conditions. A node computes them for each request and never stores them.
 
@@ -129,6 +150,23 @@ events! {
     IdleThrottle = 107 { topic: String, bytes_per_s: i64, out_of_sync: i32 }
     /// A client looked up a topic or a group on this broker and did not come to the advertised address.
     StrandedClient = 108 { client: String, host: String, listener: String, address: String, topic: String, group: String, ago_ms: i64 }
+    /// Clients need a topic that the controller refuses to create. `setting` is the `key=value` of an internal topic's
+    /// replication factor, if that is the obstacle.
+    TopicNotCreated = 109 { topic: String, is_internal: bool, reason: String, setting: String, ago_ms: i64 }
+    /// The broker's setting `key` limits the copying of a partition to another broker or log directory.
+    ThrottledMove = 110 {
+        topic: String,
+        partition: i32,
+        replicas: Vec<i32>,
+        key: String,
+        bytes_per_s: i64,
+        /// The rate is set for all brokers.
+        is_default: bool,
+        /// An estimate, or 0 on a follower.
+        bytes_left: i64,
+    }
+    /// The node has more partitions or groups than one answer covers.
+    ReportTruncated = 111 { has_more_groups: bool }
     /// The node has a replica of a partition without a leader. `eligible` are the replicas that are known to be complete, and
     /// `absent` are those that are down or offline.
     NoLeader = 117 { topic: String, partition: i32, eligible: Vec<i32>, absent: Vec<i32> }
@@ -362,6 +400,37 @@ events! {
     ReplacementEnded = 63 { broker: i32, has_returned: bool }
     /// The broker's producers are delayed although its copies run at the minimum rate.
     CopiesSlowed = 64 { bytes_per_second: i64, latency_ms: i64, baseline_ms: i64 }
+
+    /// A client reset or deleted a group's offsets. The three lists have an entry for each partition; `changes.rs` names the
+    /// negative offsets.
+    OffsetsChanged = 190 {
+        group: String,
+        is_share: bool,
+        topic: String,
+        partitions: Vec<i32>,
+        before: Vec<i64>,
+        after: Vec<i64>,
+        /// The number of the request's partitions that no event has.
+        omitted: i64,
+        by: String,
+        /// This is false if the request failed in a way that leaves its effect open.
+        is_confirmed: bool,
+    }
+    /// The group's offsets follow in `OffsetsChanged` events.
+    GroupDeleted = 191 { group: String, is_share: bool, by: String, is_confirmed: bool }
+    /// DeleteRecords moved the log start offsets of partitions that the broker leads.
+    RecordsDeleted = 192 { topic: String, partitions: Vec<i32>, before: Vec<i64>, after: Vec<i64>, by: String }
+    /// A reader needed an offset below the log start. A share group has `group`, and a consumer has `client` and `host`.
+    ReaderOvertaken = 193 {
+        topic: String,
+        partition: i32,
+        offset: i64,
+        log_start: i64,
+        group: String,
+        client: String,
+        host: String,
+        repeats: Repeats,
+    }
 
     /// The broker compared the in-sync replicas of a partition, and their committed records differ.
     ReplicasDiffer = 160 { topic: String, partition: i32, first_offset: i64, last_offset: i64, difference: String }

@@ -1,7 +1,7 @@
 //! Finds consumer groups that make no progress. The coordinator reports each committed offset and its age, and the
 //! partition's leader reports where the log ended a while ago. A group is stalled only if records have waited that long.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::conditions::STALLED_MS;
 use crate::event::EventKind;
@@ -57,8 +57,9 @@ pub(crate) fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         }
     }
     let mut stalls: BTreeMap<Key<'_>, Vec<Stall<'_>>> = BTreeMap::new();
+    let (mut active, mut unknown) = (BTreeSet::new(), Vec::new());
     for entry in all {
-        let EventKind::GroupOffset { group, topic, partition, .. } = &entry.event.kind else { continue };
+        let EventKind::GroupOffset { group, topic, partition, host, .. } = &entry.event.kind else { continue };
         let is_wanted = match subject {
             Subject::Everything => true,
             Subject::Topic { topic: wanted, partition: number, .. } => {
@@ -68,15 +69,26 @@ pub(crate) fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         };
         let changes = changes.get(group.as_str()).map_or(&[][..], Vec::as_slice);
         let end = ends.get(&(topic, *partition)).filter(|_| is_wanted);
+        active.extend((!host.is_empty()).then_some(group.as_str()));
+        unknown.extend((end.is_none() && subject.is_group(group)).then(|| format!("{topic}-{partition}")));
         // Many groups have no members on purpose, so only a question about the group itself reports that.
         let is_reported = |(key, _): &(Key<'_>, _)| key.1 != Trouble::Unassigned || subject.is_group(group);
         if let Some((key, stall)) = end.and_then(|end| examine(entry, end, changes)).filter(is_reported) {
             stalls.entry(key).or_default().push(stall);
         }
     }
+    // Abandoned groups must not push the running ones out of the answer.
+    let mut stalls = Vec::from_iter(stalls);
+    stalls.sort_by_key(|(key, _)| !active.contains(key.0));
     let mut out: Vec<String> = stalls.iter().filter_map(|(key, stalls)| describe(*key, stalls)).collect();
     if let (true, Subject::Group { group, .. }) = (out.is_empty(), subject) {
         out.extend(describe_state(all, changes.get(group.as_str()).map_or(&[], Vec::as_slice), subject));
+    }
+    if !unknown.is_empty() {
+        let names = abbreviated(&unknown);
+        out.push(format!(
+            "The group's progress in {names} is unknown, because no leader has reported where the log ends."
+        ));
     }
     out
 }
@@ -104,9 +116,9 @@ fn examine<'a>(entry: &'a MergedEvent, end: &EventKind, changes: &[(i64, bool)])
     // An open transaction has its own sentence, and no consumer has to commit the markers at the end of a log.
     let has_backlog = position.saturating_add(*markers_max) < *settled_end.min(last_stable);
     let (trouble, count) = match () {
+        () if position < *log_start => (Trouble::BeforeStart, log_start - position),
         () if has_commit && *unchanged_ms < STALLED_MS => return None,
         () if lag < 0 => (Trouble::BeyondEnd, *high_watermark),
-        () if position < *log_start => (Trouble::BeforeStart, log_start - position),
         () if !has_backlog => return None,
         () if restarts >= RESTARTS_MIN => (Trouble::Restarts, lag),
         () if is_rebalancing => return None,
@@ -140,8 +152,8 @@ fn describe((group, trouble, client, host): Key<'_>, stalls: &[Stall<'_>]) -> Op
              records. The group may skip new records: stop it and run `{reset} --to-earliest --execute`."
         ),
         Trouble::BeforeStart => format!(
-            "Now group {group} has committed {places}, but the next {count} offsets were deleted before it committed them. \
-             auto.offset.reset decides where it continues. Raise the topic's retention if the group needs more time."
+            "Now group {group} has committed {places}, but retention or DeleteRecords removed the next {count} offsets before it \
+             committed them. auto.offset.reset decides where it continues. Raise the topic's retention if the group needs more time."
         ),
         Trouble::Restarts => format!(
             "{stalled}. Its consumers have left {} times without progress, so they probably fail at the same offset again and \

@@ -6,7 +6,9 @@
 //! the simulator get the same answers.
 
 pub mod access;
+pub mod changes;
 mod clients;
+pub mod clocks;
 mod codec;
 mod conditions;
 pub mod disasters;
@@ -29,7 +31,9 @@ pub mod stop;
 mod story;
 mod streams;
 mod text;
+mod throttles;
 
+pub use codec::NAMES_MAX;
 pub use codec::{decode, encode};
 pub use conditions::{STALLED_MS, diagnose, lacks_controller};
 pub use event::{Event, EventKind};

@@ -34,6 +34,7 @@ impl EventKind {
                 | EventKind::DiskReplaced { .. }
                 | EventKind::TopicChanged { .. }
                 | EventKind::ConfigChanged { .. }
+                | EventKind::ResourceConfigChanged { .. }
         )
     }
 }
@@ -47,7 +48,13 @@ pub fn merge(recordings: Vec<Recording>) -> Vec<MergedEvent> {
             let Some((node, event)) = unwrap_announcement(node, event) else { continue };
             let entry = MergedEvent { node, at_ms: event.at_ms, event };
             match entry.event.kind.is_committed() {
-                true => drop(committed.entry(entry.event.offset).or_insert(entry)),
+                true => {
+                    let is_better =
+                        |known: &MergedEvent| has_old_values(&entry.event.kind) && !has_old_values(&known.event.kind);
+                    if committed.get(&entry.event.offset).is_none_or(is_better) {
+                        committed.insert(entry.event.offset, entry);
+                    }
+                }
                 false => own.push(entry),
             }
         }
@@ -70,6 +77,11 @@ pub fn merge(recordings: Vec<Recording>) -> Vec<MergedEvent> {
         (entry.at_ms, entry.event.offset, !entry.event.kind.is_committed(), entry.node, entry.event.seq)
     });
     all
+}
+
+/// Nodes of earlier releases record the same change without its old values.
+fn has_old_values(what: &EventKind) -> bool {
+    matches!(what, EventKind::ConfigChanged { has_values: true, .. } | EventKind::TopicChanged { partitions: 1.., .. })
 }
 
 /// Returns an announced event as one of the node that announced it.

@@ -106,7 +106,7 @@ impl<'a> Reasons<'a> {
                 EventKind::Started { .. } | EventKind::Stopping { .. } | EventKind::NodeFailed { .. } => {
                     reasons.lifecycle.entry(entry.node).or_default().push(at);
                 }
-                EventKind::TopicChanged { topic, is_there: false } => {
+                EventKind::TopicChanged { topic, is_there: false, .. } => {
                     reasons.deletions.insert((topic, entry.event.offset), at);
                 }
                 EventKind::OutOfDescriptors { .. } | EventKind::CertificateExpired { .. } => reasons.problems.push(at),

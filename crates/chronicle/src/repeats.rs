@@ -43,6 +43,7 @@ impl EventKind {
             EventKind::DeadLettersLost { repeats, group, topic, reason, .. } => (*repeats, [reason, group, topic]),
             EventKind::ShareStateFailed { repeats, group, topic, error, .. } => (*repeats, [error, group, topic]),
             EventKind::ShareSessionRefused { repeats, .. } => (*repeats, ["share sessions", "", ""]),
+            EventKind::ReaderOvertaken { repeats, topic, group, client, .. } => (*repeats, [topic, client, group]),
             _ => return None,
         })
     }
@@ -90,6 +91,7 @@ impl EventKind {
             (
                 EventKind::OutOfDescriptors { repeats, .. }
                 | EventKind::ShareStateFailed { repeats, .. }
+                | EventKind::ReaderOvertaken { repeats, .. }
                 | EventKind::ShareSessionRefused { repeats, .. }
                 | EventKind::CertificateExpired { repeats, .. }
                 | EventKind::ClientLimited { repeats, .. }

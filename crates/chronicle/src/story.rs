@@ -7,8 +7,8 @@ use crate::evacuation;
 use crate::event::EventKind;
 use crate::merge::MergedEvent;
 use crate::reasons::{Departure, Reasons};
-use crate::text::{abbreviated, broker_list, duration, sanitize};
-use crate::{durability, hosts, repeats, share_groups};
+use crate::text::{abbreviated, broker_list, duration, is_internal, sanitize};
+use crate::{changes, durability, hosts, repeats, share_groups};
 
 /// Changes with the same cause share a sentence if they are at most this far apart.
 const TOGETHER_MS: i64 = 1_000;
@@ -95,6 +95,7 @@ pub fn explain(all: &[MergedEvent], subject: &Subject) -> Vec<Sentence> {
         }
         let of_client = explainer.clients.sentence(at).map(|(text, evidence)| Draft::whole(text).with(evidence));
         let of_client = of_client.or_else(|| share_groups::sentence(entry).map(Draft::whole));
+        let of_client = of_client.or_else(|| changes::sentence(&entry.event.kind).map(Draft::whole));
         let Some(draft) = of_client.or_else(|| explainer.draft(entry)) else { continue };
         let events: Vec<usize> = [at].into_iter().chain(draft.evidence.iter().copied()).collect();
         let recent = drafts.iter_mut().rev().take_while(|(_, other)| entry.at_ms - other.at_ms <= TOGETHER_MS);
@@ -172,7 +173,10 @@ impl Explainer<'_> {
     fn concerns(&self, at: usize) -> bool {
         let entry = &self.all[at];
         let (node, what) = (entry.node, &entry.event.kind);
-        if let Some(concerns) = self.clients.concerns(entry).or_else(|| share_groups::concerns(entry, self.subject)) {
+        let of_change = || changes::concerns(entry, self.subject, |topic| self.clients.is_consumed(topic));
+        if let Some(concerns) =
+            self.clients.concerns(entry).or_else(|| share_groups::concerns(entry, self.subject)).or_else(of_change)
+        {
             return concerns;
         }
         if let Some(replica) = what.replica() {
@@ -188,6 +192,7 @@ impl Explainer<'_> {
         let is_about_quorum = matches!(what, EventKind::QuorumLeader { .. } | EventKind::QuorumLeaderLost { .. });
         match (self.subject, what) {
             (_, EventKind::Decided { .. } | EventKind::FellBehind { .. }) => false,
+            (Subject::Everything, EventKind::ConfigChanged { topic, .. }) => !self.is_internal_default(topic, at),
             (Subject::Everything, _) => true,
             (
                 Subject::Topic { topic: wanted, partition: number, .. },
@@ -216,6 +221,16 @@ impl Explainer<'_> {
         }
     }
 
+    /// Whether the event at `at` is one of the settings with which a broker created an internal topic.
+    fn is_internal_default(&self, topic: &str, at: usize) -> bool {
+        let of_same_write = self.all[..at].iter().rev().take_while(|other| other.at_ms == self.all[at].at_ms);
+        let mut created = of_same_write.filter_map(|other| match &other.event.kind {
+            EventKind::TopicChanged { topic, is_there: true, .. } => Some(topic),
+            _ => None,
+        });
+        is_internal(topic) && created.any(|name| name == topic)
+    }
+
     fn draft(&self, entry: &MergedEvent) -> Option<Draft> {
         let (node, offset) = (entry.node, entry.event.offset);
         Some(match &entry.event.kind {
@@ -235,7 +250,7 @@ impl Explainer<'_> {
                     Draft::whole(format!("broker {broker} was fenced{}.", reason.suffix())).with(reason.events)
                 }
             },
-            EventKind::TopicChanged { topic, is_there } => self.describe_topic_change(topic, *is_there, entry),
+            EventKind::TopicChanged { topic, is_there, .. } => self.describe_topic_change(topic, *is_there, entry),
             EventKind::QuorumLeaderLost { leader, is_refused: false, .. }
                 if let Some(stop) = self.reasons.stop(*leader, entry.at_ms) =>
             {
@@ -244,19 +259,9 @@ impl Explainer<'_> {
                 ))
                 .with(vec![stop])
             }
-            EventKind::ConfigChanged { topic, broker, key, value, is_set } => {
+            what @ (EventKind::ConfigChanged { .. } | EventKind::ResourceConfigChanged { .. }) => {
                 let (by, evidence) = self.reasons.requester(offset);
-                let of = match (topic.is_empty(), broker.is_empty()) {
-                    (false, _) => format!("topic {}", sanitize(topic)),
-                    (true, false) => format!("broker {}", sanitize(broker)),
-                    _ => "all brokers".to_owned(),
-                };
-                let to = match (is_set, value.is_empty()) {
-                    (true, false) => format!("was set to {}", sanitize(value)),
-                    (true, true) => "was set".to_owned(),
-                    (false, _) => "was unset".to_owned(),
-                };
-                Draft::whole(format!("{} of {of} {to}{by}.", sanitize(key))).with(evidence)
+                Draft::whole(changes::describe_setting(what, &by)?).with(evidence)
             }
             other => match other.replica() {
                 Some((topic, partition)) => {
@@ -271,7 +276,9 @@ impl Explainer<'_> {
     fn describe_topic_change(&self, topic: &str, is_there: bool, entry: &MergedEvent) -> Draft {
         let (by, mut evidence) = self.reasons.requester(entry.event.offset);
         let text = match self.reasons.deletion(topic, entry.event.offset) {
-            _ if !is_there => format!("topic {topic} was deleted{by}."),
+            _ if !is_there => {
+                format!("topic {topic} was deleted{by}.{}", changes::describe_deleted_topic(&entry.event.kind))
+            }
             None => format!("topic {topic} was created{by}."),
             Some(at) => {
                 evidence.push(at);

@@ -21,11 +21,18 @@ pub fn list<T: ToString>(items: &[T]) -> String {
     }
 }
 
-/// Lists the first few partitions and counts the rest.
+/// Whether the name is that of one of Kafka's internal topics, or of one of their partitions.
+pub fn is_internal(name: &str) -> bool {
+    ["__consumer_offsets", "__transaction_state", "__share_group_state"].iter().any(|topic| name.starts_with(topic))
+}
+
+/// Lists the first few partitions and counts the rest. Those of internal topics come last.
 pub fn abbreviated(names: &[String]) -> String {
     const NAMED: usize = 4;
+    let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
+    names.sort_by_key(|name| is_internal(name));
     match names.len() {
-        0..=NAMED => list(names),
+        0..=NAMED => list(&names),
         n => format!("{} and {} more partitions", names[..NAMED - 1].join(", "), n - (NAMED - 1)),
     }
 }
@@ -73,6 +80,7 @@ mod tests {
         assert_eq!(list(&[1, 2, 3]), "1, 2 and 3");
         let names: Vec<String> = (0..9).map(|n| format!("t-{n}")).collect();
         assert_eq!(abbreviated(&names), "t-0, t-1, t-2 and 6 more partitions");
+        assert_eq!(abbreviated(&["__consumer_offsets-1", "t-0"].map(String::from)), "t-0 and __consumer_offsets-1");
         assert_eq!(sanitize("\u{9b}\u{202e}ß"), "\u{fffd}\u{fffd}ß");
         assert_eq!(["shop-1", "a; reboot", "$(id)"].map(shell_word), ["shop-1", "NAME", "NAME"]);
         assert_eq!(sanitize("a\x1b[2J\nb"), "a\u{fffd}[2J\u{fffd}b");

@@ -363,13 +363,17 @@ const CASES: &[Case] = &[
     },
 ];
 
-pub fn run_all(is_printed: bool) -> bool {
-    let mut results: Vec<bool> = CASES.iter().map(|case| run_case(case, is_printed)).collect();
-    results.extend(everyday::run_all(is_printed));
-    results.extend(pairs::run_all(is_printed));
+/// Runs the cases whose names contain `text`. Pairs of faults have no names, and run only if it is empty.
+pub fn run_all(text: &str, is_printed: bool) -> bool {
+    let mut results: Vec<bool> =
+        CASES.iter().filter(|case| case.name.contains(text)).map(|case| run_case(case, is_printed)).collect();
+    results.extend(everyday::run_all(text, is_printed));
+    if text.is_empty() {
+        results.extend(pairs::run_all(is_printed));
+    }
     let explained = results.iter().filter(|is_explained| **is_explained).count();
     println!("{explained} of {} faults were explained", results.len());
-    explained == results.len()
+    explained == results.len() && explained > 0
 }
 
 /// Returns what `zwirn why` prints: the history, and then the current problems.

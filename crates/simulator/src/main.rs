@@ -102,7 +102,7 @@ fn main() -> ExitCode {
         (Some(seed), _, mutation) => run_one(*seed, mutation.as_deref(), options.is_printed),
         (None, Some(seeds), None) => run_many(options.from, *seeds),
         (None, None, Some(name)) => is_detected(name),
-        (None, None, None) if options.causes => causes::run_all(options.is_printed),
+        (None, None, None) if options.causes => causes::run_all(&options.case, options.is_printed),
         (None, None, None) if options.all_mutations => {
             let missed = MUTATIONS.iter().filter(|mutation| !is_detected(mutation.name)).count();
             println!("{} of {} mutations were detected", MUTATIONS.len() - missed, MUTATIONS.len());

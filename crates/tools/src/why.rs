@@ -23,7 +23,11 @@ pub(crate) const PROGRAM: Program = Program {
         bootstrap::SERVER,
         value("bootstrap-controller", "", "Controllers to start from, instead of brokers."),
         value("command-config", "", "Properties file for the client."),
-        value("topic", "", "The topic, or topic:partition; the option name may be omitted."),
+        value(
+            "topic",
+            "",
+            "The topic, topic:partition, or a group if no topic has that name; the option name may be omitted.",
+        ),
         value("broker", "", "A node, by its node.id."),
         value("group", "", "A group of consumers."),
         value("last", "", "How many sentences to print, 40 if not given."),
@@ -35,6 +39,7 @@ pub(crate) const PROGRAM: Program = Program {
 const LAST: usize = 40;
 /// The topic that stores the groups.
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
+const TOPIC_DENIED: &str = "Topic authorization failed";
 /// A line about the state of partitions names at most this many.
 const NAMED_MAX: usize = 4;
 
@@ -49,6 +54,10 @@ pub struct Why {
     pub seen: Vec<MergedEvent>,
     /// One line for each node whose recording is missing, with the reason.
     pub missing: Vec<String>,
+    /// The brokers that did not answer.
+    silent: Vec<i32>,
+    /// No node could say whether the subject exists.
+    is_in_doubt: bool,
 }
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
@@ -92,14 +101,14 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let last = parsed.number("last")?.unwrap_or(LAST);
     let mut client = connect(parsed)?;
     let why = match (parsed.get("topic"), parsed.number("broker")?, parsed.get("group")) {
-        (Some(topic), None, None) => of_topic(&mut client, topic)?,
+        (Some(name), None, None) => of_name(&mut client, name)?,
         (None, Some(broker), None) => ask(&mut client, None, Subject::Broker(broker), Vec::new())?,
         (None, None, Some(group)) => of_group(&mut client, group)?,
         (None, None, None) => ask(&mut client, None, Subject::Everything, Vec::new())?,
         _ => return Err("specify only one of a topic, --broker and --group".to_owned()),
     };
     let earlier = why.sentences.len().saturating_sub(last);
-    let code = u8::from(!why.exists && why.sentences.is_empty());
+    let code = why.exit_code();
     if parsed.has("json") {
         why.sentences[earlier..].iter().for_each(|sentence| terminal.line(json(sentence, &why.seen)));
         why.now.iter().for_each(|line| terminal.line(format_args!("{{\"now\":true,\"text\":{}}}", quoted(line))));
@@ -120,9 +129,11 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
         terminal.line(format_args!("{} {}", time.trim(), sentence.text));
     }
     if why.sentences.is_empty() && why.exists {
-        terminal.line(match is_incomplete(&why.seen) {
-            true => "No node has an event about it that you may see.",
-            false => "No node has recorded an event about it.",
+        terminal.line(match (why.missing.is_empty(), is_incomplete(&why.seen)) {
+            (false, true) => "No node that answered has an event about it that you may see.",
+            (false, false) => "No node that answered has recorded an event about it.",
+            (true, true) => "No node has an event about it that you may see.",
+            (true, false) => "No node has recorded an event about it.",
         });
     }
     if !why.sentences.is_empty() && why.now.len() + why.missing.len() > 0 {
@@ -130,6 +141,43 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     }
     why.now.iter().chain(&why.missing).for_each(|line| terminal.line(line));
     Ok(code)
+}
+
+/// Explains the topic with this name, or else the group.
+fn of_name(client: &mut Client, name: &str) -> Result<Why, String> {
+    let mut topic = of_topic(client, name);
+    match &mut topic {
+        Ok(why) if why.exit_code() == 0 => {
+            if group_exists(&why.seen, name) == Some(true) {
+                let line = format!("There is also a group {name}; `zwirn why --group {name}` explains it.");
+                why.now.push(sanitize(&line));
+            }
+            return topic;
+        }
+        Err(message) if !message.starts_with(TOPIC_DENIED) => return topic,
+        _ => {}
+    }
+    let mut group = of_group(client, name)?;
+    if group.exit_code() == 0 {
+        let reason = if topic.is_ok() { "There is no topic" } else { "You may not describe a topic" };
+        group.now.insert(0, sanitize(&format!("{reason} {name}, so this answer is about the group of that name.")));
+        return Ok(group);
+    }
+    let mut why = topic?;
+    why.now.extend(group.is_in_doubt.then(|| sanitize(&format!("Whether there is a group {name} is unknown."))));
+    Ok(why)
+}
+
+/// Returns `None` if the group's coordinator has not reported on it.
+fn group_exists(seen: &[MergedEvent], name: &str) -> Option<bool> {
+    let states = seen.iter().filter_map(|entry| match &entry.event.kind {
+        // A node cuts a long name.
+        EventKind::GroupState { group, state, .. } if name.starts_with(group.trim_end_matches('…')) => {
+            Some(!state.is_empty())
+        }
+        _ => None,
+    });
+    states.max()
 }
 
 /// `topic`, `topic:partition`, or `topic-partition` as logs write it.
@@ -146,9 +194,10 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
     let described = match client.describe_by_metadata(&[topic.to_owned()]) {
         Ok(mut described) => described.pop(),
         Err(error) if error.code() == Some(ErrorCode::TopicAuthorizationFailed) => {
-            return Err(format!("Topic authorization failed: this command needs DESCRIBE on the topic {topic}."));
+            return Err(format!("{TOPIC_DENIED}: this command needs DESCRIBE on the topic {topic}."));
         }
-        Err(error) if names.contains_key(topic) => return Err(error.exception()),
+        // An error without a code, such as a timeout, does not say that the topic is missing.
+        Err(error) if names.contains_key(topic) || error.code().is_none() => return Err(error.exception()),
         Err(_) => None,
     };
     let partitions =
@@ -168,7 +217,8 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
         (Some(line), _) => why.report_absence(&line),
         // Without a controller the metadata still list dead brokers as leaders and as in sync.
         (None, Some(described)) if !lacks_controller(&why.seen) => {
-            drop(why.now.splice(..0, state(&described, partition)))
+            let lines = state(&described, partition, &why.silent);
+            why.now.splice(..0, lines);
         }
         _ => {}
     }
@@ -176,37 +226,53 @@ pub fn of_topic(client: &mut Client, asked: &str) -> Result<Why, String> {
 }
 
 impl Why {
+    /// A subject without a history fails with 1 if it does not exist, and with 2 if that is unknown.
+    fn exit_code(&self) -> u8 {
+        // Every name maps to a partition of the offsets topic, so its failovers are no history of a group.
+        let is_failover = |sentence: &Sentence| {
+            self.is_in_doubt && sentence.partitions.iter().any(|(topic, _)| topic == OFFSETS_TOPIC)
+        };
+        match self.sentences.iter().all(is_failover) {
+            true if self.is_in_doubt => 2,
+            true if !self.exists => 1,
+            _ => 0,
+        }
+    }
+
     fn report_absence(&mut self, line: &str) {
         self.exists = false;
         self.now.insert(0, sanitize(line));
     }
 }
 
-/// Describes the current state. Healthy partitions are counted, and the others are grouped by their state.
-fn state(topic: &TopicDescription, partition: Option<i32>) -> Vec<String> {
+/// Describes the current state. Healthy partitions are counted, and the others are grouped by their state. The metadata
+/// list a hung broker as in sync until it is fenced, so the partitions of the `silent` brokers do not count as healthy.
+fn state(topic: &TopicDescription, partition: Option<i32>, silent: &[i32]) -> Vec<String> {
     let name = sanitize(&topic.name);
-    let mut groups: BTreeMap<(i32, Vec<i32>), Vec<i32>> = BTreeMap::new();
+    let mut groups: BTreeMap<(i32, Vec<i32>, Option<i32>), Vec<i32>> = BTreeMap::new();
     let mut healthy = 0;
     for p in topic.partitions.iter().filter(|p| partition.is_none_or(|number| number == p.partition)) {
         let mut late: Vec<i32> = p.replicas.iter().copied().filter(|id| !p.isr.contains(id)).collect();
         late.sort_unstable();
-        match late.is_empty() && p.leader >= 0 && partition.is_none() {
+        let doubted = silent.iter().copied().find(|id| p.leader >= 0 && p.isr.contains(id));
+        match late.is_empty() && doubted.is_none() && p.leader >= 0 && partition.is_none() {
             true => healthy += 1,
-            false => groups.entry((p.leader, late)).or_default().push(p.partition),
+            false => groups.entry((p.leader, late, doubted)).or_default().push(p.partition),
         }
     }
-    let line = |((leader, late), numbers): ((i32, Vec<i32>), Vec<i32>)| {
+    let lines = groups.into_iter().map(|((leader, late, doubted), numbers)| {
         let mut names: Vec<String> = numbers.iter().take(NAMED_MAX).map(|number| format!("{name}-{number}")).collect();
         names.extend((numbers.len() > NAMED_MAX).then(|| format!("and {} more", numbers.len() - NAMED_MAX)));
         let (is, has) = if numbers.len() == 1 { ("is", "has") } else { ("are", "have") };
         let leader = if leader < 0 { format!("{has} no leader") } else { format!("{is} led by broker {leader}") };
-        let sync = match late.is_empty() {
-            true => "all replicas are in sync".to_owned(),
-            false => format!("out of sync: {}", late.iter().map(ToString::to_string).collect::<Vec<_>>().join(", ")),
-        };
+        let late: Vec<String> = late.iter().map(ToString::to_string).collect();
+        let late = (!late.is_empty()).then(|| format!("out of sync: {}", late.join(", ")));
+        let doubt = doubted.map(|id| format!("broker {id} does not answer, so the state of its replica is unknown"));
+        let notes: Vec<String> = late.into_iter().chain(doubt).collect();
+        let sync = if notes.is_empty() { "all replicas are in sync".to_owned() } else { notes.join("; ") };
         format!("Now {} {leader}; {sync}.", names.join(", "))
-    };
-    let mut out: Vec<String> = groups.into_iter().map(line).collect();
+    });
+    let mut out: Vec<String> = lines.collect();
     if healthy > 0 {
         out.push(format!(
             "Now {healthy} of {} partitions of {name} have all replicas in sync.",
@@ -237,17 +303,19 @@ pub fn of_group(client: &mut Client, group: &str) -> Result<Why, String> {
     if query.topics.len() > 1 {
         why = investigate(client, &query, &about)?;
     }
-    let is_known = why.seen.iter().find_map(|entry| match &entry.event.kind {
-        EventKind::GroupState { state, .. } => Some(!state.is_empty()),
-        _ => None,
-    });
-    match is_known.or(has_no_groups.then_some(false)) {
+    match group_exists(&why.seen, group).or(has_no_groups.then_some(false)) {
         Some(true) => {}
-        Some(false) => why.report_absence(&format!("There is no group {group} now.")),
-        None => why.missing.push(
-            "The group's state is missing: its coordinator is down, is loading or cannot report it, or you lack DESCRIBE on the group."
-                .to_owned(),
-        ),
+        Some(false) => {
+            why.report_absence(&format!("There is no group {group} now."));
+            why.sentences.retain(|sentence| sentence.partitions.iter().all(|(topic, _)| topic != OFFSETS_TOPIC));
+        }
+        None => {
+            why.is_in_doubt = true;
+            why.missing.push(
+                "The group's state is missing: its coordinator is down, is loading or cannot report it, or you lack DESCRIBE on the group."
+                    .to_owned(),
+            );
+        }
     }
     Ok(why)
 }
@@ -270,9 +338,17 @@ fn investigate(client: &mut Client, query: &Query, about: &Subject) -> Result<Wh
         MissingRecording::Stranger => format!("Node {id} records no events: it runs Apache Kafka or an older Zwirn."),
         MissingRecording::Denied => format!("Node {id} denied the request: it needs DESCRIBE on the cluster."),
     });
-    let missing = missing.collect();
+    let mut missing: Vec<String> = missing.collect();
+    let silent =
+        recordings.silent.iter().filter(|(_, why)| *why == MissingRecording::Away).map(|(id, _)| *id).collect();
+    let asked: Vec<i32> =
+        recordings.told.iter().map(|told| told.node).chain(recordings.silent.iter().map(|(id, _)| *id)).collect();
     let seen = merge(std::mem::take(&mut recordings.told));
-    let mut why = Why { exists: true, now: diagnose(&seen, about), sentences: explain(&seen, about), seen, missing };
+    missing.extend(unasked_nodes(&seen, &asked, about, client.settings.controllers));
+    let mut now = chronicle::clocks::diagnose(std::mem::take(&mut recordings.clock_offsets_ms));
+    now.splice(..0, diagnose(&seen, about));
+    let mut why =
+        Why { exists: true, now, sentences: explain(&seen, about), seen, missing, silent, is_in_doubt: false };
     if !client.settings.controllers && !lacks_controller(&why.seen) {
         why.now.extend(unreachable_brokers(&recordings, &why.seen));
     }
@@ -285,6 +361,32 @@ fn investigate(client: &mut Client, query: &Query, about: &Subject) -> Result<Wh
         }
     }
     Ok(why)
+}
+
+/// Names the nodes that this client has no address for. Brokers relay the question only to the active controller.
+fn unasked_nodes(seen: &[MergedEvent], asked: &[i32], about: &Subject, is_at_controllers: bool) -> Option<String> {
+    if is_at_controllers {
+        let line = "Only controllers were asked, so the events and problems of other brokers are missing; --bootstrap-server asks them.";
+        return Some(line.to_owned());
+    }
+    let mut unasked = BTreeSet::new();
+    for entry in seen {
+        if let EventKind::Membership { controller, voters, .. } = &entry.event.kind {
+            let is_wanted = |id: &&i32| match about {
+                Subject::Everything => true,
+                Subject::Broker(wanted) => *id == wanted || *id == controller,
+                _ => *id == controller,
+            };
+            unasked.extend(voters.iter().filter(is_wanted).filter(|id| !asked.contains(id)));
+        }
+    }
+    let ids: Vec<String> = unasked.iter().map(|id: &i32| id.to_string()).collect();
+    (!ids.is_empty()).then(|| {
+        format!(
+            "The events and clocks of these controllers are missing: {}. `zwirn why` asks them with --bootstrap-controller.",
+            ids.join(", ")
+        )
+    })
 }
 
 fn concerns_every_broker(entry: &MergedEvent) -> bool {

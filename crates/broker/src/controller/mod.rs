@@ -137,8 +137,8 @@ impl ActiveController {
     ) -> Option<Reply> {
         let is_of_node =
             matches!(cx.reply.key, ApiKey::BrokerHeartbeat | ApiKey::BrokerRegistration | ApiKey::AssignReplicasToDirs);
-        let by = cx.principal.as_ref().filter(|_| !is_of_node).map(|principal| format!("{principal} from {}", cx.peer));
-        let reply = self.term.as_mut()?.decide((cx.reply, by.unwrap_or_default()), quorum, now, operation);
+        let by = if is_of_node { String::new() } else { cx.requester_name() };
+        let reply = self.term.as_mut()?.decide((cx.reply, by), quorum, now, operation);
         self.after_append();
         reply
     }

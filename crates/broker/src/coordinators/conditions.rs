@@ -64,27 +64,58 @@ impl Coordinators {
             group: group.to_owned(),
             reason: reason.to_owned(),
         }));
-        let Some(group) = &query.group else {
-            let active = self.serving_groups().flat_map(|shard| shard.summaries().map(move |summary| (shard, summary)));
-            let active = active.filter(|(_, summary)| summary.members > 0).take(GROUPS_MAX);
-            let offsets = active.flat_map(|(shard, summary)| group_offsets(shard, summary.group, world));
-            let is_wanted =
-                |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if query.has_topic(topic));
-            out.extend(offsets.filter(is_wanted).take(CONDITIONS_MAX));
-            return out;
-        };
-        if let Some(shard) = self.groups.runtime.peek(self.group_partition(group, world)) {
-            let summary = shard.summaries().find(|summary| summary.group == group);
-            out.push(EventKind::GroupState {
-                group: group.clone(),
-                state: summary.as_ref().map_or("", |summary| summary.state).to_owned(),
-                members: summary.as_ref().map_or(0, |summary| summary.members as i32),
-                has_offsets: summary.is_some_and(|summary| summary.offsets().next().is_some()),
-            });
-            out.extend(group_offsets(shard, group, world).into_iter().take(CONDITIONS_MAX));
+        match (&query.group, &query.topics[..]) {
+            (Some(group), _) => {
+                out.extend(self.group_state(group, world));
+                let shard = self.groups.runtime.peek(self.group_partition(group, world));
+                out.extend(bounded(shard.into_iter().flat_map(|shard| group_offsets(shard, group, world)), false));
+            }
+            (None, topics) => {
+                // `zwirn why NAME` points to a group that has the topic's name.
+                let namesake =
+                    topics.first().filter(|_| topics.len() == 1).and_then(|name| self.group_state(name, world));
+                out.extend(
+                    namesake.filter(|state| matches!(state, EventKind::GroupState { state, .. } if !state.is_empty())),
+                );
+                out.extend(self.offsets_of_all_groups(query, world));
+            }
         }
         out
     }
+
+    /// Returns `None` unless this broker is the group's coordinator.
+    fn group_state(&self, group: &str, world: &World<'_>) -> Option<EventKind> {
+        let summary = self.groups.runtime.peek(self.group_partition(group, world))?.summary(group);
+        Some(EventKind::GroupState {
+            group: group.to_owned(),
+            state: summary.as_ref().map_or("", |summary| summary.state).to_owned(),
+            members: summary.as_ref().map_or(0, |summary| summary.members as i32),
+            has_offsets: summary.is_some_and(|summary| summary.offsets().next().is_some()),
+        })
+    }
+
+    /// The groups with members come first. Retention can overtake the others too.
+    fn offsets_of_all_groups(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
+        let groups = self.serving_groups().flat_map(|shard| shard.summaries().map(move |summary| (shard, summary)));
+        let groups =
+            groups.filter(|(_, group)| group.members > 0 || group.offsets().any(|(topic, ..)| query.has_topic(topic)));
+        let mut groups: Vec<_> = groups.collect();
+        groups.sort_by_key(|(_, group)| group.members == 0);
+        let offsets =
+            groups.iter().take(GROUPS_MAX).flat_map(|(shard, group)| group_offsets(shard, group.group, world));
+        let is_wanted =
+            |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if query.has_topic(topic));
+        bounded(offsets.filter(is_wanted), groups.len() > GROUPS_MAX)
+    }
+}
+
+/// Takes as many offsets as one answer may have, and says so if those or the groups were cut.
+fn bounded(mut offsets: impl Iterator<Item = EventKind>, lacks_groups: bool) -> Vec<EventKind> {
+    let mut out: Vec<EventKind> = offsets.by_ref().take(CONDITIONS_MAX).collect();
+    out.extend(
+        (lacks_groups || offsets.next().is_some()).then_some(EventKind::ReportTruncated { has_more_groups: true }),
+    );
+    out
 }
 
 fn group_offsets(shard: &GroupShard, group: &str, world: &World<'_>) -> Vec<EventKind> {

@@ -17,9 +17,9 @@ use protocol::wire::Uuid;
 use super::conditions::to_event;
 use super::memory::StateKind;
 use super::runtime::{Completion, Runtime};
-use super::{Coordinators, Outcome};
+use super::{Coordinators, OffsetChange, Outcome};
 use crate::effect::PatternMatch;
-use crate::gateway::ReplyTo;
+use crate::gateway::{Context, ReplyTo};
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -30,6 +30,8 @@ pub(crate) struct Waiting {
     body: Vec<u8>,
     /// For one group of a DeleteGroups request: the id of the request and the group's index in it.
     delete: Option<(u64, usize)>,
+    /// The offsets that an operator's request replaces.
+    pub(super) change: Option<Box<OffsetChange>>,
 }
 
 struct PendingDelete {
@@ -131,7 +133,7 @@ impl Coordinators {
     ) -> Result<(&mut GroupShard, Token), ErrorCode> {
         let partition = self.group_partition(group, world);
         self.memory.note_call(StateKind::Group, group);
-        let waiting = Waiting { reply, body: body.to_vec(), delete: None };
+        let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
         self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)
     }
 
@@ -147,6 +149,13 @@ impl Coordinators {
             return Err(ErrorCode::InvalidGroupId);
         }
         self.group_call(group, reply, body, world)
+    }
+
+    /// Has the change recorded for `zwirn why` when the request with this token ends.
+    pub fn track_change(&mut self, token: Token, change: Box<OffsetChange>) {
+        if let Some(waiting) = self.groups.runtime.waiter_mut(token) {
+            waiting.change = Some(change);
+        }
     }
 
     /// Applies the current value of `transaction.partition.verification.enable`.
@@ -174,14 +183,20 @@ impl Coordinators {
     }
 
     /// Handles DeleteGroups. The groups in `denied` get an authorization error in the same response.
-    pub fn delete_groups(&mut self, reply: ReplyTo, names: Vec<String>, denied: Vec<String>, world: &World<'_>) {
+    pub fn delete_groups(&mut self, cx: &Context, names: Vec<String>, denied: Vec<String>, world: &World<'_>) {
+        let (reply, by) = (cx.reply, cx.requester_name());
         let id = self.groups.delete_next;
         self.groups.delete_next += 1;
         let mut results = Vec::with_capacity(names.len());
         let mut left = 0;
         for (index, name) in names.into_iter().enumerate() {
-            let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)) };
             let partition = self.group_partition(&name, world);
+            let change = self
+                .groups
+                .runtime
+                .peek(partition)
+                .and_then(|shard| OffsetChange::of_group_deletion(&name, shard, &by));
+            let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)), change };
             let code = match self.groups.runtime.call(partition, waiting) {
                 Ok((shard, token)) => {
                     shard.delete(&name, world, token);
@@ -237,14 +252,20 @@ impl Coordinators {
     }
 
     pub(super) fn refuse_waiting(&mut self, waiting: Waiting, code: ErrorCode) {
+        if let Some(change) = waiting.change {
+            self.outcomes.extend(change.into_events(false).into_iter().map(Outcome::Event));
+        }
         match waiting.delete {
             Some(place) => self.on_group_deleted(place, code),
             None => self.outcomes.push(Outcome::Refuse(waiting.reply, waiting.body, code)),
         }
     }
 
-    fn on_group_response(&mut self, waiting: Waiting, response: Response) {
+    fn on_group_response(&mut self, mut waiting: Waiting, response: Response) {
         let reply = waiting.reply;
+        if let Some(change) = waiting.change.take_if(|_| !matches!(response, Response::ShareOperation(_))) {
+            self.outcomes.extend(change.on_response(&response).into_iter().map(Outcome::Event));
+        }
         match response {
             Response::Join(mut response) => {
                 if reply.version < JoinGroupResponse::PROTOCOL_NAME_NULLABLE_SINCE {

@@ -174,6 +174,11 @@ impl<S: Shard, W> Runtime<S, W> {
         Ok((&mut slot.shard, token))
     }
 
+    /// Returns the state of a request that still waits for its response.
+    pub fn waiter_mut(&mut self, token: Token) -> Option<&mut W> {
+        self.waiting.get_mut(&token).map(|(_, waiter)| waiter)
+    }
+
     /// Calls a function on every loaded shard.
     pub fn for_each_loaded(&mut self, mut f: impl FnMut(&mut S)) {
         for (partition, slot) in self.shards.iter_mut().filter(|(_, slot)| slot.loading.is_none()) {

@@ -73,6 +73,7 @@ pub(super) struct Connection {
     pub is_node: bool,
     /// The beginning of the client id in its first requests.
     pub client_id: String,
+    pub committer: super::committers::Committer,
     /// After a long request, the next one that is not prompt waits until this time.
     pub turn_ms: i64,
     /// Whether all topics of its last produce request were authorized.
@@ -150,6 +151,7 @@ impl Connections {
             is_follower: false,
             is_node: false,
             client_id: String::new(),
+            committer: Default::default(),
             turn_ms: 0,
             may_produce: false,
             is_share_consumer: false,

@@ -6,6 +6,7 @@
 
 mod admission;
 mod client;
+mod committers;
 mod connections;
 mod early;
 mod held_requests;

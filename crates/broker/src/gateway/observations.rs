@@ -75,6 +75,11 @@ impl Gateway {
         self.observations.events.push(event);
     }
 
+    /// Returns the client id and the address of a connection.
+    pub fn client_of(&self, conn: ConnId) -> Option<(&str, IpAddr)> {
+        self.connections.get(conn).map(|connection| (connection.client_id.as_str(), connection.peer))
+    }
+
     /// Notes that a member leaves its group. `reason` is the one that it gave, if any.
     pub fn note_departure(&mut self, cx: &Context, group: &str, member: &str, reason: Option<&str>, now: Now) {
         let (member, reason) = (member.chars().take(2 * NAME_CHARS_MAX).collect(), reason.unwrap_or_default());

@@ -43,6 +43,11 @@ pub(crate) struct Context {
 }
 
 impl Context {
+    /// Names the client for `zwirn why`. The name is empty for this node itself.
+    pub fn requester_name(&self) -> String {
+        self.principal.as_ref().map(|principal| format!("{principal} from {}", self.peer)).unwrap_or_default()
+    }
+
     /// Decodes the body. Trailing bytes are ignored, as in Kafka.
     pub fn decode<'a, M: Decode<'a>>(&self, body: &'a [u8]) -> Result<M, DecodeError> {
         M::decode(&mut Reader::new(body), self.reply.version)

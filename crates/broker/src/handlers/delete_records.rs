@@ -1,5 +1,7 @@
 //! DeleteRecords (KIP-107): the leader advances its log start offset, and the followers adopt it.
 
+use chronicle::EventKind;
+use chronicle::changes::{OffsetMove, columns};
 use protocol::error::ErrorCode;
 use protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
@@ -7,7 +9,7 @@ use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
-use crate::gateway::Reply;
+use crate::gateway::{Gateway, Reply};
 use crate::replicas::{DeleteWait, NO_LOW_WATERMARK, Replicas};
 use crate::request_holds::RequestHolds;
 use crate::topics::INTERNAL_TOPICS;
@@ -15,7 +17,13 @@ use crate::topics::INTERNAL_TOPICS;
 /// The offset that requests deletion up to the high watermark.
 const TO_HIGH_WATERMARK: i64 = -1;
 
-pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, holds: &mut RequestHolds) -> Handled {
+pub(crate) fn handle(
+    call: &Call<'_>,
+    body: &[u8],
+    replicas: &mut Replicas,
+    gateway: &mut Gateway,
+    holds: &mut RequestHolds,
+) -> Handled {
     let request: DeleteRecordsRequest<'_> = call.decode(body)?;
     let rights = call.rights();
     let allowed = request.topics.iter().filter(|t| rights.may_quietly(Operation::Delete, ResourceType::Topic, &t.name));
@@ -27,12 +35,13 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, hold
     let mut waiting = Vec::new();
     for topic in &request.topics {
         let mut partitions = Vec::with_capacity(topic.partitions.len());
+        let mut moves = Vec::new();
         let is_allowed = call.authorize(Operation::Delete, ResourceType::Topic, &topic.name);
         for wanted in &topic.partitions {
             let index = wanted.partition_index;
             let at = (topics.len(), partitions.len());
             let deleted = match is_allowed {
-                true => delete_records(call, &topic.name, index, wanted.offset, replicas),
+                true => delete_records(call, &topic.name, index, wanted.offset, replicas, &mut moves),
                 false => Err(ErrorCode::TopicAuthorizationFailed),
             };
             let (low_watermark, code) = match deleted {
@@ -50,6 +59,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, hold
                 ..Default::default()
             });
         }
+        record(call, &topic.name, &moves, gateway);
         let name = topic.name.clone().into_owned().into();
         topics.push(DeleteRecordsTopicResult { name, partitions, ..Default::default() });
     }
@@ -62,6 +72,18 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &mut Replicas, hold
     Ok(Reply::Later)
 }
 
+/// Records the deletion for `zwirn why`. Kafka Streams purges its repartition topics every 30 s, which would evict operators' changes.
+fn record(call: &Call<'_>, topic: &str, moves: &[OffsetMove], gateway: &mut Gateway) {
+    let client = call.cx.reply.to.conn().and_then(|conn| gateway.client_of(conn));
+    if topic.ends_with("-repartition") && client.is_some_and(|(id, _)| id.ends_with("-admin")) {
+        return;
+    }
+    for (partitions, before, after) in columns(moves) {
+        let (topic, by) = (topic.to_owned(), call.cx.requester_name());
+        gateway.report(EventKind::RecordsDeleted { topic, partitions, before, after, by });
+    }
+}
+
 /// Returns the partition, its new log start offset and its current low watermark (`Partition.deleteRecordsOnLeader`).
 fn delete_records(
     call: &Call<'_>,
@@ -69,6 +91,7 @@ fn delete_records(
     partition: i32,
     offset: i64,
     replicas: &mut Replicas,
+    moves: &mut Vec<OffsetMove>,
 ) -> Result<(PartitionKey, i64, i64), ErrorCode> {
     let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if INTERNAL_TOPICS.contains(&topic) {
@@ -88,12 +111,14 @@ fn delete_records(
     if !(0..=high_watermark).contains(&offset) {
         return Err(ErrorCode::OffsetOutOfRange);
     }
-    if offset > partition.log().log_start_offset() {
-        tracing::info!(topic, partition = key.1, offset, "records are deleted");
-    }
+    let old_start = partition.log().log_start_offset();
     if let Err(error) = partition.log_mut().set_log_start(offset, call.world.now) {
         replicas.storage_failed(error, &call.world);
         return Err(ErrorCode::KafkaStorageError);
+    }
+    if offset > old_start {
+        tracing::info!(topic, partition = key.1, offset, "records are deleted");
+        moves.push((key.1, old_start, offset));
     }
     replicas.touch(key);
     replicas.on_log_start_moved(key, call.world.now);

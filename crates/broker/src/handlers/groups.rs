@@ -3,7 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::{CONSUMER, ClientInfo, OffsetTopic, partition_of};
+use coordinator::{CONSUMER, ClientInfo, GroupShard, OffsetTopic, partition_of};
 use protocol::enums::{coordinator_type, group_version, member_type};
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
@@ -19,7 +19,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use super::{Call, Handled, share_groups};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
-use crate::coordinators::{ClientClusterView, Coordinators};
+use crate::coordinators::{ClientClusterView, Coordinators, OffsetChange};
 use crate::gateway::{Context, Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -107,7 +107,7 @@ pub(crate) fn delete_groups(call: &Call<'_>, body: &[u8], coordinators: &mut Coo
     let request: DeleteGroupsRequest<'_> = call.decode(body)?;
     let mut names = distinct(&request.groups_names);
     let denied = call.rights().take_denied(Operation::Delete, ResourceType::Group, &mut names, |name| name);
-    coordinators.delete_groups(call.cx.reply, names, denied, &call.world);
+    coordinators.delete_groups(call.cx, names, denied, &call.world);
     Ok(Reply::Later)
 }
 
@@ -215,6 +215,7 @@ pub(crate) fn offset_commit(
     call: &Call<'_>,
     body: &[u8],
     coordinators: &mut Coordinators,
+    gateway: &mut Gateway,
     holds: &mut RequestHolds,
 ) -> Handled {
     let request: OffsetCommitRequest<'_> = call.decode(body)?;
@@ -265,11 +266,33 @@ pub(crate) fn offset_commit(
     if !unknown.is_empty() && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
         return Ok(Reply::Later);
     }
-    match coordinators.group_call(&request.group_id, call.cx.reply, body, &call.world) {
-        Ok((shard, token)) => shard.commit_offsets(&request, call.version(), &topics, token, call.world.now),
+    let (shard, token) = match coordinators.group_call(&request.group_id, call.cx.reply, body, &call.world) {
+        Ok(found) => found,
         Err(code) => return Ok(call.refuse(&request, code)),
+    };
+    shard.commit_offsets(&request, call.version(), &topics, token, call.world.now);
+    if request.generation_id_or_member_epoch < 0
+        && gateway.may_be_reset(call.cx, &request.group_id)
+        && let Some(change) = offset_reset(call, (&request, &topics), shard, gateway)
+    {
+        coordinators.track_change(token, change);
     }
     Ok(Reply::Later)
+}
+
+/// Returns the change that a commit from outside the group makes, unless a consumer seems to have sent it. The shard has the old
+/// offsets until the new ones are replicated.
+#[cold]
+fn offset_reset(
+    call: &Call<'_>,
+    (request, topics): (&OffsetCommitRequest<'_>, &[OffsetTopic]),
+    shard: &GroupShard,
+    gateway: &mut Gateway,
+) -> Option<Box<OffsetChange>> {
+    let change = OffsetChange::of_commit(request, topics, shard, call.cx.requester_name());
+    let has_leader_epoch =
+        request.topics.iter().flat_map(|topic| &topic.partitions).any(|p| p.committed_leader_epoch >= 0);
+    gateway.is_reset(call.cx, change.is_rewind, has_leader_epoch).then_some(change)
 }
 
 pub(crate) fn offset_delete(
@@ -304,7 +327,11 @@ pub(crate) fn offset_delete(
     let refused = |topic: &str, partition: i32| refused.get(&(topic.to_owned(), partition)).copied();
     let world = call.world;
     match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
-        Ok((shard, token)) => shard.delete_offsets(&request, &refused, token),
+        Ok((shard, token)) => {
+            let change = OffsetChange::of_offset_delete(&request, shard, call.cx.requester_name());
+            shard.delete_offsets(&request, &refused, token);
+            coordinators.track_change(token, change);
+        }
         Err(code) => return Ok(call.refuse(&request, code)),
     }
     Ok(Reply::Later)
@@ -398,8 +425,10 @@ pub(crate) fn consumer_group_describe(
     body: &[u8],
     replicas: &Replicas,
     coordinators: &mut Coordinators,
+    gateway: &mut Gateway,
 ) -> Handled {
     let request: ConsumerGroupDescribeRequest<'_> = call.decode(body)?;
+    gateway.note_group_description(call.cx);
     let are_known = has_consumer_groups(call, replicas);
     let world = call.world;
     let rights = call.rights();
@@ -443,8 +472,14 @@ pub(crate) fn consumer_group_describe(
     }))
 }
 
-pub(crate) fn describe_groups(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn describe_groups(
+    call: &Call<'_>,
+    body: &[u8],
+    coordinators: &mut Coordinators,
+    gateway: &mut Gateway,
+) -> Handled {
     let request: DescribeGroupsRequest<'_> = call.decode(body)?;
+    gateway.note_group_description(call.cx);
     let version = call.version();
     let world = call.world;
     let rights = call.rights();

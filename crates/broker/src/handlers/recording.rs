@@ -14,6 +14,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::Call;
 use crate::authorization::Rights;
+use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::Coordinators;
 use crate::gateway::Gateway;
 use crate::peers::Peers;
@@ -34,6 +35,7 @@ pub(crate) struct ConditionSources<'a> {
     pub coordinators: &'a Coordinators,
     pub shares: &'a SharePartitions,
     pub gateway: &'a Gateway,
+    pub topic_creation: &'a AutoTopicCreation,
 }
 
 impl ConditionSources<'_> {
@@ -55,6 +57,7 @@ impl ConditionSources<'_> {
         out.extend(self.replicas.conditions(query, world));
         out.extend(self.coordinators.conditions(query, world));
         out.extend(self.shares.conditions(query, self.replicas, world));
+        out.extend(self.topic_creation.conditions(query, world));
         out.extend(self.gateway.stranded_clients(world));
         out
     }

@@ -17,7 +17,7 @@ use security::acl::{Operation, ResourceType};
 use super::groups::client_info;
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::coordinators::{Coordinators, parse_state_request, parse_unload_request};
+use crate::coordinators::{Coordinators, OffsetChange, parse_state_request, parse_unload_request};
 use crate::gateway::{Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -225,7 +225,10 @@ pub(crate) fn alter_offsets(
     }
     let may_read = |topic: &str| rights.may(Operation::Read, ResourceType::Topic, topic);
     match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
-        Ok((shard, token)) => shard.alter_share_offsets(&request, &may_read, &world, token),
+        Ok((shard, token)) => {
+            shard.alter_share_offsets(&request, &may_read, &world, token);
+            coordinators.track_change(token, OffsetChange::of_share_group(&request.group_id, call.cx.requester_name()));
+        }
         Err(code) => return call.refuse_raw(body, code, error_message(code)),
     }
     Ok(Reply::Later)
@@ -242,7 +245,10 @@ pub(crate) fn delete_offsets(
     let may_read = |topic: &str| rights.may(Operation::Read, ResourceType::Topic, topic);
     let admitted = admit(call, Operation::Delete, &request.group_id, replicas);
     match admitted.and_then(|()| coordinators.member_call(&request.group_id, call.cx.reply, body, &world)) {
-        Ok((shard, token)) => shard.delete_share_offsets(&request, &may_read, &world, token),
+        Ok((shard, token)) => {
+            shard.delete_share_offsets(&request, &may_read, &world, token);
+            coordinators.track_change(token, OffsetChange::of_share_group(&request.group_id, call.cx.requester_name()));
+        }
         Err(code) => return call.refuse_raw(body, code, error_message(code)),
     }
     Ok(Reply::Later)

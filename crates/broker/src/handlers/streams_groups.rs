@@ -131,8 +131,15 @@ fn joined<'a>(mut names: impl Iterator<Item = &'a str>, separator: &str) -> Opti
     Some(text)
 }
 
-pub(crate) fn describe(call: &Call<'_>, body: &[u8], replicas: &Replicas, coordinators: &mut Coordinators) -> Handled {
+pub(crate) fn describe(
+    call: &Call<'_>,
+    body: &[u8],
+    replicas: &Replicas,
+    coordinators: &mut Coordinators,
+    gateway: &mut Gateway,
+) -> Handled {
     let request: StreamsGroupDescribeRequest<'_> = call.decode(body)?;
+    gateway.note_group_description(call.cx);
     if let Err(code) = has_streams_groups(call, replicas) {
         return Ok(call.refuse(&request, code));
     }

@@ -217,7 +217,9 @@ impl Node {
             ApiKey::ConsumerGroupHeartbeat => {
                 groups::consumer_group_heartbeat(call, frame, body_at, replicas, coordinators, gateway)
             }
-            ApiKey::ConsumerGroupDescribe => groups::consumer_group_describe(call, body, replicas, coordinators),
+            ApiKey::ConsumerGroupDescribe => {
+                groups::consumer_group_describe(call, body, replicas, coordinators, gateway)
+            }
             ApiKey::StreamsGroupHeartbeat => {
                 let creation = &mut self.topic_creation.streams;
                 let handled =
@@ -225,14 +227,14 @@ impl Node {
                 self.create_streams_topics(now);
                 handled
             }
-            ApiKey::StreamsGroupDescribe => streams_groups::describe(call, body, replicas, coordinators),
+            ApiKey::StreamsGroupDescribe => streams_groups::describe(call, body, replicas, coordinators, gateway),
             ApiKey::StreamsGroupTopologyDescriptionUpdate => {
                 streams_groups::update_topology_description(call, body, replicas)
             }
-            ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators),
+            ApiKey::DescribeGroups => groups::describe_groups(call, body, coordinators, gateway),
             ApiKey::ListGroups => groups::list_groups(call, body, coordinators),
             ApiKey::DeleteGroups => groups::delete_groups(call, body, coordinators),
-            ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators, holds),
+            ApiKey::OffsetCommit => groups::offset_commit(call, body, coordinators, gateway, holds),
             ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators, holds),
             ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators, holds),
             ApiKey::ShareGroupHeartbeat => {
@@ -307,7 +309,7 @@ impl Node {
             },
             ApiKey::ListOffsets => list_offsets::handle(call, body, None, replicas, holds),
             ApiKey::OffsetForLeaderEpoch => offset_for_leader_epoch::handle(call, body, replicas, holds),
-            ApiKey::DeleteRecords => delete_records::handle(call, body, replicas, holds),
+            ApiKey::DeleteRecords => delete_records::handle(call, body, replicas, gateway, holds),
             ApiKey::DescribeProducers => transactions::describe_producers(call, body, replicas, holds),
             ApiKey::DescribeLogDirs => describe_log_dirs::handle(call, body, replicas, holds),
             ApiKey::AlterReplicaLogDirs => alter_log_dirs::handle(call, body, replicas, holds),

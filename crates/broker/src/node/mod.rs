@@ -28,6 +28,7 @@ macro_rules! condition_sources {
             coordinators: &$node.coordinators,
             shares: &$node.shares,
             gateway: &$node.gateway,
+            topic_creation: &$node.topic_creation,
         }
     };
 }

@@ -99,6 +99,9 @@ impl Node {
             }
             replicas::Outcome::Send(ask) => self.ask_for_replicas(ask, now),
             replicas::Outcome::Event(what) => self.record(what, now),
+            replicas::Outcome::ConsumerOvertaken { conn, key, offset, log_start } => {
+                self.record_overtaken(conn, key, offset..log_start, now)
+            }
         }
     }
 

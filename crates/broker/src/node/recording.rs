@@ -1,15 +1,18 @@
 //! Feeds the recorder: with the faults that only the driver sees, and with what the node notices between two turns.
 
 use std::net::IpAddr;
+use std::ops::Range;
 
 use chronicle::{ANNOUNCEMENT_TAG, EventKind, Query, Recording, Repeats};
 use protocol::messages::DescribeClusterRequest;
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
+use replication::PartitionKey;
 
 use super::Node;
 use super::outbound::Pending;
 use super::work::Task;
+use crate::effect::ConnId;
 use crate::links::{Outgoing, Purpose};
 
 /// An announcement is never the reason to give up on a connection early.
@@ -79,6 +82,24 @@ impl Node {
         self.health.on_event(&what);
         self.recorder.record(what, self.quorum.applied(), now);
         self.announce(now);
+    }
+
+    #[cold]
+    pub(super) fn record_overtaken(&mut self, conn: ConnId, key: PartitionKey, missed: Range<i64>, now: Now) {
+        let (Some(topic), Some((client, host))) = (self.image.topics.get(&key.0), self.gateway.client_of(conn)) else {
+            return;
+        };
+        let what = EventKind::ReaderOvertaken {
+            topic: topic.name.clone(),
+            partition: key.1,
+            offset: missed.start,
+            log_start: missed.end,
+            group: String::new(),
+            client: client.to_owned(),
+            host: host.to_string(),
+            repeats: Repeats::ONCE,
+        };
+        self.record(what, now);
     }
 
     /// Sends the events that may precede this node's end to the other brokers and the controller. It uses only open

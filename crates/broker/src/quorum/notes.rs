@@ -1,9 +1,13 @@
 //! Translates committed metadata records into events for the recorder.
 
-use chronicle::EventKind;
+use chronicle::changes::GROUP_RESOURCE;
+use chronicle::{EventKind, NAMES_MAX};
 use metadata::ConfigResource;
-use metadata::image::{MetadataImage, Partition};
-use protocol::messages::MetadataRecord;
+use metadata::config::visible_broker_value;
+use metadata::controller::MIN_INSYNC_REPLICAS;
+use metadata::image::{MetadataImage, Partition, QuotaEntity};
+use protocol::enums::config_resource_type;
+use protocol::messages::{ClientQuotaRecord, ConfigRecord, MetadataRecord};
 use protocol::wire::Uuid;
 
 /// A change with the offset of its record and the time at which it was written.
@@ -17,6 +21,8 @@ pub(crate) struct Note {
 pub(super) enum Previous {
     Partition(Partition),
     LogDirs(Vec<Uuid>),
+    /// The value of a setting or a quota.
+    Value(String),
 }
 
 /// Captures the state that [`after`] needs, before the record is applied to the image.
@@ -27,6 +33,13 @@ pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Opti
         }
         MetadataRecord::RegisterBroker(r) => {
             image.brokers.get(&r.broker_id).map(|b| Previous::LogDirs(b.log_dirs.clone()))
+        }
+        MetadataRecord::Config(r) => {
+            let resource = ConfigResource { kind: r.resource_type, name: r.resource_name.to_string() };
+            image.config(&resource, &r.name).map(|value| Previous::Value(value.to_owned()))
+        }
+        MetadataRecord::ClientQuota(r) => {
+            Some(Previous::Value(image.quotas.get(&quota_entity(r))?.get(r.key.as_ref())?.to_string()))
         }
         _ => None,
     }
@@ -60,25 +73,20 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Previous>, image
             (_, 1) => of_broker(r.broker_id, "leaving"),
             _ => None,
         },
-        MetadataRecord::Topic(r) => {
-            Some(EventKind::TopicChanged { topic: r.name.clone().into_owned(), is_there: true })
-        }
-        MetadataRecord::Config(r) => {
-            let name = r.resource_name.clone().into_owned();
-            let (topic, broker) = match r.resource_type {
-                ConfigResource::TOPIC => (name, String::new()),
-                ConfigResource::BROKER => (String::new(), name),
-                _ => return None,
-            };
-            // Broker settings may be passwords, so only the values of topic settings are recorded.
-            let value = r.value.as_deref().filter(|_| !topic.is_empty()).unwrap_or_default().to_owned();
-            Some(EventKind::ConfigChanged {
-                topic,
-                broker,
-                key: r.name.clone().into_owned(),
-                value,
-                is_set: r.value.is_some(),
-            })
+        MetadataRecord::Topic(r) => Some(EventKind::TopicChanged {
+            topic: r.name.to_string(),
+            is_there: true,
+            partitions: 0,
+            replication_factor: 0,
+            settings: Vec::new(),
+        }),
+        MetadataRecord::Config(r) => config_change(r, old_value(before), image),
+        MetadataRecord::ClientQuota(r) => {
+            let part =
+                |(kind, name): (String, Option<String>)| format!("{kind} {}", name.as_deref().unwrap_or("<default>"));
+            let name = quota_entity(r).into_iter().map(part).collect::<Vec<_>>().join(", ");
+            let values = (old_value(before), (!r.remove).then(|| r.value.to_string()));
+            resource_change("the quotas for", name, &r.key, values)
         }
         _ => None,
     }
@@ -86,8 +94,88 @@ pub(super) fn after(record: &MetadataRecord<'_>, before: Option<Previous>, image
 
 pub(super) fn removed(record: &MetadataRecord<'_>, image: &MetadataImage) -> Option<EventKind> {
     let MetadataRecord::RemoveTopic(r) = record else { return None };
-    let topic = image.topics.get(&r.topic_id)?.name.clone();
-    Some(EventKind::TopicChanged { topic, is_there: false })
+    let topic = image.topics.get(&r.topic_id)?;
+    let configs = image.topic_configs(&topic.name).into_iter().flatten();
+    let mut settings: Vec<String> = configs.map(|(key, value)| format!("{key}={value}")).collect();
+    if settings.len() > NAMES_MAX {
+        let more = settings.split_off(NAMES_MAX - 1).len();
+        settings.push(format!("{more} more"));
+    }
+    Some(EventKind::TopicChanged {
+        topic: topic.name.clone(),
+        is_there: false,
+        partitions: topic.partition_count(),
+        replication_factor: topic
+            .partitions
+            .values()
+            .next()
+            .map_or(0, |p| p.replicas.len().saturating_sub(p.adding.len()) as i32),
+        settings,
+    })
+}
+
+fn old_value(before: Option<Previous>) -> Option<String> {
+    if let Some(Previous::Value(value)) = before { Some(value) } else { None }
+}
+
+fn quota_entity(record: &ClientQuotaRecord<'_>) -> QuotaEntity {
+    let parts =
+        record.entity.iter().map(|part| (part.entity_type.to_string(), part.entity_name.as_deref().map(str::to_owned)));
+    let mut entity: QuotaEntity = parts.collect();
+    entity.sort();
+    entity
+}
+
+fn config_change(record: &ConfigRecord<'_>, old: Option<String>, image: &MetadataImage) -> Option<EventKind> {
+    let (name, key, new) =
+        (record.resource_name.to_string(), &*record.name, record.value.as_deref().map(str::to_owned));
+    let (topic, broker) = match record.resource_type {
+        ConfigResource::TOPIC => (name, String::new()),
+        // The first controller of a cluster writes this default by itself (KIP-966).
+        ConfigResource::BROKER if key == MIN_INSYNC_REPLICAS && old.is_none() && image.brokers.is_empty() => {
+            return None;
+        }
+        ConfigResource::BROKER => (String::new(), name),
+        config_resource_type::GROUP => return resource_change(GROUP_RESOURCE, name, key, (old, new)),
+        ConfigResource::CLIENT_METRICS => return resource_change("client metrics subscription", name, key, (old, new)),
+        _ => return None,
+    };
+    let (is_set, was_set) = (new.is_some(), old.is_some());
+    let visible = |value: Option<String>| match record.resource_type {
+        ConfigResource::TOPIC => Some(value.unwrap_or_default()),
+        _ => visible_broker_value(key, &value.unwrap_or_default()),
+    };
+    let values = visible(new).zip(visible(old));
+    let (has_values, (value, old_value)) = (values.is_some(), values.unwrap_or_default());
+    let key = key.to_owned();
+    Some(EventKind::ConfigChanged {
+        topic,
+        broker,
+        key,
+        value,
+        is_set,
+        old_value,
+        was_set,
+        has_values,
+        is_secret: !has_values,
+    })
+}
+
+fn resource_change(
+    resource: &str,
+    name: String,
+    key: &str,
+    (old, new): (Option<String>, Option<String>),
+) -> Option<EventKind> {
+    (old != new).then(|| EventKind::ResourceConfigChanged {
+        resource: resource.to_owned(),
+        name,
+        key: key.to_owned(),
+        is_set: new.is_some(),
+        value: new.unwrap_or_default(),
+        was_set: old.is_some(),
+        old_value: old.unwrap_or_default(),
+    })
 }
 
 fn partition_change(

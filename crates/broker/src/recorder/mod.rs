@@ -1,8 +1,8 @@
 //! The flight recorder: this node's history of cluster and local events, for `zwirn why`.
 //!
 //! The components and the controller report rare, significant events through their outcomes. An event that can occur
-//! with every request is folded into totals ([`episodes`]). The history is bounded. Events about partitions and about
-//! clients have their own lanes, so that thousands of them cannot evict the events of their brokers.
+//! with every request is folded into totals ([`episodes`]). The history is bounded. Events about partitions, about
+//! clients and about changed offsets have their own lanes, so that thousands of one kind cannot evict the others.
 //!
 //! The history survives restarts in [`FILE`], next to `meta.properties` in the metadata log directory, which every node
 //! needs in order to start. Apache Kafka ignores the file, because it reads only subdirectories and known file names
@@ -61,6 +61,8 @@ pub(crate) struct Recorder {
     /// The events that concern partitions.
     partitions: Lane,
     clients: Lane,
+    /// Operators' changes of offsets and deletions of records.
+    changes: Lane,
     others: Lane,
     episodes: Episodes,
     /// The encoded events that the node has yet to send to its peers.
@@ -91,6 +93,7 @@ impl Recorder {
             path,
             partitions: Lane::new(LANE_BYTES_MAX),
             clients: Lane::new(LANE_BYTES_MAX),
+            changes: Lane::new(LANE_BYTES_MAX),
             others: Lane::new(LANE_BYTES_MAX),
             episodes: Episodes::default(),
             announcements: Vec::new(),
@@ -138,7 +141,11 @@ impl Recorder {
             | EventKind::RecordLocksExpired { .. }
             | EventKind::ShareStateFailed { .. }
             | EventKind::ShareSessionRefused { .. }
+            | EventKind::ReaderOvertaken { .. }
             | EventKind::OffsetsDropped { .. } => &mut self.clients,
+            EventKind::OffsetsChanged { .. } | EventKind::GroupDeleted { .. } | EventKind::RecordsDeleted { .. } => {
+                &mut self.changes
+            }
             _ => &mut self.others,
         }
     }
@@ -283,7 +290,8 @@ impl Recorder {
                     }
                 }
         };
-        self.others.iter().chain(self.clients.iter()).chain(self.partitions.iter().filter(is_wanted))
+        let unfiltered = self.others.iter().chain(self.clients.iter()).chain(self.changes.iter());
+        unfiltered.chain(self.partitions.iter().filter(is_wanted))
     }
 
     /// Encodes the answer to a query: the recorded events, the latest totals of repeated ones, and the node's conditions.
@@ -322,6 +330,7 @@ impl Recorder {
     pub fn check(&self) {
         self.partitions.check();
         self.clients.check();
+        self.changes.check();
         self.others.check();
     }
 }

@@ -4,6 +4,7 @@ use chronicle::{EventKind, Query};
 use metadata::image::Topic;
 use replication::PartitionKey;
 
+use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
 use super::{Replica, Replicas, World};
 use crate::settings::dynamic_configs;
 
@@ -33,21 +34,20 @@ impl Replicas {
             .filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
         let mut out: Vec<EventKind> = led.clone().filter_map(under_min_isr).take(CONDITIONS_MAX).collect();
         out.extend(led.clone().filter_map(blocking_transaction).take(CONDITIONS_MAX));
-        out.extend(led.map(partition_end).take(CONDITIONS_MAX));
+        out.extend(led.clone().map(partition_end).take(CONDITIONS_MAX));
+        out.extend((led.count() > CONDITIONS_MAX).then_some(EventKind::ReportTruncated { has_more_groups: false }));
         let is_wanted = |key: &PartitionKey| self.get(*key).is_some_and(|partition| query.has_topic(&partition.topic));
         let leaderless = self.leaderless_log_ends().map(|report| report.partition).filter(is_wanted);
         out.extend(leaderless.filter_map(|key| no_leader(key, world)).take(CONDITIONS_MAX));
         let damaged = self.damage_reports().map(|(key, _)| key).filter(is_wanted);
         out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
-        let configs = dynamic_configs(world.image, world.config);
-        let rate = |side: &str| {
-            let rate: i64 = configs.get(format!("{side}.replication.throttled.rate").as_str())?.trim().parse().ok()?;
-            (rate < i64::MAX).then_some(rate)
-        };
-        let rates = (rate("leader"), rate("follower"));
-        if rates != (None, None) {
+        let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));
+        let replicas = self.all.values().filter(|replica| query.has_topic(&replica.partition.topic));
+        out.extend(replicas.flat_map(|replica| throttled_moves(replica, rates, world)).take(CONDITIONS_MAX));
+        let [leader, follower, _] = rates.map(|limit| limit.map(|limit| limit.bytes_per_s));
+        if (leader, follower) != (None, None) {
             let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
-            out.extend(topics.filter_map(|topic| self.idle_throttle(topic, rates)).take(CONDITIONS_MAX));
+            out.extend(topics.filter_map(|topic| self.idle_throttle(topic, (leader, follower))).take(CONDITIONS_MAX));
         }
         out
     }
@@ -64,6 +64,56 @@ impl Replicas {
         let is_idle = !partitions.clone().any(|partition| partition.is_reassigning());
         is_idle.then(|| EventKind::IdleThrottle { topic: topic.name.clone(), bytes_per_s, out_of_sync })
     }
+}
+
+/// A throttle that is set for this broker.
+#[derive(Clone, Copy)]
+struct RateLimit {
+    key: &'static str,
+    bytes_per_s: i64,
+    is_default: bool,
+}
+
+impl RateLimit {
+    fn of(key: &'static str, world: &World<'_>) -> Option<RateLimit> {
+        let configs = dynamic_configs(world.image, world.config);
+        let bytes_per_s: i64 = configs.get(key)?.trim().parse().ok()?;
+        let is_default = configs.broker.is_none_or(|own| !own.contains_key(key));
+        (bytes_per_s < i64::MAX).then_some(RateLimit { key, bytes_per_s, is_default })
+    }
+}
+
+/// `rates` are this broker's limits as a leader, as a follower and between its log directories.
+fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &World<'_>) -> Vec<EventKind> {
+    let (partition, log) = (&replica.partition, replica.partition.log());
+    let Some(state) = world.image.partition(partition.key.0, partition.key.1) else { return Vec::new() };
+    let copying = state.replicas.iter().filter(|id| state.is_reassigning() && !state.isr.contains(id));
+    let copying = copying.filter(|id| !state.removing.contains(id));
+    // The estimate assumes records of equal size.
+    let bytes_after = |offset: i64| {
+        let (start, end) = (log.log_start_offset(), log.end_offset());
+        (log.size_bytes() as f64 * (end - offset.max(start)).max(0) as f64 / (end - start).max(1) as f64) as i64
+    };
+    let unsent =
+        copying.clone().map(|id| bytes_after(partition.follower_offsets(*id).map_or(0, |offsets| offsets.end)));
+    let is_sending = partition.is_leader() && replica.throttled.leading && copying.clone().next().is_some();
+    let is_receiving = replica.throttled.following && copying.clone().any(|id| *id == world.config.node_id);
+    let bytes_left = [
+        is_sending.then(|| unsent.sum()),
+        is_receiving.then_some(0),
+        replica.future.as_ref().map(|future| bytes_after(future.log.end_offset())),
+    ];
+    let limits = rates.into_iter().zip(bytes_left).filter_map(|(limit, bytes_left)| limit.zip(bytes_left));
+    let conditions = limits.map(|(RateLimit { key, bytes_per_s, is_default }, bytes_left)| EventKind::ThrottledMove {
+        topic: partition.topic.clone(),
+        partition: partition.key.1,
+        replicas: state.replicas.clone(),
+        key: key.to_owned(),
+        bytes_per_s,
+        is_default,
+        bytes_left,
+    });
+    conditions.collect()
 }
 
 fn no_leader((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKind> {

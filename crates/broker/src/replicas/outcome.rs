@@ -106,6 +106,13 @@ pub(crate) enum Outcome {
     DirectoryFailed(Uuid),
     /// An event for the recorder.
     Event(EventKind),
+    /// A consumer has asked for an offset that was deleted.
+    ConsumerOvertaken {
+        conn: crate::effect::ConnId,
+        key: PartitionKey,
+        offset: i64,
+        log_start: i64,
+    },
     /// Whether this broker asks to be fenced, so that other brokers take over all its partitions.
     WantsFence(bool),
     /// The next heartbeat has another replica report.

@@ -12,7 +12,7 @@ use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 use super::fetch_plan::{Action, PlannedPartition, ReadyFetch, read_request};
 use super::following::{COMPACTED_END_TAG, EPOCHS_TAG, encode_epochs};
 use super::purgatory::{FetchSource, FetchWait};
-use super::{Replicas, World};
+use super::{Outcome, Replicas, World};
 use crate::effect::Region;
 
 /// The content of a fetch response.
@@ -111,6 +111,9 @@ impl Replicas {
             {
                 return Err(ErrorCode::NotLeaderOrFollower);
             }
+            Err(ReadFailure::Code(ErrorCode::OffsetOutOfRange)) => {
+                return Err(self.on_out_of_range(key, entry.offset, wait));
+            }
             Err(failure) => return Err(self.on_read_failure(key, failure, world)),
         };
         let is_empty = state.plan.is_none() && state.diverging.is_none();
@@ -143,6 +146,20 @@ impl Replicas {
         let tags = if let Some(end) = compacted_end { tags.and(COMPACTED_END_TAG, &end.to_be_bytes()) } else { tags };
         let tags = if let Some(epochs) = epochs { tags.and(EPOCHS_TAG, &epochs) } else { tags };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
+    }
+
+    /// Reports a consumer that has fallen behind the start of the log.
+    #[cold]
+    #[inline(never)]
+    fn on_out_of_range(&mut self, key: PartitionKey, offset: i64, wait: &FetchWait) -> ErrorCode {
+        let log_start = self.get(key).map_or(0, |partition| partition.log().log_start_offset());
+        if let Some(conn) = wait.reply.to.conn()
+            && !matches!(wait.reader, Reader::Follower { .. })
+            && (0..log_start).contains(&offset)
+        {
+            self.outcomes.push(Outcome::ConsumerOvertaken { conn, key, offset, log_start });
+        }
+        ErrorCode::OffsetOutOfRange
     }
 
     #[cold]

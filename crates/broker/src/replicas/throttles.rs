@@ -8,9 +8,9 @@ use protocol::time::Now;
 use crate::rate::{Rate, Window};
 use crate::settings::dynamic_configs;
 
-const LEADER_RATE: &str = "leader.replication.throttled.rate";
-const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
-const DIR_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
+pub(super) const LEADER_RATE: &str = "leader.replication.throttled.rate";
+pub(super) const FOLLOWER_RATE: &str = "follower.replication.throttled.rate";
+pub(super) const DIR_RATE: &str = "replica.alter.log.dirs.io.max.bytes.per.second";
 const LEADER_REPLICAS: &str = "leader.replication.throttled.replicas";
 const FOLLOWER_REPLICAS: &str = "follower.replication.throttled.replicas";
 

@@ -169,10 +169,15 @@ impl SharePartitions {
         let isolation = cached.reader.isolation;
         let Some(state) = cached.state_mut() else { return Ok(Supply::Loading) };
         let log_start = partition.log().log_start_offset();
-        if state.next_offset().unwrap_or(state.in_flight().start) < log_start {
+        let needed = state.next_offset().unwrap_or(state.in_flight().start);
+        if needed < log_start {
             state.skip_deleted(log_start);
         }
-        Ok(match state.next_offset() {
+        let next = state.next_offset();
+        if needed < log_start {
+            self.report_overtaken(key, needed, log_start);
+        }
+        Ok(match next {
             None => Supply::Blocked,
             Some(offset) if offset < partition.readable_end(isolation) => Supply::Records(offset),
             Some(_) => Supply::Empty,

@@ -55,6 +55,14 @@ impl SharePartitions {
         self.outcomes.push(Outcome::Event(event));
     }
 
+    #[cold]
+    pub(super) fn report_overtaken(&mut self, key: CacheKey, offset: i64, log_start: i64) {
+        let ((group, topic), (client, host)) = (self.names(key), Default::default());
+        let (partition, repeats) = (key.0.1, Repeats::ONCE);
+        let event = EventKind::ReaderOvertaken { topic, partition, offset, log_start, group, client, host, repeats };
+        self.outcomes.push(Outcome::Event(event));
+    }
+
     pub(super) fn report_expiry(&mut self, key: CacheKey, offsets: OffsetRange, member: &Member) {
         self.partitions.entry(key).and_modify(|cached| cached.lock_timeouts += offsets.len().unsigned_abs());
         let (group, topic) = self.names(key);

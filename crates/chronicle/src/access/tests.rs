@@ -25,6 +25,7 @@ samples! {
     i64 = |_| 77;
     bool = |_| true;
     Vec<i32> = |_| vec![1];
+    Vec<i64> = |_| vec![7];
     Vec<u8> = |_| stamp(EventKind::NodeFailed { error: String::of("error") }).to_bytes();
     Repeats = |_| Repeats::ONCE;
 }
@@ -92,6 +93,9 @@ fn describe_alone_shows_no_settings_and_no_producers() {
     for hidden in [
         "secret-key",
         "secret-value",
+        "secret-old_value",
+        "secret-setting",
+        "ThrottledMove",
         "secret-detail",
         "secret-user",
         "secret-dead",
@@ -106,6 +110,22 @@ fn describe_alone_shows_no_settings_and_no_producers() {
     }
     let refusal = json(vec![sample("WriteRefused")], describes);
     assert!(refusal.contains("secret-topic") && !refusal.contains("secret-host") && !refusal.contains("secret-client"));
+}
+
+#[test]
+fn the_settings_of_a_group_need_describe_configs_on_it() {
+    let changed = vec![EventKind::ResourceConfigChanged {
+        resource: GROUP_RESOURCE.into(),
+        name: "g".into(),
+        key: DEAD_LETTER_KEY.into(),
+        value: "dlq.news".into(),
+        is_set: true,
+        old_value: "dlq.wages".into(),
+        was_set: true,
+    }];
+    assert!(!json(changed.clone(), |permission| permission != DescribeGroupConfigs("g")).contains("dlq"));
+    let text = json(changed, |permission| ![DescribeTopic("dlq.wages"), DescribeClusterConfigs].contains(&permission));
+    assert!(text.contains("dlq.news") && !text.contains("dlq.wages"), "{text}");
 }
 
 #[test]
@@ -133,7 +153,13 @@ fn free_text_and_cut_names_do_not_reveal_a_denied_resource() {
 
 #[test]
 fn a_requester_is_named_only_with_a_visible_change() {
-    let created = |topic: &str| EventKind::TopicChanged { topic: topic.into(), is_there: true };
+    let created = |topic: &str| EventKind::TopicChanged {
+        topic: topic.into(),
+        is_there: true,
+        partitions: 0,
+        replication_factor: 0,
+        settings: Vec::new(),
+    };
     let decided = |offset, by: &str| EventKind::Decided {
         first: offset,
         last: offset,

@@ -80,7 +80,10 @@ impl Offsets {
         let after = offset.as_ref().map_or(0, CommittedOffset::record_bytes);
         let before = match offset {
             Some(offset) => {
-                let partitions = self.0.entry(topic.to_owned()).or_default();
+                let partitions = match self.0.get_mut(topic) {
+                    Some(partitions) => partitions,
+                    None => self.0.entry(topic.to_owned()).or_default(),
+                };
                 let same = partitions.get(&partition).filter(|(earlier, _)| earlier.offset == offset.offset);
                 let first_ms = same.map_or(offset.commit_timestamp, |(_, first_ms)| *first_ms);
                 partitions.insert(partition, (offset, first_ms))

@@ -57,7 +57,11 @@ impl OffsetStore {
     /// Applies the commits and deletions of the write `written`. Returns whether it committed any offset.
     pub fn apply(&mut self, group: &str, changes: Vec<OffsetChange>, written: Ticket) -> bool {
         let (mut has_commit, mut changed) = (false, 0);
-        let offsets = self.committed.entry(group.to_owned()).or_default();
+        // Most commits find their group, and need no copy of its id.
+        let offsets = match self.committed.get_mut(group) {
+            Some(offsets) => offsets,
+            None => self.committed.entry(group.to_owned()).or_default(),
+        };
         for (topic, partition, offset) in changes {
             has_commit |= offset.is_some();
             if offset.is_none() {

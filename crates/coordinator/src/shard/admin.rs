@@ -49,13 +49,16 @@ impl GroupShard {
 
     /// Returns each group's state, size and committed offsets, for monitoring.
     pub fn summaries(&self) -> impl Iterator<Item = GroupSummary<'_>> {
-        Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| GroupSummary {
-            group: id,
-            kind: group.type_name(),
-            state: group.state_name(),
-            members: group.member_count(),
-            offsets: &self.offsets,
-        })
+        Self::sorted_groups(&self.groups).into_iter().map(|(id, group)| self.summarize(id, group))
+    }
+
+    pub fn summary(&self, id: &str) -> Option<GroupSummary<'_>> {
+        self.groups.get_key_value(id).map(|(id, group)| self.summarize(id, group))
+    }
+
+    fn summarize<'a>(&'a self, id: &'a str, group: &Group) -> GroupSummary<'a> {
+        let (kind, state, members) = (group.type_name(), group.state_name(), group.member_count());
+        GroupSummary { group: id, kind, state, members, offsets: &self.offsets }
     }
 
     pub fn has_group(&self, id: &str) -> bool {

@@ -28,6 +28,7 @@ type Partition = (Uuid, i32);
 pub struct StateOperation {
     pub group: String,
     pub requests: BTreeMap<Partition, StateRequest>,
+    pub topic_names: BTreeMap<Uuid, String>,
     /// The broker adds the requests that fail.
     pub failures: BTreeMap<Partition, ErrorCode>,
     /// The requests reset or delete state that the partitions' leaders may have in memory.
@@ -132,7 +133,7 @@ impl ShareGroup {
         self.set_partitions(next);
         let state_epoch = self.epoch;
         let request = |(key, start_offset)| (key, StateRequest::Initialize { state_epoch, start_offset });
-        let operation = self.begin(offsets.into_iter().map(request).collect(), purpose, replaces_state, cx);
+        let operation = self.begin(offsets.into_iter().map(request).collect(), purpose, replaces_state, cluster, cx);
         self.initializers.extend(operation.requests.keys().map(|key| (*key, operation.id)));
         operation
     }
@@ -206,7 +207,7 @@ impl ShareGroup {
         }
         self.set_partitions(next);
         self.write(cx);
-        Progress::Respond(Response::ShareOperation(Box::new(self.begin(requests, purpose, true, cx))))
+        Progress::Respond(Response::ShareOperation(Box::new(self.begin(requests, purpose, true, cluster, cx))))
     }
 
     fn begin(
@@ -214,11 +215,23 @@ impl ShareGroup {
         requests: BTreeMap<Partition, StateRequest>,
         purpose: Purpose,
         replaces_state: bool,
+        cluster: &dyn ClusterView,
         cx: &mut Context,
     ) -> StateOperation {
         let id = cx.random_id();
         self.operations.insert(id);
-        StateOperation { group: self.id.clone(), requests, failures: BTreeMap::new(), replaces_state, id, purpose }
+        let topics: BTreeSet<Uuid> = requests.keys().map(|(topic, _)| *topic).collect();
+        let topic_names =
+            topics.into_iter().filter_map(|topic| Some((topic, cluster.topic_name(topic)?.to_owned()))).collect();
+        StateOperation {
+            group: self.id.clone(),
+            requests,
+            topic_names,
+            failures: BTreeMap::new(),
+            replaces_state,
+            id,
+            purpose,
+        }
     }
 
     /// Records the results of an operation whose requests have all ended.

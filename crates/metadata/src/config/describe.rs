@@ -122,6 +122,11 @@ pub(super) fn shown_value(name: &str, value: &str) -> String {
     if name.ends_with(".url") { security::url::redact(value) } else { value.to_owned() }
 }
 
+/// Returns a broker's setting as DescribeConfigs shows it, or `None` if it may be a secret.
+pub fn visible_broker_value(name: &str, value: &str) -> Option<String> {
+    (!is_sensitive_broker_key(name)).then(|| shown_value(name, value))
+}
+
 fn broker_entry(name: &str, read: Resolver<'_>) -> ConfigEntry {
     let (key, kind) = (broker_key(name), broker_key_of_any_listener(name));
     let is_sensitive = is_sensitive_broker_key(name);

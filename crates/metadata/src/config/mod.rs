@@ -30,9 +30,9 @@ mod validate;
 
 pub use broker_keys::{Settings, TAKEOVER_LOSSES};
 pub use classes::{ForeignClass, foreign_classes};
-pub use describe::describe_topic_configs;
 pub(crate) use describe::is_sensitive_broker_key;
 pub use describe::{ConfigEntry, ConfigSource, ConfigSynonym, describe_broker_configs, describe_broker_defaults};
+pub use describe::{describe_topic_configs, visible_broker_value};
 pub use dynamic_listeners::Trial;
 pub use group::{client_metrics_key, describe_client_metrics_configs, describe_group_configs};
 pub use group::{validate_client_metrics_configs, validate_group_configs};

@@ -8,12 +8,16 @@ use broker::HostFault;
 use chronicle::{Query, Subject};
 use storage::mem::{MemDisk, Op};
 
-use super::scripts::{GROUP, commit, join, leave, look_up_topic, set_broker_config, set_quota, start_producer, write};
+use super::scripts::{
+    GROUP, commit, fetch, join, leave, look_up_topic, set_broker_config, set_quota, set_share_offset, start_producer,
+    write,
+};
 use super::{check, lines};
 use crate::durability::rig::{LOG_DIRS, METADATA_DIR, Rig, Stop, TOPIC};
 
 const SETTINGS: &str = "group.initial.rebalance.delay.ms=0\ntransaction.abort.timed.out.transaction.cleanup.interval.ms=500\n\
-                        offsets.topic.num.partitions=1\ntransaction.state.log.num.partitions=1\n";
+                        offsets.topic.num.partitions=1\ntransaction.state.log.num.partitions=1\n\
+                        share.coordinator.state.topic.replication.factor=4\n";
 /// Trouble is reported after it has lasted this long.
 const LASTING_MS: i64 = 14_000;
 const DAY_MS: i64 = 86_400_000;
@@ -163,6 +167,44 @@ const CASES: &[Case] = &[
         about: topic,
         expected: &["Now a replication throttle of 5000 bytes/s applies to topic t"],
         forbidden: &[],
+    },
+    Case {
+        name: "a replication throttle stalls a move",
+        fault: |rig| {
+            (0..30).for_each(|_| write(rig, None, 20_000));
+            set_broker_config(rig, "leader.replication.throttled.rate", "10");
+            rig.set("leader.replication.throttled.replicas", "*");
+            rig.reassign(&[1, 3]);
+        },
+        about: topic,
+        expected: &[
+            "Now a throttle limits the move of t-0: leader.replication.throttled.rate is 10 bytes/s on broker 1. About 0.",
+            "--entity-default --delete-config leader.replication.throttled.rate",
+        ],
+        forbidden: &["no reassignment"],
+    },
+    Case {
+        name: "an internal topic needs more brokers than there are",
+        fault: set_share_offset,
+        about: topic,
+        expected: &[
+            "Now topic __share_group_state cannot be created, and no share group works without it",
+            "Broker 1 has share.coordinator.state.topic.replication.factor=4",
+        ],
+        forbidden: &[],
+    },
+    Case {
+        name: "retention overtakes a consumer, which continues at the end",
+        fault: |rig| {
+            let member = fall_behind(rig);
+            rig.set("retention.ms", "1000");
+            rig.run(5_000);
+            fetch(rig, 1);
+            commit(rig, &member, 10);
+        },
+        about: group,
+        expected: &["client simulated at 127.0.0.1 needed offset 1 of t-0, but retention", "misses 9 offsets"],
+        forbidden: &["were reset", "has committed t-0"],
     },
     Case {
         name: "a consumer hangs",
@@ -362,8 +404,12 @@ const CASES: &[Case] = &[
 ];
 
 /// Returns whether each run was explained.
-pub(super) fn run_all(is_printed: bool) -> Vec<bool> {
-    CASES.iter().flat_map(|case| [run(case, false, is_printed), run(case, true, false)]).collect()
+pub(super) fn run_all(text: &str, is_printed: bool) -> Vec<bool> {
+    CASES
+        .iter()
+        .filter(|case| case.name.contains(text))
+        .flat_map(|case| [run(case, false, is_printed), run(case, true, false)])
+        .collect()
 }
 
 fn run(case: &Case, has_second_fault: bool, is_printed: bool) -> bool {

@@ -96,6 +96,25 @@ pub fn commit(rig: &mut Rig, (member, generation): &Member, committed_offset: i6
     rig.ask(1, ApiKey::OffsetCommit, 8, &request);
 }
 
+pub fn fetch(rig: &mut Rig, fetch_offset: i64) {
+    use fetch_request::{FetchPartition, FetchTopic};
+    let partitions = vec![FetchPartition { fetch_offset, partition_max_bytes: 1 << 20, ..Default::default() }];
+    let topics = vec![FetchTopic { topic: TOPIC.into(), partitions, ..Default::default() }];
+    rig.ask(1, ApiKey::Fetch, 12, &FetchRequest { topics, ..Default::default() });
+}
+
+/// Sets a share group's start offset, which needs the share coordinator's topic.
+pub fn set_share_offset(rig: &mut Rig) {
+    use alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic;
+    let topic = AlterShareGroupOffsetsRequestTopic {
+        topic_name: TOPIC.into(),
+        partitions: vec![Default::default()],
+        ..Default::default()
+    };
+    let request = AlterShareGroupOffsetsRequest { group_id: "queue".into(), topics: vec![topic], ..Default::default() };
+    rig.ask(1, ApiKey::AlterShareGroupOffsets, 0, &request);
+}
+
 pub fn leave(rig: &mut Rig, (member, _): &Member, reason: Option<&str>, stays_connected: bool) {
     let (member_id, reason) = (member.as_str().into(), reason.map(Into::into));
     let members = vec![leave_group_request::MemberIdentity { member_id, reason, ..Default::default() }];

@@ -12,6 +12,7 @@ use protocol::wire::UnknownTags;
 
 use super::admin::{describe_cluster_request, describe_quorum_request};
 use super::{Address, Client, ClientError, ClusterNode, Resource, Settings, Target};
+use crate::terminal::wall_ms;
 
 /// The number of nodes that are queried concurrently.
 const AT_ONCE: usize = 16;
@@ -43,12 +44,16 @@ pub struct Recordings {
     pub nodes: Vec<ClusterNode>,
     /// The errors of the requests to advertised addresses, by node. A node may have answered at another address.
     pub errors: BTreeMap<i32, ClientError>,
+    /// How far at least each node's clock is ahead of this machine's.
+    pub clock_offsets_ms: BTreeMap<i32, i64>,
 }
 
 impl Recordings {
-    /// Adds a recording that came by another way than the node's advertised address.
-    fn add(&mut self, recording: Recording) {
+    /// Adds a recording unless its node has answered by another way. `asked_ms` is a time before its request was sent.
+    fn add(&mut self, recording: Recording, asked_ms: i64) {
         if self.told.iter().all(|other| other.node != recording.node) {
+            let offset_ms = chronicle::clocks::offset_ms(&recording, asked_ms..=wall_ms());
+            self.clock_offsets_ms.extend(offset_ms.map(|ms| (recording.node, ms)));
             self.silent.retain(|(id, _)| *id != recording.node);
             self.told.push(recording);
         }
@@ -81,9 +86,10 @@ impl Client {
     pub fn query_recordings(&mut self, query: &Query) -> Result<Recordings, ClientError> {
         let mut out = Recordings { nodes: self.describe_cluster(true)?.nodes, ..Recordings::default() };
         let (ids, tags) = (self.learn(&out.nodes), UnknownTags::one(TAG, &query.encode()));
+        let asked_ms = wall_ms();
         for (id, answer) in self.ask_nodes(&ids, &tags) {
             match answer {
-                Ok(Ok(recording)) => out.add(recording),
+                Ok(Ok(recording)) => out.add(recording, asked_ms),
                 Ok(Err(reason)) => out.silent.push((id, reason)),
                 Err(error) => {
                     out.silent.push((id, MissingRecording::Away));
@@ -101,7 +107,7 @@ impl Client {
         for (id, answer) in self.ask_nodes(&others, &tags) {
             if let Ok(Ok(recording)) = answer {
                 relay = relay.or(Some(id));
-                out.add(recording);
+                out.add(recording, asked_ms);
             }
         }
         // Clients may be unable to reach the controllers, so the active one is queried through a broker.
@@ -111,7 +117,7 @@ impl Client {
             && let Ok(answer) = self.with_short_timeouts().once(target, build)
             && let Ok(recording) = read(&answer.get()?.unknown_tags)
         {
-            out.add(recording);
+            out.add(recording, asked_ms);
         }
         Ok(out)
     }

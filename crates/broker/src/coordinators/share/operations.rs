@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coordinator::share_state::SharePartitionKey;
+use coordinator::share_state::{SharePartitionKey, StateRequest};
 use coordinator::{ShareHeartbeat, StateOperation};
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
@@ -18,6 +18,9 @@ use crate::coordinators::{CoordinatorOp, Coordinators};
 use crate::gateway::ReplyTo;
 use crate::links::Failure;
 use crate::world::World;
+
+/// An operation waits at most this long for the offsets that `zwirn why` records.
+const OLD_OFFSET_RETRY_MS: i64 = 5_000;
 
 struct RunningOperation {
     operation: StateOperation,
@@ -48,17 +51,30 @@ impl Coordinators {
         }
     }
 
-    pub(in crate::coordinators) fn start_operation(&mut self, operation: StateOperation, waiting: Option<Waiting>) {
+    pub(in crate::coordinators) fn start_operation(&mut self, operation: StateOperation, mut waiting: Option<Waiting>) {
         let id = self.share.operations.id_next;
         self.share.operations.id_next += 1;
         let group: Arc<str> = operation.group.as_str().into();
         let retry_ms = waiting.is_none().then_some(self.groups.share_initialize_retry_ms);
+        // The calls of one key take effect in order, so these reads see the state that the operation replaces.
+        let change = waiting.as_mut().and_then(|waiting| waiting.change.as_mut());
+        for (topic, partition) in change.map(|change| change.add_operation(&operation)).unwrap_or_default() {
+            let key = SharePartitionKey { group: group.clone(), topic, partition };
+            self.call_persister(key, StateRequest::ReadSummary, Caller::OldOffset(id), Some(OLD_OFFSET_RETRY_MS));
+        }
         for (&(topic, partition), request) in &operation.requests {
             let key = SharePartitionKey { group: group.clone(), topic, partition };
             self.call_persister(key, request.clone(), Caller::Operation(id), retry_ms);
         }
         let left = operation.requests.len();
         self.share.operations.running.insert(id, RunningOperation { operation, waiting, left });
+    }
+
+    pub(super) fn on_old_offset(&mut self, id: u64, partition: (Uuid, i32), offset: i64) {
+        let waiting = self.share.operations.running.get_mut(&id).and_then(|running| running.waiting.as_mut());
+        if let Some(change) = waiting.and_then(|waiting| waiting.change.as_mut()) {
+            change.set_old_offset(partition, offset);
+        }
     }
 
     /// A broker that has lost the group must stop, because its requests could undo those of the next coordinator.

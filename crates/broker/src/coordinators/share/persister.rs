@@ -36,6 +36,8 @@ pub(super) enum Caller {
     PartitionRead(u64),
     PartitionWrite(u64),
     Operation(u64),
+    /// An operation reads the start offset that it replaces.
+    OldOffset(u64),
     Description(u64, Place),
 }
 
@@ -264,6 +266,10 @@ impl Coordinators {
                     self.outcomes.push(Outcome::ShareStateWritten { id, result: error.map_or(Ok(()), Err) });
                 }
                 (Caller::Operation(id), _) => self.on_operation_result(id, partition, error, world),
+                (Caller::OldOffset(id), Ok(StateResponse::Summary(summary))) => {
+                    self.on_old_offset(id, partition, summary.start_offset)
+                }
+                (Caller::OldOffset(_), _) => {}
                 (Caller::Description(id, place), Ok(StateResponse::Summary(summary))) => {
                     self.on_summary(id, place, Some(summary), world)
                 }
