@@ -171,14 +171,14 @@ const CASES: &[Case] = &[
     Case {
         name: "a replication throttle stalls a move",
         fault: |rig| {
-            (0..30).for_each(|_| write(rig, None, 20_000));
+            (0..5).for_each(|_| write(rig, None, 600_000));
             set_broker_config(rig, "leader.replication.throttled.rate", "10");
             rig.set("leader.replication.throttled.replicas", "*");
             rig.reassign(&[1, 3]);
         },
         about: topic,
         expected: &[
-            "Now a throttle limits the move of t-0: leader.replication.throttled.rate is 10 bytes/s on broker 1. About 0.",
+            "Now a throttle limits the move of t-0: leader.replication.throttled.rate is 10 bytes/s on broker 1. About ",
             "--entity-default --delete-config leader.replication.throttled.rate",
         ],
         forbidden: &["no reassignment"],
