@@ -104,12 +104,11 @@ impl<'a> Viewer<'a> {
         match event {
             // Metadata, DescribeQuorum and DescribeLogDirs show the state of the nodes.
             BrokerChanged { .. } | DiskReplaced { .. } | Membership { .. } | Withheld { .. } => true,
-            ReportTruncated { .. } => true,
             Started { .. } | Stopping { .. } | StoodStill { .. } | ClockJumped { .. } | OutOfDescriptors { .. } => true,
             DirectoryFormatted { .. } | DirectoryFull { .. } | CertificateExpired { .. } => true,
             QuorumLeader { .. } | QuorumLeaderLost { .. } | Decided { .. } | ClientsReleased { .. } => true,
             Evacuated { .. } | EvacuationWithheld { .. } | EvacuationEnded { .. } => true,
-            ReplacementStarted { .. } | ReplacementEnded { .. } => true,
+            ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),
             SlowDisk { what: text, .. } | DirectoryFailed { error: text, .. } => self.hide_partition_names(text),
@@ -119,10 +118,10 @@ impl<'a> Viewer<'a> {
             // These show a broker's settings or a quota.
             ReplacementSuspended { .. } | CopiesSlowed { .. } => self.may(&[DescribeClusterConfigs]),
             ConnectionRejected { .. } | ClientLimited { .. } => self.may(&[DescribeClusterConfigs]),
-            ConfigChanged { topic, .. } if topic.is_empty() => self.may(&[DescribeClusterConfigs]),
             Throttled { topics, .. } => self.may(&[DescribeClusterConfigs]) && self.hide_topics(topics),
 
-            TopicChanged { .. } | ResourceConfigChanged { .. } | TopicNotCreated { .. } => self.redact_settings(event),
+            TopicChanged { .. } | ConfigChanged { .. } | ResourceConfigChanged { .. } => self.redact_settings(event),
+            TopicNotCreated { .. } | IdleThrottle { .. } | ThrottledMove { .. } => self.redact_settings(event),
             PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may(&[DescribeTopic(topic)]),
             FellBehind { topic, .. } | NoLeader { topic, .. } => self.may(&[DescribeTopic(topic)]),
             PartitionEnd { topic, .. } | Truncated { topic, .. } => self.may(&[DescribeTopic(topic)]),
@@ -134,10 +133,6 @@ impl<'a> Viewer<'a> {
             RecordsLost { topic, .. } | RecordsInDoubt { topic, .. } => self.may(&[DescribeTopic(topic)]),
             ReplicaOffline { topic, error, .. } => {
                 self.may(&[DescribeTopic(topic)]) && self.hide_partition_names(error)
-            }
-            ConfigChanged { topic, .. } => self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic)]),
-            IdleThrottle { topic, .. } | ThrottledMove { topic, .. } => {
-                self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic), DescribeClusterConfigs])
             }
             UnderMinIsr { topic, min_isr, .. } => {
                 self.may(&[DescribeTopic(topic)]) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])
@@ -219,6 +214,11 @@ impl<'a> Viewer<'a> {
 
     fn redact_settings(&mut self, event: &mut EventKind) -> bool {
         match event {
+            EventKind::ConfigChanged { topic, .. } if topic.is_empty() => self.may(&[DescribeClusterConfigs]),
+            EventKind::ConfigChanged { topic, .. } => self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic)]),
+            EventKind::IdleThrottle { topic, .. } | EventKind::ThrottledMove { topic, .. } => {
+                self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic), DescribeClusterConfigs])
+            }
             EventKind::TopicChanged { topic, settings, .. } => {
                 self.may(&[DescribeTopic(topic)])
                     && (settings.is_empty() || self.hide(settings, &[DescribeTopicConfigs(topic)]))

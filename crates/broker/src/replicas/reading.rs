@@ -103,14 +103,6 @@ impl Replicas {
         };
         let mut state = match replica.partition.read(&request, wait.reader, source) {
             Ok(state) => state,
-            // DIFFERS: A Kafka leader that was replaced while it was cut off or frozen answers OFFSET_OUT_OF_RANGE to a
-            // reader of its successor's records, which then resets its position. Zwirn sends that reader to the current
-            // leader.
-            Err(ReadFailure::Code(ErrorCode::OffsetOutOfRange))
-                if entry.offset > replica.partition.log().end_offset() && self.peers.may_be_replaced() =>
-            {
-                return Err(ErrorCode::NotLeaderOrFollower);
-            }
             Err(ReadFailure::Code(ErrorCode::OffsetOutOfRange)) => {
                 return Err(self.on_out_of_range(key, entry.offset, wait));
             }
@@ -148,11 +140,18 @@ impl Replicas {
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
     }
 
-    /// Reports a consumer that has fallen behind the start of the log.
+    /// Returns the error for an offset outside the log, and reports a consumer that has fallen behind its start.
     #[cold]
     #[inline(never)]
     fn on_out_of_range(&mut self, key: PartitionKey, offset: i64, wait: &FetchWait) -> ErrorCode {
-        let log_start = self.get(key).map_or(0, |partition| partition.log().log_start_offset());
+        let Some(log) = self.get(key).map(|partition| partition.log()) else { return ErrorCode::OffsetOutOfRange };
+        // DIFFERS: A Kafka leader that was replaced while it was cut off or frozen answers OFFSET_OUT_OF_RANGE to a
+        // reader of its successor's records, which then resets its position. Zwirn sends that reader to the current
+        // leader.
+        if offset > log.end_offset() && self.peers.may_be_replaced() {
+            return ErrorCode::NotLeaderOrFollower;
+        }
+        let log_start = log.log_start_offset();
         if let Some(conn) = wait.reply.to.conn()
             && !matches!(wait.reader, Reader::Follower { .. })
             && (0..log_start).contains(&offset)
