@@ -142,7 +142,7 @@ impl OffsetChange {
     }
 
     /// Returns the events for a request that the shard has answered.
-    pub(super) fn on_response(mut self: Box<Self>, response: &Response) -> Vec<EventKind> {
+    pub(super) fn on_response(mut self, response: &Response) -> Vec<EventKind> {
         let mut is_confirmed = true;
         let mut keeps = |code: i16| {
             is_confirmed &= !is_indefinite(ErrorCode::from_i16(code));
@@ -197,8 +197,8 @@ impl OffsetChange {
         }
     }
 
-    pub(super) fn into_events(self: Box<Self>, is_confirmed: bool) -> Vec<EventKind> {
-        let Self { group, by, is_share, deletes_group, topics, mut omitted, .. } = *self;
+    pub(super) fn into_events(self, is_confirmed: bool) -> Vec<EventKind> {
+        let Self { group, by, is_share, deletes_group, topics, mut omitted, .. } = self;
         let mut events = Vec::new();
         if deletes_group {
             events.push(EventKind::GroupDeleted { group: group.clone(), is_share, by: by.clone(), is_confirmed });
