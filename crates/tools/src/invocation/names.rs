@@ -143,11 +143,11 @@ fn candidates(mut names: Vec<String>, words: &Words, typed: &str, is_bash: bool)
     let is_plain = |c: char| c.is_alphanumeric() || "._-/".contains(c);
     names.retain(|name| {
         // A name with a leading dash would become an option. Internal topics appear once the user types an underscore.
-        let is_offered = !name.starts_with('-') && !(typed.is_empty() && name.starts_with("__"));
+        let is_hidden = name.starts_with('-') || (typed.is_empty() && name.starts_with("__"));
         let is_safe = !name.contains(is_unsafe_in_terminal) && (1..=NAME_BYTES_MAX).contains(&name.len());
         // A backslash escapes nothing inside quotes.
         let fits_quote = !(is_bash && words.is_quote_open) || name.chars().all(|c| is_plain(c) || c == ' ');
-        name.starts_with(typed) && is_offered && is_safe && fits_quote
+        name.starts_with(typed) && !is_hidden && is_safe && fits_quote
     });
     names.sort();
     names.truncate(NAMES_MAX);
