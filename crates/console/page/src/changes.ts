@@ -69,7 +69,10 @@ export async function propose({ method, path, body, verb }: Proposal): Promise<C
   };
   // Escape must not close the record below the dialog as well.
   const keydown = (event: Event): void => event.stopPropagation();
-  const dialog: HTMLDialogElement = h("dialog", { "aria-labelledby": "proposal", keydown, cancel: (event) => cancel.hasAttribute("disabled") && event.preventDefault() }, preview(plan),
+  const stayWhileRunning = (event: Event): void => {
+    if (cancel.hasAttribute("disabled")) event.preventDefault();
+  };
+  const dialog: HTMLDialogElement = h("dialog", { "aria-labelledby": "proposal", keydown, cancel: stayWhileRunning }, preview(plan),
     h("form", { submit },
       plan.confirm !== undefined && h("label", { class: "grow" }, `Type ${plan.confirm} to confirm`, h("input", { name: "confirm", autocomplete: "off", spellcheck: "false", autofocus: true })),
       apply, cancel), status);

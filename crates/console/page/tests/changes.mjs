@@ -79,7 +79,8 @@ export async function forms({ browser, cluster }) {
   await browser.type("offset", "50\n");
   await browser.says(/ledger-0\s+90\s+50\s+ledger-1\s+90\s+50/);
   await browser.inspect("reset");
-  await confirm("Cancel");
+  await browser.type("//dialog//button[.='Cancel']", "\ue00c");
+  await until("Escape to close the dialog", () => browser.run(() => !document.querySelector("dialog")));
   assert.deepEqual(await offsets(cluster, "audit"), [90, 90]);
   await browser.type("partition", "1\n");
   await confirm("Set the offsets");

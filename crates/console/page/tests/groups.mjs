@@ -64,7 +64,7 @@ export async function streamsGroups({ browser, cluster }) {
     const { tasks } = (await cluster.api("groups/counter")).streams;
     return tasks.filter((task) => task.active && task.standby.length === 1).length === 6;
   });
-  await browser.says(/Type\s+streams[^]*orders-0\s+(east|west) at 127.0.0.1[^]*0_5\s+(east\s+west|west\s+east)[^]*east.example:8080\s+3\s+3[^]*counter-counts-changelog/);
+  await browser.says(/Type\s+streams[^]*orders-0\s+no commit\s+(east|west) at 127.0.0.1[^]*0_5\s+(east\s+west|west\s+east)[^]*east.example:8080\s+3\s+3[^]*counter-counts-changelog/);
   await browser.inspect("streams-group");
   await until("the second group", async () => {
     await join(cluster, "typo", "ordres", "north");

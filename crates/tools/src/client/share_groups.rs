@@ -13,7 +13,7 @@ use protocol::messages::*;
 
 use super::consumer::TopicPartition;
 use super::groups::{GroupDescription, GroupMember, PerPartition, by_topic, incomplete, outcome};
-use super::{Client, ClientError, Target};
+use super::{Client, ClientError};
 
 /// Where a share group stands in one partition. All values are `None` until a member has fetched from it.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -90,17 +90,6 @@ impl Client {
             failed.map(|p| (topic.topic_name.to_string(), p.partition_index))
         });
         Ok((self.offsets_of(found)?, failed.collect()))
-    }
-
-    /// Asks a coordinator once for the offsets of several groups. A group with an error is left out.
-    pub fn share_offsets_at(
-        &mut self,
-        node: i32,
-        groups: &[&str],
-    ) -> Result<BTreeMap<String, ShareOffsets>, ClientError> {
-        let answer = self.once(Target::Broker(node), |_| offsets_request(groups))?;
-        let found = answer.get()?.groups;
-        Ok(found.iter().filter_map(|group| Some((group.group_id.to_string(), self.offsets_of(group).ok()?))).collect())
     }
 
     /// A partition with an error is left out, with a warning.

@@ -13,7 +13,7 @@ import { button, Column, loaded, note, table } from "../widgets";
 function value(config: Config): Child {
   if (config.is_secret) return h("em", { class: "quiet" }, "secret");
   const readable = withUnit(config.name, config.value ?? "");
-  return readable ? [h("div", {}, readable), h("code", { class: "quiet" }, config.value)] : h("code", {}, config.value);
+  return readable ? [h("div", { class: "readable" }, readable), h("code", { class: "quiet" }, config.value)] : h("code", {}, config.value);
 }
 
 export function configTable(configs: Config[], valueCell: (config: Config) => Child = value): Child {
@@ -43,8 +43,12 @@ function editor(topic: string, config: Config, close: (isChanged: boolean) => vo
     const text = formValues(event).setting.trim();
     change(() => withoutUnit(name, text));
   };
+  const keydown = (event: Event): void => {
+    if ((event as KeyboardEvent).key === "Escape") close(false);
+  };
   const [current, hint] = [config.value ?? "", unitHint(name)];
-  const form: HTMLElement = h("form", { class: "editor", submit, keydown: (event) => (event as KeyboardEvent).key === "Escape" && close(false) },
+  // The unique key keeps `update` from reusing an earlier editor, whose status these handlers would not reach.
+  const form: HTMLElement = h("form", { class: "editor", submit, keydown, "data-key": String(performance.now()) },
     h("input", { name: "setting", "aria-label": name, value: withUnit(name, current) ?? current, autocomplete: "off", spellcheck: "false" }),
     h("button", { class: "primary" }, "Change…"), config.source === "this topic" && button("Use the default…", () => change(() => null)),
     button("Cancel", () => close(false)), hint && note(`Units: ${hint}`), status);

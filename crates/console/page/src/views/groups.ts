@@ -20,7 +20,7 @@ const WARN_MS = 60_000;
 const BAD_MS = 600_000;
 const OVERVIEW_ROWS = 5;
 
-const UNKNOWN_LAG = { "unavailable": "unavailable", "no-commit": "no commit", "beyond-end": "beyond the end" };
+const UNKNOWN_LAG = { "unavailable": "offsets unavailable", "no-commit": "no commit", "beyond-end": "commit beyond the end" };
 
 function delay(ms: number | null, isPartial = false): Child {
   return h("span", { class: !ms ? "quiet" : ms >= BAD_MS ? "bad" : ms >= WARN_MS ? "warn" : "" }, ms === null ? "–" : (isPartial ? "≥\u00a0" : "") + duration(ms));
@@ -125,12 +125,14 @@ function groupDetails(group: Group, sorting: Sorting): Child {
   };
   const owner = (row: PartitionRow): Child =>
     (!row.owner ? h("span", { class: "quiet" }, "none") : row.owner_count > 1 ? count(row.owner_count, "member") : clients.get(row.owner) ?? row.owner);
+  const partition = (row: PartitionRow): Child =>
+    [link(["topic", row.topic], `${row.topic}-${row.partition}`), row.unknown && h("small", { class: "reason" }, UNKNOWN_LAG[row.unknown])];
   const columns: Column<PartitionRow>[] = [
-    { head: "Partition", style: "grow", cell: (row) => link(["topic", row.topic], `${row.topic}-${row.partition}`), order: (row) => row.topic },
+    { head: "Partition", style: "grow", cell: partition, order: (row) => row.topic },
     { head: "Consumer", style: "optional", cell: owner },
     { head: share ? "Start" : "Committed", style: "number", cell: next },
     { head: "End", style: "number optional", cell: (row) => number(row.end) },
-    { head: "Lag", style: "number", cell: (row) => (row.unknown ? h("span", { class: "warn" }, UNKNOWN_LAG[row.unknown]) : number(row.lag)), order: (row) => row.lag ?? 0.5 },
+    { head: "Lag", style: "number", cell: (row) => (row.unknown ? h("span", { class: "warn" }, "unknown") : number(row.lag)), order: (row) => row.lag ?? 0.5 },
     { head: "Behind by", style: "number", cell: (row) => delay(row.lag_ms), order: (row) => row.lag_ms ?? -1 },
   ];
   const figure = (name: string, value: Child): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));

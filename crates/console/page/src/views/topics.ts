@@ -41,7 +41,7 @@ export function topicsView(main: HTMLElement, { query }: Route, signal: AbortSig
         query.degraded && h("p", {}, "These topics have partitions that are offline or under-replicated. ", link(["topics"], "Show all topics")),
         loaded(topics, (found) => found.count === 0 ? h("p", {}, q || query.degraded ? "No topic matches." : found.has_hidden_topics ? "This user may not describe any topic." : "There are no topics.") : [
           topicTable(found, load.value, sorting),
-          note("Records are counted by offsets, so compacted records and transaction markers count too. The size covers all replicas. In and out count the traffic of clients.",
+          note("Records are counted by offsets, so compacted records and transaction markers count too. The size covers the replicas on running brokers. In and out count the traffic of clients.",
             found.has_hidden_topics && " The topics that this user may not describe are not listed.",
             found.count > found.topics.length && ` ${number(found.count - found.topics.length)} more topics are not listed; filter by name.`),
           loadGaps(load.value),
@@ -64,10 +64,12 @@ function partitionCard({ partition, leader, replicas, start, end }: Partition, t
   const shortest = Math.min(...replicas.map((replica) => replica.end ?? longest));
   // The scale makes a few missing records among a million visible.
   const scale = Math.max((longest - shortest) * 4, 20);
+  // Without the leader's offset, nobody knows how far a follower is behind.
+  const hasLeader = replicas.some((replica) => replica.is_leader && replica.end !== null);
   const rows = replicas.map(({ node, end, is_leader, is_in_sync }) => {
     const behind = longest - (end ?? 0);
     const [style, words] = end === null ? ["bad", "does not answer"] : is_leader ? ["leader", `leader, end offset ${number(end)}`]
-      : is_in_sync ? ["good", behind ? `${number(behind)} behind` : "in sync"] : ["warn", `out of sync, ${number(behind)} behind`];
+      : !hasLeader ? ["warn", `end offset ${number(end)}`] : is_in_sync ? ["good", behind ? `${number(behind)} behind` : "in sync"] : ["warn", `out of sync, ${number(behind)} behind`];
     return h("li", { "data-key": String(node) }, link(["node", node], `Node ${node}`), bar(end === null ? 0 : 1 - behind / scale, style), h("span", { class: style === "good" ? "quiet" : style }, words));
   });
   return h("li", { class: "partition", "data-key": String(partition) },
@@ -82,7 +84,7 @@ function replicasView(topic: Topic, load: Load | undefined): Child {
   const figure = (name: string, value: string): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));
   const own = load?.topics[0];
   return [
-    h("dl", { class: "figures" }, figure("Partitions", number(topic.count)), figure("Records", atLeast(topic.records, topic.is_partial)), own && [figure("Size of all replicas", size(own.bytes)),
+    h("dl", { class: "figures" }, figure("Partitions", number(topic.count)), figure("Records", atLeast(topic.records, topic.is_partial)), own && [figure("Size on running brokers", size(own.bytes)),
       figure("In", rate(own.traffic.bytes_in)), figure("Out", rate(own.traffic.bytes_out)), figure("Records/s", number(own.traffic.records_in))]),
     starts.length > 1 && h("nav", { class: "tabs", "aria-label": "Partitions" }, starts.map(page)),
     h("ol", { class: "partitions" }, topic.partitions.map((partition) => partitionCard(partition, topic.name))),
