@@ -11,7 +11,7 @@ import { dryRuns, forms, refusals } from "./tests/changes.mjs";
 import { start, startCluster, startRegistry, stopAll } from "./tests/cluster.mjs";
 import { shareGroups, streamsGroups } from "./tests/groups.mjs";
 import { access, changes, commit, failure, lag, load, proxy } from "./tests/overview.mjs";
-import { decoding, fill, following, record, search } from "./tests/records.mjs";
+import { decoding, fill, following, formats, record, search, transactions } from "./tests/records.mjs";
 import { frozenBroker, hiddenTopics, unknownLag } from "./tests/unknown.mjs";
 
 const home = mkdtempSync(join(tmpdir(), "zwirn-page-"));
@@ -26,7 +26,7 @@ try {
   await commit(cluster);
   browser = await openBrowser(base + 41, home);
   await browser.logIn(cluster.page(1), "admin", "admin");
-  for (const scenario of [search, record, decoding, following, access, proxy, lag, load, failure, shareGroups, streamsGroups,
+  for (const scenario of [search, record, decoding, formats, transactions, following, access, proxy, lag, load, failure, shareGroups, streamsGroups,
     refusals, dryRuns, forms, hiddenTopics, unknownLag, frozenBroker, changes]) {
     const began = Date.now();
     await scenario({ browser, cluster, base, home, registryPaths });

@@ -14,6 +14,7 @@ mod access;
 mod actions;
 mod api;
 mod cluster;
+mod consume;
 mod decoder;
 mod events;
 mod group_offsets;
@@ -41,6 +42,7 @@ use std::sync::{Arc, OnceLock};
 
 use access::{AccessError, ClusterAccess};
 use api::{ApiError, Session};
+pub use consume::consume;
 pub use decoder::{Launcher, exercise_decoders, serve_decoder};
 use memory::{Account, MemoryBudget, SessionMemory, THREAD_BYTES};
 use metadata::config::NodeConfig;

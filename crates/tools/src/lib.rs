@@ -16,6 +16,7 @@ mod config;
 mod configs;
 mod console_consumer;
 mod console_producer;
+pub mod consume;
 mod consumer_groups;
 mod consumer_perf;
 pub mod container;

@@ -82,8 +82,9 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 /// Inserts the option `name` before each positional argument.
 pub(crate) fn named(args: &[String], program: &Program, name: &str) -> Vec<String> {
     let takes_value = |arg: &String| {
-        let is_it = |option: &Option_| option.kind != crate::argparse::Kind::Flag && arg[2..] == *option.long;
-        arg.starts_with("--") && program.options.iter().any(is_it)
+        let is_it =
+            |option: &Option_| arg.strip_prefix("--") == Some(option.long) || !arg.is_empty() && arg == option.short;
+        program.options.iter().any(|option| option.kind != crate::argparse::Kind::Flag && is_it(option))
     };
     let mut out: Vec<String> = Vec::new();
     let mut is_value = false;

@@ -37,8 +37,9 @@ pub fn run(args: &[String]) -> ExitCode {
 
 /// Prints one candidate per line. It fails if the line does not end in a name, and the script then completes the word itself.
 fn names_for(shell: &str, line: &str) -> ExitCode {
-    let names =
-        crate::with_environment(|environment| tools::complete_names(line, shell == "bash", tools::find, environment));
+    let names = crate::with_environment(|environment| {
+        tools::complete_names(line, shell == "bash", crate::toolbox::find, environment)
+    });
     names.iter().flatten().for_each(|name| say!("{name}"));
     ExitCode::from(u8::from(names.is_none()))
 }

@@ -6,6 +6,7 @@ use std::process::ExitCode;
 use tools::syntax::{Syntax, Table};
 
 use crate::say::{complain, say};
+use crate::toolbox;
 
 pub const SUMMARY: &str = "an Apache Kafka broker and controller, and Kafka's tools, in one program";
 
@@ -40,7 +41,7 @@ impl Command {
 
 pub fn commands() -> Vec<Command> {
     let own = OWN.iter().map(|(name, about, help)| (*name, "", *about, Table::Text(help)));
-    let tools = tools::TOOLS.iter().map(|tool| (tool.name, tool.script, tool.about, tool.table));
+    let tools = toolbox::all().map(|tool| (tool.name, tool.script, tool.about, tool.table));
     let command =
         |(name, script, about, table): (_, _, _, Table)| Command { name, script, about, syntax: table.syntax(name) };
     own.chain(tools).map(command).collect()
@@ -70,7 +71,7 @@ pub fn explain(args: &[String], run: impl FnOnce(&str, &[String]) -> Option<Exit
         return ExitCode::SUCCESS;
     }
     let args = [&args[1..], &["--help".to_owned()]].concat();
-    tools::find(name).and_then(|tool| run(tool.name, &args)).unwrap_or_else(|| {
+    toolbox::find(name).and_then(|tool| run(tool.name, &args)).unwrap_or_else(|| {
         complain!("{}", unknown(name).trim_end());
         ExitCode::from(2)
     })
@@ -78,7 +79,7 @@ pub fn explain(args: &[String], run: impl FnOnce(&str, &[String]) -> Option<Exit
 
 /// The message for an unknown command, which suggests the most similar one.
 pub fn unknown(command: &str) -> String {
-    let names = OWN.iter().map(|(name, ..)| *name).chain(tools::TOOLS.iter().map(|tool| tool.name));
+    let names = OWN.iter().map(|(name, ..)| *name).chain(toolbox::all().map(|tool| tool.name));
     let nearest = names.map(|name| (distance(command, name), name)).min();
     let mut out = format!("zwirn: there is no command '{command}'");
     if let Some((1..=2, name)) = nearest {

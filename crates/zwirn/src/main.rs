@@ -20,6 +20,7 @@ mod say;
 mod scripts;
 mod security;
 mod test_cluster;
+mod toolbox;
 
 use std::process::ExitCode;
 
@@ -99,7 +100,7 @@ fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
         "takeover" if args.first().is_some_and(|word| word == "rehearse") => return Some(rehearse::run(&args[1..])),
         _ => {}
     }
-    let tool = tools::find(command)?;
+    let tool = toolbox::find(command)?;
     let (mut out, mut err) = (std::io::stdout().lock(), std::io::stderr().lock());
     let terminal = &mut Terminal { out: &mut out, err: &mut err };
     let code = match command == tool.name {

@@ -1,4 +1,4 @@
-// Shows and exports the keys and values of records. Nothing here parses a number or a string, so both stay exactly as written.
+// Shows and exports the keys and values of records. Nothing here parses a number, and copies and exports keep strings exactly as written.
 
 import type { Bytes, KafkaRecord } from "./data";
 import { Child, h } from "./dom";
@@ -6,10 +6,12 @@ import { Child, h } from "./dom";
 /** A longer value is indented but not coloured, because each colour is an element. */
 const COLOURED_MAX = 200_000;
 const INDENT_MAX = 40;
+/** An excerpt begins this many characters before its match. */
+const EXCERPT_LEAD = 12;
 
 export interface Content {
   text: string;
-  /** `text`, `hex`, or the schema's format if the text is decoded JSON. */
+  /** `text`, `hex`, or the name of the decoder. */
   format: string;
   isCut: boolean;
 }
@@ -30,6 +32,32 @@ export function content(bytes: Bytes): Content {
 export function visible(text: string): string {
   const symbol = (c: string): string => (c < " " ? String.fromCharCode(0x2400 + c.charCodeAt(0)) : "\ufffd");
   return hasControlCharacters(text) ? text.replace(/(?![\t\n\r])\p{Cc}/gu, symbol) : text;
+}
+
+/** Replaces JSON's escapes of visible characters outside ASCII with those characters. Other text stays as it is. */
+export function unescaped(text: string): string {
+  if (!/^\s*["[{]/.test(text)) return text;
+  return text.replace(/\\ud[89ab][\da-f]{2}\\ud[c-f][\da-f]{2}|\\u[\da-f]{4}|\\./gi, (escape) => {
+    const character = escape[1] === "u" && escape.length > 2 ? String.fromCharCode(...escape.split(/\\u/i).slice(1).map((unit) => parseInt(unit, 16))) : "";
+    return character > "\x7f" && /^[\p{L}\p{M}\p{N}\p{P}\p{S}]$/u.test(character) ? character : escape;
+  });
+}
+
+/** Cuts a text to `length` characters around its first match, and marks the matches. */
+export function excerpt(text: string, length: number, pattern?: RegExp): Child {
+  const at = pattern ? text.search(pattern) : -1;
+  const start = at > 2 * EXCERPT_LEAD ? at - EXCERPT_LEAD : 0;
+  const pieces = pattern ? text.slice(start, start + length).split(pattern) : [text.slice(0, length)];
+  return [start > 0 && "…", pieces.map((piece, index) => (index % 2 ? h("mark", {}, visible(piece)) : visible(piece)))];
+}
+
+/** Returns a pattern with one group that finds what a search has matched: its text, or the name of its field. */
+export function matchPattern(text?: string, field?: string): RegExp | undefined {
+  const literal = (part: string): string => part.replace(/[\\^$.*+?()[\]{}|/]/g, "\\$&");
+  if (text) return new RegExp(`(${literal(text)}|${literal(JSON.stringify(text).slice(1, -1))})`, "iu");
+  const [, path, operator, value] = /^(.*?)\s*(!?)=+\s*["']?(.*?)["']?\s*$/.exec(field ?? "") ?? [];
+  const name = path?.split(/[.[\]"']/).filter((part) => !/^[\d*]*$/.test(part)).pop();
+  return name ? new RegExp(`("${literal(name)}"\\s*:\\s*${operator ? "" : `"?${literal(value)}"?`})`, "u") : undefined;
 }
 
 function isJsonStructure(text: string): boolean {
@@ -68,8 +96,8 @@ export function formatted({ text, format }: Content): Child {
     else if (token === "}" || token === "]") parts.push("{[".includes(all[at - 1]) ? token : (depth--, newline() + token));
     else if (token === ",") parts.push(`,${newline()}`);
     else if (token === ":") parts.push(": ");
-    else if (token[0] === '"' && text.length <= COLOURED_MAX) parts.push(h("span", { class: all[at + 1] === ":" ? "json-name" : "json-string" }, token));
-    else parts.push(token);
+    else if (token[0] === '"' && text.length <= COLOURED_MAX) parts.push(h("span", { class: all[at + 1] === ":" ? "json-name" : "json-string" }, unescaped(token)));
+    else parts.push(unescaped(token));
   });
   return text.length <= COLOURED_MAX ? parts : parts.join("");
 }
@@ -87,7 +115,7 @@ function exported(topic: string, record: KafkaRecord): Record<string, unknown> {
   const { partition, offset, timestamp } = record;
   const headers = record.headers.map(({ name, value }) => ({ name, ...fields("value", value) }));
   const time = timestamp < 0 ? null : new Date(timestamp).toJSON();
-  return { topic, partition, offset, timestamp, time, ...fields("key", record.key), ...fields("value", record.value), headers };
+  return { topic, partition, offset, timestamp, time, ...fields("key", record.key), ...fields("value", record.value), headers, transaction: record.transaction ?? null };
 }
 
 /** Keys and values are strings, so that no reader of the file rounds their numbers. */

@@ -110,6 +110,7 @@ export interface Bytes {
   size: number;
   is_cut: boolean;
   schema_id?: number;
+  schema_guid?: string;
   format?: string;
   decoded?: Bytes;
   decode_error?: string;
@@ -123,6 +124,7 @@ export interface KafkaRecord {
   value: Bytes | null;
   headers: { name: string; value: Bytes | null }[];
   header_count: number;
+  transaction?: "committed" | "aborted" | "pending" | "unknown";
   dead_letter?: { topic: string; partition: number; offset: number; group: string | null; delivery_count: number | null; message: string | null };
 }
 

@@ -18,7 +18,7 @@ export function recordId(record: { partition: number; offset: number }): string 
 
 export class Search {
   records: KafkaRecord[] = [];
-  /** The latest slice of the search into the past. */
+  /** The latest slice of the search through the existing records. */
   last?: SearchSlice;
   searched = 0;
   bytes = 0;
@@ -38,6 +38,15 @@ export class Search {
 
   get isRunning(): boolean {
     return this.running !== undefined;
+  }
+
+  get isOldestFirst(): boolean {
+    return this.parameters.order === "oldest";
+  }
+
+  /** Some records were not read or not decoded, so a search without a match proves nothing about them. */
+  get hasGaps(): boolean {
+    return this.unsearchedCount > 0 || this.undecoded.count > 0;
   }
 
   get isFollowing(): boolean {
@@ -112,7 +121,7 @@ export class Search {
   private add(slice: SearchSlice): void {
     const known = new Set(this.records.map(recordId));
     this.records.push(...slice.records.filter((record) => !known.has(recordId(record))));
-    this.records.sort((a, b) => b.timestamp - a.timestamp || b.offset - a.offset);
+    this.records.sort((a, b) => (this.isOldestFirst ? -1 : 1) * (b.timestamp - a.timestamp || b.offset - a.offset));
     this.searched += slice.searched;
     this.bytes += slice.bytes;
     for (const { partition, error } of slice.unsearched) this.unsearched.set(partition, error);

@@ -5,7 +5,7 @@ import { readFileSync } from "node:fs";
 import { join } from "node:path";
 
 import { until } from "./browser.mjs";
-import { varint } from "./cluster.mjs";
+import { int, stop, varint } from "./cluster.mjs";
 
 const ORDER = '{"order":9007199254740993,"price":1.0,"note":"caf\\u00e9 <b>","items":[{"sku":"A-5","qty":1}],"tags":[]}';
 const MARKUP = "<img src=x onerror=alert(1)>";
@@ -14,7 +14,7 @@ const LONG = `${"long ".repeat(8000)}the end`;
 const NOON = Date.parse("2024-03-01T06:30:00Z");
 
 export async function fill({ api, write }) {
-  for (const [name, partitions] of Object.entries({ orders: 6, payments: 1, history: 1, clicks: 1 })) {
+  for (const [name, partitions] of Object.entries({ orders: 6, payments: 1, history: 1, readings: 1, clicks: 1 })) {
     assert.equal((await api("topics", { body: { name, partitions, replicas: name === "clicks" ? 2 : 3, configs: { "retention.ms": "-1" } } })).status, 200);
   }
   const start = Date.now() - 3_000_000;
@@ -25,6 +25,8 @@ export async function fill({ api, write }) {
   await write("payments", 0, [framed(1, varint(9007199254740993n), varint(3), "Ann"), framed(2, [0, 8, 150, 1, 18, 4], "late"), framed(3, '{"fee":1.50}'), framed(4, "?")]);
   // The last record has a timestamp inside the range, although an earlier record is beyond it.
   await write("history", 0, [-1, 0, 30, 60, 45].map((minutes) => ({ value: `minute ${minutes}`, time: NOON + minutes * 60_000 })));
+  const reading = (at) => ({ key: int(8, 290 + at), value: Buffer.from(new Float64Array([at / 4]).buffer).reverse() });
+  await write("readings", 0, [0, 1, 2].map(reading).concat({ value: Buffer.from("Gr\xfc\xdfe aus Bonn", "latin1") }, { value: `{"pad":"${"x".repeat(300)}","name":"J\\u00fcrgen"}` }));
   await write("clicks", 0, [{ value: "the oldest click" }]);
   for (let i = 0; i < 50; i++) await write("clicks", 0, Array(20).fill({ value: "click ".repeat(2000) }));
 }
@@ -64,7 +66,7 @@ export async function search({ browser, cluster }) {
 
   // The budget stretches these 12 MB over several requests, and another node accepts their cursor.
   await browser.visit(`${cluster.page(1)}#/topic/clicks/records?q=oldest`);
-  await browser.says(/No match yet. Searched [\d,]+ of 1,001 records|1 match/);
+  await browser.says(/No match yet. Searched [\d,]+ of up to 1,001 records|1 match/);
   await browser.says("1 match, newest first. Searched all 1,001 records");
   const first = await cluster.api("topics/clicks/search?q=oldest");
   assert.ok(first.cursor && first.bytes < 6e6, "one request has exceeded its share of the budget");
@@ -80,7 +82,7 @@ export async function record({ browser, cluster, home }) {
   const clipboard = () => browser.run(() => navigator.clipboard.readText());
   await browser.visit(`${cluster.page(1)}#/topic/orders/records`);
   await browser.click("//tr[contains(., '9007199254740993,\"price\":1.0')]");
-  await browser.says('"order": 9007199254740993,\n  "price": 1.0,\n  "note": "caf\\u00e9 <b>"');
+  await browser.says('"order": 9007199254740993,\n  "price": 1.0,\n  "note": "café <b>"');
   await browser.says(`source: web\n${MARKUP}: ${MARKUP}`);
   await browser.says(/billing not yet[^]*search-index has read it/);
   await browser.inspect("record");
@@ -117,6 +119,46 @@ export async function decoding({ browser, cluster, registryPaths }) {
   await browser.logIn(cluster.page(3), "admin", "admin");
   await browser.visit(`${cluster.page(3)}#/topic/payments/records?record=0:0`);
   await browser.says(/binary, schema id 1[^]*zwirn.console.schema.registry.url/);
+}
+
+export async function formats({ browser, cluster }) {
+  const url = `${cluster.page(1)}#/topic/readings/records`;
+  await browser.visit(`${url}?partition=0&offset=1`);
+  await browser.click("//option[.='oldest first']");
+  await browser.says(/From offset[^]*4 records, oldest first[^]*Grüße aus Bonn/);
+  await browser.click("//select[@name='value_format']/option[.='double']");
+  await browser.says("0.25");
+  assert.deepEqual([(await cells(browser, 3))[0], (await cells(browser, 4))[0]], ["long291", "double0.25"]);
+  await browser.inspect("formats");
+  await browser.visit(`${url}?key=291`);
+  await browser.says("1 match");
+  await browser.visit(`${url}?q=jürgen`);
+  await browser.says(/1 match[^]*….*"name":"Jürgen"/);
+  assert.equal(await browser.run(() => document.querySelector("mark").textContent), "Jürgen");
+  await browser.inspect("marked");
+  await browser.visit(`${cluster.page(3)}#/topic/__consumer_offsets/records?field=data.group%3D%3Dbilling`);
+  await browser.says(/consumer-offsets[^]*"group":"billing"/);
+  await browser.visit(`${cluster.page(3)}#/topic/payments/records?field=payer.name%3DAnn`);
+  await browser.says(/The search is incomplete[^]*could not decode 3 records/);
+}
+
+export async function transactions({ browser, cluster }) {
+  const send = (records) => `producer-perf-test --topic ledger --record-size 5 --throughput ${records > 1 ? 5 : -1} --num-records ${records} --transactional-id pay --transaction-duration-ms 600000`;
+  assert.equal((await cluster.api("topics", { body: { name: "ledger", partitions: 1, replicas: 3 } })).status, 200);
+  const producer = cluster.startTool(send(1000));
+  await until("an open transaction", async () => (await cluster.api("topics/ledger/records/0/0")).transaction === "pending");
+  await stop(producer);
+  // The next producer with this id aborts that transaction, and commits its own.
+  cluster.tool(send(1));
+  cluster.tool("console-consumer --topic ledger --group auditor --isolation-level read_committed --from-beginning --max-messages 1");
+  const { records, searched } = await cluster.api("topics/ledger/search");
+  assert.deepEqual(records.map((record) => record.transaction), ["committed", ...Array(searched - 1).fill("aborted")]);
+  await browser.visit(`${cluster.page(1)}#/topic/ledger/records?record=0:0`);
+  await browser.says(/was aborted[^]*auditor is past it/);
+  assert.ok(!(await browser.text()).includes("has read it"));
+  await browser.inspect("aborted");
+  assert.equal(String(cluster.tool("consume ledger --last 2 --until-end")).length, 6);
+  cluster.tool("consumer-groups --delete --group auditor");
 }
 
 export async function following({ browser, cluster }) {

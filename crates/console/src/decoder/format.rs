@@ -146,8 +146,11 @@ impl Part<'_> {
 
 /// Text has no control characters other than tabs and line ends, and few bytes that are not UTF-8.
 pub fn is_binary(bytes: &[u8]) -> bool {
-    let invalid: usize = bytes.utf8_chunks().map(|chunk| chunk.invalid().len()).sum();
-    3 * invalid > bytes.len() || bytes.iter().any(|byte| *byte < b' ' && !b"\t\n\r\x1b".contains(byte))
+    let invalid = || bytes.utf8_chunks().map(|chunk| chunk.invalid().len()).sum::<usize>();
+    // A search asks this for every miss. The compiler vectorizes a loop without an early exit.
+    let is_control = |byte: u8| (byte < b' ') & (byte != b'\t') & (byte != b'\n') & (byte != b'\r') & (byte != 0x1b);
+    bytes.iter().fold(false, |found, byte| found | is_control(*byte))
+        || std::str::from_utf8(bytes).is_err() && 3 * invalid() > bytes.len()
 }
 
 /// Reads UTF-8, and each byte that is not valid there as Latin-1.

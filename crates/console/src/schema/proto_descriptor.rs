@@ -72,19 +72,27 @@ impl Definitions {
     /// The last source is the record's schema, and the others are its imports.
     pub fn parse(sources: &[String]) -> Result<Definitions, String> {
         let mut definitions = Definitions::default();
-        for source in BUILT_IN.into_iter().chain(sources.iter().map(String::as_str)) {
-            // The text of a file has characters that Base64 lacks.
-            let (file, is_text) = match STANDARD.decode(source.trim()) {
-                Ok(bytes) => (FileDescriptorProto::decode(&bytes[..]).map_err(|error| error.to_string())?, false),
-                Err(_) => (parse_text(source)?, true),
-            };
-            let (package, style) = (file.package(), FileStyle { is_proto3: file.syntax() == "proto3", is_text });
-            file.enum_type.iter().try_for_each(|declared| definitions.add_enum(package, declared))?;
-            let messages = file.message_type.iter().map(|message| definitions.add_message(package, message, style));
-            definitions.top_level = messages.collect::<DecodeResult<_>>()?;
+        for source in sources {
+            definitions.top_level = definitions.add_file(source)?;
         }
-        definitions.link();
+        // Most schemas need none of the built-in files.
+        if !definitions.link() {
+            BUILT_IN.into_iter().try_for_each(|source| definitions.add_file(source).map(drop))?;
+            definitions.link();
+        }
         Ok(definitions)
+    }
+
+    /// Adds a file's types, and returns its top-level messages.
+    fn add_file(&mut self, source: &str) -> Result<Vec<usize>, String> {
+        // The text of a file has characters that Base64 lacks.
+        let (file, is_text) = match STANDARD.decode(source.trim()) {
+            Ok(bytes) => (FileDescriptorProto::decode(&bytes[..]).map_err(|error| error.to_string())?, false),
+            Err(_) => (parse_text(source)?, true),
+        };
+        let (package, style) = (file.package(), FileStyle { is_proto3: file.syntax() == "proto3", is_text });
+        file.enum_type.iter().try_for_each(|declared| self.add_enum(package, declared))?;
+        file.message_type.iter().map(|message| Ok(self.add_message(package, message, style)?)).collect()
     }
 
     /// Registers a type and returns its full name.
@@ -126,8 +134,8 @@ impl Definitions {
         Ok(index)
     }
 
-    /// Resolves each field's type, from the innermost scope outwards.
-    fn link(&mut self) {
+    /// Resolves each field's type, from the innermost scope outwards. Returns whether all types are known.
+    fn link(&mut self) -> bool {
         for message in &mut self.messages {
             for field in message.fields.iter_mut().filter(|field| field.kind == FieldType::Unknown) {
                 let scopes = std::iter::successors(Some(message.name.as_str()), |name| Some(name.rsplit_once('.')?.0));
@@ -136,6 +144,7 @@ impl Definitions {
                 field.kind = inner.next().or_else(outermost).copied().unwrap_or(FieldType::Unknown);
             }
         }
+        self.messages.iter().flat_map(|message| &message.fields).all(|field| field.kind != FieldType::Unknown)
     }
 }
 
@@ -158,10 +167,11 @@ impl Field {
 /// The parser does not know editions. Their fields are declared as in proto3, and are absent unless they were set.
 fn parse_text(source: &str) -> Result<FileDescriptorProto, String> {
     let parse = |text: &str| protox_parse::parse("schema.proto", text).map_err(|error| error.to_string());
-    let statement = regex_lite::Regex::new(r#"(?m)^\s*edition\s*=\s*["']\w+["']"#).expect("the pattern is valid");
-    parse(source).or_else(|why| match statement.is_match(source) {
-        true => Ok(FileDescriptorProto { syntax: None, ..parse(&statement.replace(source, "syntax = 'proto3'"))? }),
-        false => Err(why),
+    parse(source).or_else(|why| {
+        let (before, rest) = source.split_once("edition").ok_or(why.clone())?;
+        let is_statement = |(value, _): &(&str, &str)| value.trim_start().starts_with('=') && value.contains("20");
+        let (_, after) = rest.split_once(';').filter(is_statement).ok_or(why)?;
+        Ok(FileDescriptorProto { syntax: None, ..parse(&format!("{before}syntax = 'proto3';{after}"))? })
     })
 }
 

@@ -44,7 +44,10 @@ impl FieldCondition {
         let literal = serde_json::from_str(value).ok().filter(is_literal);
         let needle = match &literal {
             None => &wanted,
-            Some(Value::Number(_)) if wanted.len() > EXACT_DIGITS => wanted.trim_end_matches('0').trim_end_matches('.'),
+            Some(Value::Number(_)) if wanted.len() > EXACT_DIGITS && wanted.contains('.') => {
+                wanted.trim_end_matches('0').trim_end_matches('.')
+            }
+            Some(Value::Number(_)) if wanted.len() > EXACT_DIGITS => &wanted,
             // The record may spell the value differently.
             Some(_) => path.iter().find(|name| name.parse::<usize>().is_err()).map_or("", String::as_str),
         };

@@ -9,6 +9,7 @@ use crate::schema::{self, DecodedValue, SchemaSet};
 
 /// A larger buffer for lower-case text is freed after each use.
 const LOWERED_BYTES_KEPT: usize = 32 << 10;
+const OPAQUE: &str = "the value is binary and names no schema; the formats text and hex search its bytes as they are";
 
 #[derive(Default)]
 pub struct Filter {
@@ -108,12 +109,13 @@ impl Filter {
         });
         if let Some(field) = self.field.as_ref().filter(|_| is_match) {
             is_match = value.iter_mut().chain(&mut key).any(|part| part.has_field(field));
-            if let Some(value) = value.as_mut().filter(|value| !is_match && value.is_opaque()) {
-                value.doubt.get_or_insert_with(|| "the value is binary and names no schema".to_owned());
-            }
         }
+        if is_match {
+            return Ok(true);
+        }
+        let is_opaque = value.as_ref().is_some_and(Readable::is_opaque);
         let doubt = value.into_iter().chain(key).find_map(|part| part.doubt);
-        doubt.filter(|_| !is_match).map_or(Ok(is_match), Err)
+        doubt.or_else(|| is_opaque.then(|| OPAQUE.to_owned())).map_or(Ok(false), Err)
     }
 }
 
@@ -163,7 +165,7 @@ impl<'a> Readable<'a> {
         })
     }
 
-    /// The bytes may have fields in a format that nothing here reads.
+    /// The bytes may be compressed, or in another encoding that nothing here reads.
     fn is_opaque(&self) -> bool {
         self.part.format == Format::Auto && is_binary(self.part.bytes) && self.part.as_integer().is_none()
     }
@@ -268,6 +270,7 @@ mod tests {
     fn only_content_that_a_condition_needs_makes_a_miss_doubtful() {
         let (field, unknown_schema) = ([None, None, Some("id=7")], b"\0\0\0\0\x02\x0e");
         assert!(matches(field, b"", unknown_schema).is_err() && matches(field, b"", b"\x1f\x8b\x08\0\0").is_err());
+        assert!(matches([None, Some("id"), None], b"", b"i\0d\0=\0").is_err());
         assert_eq!(matches(field, b"", b"plain text"), Ok(false));
         assert_eq!(matches(field, b"", b"\0\0\0\0\x02{\"id\":8}"), Ok(false));
         assert_eq!(matches([Some("a"), None, None], b"b", unknown_schema), Ok(false));

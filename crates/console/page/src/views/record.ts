@@ -6,7 +6,7 @@ import type { Bytes, KafkaRecord, Readers } from "../data";
 import { Child, h, update } from "../dom";
 import { ago, count, localTime, number, sentence, timeZone } from "../format";
 import { sendAgain } from "../produce";
-import { address, target } from "../route";
+import { address, Parameters, target } from "../route";
 import { button, facts, link, loaded, note, notice } from "../widgets";
 import { deadLetterOrigin, recordState } from "./share";
 
@@ -16,47 +16,68 @@ function inline(bytes: Bytes | null): Child {
   return bytes ? h("code", {}, visible(content(bytes).text)) : h("em", { class: "quiet" }, "null");
 }
 
-function description(bytes: Bytes): string {
-  const { format } = content(bytes);
-  const schema = bytes.schema_id !== undefined && `schema id ${bytes.schema_id}`;
-  return [format !== "text" && (format === "hex" ? "binary" : format), schema, count(bytes.size, "byte")].filter(Boolean).join(", ");
+export function schemaLabel({ schema_id: id, schema_guid: guid }: Bytes): string | false {
+  return id !== undefined ? `schema id ${id}` : guid !== undefined && `schema ${guid}`;
 }
 
-function readBy(readers: Readers, offset: number): Child {
-  const groups = readers.groups.map((group) => h("li", { "data-key": group.name }, link(["group", group.name], group.name), " ",
-    /^share$/i.test(group.kind) ? recordState(group) : group.committed !== null && group.committed > offset ? "has read it" : h("span", { class: "warn" }, group.is_unknown ? "has an unknown offset" : "not yet")));
+function description(bytes: Bytes): string {
+  const { format } = content(bytes);
+  return [format !== "text" && (format === "hex" ? "binary" : format), schemaLabel(bytes), count(bytes.size, "byte")].filter(Boolean).join(", ");
+}
+
+const TRANSACTIONS = {
+  aborted: "The transaction of this record was aborted. Consumers with isolation.level=read_committed never receive it.",
+  pending: "The transaction of this record, or an earlier one, is still open. Consumers with isolation.level=read_committed cannot receive it yet, and it may be aborted.",
+  unknown: "The leader did not say whether the transaction of this record was committed or aborted.",
+};
+
+/** A broker does not know a group's isolation level, so an offset beyond a record proves a delivery only if the record is committed. */
+function readBy(readers: Readers, { offset, transaction = "committed" }: KafkaRecord): Child {
+  const passed = transaction !== "committed" && `is past it${transaction === "unknown" ? "" : ", and received it only if it uses read_uncommitted"}`;
+  const state = (group: Readers["groups"][0]): Child => {
+    if (/^share$/i.test(group.kind)) return (group.record?.state === "finished" && passed) || recordState(group);
+    if (group.is_unknown) return h("span", { class: "warn" }, "has an unknown offset");
+    return group.committed !== null && group.committed > offset ? passed || "has read it" : h("span", { class: "warn" }, transaction === "aborted" ? "has not reached it" : "not yet");
+  };
+  const groups = readers.groups.map((group) => h("li", { "data-key": group.name }, link(["group", group.name], group.name), " ", state(group)));
   return [
     groups.length > 0 ? h("ul", { class: "plain" }, groups) : readers.unknown.length === 0 && "No group reads this topic.",
     readers.unknown.map((line) => note(line)),
   ];
 }
 
-function details(topic: string, record: KafkaRecord, readers: Result<Readers>): Child {
+function details(topic: string, record: KafkaRecord, readers: Result<Readers>, formats: Parameters): Child {
   const { key, value, headers } = record;
-  const sameKey = key && key.size <= 500 && link(["topic", topic, "records"], "find this key", { key: content(key).text });
+  const sameKey = key && key.size <= 500 && link(["topic", topic, "records"], "find this key", { key: content(key).text, ...formats });
   const header = ({ name, value }: KafkaRecord["headers"][0]): Child => h("li", {}, h("code", { class: "json-name" }, visible(name)), ": ", inline(value));
   const more = record.header_count - Math.min(headers.length, HEADERS_MAX);
   return facts([
     ["Time", [localTime(record.timestamp), " ", h("span", { class: "quiet" }, timeZone, record.timestamp > 0 && `, ${ago(record.timestamp)}`)]],
-    ["Key", [inline(key), " ", key?.schema_id !== undefined && h("span", { class: "quiet" }, `${description(key)} `), sameKey]],
+    ["Key", [inline(key), " ", key && (key.decoded || schemaLabel(key)) && h("span", { class: "quiet" }, `${description(key)} `), sameKey]],
     headers.length > 0 && ["Headers", h("ul", { class: "plain" }, headers.slice(0, HEADERS_MAX).map(header), more > 0 && h("li", {}, `and ${number(more)} more`))],
-    ["Read by", loaded(readers, (found) => readBy(found, record.offset))],
+    record.transaction !== undefined && ["Transaction", record.transaction],
+    [record.transaction === "aborted" ? "Groups" : "Read by", loaded(readers, (found) => readBy(found, record))],
     ["Value", value ? description(value) : record.dead_letter ? "null" : "null (a tombstone)"],
   ]);
+}
+
+function decodeWarning(name: string, bytes: Bytes | null): Child {
+  if (!bytes?.decode_error) return null;
+  return notice("warn", sentence(`the ${name} is ${bytes.decoded ? "only partly" : "not"} decoded: ${bytes.decode_error}`),
+    bytes.decode_error.includes("no schema registry") && [" The node reads the registry's address from ", h("code", {}, "zwirn.console.schema.registry.url"), "."]);
 }
 
 function valueView(value: Bytes): Child {
   const shown = content(value);
   return [
-    value.decode_error ? notice("warn", sentence(`the value is not decoded: ${value.decode_error}`))
-      : value.schema_id !== undefined && !value.decoded && note("Set ", h("code", {}, "zwirn.console.schema.registry.url"), " to decode this value."),
+    decodeWarning("value", value),
     shown.isCut && notice("warn", "The page shows the first 16 MiB of this value."),
     h("pre", { class: "value", tabindex: "0", "aria-label": "Value" }, formatted(shown)),
   ];
 }
 
-/** `id` is `partition:offset`. */
-export function showRecord(place: HTMLElement, topic: string, id: string, signal: AbortSignal, close: () => void): void {
+/** `id` is `partition:offset`, and `formats` has the parameters that choose the decoders. */
+export function showRecord(place: HTMLElement, topic: string, id: string, formats: Parameters, signal: AbortSignal, close: () => void): void {
   const [partition, offset] = id.split(":");
   const [top, status, bottom] = [h("div"), h("span", { class: "quiet", role: "status" }), h("div")];
   let record: Result<KafkaRecord> = {};
@@ -64,12 +85,14 @@ export function showRecord(place: HTMLElement, topic: string, id: string, signal
   const copyText = (text: string, done: string): void => {
     void copy(text).then(() => done, (error) => sentence(asError(error).message)).then((message) => update(status, message));
   };
-  const url = location.origin + location.pathname + address(["topic", topic, "records"], { partition, offset, record: id });
+  const url = location.origin + location.pathname + address(["topic", topic, "records"], { partition, offset, record: id, ...formats });
   const tools = h("div", { class: "tools" });
-  const draw = (): void => update(top, loaded(record, (found) => [deadLetterOrigin(found), details(topic, found, readers)]));
+  const draw = (): void => update(top, loaded(record, (found) => [
+    found.transaction && found.transaction !== "committed" && notice("warn", TRANSACTIONS[found.transaction]),
+    deadLetterOrigin(found), decodeWarning("key", found.key), details(topic, found, readers, formats)]));
   place.replaceChildren(
     h("div", { class: "title" }, h("h2", {}, `${topic}-${partition}, offset ${offset}`), button("Close", close)), tools, top, bottom);
-  void once<KafkaRecord>(target(["topics", topic, "records", partition, offset ?? ""]), signal, (result) => {
+  void once<KafkaRecord>(target(["topics", topic, "records", partition, offset ?? ""], formats), signal, (result) => {
     record = result;
     draw();
     const found = result.value;

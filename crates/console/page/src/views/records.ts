@@ -1,20 +1,22 @@
 // A topic's records: the search form, the search's progress and its matches.
 
 import { asError, get } from "../api";
-import { content, download, isComplete, visible } from "../content";
+import { content, download, excerpt, isComplete, matchPattern, unescaped } from "../content";
 import type { Bytes, KafkaRecord } from "../data";
 import { Child, formValues, h, update } from "../dom";
 import { clock, count, localTime, number, sentence, size, timeZone } from "../format";
 import { address, amendRoute, Parameters, target } from "../route";
 import { LIST_MAX, recordId, Search } from "../search";
 import { bar, button, Column, loaded, notice, table } from "../widgets";
-import { showRecord } from "./record";
+import { schemaLabel, showRecord } from "./record";
 
 type Query = Record<string, string>;
 
 /** The parameter of each kind of search, its label and an example. */
-const MODES = [["q", "any text", "In key, value or headers"], ["key", "the exact key", "customer-7"], ["field", "a JSON field", "customer.id=7"]];
+const MODES = [["q", "any text", "In key, value or headers"], ["key", "the exact key", "customer-7"], ["field", "a JSON field", "customer.id=7 or state!=paid"]];
 const RANGES = [["", "any time"], ["5", "the last 5 minutes"], ["60", "the last hour"], ["1440", "the last 24 hours"], ["10080", "the last 7 days"], ["range", "a time range…"]];
+const ORDERS = [["", "newest first"], ["oldest", "oldest first"]];
+const FORMATS = [["", "auto"], ...["text", "hex", "short", "int", "long", "float", "double", "schema", "consumer-offsets", "transaction-state", "share-group-state"].map((name) => [name, name])];
 const PREVIEW_CHARACTERS = 240;
 
 function select(name: string, options: string[][], chosen: string, change: () => void): HTMLSelectElement {
@@ -31,7 +33,14 @@ function searchForm(topic: string, query: Query, rerun: () => void): HTMLElement
     text.placeholder = MODES.find(([name]) => name === mode.value)![2];
     times.forEach((field) => (field.hidden = range.value !== "range"));
     offset.hidden = partition.value === "";
+    [offsetLabel.textContent, offsetField.placeholder] = order.value ? ["From offset", "the start"] : ["Up to offset", "the end"];
   };
+  const apply = (): void => {
+    adapt();
+    form.requestSubmit();
+  };
+  const order = select("order", ORDERS, query.order ?? "", apply);
+  const format = (name: string, label: string): HTMLElement => h("label", { class: "format" }, label, select(name, FORMATS, query[name] ?? "", apply));
   const mode = select("mode", MODES, MODES.find(([name]) => query[name])?.[0] ?? "q", adapt);
   const text = h("input", { name: "text", type: "search", value: query[mode.value] ?? "", autocomplete: "off", spellcheck: "false" });
   const range = select("range", RANGES, query.from || query.to ? "range" : "", adapt);
@@ -39,46 +48,64 @@ function searchForm(topic: string, query: Query, rerun: () => void): HTMLElement
   if (Date.now() - Number(query.from) - Number(query.last) * 60_000 < 60_000) range.value = query.last;
   const times = [timeField("from", "From"), timeField("to", "Before")];
   const partition = h("input", { name: "partition", type: "number", min: "0", placeholder: "all", value: query.partition ?? "", input: adapt });
-  const offset = h("label", {}, "Up to offset", h("input", { name: "offset", type: "number", min: "0", placeholder: "the end", value: query.offset ?? "" }));
+  const [offsetLabel, offsetField] = [h("span"), h("input", { name: "offset", type: "number", min: "0", value: query.offset ?? "" })];
+  const offset = h("label", {}, offsetLabel, offsetField);
   const submit = (event: Event): void => {
     const values = formValues(event);
     const time = (name: string): number | null => (values[name] ? new Date(values[name]).getTime() : null);
     const recent = values.range ? { from: Date.now() - Number(values.range) * 60_000, last: values.range } : {};
-    const parameters: Parameters = { [values.mode]: values.text, partition: values.partition, offset: values.partition && values.offset };
+    const { order, key_format, value_format } = values;
+    const parameters: Parameters = { [values.mode]: values.text, partition: values.partition, offset: values.partition && values.offset, order, key_format, value_format };
     const next = address(["topic", topic, "records"], { ...parameters, ...(values.range === "range" ? { from: time("from"), to: time("to") } : recent) });
     if (next !== location.hash) history.pushState(null, "", next);
     rerun();
   };
   adapt();
-  return h("form", { class: "search", role: "search", submit },
+  const form = h("form", { class: "search", role: "search", submit },
     h("label", {}, "Find", mode), h("label", { class: "grow" }, "Search for", text), h("label", {}, "Partition", partition), offset,
-    h("label", {}, "Written in", range), times, h("button", { class: "primary" }, "Search"));
+    h("label", {}, "Written in", range), times, h("label", {}, "Order", order), format("key_format", "Keys as"), format("value_format", "Values as"),
+    h("button", { class: "primary" }, "Search"));
+  return form;
 }
 
-function preview(bytes: Bytes | null): Child {
+function preview(bytes: Bytes | null, pattern?: RegExp): Child {
   if (!bytes) return h("em", { class: "quiet" }, "null");
   const { text, format } = content(bytes);
-  const tag = format === "hex" ? (bytes.schema_id === undefined ? "binary" : `schema id ${bytes.schema_id}`) : format !== "text" && format;
-  return [tag && h("span", { class: "tag" }, tag), h("code", {}, visible(text.slice(0, PREVIEW_CHARACTERS)))];
+  const tag = format === "hex" && !bytes.decoded ? schemaLabel(bytes) || "binary" : format !== "text" && format;
+  const isUndecoded = bytes.decode_error !== undefined && !bytes.decoded && !schemaLabel(bytes);
+  return [(isUndecoded || tag) && h("span", { class: "tag", title: bytes.decode_error }, isUndecoded ? "not decoded" : tag), h("code", {}, excerpt(unescaped(text), PREVIEW_CHARACTERS, pattern))];
 }
 
 /** A dead letter has no value unless its group copies records, so its origin stands in. */
-function valuePreview({ value, dead_letter: origin }: KafkaRecord): Child {
-  if (!origin) return preview(value);
-  return [h("span", { class: "tag" }, "dead letter"), " ", value ? preview(value) : `${origin.topic}-${origin.partition}, offset ${origin.offset}`];
+function valuePreview({ value, dead_letter: origin, transaction }: KafkaRecord, pattern?: RegExp): Child {
+  const state = transaction && transaction !== "committed" && (transaction === "aborted" ? "aborted" : `transaction ${transaction}`);
+  return [
+    state && [h("span", { class: "tag outcome" }, state), " "],
+    origin && [h("span", { class: "tag" }, "dead letter"), " "],
+    origin && !value ? `${origin.topic}-${origin.partition}, offset ${origin.offset}` : preview(value, pattern),
+  ];
 }
 
+function headline(search: Search, isFiltered: boolean): string {
+  const { length } = search.records;
+  if (length > 0) return `${isFiltered ? count(length, "match", "matches") : count(length, "record")}, ${search.isOldestFirst ? "oldest" : "newest"} first.`;
+  if (search.last?.cursor) return "No match yet.";
+  if (search.hasGaps) return isFiltered ? "The search is incomplete, and has found nothing." : "The records could not be read.";
+  return isFiltered ? "No match." : "No records.";
+}
+
+/** The node knows only the offsets that remain. Transaction markers and compaction make them more than the records. */
 function progress(search: Search, isFiltered: boolean): Child {
-  const { last, searched, records } = search;
+  const { last, searched } = search;
   if (!last) return search.isRunning ? h("span", { class: "loading" }, "Searching…") : !search.error && "The search was stopped.";
   const total = searched + last.remaining;
-  const found = isFiltered ? count(records.length, "match", "matches") : count(records.length, "record");
-  const isWhole = last.remaining === 0 && search.unsearchedCount === 0;
-  const extent = isWhole ? (total === 1 ? "1 record" : `all ${count(total, "record")}`) : `${number(searched)} of ${count(total, "record")}`;
+  const isWhole = last.remaining === 0 && !search.hasGaps && total > 1;
+  const extent = last.remaining > 0 ? `${number(searched)} of up to ${count(total, "record")}` : `${isWhole ? "all " : ""}${count(total, "record")}`;
+  const reached = last.reached_ms === null ? "" : `, ${search.isOldestFirst ? "up" : "back"} to ${clock(last.reached_ms)}`;
   return [
-    h("strong", {}, records.length > 0 ? `${found}, newest first.` : last.cursor ? "No match yet." : isFiltered ? "No match." : "No records."),
-    total > 0 && ` Searched ${extent} (${size(search.bytes)})${last.reached_ms === null ? "" : `, back to ${clock(last.reached_ms)}`}.`,
-    last.remaining === 0 && last.remaining_late > 0 && ` ${count(last.remaining_late, "record")} after the range could still have an earlier timestamp.`,
+    h("strong", {}, headline(search, isFiltered)),
+    total > 0 && ` Searched ${extent} (${size(search.bytes)})${reached}.`,
+    last.remaining === 0 && last.remaining_late > 0 && ` Up to ${count(last.remaining_late, "record")} after the range could still have an earlier timestamp.`,
     last.remaining > 0 && isFiltered && bar(searched / total, "progress"),
   ];
 }
@@ -95,10 +122,10 @@ function warnings(search: Search, topic: string): Child {
 }
 
 /** The list has only the beginning of long records, so an export reads those again. */
-async function exportAll(topic: string, records: KafkaRecord[], format: "json" | "csv", signal: AbortSignal): Promise<void> {
+async function exportAll(topic: string, records: KafkaRecord[], format: "json" | "csv", formats: Parameters, signal: AbortSignal): Promise<void> {
   const whole: KafkaRecord[] = [];
   for (const record of [...records]) {
-    whole.push(isComplete(record) ? record : await get(target(["topics", topic, "records", record.partition, record.offset]), signal));
+    whole.push(isComplete(record) ? record : await get(target(["topics", topic, "records", record.partition, record.offset], formats), signal));
   }
   download(topic, format, topic, whole);
 }
@@ -114,17 +141,18 @@ function moveSelection(event: Event): void {
   next.click();
 }
 
-const COLUMNS: Column<KafkaRecord>[] = [
+const columns = (pattern?: RegExp): Column<KafkaRecord>[] => [
   { head: "Partition", style: "number", cell: (record) => record.partition },
   { head: "Offset", style: "number", cell: (record) => h("button", { class: "link", "aria-label": `Open partition ${record.partition}, offset ${record.offset}` }, number(record.offset)) },
   { head: "Time", cell: (record) => h("time", { title: `${localTime(record.timestamp)} ${timeZone}` }, clock(record.timestamp)) },
-  { head: "Key", style: "key", cell: (record) => preview(record.key) },
-  { head: "Value", style: "grow clip", cell: valuePreview },
+  { head: "Key", style: "key", cell: (record) => preview(record.key, pattern) },
+  { head: "Value", style: "grow clip", cell: (record) => valuePreview(record, pattern) },
 ];
 
 function showResults(place: HTMLElement, topic: string, query: Query, signal: AbortSignal): void {
   const [status, list, panel] = [h("div"), h("div", { class: "matches" }), h("aside", { class: "record", "aria-label": "Record", hidden: true })];
-  const { q, key, field, partition, offset, from, to } = query;
+  const { q, key, field, partition, offset, from, to, order, key_format, value_format } = query;
+  const [formats, shownColumns] = [{ key_format, value_format }, columns(matchPattern(q, field))];
   let opened = "";
   let reading = new AbortController();
   const open = (id: string): void => {
@@ -132,11 +160,11 @@ function showResults(place: HTMLElement, topic: string, query: Query, signal: Ab
     reading.abort();
     [opened, reading, panel.hidden] = [id, new AbortController(), id === ""];
     amendRoute({ record: id });
-    if (id) showRecord(panel, topic, id, reading.signal, () => open(""));
+    if (id) showRecord(panel, topic, id, formats, reading.signal, () => open(""));
     draw();
     if (!id) list.querySelector<HTMLElement>(`tr[data-key="${CSS.escape(before)}"] button`)?.focus();
   };
-  const save = (format: "json" | "csv"): void => void exportAll(topic, search.records, format, signal).catch((error) => {
+  const save = (format: "json" | "csv"): void => void exportAll(topic, search.records, format, formats, signal).catch((error) => {
     search.error = asError(error);
     draw();
   });
@@ -152,14 +180,14 @@ function showResults(place: HTMLElement, topic: string, query: Query, signal: Ab
       h("p", { role: "status" }, progress(search, Boolean(q || key || field))),
       h("div", { class: "tools" },
         (isRunning || canContinue) && button(isRunning ? "Stop" : "Continue", () => (isRunning ? search.stop() : void search.run()), { "data-key": "run" }),
-        search.last && !to && !offset && button("Follow new records", follow, { "aria-pressed": String(search.isFollowing) }),
+        search.last && !to && !offset && !search.isOldestFirst && button("Follow new records", follow, { "aria-pressed": String(search.isFollowing) }),
         records.length > 0 && (["json", "csv"] as const).map((format) =>
           button(format.toUpperCase(), () => save(format), { class: "download", title: "Download the listed records" })))),
       warnings(search, topic));
     const row = (record: KafkaRecord) => ({ "data-key": recordId(record), "aria-current": recordId(record) === opened && "true", click: () => open(recordId(record)), keydown: moveSelection });
-    update(list, records.length > 0 && [table(COLUMNS, records, row), more("Show older records")]);
+    update(list, records.length > 0 && [table(shownColumns, records, row), more(search.isOldestFirst ? "Show newer records" : "Show older records")]);
   };
-  const search = new Search(topic, { q, key, field, partition, offset, from, to }, () => signal.aborted || draw());
+  const search = new Search(topic, { q, key, field, partition, offset, from, to, order, ...formats }, () => signal.aborted || draw());
   place.replaceChildren(status, h("div", { class: "split" }, list, panel));
   addEventListener("keydown", (event) => event.key === "Escape" && opened && open(""), { signal });
   signal.addEventListener("abort", () => {
@@ -168,7 +196,7 @@ function showResults(place: HTMLElement, topic: string, query: Query, signal: Ab
     search.setFollowing(false);
   });
   void search.run();
-  if (query.follow) search.setFollowing(true);
+  if (query.follow && !search.isOldestFirst) search.setFollowing(true);
   if (query.record) open(query.record);
 }
 
