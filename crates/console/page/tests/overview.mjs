@@ -105,7 +105,7 @@ export async function proxy({ browser, cluster, base }) {
   startProxy(base + 42, cluster.port("page", 1), gate);
   gate.wait = new Promise((done) => (open = done));
   await browser.logIn(`http://localhost:${base + 42}/kafka/#/topics`, "admin", "admin");
-  await browser.says(/Topics\s+Loading…/);
+  await browser.says(/Topics\s+New topic\s+Loading…/);
   open();
   await browser.click("//a[.='orders']");
   await browser.click("//a[.='Records']");
