@@ -26,8 +26,8 @@ try {
   await commit(cluster);
   browser = await openBrowser(base + 41, home);
   await browser.logIn(cluster.page(1), "admin", "admin");
-  for (const scenario of [search, record, decoding, formats, transactions, following, access, proxy, lag, load, failure, shareGroups, streamsGroups,
-    refusals, dryRuns, forms, hiddenTopics, unknownLag, frozenBroker, changes]) {
+  for (const scenario of [search, record, decoding, following, access, proxy, lag, load, failure, shareGroups, streamsGroups,
+    formats, transactions, refusals, dryRuns, forms, hiddenTopics, unknownLag, frozenBroker, changes]) {
     const began = Date.now();
     await scenario({ browser, cluster, base, home, registryPaths });
     assert.deepEqual(await browser.scriptErrors(), []);

@@ -9,40 +9,40 @@ const rows = ({ changes }) => changes.map((change) => [change.subject, change.ol
 
 /** Returns everything that the requests of these scenarios could change. */
 async function snapshot(cluster) {
-  const { status, ...configs } = await cluster.api("topics/ledger/configs");
+  const { status, ...configs } = await cluster.api("topics/journal/configs");
   assert.equal(status, 200);
-  return [await cluster.api("topics/ledger"), configs, await offsets(cluster, "audit"), (await cluster.api("topics")).count];
+  return [await cluster.api("topics/journal"), configs, await offsets(cluster, "audit"), (await cluster.api("topics")).count];
 }
 
 export async function refusals({ cluster }) {
   const { api, write } = cluster;
-  await api("topics", { body: { name: "ledger", partitions: 2, replicas: 3, configs: { "retention.ms": "3600000" } } });
-  for (const partition of [0, 1]) await write("ledger", partition, Array(100).fill({ value: "entry" }));
-  await api("groups/audit/offsets", { body: { topic: "ledger", offset: 90 } });
+  await api("topics", { body: { name: "journal", partitions: 2, replicas: 3, configs: { "retention.ms": "3600000" } } });
+  for (const partition of [0, 1]) await write("journal", partition, Array(100).fill({ value: "entry" }));
+  await api("groups/audit/offsets", { body: { topic: "journal", offset: 90 } });
   const before = await snapshot(cluster);
   const resets = [{ partition: 1, to: "latest" }, { to: "earliest", offset: 5 }, { offset: 5, time: 5 }, { offset: -1 }, { to: "first" }, { to: "latest", partitions: [] },
     { to: "latest", partitions: 1 }, { offsets: { 0: 1 }, partitions: [1] }, { offsets: { "0": 1, "00": 2 } }];
   for (const [path, body, method] of [
-    ...resets.map((reset) => ["groups/audit/offsets", { topic: "ledger", ...reset }]),
-    ["groups/audit/offsets", '{"topic": "ledger", "offset": 1, "offset": 2}'],
-    ["groups/audit/offsets?partition=1", { topic: "ledger", to: "latest" }],
-    ["groups/audit/offsets?dryrun=1", { topic: "ledger", to: "latest" }],
+    ...resets.map((reset) => ["groups/audit/offsets", { topic: "journal", ...reset }]),
+    ["groups/audit/offsets", '{"topic": "journal", "offset": 1, "offset": 2}'],
+    ["groups/audit/offsets?partition=1", { topic: "journal", to: "latest" }],
+    ["groups/audit/offsets?dryrun=1", { topic: "journal", to: "latest" }],
     ["topics", { name: "typo", replication_factor: 2 }],
     ["topics", { name: "typo", configs: ["retention.ms=1"] }],
-    ["topics/ledger/configs", { "retension.ms": null }],
-    ["topics/ledger/replicas", { partitions: [0], brokers: [1] }],
-    ["topics/ledger/leaders", { unclean: "true" }],
-    ["topics/ledger/records", { vaule: "x" }],
-    ["topics/ledger/records", { key: "x" }],
-    ["topics/ledger/records", { value: { hex: "abc" } }],
-    ["topics/ledger/records", { value: "x", copy: { partition: 0, offset: 0 } }],
-    ["topics/ledger/records?confirm=ledger", { partition: 0 }, "DELETE"],
-    ["topics/ledger?confirm=ledger", { partitions: [0] }, "DELETE"],
-    ["topics/ledger/records", {}, "DELETE"],
+    ["topics/journal/configs", { "retension.ms": null }],
+    ["topics/journal/replicas", { partitions: [0], brokers: [1] }],
+    ["topics/journal/leaders", { unclean: "true" }],
+    ["topics/journal/records", { vaule: "x" }],
+    ["topics/journal/records", { key: "x" }],
+    ["topics/journal/records", { value: { hex: "abc" } }],
+    ["topics/journal/records", { value: "x", copy: { partition: 0, offset: 0 } }],
+    ["topics/journal/records?confirm=journal", { partition: 0 }, "DELETE"],
+    ["topics/journal?confirm=journal", { partitions: [0] }, "DELETE"],
+    ["topics/journal/records", {}, "DELETE"],
     ["groups/audit", {}, "DELETE"],
-    ["topics/ledger/search", { q: "x" }],
+    ["topics/journal/search", { q: "x" }],
   ]) assert.equal((await api(path, { body, method })).status, 400, `${path} ${JSON.stringify(body)}`);
-  for (const [path, body, method] of [["topics/ledger/records", { value: "x" }], ["topics/ledger/records?confirm=ledger", {}, "DELETE"], ["groups/audit?confirm=audit", {}, "DELETE"]]) {
+  for (const [path, body, method] of [["topics/journal/records", { value: "x" }], ["topics/journal/records?confirm=journal", {}, "DELETE"], ["groups/audit?confirm=audit", {}, "DELETE"]]) {
     for (const who of [{ user: "reader" }, { node: 3 }, { headers: { origin: "http://other.example" } }]) {
       assert.equal((await api(path, { body, method, ...who })).status, 403, `${path} ${JSON.stringify(who)}`);
     }
@@ -56,17 +56,17 @@ export async function dryRuns({ cluster }) {
   const before = await snapshot(cluster);
   const plan = (path, body, method) => cluster.api(`${path}?dry_run=1`, { body, method });
   assert.deepEqual(rows(await plan("topics", { name: "planned" })), [["partitions", null, 1], ["replicas", null, 1]]);
-  assert.deepEqual(rows(await plan("topics/ledger/partitions", { count: 3 })), [["partitions", 2, 3]]);
-  assert.deepEqual(rows(await plan("topics/ledger/configs", { "retention.ms": null })), [["retention.ms", "3600000", "604800000"]]);
-  assert.match((await plan("topics/ledger/replicas", { partitions: { 0: [1] } })).warnings[0], /falls from 3 to 1/);
-  assert.deepEqual(rows(await plan("topics/ledger/records", { partitions: [1] }, "DELETE")), [["start offset of ledger-1", 0, 100]]);
-  assert.deepEqual(rows(await plan("topics/ledger", {}, "DELETE")), [["partitions", 2, null], ["records", 200, null]]);
-  assert.deepEqual(rows(await plan("groups/audit", {}, "DELETE")), [["ledger-0", 90, null], ["ledger-1", 90, null]]);
+  assert.deepEqual(rows(await plan("topics/journal/partitions", { count: 3 })), [["partitions", 2, 3]]);
+  assert.deepEqual(rows(await plan("topics/journal/configs", { "retention.ms": null })), [["retention.ms", "3600000", "604800000"]]);
+  assert.match((await plan("topics/journal/replicas", { partitions: { 0: [1] } })).warnings[0], /falls from 3 to 1/);
+  assert.deepEqual(rows(await plan("topics/journal/records", { partitions: [1] }, "DELETE")), [["start offset of journal-1", 0, 100]]);
+  assert.deepEqual(rows(await plan("topics/journal", {}, "DELETE")), [["partitions", 2, null], ["records", 200, null]]);
+  assert.deepEqual(rows(await plan("groups/audit", {}, "DELETE")), [["journal-0", 90, null], ["journal-1", 90, null]]);
   // The Java client sends the key "foobar" to the first of two partitions, and "abc" to the second.
-  for (const [partition, key] of ["foobar", "abc"].entries()) assert.equal((await plan("topics/ledger/records", { key, value: "x" })).partition, partition);
-  const reset = await plan("groups/audit/offsets", { topic: "ledger", partitions: [1], offset: 500 });
-  assert.deepEqual([rows(reset), reset.body], [[["ledger-1", 90, 100]], { topic: "ledger", offsets: { 1: 100 } }]);
-  for (const [path, body] of [["topics", { name: "ledger" }], ["topics/ledger/partitions", { count: 1 }], ["topics/ledger/configs", { "retention.ms": "soon" }], ["topics/ledger/replicas", { brokers: [9] }]]) {
+  for (const [partition, key] of ["foobar", "abc"].entries()) assert.equal((await plan("topics/journal/records", { key, value: "x" })).partition, partition);
+  const reset = await plan("groups/audit/offsets", { topic: "journal", partitions: [1], offset: 500 });
+  assert.deepEqual([rows(reset), reset.body], [[["journal-1", 90, 100]], { topic: "journal", offsets: { 1: 100 } }]);
+  for (const [path, body] of [["topics", { name: "journal" }], ["topics/journal/partitions", { count: 1 }], ["topics/journal/configs", { "retention.ms": "soon" }], ["topics/journal/replicas", { brokers: [9] }]]) {
     assert.equal((await plan(path, body)).status, 409, path);
   }
   assert.deepEqual(await snapshot(cluster), before);
@@ -77,7 +77,7 @@ export async function forms({ browser, cluster }) {
   const confirm = (label) => browser.click(`//dialog//button[.='${label}']`);
   await browser.logIn(`${page(1)}#/group/audit`, "admin", "admin");
   await browser.type("offset", "50\n");
-  await browser.says(/ledger-0\s+90\s+50\s+ledger-1\s+90\s+50/);
+  await browser.says(/journal-0\s+90\s+50\s+journal-1\s+90\s+50/);
   await browser.inspect("reset");
   await browser.type("//dialog//button[.='Cancel']", "\ue00c");
   await until("Escape to close the dialog", () => browser.run(() => !document.querySelector("dialog")));
@@ -90,7 +90,7 @@ export async function forms({ browser, cluster }) {
   await browser.type("confirm", "audit\n");
   await until("the group's deletion", async () => (await api("groups/audit")).status === 404);
 
-  await browser.visit(`${page(1)}#/topic/ledger/configuration`);
+  await browser.visit(`${page(1)}#/topic/journal/configuration`);
   await browser.click("//button[@aria-label='Edit retention.ms']");
   await browser.type("setting", "\ue009a\ue00036 m\n");
   await browser.says("may have one of the units ms, s, min, h, days");
@@ -100,37 +100,37 @@ export async function forms({ browser, cluster }) {
   await confirm("Change");
   await browser.says(/36 h\s+129600000\s+Edit/);
 
-  await browser.visit(`${page(1)}#/topic/ledger/produce`);
+  await browser.visit(`${page(1)}#/topic/journal/produce`);
   await browser.type("key", "foobar");
   await browser.type("//textarea[@name='value']", " <b>two\nlines");
   await browser.type("//textarea[@name='headers']", "source=a=b");
   await browser.inspect("produce");
   await browser.click("//button[.='Send…']");
   await confirm("Send");
-  await browser.says("The record is at ledger-0, offset 100.");
-  const sent = await api("topics/ledger/records/0/100");
+  await browser.says("The record is at journal-0, offset 100.");
+  const sent = await api("topics/journal/records/0/100");
   assert.deepEqual([sent.key.text, sent.value.text, sent.headers.map(({ name, value }) => [name, value.text])], ["foobar", " <b>two\nlines", [["source", "a=b"]]]);
 
   // This record is larger than a request's body may be, and is not UTF-8.
-  await write("ledger", 1, [{ key: Buffer.from([0, 255]), value: Buffer.alloc(300_000, 0xfe), headers: { empty: "", absent: undefined } }]);
-  await browser.visit(`${page(1)}#/topic/ledger/records?record=1:100`);
+  await write("journal", 1, [{ key: Buffer.from([0, 255]), value: Buffer.alloc(300_000, 0xfe), headers: { empty: "", absent: undefined } }]);
+  await browser.visit(`${page(1)}#/topic/journal/records?record=1:100`);
   await browser.click("//button[.='Send again…']");
   await browser.says("hex 00ff (2 bytes)");
   await browser.inspect("send-again");
   await confirm("Send");
-  await browser.says("The record is at ledger-1, offset 101.");
-  const content = async (offset) => ({ ...(await api(`topics/ledger/records/1/${offset}`)), offset: 0, timestamp: 0 });
+  await browser.says("The record is at journal-1, offset 101.");
+  const content = async (offset) => ({ ...(await api(`topics/journal/records/1/${offset}`)), offset: 0, timestamp: 0 });
   assert.deepEqual(await content(101), await content(100));
 
-  await browser.visit(`${page(1)}#/topic/ledger/change`);
+  await browser.visit(`${page(1)}#/topic/journal/change`);
   await browser.click("//button[.='Empty…']");
-  await browser.says(/up to 203 records[^]*start offset of ledger-0\s+0\s+101/);
+  await browser.says(/up to 203 records[^]*start offset of journal-0\s+0\s+101/);
   await browser.inspect("empty");
   // A record that arrives after the preview stays.
-  await write("ledger", 0, [{ value: "late" }]);
-  await browser.type("confirm", "ledger\n");
+  await write("journal", 0, [{ value: "late" }]);
+  await browser.type("confirm", "journal\n");
   await browser.says("The records were deleted.");
-  assert.deepEqual((await api("topics/ledger")).partitions.map(({ start, end }) => [start, end]), [[101, 102], [102, 102]]);
+  assert.deepEqual((await api("topics/journal")).partitions.map(({ start, end }) => [start, end]), [[101, 102], [102, 102]]);
 
   await browser.visit(`${page(1)}#/topics`);
   await browser.click("//button[.='New topic']");
