@@ -121,9 +121,9 @@ export async function failure({ browser, cluster }) {
   await browser.says("Node 2, which serves this page, does not answer.");
   await browser.inspect("lost");
   await browser.click("//*[@id='banner']//a[contains(., '1')]");
-  await browser.says(/Broker 2 is down[^]*Broker 2 was fenced[^]*Clients can still read and write every partition[^]*If broker 1 or 3 stops too, writes with acks=all fail on 12 partitions[^]*Start broker 2/);
+  await browser.says(/Broker 2 is down[^]*Broker 2 was fenced[^]*Clients can still read and write every partition[^]*If broker 1 or 3 stops too, writes with acks=all fail on 13 partitions[^]*Start broker 2/);
   await browser.inspect("down");
-  await browser.click("//a[contains(., '4 topics are affected')]");
+  await browser.click("//a[contains(., '5 topics are affected')]");
   await browser.says("6 under-replicated");
   await browser.click("//a[.='orders']");
   await browser.says("does not answer");
