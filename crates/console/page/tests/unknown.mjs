@@ -63,7 +63,7 @@ export async function frozenBroker({ browser, cluster }) {
   await browser.visit(`${cluster.page(1)}#/topic/single/records`);
   await browser.says("single-0");
   assert.doesNotMatch(await browser.text(), /No records/);
-  await browser.visit(`${cluster.page(1)}#/`);
-  await browser.says(/Broker 3 is down[^]*Groups that are behind[^]*unknown/);
+  await browser.visit(`${cluster.page(1)}#/groups`);
+  await browser.says(/lonely\s+single\s+Empty\s+unknown/);
   await browser.inspect("unknown");
 }
