@@ -7,7 +7,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use protocol::records::BatchHeader;
+use protocol::records::{Batch, BatchHeader, Scratch};
 use protocol::time::Now;
 
 use crate::aborts::{AbortSearch, Obstacle};
@@ -25,6 +25,8 @@ use crate::{EpochEntry, Log, times};
 pub const COPY_BYTES_MAX: u32 = 16 << 10;
 /// One work returns about this many bytes in memory, where the page cache cannot be relied on to keep them.
 const KEPT_BYTES_MAX: usize = 8 << 20;
+/// A read decompresses a thinned batch to this many times its size at most.
+const THINNED_EXPANSION_MAX: usize = 50;
 
 /// A read of a file that belongs to no log, for a thread that may block.
 pub struct ReadWork {
@@ -64,8 +66,8 @@ pub struct LoadedRecords {
     pub segment: i64,
     pub plan: ReadPlan,
     pub aborted: Vec<AbortedTxn>,
-    /// This is empty without [`ColdRead::with_headers`], and may reach beyond the plan.
-    pub headers: Vec<BatchHeader>,
+    /// This is empty without [`ColdRead::with_headers`], and may reach beyond the plan. See [`remaining_runs`] for the ranges.
+    pub headers: Vec<(BatchHeader, Option<Vec<Range<i64>>>)>,
     generation: Arc<()>,
 }
 
@@ -156,7 +158,7 @@ impl ColdRead {
             Query::Records { query, bases, aborts } => {
                 let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
                 for (&base, segment) in &mut self.segments {
-                    let (mut headers, mut raised_at) = (Vec::new(), None);
+                    let (mut headers, mut raised_at, mut scratch) = (Vec::new(), None, Scratch::default());
                     let mut accept = |at: u64, header: &BatchHeader, bytes: &[u8]| {
                         // A follower would refuse such a batch, or copy and truncate it again and again.
                         if listed_epoch(header, &self.epochs)
@@ -167,7 +169,7 @@ impl ColdRead {
                         }
                         let is_accepted = aborts.as_mut().is_none_or(|aborts| aborts.note(at, header, bytes));
                         if is_accepted && self.with_headers {
-                            headers.push(*header);
+                            headers.push((*header, remaining_runs(header, bytes, &mut scratch)));
                         }
                         is_accepted
                     };
@@ -218,6 +220,24 @@ impl ColdRead {
             }
         }
     }
+}
+
+/// Returns the runs of offsets that a batch still has if compaction has removed some. Returns `None` if the batch is complete,
+/// or if its records cannot be read.
+fn remaining_runs(header: &BatchHeader, bytes: &[u8], scratch: &mut Scratch) -> Option<Vec<Range<i64>>> {
+    let mut read = || {
+        let (batch, mut runs) = (Batch::parse(bytes).ok()?, Vec::<Range<i64>>::new());
+        for record in batch.records_up_to(bytes.len() * THINNED_EXPANSION_MAX, scratch).ok()? {
+            let (offset, first_free) = (record.ok()?.offset, runs.last().map_or(header.base_offset, |run| run.end));
+            match runs.last_mut() {
+                _ if !(first_free..header.next_offset()).contains(&offset) => return None,
+                Some(run) if run.end == offset => run.end += 1,
+                _ => runs.push(offset..offset + 1),
+            }
+        }
+        Some(runs)
+    };
+    (header.records_count <= header.last_offset_delta).then(&mut read).flatten()
 }
 
 impl Log {

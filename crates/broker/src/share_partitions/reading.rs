@@ -191,7 +191,7 @@ fn read_latest(
         }
         total += batch.bytes;
         let offsets = OffsetRange::new(batch.base_offset, batch.next_offset);
-        batches.push(LogBatch { offsets, records: offsets.len(), at: batch.at, bytes: batch.bytes, is_aborted: false });
+        batches.push(LogBatch { offsets, at: batch.at, bytes: batch.bytes, is_aborted: false });
     }
     let Some(end) = batches.last().map(|last| last.offsets.end) else { return Ok(None) };
     let offset = wanted.start;
@@ -221,16 +221,22 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
             && latest.is_some_and(|(_, marker)| header.base_offset < *marker)
     };
     let (mut at, end) = (records.plan.at as u32, records.plan.at as u32 + records.plan.len);
-    let batches = std::mem::take(&mut records.headers).into_iter().map(|header| {
-        let (offsets, bytes) = (OffsetRange::new(header.base_offset, header.next_offset()), header.size() as u32);
+    // DIFFERS: with `share.acquire.mode=record_limit`, Kafka counts the offsets that compaction has removed from a batch, so most small
+    // fetches get no record. Zwirn skips them.
+    let batches = std::mem::take(&mut records.headers).into_iter().flat_map(|(header, runs)| {
+        let (start, bytes, is_aborted) = (at, header.size() as u32, is_aborted(&header));
         at += bytes;
-        LogBatch {
-            offsets,
-            records: header.records_count.into(),
-            at: at - bytes,
+        let last = header.last_offset()..header.next_offset();
+        let runs = runs.unwrap_or_else(|| Vec::from([header.base_offset..last.end]));
+        // A removed last offset is passed like an aborted record. Otherwise the next read would return this batch again.
+        let end = runs.last().is_none_or(|run| run.end < last.end).then_some((last, true));
+        let runs = runs.into_iter().map(move |run| (run, is_aborted)).chain(end);
+        runs.map(move |(run, is_aborted)| LogBatch {
+            offsets: OffsetRange::new(run.start, run.end),
+            at: start,
             bytes,
-            is_aborted: is_aborted(&header),
-        }
+            is_aborted,
+        })
     });
     // The plan ends before a damaged range.
     batches.take_while(|batch| batch.at + batch.bytes <= end).collect()

@@ -235,6 +235,26 @@ fn offsets_that_compaction_has_removed_get_no_dead_letters() {
 }
 
 #[test]
+fn each_small_fetch_gets_a_remaining_record_of_a_thinned_batch() {
+    let (mut cluster, topic) = queue(1, 0, &COMPACTED);
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    for key in ["old", "a", "old", "old", "b", "old"] {
+        batch.append(cluster.now.wall_ms, Some(key.as_bytes()), Some(b"v"), &[]);
+    }
+    let data = PartitionProduceData { records: Some(Records::Inline(batch.build().into())), ..Default::default() };
+    let topic_data = vec![TopicProduceData { topic_id: topic, partition_data: vec![data], ..Default::default() }];
+    cluster.ask(1, ApiKey::Produce, 13, &ProduceRequest { acks: 1, topic_data, ..Default::default() });
+    for key in ["old", "c"] {
+        cluster.run(50);
+        cluster.produce_with(1, topic, Some(key), "v");
+    }
+    cluster.run(2_000);
+    let mut consumer = cluster.share_consumer("a", topic);
+    let acquired = [(); 3].map(|()| cluster.share_fetch(&mut consumer, 1, &[]).acquired);
+    assert_eq!(acquired, [[(1, 1, 1)], [(4, 4, 1)], [(6, 6, 1)]]);
+}
+
+#[test]
 fn a_read_that_a_compaction_has_overtaken_is_repeated() {
     let (mut cluster, topic) = queue(1, 0, &[("segment.ms", "1")]);
     cluster.copy_dead_letters(&[]);

@@ -7,12 +7,10 @@ use super::{AcquisitionLock, InFlight, Member, OffsetRange, RecordState, SharePa
 /// A response has one contiguous part of the log. It ends before it would carry more than this between two acquired ranges.
 const SKIPPED_BYTES_MAX: u32 = 256 << 10;
 
-/// A record batch of the log.
+/// A record batch of the log. If compaction has thinned a batch, each run of its remaining records counts as one, at the same position.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogBatch {
     pub offsets: OffsetRange,
-    /// It has fewer records than offsets if compaction has removed some.
-    pub records: i64,
     /// Its position in its segment.
     pub at: u32,
     pub bytes: u32,
@@ -69,7 +67,6 @@ impl SharePartition {
         batches: &[LogBatch],
         now_ms: i64,
     ) -> Vec<AcquiredRange> {
-        let limits = AcquireLimits { max_records: self.offsets_for(limits.max_records, batches), ..limits };
         let mut acquisition =
             Acquisition { lock: self.new_lock(member, now_ms), limits, ranges: Vec::new(), records: 0 };
         while acquisition.records_left() > 0 && self.acquire_next(&mut acquisition, batches) {}
@@ -78,18 +75,6 @@ impl SharePartition {
             self.maybe_store_start();
         }
         acquired
-    }
-
-    /// Returns how many offsets hold about `records` records. It makes up for the gaps of the first batch only.
-    // DIFFERS: with `share.acquire.mode=record_limit`, Kafka counts the offsets that compaction has removed from a batch, so most small
-    // fetches get no record. Zwirn assumes that a batch's remaining records are spread evenly.
-    fn offsets_for(&self, records: i64, batches: &[LogBatch]) -> i64 {
-        let next = self.next_offset().unwrap_or(i64::MAX);
-        let Some(first) = batches.get(batches.partition_point(|batch| batch.offsets.end <= next)) else {
-            return records;
-        };
-        let spread = records.saturating_mul(first.offsets.len()) / first.records.max(1);
-        records.max(spread.min(first.offsets.end - next))
     }
 
     /// Acquires or skips the records at the next offset. Returns whether the acquisition may continue.

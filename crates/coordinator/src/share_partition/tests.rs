@@ -21,13 +21,7 @@ fn member(id: &str) -> Arc<Member> {
 }
 
 fn batch(start: i64, end: i64) -> LogBatch {
-    LogBatch {
-        offsets: OffsetRange::new(start, end),
-        records: end - start,
-        at: start as u32,
-        bytes: (end - start) as u32,
-        is_aborted: false,
-    }
+    LogBatch { offsets: OffsetRange::new(start, end), at: start as u32, bytes: (end - start) as u32, is_aborted: false }
 }
 
 /// A share partition over a log, whose writes succeed at once.
@@ -180,14 +174,6 @@ fn compacted_aborted_and_deleted_records_are_skipped() {
     assert!(s.failed.iter().any(|failed| (failed.offsets.start, failed.cause) == (5_011, FailureCause::Rejected)));
     s.partition.skip_deleted(5_020);
     assert_eq!(s.partition.in_flight(), OffsetRange::new(5_021, 5_021));
-}
-
-#[test]
-fn a_record_limit_counts_the_records_of_a_compacted_batch_and_not_its_offsets() {
-    let mut s = Scenario::new(CONFIG, &[]);
-    s.log = vec![LogBatch { records: 1, ..batch(0, 30) }, LogBatch { records: 2, ..batch(30, 50) }, batch(50, 60)];
-    let limits = AcquireLimits { max_records: 1, batch_size: 1, is_record_limit: true };
-    assert_eq!([(); 4].map(|()| s.acquire("a", limits)[0]), [(0, 29, 1), (30, 39, 1), (40, 49, 1), (50, 50, 1)]);
 }
 
 #[test]
