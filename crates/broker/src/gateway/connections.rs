@@ -24,6 +24,9 @@ use crate::limits::ClientKey;
 /// The limit on a connection's in-flight requests. Java clients default to 5 (`max.in.flight.requests`), librdkafka to
 /// far more. At the limit, the connection is not read until a response is sent.
 pub const IN_FLIGHT_MAX: usize = 256;
+/// A client whose responses are large gets a lower limit, so that those which wait behind a slow one take about this much.
+const WAITING_RESPONSE_BYTES: usize = 128 << 10;
+const IN_FLIGHT_MIN: usize = 5;
 
 /// A request's position in its connection's response order.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -90,6 +93,8 @@ pub(super) struct Connection {
     is_pipelined: bool,
     /// Set while the next request waits for admission. The value says whether it may be pipelined.
     held_back: Option<bool>,
+    /// It returns to [`IN_FLIGHT_MAX`] when the only request in flight is answered.
+    in_flight_max: usize,
     slot_first: u64,
     answers: VecDeque<Answer>,
 }
@@ -160,6 +165,7 @@ impl Connections {
             closes_after_mute: None,
             is_pipelined: false,
             held_back: None,
+            in_flight_max: IN_FLIGHT_MAX,
             slot_first: 0,
             answers: VecDeque::new(),
         };
@@ -202,7 +208,7 @@ impl Connections {
     pub fn may_read(&self, conn: ConnId) -> bool {
         let open = self.open.get(&conn);
         open.is_some_and(|conn| {
-            conn.answers.len() < IN_FLIGHT_MAX
+            conn.answers.len() < conn.in_flight_max
                 && conn.muted_until_ms == NOT_MUTED
                 && conn.held_back.is_none_or(|pipelined| conn.can_admit(pipelined))
         })
@@ -275,6 +281,11 @@ impl Connections {
         self.memory.release((id, slot));
         let Some(conn) = self.open.get_mut(&id) else { return };
         let place = (slot.0 - conn.slot_first) as usize;
+        match &frame {
+            Some(frame) if place > 0 => conn.note_waiting_response(frame.bytes.len()),
+            _ if conn.answers.len() == 1 => conn.in_flight_max = IN_FLIGHT_MAX,
+            _ => {}
+        }
         let answer = conn.answers.get_mut(place).expect("a slot is answered once");
         let Answer::Waiting(asked, throttle) = answer else { unreachable!("a slot is answered once") };
         let (asked, throttle) = (Origin { by_follower: conn.is_follower, ..*asked }, *throttle);
@@ -315,6 +326,12 @@ impl Connection {
         !self.answers.is_empty()
     }
 
+    pub fn note_waiting_response(&mut self, bytes: usize) {
+        if !self.is_node && !self.is_follower {
+            self.in_flight_max = self.in_flight_max.min((WAITING_RESPONSE_BYTES / bytes.max(1)).max(IN_FLIGHT_MIN));
+        }
+    }
+
     fn can_admit(&self, pipelined: bool) -> bool {
         self.answers.is_empty() || (pipelined && self.is_pipelined)
     }
@@ -351,6 +368,23 @@ mod tests {
         assert!(connections.unmute(200).is_none());
         assert!(connections.may_read(a), "the longer of two times counts, and it is over");
         assert_eq!(connections.next_deadline(), i64::MAX);
+    }
+
+    #[test]
+    fn a_client_cannot_queue_many_large_responses_behind_a_slow_one() {
+        let (mut connections, conn) = (Connections::default(), ConnId(1));
+        connections.opened(conn, "PLAINTEXT", ListenerKind::Broker, IpAddr::from([127, 0, 0, 1]), None);
+        let mut slots = Vec::new();
+        while connections.may_read(conn) {
+            slots.extend(connections.take_slot(conn, ApiKey::Produce, None, Now::default()));
+            if let [_, .., last] = slots[..] {
+                let frame = Frame { bytes: vec![0; 16 << 10], ..Frame::default() };
+                connections.answer(conn, last, Some(frame), &mut Vec::new());
+            }
+        }
+        assert_eq!(slots.len(), 8);
+        connections.answer(conn, slots[0], None, &mut Vec::new());
+        assert!(connections.may_read(conn));
     }
 
     #[test]

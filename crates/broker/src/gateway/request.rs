@@ -133,6 +133,13 @@ impl Gateway {
         }
     }
 
+    /// A response that will take about `bytes` waits for appends or followers.
+    pub fn note_waiting_response(&mut self, to: Destination, bytes: usize) {
+        if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
+            connection.note_waiting_response(bytes);
+        }
+    }
+
     pub fn note_produce(&mut self, to: Destination, is_authorized: bool) {
         if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.may_produce = is_authorized;

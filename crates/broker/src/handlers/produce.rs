@@ -32,6 +32,12 @@ use crate::world::World;
 /// A request that needs more work than this, in decompressed bytes, goes to a worker. So does one with more bytes to check.
 const INLINE_ALLOWANCE: usize = 3 << 20;
 const INLINE_BYTES_MAX: usize = 8 << 20;
+/// A response names this many invalid records in all, or it could be a hundred times larger than its request.
+const RECORD_ERRORS_MAX: usize = 250;
+/// The memory of a partition's result or of a record's error while the response waits.
+const RESULT_BYTES: usize = 160;
+/// A response with this many results is too small to limit its connection.
+const FEW_RESULTS: usize = 3;
 
 /// The position of one partition's records in the frame.
 struct PartitionRecords {
@@ -278,21 +284,25 @@ fn append_all(
 ) -> Reply {
     let frame = payload.bytes();
     let mut response = empty_response(targets);
-    let (mut waiting, mut failed) = (Vec::new(), None);
+    let (mut waiting, mut failed, mut record_errors, partitions) = (Vec::new(), None, 0, pieces.len());
     for piece in pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
         let key = (target.id, piece.partition);
         let batch = (payload.slice(piece.start..piece.start + piece.len), piece.prepared);
-        let result = match target.error {
+        let mut result = match target.error {
             Some(code) => Err(code.into()),
             None => append_produced(call, key, batch, acks, verified, replicas),
         };
         gateway.count_produced(target.id, call.world.image, result.as_ref().ok().map(|(info, _)| info), piece.len);
-        match &result {
+        match &mut result {
             Ok(_) if acks == 0 => {}
             Ok((info, _)) => waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1)),
             Err(refused) => {
                 failed = failed.or(Some(refused.code));
+                if let Some(ValidationError { faults, .. }) = &mut refused.error {
+                    *faults = faults.drain(..).take(RECORD_ERRORS_MAX - record_errors).collect::<Box<[_]>>().into();
+                    record_errors += faults.len();
+                }
                 let batch = &frame[piece.start..piece.start + piece.len];
                 guard_order(call, (key, batch), refused.code, replicas, gateway);
             }
@@ -307,6 +317,9 @@ fn append_all(
         // No response can carry the error. A closed connection makes the producer refresh its metadata.
         let close = |code: ErrorCode| Reply::Close(format!("a produce request with acks=0 failed: {}", code.name()));
         return failed.map_or(Reply::Nothing, close);
+    }
+    if partitions + record_errors > FEW_RESULTS {
+        gateway.note_waiting_response(call.cx.reply.to, (partitions + record_errors) * RESULT_BYTES);
     }
     // The request's timeout limits only the wait for followers, so some clients leave it at 0.
     let write_ms = if acks == 1 { call.world.config.request_timeout_ms } else { 1 };
