@@ -4,6 +4,7 @@ mod output;
 mod remote;
 mod replay;
 mod salvage;
+mod target;
 #[cfg(test)]
 mod tests;
 
@@ -63,9 +64,18 @@ pub(crate) const PROGRAM: Program = Program {
             "replay",
             "Writes the records to a topic, with headers that name their origin.",
             &[
-                required("to-topic", "", "The topic to write to, which may be the original one."),
+                required(
+                    "to-topic",
+                    "",
+                    "The topic to write to, which may be the original one. A missing topic is created.",
+                ),
                 flag("dry-run", "", "Counts the records and writes nothing."),
                 flag("include-undecided", "", "Also writes records of transactions whose outcome is unknown."),
+                flag(
+                    "allow-one-replica",
+                    "",
+                    "Allows a target with one replica although the cluster has more brokers.",
+                ),
                 flag("include-present", "", "Also writes records that the partition still has."),
                 flag(
                     "overwrite-keys",

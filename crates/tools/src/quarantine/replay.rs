@@ -159,6 +159,9 @@ pub fn run(
     if source == target && !parsed.has("overwrite-keys") {
         check_not_compacted(&mut client, source, entries)?;
     }
+    if source != target {
+        super::target::prepare(&mut client, (source, target), parsed, terminal)?;
+    }
     let partitions = |topic: &str| client.metadata.topics.get(topic).map_or(0, |topic| topic.partitions.len());
     let producer = Producer::new(client.settings.clone(), config(parsed)?);
     let mut replay = Replay {
