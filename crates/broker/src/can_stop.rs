@@ -46,7 +46,12 @@ impl StopCheck {
             Some(asked_ms) if now_ms - asked_ms >= RESPONSE_TIMEOUT_MS => {
                 self.asked_ms = None;
                 let line = "no: no controller answers, so it is unknown whether this node is needed".to_owned();
-                Progress::Done(Verdict { node: world.config.node_id, lines: vec![line], ..Verdict::default() })
+                Progress::Done(Verdict {
+                    node: world.config.node_id,
+                    is_unknown: true,
+                    lines: vec![line],
+                    ..Verdict::default()
+                })
             }
             Some(_) => Progress::Pending,
             None => {
@@ -120,6 +125,7 @@ impl StopCheck {
                 .map(|broker| broker.id)
                 .collect(),
             offline_replicas,
+            gaps: Vec::new(),
         }
     }
 }

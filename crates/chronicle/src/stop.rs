@@ -34,16 +34,22 @@ pub struct ClusterState {
     pub offline_replicas: BTreeSet<(String, i32, i32)>,
     /// The replicas whose logs are damaged, in the same form.
     pub damaged_replicas: BTreeSet<(String, i32, i32)>,
+    /// A sentence for each part of the state that could not be read.
+    pub gaps: Vec<String>,
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Verdict {
     pub node: i32,
     pub may_stop: bool,
+    /// Nothing that is known speaks against the stop, but not everything is known.
+    pub is_unknown: bool,
     /// These partitions would have no in-sync replica, so clients could neither read nor write them.
     pub offline: Vec<(String, i32)>,
     /// These partitions would reject writes with acks=all.
     pub under_min_isr: Vec<(String, i32)>,
+    /// These partitions reject such writes now, and wait for the node to catch up.
+    pub awaiting: Vec<(String, i32)>,
     /// These partitions would have only damaged in-sync replicas.
     pub only_damaged: Vec<(String, i32)>,
     /// The number of remaining voters and the majority, if the quorum would lose its majority.
@@ -83,13 +89,18 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
     let mut out_of_sync = BTreeSet::new();
     for hosted in &cluster.partitions {
         let left = hosted.isr.iter().filter(|id| **id != node).count();
-        // Kafka caps the minimum at the replication factor. Stopping a replica that is not in the ISR changes nothing.
+        // Kafka caps the minimum at the replication factor.
         let needed = hosted.min_isr.min(hosted.replicas.len());
         let name = (hosted.topic.clone(), hosted.partition);
         let is_in_isr = hosted.isr.contains(&node);
         let is_damaged = |id: &i32| cluster.damaged_replicas.contains(&(hosted.topic.clone(), hosted.partition, *id));
         if left > 0 && is_in_isr && hosted.isr.iter().all(|id| is_damaged(id) != (*id == node)) {
             verdict.only_damaged.push(name.clone());
+        }
+        let can_catch_up = !cluster.offline_replicas.contains(&(hosted.topic.clone(), hosted.partition, node));
+        if left < needed && !is_in_isr && can_catch_up {
+            verdict.awaiting.push(name);
+            continue;
         }
         if left == 0 && is_in_isr {
             verdict.offline.push(name);
@@ -108,9 +119,10 @@ pub fn judge(cluster: &ClusterState) -> Verdict {
     if cluster.voters.contains(&node) && cluster.voters.len() > 1 && left < majority {
         verdict.quorum = Some((left, majority));
     }
-    verdict.may_stop =
-        [&verdict.offline, &verdict.under_min_isr, &verdict.only_damaged].iter().all(|all| all.is_empty())
-            && verdict.quorum.is_none();
+    let objections = [&verdict.offline, &verdict.under_min_isr, &verdict.awaiting, &verdict.only_damaged];
+    let is_needed = objections.iter().any(|all| !all.is_empty()) || verdict.quorum.is_some();
+    verdict.is_unknown = !is_needed && !cluster.gaps.is_empty();
+    verdict.may_stop = !is_needed && !verdict.is_unknown;
     verdict.lines = lines(&verdict, cluster, lacks_spare_replica, out_of_sync);
     verdict
 }
@@ -125,9 +137,10 @@ pub fn to_json(verdict: &Verdict) -> String {
     };
     let lines: Vec<String> = verdict.lines.iter().map(|line| quoted(line)).collect();
     format!(
-        "{{\"node\":{},\"may_stop\":{},\"offline\":[{}],\"under_min_isr\":[{}],\"quorum_is_kept\":{},\"lines\":[{}]}}",
+        "{{\"node\":{},\"may_stop\":{},\"is_unknown\":{},\"offline\":[{}],\"under_min_isr\":[{}],\"quorum_is_kept\":{},\"lines\":[{}]}}",
         verdict.node,
         verdict.may_stop,
+        verdict.is_unknown,
         partitions(&verdict.offline),
         partitions(&verdict.under_min_isr),
         verdict.quorum.is_none(),
@@ -142,6 +155,9 @@ fn lines(
     out_of_sync: BTreeSet<(Absence, i32)>,
 ) -> Vec<String> {
     let node = verdict.node;
+    if verdict.is_unknown {
+        return [format!("unknown: node {node} may be needed now")].into_iter().chain(cluster.gaps.clone()).collect();
+    }
     if verdict.may_stop {
         let mut out = vec![format!("yes: node {node} can be stopped now; no partition depends on it")];
         if cluster.voters == [node] {
@@ -163,6 +179,12 @@ fn lines(
     if !verdict.under_min_isr.is_empty() {
         let (count, names) = named(&verdict.under_min_isr);
         out.push(format!("{count} would be under min.insync.replicas and reject writes with acks=all: {names}"));
+    }
+    if !verdict.awaiting.is_empty() {
+        let (count, names) = named(&verdict.awaiting);
+        out.push(format!(
+            "{count} with too few in-sync replicas for acks=all would wait longer for this node to catch up: {names}"
+        ));
     }
     if !verdict.only_damaged.is_empty() {
         let (count, names) = named(&verdict.only_damaged);
@@ -254,8 +276,14 @@ mod tests {
         assert!(!judge(&state).may_stop);
         let verdict = judge(&with(vec![hosted(&[2], &[2], 1)], &three));
         assert_eq!((verdict.may_stop, verdict.offline.len()), (false, 1));
-        // The replica is already out of sync, so the partition does not depend on it.
-        assert!(judge(&with(vec![hosted(&[1], &three, 2)], &three)).may_stop);
+        // A replica that is out of sync matters only if writes wait for it and it can catch up.
+        assert!(judge(&with(vec![hosted(&[1, 3], &three, 2)], &three)).may_stop);
+        let mut state = with(vec![hosted(&[1], &three, 2)], &three);
+        assert_eq!((judge(&state).may_stop, judge(&state).awaiting.len()), (false, 1));
+        state.offline_replicas.insert(("t".to_owned(), 0, 2));
+        assert!(judge(&state).may_stop);
+        state.gaps.push("a topic is hidden".to_owned());
+        assert_eq!((judge(&state).may_stop, judge(&state).is_unknown), (false, true));
         assert_eq!(judge(&with(Vec::new(), &[1, 2])).quorum, Some((1, 2)));
         assert!(!judge(&ClusterState { node: 9, ..ClusterState::default() }).may_stop);
     }

@@ -47,5 +47,5 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
         true => terminal.line(to_json(&verdict)),
         false => verdict.lines.iter().for_each(|line| terminal.line(line)),
     }
-    Ok(u8::from(!verdict.may_stop))
+    Ok(if verdict.is_unknown { UNKNOWN } else { u8::from(!verdict.may_stop) })
 }

@@ -25,6 +25,7 @@ pub mod scram;
 pub mod security;
 pub mod share;
 pub mod share_groups;
+mod stop_facts;
 mod stream;
 pub mod streams_groups;
 pub mod tokens;

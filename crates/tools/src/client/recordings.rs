@@ -1,9 +1,8 @@
-//! Fetches the nodes' event recordings and the cluster state that decides whether a node can be stopped.
+//! Fetches the nodes' event recordings, and the topics' `min.insync.replicas`.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::time::Duration;
 
-use chronicle::stop::{ClusterState, HostedPartition};
 use chronicle::{EventKind, Query, Recording, TAG};
 use protocol::error::ErrorCode;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -17,10 +16,7 @@ use crate::terminal::wall_ms;
 /// The number of nodes that are queried concurrently.
 const AT_ONCE: usize = 16;
 /// A hung node accepts connections but does not respond. A short timeout keeps it from delaying the others.
-const PATIENCE: Duration = Duration::from_secs(3);
-/// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
-const IN_TOUCH_MS: i64 = 5_000;
-const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
+pub(super) const PATIENCE: Duration = Duration::from_secs(3);
 const MIN_ISR: &str = "min.insync.replicas";
 /// The number of topics per DescribeConfigs request.
 const TOPICS_AT_ONCE: usize = 1_000;
@@ -122,7 +118,7 @@ impl Client {
         Ok(out)
     }
 
-    fn ask_nodes(
+    pub(super) fn ask_nodes(
         &self,
         ids: &[i32],
         tags: &UnknownTags,
@@ -163,80 +159,6 @@ impl Client {
         let mut client = Client::new(settings);
         client.metadata.brokers.clone_from(&self.metadata.brokers);
         client
-    }
-
-    /// Collects the state that decides whether `node` can be stopped. Only the damaged replicas need more than Kafka's APIs.
-    pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
-        let brokers = self.describe_cluster(true)?.nodes;
-        let is_broker = brokers.iter().any(|other| other.id == node);
-        let live_brokers = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
-        let api_timeout = self.settings.api_timeout;
-        self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
-        let quorum = self.describe_quorum();
-        self.settings.api_timeout = api_timeout;
-        let quorum = quorum.map_err(|error| match error {
-            ClientError::Timeout(_) => ClientError::Timeout(NO_CONTROLLER.to_owned()),
-            other => other,
-        })?;
-        let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
-        let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
-        let in_touch = quorum.voters.iter().filter(|voter| {
-            let follows = voter.log_end_offset >= quorum.high_watermark;
-            voter.id == quorum.leader || (follows && latest_ms - voter.last_fetch_ms <= IN_TOUCH_MS)
-        });
-        let voters_caught_up = in_touch.map(|voter| voter.id).collect();
-        let names: Vec<String> = self.topic_names()?.into_keys().collect();
-        let mut partitions = Vec::new();
-        for topic in self.describe_by_metadata(&names)? {
-            let mine = topic.partitions.into_iter().filter(|partition| partition.replicas.contains(&node));
-            partitions.extend(mine.map(|partition| HostedPartition {
-                topic: topic.name.clone(),
-                partition: partition.partition,
-                replicas: partition.replicas,
-                isr: partition.isr,
-                min_isr: 1,
-            }));
-        }
-        let mut topics: Vec<String> = partitions.iter().map(|hosted| hosted.topic.clone()).collect();
-        topics.dedup();
-        let min_isr = self.min_isr(&topics)?;
-        for hosted in &mut partitions {
-            hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);
-        }
-        let mut offline_replicas = BTreeSet::new();
-        for HostedPartition { topic, partition, .. } in &partitions {
-            let offline =
-                self.metadata.partition(topic, *partition).into_iter().flat_map(|state| &state.offline_replicas);
-            offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
-        }
-        let damaged_replicas = self.damaged_replicas(&brokers);
-        let is_known = is_broker || voters.contains(&node);
-        Ok(ClusterState {
-            node,
-            is_known,
-            partitions,
-            voters,
-            voters_caught_up,
-            live_brokers,
-            offline_replicas,
-            damaged_replicas,
-        })
-    }
-
-    /// Returns the damaged replicas that the unfenced brokers report, as topic, partition and broker.
-    fn damaged_replicas(&mut self, brokers: &[ClusterNode]) -> BTreeSet<(String, i32, i32)> {
-        let mut ids = self.learn(brokers);
-        ids.retain(|id| brokers.iter().any(|broker| broker.id == *id && !broker.fenced));
-        let answers = self.ask_nodes(&ids, &UnknownTags::one(TAG, &Query::default().encode()));
-        let mut damaged = BTreeSet::new();
-        for recording in answers.into_iter().filter_map(|(_, answer)| answer.ok()?.ok()) {
-            for event in recording.events {
-                if let EventKind::DamagedReplica { topic, partition, .. } = event.kind {
-                    damaged.insert((topic, partition, recording.node));
-                }
-            }
-        }
-        damaged
     }
 
     /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.

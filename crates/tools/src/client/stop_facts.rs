@@ -1,0 +1,126 @@
+//! Reads the cluster state that decides whether a node can be stopped, and notes what the user cannot see of it.
+
+use std::collections::BTreeSet;
+
+use chronicle::stop::{ClusterState, HostedPartition};
+use chronicle::{EventKind, Query, TAG};
+use protocol::wire::UnknownTags;
+
+use super::recordings::{MissingRecording, PATIENCE};
+use super::{Client, ClientError, ClusterNode};
+
+/// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
+const IN_TOUCH_MS: i64 = 5_000;
+const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
+
+impl Client {
+    /// Collects the state that decides whether `node` can be stopped. Only the damaged replicas need more than Kafka's APIs.
+    pub fn facts_of(&mut self, node: i32) -> Result<ClusterState, ClientError> {
+        let brokers = self.describe_cluster(true)?.nodes;
+        let is_broker = brokers.iter().any(|other| other.id == node);
+        let live_brokers: Vec<i32> = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
+        let api_timeout = self.settings.api_timeout;
+        self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
+        let quorum = self.describe_quorum();
+        self.settings.api_timeout = api_timeout;
+        let quorum = quorum.map_err(|error| match error {
+            ClientError::Timeout(_) => ClientError::Timeout(NO_CONTROLLER.to_owned()),
+            other => other,
+        })?;
+        let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
+        let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
+        let in_touch = quorum.voters.iter().filter(|voter| {
+            let follows = voter.log_end_offset >= quorum.high_watermark;
+            voter.id == quorum.leader || (follows && latest_ms - voter.last_fetch_ms <= IN_TOUCH_MS)
+        });
+        let voters_caught_up = in_touch.map(|voter| voter.id).collect();
+        let names: Vec<String> = self.topic_names()?.into_keys().collect();
+        let mut partitions = Vec::new();
+        for topic in self.describe_by_metadata(&names)? {
+            let mine = topic.partitions.into_iter().filter(|partition| partition.replicas.contains(&node));
+            partitions.extend(mine.map(|partition| HostedPartition {
+                topic: topic.name.clone(),
+                partition: partition.partition,
+                replicas: partition.replicas,
+                isr: partition.isr,
+                min_isr: 1,
+            }));
+        }
+        let mut topics: Vec<String> = partitions.iter().map(|hosted| hosted.topic.clone()).collect();
+        topics.dedup();
+        let min_isr = self.min_isr(&topics)?;
+        let mut gaps = Vec::new();
+        if let Some(topic) = topics.iter().find(|topic| !min_isr.contains_key(*topic)) {
+            gaps.push(format!(
+                "min.insync.replicas of {} cannot be read; the user needs DescribeConfigs on all topics",
+                topic.escape_debug()
+            ));
+        }
+        if live_brokers.contains(&node) {
+            gaps.extend(self.hidden_replicas(node, &names));
+        }
+        for hosted in &mut partitions {
+            hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);
+        }
+        let mut offline_replicas = BTreeSet::new();
+        for HostedPartition { topic, partition, .. } in &partitions {
+            let offline =
+                self.metadata.partition(topic, *partition).into_iter().flat_map(|state| &state.offline_replicas);
+            offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
+        }
+        let (damaged_replicas, silent) = self.damaged_replicas(&brokers);
+        for id in silent.into_iter().filter(|id| *id != node && partitions.iter().any(|hosted| hosted.isr.contains(id)))
+        {
+            gaps.push(format!("broker {id} would have to take over, and does not say whether its replicas are intact; run zwirn why --broker {id}"));
+        }
+        let is_known = is_broker || voters.contains(&node);
+        Ok(ClusterState {
+            node,
+            is_known,
+            partitions,
+            voters,
+            voters_caught_up,
+            live_brokers,
+            offline_replicas,
+            damaged_replicas,
+            gaps,
+        })
+    }
+
+    /// Returns a sentence if the broker has, or may have, a replica of another topic than the visible ones.
+    fn hidden_replicas(&mut self, broker: i32, visible: &[String]) -> Option<String> {
+        let mut client = self.with_short_timeouts();
+        client.settings.api_timeout = PATIENCE;
+        match client.describe_log_dirs(broker) {
+            Err(error) => Some(format!(
+                "broker {broker} does not list its replicas, so some may be hidden from this user: {error}"
+            )),
+            Ok(dirs) => {
+                let mut topics = dirs.iter().flat_map(|dir| &dir.replicas).map(|(topic, ..)| topic);
+                let why = format!(
+                    "broker {broker} has a topic that this user cannot see; the user needs Describe on all topics"
+                );
+                topics.any(|topic| visible.binary_search(topic).is_err()).then_some(why)
+            }
+        }
+    }
+
+    /// Returns the damaged replicas that the unfenced brokers report, as topic, partition and broker. It also returns the
+    /// brokers that could tell and do not.
+    fn damaged_replicas(&mut self, brokers: &[ClusterNode]) -> (BTreeSet<(String, i32, i32)>, Vec<i32>) {
+        let mut ids = self.learn(brokers);
+        ids.retain(|id| brokers.iter().any(|broker| broker.id == *id && !broker.fenced));
+        let answers = self.ask_nodes(&ids, &UnknownTags::one(TAG, &Query::default().encode()));
+        let silent =
+            answers.iter().filter(|(_, answer)| !matches!(answer, Ok(Ok(_) | Err(MissingRecording::Stranger))));
+        let (mut damaged, silent) = (BTreeSet::new(), silent.map(|(id, _)| *id).collect());
+        for recording in answers.into_iter().filter_map(|(_, answer)| answer.ok()?.ok()) {
+            for event in recording.events {
+                if let EventKind::DamagedReplica { topic, partition, .. } = event.kind {
+                    damaged.insert((topic, partition, recording.node));
+                }
+            }
+        }
+        (damaged, silent)
+    }
+}
