@@ -87,10 +87,11 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     operator.throttle(true)?;
     let drain = operator.start_stuck_drain(1)?;
     operator.run("drain 1 --cancel")?.good()?.has("Broker 1 takes new replicas again.")?;
-    drop(drain);
+    drain.finish(LIMIT)?;
     operator.expect_replicas([6, 6, 6, 6])?;
 
     drop(operator.start_stuck_drain(1)?);
+    operator.run("rebalance --min-free 0")?.code_is(1)?;
     let controller = operator.active_controller()?;
     let drain = operator.start("drain 1 --min-free 0")?;
     wait_until(LIMIT, "the plan", || expect(drain.count() > 0, || "the tool has printed nothing".to_owned()))?;

@@ -392,6 +392,8 @@ events! {
 
     /// The controller began to recreate the replicas of a broker that is gone.
     ReplacementStarted = 60 { broker: i32, gone_ms: i64, replicas: i64 }
+    /// The controller began to recreate the replicas that a live broker cannot serve.
+    OfflineReplicasReplaced = 210 { broker: i32, offline_ms: i64, replicas: i64 }
     /// `obstacle` is `no-leader`, `reassigning`, `unregistered`, `no-broker`, `no-rack` or `no-room`.
     ReplacementBlocked = 61 { broker: i32, obstacle: String, partitions: i64, example: String }
     /// Too many brokers are gone for a replacement.

@@ -7,6 +7,7 @@ use crate::text::{duration, list, sanitize};
 pub(crate) fn concerns_broker(node: i32, what: &EventKind, id: i32) -> bool {
     match what {
         EventKind::ReplacementStarted { broker, .. }
+        | EventKind::OfflineReplicasReplaced { broker, .. }
         | EventKind::ReplacementBlocked { broker, .. }
         | EventKind::ReplacementEnded { broker, .. } => *broker == id,
         EventKind::ReplacementSuspended { gone, .. } => gone.contains(&id),
@@ -36,6 +37,11 @@ pub fn replacement_sentence(what: &EventKind) -> Option<String> {
              (zwirn.replacement.delay.ms).",
             duration(*gone_ms),
             if *replicas == 1 { "replica".to_owned() } else { format!("{replicas} replicas") }
+        ),
+        EventKind::OfflineReplicasReplaced { broker, offline_ms, replicas } => format!(
+            "broker {broker} had had offline replicas for {}, so the controller began to recreate {replicas} of them on other \
+             brokers (zwirn.replacement.delay.ms). Check its log directories.",
+            duration(*offline_ms)
         ),
         EventKind::ReplacementBlocked { broker, obstacle, partitions, example } => {
             let more = if *partitions > 1 { format!(" and {} more", partitions - 1) } else { String::new() };
@@ -67,7 +73,9 @@ fn advice(obstacle: &str, broker: i32) -> String {
         }
         "unregistered" => "another replica is on an unregistered broker. Run `zwirn drain` for both".to_owned(),
         "no-broker" => "every live broker without a cordon already has a replica. Add a broker".to_owned(),
-        "no-rack" => format!("a rack would be lost. Add a broker to it, or run `zwirn drain {broker} --ignore-racks`"),
+        "no-rack" => format!(
+            "it would survive the loss of fewer racks. Add a broker to its rack, or run `zwirn drain {broker} --ignore-racks`"
+        ),
         "no-room" => "no suitable broker has enough free disk space. Free some, or add a broker".to_owned(),
         other => sanitize(other),
     }

@@ -72,6 +72,10 @@ pub trait Disk: Send + Sync {
     fn lock(&self, path: &Path) -> io::Result<Box<dyn Send + Sync>>;
     /// The free and total bytes of the file system of `path`.
     fn space(&self, path: &Path) -> io::Result<(u64, u64)>;
+    /// A number that is equal for the paths of one file system.
+    fn device(&self, _path: &Path) -> Option<u64> {
+        None
+    }
 
     /// The path of a directory's witness file, which lives in shared memory. Like unflushed writes,
     /// it survives the process but not a reboot. Each directory has its own, even a copy. Returns

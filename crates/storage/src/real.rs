@@ -142,6 +142,10 @@ impl Disk for RealDisk {
         })
     }
 
+    fn device(&self, path: &Path) -> Option<u64> {
+        std::fs::metadata(path).ok().map(|metadata| std::os::unix::fs::MetadataExt::dev(&metadata))
+    }
+
     fn space(&self, path: &Path) -> io::Result<(u64, u64)> {
         let stat = rustix::fs::statvfs(path)?;
         // Some FUSE mounts and ramfs report no size.

@@ -10,6 +10,9 @@ pub(super) fn report(notice: ReplacementNotice) -> EventKind {
         ReplacementNotice::Started { broker, gone_ms, replicas } => {
             EventKind::ReplacementStarted { broker, gone_ms, replicas: replicas as i64 }
         }
+        ReplacementNotice::HealingStarted { broker, offline_ms, replicas } => {
+            EventKind::OfflineReplicasReplaced { broker, offline_ms, replicas: replicas as i64 }
+        }
         ReplacementNotice::Blocked { broker, obstacle, partitions, example } => {
             let obstacle = match obstacle {
                 Obstacle::NoLeader => "no-leader",

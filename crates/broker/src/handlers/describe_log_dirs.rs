@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
+use metadata::planner::DEVICE_TAG;
 use protocol::messages::{DescribeLogDirsRequest, DescribeLogDirsResponse};
+use protocol::wire::UnknownTags;
 
 use super::{Call, Handled};
 use crate::gateway::Reply;
@@ -22,6 +24,11 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &
     let listed: BTreeSet<(&str, i32)> = listed.collect();
     let wanted = |topic: &str, partition: i32| request.topics.is_none() || listed.contains(&(topic, partition));
     let tells_cordons = call.world.image.metadata_version().has_cordoned_directories();
-    let results = replicas.describe_dirs(&wanted, tells_cordons, call.world.config);
+    let mut results = replicas.describe_dirs(&wanted, tells_cordons, call.world.config);
+    for result in results.iter_mut().filter(|_| request.unknown_tags.contains(DEVICE_TAG)) {
+        if let Some(device) = replicas.device_of(&result.log_dir) {
+            result.unknown_tags = UnknownTags::one(DEVICE_TAG, &device.to_be_bytes());
+        }
+    }
     Ok(call.respond(&DescribeLogDirsResponse { results, ..Default::default() }))
 }

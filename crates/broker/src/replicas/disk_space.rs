@@ -37,6 +37,7 @@ struct DirSpace {
     total: u64,
     /// The size of the largest refused write, or 0 if the directory is not full.
     refused: u64,
+    device: Option<u64>,
 }
 
 fn reserve(total: u64) -> u64 {
@@ -78,10 +79,16 @@ impl DiskSpace {
     pub fn new(disk: &dyn Disk, dirs: &[LogDir]) -> DiskSpace {
         let mut space = DiskSpace::default();
         for (index, dir) in dirs.iter().enumerate() {
+            let of_dir = space.dirs.entry(index).or_default();
+            of_dir.device = disk.device(&dir.path);
             // If the free space is unknown, writes are attempted.
-            space.dirs.entry(index).or_default().update(disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX)), 0);
+            of_dir.update(disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX)), 0);
         }
         space
+    }
+
+    pub fn device(&self, index: usize) -> Option<u64> {
+        self.dirs.get(&index)?.device
     }
 
     /// The last measurement of a directory, or zeros if it has failed.

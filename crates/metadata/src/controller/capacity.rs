@@ -10,18 +10,23 @@ use crate::planner::Room;
 const CAPACITY_TAG: u32 = 0x5a59;
 const SIZES_MAX: usize = 500;
 const SIZE_BYTES: usize = 28;
+/// A disk is listed like a partition with this number, after the partitions. Older controllers ignore it.
+const DISK: i32 = -1;
+const DISKS_MAX: usize = 256;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct CapacityReport {
     pub(super) room: Room,
+    /// A log directory on each disk of the room. An older broker reports none.
+    pub(super) dirs: Vec<Uuid>,
     sizes: BTreeMap<(Uuid, i32), u64>,
 }
 
 impl CapacityReport {
-    /// `sizes` are those of the led partitions that have a replica on an absent broker. The report keeps the largest.
-    pub fn new(room: Room, mut sizes: Vec<((Uuid, i32), u64)>) -> Self {
+    /// `sizes` are those of the led partitions that have a replica out of sync. The report keeps the largest.
+    pub fn new(room: Room, dirs: Vec<Uuid>, mut sizes: Vec<((Uuid, i32), u64)>) -> Self {
         sizes.sort_by_key(|(_, bytes)| std::cmp::Reverse(*bytes));
-        CapacityReport { room, sizes: sizes.into_iter().take(SIZES_MAX).collect() }
+        CapacityReport { room, dirs, sizes: sizes.into_iter().take(SIZES_MAX).collect() }
     }
 
     /// Returns a partition's size. For a partition that did not fit into the report, it returns an upper bound.
@@ -32,8 +37,10 @@ impl CapacityReport {
 
     /// Appends the report to a heartbeat's other tagged fields, whose tags are lower.
     pub fn add_to(&self, tags: UnknownTags) -> UnknownTags {
-        let mut bytes = [self.room.total.to_be_bytes(), self.room.per_replica.to_be_bytes()].concat();
-        for ((topic, number), size) in &self.sizes {
+        // An older controller lets the broker choose the disk, so it gets the room of the fullest one, in total and for one replica.
+        let mut bytes = [self.room.0.iter().min().unwrap_or(&0).to_be_bytes(); 2].concat();
+        let disks = self.dirs.iter().map(|dir| (*dir, DISK)).zip(&self.room.0);
+        for ((topic, number), size) in self.sizes.iter().map(|(key, size)| (*key, size)).chain(disks) {
             bytes.extend(topic.0.into_iter().chain(number.to_be_bytes()).chain(size.to_be_bytes()));
         }
         tags.and(CAPACITY_TAG, &bytes)
@@ -46,9 +53,10 @@ impl CapacityReport {
             let number = i32::from_be_bytes(*entry.get(16..)?.first_chunk()?);
             Some(((Uuid(*entry.first_chunk()?), number), long(entry, 20)?))
         };
-        Some(CapacityReport {
-            room: Room { total: long(bytes, 0)?, per_replica: long(bytes, 8)? },
-            sizes: bytes.get(16..)?.chunks(SIZE_BYTES).take(SIZES_MAX).filter_map(size).collect(),
-        })
+        let entries = bytes.get(16..)?.chunks(SIZE_BYTES).take(SIZES_MAX + DISKS_MAX).filter_map(size);
+        let (disks, sizes): (Vec<_>, Vec<_>) = entries.partition(|((_, number), _)| *number == DISK);
+        let (dirs, spares): (Vec<Uuid>, Vec<u64>) = disks.into_iter().map(|((dir, _), spare)| (dir, spare)).unzip();
+        let room = Room(if dirs.is_empty() { vec![long(bytes, 0)?.min(long(bytes, 8)?)] } else { spares });
+        Some(CapacityReport::new(room, dirs, sizes))
     }
 }

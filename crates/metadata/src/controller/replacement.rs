@@ -1,4 +1,5 @@
-//! Recreates the replicas of a broker that has been gone for `zwirn.replacement.delay.ms`.
+//! Recreates the replicas of a broker that has been gone for `zwirn.replacement.delay.ms`, and those that a live broker
+//! has been unable to serve for as long.
 //!
 //! A replacement is an ordinary reassignment, so it survives a change of controller, and the old replica stays assigned
 //! until the new one is in sync. Only the timers are lost with a controller; its successor starts them again.
@@ -6,6 +7,7 @@
 //! DIFFERS: Kafka leaves the replicas of a lost broker under-replicated until an operator reassigns them. Zwirn's
 //! controller reassigns them if `zwirn.replacement.delay.ms` is set.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
@@ -15,7 +17,8 @@ use protocol::wire::Uuid;
 use super::Controller;
 use super::capacity::CapacityReport;
 use super::placement::usable_brokers;
-use crate::planner::{BrokerState, Layout, Obstacle, PartitionState, Room};
+use crate::image::{MetadataImage, Partition};
+use crate::planner::{BrokerState, Departures, Layout, Obstacle, PartitionState, Plan, Room};
 
 const DELAY_KEY: &str = "zwirn.replacement.delay.ms";
 const BROKERS_MAX_KEY: &str = "zwirn.replacement.max.brokers";
@@ -37,6 +40,12 @@ pub enum ReplacementNotice {
     Started {
         broker: i32,
         gone_ms: i64,
+        replicas: usize,
+    },
+    /// The controller has begun to recreate a live broker's offline replicas elsewhere.
+    HealingStarted {
+        broker: i32,
+        offline_ms: i64,
         replicas: usize,
     },
     /// Some partitions cannot leave the broker. `example` names one of them.
@@ -68,12 +77,18 @@ pub struct ReplacementStatus {
     pub started: u64,
 }
 
-/// A broker that has replicas and neither a session nor, perhaps, a registration.
+/// A broker that has replicas and neither a session nor, perhaps, a registration. Or a live one with offline replicas.
 struct Absence {
     since_ms: i64,
     is_being_replaced: bool,
     /// The obstacles that have been reported and still exist.
     obstacles: BTreeSet<Obstacle>,
+}
+
+impl Absence {
+    fn new(now: Now) -> Absence {
+        Absence { since_ms: now.mono_ms, is_being_replaced: false, obstacles: BTreeSet::new() }
+    }
 }
 
 #[derive(Default)]
@@ -82,6 +97,7 @@ pub(super) struct Replacement {
     policy: Option<(i64, usize)>,
     next_round_ms: i64,
     absences: BTreeMap<i32, Absence>,
+    failed_dirs: BTreeMap<i32, Absence>,
     reports: BTreeMap<i32, CapacityReport>,
     /// The brokers of the last `Suspended` notice, while it holds.
     suspended_for: Vec<i32>,
@@ -131,6 +147,7 @@ impl Controller {
         self.replacement.policy = policy;
         if policy.is_none() {
             self.replacement.absences.clear();
+            self.replacement.failed_dirs.clear();
             self.replacement.suspended_for.clear();
             self.replacement.status.blocked = 0;
         }
@@ -144,11 +161,12 @@ impl Controller {
         };
         (state.next_round_ms, state.status.blocked) = (now.mono_ms + ROUND_MS, 0);
         let gone = self.track_absences(now);
+        let failed_dirs = self.track_failed_dirs(now, delay_ms);
         let state = &mut self.replacement;
         let is_due = |id: &i32| now.mono_ms - state.absences[id].since_ms >= delay_ms;
         let due: BTreeSet<i32> = gone.keys().copied().filter(is_due).collect();
         let suspended_for = std::mem::take(&mut state.suspended_for);
-        if due.is_empty() {
+        if due.is_empty() && (failed_dirs.is_empty() || gone.len() > brokers_max) {
             return Vec::new();
         }
         // Several absences suggest a lost rack or network. Copying all their data would overload the survivors.
@@ -161,14 +179,27 @@ impl Controller {
             return Vec::new();
         }
         let (layout, keys) = self.layout();
-        let plan = layout.drain(&due, true);
+        let departures = Departures { brokers: due, failed_dirs, ignores_racks: false };
+        let plan = layout.replace(&departures, false);
         let records = self.start_replacements(&layout, &keys, &plan.moves);
-        for broker in due {
-            let is_on_broker = |index: &usize| layout.partitions[*index].replicas.contains(&broker);
-            let absence = self.replacement.absences.get_mut(&broker).expect("a due broker is absent");
+        self.note_replacements(&layout, &departures, &plan, now);
+        self.replacement.status.blocked = plan.obstacles.len();
+        records
+    }
+
+    fn note_replacements(&mut self, layout: &Layout, departures: &Departures, plan: &Plan, now: Now) {
+        for &broker in departures.brokers.iter().chain(&departures.failed_dirs) {
+            let is_on_broker = |index: &usize| departures.of(&layout.partitions[*index]).contains(&broker);
+            let (state, is_gone) = (&mut self.replacement, departures.brokers.contains(&broker));
+            let absences = if is_gone { &mut state.absences } else { &mut state.failed_dirs };
+            let absence = absences.get_mut(&broker).expect("a due broker is tracked");
             if plan.moves.keys().any(is_on_broker) && !std::mem::replace(&mut absence.is_being_replaced, true) {
-                let (gone_ms, replicas) = (now.mono_ms - absence.since_ms, gone[&broker]);
-                self.replacement.notices.push(ReplacementNotice::Started { broker, gone_ms, replicas });
+                let (ms, replicas) =
+                    (now.mono_ms - absence.since_ms, (0..layout.partitions.len()).filter(is_on_broker).count());
+                state.notices.push(match is_gone {
+                    true => ReplacementNotice::Started { broker, gone_ms: ms, replicas },
+                    false => ReplacementNotice::HealingStarted { broker, offline_ms: ms, replicas },
+                });
             }
             let mut blocked: BTreeMap<Obstacle, Vec<usize>> = BTreeMap::new();
             for (index, obstacle) in plan.obstacles.iter().filter(|(index, _)| is_on_broker(index)) {
@@ -177,11 +208,22 @@ impl Controller {
             let reported = std::mem::replace(&mut absence.obstacles, blocked.keys().copied().collect());
             for (obstacle, indexes) in blocked.into_iter().filter(|(obstacle, _)| !reported.contains(obstacle)) {
                 let (partitions, example) = (indexes.len(), layout.partitions[indexes[0]].name());
-                self.replacement.notices.push(ReplacementNotice::Blocked { broker, obstacle, partitions, example });
+                state.notices.push(ReplacementNotice::Blocked { broker, obstacle, partitions, example });
             }
         }
-        self.replacement.status.blocked = plan.obstacles.len();
-        records
+    }
+
+    /// Returns the unfenced brokers that have had offline replicas for the whole delay.
+    fn track_failed_dirs(&mut self, now: Now, delay_ms: i64) -> BTreeSet<i32> {
+        let partitions = self.image.topics.values().flat_map(|topic| topic.partitions.values());
+        let mut failed: BTreeSet<i32> =
+            partitions.flat_map(|partition| offline_replicas(&self.image, partition)).collect();
+        let state = &mut self.replacement;
+        failed.retain(|id| !state.absences.contains_key(id));
+        state.failed_dirs.retain(|id, _| failed.contains(id));
+        failed
+            .retain(|id| now.mono_ms - state.failed_dirs.entry(*id).or_insert(Absence::new(now)).since_ms >= delay_ms);
+        failed
     }
 
     /// Updates the absences, and returns the number of replicas of each broker that is gone now.
@@ -197,25 +239,36 @@ impl Controller {
         state.reports.retain(|id, _| self.image.brokers.contains_key(id));
         replicas.retain(|id, _| self.sessions.get(*id).is_none_or(|session| session.contact_ms.is_none()));
         for id in replicas.keys() {
-            let absence = Absence { since_ms: now.mono_ms, is_being_replaced: false, obstacles: BTreeSet::new() };
-            state.absences.entry(*id).or_insert(absence);
+            state.absences.entry(*id).or_insert(Absence::new(now));
         }
         replicas
     }
 
-    /// Returns the cluster for the planner, and the key of each partition. Only the sizes of partitions with an absent
-    /// replica are known, so the load of a broker is mostly its number of replicas.
+    /// Returns the cluster for the planner, and the key of each partition. Only the sizes of partitions with a replica
+    /// out of sync are known, so the load of a broker is mostly its number of replicas.
     fn layout(&self) -> (Layout, Vec<(Uuid, i32)>) {
         let (mut layout, mut keys, reports) = (Layout::default(), Vec::new(), &self.replacement.reports);
         let usable = usable_brokers(&self.image, |id| self.sessions.is_shutting_down(id));
         for (id, broker) in &self.image.brokers {
             let takes_replicas = broker.is_active() && usable.iter().any(|usable| usable.id == *id);
-            let room = takes_replicas.then(|| reports.get(id).map_or(Room::UNKNOWN, |report| report.room));
+            let room = takes_replicas.then(|| reports.get(id).map_or_else(Room::unknown, |report| report.room.clone()));
             layout.brokers.insert(*id, BrokerState { rack: broker.rack.clone(), is_alive: !broker.fenced, room });
         }
         for topic in self.image.topics.values() {
             for (number, p) in &topic.partitions {
                 keys.push((topic.id, *number));
+                let bytes = reports.get(&p.leader).map_or(0, |report| report.size((topic.id, *number)));
+                for id in p.adding.iter().filter(|id| !p.isr.contains(id)) {
+                    let disk = reports
+                        .get(id)
+                        .and_then(|report| report.dirs.iter().position(|dir| Some(*dir) == p.directory_of(*id)));
+                    layout
+                        .brokers
+                        .get_mut(id)
+                        .and_then(|broker| broker.room.as_mut())
+                        .into_iter()
+                        .for_each(|room| room.take_from(disk, bytes));
+                }
                 layout.partitions.push(PartitionState {
                     topic: topic.name.clone(),
                     number: *number,
@@ -224,7 +277,8 @@ impl Controller {
                     removing: p.removing.clone(),
                     isr: p.isr.clone(),
                     leader: p.has_leader().then_some(p.leader),
-                    bytes: reports.get(&p.leader).map_or(0, |report| report.size((topic.id, *number))),
+                    offline: offline_replicas(&self.image, p).collect(),
+                    bytes,
                 });
             }
         }
@@ -243,8 +297,10 @@ impl Controller {
             p.adding.iter().filter(|id| !p.isr.contains(id)).for_each(|id| *copies.entry(*id).or_default() += 1);
         }
         let mut moves: Vec<(&usize, &Vec<i32>)> = moves.iter().collect();
-        moves.sort_by_key(|(index, _)| layout.partitions[**index].isr.len());
-        let mut encoded = Vec::new();
+        moves.sort_by_key(|(index, _)| {
+            (layout.partitions[**index].isr.len(), Reverse(layout.partitions[**index].bytes))
+        });
+        let (mut encoded, mut brokers) = (Vec::new(), layout.brokers.clone());
         for (index, wanted) in moves {
             let targets = wanted.iter().filter(|id| !layout.partitions[*index].replicas.contains(id));
             if targets.clone().any(|id| copies.get(id).is_some_and(|count| *count >= COPIES_MAX)) {
@@ -253,11 +309,30 @@ impl Controller {
             let (topic, number) = keys[*index];
             let partition = self.image.partition(topic, number).expect("the layout was built from this image");
             let record = self.start_reassignment(topic, number, partition, wanted, false);
-            let record = record.expect("a plan names registered brokers and keeps the replication factor");
+            let mut record = record.expect("a plan names registered brokers and keeps the replication factor");
+            for id in targets.clone().filter(|id| !partition.replicas.contains(id)) {
+                let room = brokers.get_mut(id).and_then(|broker| broker.room.as_mut());
+                let disk = room.map(|room| room.take(layout.partitions[*index].bytes));
+                let dirs = self.replacement.reports.get(id).map(|report| &report.dirs).filter(|dirs| dirs.len() > 1);
+                let dir = dirs
+                    .zip(disk)
+                    .and_then(|(dirs, disk)| dirs.get(disk))
+                    .filter(|dir| self.image.brokers[id].log_dirs.contains(dir));
+                let place = wanted.iter().position(|other| other == id);
+                let assigned = record.as_mut().and_then(|record| record.directories.as_mut()?.get_mut(place?));
+                assigned.zip(dir).into_iter().for_each(|(assigned, dir)| *assigned = *dir);
+            }
             encoded.extend(self.emit(record.into_iter().map(MetadataRecord::PartitionChange).collect()));
             targets.for_each(|id| *copies.entry(*id).or_default() += 1);
             self.replacement.status.started += 1;
         }
         encoded
     }
+}
+
+/// Returns the unfenced brokers that cannot serve their replica of the partition.
+fn offline_replicas(image: &MetadataImage, partition: &Partition) -> impl Iterator<Item = i32> {
+    let is_offline =
+        |id: &i32| image.brokers.get(id).is_some_and(|b| !b.fenced && !b.has_online(partition.directory_of(*id)));
+    partition.replicas.iter().copied().filter(|id| !partition.isr.contains(id)).filter(is_offline)
 }

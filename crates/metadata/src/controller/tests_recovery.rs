@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Returns the leader.
-    fn assign_directory(&mut self, broker_id: i32, id: Uuid) -> i32 {
+    pub(super) fn assign_directory(&mut self, broker_id: i32, id: Uuid) -> i32 {
         let topic_id = self.committed.topic_ids["t"];
         let topics = vec![TopicData { topic_id, partitions: vec![PartitionData::default()], ..Default::default() }];
         let directories = vec![DirectoryData { id, topics, ..Default::default() }];

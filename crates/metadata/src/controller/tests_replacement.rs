@@ -1,6 +1,8 @@
 //! Tests of the automatic replacement of absent brokers.
 
+use protocol::messages::BrokerRegistrationRequest;
 use protocol::time::Now;
+use protocol::wire::Uuid;
 
 use super::tests::{Cluster, settings_with};
 use super::{CapacityReport, Controller, ReplacementNotice};
@@ -32,7 +34,7 @@ impl Cluster {
 
     fn report_capacity(&mut self, broker: i32, room: u64, size: u64) {
         let sizes = vec![((self.committed.topic_ids["t"], 0), size)];
-        let report = CapacityReport::new(Room { total: room, per_replica: room }, sizes);
+        let report = CapacityReport::new(Room(vec![room]), Vec::new(), sizes);
         self.heartbeat(broker, |request| request.unknown_tags = report.add_to(Default::default()));
     }
 }
@@ -84,4 +86,21 @@ fn a_broker_that_returns_lets_the_running_copy_finish() {
     cluster.start(3, cluster.epoch(3));
     assert_eq!(cluster.replace_for(100), [ReplacementNotice::Returned { broker: 3 }]);
     assert_eq!(cluster.partition("t").removing, [3]);
+}
+
+#[test]
+fn a_replica_that_stays_offline_on_a_live_broker_is_recreated_on_the_disk_with_the_most_room() {
+    let mut cluster = Cluster::with_replacement();
+    let dirs = vec![Uuid([7; 16]), Uuid([8; 16])];
+    cluster
+        .register(&BrokerRegistrationRequest { log_dirs: dirs.clone(), ..Cluster::registration(6, 99, -1) })
+        .unwrap();
+    let report = CapacityReport::new(Room(vec![100, 200]), dirs.clone(), Vec::new());
+    cluster.heartbeat(6, |request| request.unknown_tags = report.add_to(Default::default()));
+    [4, 5].into_iter().for_each(|broker| cluster.report_capacity(broker, 0, 0));
+    cluster.assign_directory(3, crate::image::DIRECTORY_LOST);
+    cluster.alter_isr("t", &[1, 2]);
+    assert_eq!(cluster.replace_for(60), []);
+    assert!(matches!(cluster.replace_for(1)[..], [ReplacementNotice::HealingStarted { broker: 3, replicas: 1, .. }]));
+    assert_eq!((cluster.partition("t").directory_of(6), cluster.partition("t").removing), (Some(dirs[1]), vec![3]));
 }

@@ -1,56 +1,35 @@
 //! Plans replica moves for `zwirn drain`, `zwirn rebalance` and the controller's automatic replacement.
 //!
 //! A plan is a pure function of a [`Layout`]. It keeps every replication factor and never counts on the space that its
-//! own moves will free, so its moves can run in any order.
+//! own moves will free, so its moves can run in any order. No partition survives the loss of fewer racks than before.
 
 mod leaders;
+#[cfg(test)]
+mod properties;
 mod rebalance;
+mod replace;
+mod room;
 #[cfg(test)]
 mod tests;
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
+
+pub use replace::Departures;
+pub use room::{DEVICE_TAG, DirSpace, Room};
 
 /// Moves leave this share of a disk free by default.
 pub const FREE_PERCENT_MIN: u64 = 10;
 /// An empty replica weighs at least this much, so that replicas are also spread by number.
 const EMPTY_REPLICA_BYTES: u64 = 1 << 20;
-
-/// The space that a broker has for new replicas.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct Room {
-    pub total: u64,
-    /// The limit for one replica, which has to fit into one directory.
-    pub per_replica: u64,
-}
-
-impl Room {
-    /// The broker does not report its free space.
-    pub const UNKNOWN: Room = Room { total: u64::MAX, per_replica: u64::MAX };
-
-    /// Takes the free bytes and the size of each directory that accepts replicas. A broker chooses the directory by its
-    /// number of replicas, so the fullest one sets the limit for all.
-    pub fn of_dirs(dirs: &[(u64, u64)], free_percent_min: u64) -> Room {
-        let spare = dirs.iter().map(|(free, size)| free.saturating_sub((size / 100).saturating_mul(free_percent_min)));
-        let per_replica = spare.min().unwrap_or(0);
-        // Directories with equal figures probably share a file system.
-        let disks = dirs.iter().collect::<BTreeSet<_>>().len() as u64;
-        Room { total: per_replica.saturating_mul(disks), per_replica }
-    }
-
-    pub fn fits(self, bytes: u64) -> bool {
-        bytes < self.total.min(self.per_replica)
-    }
-
-    pub fn take(&mut self, bytes: u64) {
-        self.total = self.total.saturating_sub(bytes);
-    }
-}
+/// Two brokers whose loads differ by at most this share of the mean load count as even.
+const TOLERANCE_PERCENT: u64 = 10;
 
 #[derive(Clone, Debug)]
 pub struct BrokerState {
     pub rack: Option<String>,
     pub is_alive: bool,
-    /// `None` if the broker takes no replicas, because it is down or has no online directory without a cordon.
+    /// `None` if the broker takes no replicas, because it is down or has no online directory without a cordon. The rest of
+    /// its running copies is deducted.
     pub room: Option<Room>,
 }
 
@@ -63,6 +42,8 @@ pub struct PartitionState {
     pub adding: Vec<i32>,
     pub removing: Vec<i32>,
     pub isr: Vec<i32>,
+    /// The live brokers that cannot serve their replica, usually because its directory has failed.
+    pub offline: Vec<i32>,
     pub leader: Option<i32>,
     pub bytes: u64,
 }
@@ -95,7 +76,7 @@ pub enum Obstacle {
     Unregistered(i32),
     /// Every broker that takes replicas already has one.
     NoBroker,
-    /// The partition would span fewer racks than before.
+    /// The loss of some racks would cost the partition more replicas than before.
     NoRack,
     NoRoom,
 }
@@ -113,21 +94,36 @@ impl Layout {
         self.brokers.get(&broker).is_some_and(|broker| broker.is_alive)
     }
 
-    /// Plans to move all replicas off the `leaving` brokers.
-    pub fn drain(&self, leaving: &BTreeSet<i32>, keeps_racks: bool) -> Plan {
-        let mut planner = Planner::new(self);
-        planner.rooms.retain(|id, _| !leaving.contains(id));
-        let mut affected: Vec<usize> = (0..self.partitions.len()).collect();
-        affected.retain(|index| self.partitions[*index].replicas.iter().any(|id| leaving.contains(id)));
-        // Large partitions are the hardest to place.
-        affected.sort_by_key(|index| std::cmp::Reverse(self.partitions[*index].bytes));
-        let mut obstacles = BTreeMap::new();
-        for index in affected {
-            if let Err(obstacle) = planner.drain(index, leaving, keeps_racks) {
-                obstacles.insert(index, obstacle);
-            }
-        }
-        Plan { obstacles, ..planner.finish() }
+    /// Returns the live brokers without a rack, if other brokers have one.
+    pub fn brokers_without_rack(&self) -> Vec<i32> {
+        let has_racks = self.brokers.values().any(|broker| broker.rack.is_some());
+        let lacks = self.brokers.iter().filter(|(_, broker)| has_racks && broker.is_alive && broker.rack.is_none());
+        lacks.map(|(id, _)| *id).collect()
+    }
+}
+
+/// The most replicas that a partition loses with one rack, with two racks, and so on. The lesser of two is spread better.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct RackSpread(Vec<usize>);
+
+impl RackSpread {
+    /// A broker without a known rack may stand in any, so it counts in the worst one.
+    fn of(layout: &Layout, replicas: impl IntoIterator<Item = i32>) -> RackSpread {
+        let mut racks: Vec<Option<&str>> =
+            replicas.into_iter().map(|id| layout.brokers.get(&id).and_then(|broker| broker.rack.as_deref())).collect();
+        racks.sort_unstable();
+        let mut lost = racks.iter().take_while(|rack| rack.is_none()).count();
+        let mut sizes: Vec<usize> = racks[lost..].chunk_by(PartialEq::eq).map(<[_]>::len).collect();
+        sizes.sort_unstable();
+        let add = |_| {
+            lost += sizes.pop().unwrap_or(0);
+            lost
+        };
+        RackSpread(racks.iter().map(add).collect())
+    }
+
+    fn is_as_safe_as(&self, other: &RackSpread) -> bool {
+        self.0.iter().zip(&other.0).all(|(own, other)| own <= other)
     }
 }
 
@@ -149,14 +145,13 @@ impl<'a> Planner<'a> {
         let mut planner = Planner {
             layout,
             replicas: layout.partitions.iter().map(|partition| partition.replicas.clone()).collect(),
-            rooms: layout.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.room?))).collect(),
+            rooms: layout.brokers.iter().filter_map(|(id, broker)| Some((*id, broker.room.clone()?))).collect(),
             loads: BTreeMap::new(),
             topic_replicas: BTreeMap::new(),
             empty_weight: (bytes / layout.partitions.len().max(1) as u64 / 4).max(EMPTY_REPLICA_BYTES),
         };
         for (index, partition) in layout.partitions.iter().enumerate() {
             partition.replicas.iter().for_each(|id| planner.count(index, *id, 1));
-            partition.adding.iter().for_each(|id| planner.reserve(index, *id));
         }
         planner
     }
@@ -180,24 +175,22 @@ impl<'a> Planner<'a> {
         *self.topic_replicas.entry((&self.layout.partitions[index].topic, broker)).or_default() += sign;
     }
 
-    fn reserve(&mut self, index: usize, broker: i32) {
-        if let Some(room) = self.rooms.get_mut(&broker) {
-            room.take(self.layout.partitions[index].bytes);
-        }
+    /// A running reassignment may be about to remove a replica that is complete.
+    fn has_copy(&self, index: usize, broker: i32) -> bool {
+        self.layout.partitions[index].isr.contains(&broker)
     }
 
     fn fits(&self, index: usize, broker: i32) -> bool {
-        self.rooms.get(&broker).is_some_and(|room| room.fits(self.layout.partitions[index].bytes))
+        let bytes = self.layout.partitions[index].bytes;
+        self.rooms.get(&broker).is_some_and(|room| room.fits(bytes) || self.has_copy(index, broker))
     }
 
-    /// Brokers without a rack count as one rack.
-    fn racks(&self, replicas: impl IntoIterator<Item = i32>) -> usize {
-        let known = replicas.into_iter().filter_map(|id| self.layout.brokers.get(&id));
-        known.map(|broker| &broker.rack).collect::<BTreeSet<_>>().len()
+    fn spread(&self, replicas: impl IntoIterator<Item = i32>) -> RackSpread {
+        RackSpread::of(self.layout, replicas)
     }
 
-    fn racks_after(&self, index: usize, from: i32, to: i32) -> usize {
-        self.racks(self.replicas[index].iter().map(|id| if *id == from { to } else { *id }))
+    fn spread_after(&self, index: usize, from: i32, to: i32) -> RackSpread {
+        self.spread(self.replicas[index].iter().map(|id| if *id == from { to } else { *id }))
     }
 
     /// The new replica takes the old one's position, and with it the role of preferred leader.
@@ -205,39 +198,11 @@ impl<'a> Planner<'a> {
         self.replicas[index].iter_mut().filter(|id| **id == from).for_each(|id| *id = to);
         self.count(index, from, -1);
         self.count(index, to, 1);
-        self.reserve(index, to);
-    }
-
-    /// Replaces all leaving replicas of a partition, or none.
-    fn drain(&mut self, index: usize, leaving: &BTreeSet<i32>, keeps_racks: bool) -> Result<(), Obstacle> {
-        let (layout, partition) = (self.layout, &self.layout.partitions[index]);
-        let (old, mut new): (Vec<i32>, Vec<i32>) = partition.replicas.iter().partition(|id| leaving.contains(id));
-        // A reassignment to a dead broker would never end, so it is redirected.
-        let is_stuck = partition.adding.iter().any(|id| old.contains(id) && !layout.is_alive(*id));
-        if partition.leader.is_none() {
-            return Err(Obstacle::NoLeader);
-        } else if partition.is_reassigning() && !is_stuck {
-            return Err(Obstacle::Reassigning);
-        } else if let Some(id) = new.iter().find(|id| !layout.brokers.contains_key(id)) {
-            return Err(Obstacle::Unregistered(*id));
+        if !self.has_copy(index, to)
+            && let Some(room) = self.rooms.get_mut(&to)
+        {
+            room.take(self.layout.partitions[index].bytes);
         }
-        let kept = new.len();
-        let racks_min = if keeps_racks { self.racks(partition.replicas.iter().copied()) } else { 0 };
-        for still_to_place in (0..old.len()).rev() {
-            let racks_with = |id: i32| self.racks(new.iter().copied().chain([id]));
-            let mut candidates: Vec<i32> = self.rooms.keys().copied().filter(|id| !new.contains(id)).collect();
-            if candidates.len() <= still_to_place {
-                return Err(Obstacle::NoBroker);
-            }
-            candidates.retain(|id| racks_with(*id) + still_to_place >= racks_min);
-            let obstacle = if candidates.is_empty() { Obstacle::NoRack } else { Obstacle::NoRoom };
-            candidates.retain(|id| self.fits(index, *id));
-            let rank = |id: &i32| (std::cmp::Reverse(racks_with(*id)), self.load(*id), self.topic_count(index, *id));
-            let best = candidates.into_iter().min_by_key(rank).ok_or(obstacle)?;
-            new.push(best);
-        }
-        old.into_iter().zip(&new[kept..]).for_each(|(from, to)| self.relocate(index, from, *to));
-        Ok(())
     }
 
     fn finish(self) -> Plan {

@@ -3,27 +3,26 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::{Layout, Plan, Planner};
-
-/// Two brokers whose loads differ by at most this share of the mean load count as even.
-const TOLERANCE_PERCENT: u64 = 10;
+use super::{Departures, Layout, Plan, Planner, TOLERANCE_PERCENT};
 
 impl Layout {
-    /// Plans an even spread of replicas and preferred leaders. It leaves alone the cordoned brokers, and the partitions
-    /// that are being reassigned or have a replica out of sync.
+    /// Plans new replicas for those of failed directories, and an even spread of replicas and preferred leaders. It leaves alone
+    /// the cordoned brokers, and the other partitions that are being reassigned or have a replica out of sync.
     pub fn rebalance(&self) -> Plan {
         let mut planner = Planner::new(self);
+        let failed = Departures { failed_dirs: self.brokers.keys().copied().collect(), ..Departures::default() };
+        let obstacles = planner.replace_all(&failed, false);
         let is_settled = |index: &usize| {
             let partition = &self.partitions[*index];
             !partition.is_reassigning() && partition.replicas.iter().all(|id| partition.isr.contains(id))
         };
-        let movable: Vec<usize> = (0..self.partitions.len()).filter(is_settled).collect();
+        let movable: BTreeSet<usize> = (0..self.partitions.len()).filter(is_settled).collect();
         for index in &movable {
-            while planner.add_rack(*index) {}
+            while planner.improve_racks(*index) {}
         }
         planner.spread_load(&movable);
         planner.spread_leaders(&movable);
-        planner.finish()
+        Plan { obstacles, ..planner.finish() }
     }
 }
 
@@ -35,23 +34,27 @@ impl Planner<'_> {
             && self.fits(index, broker)
     }
 
-    /// Moves one of the replicas that share a rack to a further rack, and returns whether that was possible.
-    fn add_rack(&mut self, index: usize) -> bool {
+    /// Moves a replica out of a rack that has more than its share, and returns whether that was possible.
+    fn improve_racks(&mut self, index: usize) -> bool {
         let replicas = &self.replicas[index];
-        let racks = self.racks(replicas.iter().copied());
-        if racks == replicas.len() || racks >= self.racks(self.rooms.keys().chain(replicas).copied()) {
+        let before = self.spread(replicas.iter().copied());
+        let has_rack = |id: &&i32| self.layout.brokers[id].rack.is_some();
+        if before.0.first() == Some(&1) || !self.rooms.keys().any(|id| has_rack(&id)) {
             return false;
         }
-        let sources = replicas.iter().filter(|id| self.rooms.contains_key(id));
+        // A broker without a rack keeps its replicas, because its true rack may be the right one.
+        let sources = replicas.iter().filter(|id| self.rooms.contains_key(id)).filter(has_rack);
         let pairs = sources.flat_map(|from| self.rooms.keys().map(|to| (*from, *to)));
-        let useful =
-            pairs.filter(|(from, to)| self.may_receive(index, *to) && self.racks_after(index, *from, *to) > racks);
+        let useful = pairs.filter(|(from, to)| {
+            let is_better = |after: super::RackSpread| after != before && after.is_as_safe_as(&before);
+            self.may_receive(index, *to) && is_better(self.spread_after(index, *from, *to))
+        });
         let best = useful.min_by_key(|(from, to)| (self.load(*to), Reverse(self.load(*from))));
         best.map(|(from, to)| self.relocate(index, from, to)).is_some()
     }
 
     /// Moves replicas from the fullest to the emptiest brokers. Each replica moves at most once.
-    fn spread_load(&mut self, movable: &[usize]) {
+    fn spread_load(&mut self, movable: &BTreeSet<usize>) {
         let mut unmoved: BTreeMap<i32, BTreeSet<usize>> = self.rooms.keys().map(|id| (*id, BTreeSet::new())).collect();
         for index in movable {
             for id in self.replicas[*index].iter().filter(|id| self.layout.partitions[*index].replicas.contains(id)) {
@@ -87,10 +90,11 @@ impl Planner<'_> {
     fn best_move(&self, candidates: &BTreeSet<usize>, (from, to): (i32, i32), mean: u64) -> Option<usize> {
         let gap = self.load(from) - self.load(to);
         let ideal = self.load(from).saturating_sub(mean).min(mean.saturating_sub(self.load(to))).max(gap / 4).max(1);
-        let is_same_rack = self.racks([from, to]) == 1;
+        let is_same_rack = self.layout.brokers[&from].rack == self.layout.brokers[&to].rack;
         let is_useful = |index: &usize| {
-            let keeps_racks =
-                || self.racks_after(*index, from, to) >= self.racks(self.replicas[*index].iter().copied());
+            let keeps_racks = || {
+                self.spread_after(*index, from, to).is_as_safe_as(&self.spread(self.replicas[*index].iter().copied()))
+            };
             // A heavier replica would mostly move the imbalance to the other broker.
             self.weight(*index) <= gap / 4 * 3 && self.may_receive(*index, to) && (is_same_rack || keeps_racks())
         };

@@ -1,12 +1,14 @@
 //! Tests of plans on small and on random layouts.
 
+use std::collections::BTreeSet;
+
 use super::*;
 
 const GB: u64 = 1 << 30;
 
 /// Broker `n` is in the rack that the `n`th letter names.
 fn layout(racks: &str, partitions: &[(&[i32], u64)]) -> Layout {
-    let broker = |rack: char| BrokerState { rack: Some(rack.to_string()), is_alive: true, room: Some(Room::UNKNOWN) };
+    let broker = |rack: char| BrokerState { rack: Some(rack.to_string()), is_alive: true, room: Some(Room::unknown()) };
     let partition = |(number, (replicas, bytes)): (i32, &(&[i32], u64))| PartitionState {
         topic: format!("t{}", number % 3),
         number,
@@ -23,7 +25,7 @@ fn layout(racks: &str, partitions: &[(&[i32], u64)]) -> Layout {
 }
 
 fn set_room(layout: &mut Layout, broker: i32, bytes: Option<u64>) {
-    layout.brokers.get_mut(&broker).unwrap().room = bytes.map(|total| Room { total, per_replica: total });
+    layout.brokers.get_mut(&broker).unwrap().room = bytes.map(|spare| Room(vec![spare]));
 }
 
 /// Carries out a plan and returns the number of copies.
@@ -38,16 +40,20 @@ fn apply(layout: &mut Layout, plan: Plan) -> usize {
     copies
 }
 
+/// Returns the new replicas of the first partition in ascending order.
 fn drain(layout: &Layout, leaving: &[i32]) -> Result<Vec<i32>, Obstacle> {
     let plan = layout.drain(&leaving.iter().copied().collect(), true);
-    plan.moves.get(&0).cloned().ok_or_else(|| plan.obstacles[&0])
+    plan.moves
+        .get(&0)
+        .map(|new| BTreeSet::from_iter(new).into_iter().copied().collect())
+        .ok_or_else(|| plan.obstacles[&0])
 }
 
 #[test]
 fn a_drain_keeps_the_racks_or_names_the_obstacle() {
     let mut layout = layout("abcac", &[(&[3, 1, 2], GB), (&[5], 9 * GB)]);
-    assert_eq!(drain(&layout, &[3]), Ok(vec![5, 1, 2]), "broker 4 is emptier, but shares a rack with broker 1");
-    assert_eq!(drain(&layout, &[1, 3]), Ok(vec![4, 5, 2]));
+    assert_eq!(drain(&layout, &[3]), Ok(vec![1, 2, 5]), "broker 4 is emptier, but shares a rack with broker 1");
+    assert_eq!(drain(&layout, &[1, 3]), Ok(vec![2, 4, 5]));
     assert_eq!(drain(&layout, &[1, 2, 3]), Err(Obstacle::NoBroker));
     assert_eq!(drain(&layout, &[2]), Err(Obstacle::NoRack));
     assert_eq!(layout.drain(&[2].into(), false).moves[&0], [3, 1, 4]);
@@ -62,10 +68,10 @@ fn a_drain_keeps_the_racks_or_names_the_obstacle() {
 }
 
 #[test]
-fn running_reassignments_use_room_and_stay_unless_their_target_is_dead() {
+fn running_reassignments_stay_unless_their_target_is_dead() {
     let mut layout = layout("aaaa", &[(&[1, 2], 2 * GB), (&[1, 3], 2 * GB)]);
     (layout.partitions[1].adding, layout.partitions[1].removing) = (vec![3], vec![2]);
-    set_room(&mut layout, 3, Some(3 * GB));
+    set_room(&mut layout, 3, Some(GB));
     set_room(&mut layout, 4, Some(GB));
     assert_eq!(layout.drain(&[1].into(), true).obstacles, [(0, Obstacle::NoRoom), (1, Obstacle::Reassigning)].into());
     layout.brokers.get_mut(&3).unwrap().is_alive = false;
@@ -73,10 +79,47 @@ fn running_reassignments_use_room_and_stay_unless_their_target_is_dead() {
 }
 
 #[test]
-fn the_fullest_directory_limits_the_room() {
-    assert_eq!(Room::of_dirs(&[(500, 1_000), (300, 1_000)], 10), Room { total: 400, per_replica: 200 });
-    assert_eq!(Room::of_dirs(&[(500, 1_000), (500, 1_000)], 10).total, 400);
-    assert!(!Room::of_dirs(&[(50, 1_000)], 10).fits(0));
+fn a_lower_replication_factor_that_keeps_a_dead_broker_gets_the_replica_that_was_to_go() {
+    let mut layout = layout("aaaa", &[(&[1, 2], GB), (&[3], 9 * GB)]);
+    (layout.partitions[0].removing, layout.partitions[0].isr) = (vec![3], vec![1, 3]);
+    layout.brokers.get_mut(&2).unwrap().is_alive = false;
+    assert_eq!(drain(&layout, &[2]), Ok(vec![1, 3]));
+}
+
+#[test]
+fn two_replicas_in_each_of_two_sites_stay_so() {
+    let mut layout = layout("eeewww", &[(&[1, 2, 4, 5], GB), (&[3], 9 * GB)]);
+    assert_eq!(drain(&layout, &[1]), Ok(vec![2, 3, 4, 5]));
+    set_room(&mut layout, 3, None);
+    assert_eq!(drain(&layout, &[1]), Err(Obstacle::NoRack));
+}
+
+#[test]
+fn each_file_system_has_its_own_room() {
+    let room = |devices: [Option<u64>; 2]| {
+        let dirs = devices.map(|device| DirSpace { name: (), free: 500, total: 1_000, device });
+        Room::of_dirs(dirs.into(), 10).0
+    };
+    assert_eq!([room([Some(1), Some(1)]), room([None, None])], [Room(vec![400]), Room(vec![400])]);
+    let mut room = room([Some(1), Some(2)]);
+    assert_eq!([300, 200, 150].map(|bytes| room.take(bytes)), [0, 1, 1]);
+    assert!(room.fits(99) && !room.fits(120));
+}
+
+#[test]
+fn leaders_even_out_in_each_topic_and_by_size() {
+    let mut layout = layout("aa", &[(&[1, 2], 0), (&[2, 1], 0), (&[1, 2], 0), (&[2, 1], 0)]);
+    let leaders = |layout: &mut Layout, topics: [&str; 4], sizes: [u64; 4]| {
+        for (p, (topic, size)) in layout.partitions.iter_mut().zip(topics.into_iter().zip(sizes)) {
+            (p.topic, p.bytes) = (topic.to_owned(), size * GB);
+        }
+        let moves = layout.rebalance().moves;
+        [0, 1, 2, 3].map(|index| moves.get(&index).unwrap_or(&layout.partitions[index].replicas)[0])
+    };
+    for (topics, sizes) in [(["a", "b", "a", "b"], [0; 4]), (["a", "b", "c", "d"], [9, 1, 9, 1])] {
+        let [first, second, third, fourth] = leaders(&mut layout, topics, sizes);
+        assert!(first != third && second != fourth, "{topics:?}");
+    }
 }
 
 #[test]
@@ -104,7 +147,10 @@ fn random_layouts_end_even_and_on_all_racks() {
         // Brokers 5 and 6 need a third of the 360 replicas, and half of the partitions lack a rack.
         assert!(apply(&mut layout, plan) <= 140, "seed {seed}");
         let planner = Planner::new(&layout);
-        assert!(layout.partitions.iter().all(|p| planner.racks(p.replicas.iter().copied()) == 3), "seed {seed}");
+        assert!(
+            layout.partitions.iter().all(|p| planner.spread(p.replicas.iter().copied()).0 == [1, 2, 3]),
+            "seed {seed}"
+        );
         let loads: Vec<u64> = (1..=6).map(|id| planner.load(id)).collect();
         assert!(loads.iter().max().unwrap() * 100 <= loads.iter().min().unwrap() * 112, "seed {seed}: {loads:?}");
         assert!(

@@ -147,6 +147,10 @@ impl Disk for Backlog {
         self.disk.space(path)
     }
 
+    fn device(&self, path: &Path) -> Option<u64> {
+        self.disk.device(path)
+    }
+
     fn witness_path(&self, dir: &Path) -> Option<PathBuf> {
         self.disk.witness_path(dir)
     }

@@ -147,7 +147,11 @@ impl Client {
     ) -> Result<(), ClientError> {
         let deletions = delete.iter().map(|name| (name.as_str(), config_operation::DELETE, ""));
         let settings = set.iter().map(|(name, value)| (name.as_str(), config_operation::SET, value.as_str()));
-        let changes: Vec<(&str, i8, &str)> = deletions.chain(settings).collect();
+        self.change_configs(resource, &deletions.chain(settings).collect::<Vec<_>>())
+    }
+
+    /// Each change has a key, an operation and a value.
+    pub fn change_configs(&mut self, resource: &Resource, changes: &[(&str, i8, &str)]) -> Result<(), ClientError> {
         let build = |_: i16| IncrementalAlterConfigsRequest {
             resources: vec![AlterConfigsResource {
                 resource_type: resource.kind,

@@ -3,14 +3,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::planner::{Layout, Obstacle, PartitionState, Plan};
-use protocol::enums::config_source::DYNAMIC_BROKER;
 
-use super::report::{counted, ids, names, print_plan};
+use super::owner::Job;
+use super::report::{counted, ids, names, print_plan, remedy};
 use super::survey::{Survey, explain};
-use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES};
+use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
 use crate::bootstrap;
-use crate::client::{ClientError, Resource};
 use crate::terminal::Terminal;
 use crate::why::named;
 
@@ -25,17 +24,15 @@ pub const PROGRAM: Program = Program {
         append("broker", "", "A broker's node.id; the option name may be omitted."),
         DRY_RUN,
         YES,
-        flag("cancel", "", "Cancel the running moves off the brokers, and lift their cordons."),
+        flag("cancel", "", "Stop the drain, cancel its running moves, and restore the brokers' earlier cordons."),
         flag("partial", "", "Move what can be moved, although some replicas have to stay."),
-        flag("ignore-racks", "", "Allow a partition to end up on fewer racks than now."),
+        flag("ignore-racks", "", "Allow a partition to end up less spread over racks than now."),
         PARALLEL,
         MIN_FREE,
     ],
     commands: &[],
 };
 
-const CORDON: &str = "cordoned.log.dirs";
-const ALL_DIRS: &str = "*";
 /// A further round moves the replicas that arrived during the last one.
 const ROUNDS_MAX: usize = 10;
 
@@ -58,7 +55,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         if let Some(id) = drain.leaving.iter().find(|id| !layout.brokers.contains_key(id) && !has_replica(id)) {
             return Err(format!("There is no broker {id}. The brokers are {}.", ids(layout.brokers.keys(), ", ")));
         }
-        if parsed.has("cancel") { drain.cancel(mover, &survey) } else { drain.run(mover, survey) }
+        if parsed.has("cancel") { drain.cancel(mover, survey) } else { drain.run(mover, survey) }
     })
 }
 
@@ -69,6 +66,10 @@ struct Drain {
 }
 
 impl Drain {
+    fn jobs(&self) -> Vec<Job> {
+        self.leaving.iter().copied().map(Job::Drain).collect()
+    }
+
     fn concerns(&self, partition: &PartitionState) -> bool {
         partition.replicas.iter().chain(&partition.removing).any(|id| self.leaving.contains(id))
     }
@@ -92,10 +93,16 @@ impl Drain {
                 mover.terminal.line(format_args!("The drain also waits for {}.", counted(awaited, "running move")));
             }
             if round == 0 && mover.confirm("Start the drain?")? {
-                self.leaving.iter().filter(|id| layout.is_alive(**id)).for_each(|id| cordon(mover, *id));
+                if !is_idle {
+                    mover.claim(&self.jobs());
+                }
+                self.leaving.iter().filter(|id| layout.is_alive(**id)).for_each(|id| set_cordon(mover, *id));
             }
             if is_idle {
-                self.leaving.iter().for_each(|id| mover.terminal.line(conclusion(layout, *id)));
+                let voters =
+                    mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| voter.id).collect());
+                let voters: Option<Vec<i32>> = voters.ok();
+                self.leaving.iter().for_each(|id| mover.terminal.line(conclusion(layout, *id, voters.as_deref())));
             }
             if is_idle || mover.is_dry_run {
                 return Ok(());
@@ -121,80 +128,58 @@ impl Drain {
             }
         }
         let line = |(obstacle, partitions): (Obstacle, Vec<&PartitionState>)| {
-            let reason = match obstacle {
-                Obstacle::Reassigning => return None,
-                Obstacle::NoLeader => {
-                    "no live replica has all records. Start a broker that has them. If all are lost, delete \
-                                       the topic, or accept a loss with `zwirn leader-election --election-type unclean`"
-                        .to_owned()
-                }
-                Obstacle::Unregistered(id) => format!(
-                    "another replica is on the unregistered broker {id}. Run `zwirn drain {} {id}`",
-                    ids(&self.leaving, " ")
-                ),
-                Obstacle::NoBroker => {
-                    "too few other brokers are up and not cordoned. Add a broker, or lower the replication \
-                                       factor with `zwirn reassign-partitions`"
-                        .to_owned()
-                }
-                Obstacle::NoRack => "a rack would be lost. Add a broker to that rack, or use --ignore-racks".to_owned(),
-                Obstacle::NoRoom => {
-                    "no suitable broker has room. Free disk space, add a broker, or lower --min-free".to_owned()
-                }
-            };
+            let reason = remedy(obstacle, &format!("{} ", ids(&self.leaving, " ")))?;
             Some(format!("{} cannot move: {reason}.", names(partitions)))
         };
         groups.into_iter().filter_map(line).collect::<Vec<_>>().join("\n")
     }
 
-    fn cancel(&self, mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
-        let cancelled = mover.cancel(survey, |partition| partition.removing.iter().any(|id| self.leaving.contains(id)));
-        if mover.is_dry_run || cancelled.is_err() {
-            return cancelled;
-        }
-        for id in self.leaving.iter().filter(|id| survey.layout.is_alive(**id)) {
-            if cordoned_dirs(mover, *id).map_err(explain)?.as_deref() == Some(ALL_DIRS) {
-                mover.client.alter_configs(&resource(*id), &[CORDON.to_owned()], &[]).map_err(explain)?;
-                mover.terminal.line(format_args!("Broker {id} takes new replicas again."));
+    fn cancel(&self, mover: &mut Mover<'_, '_>, survey: Survey) -> Result<(), String> {
+        let alive: Vec<i32> = self.leaving.iter().copied().filter(|id| survey.layout.is_alive(*id)).collect();
+        if mover.cancel(survey, &self.jobs(), |_, partition| {
+            partition.removing.iter().any(|id| self.leaving.contains(id))
+        })? {
+            for id in alive {
+                cordon::lift(&mut mover.client, id)
+                    .map_err(explain)?
+                    .into_iter()
+                    .for_each(|line| mover.terminal.line(line));
             }
         }
         Ok(())
     }
 }
 
-fn resource(broker: i32) -> Resource {
-    Resource { kind: Resource::BROKER, name: broker.to_string() }
-}
-
-/// Returns the broker's dynamic value of `cordoned.log.dirs`.
-fn cordoned_dirs(mover: &mut Mover<'_, '_>, broker: i32) -> Result<Option<String>, ClientError> {
-    let configs = mover.client.describe_configs(&resource(broker))?;
-    Ok(configs
-        .into_iter()
-        .find(|config| config.name == CORDON && config.source == DYNAMIC_BROKER)
-        .and_then(|c| c.value))
-}
-
-/// Keeps new partitions off the broker (KIP-1066). The drain works without that, so a failure is only reported.
-fn cordon(mover: &mut Mover<'_, '_>, broker: i32) {
-    let before = cordoned_dirs(mover, broker).ok().flatten().filter(|dirs| !dirs.is_empty() && dirs != ALL_DIRS);
-    let before = before.map(|dirs| format!(", instead of {}", dirs.escape_debug())).unwrap_or_default();
-    match mover.client.alter_configs(&resource(broker), &[], &[(CORDON.to_owned(), ALL_DIRS.to_owned())]) {
-        Ok(()) => mover.terminal.line(format_args!("Broker {broker} is cordoned ({CORDON}={ALL_DIRS}{before}).")),
+/// The drain works without a cordon, so a failure is only reported.
+fn set_cordon(mover: &mut Mover<'_, '_>, broker: i32) {
+    match cordon::set(&mut mover.client, broker) {
+        Ok(line) => mover.terminal.line(line),
         Err(error) => {
             mover.terminal.error(format_args!("Broker {broker} cannot be cordoned, so new topics may use it: {error}"))
         }
     }
 }
 
-fn conclusion(layout: &Layout, broker: i32) -> String {
+/// `voters` is `None` if the quorum cannot be read.
+fn conclusion(layout: &Layout, broker: i32, voters: Option<&[i32]>) -> String {
     let unregister = format!("`zwirn cluster unregister --id {broker}`");
+    let quorum = match voters {
+        None => " The controller quorum cannot be read, so check first that it does not need the node.".to_owned(),
+        Some(voters) if voters.contains(&broker) => format!(
+            " The node is also a voter of the controller quorum ({}), which needs a majority. Replace it there before you stop it \
+             for good; docs/moving-replicas.md has the steps.",
+            ids(voters, ", ")
+        ),
+        Some(_) => String::new(),
+    };
     match layout.brokers.get(&broker).map(|state| state.is_alive) {
         Some(true) => format!(
-            "Broker {broker} has no replicas. To retire it, stop it and run {unregister}. To use it again, run \
+            "Broker {broker} has no replicas.{quorum} To retire the broker, stop it and run {unregister}. To use it again, run \
              `zwirn drain {broker} --cancel`."
         ),
-        Some(false) => format!("Broker {broker} has no replicas. New topics may use it until you run {unregister}."),
-        None => format!("Broker {broker} has no replicas."),
+        Some(false) => {
+            format!("Broker {broker} has no replicas.{quorum} New topics may use it until you run {unregister}.")
+        }
+        None => format!("Broker {broker} has no replicas.{quorum}"),
     }
 }

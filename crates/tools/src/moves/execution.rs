@@ -1,11 +1,13 @@
 //! Carries out a plan. Each broker receives a few replicas at a time, so that every copy ends soon after it begins.
 
+use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use metadata::planner::{PartitionState, Plan};
 
 use super::Mover;
+use super::owner::METADATA_LAG;
 use super::report::{counted, ids};
 use super::survey::{Survey, explain};
 use crate::client::ClientError;
@@ -15,8 +17,6 @@ use crate::progress::{Progress, size};
 const POLL_MIN: Duration = Duration::from_millis(250);
 /// The tool says what it waits for after this time without progress.
 const STALL: Duration = Duration::from_secs(15);
-/// A broker's metadata may lag behind the controller's, so an unexpected assignment must last this long to count.
-const METADATA_LAG: Duration = Duration::from_secs(2);
 /// The controller refuses a request with more than 10,000 changes.
 const STARTS_MAX: usize = 1_000;
 
@@ -42,7 +42,9 @@ struct Move {
 
 impl Move {
     fn new(partition: &PartitionState, to: &[i32], state: State) -> Move {
-        let is_new = |id: &i32| !partition.replicas.contains(id) || partition.adding.contains(id);
+        let is_new = |id: &i32| {
+            partition.adding.contains(id) || !(partition.replicas.contains(id) || partition.removing.contains(id))
+        };
         let (key, targets) = ((partition.topic.clone(), partition.number), to.iter().copied().filter(is_new).collect());
         Move { key, from: partition.replicas.clone(), to: to.to_vec(), targets, bytes: partition.bytes, state }
     }
@@ -86,8 +88,10 @@ impl Move {
         let partition = survey.partition(&self.key)?;
         let (name, layout) = (partition.name(), &survey.layout);
         let lagging: Vec<i32> = self.to.iter().copied().filter(|id| !partition.isr.contains(id)).collect();
+        // The room of a running copy is deducted already.
+        let needed = if self.state == State::Waiting { self.bytes } else { 0 };
         let lacks_room =
-            |id: &&i32| layout.brokers.get(id).and_then(|b| b.room).is_none_or(|room| !room.fits(self.bytes));
+            |id: &&i32| layout.brokers.get(id).and_then(|b| b.room.as_ref()).is_none_or(|room| !room.fits(needed));
         Some(if partition.leader.is_none() {
             format!("{name} has no leader to copy from. Start one of the brokers {}.", ids(&partition.replicas, ", "))
         } else if let Some(id) = self.targets.iter().chain(&lagging).find(|id| !layout.is_alive(**id)) {
@@ -102,34 +106,47 @@ impl Move {
     }
 }
 
-/// Returns the indexes of the waiting moves that can start now.
-fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Vec<usize> {
+/// The moves that start together, and the directory that each broker with several disks should use for each.
+#[derive(Default)]
+struct Batch {
+    moves: Vec<usize>,
+    dirs: BTreeMap<i32, Vec<(TopicPartition, String)>>,
+}
+
+/// Returns the waiting moves that can start now.
+fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Batch {
+    let mut batch = Batch::default();
     if moves.iter().any(|one| matches!(one.state, State::Diverged(_))) {
-        return Vec::new();
+        return batch;
     }
     let brokers = survey.layout.brokers.iter();
     let mut slots: BTreeMap<i32, _> =
-        brokers.filter_map(|(id, broker)| Some((*id, (parallel, broker.room?)))).collect();
+        brokers.filter_map(|(id, broker)| Some((*id, (parallel, broker.room.clone()?)))).collect();
     for partition in &survey.layout.partitions {
         for id in partition.adding.iter().filter(|id| !partition.isr.contains(id)) {
-            let Some((free, room)) = slots.get_mut(id) else { continue };
-            *free = free.saturating_sub(1);
-            room.take(partition.bytes - survey.copied(partition, *id));
+            slots.entry(*id).and_modify(|(free, _)| *free = free.saturating_sub(1));
         }
     }
-    let mut chosen = Vec::new();
     for (index, one) in moves.iter().enumerate().filter(|(_, one)| one.state == State::Waiting) {
-        let can_take = |id: &i32| slots.get(id).is_some_and(|(free, room)| *free > 0 && room.fits(one.bytes));
-        let has_leader = survey.partition(&one.key).is_some_and(|partition| partition.leader.is_some());
-        if has_leader && one.targets.iter().all(can_take) && chosen.len() < STARTS_MAX {
-            for (_, (free, room)) in slots.iter_mut().filter(|(id, _)| one.targets.contains(id)) {
-                *free -= 1;
-                room.take(one.bytes);
-            }
-            chosen.push(index);
+        let Some(partition) = survey.partition(&one.key).filter(|partition| partition.leader.is_some()) else {
+            continue;
+        };
+        let new: Vec<&i32> = one.targets.iter().filter(|id| !partition.adding.contains(id)).collect();
+        let can_take = |id: &&i32| slots.get(id).is_some_and(|(free, room)| *free > 0 && room.fits(one.bytes));
+        if !new.iter().all(can_take) || batch.moves.len() >= STARTS_MAX {
+            continue;
         }
+        for (id, (free, room)) in slots.iter_mut().filter(|(id, _)| new.contains(id)) {
+            *free -= 1;
+            let (disk, disks) = (room.take(one.bytes), &survey.dirs[id]);
+            if disks.len() > 1 {
+                let dir = &disks[disk][one.key.1.unsigned_abs() as usize % disks[disk].len()];
+                batch.dirs.entry(*id).or_default().push((one.key.clone(), dir.clone()));
+            }
+        }
+        batch.moves.push(index);
     }
-    chosen
+    batch
 }
 
 impl Mover<'_, '_> {
@@ -147,8 +164,8 @@ impl Mover<'_, '_> {
             let planned = plan.moves.get(&index).map(|to| Move::new(p, to, State::Waiting));
             moves.extend(planned.or_else(awaited).map(|one| (p.isr.len(), one)));
         }
-        // The partitions with the fewest in-sync replicas are at the greatest risk.
-        moves.sort_by_key(|(in_sync, _)| *in_sync);
+        // The partitions with the fewest in-sync replicas are at the greatest risk. The plan has placed large ones first.
+        moves.sort_by_key(|(in_sync, one)| (*in_sync, Reverse(one.bytes)));
         let mut moves: Vec<Move> = moves.into_iter().map(|(_, one)| one).collect();
         let (mut progress, mut reported) = (Progress::new(), BTreeSet::new());
         let (mut last, mut advanced, mut pause) = ((0, 0), Instant::now(), POLL_MIN);
@@ -176,16 +193,33 @@ impl Mover<'_, '_> {
                     self.terminal.error(why);
                 }
             }
-            self.start(&mut moves, &survey)?;
+            if self.ownership.as_mut().map_or(Ok(true), |ownership| ownership.check(&mut self.client))? {
+                self.start(&mut moves, &survey)?;
+            }
             survey = self.next_survey(&mut pause, &mut progress)?;
-            moves.iter_mut().try_for_each(|one| one.observe(survey.partition(&one.key), Instant::now()))?;
+            for one in &mut moves {
+                match one.observe(survey.partition(&one.key), Instant::now()) {
+                    // The next round plans the partition again.
+                    Err(_) if self.ownership.as_ref().is_some_and(|ownership| ownership.has_company) => {
+                        one.state = State::Done
+                    }
+                    result => result?,
+                }
+            }
         }
     }
 
     fn start(&mut self, moves: &mut [Move], survey: &Survey) -> Result<(), String> {
-        let chosen = startable(moves, survey, self.parallel);
+        let Batch { moves: chosen, dirs } = startable(moves, survey, self.parallel);
         if chosen.is_empty() {
             return Ok(());
+        }
+        // A broker remembers the directory of a replica that it does not have yet, and answers REPLICA_NOT_AVAILABLE.
+        for (broker, dirs) in dirs {
+            match self.client.alter_replica_log_dirs(broker, &dirs) {
+                Err(error) if is_outage(&error) => return Ok(()),
+                result => drop(result.map_err(explain)?),
+            }
         }
         let wanted = chosen.iter().map(|index| (moves[*index].key.clone(), Some(moves[*index].to.clone()))).collect();
         let results = match self.client.alter_reassignments(&wanted, false) {

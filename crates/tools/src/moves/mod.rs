@@ -1,10 +1,12 @@
 //! `zwirn drain` and `zwirn rebalance`: they plan with [`metadata::planner`] and start ordinary reassignments.
 //!
-//! The tools keep no state and use only Kafka's APIs. A second run takes the running reassignments as given and plans the
-//! rest.
+//! The tools use only Kafka's APIs, and their state is in the cluster's settings. A second run takes over, takes the running
+//! reassignments as given, and plans the rest.
 
+mod cordon;
 pub mod drain;
 mod execution;
+mod owner;
 pub mod rebalance;
 mod report;
 mod survey;
@@ -20,6 +22,7 @@ use crate::bootstrap;
 use crate::client::{Client, Election};
 use crate::progress::{Speed, is_watched, size};
 use crate::terminal::Terminal;
+use owner::{Job, Ownership};
 use report::counted;
 use survey::{Survey, Surveyor};
 
@@ -30,6 +33,10 @@ const PARALLEL: Option_ =
     value("parallel", "", "The number of replicas that a broker receives at a time (default 20).");
 const MIN_FREE: Option_ = value("min-free", "", "The percentage of each disk that must stay free (default 10).");
 
+/// A tool that has just lost its job may still start the moves that it has chosen, so a cancellation watches for this long.
+const CANCEL_WATCH: Duration = Duration::from_millis(1_500);
+const CANCEL_ROUNDS_MAX: usize = 4;
+
 /// The connection and the options that both tools share.
 struct Mover<'a, 't> {
     client: Client,
@@ -38,6 +45,7 @@ struct Mover<'a, 't> {
     parallel: usize,
     is_dry_run: bool,
     asks: bool,
+    ownership: Option<Ownership>,
 }
 
 impl<'a, 't> Mover<'a, 't> {
@@ -47,7 +55,11 @@ impl<'a, 't> Mover<'a, 't> {
         terminal: &'a mut Terminal<'t>,
         action: impl FnOnce(&mut Mover<'_, 't>) -> Result<(), String>,
     ) -> u8 {
-        let result = Mover::new(parsed, terminal).and_then(|mut mover| action(&mut mover));
+        let result = Mover::new(parsed, terminal).and_then(|mut mover| {
+            let result = action(&mut mover);
+            mover.ownership.into_iter().for_each(|ownership| ownership.release(&mut mover.client));
+            result
+        });
         u8::from(result.map_err(|message| terminal.error(message)).is_err())
     }
 
@@ -62,7 +74,7 @@ impl<'a, 't> Mover<'a, 't> {
         client.settings.warn_as = None;
         let surveyor = Surveyor::new(&client, free_percent_min);
         let asks = !parsed.has("yes") && stdin().is_terminal();
-        Ok(Mover { client, surveyor, terminal, parallel, is_dry_run: parsed.has("dry-run"), asks })
+        Ok(Mover { client, surveyor, terminal, parallel, is_dry_run: parsed.has("dry-run"), asks, ownership: None })
     }
 
     /// Returns whether the tool may change the cluster. It asks at most once.
@@ -76,18 +88,63 @@ impl<'a, 't> Mover<'a, 't> {
         if is_yes { Ok(true) } else { Err("Nothing was changed.".to_owned()) }
     }
 
-    /// Cancels the running reassignments that `is_selected`. Their partitions return to their original replicas.
-    fn cancel(&mut self, survey: &Survey, is_selected: impl Fn(&PartitionState) -> bool) -> Result<(), String> {
-        let selected: Vec<&PartitionState> =
-            survey.layout.partitions.iter().filter(|p| p.is_reassigning() && is_selected(p)).collect();
-        if selected.is_empty() {
-            self.terminal.line("No such move is running.");
-            return Ok(());
+    /// Makes this run the owner of the jobs, if the cluster and the user's rights allow that.
+    fn claim(&mut self, jobs: &[Job]) {
+        match Ownership::claim(&mut self.client, jobs) {
+            Ok(ownership) => self.ownership = Some(ownership),
+            Err(why) => self
+                .terminal
+                .error(format_args!("Only Ctrl-C stops this run reliably, because it cannot register: {why}")),
         }
-        let (names, moves) = (report::names(selected.iter().copied()), counted(selected.len(), "move"));
-        self.terminal.line(format_args!("Running: {names}."));
-        if !self.confirm(&format!("Cancel {moves}?"))? {
-            return Ok(());
+    }
+
+    /// Stops the tools that own the jobs, and cancels the running reassignments that `is_selected`. Their partitions return to their
+    /// original replicas. Returns whether it has done so.
+    fn cancel(
+        &mut self,
+        mut survey: Survey,
+        jobs: &[Job],
+        is_selected: impl Fn(&Survey, &PartitionState) -> bool,
+    ) -> Result<bool, String> {
+        let running = |survey: &Survey| -> Vec<PartitionState> {
+            survey.layout.partitions.iter().filter(|p| p.is_reassigning() && is_selected(survey, p)).cloned().collect()
+        };
+        match report::names(&running(&survey)) {
+            names if names.is_empty() => self.terminal.line("No such move is running."),
+            names => self.terminal.line(format_args!("Running: {names}.")),
+        }
+        if !self.confirm("Cancel?")? {
+            return Ok(false);
+        }
+        // Without the right to do so, the rounds below still notice a tool that goes on.
+        let _ = owner::revoke(&mut self.client, jobs);
+        let mut cancelled = 0;
+        for _ in 0..CANCEL_ROUNDS_MAX {
+            survey = self.surveyor.survey(&mut self.client).map_err(survey::explain)?;
+            cancelled += self.cancel_moves(&running(&survey))?;
+            std::thread::sleep(CANCEL_WATCH);
+            let later = self.surveyor.survey(&mut self.client).map_err(survey::explain)?;
+            let has_moved = |p: &&PartitionState| {
+                let now = later.partition(&(p.topic.clone(), p.number)).filter(|_| !p.is_reassigning());
+                let removing: Vec<i32> =
+                    p.replicas.iter().copied().filter(|id| now.is_some_and(|now| !now.replicas.contains(id))).collect();
+                !removing.is_empty() && is_selected(&later, &PartitionState { removing, ..(*p).clone() })
+            };
+            if running(&later).is_empty() && !survey.layout.partitions.iter().any(|p| has_moved(&p)) {
+                if cancelled > 0 {
+                    self.terminal.line(format_args!("Cancelled {}. Completed moves stay.", counted(cancelled, "move")));
+                }
+                return Ok(true);
+            }
+        }
+        Err("New moves keep starting. Stop the program that starts them, or turn off zwirn.replacement.delay.ms, and cancel again."
+            .to_owned())
+    }
+
+    /// Returns the number of reassignments that were still running.
+    fn cancel_moves(&mut self, selected: &[PartitionState]) -> Result<usize, String> {
+        if selected.is_empty() {
+            return Ok(0);
         }
         let wanted = selected.iter().map(|p| ((p.topic.clone(), p.number), None)).collect();
         let mut cancelled = 0;
@@ -99,8 +156,7 @@ impl<'a, 't> Mover<'a, 't> {
                 Err(error) => refusals.push(format!("The move of {topic}-{number} goes on: {error}")),
             }
         }
-        self.terminal.line(format_args!("Cancelled {}. Completed moves stay.", counted(cancelled, "move")));
-        if refusals.is_empty() { Ok(()) } else { Err(refusals.join("\n")) }
+        if refusals.is_empty() { Ok(cancelled) } else { Err(refusals.join("\n")) }
     }
 
     /// Hands each selected partition to its preferred leader, if that one is in sync.

@@ -1,8 +1,9 @@
 //! `zwirn rebalance` spreads replicas and leaders over the brokers.
 
-use metadata::planner::{Layout, PartitionState};
+use metadata::planner::{Layout, PartitionState, Plan};
 
-use super::report::{counted, names, print_plan};
+use super::owner::{Job, unfinished_jobs};
+use super::report::{counted, names, print_plan, remedy};
 use super::survey::Survey;
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, is_misled};
 use crate::argparse::{Program, flag};
@@ -11,15 +12,19 @@ use crate::terminal::Terminal;
 
 pub const PROGRAM: Program = Program {
     name: "rebalance",
-    about: "Spreads replicas by rack and size, and leaders by number, over the brokers that are not cordoned. It prints its \
-            plan first. If it is interrupted, the running moves finish, and a second run does the rest.",
+    about: "Recreates the replicas of failed directories, and spreads replicas and leaders over the brokers that are not cordoned. \
+            It prints its plan first. If it is interrupted, the running moves finish, and a second run does the rest.",
     examples: &["zwirn rebalance --dry-run", "zwirn rebalance", "zwirn rebalance --cancel"],
     options: &[
         bootstrap::SERVER,
         CONFIG,
         DRY_RUN,
         YES,
-        flag("cancel", "", "Cancel all running reassignments, except those off a broker that is down or cordoned."),
+        flag(
+            "cancel",
+            "",
+            "Stop the rebalance and cancel all running reassignments, except those off a broker that is down or cordoned.",
+        ),
         PARALLEL,
         MIN_FREE,
     ],
@@ -36,16 +41,33 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         if !parsed.has("cancel") {
             return rebalance(mover, survey);
         }
-        let takes_replicas = |id: &i32| survey.layout.brokers.get(id).is_some_and(|broker| broker.room.is_some());
-        mover.cancel(&survey, |partition| partition.removing.iter().all(takes_replicas))
+        let is_selected = |survey: &Survey, partition: &PartitionState| {
+            partition
+                .removing
+                .iter()
+                .all(|id| survey.layout.brokers.get(id).is_some_and(|broker| broker.room.is_some()))
+        };
+        mover.cancel(survey, &[Job::Rebalance], is_selected).map(drop)
     })
 }
 
 fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String> {
     refuse_outage(&survey.layout)?;
-    // A partition cannot change its leader while it moves, so a second round may follow the running reassignments.
+    for job in unfinished_jobs(&mut mover.client) {
+        if let Job::Drain(id) = job
+            && survey.layout.partitions.iter().any(|p| p.replicas.contains(&id) || p.removing.contains(&id))
+        {
+            return Err(format!(
+                "The drain of broker {id} is running or was interrupted. Run `zwirn drain {id}` or `zwirn drain {id} --cancel` first."
+            ));
+        }
+    }
+    // A partition cannot change its leader while it moves, so a second round may follow the running reassignments
+    // and those that replace offline replicas.
     let running = survey.layout.partitions.iter().filter(|p| p.is_reassigning()).count();
-    for round in 0..if running > 0 { 2 } else { 1 } {
+    let heals = survey.layout.partitions.iter().any(|p| !p.offline.is_empty());
+    let mut unhealed = None;
+    for round in 0..if running > 0 || heals { 2 } else { 1 } {
         let layout = &survey.layout;
         let plan = layout.rebalance();
         print_plan(layout, &plan, mover.is_dry_run, mover.terminal);
@@ -53,25 +75,38 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
         if awaited > 0 {
             mover.terminal.line(format_args!("The rebalance also waits for {}.", counted(awaited, "running move")));
         }
-        print_exceptions(layout, mover.terminal);
+        print_exceptions(layout, &plan, mover.terminal);
+        unhealed = offline_obstacles(layout, &plan);
         let misled = layout.partitions.iter().filter(|partition| is_misled(partition)).count();
         if misled > 0 {
             mover.terminal.line(format_args!("{} will return to the preferred leader.", counted(misled, "partition")));
         }
         if plan.moves.is_empty() && awaited == 0 && misled == 0 {
             mover.terminal.line("No move would improve the balance.");
-            return Ok(());
+            return unhealed.map_or(Ok(()), Err);
         }
         if !mover.confirm("Start the rebalance?")? {
-            return Ok(());
+            return unhealed.map_or(Ok(()), Err);
+        }
+        if round == 0 {
+            mover.claim(&[Job::Rebalance]);
         }
         mover.terminal.line("The moves are starting. `zwirn rebalance --cancel` cancels them.");
         let last = mover.execute(survey, &plan, |_| true)?;
         mover.elect_preferred(&last, |_| true)?;
         survey = mover.surveyor.complete_survey(&mut mover.client)?;
     }
+    unhealed.map_or(Ok(()), Err)?;
     mover.terminal.line("The rebalance is complete.");
     Ok(())
+}
+
+/// Returns a line about the offline replicas that the plan cannot replace.
+fn offline_obstacles(layout: &Layout, plan: &Plan) -> Option<String> {
+    let (obstacle, reason) = plan.obstacles.values().find_map(|obstacle| Some((obstacle, remedy(*obstacle, "")?)))?;
+    let same =
+        plan.obstacles.iter().filter(|(_, other)| *other == obstacle).map(|(index, _)| &layout.partitions[*index]);
+    Some(format!("The offline replicas of {} cannot be recreated: {reason}.", names(same)))
 }
 
 /// A plan that ignores a broker would be undone when it returns, and its copies would burden a weakened cluster.
@@ -82,14 +117,16 @@ fn refuse_outage(layout: &Layout) -> Result<(), String> {
     }
 }
 
-fn print_exceptions(layout: &Layout, terminal: &mut Terminal<'_>) {
+fn print_exceptions(layout: &Layout, plan: &Plan, terminal: &mut Terminal<'_>) {
     let lags = |p: &&PartitionState| !p.is_reassigning() && p.replicas.iter().any(|id| !p.isr.contains(id));
-    let lagging = names(layout.partitions.iter().filter(lags));
+    let lagging = names(
+        (0..).zip(&layout.partitions).filter(|(index, _)| !plan.moves.contains_key(index)).map(|(_, p)| p).filter(lags),
+    );
     if !lagging.is_empty() {
         terminal.line(format_args!("The plan leaves out partitions with a replica out of sync: {lagging}."));
     }
     for (id, broker) in layout.brokers.iter().filter(|(_, broker)| broker.is_alive) {
-        match broker.room {
+        match &broker.room {
             None => terminal.line(format_args!("Broker {id} is cordoned and gets no replicas.")),
             Some(room) if !room.fits(0) => {
                 terminal.line(format_args!("Broker {id} is below --min-free and gets no replicas."))

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metadata::planner::{Layout, PartitionState, Plan};
+use metadata::planner::{Layout, Obstacle, PartitionState, Plan};
 
 use crate::progress::size;
 use crate::terminal::Terminal;
@@ -19,6 +19,33 @@ pub fn ids<'a>(brokers: impl IntoIterator<Item = &'a i32>, separator: &str) -> S
     brokers.into_iter().map(i32::to_string).collect::<Vec<_>>().join(separator)
 }
 
+/// Returns why a partition cannot move and the remedy, or `None` if it only has to wait. `drained` lists the brokers of the command.
+pub fn remedy(obstacle: Obstacle, drained: &str) -> Option<String> {
+    Some(match obstacle {
+        Obstacle::Reassigning => return None,
+        Obstacle::NoLeader => {
+            "no live replica has all records. Start a broker that has them. If all are lost, delete the topic, or \
+                               accept a loss with an unclean election (`zwirn leader-election --help`)"
+                .to_owned()
+        }
+        Obstacle::Unregistered(id) => {
+            format!("another replica is on the unregistered broker {id}. Run `zwirn drain {drained}{id}`")
+        }
+        Obstacle::NoBroker => {
+            "too few other brokers are up and not cordoned. Add a broker, or lower the replication factor \
+                               (`zwirn reassign-partitions --help`)"
+                .to_owned()
+        }
+        Obstacle::NoRack => {
+            let or = if drained.is_empty() { "" } else { ", or use --ignore-racks" };
+            format!("the loss of a rack would cost more replicas than now. Add a broker to the old replica's rack{or}")
+        }
+        Obstacle::NoRoom => {
+            "no suitable broker has room. Free disk space, add a broker, or lower --min-free".to_owned()
+        }
+    })
+}
+
 /// Names the first few partitions and counts the rest.
 pub fn names<'a>(partitions: impl IntoIterator<Item = &'a PartitionState>) -> String {
     let mut partitions = partitions.into_iter();
@@ -30,14 +57,21 @@ pub fn names<'a>(partitions: impl IntoIterator<Item = &'a PartitionState>) -> St
 }
 
 pub fn print_plan(layout: &Layout, plan: &Plan, is_complete: bool, terminal: &mut Terminal<'_>) {
+    let rackless = layout.brokers_without_rack();
+    if !rackless.is_empty() {
+        terminal.error(format_args!(
+            "Warning: broker.rack is missing on broker {}. Such a broker may stand in any rack, so it gets few replicas or none.",
+            ids(&rackless, ", ")
+        ));
+    }
     let (mut rows, mut copies, mut bytes, mut leaders) = (Vec::new(), 0, 0, 0);
     for (index, to) in &plan.moves {
         let partition = &layout.partitions[*index];
-        let added = to.iter().filter(|id| !partition.replicas.contains(id)).count();
+        let added = to.iter().filter(|id| !partition.replicas.contains(id) && !partition.isr.contains(id)).count();
         copies += added;
         bytes += added as u64 * partition.bytes;
         leaders += usize::from(to.first() != partition.replicas.first());
-        let cost = if added == 0 { "leader only".to_owned() } else { size(added as u64 * partition.bytes) };
+        let cost = if added == 0 { "none".to_owned() } else { size(added as u64 * partition.bytes) };
         rows.push(vec![partition.name(), format!("{} -> {}", ids(&partition.replicas, ","), ids(to, ",")), cost]);
     }
     if rows.is_empty() {
@@ -69,7 +103,7 @@ fn broker_rows(layout: &Layout, plan: &Plan) -> Vec<Vec<String>> {
     }
     let row = |(id, [before, after]): (i32, [[u64; 3]; 2])| {
         let broker = layout.brokers.get(&id);
-        let state = match broker.map(|broker| (broker.is_alive, broker.room)) {
+        let state = match broker.map(|broker| (broker.is_alive, &broker.room)) {
             None => "unregistered",
             Some((false, _)) => "down",
             Some((true, None)) => "cordoned",

@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use metadata::planner::{BrokerState, Layout, PartitionState, Room};
+use metadata::planner::{BrokerState, DEVICE_TAG, DirSpace, Layout, PartitionState, Room};
 use protocol::error::ErrorCode;
 use protocol::messages::DescribeLogDirsRequest;
+use protocol::wire::UnknownTags;
 
 use crate::client::consumer::TopicPartition;
 use crate::client::{Client, ClientError, Target, Topics};
@@ -21,8 +22,10 @@ pub struct Survey {
     pub layout: Layout,
     /// The index of each partition in the layout.
     indexes: BTreeMap<TopicPartition, usize>,
-    /// The size of each replica on the brokers that answered.
-    sizes: BTreeMap<(TopicPartition, i32), u64>,
+    /// The size and the directory of each replica on the brokers that answered.
+    replicas: BTreeMap<(TopicPartition, i32), (u64, String)>,
+    /// The directories on each disk of each broker's room.
+    pub dirs: BTreeMap<i32, Vec<Vec<String>>>,
     /// The brokers that are not fenced and did not answer.
     silent: BTreeSet<i32>,
 }
@@ -34,8 +37,21 @@ impl Survey {
 
     /// Returns the bytes of the partition that a broker has.
     pub fn copied(&self, partition: &PartitionState, broker: i32) -> u64 {
-        let size = self.sizes.get(&((partition.topic.clone(), partition.number), broker));
-        size.map_or(0, |size| partition.bytes.min(*size))
+        let size = self.replicas.get(&((partition.topic.clone(), partition.number), broker));
+        size.map_or(0, |(size, _)| partition.bytes.min(*size))
+    }
+
+    /// Deducts the rest of each running copy from the room of its disk.
+    fn deduct_running_copies(&mut self) {
+        for partition in &self.layout.partitions {
+            for id in partition.adding.iter().filter(|id| !partition.isr.contains(id)) {
+                let rest = partition.bytes - self.copied(partition, *id);
+                let replica = self.replicas.get(&((partition.topic.clone(), partition.number), *id));
+                let disk = replica.and_then(|(_, dir)| self.dirs.get(id)?.iter().position(|dirs| dirs.contains(dir)));
+                let room = self.layout.brokers.get_mut(id).and_then(|broker| broker.room.as_mut());
+                room.into_iter().for_each(|room| room.take_from(disk, rest));
+            }
+        }
     }
 
     /// Returns the reason why no plan can rest on this survey.
@@ -43,7 +59,7 @@ impl Survey {
         if let Some(id) = self.silent.first() {
             return Some(format!("Broker {id} is not fenced and does not answer. Check its advertised listener."));
         }
-        let (((topic, _), id), _) = self.sizes.iter().find(|((key, _), _)| !self.indexes.contains_key(key))?;
+        let (((topic, _), id), _) = self.replicas.iter().find(|((key, _), _)| !self.indexes.contains_key(key))?;
         let topic = topic.escape_debug();
         Some(format!(
             "Broker {id} has the topic {topic}, which this user cannot see. The tool needs DESCRIBE on all topics."
@@ -108,11 +124,14 @@ impl Surveyor {
                 let key = (name.clone(), *number);
                 let moves = running.remove(&key);
                 let mut replicas = moves.as_ref().map_or(&partition.replicas, |moves| &moves.replicas).clone();
-                let size = |id: &i32| survey.sizes.get(&(key.clone(), *id)).copied();
+                let size = |id: &i32| survey.replicas.get(&(key.clone(), *id)).map(|(size, _)| *size);
                 let bytes = size(&partition.leader).or_else(|| replicas.iter().filter_map(size).max()).unwrap_or(0);
                 let (adding, removing) = moves.map(|moves| (moves.adding, moves.removing)).unwrap_or_default();
                 replicas.retain(|id| !removing.contains(id));
                 let (isr, leader) = (partition.isr.clone(), Some(partition.leader).filter(|id| *id >= 0));
+                // A broker that lists the replica is refilling it, or has a full disk.
+                let is_failed = |id: &i32| survey.dirs.contains_key(id) && size(id).is_none() && !isr.contains(id);
+                let offline = partition.offline_replicas.iter().copied().filter(is_failed).collect();
                 let (topic, number) = key.clone();
                 survey.indexes.insert(key, survey.layout.partitions.len());
                 survey.layout.partitions.push(PartitionState {
@@ -122,17 +141,19 @@ impl Surveyor {
                     adding,
                     removing,
                     isr,
+                    offline,
                     leader,
                     bytes,
                 });
             }
         }
+        survey.deduct_running_copies();
         Ok(survey)
     }
 
     /// Adds a broker's replicas to the survey, and returns its room if it has an online directory without a cordon.
     fn read_dirs(&mut self, broker: i32, survey: &mut Survey) -> Result<Option<Room>, ClientError> {
-        let request = |_: i16| DescribeLogDirsRequest { topics: None, ..Default::default() };
+        let request = |_: i16| DescribeLogDirsRequest { topics: None, unknown_tags: UnknownTags::one(DEVICE_TAG, &[]) };
         let answer = self.probe.once(Target::Broker(broker), request)?;
         let response = answer.get()?;
         if response.error_code != 0 {
@@ -143,14 +164,20 @@ impl Surveyor {
             for topic in &dir.topics {
                 for replica in topic.partitions.iter().filter(|replica| !replica.is_future_key) {
                     let key = ((topic.name.to_string(), replica.partition_index), broker);
-                    survey.sizes.insert(key, replica.partition_size.clamp(0, REPLICA_BYTES_MAX) as u64);
+                    let size = replica.partition_size.clamp(0, REPLICA_BYTES_MAX) as u64;
+                    survey.replicas.insert(key, (size, dir.log_dir.to_string()));
                 }
             }
             // Kafka before 3.3 reports −1 for the free space.
             let free = u64::try_from(dir.usable_bytes).unwrap_or(u64::MAX);
-            spaces.extend((!dir.is_cordoned).then_some((free, dir.total_bytes.max(0) as u64)));
+            let device =
+                dir.unknown_tags.get(DEVICE_TAG).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
+            let space = DirSpace { name: dir.log_dir.to_string(), free, total: dir.total_bytes.max(0) as u64, device };
+            spaces.extend((!dir.is_cordoned).then_some(space));
         }
-        Ok((!spaces.is_empty()).then(|| Room::of_dirs(&spaces, self.free_percent_min)))
+        let (room, dirs) = Room::of_dirs(spaces, self.free_percent_min);
+        survey.dirs.insert(broker, dirs);
+        Ok((!room.0.is_empty()).then_some(room))
     }
 }
 

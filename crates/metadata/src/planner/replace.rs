@@ -1,0 +1,109 @@
+//! Finds other brokers for replicas that have to leave theirs: those of a drained or lost broker, or of a failed directory.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, BTreeSet};
+
+use super::{Layout, Obstacle, Plan, Planner, RackSpread};
+
+/// The replicas that a plan replaces.
+#[derive(Clone, Debug, Default)]
+pub struct Departures {
+    /// All replicas of these brokers leave.
+    pub brokers: BTreeSet<i32>,
+    /// The offline replicas of these brokers leave.
+    pub failed_dirs: BTreeSet<i32>,
+    /// A partition may end up less spread over racks than it is.
+    pub ignores_racks: bool,
+}
+
+impl Departures {
+    /// Returns the brokers that have to give up their replica of the partition.
+    pub fn of(&self, partition: &super::PartitionState) -> Vec<i32> {
+        let is_failed = |id: &i32| self.failed_dirs.contains(id) && partition.offline.contains(id);
+        partition.replicas.iter().copied().filter(|id| self.brokers.contains(id) || is_failed(id)).collect()
+    }
+}
+
+impl Layout {
+    /// Plans to move all replicas off the `leaving` brokers. The partitions that move also replace their offline replicas, if they can.
+    pub fn drain(&self, leaving: &BTreeSet<i32>, keeps_racks: bool) -> Plan {
+        self.replace(
+            &Departures { brokers: leaving.clone(), ignores_racks: !keeps_racks, ..Departures::default() },
+            true,
+        )
+    }
+
+    /// With `heals_others`, a partition that moves anyway also replaces its other offline replicas, if it can.
+    pub fn replace(&self, departures: &Departures, heals_others: bool) -> Plan {
+        let mut planner = Planner::new(self);
+        planner.rooms.retain(|id, _| !departures.brokers.contains(id));
+        let obstacles = planner.replace_all(departures, heals_others);
+        let has_new_leader =
+            |index: &usize| planner.replicas[*index].first() != self.partitions[*index].replicas.first();
+        planner.spread_leaders(&(0..self.partitions.len()).filter(has_new_leader).collect());
+        Plan { obstacles, ..planner.finish() }
+    }
+}
+
+impl Planner<'_> {
+    pub(super) fn replace_all(&mut self, departures: &Departures, heals_others: bool) -> BTreeMap<usize, Obstacle> {
+        let partitions = &self.layout.partitions;
+        let mut affected: Vec<(usize, Vec<i32>)> = partitions.iter().map(|p| departures.of(p)).enumerate().collect();
+        affected.retain(|(_, old)| !old.is_empty());
+        // Large partitions are the hardest to place.
+        affected.sort_by_key(|(index, _)| Reverse(partitions[*index].bytes));
+        let mut obstacles = BTreeMap::new();
+        for (index, old) in affected {
+            let partition = &partitions[index];
+            let all =
+                partition.replicas.iter().copied().filter(|id| old.contains(id) || partition.offline.contains(id));
+            let all: Vec<i32> = all.collect();
+            let is_healed = heals_others && all != old && self.replace(index, &all, departures.ignores_racks).is_ok();
+            if !is_healed && let Err(obstacle) = self.replace(index, &old, departures.ignores_racks) {
+                obstacles.insert(index, obstacle);
+            }
+        }
+        obstacles
+    }
+
+    /// Replaces all `old` replicas of a partition, or none.
+    fn replace(&mut self, index: usize, old: &[i32], ignores_racks: bool) -> Result<(), Obstacle> {
+        let (layout, partition) = (self.layout, &self.layout.partitions[index]);
+        let kept: Vec<i32> = partition.replicas.iter().copied().filter(|id| !old.contains(id)).collect();
+        // A reassignment that is to keep a dead replica may never end, so it is redirected.
+        let is_stuck = old.iter().any(|id| !layout.is_alive(*id) || partition.offline.contains(id));
+        if partition.leader.is_none() {
+            return Err(Obstacle::NoLeader);
+        } else if partition.is_reassigning() && !is_stuck {
+            return Err(Obstacle::Reassigning);
+        } else if let Some(id) = kept.iter().find(|id| !layout.brokers.contains_key(id)) {
+            return Err(Obstacle::Unregistered(*id));
+        }
+        let before = self.spread(partition.replicas.iter().copied());
+        let is_safe = |all: &Vec<i32>| ignores_racks || self.spread(all.iter().copied()).is_as_safe_as(&before);
+        match self.complete(index, kept.clone(), true).filter(is_safe) {
+            Some(all) => old.iter().zip(&all[kept.len()..]).for_each(|(from, to)| self.relocate(index, *from, *to)),
+            None => match self.complete(index, kept, false) {
+                None => return Err(Obstacle::NoBroker),
+                Some(all) => return Err(if is_safe(&all) { Obstacle::NoRoom } else { Obstacle::NoRack }),
+            },
+        }
+        Ok(())
+    }
+
+    /// Adds the brokers that spread the partition best, and among them the least loaded, until it has its replication factor again.
+    fn complete(&self, index: usize, mut replicas: Vec<i32>, needs_room: bool) -> Option<Vec<i32>> {
+        let partition = &self.layout.partitions[index];
+        while replicas.len() < partition.replicas.len() {
+            let is_taken =
+                |id: &i32| [&replicas, &partition.replicas, &partition.offline].iter().any(|ids| ids.contains(id));
+            let candidates = self.rooms.keys().copied().filter(|id| !is_taken(id));
+            let rank = |id: &i32| -> (RackSpread, _) {
+                let spread = self.spread(replicas.iter().copied().chain([*id]));
+                (spread, (!self.has_copy(index, *id), self.load(*id), self.topic_count(index, *id)))
+            };
+            replicas.push(candidates.filter(|id| !needs_room || self.fits(index, *id)).min_by_key(rank)?);
+        }
+        Some(replicas)
+    }
+}

@@ -1,0 +1,62 @@
+//! Keeps new replicas off a broker that is being drained (KIP-1066), and restores its earlier cordon afterwards.
+
+use protocol::enums::config_source::DYNAMIC_BROKER;
+
+use crate::client::{Client, ClientError, Resource};
+
+const CORDON: &str = "cordoned.log.dirs";
+const ALL_DIRS: &str = "*";
+/// The request that cordons all directories saves here those that were cordoned before, if any were.
+const PREVIOUS: &str = "zwirn.drain.previous.cordon";
+
+/// A broker's dynamic values. Apache Kafka hides the value of a key that it does not know.
+struct Cordons {
+    current: Option<String>,
+    previous: Option<Option<String>>,
+}
+
+fn resource(broker: i32) -> Resource {
+    Resource { kind: Resource::BROKER, name: broker.to_string() }
+}
+
+fn read(client: &mut Client, broker: i32) -> Result<Cordons, ClientError> {
+    let configs = client.describe_configs(&resource(broker))?;
+    let value =
+        |key: &str| configs.iter().find(|c| c.name == key && c.source == DYNAMIC_BROKER).map(|c| c.value.clone());
+    Ok(Cordons { current: value(CORDON).flatten(), previous: value(PREVIOUS) })
+}
+
+/// Returns the line that reports the cordon.
+pub fn set(client: &mut Client, broker: i32) -> Result<String, ClientError> {
+    let Cordons { current, previous } = read(client, broker)?;
+    if current.as_deref() == Some(ALL_DIRS) {
+        return Ok(format!("Broker {broker} is cordoned already ({CORDON}={ALL_DIRS})."));
+    }
+    let before = current.filter(|dirs| !dirs.is_empty());
+    let saved = before.clone().map(|dirs| (PREVIOUS.to_owned(), dirs));
+    let outdated = (previous.is_some() && saved.is_none()).then(|| PREVIOUS.to_owned());
+    let changes: Vec<_> = saved.into_iter().chain([(CORDON.to_owned(), ALL_DIRS.to_owned())]).collect();
+    client.alter_configs(&resource(broker), outdated.as_slice(), &changes)?;
+    let before = before.map(|dirs| format!(", instead of {}", dirs.escape_debug())).unwrap_or_default();
+    Ok(format!("Broker {broker} is cordoned ({CORDON}={ALL_DIRS}{before})."))
+}
+
+/// Returns the line that reports the result, or `None` if the broker has no drain's cordon.
+pub fn lift(client: &mut Client, broker: i32) -> Result<Option<String>, ClientError> {
+    let Cordons { current, previous } = read(client, broker)?;
+    Ok(Some(match previous {
+        _ if current.as_deref() != Some(ALL_DIRS) => return Ok(None),
+        None => {
+            client.alter_configs(&resource(broker), &[CORDON.to_owned()], &[])?;
+            format!("Broker {broker} takes new replicas again.")
+        }
+        Some(Some(dirs)) => {
+            client.alter_configs(&resource(broker), &[PREVIOUS.to_owned()], &[(CORDON.to_owned(), dirs.clone())])?;
+            format!("Broker {broker} takes new replicas again, except in {}, as before the drain.", dirs.escape_debug())
+        }
+        Some(None) => format!(
+            "Broker {broker} stays cordoned: it does not show which directories were cordoned before the drain. Set {CORDON} \
+             with `zwirn configs`."
+        ),
+    }))
+}
