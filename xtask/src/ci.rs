@@ -13,10 +13,19 @@ use acceptance::{
 use crate::report::{self, SkipPolicy};
 use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, request_work, tidy};
 
-const USAGE: &str = "usage: cargo xtask test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
+const USAGE: &str =
+    "usage: cargo xtask test [--quick|--rest] [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
 
 /// Each seed takes about a second.
 const SIMULATOR_SEEDS: &str = "100";
+
+/// The stages that need only Rust and a C compiler, and take a few minutes together once everything is built.
+#[rustfmt::skip]
+const QUICK: &[&str] = &[
+    "fmt", "codegen", "tidy", "clippy", "unit tests", "simulator", "release build", "story by-hand", "story drain", "story roles-apart",
+    "story dynamic-quorum", "story disk-replaced", "story refused-at-start", "story listeners", "story bad-input", "story bad-batches",
+    "story busy-node", "story demo", "story dev", "story dev-secure", "story scrub", "story lost-metadata", "story verify", "story why",
+];
 
 /// The CPU-bound stages. Those that find a mistake soonest come first.
 fn computing() -> Vec<Stage> {
@@ -38,12 +47,9 @@ fn computing() -> Vec<Stage> {
         Stage::new("compaction", compaction::stage),
         Stage::new("simulator", |root| {
             simulate(root, &["--seeds", SIMULATOR_SEEDS])?;
-            // The runs from this seed on have a streams group.
-            simulate(root, &["--seeds", "6", "--from", "7000000"])?;
-            // The runs from this seed on lose brokers, which the controller replaces.
-            simulate(root, &["--seeds", "8", "--from", "9000000"])?;
-            // Those from this seed on have a share group.
-            simulate(root, &["--seeds", "8", "--from", "8000000"])?;
+            for (workload, seeds) in [("streams", "6"), ("replacement", "8"), ("share", "8")] {
+                simulate(root, &["--workload", workload, "--seeds", seeds])?;
+            }
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),
@@ -130,11 +136,12 @@ fn waiting() -> Vec<Stage> {
 }
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
-    let (mut only, mut has_long) = (Vec::new(), false);
+    let (mut only, mut has_long, mut is_quick) = (Vec::new(), false, None);
     let mut policy = SkipPolicy::default();
     let mut rest = args.iter();
     while let Some(arg) = rest.next() {
         match *arg {
+            "--quick" | "--rest" => is_quick = Some(*arg == "--quick"),
             "--long" => has_long = true,
             "--only" if rest.len() > 0 => only.extend(rest.next()),
             "--fail-on-skip" => policy.fails = true,
@@ -143,13 +150,15 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         }
     }
     let (mut computing, mut waiting) = (computing(), waiting());
-    let mut named = only.iter().chain(&policy.allowed);
+    let mut named = only.iter().chain(&policy.allowed).chain(QUICK);
     if let Some(unknown) = named.find(|name| computing.iter().chain(&waiting).all(|stage| stage.name != **name)) {
         return Err(format!("no stage is called {unknown}"));
     }
     for stages in [&mut computing, &mut waiting] {
         stages.retain(|stage| match only[..] {
-            [] => has_long || !stage.is_long,
+            [] => {
+                (has_long || !stage.is_long) && is_quick.is_none_or(|is_quick| is_quick == QUICK.contains(&stage.name))
+            }
             _ => only.contains(&stage.name),
         });
     }

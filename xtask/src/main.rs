@@ -24,8 +24,9 @@ use acceptance::{
 
 const USAGE: &str = "\
 usage: cargo xtask <command>
-  test [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]
-                          everything CI runs; --long adds the long stages, --only runs just these stages,
+  test [--quick|--rest] [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]
+                          everything CI runs; --quick is the part that needs only Rust and a C compiler, --rest the other,
+                          --long adds the long stages, --only runs just these stages,
                           --fail-on-skip fails if a stage lacks a prerequisite
   lint                    linters and type checkers on new Python, TypeScript and JavaScript files
   tidy [--write]          checks layers, forbidden calls, lengths and differences; --write updates generated pages

@@ -46,6 +46,7 @@ use crate::mutations::MUTATIONS;
 const USAGE: &str = "\
 usage: simulator --seed N [--print]    runs one seed and prints its digest and violations
        simulator --seeds N [--from M]  runs N seeds and lists those that fail
+                 [--workload NAME]     takes them from the runs with a streams or share group, or with a broker's replacement
        simulator --mutation NAME       enables a deliberate bug and expects its checker to report it (with --seed N: in that run)
        simulator --mutations           does that for every mutation
        simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
@@ -65,6 +66,8 @@ struct Options {
     seed: Option<u64>,
     seeds: Option<u64>,
     from: u64,
+    /// The first seed of the workload.
+    workload: Option<u64>,
     mutation: Option<String>,
     all_mutations: bool,
     causes: bool,
@@ -100,7 +103,9 @@ fn main() -> ExitCode {
     let passed = match (&options.seed, &options.seeds, &options.mutation) {
         _ if let Some(suite) = options.suite => run_suite(suite, &options),
         (Some(seed), _, mutation) => run_one(*seed, mutation.as_deref(), options.is_printed),
-        (None, Some(seeds), None) => run_many(options.from, *seeds),
+        (None, Some(seeds), None) => {
+            run_many(options.workload.map_or(options.from, |first| first + options.from - 1), *seeds)
+        }
         (None, None, Some(name)) => is_detected(name),
         (None, None, None) if options.causes => causes::run_all(&options.case, options.is_printed),
         (None, None, None) if options.all_mutations => {
@@ -125,6 +130,18 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--seed" => options.seed = Some(number(value()?)?),
             "--seeds" => options.seeds = Some(number(value()?)?),
             "--from" => options.from = number(value()?)?,
+            "--workload" => {
+                options.workload = Some(match value()?.as_str() {
+                    "streams" => membership::streams::SEEDS.start,
+                    "share" => share::SEEDS.start,
+                    "replacement" => replacement::SEEDS.start,
+                    other => {
+                        return Err(format!(
+                            "unknown workload {other}; the workloads are streams, share and replacement"
+                        ));
+                    }
+                });
+            }
             "--mutations" => options.all_mutations = true,
             "--causes" => options.causes = true,
             "--damage-matrix" => options.suite = Some(Suite::DamageMatrix),
@@ -147,6 +164,9 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             }
             _ => return Err(format!("unknown argument {arg}")),
         }
+    }
+    if options.workload.is_some() && (options.seeds.is_none() || options.seed.is_some() || options.from == 0) {
+        return Err("--workload needs --seeds, and counts --from from 1".to_owned());
     }
     Ok(options)
 }

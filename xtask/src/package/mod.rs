@@ -29,22 +29,16 @@ usage: cargo xtask package <name>
   static          a statically linked binary
   wheel, npm, maven, crate
                   a test cluster for Python, Node.js, Java or Rust; see docs/testing.md
-ZWIRN_BINARY=PATH packages that binary instead of building one, except for static and image-static.";
+  release         all of them, with SHA256SUMS: target/packages/zwirn-VERSION
+ZWIRN_BINARY=PATH packages that binary instead of building one, except for static and image-static.
+release then leaves those two out.";
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let made = match args {
-        ["image"] => image::debian(root, &binary(root)?)?,
-        ["image-static"] => image::binary_only(root, &static_binary(root)?)?,
-        ["deb"] => deb::make(root, &binary(root)?)?,
-        ["archive"] => archive::make(root, &binary(root)?)?,
-        ["static"] => {
-            let to = dir(root)?.join("zwirn");
-            strip(&static_binary(root)?, &to)?;
-            to
-        }
-        [kind] if testkit::KINDS.contains(kind) => testkit::package(root, kind, &binary(root)?, &dir(root)?)?,
+        ["release"] => release(root)?,
+        [kind] => make(root, kind)?,
         _ => return Err(USAGE.to_owned()),
     };
     if made.is_dir() {
@@ -53,6 +47,45 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     }
     println!("{}: {}", made.display(), size(&made)?);
     Ok(())
+}
+
+fn make(root: &Path, kind: &str) -> Result<PathBuf, String> {
+    match kind {
+        "image" => image::debian(root, &binary(root)?),
+        "image-static" => image::binary_only(root, &static_binary(root)?),
+        "deb" => deb::make(root, &binary(root)?),
+        "archive" => archive::make(root, &binary(root)?),
+        "static" => {
+            let to = dir(root)?.join("zwirn");
+            strip(&static_binary(root)?, &to).map(|()| to)
+        }
+        _ if testkit::KINDS.contains(&kind) => testkit::package(root, kind, &binary(root)?, &dir(root)?),
+        _ => Err(USAGE.to_owned()),
+    }
+}
+
+/// Collects every package in one directory, next to their checksums. A package that is a directory becomes an archive.
+fn release(root: &Path) -> Result<PathBuf, String> {
+    let out = dir(root)?.join(format!("zwirn-{VERSION}"));
+    fresh(&out)?;
+    let statics = ["static", "image-static"].into_iter().filter(|_| std::env::var_os("ZWIRN_BINARY").is_none());
+    let mut sum = Command::new("sha256sum");
+    for kind in ["archive", "deb", "image"].into_iter().chain(statics).chain(testkit::KINDS) {
+        let made = make(root, kind)?;
+        if made.is_dir() {
+            let (name, mut tar) = (format!("zwirn-{VERSION}-{kind}.tar.gz"), Command::new("tar"));
+            tar.arg("-czf").arg(out.join(&name)).arg("-C").arg(&made).arg(".");
+            output(tar)?;
+            sum.arg(name);
+        } else {
+            let name = made.file_name().ok_or("a package has a name")?;
+            fs::copy(&made, out.join(name)).map_err(|error| format!("{}: {error}", made.display()))?;
+            sum.arg(name);
+        }
+    }
+    sum.current_dir(&out);
+    put(&out.join("SHA256SUMS"), &format!("{}\n", output(sum)?.trim_end()))?;
+    Ok(out)
 }
 
 /// Uses the image that was built last, or builds one.

@@ -19,21 +19,7 @@ impl Client {
         let brokers = self.describe_cluster(true)?.nodes;
         let is_broker = brokers.iter().any(|other| other.id == node);
         let live_brokers: Vec<i32> = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
-        let api_timeout = self.settings.api_timeout;
-        self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
-        let quorum = self.describe_quorum();
-        self.settings.api_timeout = api_timeout;
-        let quorum = quorum.map_err(|error| match error {
-            ClientError::Timeout(_) => ClientError::Timeout(NO_CONTROLLER.to_owned()),
-            other => other,
-        })?;
-        let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
-        let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
-        let in_touch = quorum.voters.iter().filter(|voter| {
-            let follows = voter.log_end_offset >= quorum.high_watermark;
-            voter.id == quorum.leader || (follows && latest_ms - voter.last_fetch_ms <= IN_TOUCH_MS)
-        });
-        let voters_caught_up = in_touch.map(|voter| voter.id).collect();
+        let (voters, voters_caught_up) = self.voters_in_touch()?;
         let names: Vec<String> = self.topic_names()?.into_keys().collect();
         let mut partitions = Vec::new();
         for topic in self.describe_by_metadata(&names)? {
@@ -85,6 +71,25 @@ impl Client {
             damaged_replicas,
             gaps,
         })
+    }
+
+    /// Returns the quorum's voters, and those of them that have caught up.
+    fn voters_in_touch(&mut self) -> Result<(Vec<i32>, Vec<i32>), ClientError> {
+        let api_timeout = self.settings.api_timeout;
+        self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
+        let quorum = self.describe_quorum();
+        self.settings.api_timeout = api_timeout;
+        let quorum = quorum.map_err(|error| match error {
+            ClientError::Timeout(_) => ClientError::Timeout(NO_CONTROLLER.to_owned()),
+            other => other,
+        })?;
+        let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
+        let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
+        let in_touch = quorum.voters.iter().filter(|voter| {
+            let follows = voter.log_end_offset >= quorum.high_watermark;
+            voter.id == quorum.leader || (follows && latest_ms - voter.last_fetch_ms <= IN_TOUCH_MS)
+        });
+        Ok((voters, in_touch.map(|voter| voter.id).collect()))
     }
 
     /// Returns a sentence if the broker has, or may have, a replica of another topic than the visible ones.
