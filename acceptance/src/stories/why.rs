@@ -79,7 +79,7 @@ fn check_groups(env: &Env, servers: &str) -> Result<(), String> {
     run("consumer-groups --group billing --reset-offsets --topic orders:0 --to-earliest --execute")?.good()?;
     run("why billing")?.good()?.has("about the group of that name")?.has("orders-0 from no offset to 0")?;
     run("consumer-groups --group orders --reset-offsets --topic orders:0 --to-earliest --execute")?.good()?;
-    run("why orders")?.good()?.has("`zwirn why --group orders` explains it")?;
+    run("why orders")?.good()?.has("`zwirn why --group orders --bootstrap-server ")?;
     run("why biling")?.code_is(1).map(drop)
 }
 

@@ -57,7 +57,7 @@ impl Client {
         let (damaged_replicas, silent) = self.damaged_replicas(&brokers);
         for id in silent.into_iter().filter(|id| *id != node && partitions.iter().any(|hosted| hosted.isr.contains(id)))
         {
-            gaps.push(format!("broker {id} would have to take over, and does not say whether its replicas are intact; run zwirn why --broker {id}"));
+            gaps.push(format!("broker {id} would have to take over, and does not say whether its replicas are intact; run `zwirn why --broker {id}`"));
         }
         let is_known = is_broker || voters.contains(&node);
         Ok(ClusterState {

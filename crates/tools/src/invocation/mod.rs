@@ -4,9 +4,12 @@
 //! [`crate::profile`], refuses doubtful files, and exits with 1 after every failure. This module adds the address and the login to
 //! the arguments, so no tool knows about profiles.
 
+mod advice;
 mod names;
 
 pub use names::complete_names;
+
+use advice::{AdviceWriter, shell_option};
 
 use crate::Tool;
 use crate::argparse::{self, Kind};
@@ -52,6 +55,12 @@ impl Tool {
             }
             return 0;
         }
+        let options = line.options_for_advice();
+        let (mut out, mut err) = (
+            AdviceWriter { inner: terminal.out, options: &options },
+            AdviceWriter { inner: terminal.err, options: &options },
+        );
+        let terminal = &mut Terminal { out: &mut out, err: &mut err };
         let completed = line.complete(environment, &mut |warning| terminal.error(printable(warning)));
         match completed.map(|args| (self.main)(&args, terminal)) {
             Ok(TOLERATED_FAILURE) => 1,
@@ -194,6 +203,15 @@ impl<'a> CommandLine<'a> {
 
     fn given_config(&self) -> Option<String> {
         self.values(&CONFIG_OPTIONS).or_else(|| self.values(&["config"]).filter(|_| self.tool.name == "cluster"))
+    }
+
+    /// Returns the options with which the command line has chosen its cluster, if its output is advice and not data.
+    fn options_for_advice(&self) -> String {
+        let has_advice =
+            ["why", "can-stop", "drain", "rebalance", "metadata", "verify", "lag"].contains(&self.tool.name);
+        let chosen = ["profile", "bootstrap-server", "bootstrap-controller", "command-config"];
+        let given = self.options.iter().filter(|(long, _)| has_advice && !self.has("json") && chosen.contains(long));
+        given.filter_map(|(long, value)| Some(shell_option(long, value.as_deref()?))).collect()
     }
 
     /// Returns the address and the login that the command uses.

@@ -56,7 +56,7 @@ pub fn lift(client: &mut Client, broker: i32) -> Result<Option<String>, ClientEr
         }
         Some(None) => format!(
             "Broker {broker} stays cordoned: it does not show which directories were cordoned before the drain. Set {CORDON} \
-             with `zwirn configs`."
+             yourself."
         ),
     }))
 }
