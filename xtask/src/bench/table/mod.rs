@@ -152,9 +152,10 @@ fn record(workload: &Workload, peer: Peer, values: Vec<Option<f64>>, results: &m
 
 fn write(dir: &Path, results: &Results) -> Result<(), String> {
     std::fs::create_dir_all(dir).map_err(|e| format!("{}: {e}", dir.display()))?;
+    let previous = std::fs::read_to_string(dir.join("benchmarks.md")).unwrap_or_default();
     let files = [
         ("benchmarks.json", results.to_json()),
-        ("benchmarks.md", page::page(results)),
+        ("benchmarks.md", page::page(results, &previous)),
         ("benchmarks-kafka.svg", plot::beside_kafka(results)),
         ("benchmarks-floor.svg", plot::beside_floor(results)),
     ];

@@ -15,7 +15,7 @@ const HEAD: &str = "\
 
 `cargo xtask bench --write` runs the same load against Apache Kafka 4.4.0, Zwirn and the *floor*, and generates this page. The
 floor (`xtask/floor`) is a minimal program that verifies checksums, appends batches to files, replicates them to two followers
-and answers. It shows roughly the least that any broker needs on the machine.
+and answers. It shows roughly the least that any broker needs on the machine. [benchmarks.json](benchmarks.json) has the raw samples.
 ";
 
 const RULES: &str = "\
@@ -50,6 +50,8 @@ const CORES: &str = "
 
 One node receives compressed batches of 16 KiB over 200 connections to 100 partitions, and has to decompress them. The
 clients run on the same machine, and only while a processor is idle. The figures are medians of rounds in which the nodes take turns.
+The gain is the speed per processor that the clients left free, times all processors, relative to one processor.
+`client_cores` in [benchmarks.json](benchmarks.json) has the processors that the clients used.
 ";
 
 const LOCK: &str = "
@@ -81,7 +83,7 @@ const KILLED: &str = "
 ## A killed broker
 
 Clients with default settings repeat one small operation, all at the same time. Then the partition's leader or the coordinator
-gets `kill -9`. The table shows the longest time that one operation took, in ms: the median and the worst of that many kills.
+gets `kill -9`. The table shows the longest time that one operation took, in ms, as the median and the worst of all kills.
 
 With Zwirn, pauses beyond half a second come from the clients. franz-go doubles its backoff with each refused connection, and
 KafkaJS keeps asking the old coordinator until its consumer fails and restarts.
@@ -101,8 +103,9 @@ These limits come first at that scale. They are extrapolated from the figures ab
 nodes, and from 15 idle nodes:
 
 - **Open files.** A log in use keeps one file open, or two once it has a second segment. An older segment that is read
-  stays open until the next segment begins. Idle logs need no open file. A node at its limit (`ulimit -n`) refuses
-  operations that need another file, and exits if it cannot persist its quorum vote.
+  stays open until the next segment begins. Idle logs need no open file. A node near its limit (`ulimit -n`) refuses
+  new clients. At the limit it refuses operations that need another file, and exits if it cannot persist its
+  quorum vote.
 - **Replication peers.** An idle node spends 0.07 % of a core on each broker that it shares partitions with. A thousand
   such brokers cost two thirds of a core.
 - **Metadata responses.** A partition takes 42 bytes of a response, so each request for all topics returns 42 MB.
@@ -110,7 +113,26 @@ nodes, and from 15 idle nodes:
 - **The controller** scans all partitions when a broker joins or leaves. The metadata log takes 70 bytes per partition.
 ";
 
-pub fn page(results: &Results) -> String {
+/// These comments enclose the sections that are written by hand.
+const MANUAL_BEGIN: &str =
+    "<!-- The sections up to the next comment are written by hand. The generator keeps them. -->";
+const MANUAL_END: &str = "<!-- The rest of the page is generated. -->";
+
+/// The rows of `bench scale` appear in the order of these prefixes.
+const SCALE_ORDER: &[&str] = &[
+    "partitions",
+    "groups",
+    "memory",
+    "with connections",
+    "a broker killed",
+    "a broker",
+    "the active controller killed",
+    "the active",
+    "rolling",
+];
+
+/// Renders the page, and keeps the hand-written sections of the `previous` one.
+pub fn page(results: &Results, previous: &str) -> String {
     let mut out = HEAD.to_owned();
     let _ = write!(
         out,
@@ -122,15 +144,15 @@ pub fn page(results: &Results) -> String {
         out += "![Zwirn beside the floor](benchmarks-floor.svg)\n\n";
     }
     let _ = writeln!(out, "{}\n## Workloads\n", table(results));
-    let _ = writeln!(
-        out,
-        "| name | what | Kafka's warm-up (CPU of each window) | measured by | on |\n|---|---|---|---|---|"
-    );
+    let _ = writeln!(out, "| name | what | Kafka's warm-up | measured by | on |\n|---|---|---|---|---|");
     for workload in WORKLOADS {
         if let Some((command, date)) = results.source(workload.name) {
             let rate = results.rate(workload.name).filter(|rate| workload.rate != Some(*rate));
-            let rate = rate.map_or_else(String::new, |rate| format!("; here at {rate} MB/s"));
-            let warm_ups = results.warm_ups(workload.name).join("; ");
+            let rate = rate.map_or_else(String::new, |rate| format!("; this run lowered the rate to {rate} MB/s"));
+            let warm_ups = results.warm_ups(workload.name);
+            // The samples in parentheses stay in benchmarks.json.
+            let warm_ups: Vec<&str> = warm_ups.iter().filter_map(|text| text.split(" (").next()).collect();
+            let warm_ups = warm_ups.join("; ");
             let _ =
                 writeln!(out, "| {} | {}{rate} | {warm_ups} | `{command}` | {date} |", workload.name, workload.what);
         }
@@ -140,7 +162,11 @@ pub fn page(results: &Results) -> String {
         let _ = writeln!(out, "\nThese workloads have no complete run against a warm JVM: {}.", missing.join(", "));
     }
     let _ = write!(out, "\n{RULES}");
-    out + &processors(results) + &encryption(results) + &sustained(results) + &killed_broker(results) + &many(results)
+    out = out + &processors(results) + &encryption(results) + &sustained(results) + &killed_broker(results);
+    if let Some((manual, _)) = previous.split_once(MANUAL_BEGIN).and_then(|(_, rest)| rest.split_once(MANUAL_END)) {
+        let _ = writeln!(out, "\n{MANUAL_BEGIN}{manual}{MANUAL_END}");
+    }
+    out + &many(results)
 }
 
 /// Formats the results of `bench sustained`.
@@ -199,6 +225,8 @@ fn many(results: &Results) -> String {
     let heads: Vec<String> = runs.keys().map(|run| run.trim().replacen(' ', " partitions, ", 1)).collect();
     let mut out = format!("{MANY}\n| | {} |\n|---|{}\n", heads.join(" | "), "--:|".repeat(heads.len()));
     let names: BTreeSet<&String> = runs.values().filter_map(Value::as_object).flat_map(Map::keys).collect();
+    let mut names = Vec::from_iter(names);
+    names.sort_by_key(|name| SCALE_ORDER.iter().position(|prefix| name.starts_with(*prefix)));
     for name in names {
         let cells: Vec<String> = runs.values().map(|run| number(run[name].as_f64())).collect();
         let _ = writeln!(out, "| {name} | {} |", cells.join(" | "));
@@ -214,12 +242,18 @@ fn many(results: &Results) -> String {
 /// Formats the results of `bench failover`.
 fn killed_broker(results: &Results) -> String {
     let Some(date) = results.costs_date() else { return String::new() };
-    let mut out = format!("{KILLED}\n| operation | client | Kafka | Zwirn |\n|---|---|--:|--:|\n");
+    let mut out = format!(
+        "{KILLED}\n| operation | client | Kafka, median | worst | kills | Zwirn, median | worst | kills |\n\
+         |---|---|--:|--:|--:|--:|--:|--:|\n"
+    );
     let shown = |kills: Option<Kills>| {
-        kills.map_or_else(String::new, |kills| format!("{} / {} of {}", kills.median_ms, kills.worst_ms, kills.count))
+        kills.map_or_else(
+            || " |  | ".to_owned(),
+            |kills| format!("{} | {} | {}", kills.median_ms, kills.worst_ms, kills.count),
+        )
     };
     for row in results.costs() {
-        let (what, client) = (row.what, row.client);
+        let (what, client) = (row.what.replace(", 1 partitions", ", 1 partition"), row.client);
         let _ = writeln!(out, "| {what} | {client} | {} | {} |", shown(row.kafka), shown(row.zwirn));
     }
     let _ = writeln!(

@@ -122,7 +122,7 @@ pub const WORKLOADS: &[Workload] = &[
     },
     Workload {
         name: "partitions",
-        what: "many partitions with three replicas each, at rest; then a node is killed, and started once it has left the ISRs",
+        what: "10,000 partitions (1,000 with --quick) with three replicas each, at rest; then a node is killed, and started once it has left the ISRs",
         figures: &[
             less("CPU of a node at rest", "% of a core", None),
             less("memory of the largest node", "MB", None),
