@@ -4,7 +4,7 @@
 #   kubectl -n kafka create secret generic kafka-cluster --from-literal=id="$(zwirn storage random-uuid)"
 #   kubectl -n kafka apply -f combined.yaml
 #
-# Clients inside Kubernetes use kafka.kafka.svc:9092. docs/kubernetes.md explains the choices.
+# Clients inside Kubernetes use kafka.kafka.svc:9092. docs/install.md explains the choices.
 ---
 apiVersion: v1
 kind: ConfigMap

@@ -107,7 +107,7 @@ groups:
         labels: {severity: critical}
         annotations:
           summary: "{{ $labels.instance }} has found replicas with different committed records"
-          action: Run zwirn verify. Stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it. See docs/verify.md.
+          action: Run zwirn verify. Stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it. See docs/repair.md.
 
       - alert: KafkaSegmentUnreadable
         expr: increase(zwirn_scrub_read_errors_total[1h]) > 0
@@ -121,7 +121,7 @@ groups:
         labels: {severity: warning}
         annotations:
           summary: "{{ $labels.instance }} has quarantined records ({{ $labels.reason }}) that the partition may lack"
-          action: Run zwirn quarantine list, replay or export what you need, then purge the entries. See docs/quarantine.md.
+          action: Run zwirn quarantine list, replay or export what you need, then purge the entries. See docs/repair.md.
 
       - alert: KafkaQuarantineEvicted
         expr: increase(zwirn_quarantine_evictions_total{reason!~"diverged|torn-write"}[15m]) > 0

@@ -1,4 +1,4 @@
-//! Stages for the platforms that CI does not run on (docs/platforms.md).
+//! Stages for the platforms that CI does not run on (docs/install.md).
 
 use std::net::TcpStream;
 use std::path::Path;

@@ -1,5 +1,5 @@
 //! `cargo xtask chaos` runs real processes under combinations of faults, and checks them against an independent ledger.
-//! docs/chaos.md describes the faults and the checks.
+//! CONTRIBUTING.md describes the faults and the checks.
 //!
 //! A seed fixes a round's faults and their times. The timing of the processes varies between runs.
 

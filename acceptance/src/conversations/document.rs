@@ -1,4 +1,4 @@
-//! Generates `docs/conversations.md`, which lists the scripts' requests and the deliberate differences.
+//! Generates `acceptance/conversations.md`, which lists the scripts' requests and the deliberate differences.
 
 use std::fmt::Write;
 use std::path::Path;
@@ -6,7 +6,7 @@ use std::path::Path;
 use super::codec::Schema;
 use super::script::{Request, Script, What};
 
-pub const PATH: &str = "docs/conversations.md";
+pub const PATH: &str = "acceptance/conversations.md";
 const HEAD: &str = "# Conversations with Apache Kafka and with Zwirn\n\n\
     `cargo xtask conversations` starts one node of Apache Kafka 4.4.0 and one of Zwirn, sends the same requests to \
     both, and compares the decoded responses field by field. The scripts are in `acceptance/conversations`, and \

@@ -38,7 +38,7 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         EventKind::ReplicasDiffer { topic, difference, .. } => (
             format!("broker {node} found that the replicas of "),
             format!(
-                " differ: {}. Nothing was changed. `zwirn verify --topic {}` lists all ranges. See docs/verify.md.",
+                " differ: {}. Nothing was changed. `zwirn verify --topic {}` lists all ranges. See docs/repair.md.",
                 sanitize(difference),
                 sanitize(topic)
             ),

@@ -1,6 +1,6 @@
 //! Calls that only Linux has, each with a fallback for other Unix systems. All unsafe code of this crate is here.
 //!
-//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/platforms.md).
+//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/install.md).
 #![allow(unsafe_code)] // `DiskFile::raw_fd` returns a number, and a few calls have no safe wrapper in rustix as built here.
 #![cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 

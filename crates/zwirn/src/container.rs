@@ -59,7 +59,7 @@ pub const HELP: &str = "\
 zwirn container [configure] [NAME=VALUE]...
 
 Runs the node that the environment describes. It reads the variables and mounted files of Apache's, Confluent's and
-Bitnami's Kafka images; see docs/containers.md. With configure, it only writes the node's server.properties.
+Bitnami's Kafka images; see docs/install.md. With configure, it only writes the node's server.properties.
 ";
 
 pub fn run(args: &[String], called: &str) -> ExitCode {

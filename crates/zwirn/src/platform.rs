@@ -1,6 +1,6 @@
 //! Calls that only Linux has, each with a fallback for other Unix systems.
 //!
-//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/platforms.md).
+//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/install.md).
 
 use std::ffi::OsString;
 use std::fs;

@@ -1,5 +1,5 @@
 //! `cargo xtask bench client-timeouts`: how long real clients wait for a leader that is frozen or has vanished, with
-//! their defaults and with the settings of docs/client-timeouts.md. All clients run at the same time on one partition.
+//! their defaults and with the settings of docs/self-healing.md. All clients run at the same time on one partition.
 
 use std::path::Path;
 use std::thread::sleep;

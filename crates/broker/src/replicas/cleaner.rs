@@ -152,7 +152,7 @@ impl Replicas {
         for replica in self.all.values().filter(|replica| replica.topic_config.cleanup_policy.compact) {
             let (partition, bytes) = (&replica.partition, replica.partition.log().size_bytes());
             if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.cleaner.is_paused(replica, now) {
-                tracing::warn!(topic = %partition.topic, partition = partition.key.1, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/disks.md");
+                tracing::warn!(topic = %partition.topic, partition = partition.key.1, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/self-healing.md");
             }
         }
     }

@@ -1,4 +1,4 @@
-//! Compares this broker's replicas with the other in-sync ones (docs/verify.md). The scrub does that for the partitions that
+//! Compares this broker's replicas with the other in-sync ones (docs/repair.md). The scrub does that for the partitions that
 //! this broker leads, and any replica does it after a repair. One comparison runs at a time and reads one digest at a time.
 //!
 //! DIFFERS: Kafka never compares the records of replicas whose leader epochs agree. Zwirn exchanges digests in the
@@ -470,7 +470,7 @@ impl Replicas {
             first_offset,
             last_offset,
             difference,
-            "the replicas have different committed records, and the broker changes none of them. Run zwirn verify, then stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it; see docs/verify.md"
+            "the replicas have different committed records, and the broker changes none of them. Run zwirn verify, then stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it; see docs/repair.md"
         );
         let event = EventKind::ReplicasDiffer { topic, partition, first_offset, last_offset, difference };
         self.outcomes.push(Outcome::Event(event));

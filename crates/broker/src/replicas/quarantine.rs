@@ -1,4 +1,4 @@
-//! The broker's ledger of quarantined records, and the rules that delete its entries (docs/quarantine.md).
+//! The broker's ledger of quarantined records, and the rules that delete its entries (docs/repair.md).
 //!
 //! The directories are listed once, at the start. After that the node's thread only looks at memory; workers read and
 //! delete the files.

@@ -1,4 +1,4 @@
-//! Schedules the scrub (docs/scrub.md): each log directory has one pass at a time, and a worker verifies it in steps.
+//! Schedules the scrub (docs/repair.md): each log directory has one pass at a time, and a worker verifies it in steps.
 //!
 //! DIFFERS: Kafka never reads a flushed segment again unless a client asks for it. Zwirn verifies every committed byte in
 //! the background, and repairs what it finds from another replica.

@@ -1,4 +1,4 @@
-//! Compares the committed records of a partition's replicas (docs/verify.md), for the scrub and for `zwirn verify`.
+//! Compares the committed records of a partition's replicas (docs/repair.md), for the scrub and for `zwirn verify`.
 //!
 //! A [`Digest`] lists the fingerprints of a range of one replica. A broker computes it from its segments ([`DigestRead`]),
 //! and the tool from a fetch response ([`DigestBuilder`]). A [`Comparison`] says which digest it needs next and does no I/O.

@@ -1,6 +1,6 @@
 //! File calls that differ between Linux and other Unix systems.
 //!
-//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/platforms.md).
+//! `ZWIRN_PORTABLE=1` selects the fallbacks on Linux too, so that they can be tested there (docs/install.md).
 
 use std::fs::File;
 use std::io;

@@ -1,4 +1,4 @@
-//! A log's part of the scrub (docs/scrub.md): how far the current pass has come, which segments readers have failed on,
+//! A log's part of the scrub (docs/repair.md): how far the current pass has come, which segments readers have failed on,
 //! and the damaged ranges that wait for a repair.
 //!
 //! Nothing here reads a file. The log plans [`SegmentCheck`]s and [`Patch`]es, a worker runs them, and the log takes the

@@ -1,4 +1,4 @@
-//! `zwirn verify` tells whether all replicas hold the same committed records (docs/verify.md).
+//! `zwirn verify` tells whether all replicas hold the same committed records (docs/repair.md).
 
 mod output;
 mod reader;

@@ -60,7 +60,7 @@ impl Summary {
             _ => format!("Checked {compared} ({read} read): {equal} equal, {different} different, {unknown} unknown."),
         }];
         lines.extend((single > 0).then(|| format!("Skipped {} with one replica.", partitions(single))));
-        lines.extend((different > 0).then(|| "Nothing was changed. See docs/verify.md for the remedy.".to_owned()));
+        lines.extend((different > 0).then(|| "Nothing was changed. See docs/repair.md for the remedy.".to_owned()));
         lines
     }
 }

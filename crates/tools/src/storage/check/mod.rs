@@ -229,7 +229,7 @@ fn quarantined(dir: &Path, report: &mut Report) {
     let counts = Reason::ALL.iter().filter_map(count).collect::<Vec<_>>().join(", ");
     let bytes: u64 = entries.iter().map(|entry| entry.bytes).sum();
     let verdict = if entries.iter().all(|entry| entry.reason.is_routine()) { Verdict::Ok } else { Verdict::Note };
-    let detail = format!("holds {bytes} bytes ({counts}); Apache Kafka ignores these files: see docs/quarantine.md");
+    let detail = format!("holds {bytes} bytes ({counts}); Apache Kafka ignores these files: see docs/repair.md");
     report.add("quarantine", verdict, detail);
 }
 
