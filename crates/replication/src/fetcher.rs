@@ -192,6 +192,7 @@ impl Fetcher {
     // DIFFERS: In Kafka a follower starts to fetch a new partition only after the leader has
     // answered the fetch in flight, which takes up to `replica.fetch.wait.max.ms`. After a
     // failover, acks=all producers wait that long too. Here the follower ends the wait at once.
+    //
     /// Returns an empty fetch request if partitions were added while a fetch is in flight. It makes
     /// a Zwirn leader complete the delayed fetch on the same connection, so that the next fetch can
     /// list them. Apache Kafka reads it only afterwards, and it has no effect there.

@@ -138,9 +138,9 @@ impl Partition {
         let registered = broker_epoch(id);
         let eligible = registered.is_some_and(|epoch| follower.broker_epoch == -1 || follower.broker_epoch == epoch);
         let reached = follower.log_end >= self.high_watermark && follower.log_end >= leader.epoch_start;
-        // DIFFERS: KAFKA-19996. While the ISR is below `min.insync.replicas` the high watermark
+        // DIFFERS: While the ISR is below `min.insync.replicas` the high watermark
         // does not advance, so a follower that has only reached it may be far behind. Kafka admits
-        // such a follower, which then delays the next write and drops out again. Here it must also
+        // such a follower, which then delays the next write and drops out again (KAFKA-19996). Here it must also
         // keep up with the log end.
         let near = !self.is_under_min_isr() || follower.log_end >= end || follower.keeps_up();
         eligible && reached && near

@@ -14,7 +14,7 @@ use crate::metrics::Growth;
 /// The connections of a removed listener get this long to send their pending responses.
 const DRAIN_MS: i64 = 1_000;
 /// DIFFERS: Kafka does not start if it cannot open a listener that was added at run time. Zwirn serves on the other
-/// listeners and retries after this interval.
+/// listeners and retries every 10 s.
 const RETRY_MS: i64 = 10_000;
 
 pub struct OpenListener {
@@ -87,7 +87,8 @@ impl ListenerSet {
 
     /// Whether the node's `max.connections` and `max.connection.creation.rate` spare the open listener `at`. As in Kafka, they
     /// spare the inter-broker listener only if clients have another one.
-    /// DIFFERS: Kafka applies both limits to a controller's listeners too. Zwirn does not, so that the quorum can always connect.
+    /// DIFFERS: Kafka applies `max.connections` and `max.connection.creation.rate` to a controller's listeners too.
+    /// Zwirn does not, so that the quorum can always connect.
     pub fn is_protected(&self, at: usize, config: &NodeConfig) -> bool {
         let listener = &self.open[at].listener;
         listener.kind_is_controller

@@ -3,6 +3,7 @@
 //! Windows editors, PowerShell and spreadsheets write byte-order marks and UTF-16. Every decoder here detects those first.
 //! The decoders differ only in the encoding that they assume for other files.
 // DIFFERS: Kafka reads a byte-order mark as part of the first key or value, and cannot read UTF-16 files.
+// Zwirn skips the mark and reads UTF-16.
 
 /// An encoding that the first bytes of a file prove.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]

@@ -333,7 +333,8 @@ fn append_all(
 /// A partition accepts any sequence number from a producer that it does not know. If it refuses such a producer's batch for lack of
 /// room, the next batch may fit. The retry of the first would then count as a duplicate, and its records would be lost.
 ///
-/// DIFFERS: Kafka has no such refusals. Zwirn reads no further request from that connection, and closes it after its responses.
+/// DIFFERS: Kafka refuses no batch for lack of room. If Zwirn refuses a new producer's batch for that reason,
+/// it reads no further request from that connection, and closes it after its responses.
 #[cold]
 fn guard_order(
     call: &Call<'_>,

@@ -14,7 +14,7 @@ pub struct Property {
 /// Like [`decode_properties`], for a node's own file. `is_there` returns whether a directory exists.
 // DIFFERS: Kafka reads server.properties as ISO 8859-1, so a non-ASCII log directory saved as UTF-8 makes it create a
 // directory with a garbled name, possibly on another disk. Zwirn reads the file as UTF-8 if the directory exists only
-// under its UTF-8 name, which earlier Zwirn releases used.
+// under its UTF-8 name.
 pub fn decode_node_properties(bytes: &[u8], is_there: &dyn Fn(&str) -> bool) -> String {
     let text = decode_properties(bytes);
     let Some(utf8) = std::str::from_utf8(bytes).ok().filter(|utf8| !utf8.is_ascii()) else { return text };
