@@ -227,10 +227,11 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
         let (start, bytes, is_aborted) = (at, header.size() as u32, is_aborted(&header));
         at += bytes;
         let last = header.last_offset()..header.next_offset();
-        let runs = runs.unwrap_or_else(|| Vec::from([header.base_offset..last.end]));
+        let whole = runs.is_none().then_some(header.base_offset..last.end);
         // A removed last offset is passed like an aborted record. Otherwise the next read would return this batch again.
-        let end = runs.last().is_none_or(|run| run.end < last.end).then_some((last, true));
-        let runs = runs.into_iter().map(move |run| (run, is_aborted)).chain(end);
+        let lacks_end = runs.as_ref().is_some_and(|runs| runs.last().is_none_or(|run| run.end < last.end));
+        let runs = whole.into_iter().chain(runs.into_iter().flatten()).map(move |run| (run, is_aborted));
+        let runs = runs.chain(lacks_end.then_some((last, true)));
         runs.map(move |(run, is_aborted)| LogBatch {
             offsets: OffsetRange::new(run.start, run.end),
             at: start,
