@@ -104,6 +104,13 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     operator.expect_replicas([0, 8, 8, 8])?;
 
     operator.run("drain 1 --cancel")?.good()?;
+    operator.run("configs --alter --entity-type brokers --entity-name 1 --add-config cordoned.log.dirs=*")?.good()?;
+    wait_until(LIMIT, "the cordon", || {
+        operator.run("configs --describe --broker 1")?.has("cordoned.log.dirs=*").map(drop)
+    })?;
+    operator.run("drain 1")?.good()?;
+    operator.run("drain 1 --cancel")?.good()?.has("stays cordoned")?;
+    operator.run("configs --alter --entity-type brokers --entity-name 1 --delete-config cordoned.log.dirs")?.good()?;
     operator.cluster.kill(4)?;
     operator.run("drain 4 --min-free 0")?.good()?.has("Broker 4 has no replicas.")?;
     operator.expect_replicas([8, 8, 8, 0])?;

@@ -69,12 +69,13 @@ impl<'a> TopicReader<'a> {
             ranges = self.narrow_to_last(ranges, count, output)?;
             output.holds_back = count <= SORTED_MAX;
         }
-        let positions = self.read_ranges(&ranges, output, |message, output| output.print(message))?;
+        let positions = self.read_ranges(&ranges, output, |message, output| output.print(message));
+        output.has_gaps |= !follows && !self.unavailable.is_empty();
+        let positions = positions?;
         output.release()?;
         if follows {
             return self.follow(positions, output);
         }
-        output.has_gaps |= !self.unavailable.is_empty();
         self.report_open_transactions(&ranges, output)
     }
 

@@ -231,9 +231,11 @@ impl<'a> CommandLine<'a> {
     /// Returns the arguments for the tool's `main`.
     fn complete(self, environment: &Environment<'_>, warn: &mut dyn FnMut(String)) -> Result<Vec<String>, String> {
         let is_jopt = matches!(self.tool.table, Table::Jopt(_));
-        // Without arguments a tool prints its help. The positional form of e2e-latency has its own address.
+        // Without arguments a tool prints its help, unless it needs none. The positional form of e2e-latency has its own address.
         let is_positional = self.tool.name == "e2e-latency" && !self.operands.is_empty() && !self.has("topic");
-        let is_complete = (is_jopt && self.args.is_empty()) || is_positional || self.args == ["--version"];
+        let is_complete = (is_jopt && self.args.is_empty() && self.tool.name != "broker-api-versions")
+            || is_positional
+            || self.args == ["--version"];
         let Some(address_option) = self.address_option().filter(|_| !is_complete) else {
             if self.has("profile") && !self.args.is_empty() {
                 return Err(format!("--profile has no effect on this form of `zwirn {}`.", self.tool.name));

@@ -96,7 +96,12 @@ impl Drain {
                 if !is_idle {
                     mover.claim(&self.jobs());
                 }
-                self.leaving.iter().filter(|id| layout.is_alive(**id)).for_each(|id| set_cordon(mover, *id));
+                self.leaving.iter().filter(|id| layout.is_alive(**id)).for_each(|id| set_cordon(mover, *id, &survey));
+                // A replica may have arrived before the cordon.
+                if is_idle {
+                    survey = mover.surveyor.complete_survey(&mut mover.client)?;
+                    continue;
+                }
             }
             if is_idle {
                 let voters =
@@ -110,7 +115,7 @@ impl Drain {
             let brokers = ids(&self.leaving, " ");
             mover.terminal.line(format_args!("The moves are starting. `zwirn drain {brokers} --cancel` cancels them."));
             let moved: BTreeSet<String> = plan.moves.keys().map(|index| layout.partitions[*index].name()).collect();
-            let last = mover.execute(survey, &plan, is_awaited)?;
+            let last = mover.execute(survey, &plan, is_awaited, true)?;
             mover.elect_preferred(&last, |partition| moved.contains(&partition.name()))?;
             survey = mover.surveyor.complete_survey(&mut mover.client)?;
         }
@@ -135,10 +140,16 @@ impl Drain {
     }
 
     fn cancel(&self, mover: &mut Mover<'_, '_>, survey: Survey) -> Result<(), String> {
-        let alive: Vec<i32> = self.leaving.iter().copied().filter(|id| survey.layout.is_alive(*id)).collect();
+        let registered = self.leaving.iter().filter(|id| survey.layout.brokers.contains_key(id));
+        let (alive, down): (Vec<i32>, Vec<i32>) = registered.partition(|id| survey.layout.is_alive(**id));
         if mover.cancel(survey, &self.jobs(), |_, partition| {
             partition.removing.iter().any(|id| self.leaving.contains(id))
         })? {
+            for id in down {
+                mover.terminal.error(format_args!(
+                    "Broker {id} is down, so it keeps its cordon if it has one. Run `zwirn drain {id} --cancel` again when it is back."
+                ));
+            }
             for id in alive {
                 cordon::lift(&mut mover.client, id)
                     .map_err(explain)?
@@ -151,8 +162,8 @@ impl Drain {
 }
 
 /// The drain works without a cordon, so a failure is only reported.
-fn set_cordon(mover: &mut Mover<'_, '_>, broker: i32) {
-    match cordon::set(&mut mover.client, broker) {
+fn set_cordon(mover: &mut Mover<'_, '_>, broker: i32, survey: &Survey) {
+    match cordon::set(&mut mover.client, broker, survey.zwirn_brokers.contains(&broker)) {
         Ok(line) => mover.terminal.line(line),
         Err(error) => {
             mover.terminal.error(format_args!("Broker {broker} cannot be cordoned, so new topics may use it: {error}"))

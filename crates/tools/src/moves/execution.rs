@@ -151,12 +151,13 @@ fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Batch {
 
 impl Mover<'_, '_> {
     /// Runs the plan's moves and waits for them, and for the running reassignments that `is_awaited`. Returns the final
-    /// survey.
+    /// survey. If the caller `plans_again`, it leaves out the moves that can no longer start.
     pub(super) fn execute(
         &mut self,
         mut survey: Survey,
         plan: &Plan,
         is_awaited: impl Fn(&PartitionState) -> bool,
+        plans_again: bool,
     ) -> Result<Survey, String> {
         let mut moves: Vec<(usize, Move)> = Vec::new();
         for (index, p) in survey.layout.partitions.iter().enumerate() {
@@ -168,8 +169,19 @@ impl Mover<'_, '_> {
         moves.sort_by_key(|(in_sync, one)| (*in_sync, Reverse(one.bytes)));
         let mut moves: Vec<Move> = moves.into_iter().map(|(_, one)| one).collect();
         let (mut progress, mut reported) = (Progress::new(), BTreeSet::new());
-        let (mut last, mut advanced, mut pause) = ((0, 0), Instant::now(), POLL_MIN);
+        let (mut last, mut advanced, mut pause) = ((0, 0), Instant::now(), Duration::ZERO);
         loop {
+            // The plan's own survey may be as old as the operator's hesitation at the prompt.
+            survey = self.next_survey(&mut pause, &mut progress)?;
+            let has_company = self.ownership.as_ref().is_some_and(|ownership| ownership.has_company);
+            for one in &mut moves {
+                let observed = one.observe(survey.partition(&one.key), Instant::now());
+                let is_cordoned = one.state == State::Waiting && one.targets.iter().any(|id| survey.is_cordoned(*id));
+                match plans_again && (is_cordoned || (has_company && observed.is_err())) {
+                    true => one.state = State::Done,
+                    false => observed?,
+                }
+            }
             let finished = moves.iter().filter(|one| one.state == State::Done).count();
             if finished == moves.len() {
                 return Ok(survey);
@@ -195,16 +207,6 @@ impl Mover<'_, '_> {
             }
             if self.ownership.as_mut().map_or(Ok(true), |ownership| ownership.check(&mut self.client))? {
                 self.start(&mut moves, &survey)?;
-            }
-            survey = self.next_survey(&mut pause, &mut progress)?;
-            for one in &mut moves {
-                match one.observe(survey.partition(&one.key), Instant::now()) {
-                    // The next round plans the partition again.
-                    Err(_) if self.ownership.as_ref().is_some_and(|ownership| ownership.has_company) => {
-                        one.state = State::Done
-                    }
-                    result => result?,
-                }
             }
         }
     }

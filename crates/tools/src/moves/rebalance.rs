@@ -52,16 +52,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 }
 
 fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String> {
-    refuse_outage(&survey.layout)?;
-    for job in unfinished_jobs(&mut mover.client) {
-        if let Job::Drain(id) = job
-            && survey.layout.partitions.iter().any(|p| p.replicas.contains(&id) || p.removing.contains(&id))
-        {
-            return Err(format!(
-                "The drain of broker {id} is running or was interrupted. Run `zwirn drain {id}` or `zwirn drain {id} --cancel` first."
-            ));
-        }
-    }
+    refuse_conflict(mover, &survey)?;
     // A partition cannot change its leader while it moves, so a second round may follow the running reassignments
     // and those that replace offline replicas.
     let running = survey.layout.partitions.iter().filter(|p| p.is_reassigning()).count();
@@ -89,15 +80,32 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
             return unhealed.map_or(Ok(()), Err);
         }
         if round == 0 {
+            // The operator may have taken long to answer.
+            let current = mover.surveyor.complete_survey(&mut mover.client)?;
+            refuse_conflict(mover, &current)?;
             mover.claim(&[Job::Rebalance]);
         }
         mover.terminal.line("The moves are starting. `zwirn rebalance --cancel` cancels them.");
-        let last = mover.execute(survey, &plan, |_| true)?;
+        let last = mover.execute(survey, &plan, |_| true, false)?;
         mover.elect_preferred(&last, |_| true)?;
         survey = mover.surveyor.complete_survey(&mut mover.client)?;
     }
     unhealed.map_or(Ok(()), Err)?;
     mover.terminal.line("The rebalance is complete.");
+    Ok(())
+}
+
+fn refuse_conflict(mover: &mut Mover<'_, '_>, survey: &Survey) -> Result<(), String> {
+    refuse_outage(&survey.layout)?;
+    for job in unfinished_jobs(&mut mover.client) {
+        if let Job::Drain(id) = job
+            && survey.layout.partitions.iter().any(|p| p.replicas.contains(&id) || p.removing.contains(&id))
+        {
+            return Err(format!(
+                "The drain of broker {id} is running or was interrupted. Run `zwirn drain {id}` or `zwirn drain {id} --cancel` first."
+            ));
+        }
+    }
     Ok(())
 }
 

@@ -26,6 +26,8 @@ pub struct Survey {
     replicas: BTreeMap<(TopicPartition, i32), (u64, String)>,
     /// The directories on each disk of each broker's room.
     pub dirs: BTreeMap<i32, Vec<Vec<String>>>,
+    /// The brokers that have reported a device, as only Zwirn does.
+    pub zwirn_brokers: BTreeSet<i32>,
     /// The brokers that are not fenced and did not answer.
     silent: BTreeSet<i32>,
 }
@@ -39,6 +41,10 @@ impl Survey {
     pub fn copied(&self, partition: &PartitionState, broker: i32) -> u64 {
         let size = self.replicas.get(&((partition.topic.clone(), partition.number), broker));
         size.map_or(0, |(size, _)| partition.bytes.min(*size))
+    }
+
+    pub fn is_cordoned(&self, broker: i32) -> bool {
+        self.dirs.get(&broker).is_some_and(Vec::is_empty)
     }
 
     /// Deducts the rest of each running copy from the room of its disk.
@@ -172,6 +178,7 @@ impl Surveyor {
             let free = u64::try_from(dir.usable_bytes).unwrap_or(u64::MAX);
             let device =
                 dir.unknown_tags.get(DEVICE_TAG).and_then(|bytes| bytes.try_into().ok()).map(u64::from_be_bytes);
+            survey.zwirn_brokers.extend(device.map(|_| broker));
             let space = DirSpace { name: dir.log_dir.to_string(), free, total: dir.total_bytes.max(0) as u64, device };
             spaces.extend((!dir.is_cordoned).then_some(space));
         }

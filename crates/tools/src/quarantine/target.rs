@@ -1,5 +1,10 @@
 //! The topic that a replay writes to. Once the entries are purged, it has the only copy of their records.
 
+use std::ops::RangeInclusive;
+
+use protocol::error::ErrorCode;
+
+use super::output::count;
 use crate::argparse::Parsed;
 use crate::client::{Client, NewTopic, Topics};
 use crate::terminal::Terminal;
@@ -19,39 +24,32 @@ pub fn prepare(
     let (partitions, of_source) = shape(source).unwrap_or((1, 1));
     let existing = shape(target).map(|(_, replicas)| replicas);
     let live = brokers.iter().filter(|broker| !broker.fenced).count();
-    let replicas = existing.unwrap_or(of_source.max(3).min(live));
-    if replicas < 2 && brokers.len() > 1 && !parsed.has("allow-one-replica") {
-        return Err(format!(
-            "{target} would keep the records on one broker. Choose a topic with more replicas or a new name while two brokers are \
-             up, or pass --allow-one-replica"
-        ));
-    } else if replicas < 2 {
+    let least = if brokers.len() > 1 && !parsed.has("allow-one-replica") { 2 } else { 1 };
+    let is_dry_run = parsed.has("dry-run");
+    let replicas = match existing {
+        Some(replicas) => Some(replicas).filter(|replicas| *replicas >= least),
+        None => create(client, target, partitions, least..=of_source.max(3).min(live), is_dry_run)?,
+    };
+    let replicas = replicas.ok_or_else(|| {
+        format!(
+            "{target} would keep the records on one broker. Choose a topic with more replicas, or a new name while two brokers take \
+             replicas, or pass --allow-one-replica"
+        )
+    })?;
+    if replicas < 2 {
         terminal.error(format_args!("Warning: {target} has one replica. Export the entries before you purge them."));
     }
     if existing.is_some() {
         return Ok(());
     }
-    let shape = format!("{target} with {partitions} partitions, {replicas} replicas and no retention limit");
-    if parsed.has("dry-run") {
-        terminal.line(format_args!("Would create {shape}."));
+    let (partitions, replicas) =
+        (count(partitions as u64, "partition", "partitions"), count(replicas as u64, "replica", "replicas"));
+    if is_dry_run {
+        terminal
+            .line(format_args!("Would create {target} with {partitions}, at most {replicas} and no retention limit."));
         return Ok(());
     }
-    // The records keep their old timestamps, which the cluster's defaults might refuse or expire at once.
-    let configs = [
-        ("cleanup.policy", "delete"),
-        ("retention.ms", "-1"),
-        ("retention.bytes", "-1"),
-        ("message.timestamp.before.max.ms", "9223372036854775807"),
-    ];
-    let topic = NewTopic {
-        name: target.to_owned(),
-        partitions: partitions as i32,
-        replication_factor: replicas as i16,
-        assignment: Vec::new(),
-        configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
-    };
-    client.create_topic(&topic).map_err(|error| format!("{target} cannot be created: {error}"))?;
-    terminal.line(format_args!("Created {shape}."));
+    terminal.line(format_args!("Created {target} with {partitions}, {replicas} and no retention limit."));
     // The records keep their partitions only if the client knows the new topic's.
     for _ in 0..100 {
         client.refresh("metadata", Topics::Named(&[target]), false).map_err(|error| error.to_string())?;
@@ -61,4 +59,38 @@ pub fn prepare(
         std::thread::sleep(std::time::Duration::from_millis(100));
     }
     Err(format!("{target} does not appear in the metadata. Run the command again"))
+}
+
+/// Creates the topic with as many of `replicas` as the brokers without a cordon allow, and returns that number.
+fn create(
+    client: &mut Client,
+    name: &str,
+    partitions: usize,
+    replicas: RangeInclusive<usize>,
+    is_dry_run: bool,
+) -> Result<Option<usize>, String> {
+    // The records keep their timestamps and sizes, which the cluster's defaults might replace, refuse or expire at once.
+    let configs = [
+        ("cleanup.policy", "delete"),
+        ("max.message.bytes", "104857600"),
+        ("message.timestamp.before.max.ms", "9223372036854775807"),
+        ("message.timestamp.type", "CreateTime"),
+        ("retention.bytes", "-1"),
+        ("retention.ms", "-1"),
+    ];
+    for replicas in replicas.rev() {
+        let topic = NewTopic {
+            name: name.to_owned(),
+            partitions: partitions as i32,
+            replication_factor: replicas as i16,
+            assignment: Vec::new(),
+            configs: configs.map(|(key, value)| (key.to_owned(), value.to_owned())).into(),
+        };
+        match if is_dry_run { Ok(()) } else { client.create_topic(&topic) } {
+            Ok(()) => return Ok(Some(replicas)),
+            Err(error) if error.code() == Some(ErrorCode::InvalidReplicationFactor) => {}
+            Err(error) => return Err(format!("{name} cannot be created: {error}")),
+        }
+    }
+    Ok(None)
 }
