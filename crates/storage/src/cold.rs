@@ -25,8 +25,8 @@ use crate::{EpochEntry, Log, times};
 pub const COPY_BYTES_MAX: u32 = 16 << 10;
 /// One work returns about this many bytes in memory, where the page cache cannot be relied on to keep them.
 const KEPT_BYTES_MAX: usize = 8 << 20;
-/// A read decompresses a thinned batch to this many times its size at most.
-const THINNED_EXPANSION_MAX: usize = 50;
+/// One read decompresses this much to find the offsets of thinned batches.
+const THINNED_BYTES_MAX: usize = 8 << 20;
 
 /// A read of a file that belongs to no log, for a thread that may block.
 pub struct ReadWork {
@@ -108,6 +108,7 @@ pub struct ColdRead {
     segments: BTreeMap<i64, Box<Segment>>,
     query: Query,
     with_headers: bool,
+    with_runs: bool,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
     damage: Option<(i64, i64)>,
     /// The answer depends on records that a repair may restore: a transaction's marker, or those that a search by timestamp has passed.
@@ -122,9 +123,9 @@ impl ColdRead {
         &self.dir
     }
 
-    /// Makes a read of records return the headers of their batches too.
-    pub fn with_headers(self) -> ColdRead {
-        ColdRead { with_headers: true, ..self }
+    /// Makes a read of records return the headers of their batches too, and `with_runs` the remaining offsets of thinned ones.
+    pub fn with_headers(self, with_runs: bool) -> ColdRead {
+        ColdRead { with_headers: true, with_runs, ..self }
     }
 
     /// Runs the reads in order. Those beyond the limit of memory get no answer.
@@ -158,7 +159,8 @@ impl ColdRead {
             Query::Records { query, bases, aborts } => {
                 let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
                 for (&base, segment) in &mut self.segments {
-                    let (mut headers, mut raised_at, mut scratch) = (Vec::new(), None, Scratch::default());
+                    let (mut headers, mut raised_at) = (Vec::new(), None);
+                    let (mut scratch, mut bytes_left) = (Scratch::default(), THINNED_BYTES_MAX);
                     let mut accept = |at: u64, header: &BatchHeader, bytes: &[u8]| {
                         // A follower would refuse such a batch, or copy and truncate it again and again.
                         if listed_epoch(header, &self.epochs)
@@ -167,9 +169,15 @@ impl ColdRead {
                             raised_at = Some(header.base_offset);
                             return false;
                         }
+                        let is_thinned = self.with_runs && header.records_count <= header.last_offset_delta;
+                        let runs = is_thinned.then(|| remaining_runs(bytes, &mut scratch, &mut bytes_left));
+                        // The next read begins with this batch, and has all its bytes for it.
+                        if runs == Some(None) && !headers.is_empty() {
+                            return false;
+                        }
                         let is_accepted = aborts.as_mut().is_none_or(|aborts| aborts.note(at, header, bytes));
                         if is_accepted && self.with_headers {
-                            headers.push((*header, remaining_runs(header, bytes, &mut scratch)));
+                            headers.push((*header, runs.flatten()));
                         }
                         is_accepted
                     };
@@ -222,22 +230,23 @@ impl ColdRead {
     }
 }
 
-/// Returns the runs of offsets that a batch still has if compaction has removed some. Returns `None` if the batch is complete,
-/// or if its records cannot be read.
-fn remaining_runs(header: &BatchHeader, bytes: &[u8], scratch: &mut Scratch) -> Option<Vec<Range<i64>>> {
-    let mut read = || {
-        let (batch, mut runs) = (Batch::parse(bytes).ok()?, Vec::<Range<i64>>::new());
-        for record in batch.records_up_to(bytes.len() * THINNED_EXPANSION_MAX, scratch).ok()? {
-            let (offset, first_free) = (record.ok()?.offset, runs.last().map_or(header.base_offset, |run| run.end));
-            match runs.last_mut() {
-                _ if !(first_free..header.next_offset()).contains(&offset) => return None,
-                Some(run) if run.end == offset => run.end += 1,
-                _ => runs.push(offset..offset + 1),
-            }
+/// Returns the runs of offsets that a thinned batch still has, or `None` if its records are malformed or exceed `bytes_left`.
+fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -> Option<Vec<Range<i64>>> {
+    let (batch, mut runs) = (Batch::parse(bytes).ok()?, Vec::<Range<i64>>::new());
+    let mut left = std::mem::take(bytes_left);
+    for record in batch.records_up_to(left, scratch).ok()? {
+        let (record, first_free) = (record.ok()?, runs.last().map_or(batch.header.base_offset, |run| run.end));
+        let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
+        let parts = [record.key, record.value].into_iter().chain(headers);
+        left = left.saturating_sub(parts.map(|part| part.map_or(0, <[u8]>::len) + 4).sum());
+        match runs.last_mut() {
+            _ if !(first_free..batch.header.next_offset()).contains(&record.offset) => return None,
+            Some(run) if run.end == record.offset => run.end += 1,
+            _ => runs.push(record.offset..record.offset + 1),
         }
-        Some(runs)
-    };
-    (header.records_count <= header.last_offset_delta).then(&mut read).flatten()
+    }
+    *bytes_left = left;
+    Some(runs)
 }
 
 impl Log {
@@ -249,6 +258,7 @@ impl Log {
             segments: segments.map(|segment| (segment.base_offset, segment)).collect(),
             query,
             with_headers: false,
+            with_runs: false,
             damage: None,
             awaits_repair: false,
             epochs: Vec::new(),

@@ -278,8 +278,7 @@ impl Connections {
 
     /// Fills a slot with its response (none for acks=0) and sends all responses that are now at the head of the queue.
     pub fn answer(&mut self, id: ConnId, slot: Slot, frame: Option<Frame>, effects: &mut Vec<Effect>) {
-        self.memory.release((id, slot));
-        let Some(conn) = self.open.get_mut(&id) else { return };
+        let Some(conn) = self.open.get_mut(&id) else { return self.memory.release((id, slot)) };
         let place = (slot.0 - conn.slot_first) as usize;
         match &frame {
             Some(frame) if place > 0 => conn.note_waiting_response(frame.bytes.len()),
@@ -296,6 +295,8 @@ impl Connections {
             Answer::Ready(asked, frame)
         });
         while let Some(first) = conn.answers.pop_front_if(|a| !matches!(a, Answer::Waiting(..))) {
+            // A response that waits behind another is about as large as its request was, so the request counts until now.
+            self.memory.release((id, Slot(conn.slot_first)));
             conn.slot_first += 1;
             if let Answer::Ready(asked, frame) = first {
                 effects.push(Effect::Respond { conn: id, frame, asked: Some(asked) });
@@ -378,13 +379,14 @@ mod tests {
         while connections.may_read(conn) {
             slots.extend(connections.take_slot(conn, ApiKey::Produce, None, Now::default()));
             if let [_, .., last] = slots[..] {
+                connections.memory.charge((conn, last), ClientKey::default(), 1, false);
                 let frame = Frame { bytes: vec![0; 16 << 10], ..Frame::default() };
                 connections.answer(conn, last, Some(frame), &mut Vec::new());
             }
         }
-        assert_eq!(slots.len(), 8);
+        assert_eq!((slots.len(), connections.memory.total()), (8, 7));
         connections.answer(conn, slots[0], None, &mut Vec::new());
-        assert!(connections.may_read(conn));
+        assert!(connections.may_read(conn) && connections.memory.total() == 0);
     }
 
     #[test]

@@ -162,7 +162,7 @@ impl LogReader {
 /// Returns the first batches, as far as they fit into the budget.
 fn within_budget<'a>(batches: &'a [LogBatch], budget: &ByteBudget<'_>) -> &'a [LogBatch] {
     let Some(first) = batches.first().filter(|first| first.bytes <= budget.first_batch) else { return &[] };
-    &batches[..batches.partition_point(|batch| batch.at + batch.bytes - first.at <= budget.bytes).max(1)]
+    &batches[..batches.partition_point(|batch| batch.at + batch.bytes - first.at <= budget.bytes.max(first.bytes))]
 }
 
 /// Narrows a plan to the batches that overlap `offsets`.
@@ -272,7 +272,8 @@ impl SharePartitions {
                     let wanted = OffsetRange::new(offset, state.in_flight().end.saturating_add(limits.max_records));
                     latest = read_latest(key.0, wanted, (reader.isolation, budget.bytes), replicas, world)?;
                     let Some((plan, batches)) = &latest else {
-                        self.read_ahead(key, OffsetRange::new(offset, end), budget.read_ahead, replicas, world);
+                        let wanted = (OffsetRange::new(offset, end), limits.is_record_limit);
+                        self.read_ahead(key, wanted, budget.read_ahead, replicas, world);
                         return Ok(ReadProgress::Reading);
                     };
                     (plan, &batches[..])
@@ -300,7 +301,7 @@ impl SharePartitions {
     fn read_ahead(
         &mut self,
         key: CacheKey,
-        offsets: OffsetRange,
+        (offsets, counts_records): (OffsetRange, bool),
         bytes_left: &mut u32,
         replicas: &mut Replicas,
         world: &World<'_>,
@@ -319,7 +320,7 @@ impl SharePartitions {
         }
         let kind = OperationKind::ReadRecords(reader.isolation);
         let id = self.begin_operation(key, kind);
-        replicas.read_for(vec![(key.0, read.with_headers())], Reader::SharePartition(id), world.now);
+        replicas.read_for(vec![(key.0, read.with_headers(counts_records))], Reader::SharePartition(id), world.now);
     }
 
     pub(super) fn on_records_read(

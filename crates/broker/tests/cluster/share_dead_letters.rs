@@ -249,7 +249,7 @@ fn each_small_fetch_gets_a_remaining_record_of_a_thinned_batch() {
         cluster.produce_with(1, topic, Some(key), "v");
     }
     cluster.run(2_000);
-    let mut consumer = cluster.share_consumer("a", topic);
+    let mut consumer = Consumer { is_record_limit: true, max_bytes: 1, ..cluster.share_consumer("a", topic) };
     let acquired = [(); 3].map(|()| cluster.share_fetch(&mut consumer, 1, &[]).acquired);
     assert_eq!(acquired, [[(1, 1, 1)], [(4, 4, 1)], [(6, 6, 1)]]);
 }

@@ -25,6 +25,7 @@ pub(super) struct Consumer {
     /// It reads the partitions below this number, and acknowledges only in partition 0.
     pub partitions: i32,
     pub max_bytes: i32,
+    pub is_record_limit: bool,
 }
 
 #[derive(Debug, Default, PartialEq)]
@@ -148,6 +149,7 @@ impl Cluster {
     pub(super) fn share_consumer(&mut self, member: &str, topic: Uuid) -> Consumer {
         let broker = self.leader(topic);
         Consumer {
+            is_record_limit: false,
             member: member.to_owned(),
             topic,
             broker,
@@ -188,6 +190,7 @@ impl Cluster {
             max_bytes: consumer.max_bytes,
             max_records,
             batch_size: max_records,
+            share_acquire_mode: consumer.is_record_limit.into(),
             topics: vec![FetchTopic { topic_id: consumer.topic, partitions, ..Default::default() }],
             ..Default::default()
         };
