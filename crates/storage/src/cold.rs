@@ -25,8 +25,10 @@ use crate::{EpochEntry, Log, times};
 pub const COPY_BYTES_MAX: u32 = 16 << 10;
 /// One work returns about this many bytes in memory, where the page cache cannot be relied on to keep them.
 const KEPT_BYTES_MAX: usize = 8 << 20;
-/// One read decompresses this much to find the offsets of thinned batches.
-const THINNED_BYTES_MAX: usize = 8 << 20;
+/// One read decompresses this much to find the offsets of thinned batches, which takes about as long as the read itself. Each record
+/// counts [`RECORD_BYTES`] more, so that a read returns a few thousand runs at most.
+const THINNED_BYTES_MAX: usize = 1 << 20;
+const RECORD_BYTES: usize = 256;
 
 /// A read of a file that belongs to no log, for a thread that may block.
 pub struct ReadWork {
@@ -238,7 +240,7 @@ fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -
         let (record, first_free) = (record.ok()?, runs.last().map_or(batch.header.base_offset, |run| run.end));
         let headers = record.headers.flat_map(|(name, value)| [Some(name), value]);
         let parts = [record.key, record.value].into_iter().chain(headers);
-        left = left.saturating_sub(parts.map(|part| part.map_or(0, <[u8]>::len) + 4).sum());
+        left = left.checked_sub(RECORD_BYTES + parts.map(|part| part.map_or(0, <[u8]>::len) + 2).sum::<usize>())?;
         match runs.last_mut() {
             _ if !(first_free..batch.header.next_offset()).contains(&record.offset) => return None,
             Some(run) if run.end == record.offset => run.end += 1,

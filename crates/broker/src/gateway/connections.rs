@@ -178,6 +178,9 @@ impl Connections {
         if closed.muted_until_ms != NOT_MUTED {
             self.muted.remove(&(closed.muted_until_ms, conn));
         }
+        let answered =
+            (closed.slot_first..).zip(&closed.answers).filter(|(_, answer)| !matches!(answer, Answer::Waiting(..)));
+        answered.for_each(|(slot, _)| self.memory.release((conn, Slot(slot))));
         self.memory.on_closed(conn);
         self.closed_share_consumers.extend(closed.is_share_consumer.then_some(conn));
         Some(closed)
@@ -387,6 +390,11 @@ mod tests {
         assert_eq!((slots.len(), connections.memory.total()), (8, 7));
         connections.answer(conn, slots[0], None, &mut Vec::new());
         assert!(connections.may_read(conn) && connections.memory.total() == 0);
+        let [_, second] = [(); 2].map(|()| connections.take_slot(conn, ApiKey::Produce, None, Now::default()).unwrap());
+        connections.memory.charge((conn, second), ClientKey::default(), 1, false);
+        connections.answer(conn, second, None, &mut Vec::new());
+        connections.closed(conn);
+        assert_eq!(connections.memory.total(), 0, "an answered request ends with its connection");
     }
 
     #[test]
