@@ -213,6 +213,11 @@ impl MemoryLedger {
         self.by_client.get(&client).copied().unwrap_or(0)
     }
 
+    /// The most that one client holds.
+    pub fn largest(&self) -> usize {
+        self.by_client.values().copied().max().unwrap_or(0)
+    }
+
     pub fn allows(&self, client: ClientKey, more: usize, limit: usize) -> bool {
         may_hold(self.held_by(client) + more, self.total + more, limit)
     }

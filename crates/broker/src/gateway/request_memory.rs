@@ -30,12 +30,13 @@ impl RequestMemory {
         self.ledger.total()
     }
 
-    /// A client's only request may be of any size while half of the memory is free. It can exceed the limit, so clients that
-    /// hold little may exceed it too.
+    /// A client's only request may be of any size while the others, apart from the largest, hold half of the memory at most.
+    /// The largest decides how long its requests wait, so it must not lock anybody out. Clients that hold little may exceed the
+    /// limit too.
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
         let held = self.ledger.held_by(client);
         self.ledger.allows(client, bytes, limit)
-            || (held == 0 && self.total() <= limit / 2)
+            || (held == 0 && self.total() - self.ledger.largest() <= limit / 2)
             || (held + bytes <= limit / 32 && self.total() <= 2 * limit)
     }
 
@@ -68,5 +69,21 @@ impl RequestMemory {
         while let Some((_, request)) = self.orphans.pop_front_if(|(until_ms, _)| *until_ms <= Some(now_ms)) {
             self.release(request);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn one_client_that_holds_everything_locks_out_no_other() {
+        const LIMIT: usize = 128 << 20;
+        let [heavy, second, third] = [1, 2, 3].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
+        let mut memory = RequestMemory::default();
+        memory.charge((ConnId(1), Slot::FIRST), heavy, LIMIT, true);
+        assert!(memory.allows(second, 100 << 20, LIMIT) && !memory.allows(heavy, 1 << 20, LIMIT));
+        memory.charge((ConnId(2), Slot::FIRST), second, 100 << 20, true);
+        assert!(!memory.allows(third, 100 << 20, LIMIT) && memory.allows(third, 1 << 20, LIMIT));
     }
 }
