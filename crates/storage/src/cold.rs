@@ -201,14 +201,8 @@ impl ColdRead {
                         break;
                     }
                     let (offset, generation) = (query.offset, self.generation.clone());
-                    return Ok(ReadAnswer::Records(LoadedRecords {
-                        offset,
-                        segment: base,
-                        plan,
-                        aborted,
-                        headers,
-                        generation,
-                    }));
+                    let records = LoadedRecords { offset, segment: base, plan, aborted, headers, generation };
+                    return Ok(ReadAnswer::Records(records));
                 }
                 Ok(ReadAnswer::Nothing)
             }
