@@ -30,13 +30,12 @@ impl RequestMemory {
         self.ledger.total()
     }
 
-    /// A client's only request may be of any size while the others, apart from the largest, hold half of the memory at most.
-    /// The largest decides how long its requests wait, so it must not lock anybody out. Clients that hold little may exceed the
-    /// limit too.
+    /// A client that holds little may exceed the limit. It may add one request of any size while the others, apart from the largest,
+    /// hold half of the memory at most. The largest decides how long its requests wait, so it must not lock anybody out.
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
         let held = self.ledger.held_by(client);
         self.ledger.allows(client, bytes, limit)
-            || (held == 0 && self.total() - self.ledger.largest() <= limit / 2)
+            || (held <= limit / 32 && self.total() - self.ledger.largest() <= limit / 2)
             || (held + bytes <= limit / 32 && self.total() <= 2 * limit)
     }
 
@@ -82,6 +81,7 @@ mod tests {
         let [heavy, second, third] = [1, 2, 3].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
         let mut memory = RequestMemory::default();
         memory.charge((ConnId(1), Slot::FIRST), heavy, LIMIT, true);
+        memory.charge((ConnId(3), Slot::FIRST), second, 100 << 10, true);
         assert!(memory.allows(second, 100 << 20, LIMIT) && !memory.allows(heavy, 1 << 20, LIMIT));
         memory.charge((ConnId(2), Slot::FIRST), second, 100 << 20, true);
         assert!(!memory.allows(third, 100 << 20, LIMIT) && memory.allows(third, 1 << 20, LIMIT));
