@@ -27,7 +27,7 @@ pub struct LoadReport {
     pub gaps: Option<Gaps>,
 }
 
-/// What Kafka's own responses omit without saying so. Nothing here names a topic or group that the requester may not describe.
+/// The gaps that Kafka's own responses do not report. Nothing here names a topic or group that the requester may not describe.
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Gaps {
     pub has_hidden_topics: bool,

@@ -19,7 +19,7 @@ const NODE_TIMEOUT: Duration = Duration::from_secs(2);
 /// A disk that lasts longer than this has no forecast.
 const FORECAST_SECONDS_MAX: f64 = 365.0 * 86_400.0;
 
-/// What all brokers say when they are asked at once. The metadata alone list a frozen broker as alive.
+/// The responses of all brokers to one round of requests. The metadata alone list a frozen broker as alive.
 pub struct Survey {
     /// Apache Kafka and older releases answer without a report.
     pub reports: BTreeMap<i32, LoadReport>,

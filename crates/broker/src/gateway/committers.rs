@@ -12,7 +12,7 @@ use super::{Context, Gateway};
 /// A connection belongs to a consumer after this many commits in a row that moved no offset of the same group back.
 const FORWARD_COMMITS_MAX: u8 = 4;
 
-/// What a connection's earlier requests say about its commits.
+/// The history of one connection, from which the broker tells an operator's reset from an ordinary commit.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct Committer {
     group_hash: u32,

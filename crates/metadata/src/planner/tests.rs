@@ -53,6 +53,7 @@ fn drain(layout: &Layout, leaving: &[i32]) -> Result<Vec<i32>, Obstacle> {
 fn a_drain_keeps_the_racks_or_names_the_obstacle() {
     let mut layout = layout("abcac", &[(&[3, 1, 2], GB), (&[5], 9 * GB)]);
     assert_eq!(drain(&layout, &[3]), Ok(vec![1, 2, 5]), "broker 4 is emptier, but shares a rack with broker 1");
+    assert_eq!(layout.drain(&[3].into(), true).moves[&0], [1, 5, 2], "broker 5 leads the other partition");
     assert_eq!(drain(&layout, &[1, 3]), Ok(vec![2, 4, 5]));
     assert_eq!(drain(&layout, &[1, 2, 3]), Err(Obstacle::NoBroker));
     assert_eq!(drain(&layout, &[2]), Err(Obstacle::NoRack));

@@ -104,7 +104,7 @@ struct Position {
     share_lag: Option<Lag>,
 }
 
-/// What a coordinator reports about a group.
+/// A group's state, as its coordinator reports it.
 #[derive(Default)]
 struct GroupState {
     /// The partitions are still missing.
