@@ -132,6 +132,12 @@ impl Env {
     }
 }
 
+/// Builds both release binaries. Either one alone selects other features of its dependencies, and the broker would be compiled a
+/// second time. This `zwirn` therefore contains the planted faults, although nothing in it switches them on.
+pub fn build_release(root: &Path) -> Result<(), String> {
+    cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "simulator"])
+}
+
 pub fn release_binary(root: &Path) -> Result<PathBuf, String> {
     binary_of(root, "release")
 }
@@ -141,7 +147,10 @@ fn binary_of(root: &Path, profile: &str) -> Result<PathBuf, String> {
     let binary = match std::env::var_os("ZWIRN_BINARY") {
         Some(binary) => PathBuf::from(binary),
         None => {
-            cargo(root, &["build", "--quiet", "--profile", profile, "-p", "zwirn"])?;
+            match profile {
+                "release" => build_release(root)?,
+                _ => cargo(root, &["build", "--quiet", "--profile", profile, "-p", "zwirn"])?,
+            }
             target_dir(root).join(profile).join("zwirn")
         }
     };

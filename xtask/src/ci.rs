@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::process::Command;
 
+use acceptance::env::build_release;
 use acceptance::process::{self, cargo, target_dir};
 use acceptance::stages::{Outcome, Stage};
 use acceptance::{
@@ -92,12 +93,6 @@ fn computing() -> Vec<Stage> {
         // Checkers that notice nothing would pass every seed.
         Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
     ]
-}
-
-/// Builds both release binaries. The simulator alone selects other features of some dependencies, and the broker would be
-/// compiled a second time.
-pub fn build_release(root: &Path) -> Result<(), String> {
-    cargo(root, &["build", "--quiet", "--release", "-p", "zwirn", "-p", "simulator"])
 }
 
 fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {

@@ -35,7 +35,7 @@ pub fn run(root: &Path, is_written: bool) -> Result<(), String> {
 }
 
 fn check(root: &Path, is_written: bool) -> Result<String, String> {
-    crate::ci::build_release(root)?;
+    acceptance::env::build_release(root)?;
     let file = root.join(COUNTS);
     let known = std::fs::read_to_string(&file).unwrap_or_default();
     let known = |path: &str| known.lines().find_map(|line| line.strip_prefix(path)?.trim().parse::<f64>().ok());

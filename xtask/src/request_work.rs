@@ -36,13 +36,13 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
     if let Err(missing) = require(&["valgrind"]) {
         return Ok(Outcome::Skipped(missing));
     }
-    crate::ci::build_release(root)?;
+    acceptance::env::build_release(root)?;
     check(root, "").map(Outcome::Note)
 }
 
 /// Prints the counts of the requests whose description contains `only`.
 pub fn run(root: &Path, only: &str) -> Result<(), String> {
-    crate::ci::build_release(root)?;
+    acceptance::env::build_release(root)?;
     println!("{}", check(root, only)?);
     Ok(())
 }

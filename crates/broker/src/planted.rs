@@ -1,5 +1,7 @@
 //! Faults that the simulator plants to prove that its checkers work.
 
+use faults::Fault;
+
 /// Faults planted on purpose, one at a time, to prove that the simulator's checkers notice them. A test sets them;
 /// no configuration key does.
 #[derive(Clone, Copy, Debug, Default)]
@@ -15,29 +17,29 @@ pub struct PlantedFaults {
     pub health: PlantedHealthFaults,
     pub replacement: metadata::controller::PlantedReplacementFaults,
     /// Records are acknowledged before `flush.messages` has them flushed.
-    pub ignore_flush_messages: bool,
+    pub ignore_flush_messages: Fault,
     /// The scrub does not look at leader epochs.
-    pub scrub_ignores_epochs: bool,
+    pub scrub_ignores_epochs: Fault,
     /// Readers get a range that is known to be damaged.
-    pub serve_damaged_ranges: bool,
+    pub serve_damaged_ranges: Fault,
     /// Appends are written at once, under the node lock.
-    pub write_under_lock: bool,
+    pub write_under_lock: Fault,
 }
 
 /// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedRuntimeFaults {
     /// A shard loads only up to the new leader's high watermark, and so misses records that may be committed.
-    pub load_to_high_watermark: bool,
+    pub load_to_high_watermark: Fault,
 }
 
 /// Bugs in the observation of other nodes. All are off in a real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedHealthFaults {
     /// A node counts its own stall as the silence of its peers.
-    pub ignore_own_stall: bool,
+    pub ignore_own_stall: Fault,
     /// A broker accuses a peer's disk although its own is as slow.
-    pub ignore_own_disk: bool,
+    pub ignore_own_disk: Fault,
     /// A broker that is cut off lets its clients wait.
-    pub keep_clients_waiting: bool,
+    pub keep_clients_waiting: Fault,
 }

@@ -1,6 +1,7 @@
 //! The group coordinator's part of the node configuration.
 
 use crate::assignor::Assignor;
+use faults::Fault;
 
 /// `group.consumer.migration.policy`: the allowed conversions of a group that has members.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -37,15 +38,15 @@ impl MigrationPolicy {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedGroupFaults {
     /// A partition is assigned to its next owner before the previous owner has revoked it.
-    pub share_partitions: bool,
+    pub share_partitions: Fault,
     /// An active task of a streams group is assigned to its next owner before the previous owner has revoked it.
-    pub share_tasks: bool,
+    pub share_tasks: Fault,
     /// Offset commits are acknowledged before they are replicated.
-    pub answer_commits_early: bool,
+    pub answer_commits_early: Fault,
     /// A committed transaction discards its offsets.
-    pub lose_transactional_offsets: bool,
+    pub lose_transactional_offsets: Fault,
     /// OffsetFetch returns offsets that an open transaction may still change.
-    pub return_unstable_offsets: bool,
+    pub return_unstable_offsets: Fault,
 }
 
 #[derive(Clone, Copy, Debug)]

@@ -26,6 +26,8 @@ pub enum Shape {
     Repeated,
     /// The elements differ, and the names above them are long.
     LongNames,
+    /// Each name occurs twice, so the list of duplicates is long.
+    Pairs,
 }
 
 /// A request in which one array is large.
@@ -55,6 +57,7 @@ pub fn all() -> Vec<Extreme> {
                 let shapes = [Shape::Distinct, Shape::Repeated, Shape::LongNames];
                 all.extend(shapes.map(|shape| Extreme { key, version, shape, path: path.clone() }));
             }
+            all.extend(all.last().map(|last: &Extreme| Extreme { shape: Shape::Pairs, ..last.clone() }));
         }
     }
     all.sort_by_key(|extreme| extreme.key == ApiKey::DeleteTopics);
@@ -149,7 +152,8 @@ impl Generator<'_> {
             return self.value(field, Place::Above(depth));
         }
         if self.extreme.shape != Shape::Repeated {
-            return (0..self.len).for_each(|number| self.value(field, Place::Element(number)));
+            let times = if self.extreme.shape == Shape::Pairs { 2 } else { 1 };
+            return (0..self.len).for_each(|number| self.value(field, Place::Element(number / times)));
         }
         let mut one = Generator { w: Writer::new(), ..*self };
         one.value(field, Place::Elsewhere);

@@ -163,6 +163,8 @@ pub struct MetadataImage {
     pub controllers: BTreeMap<i32, ControllerRegistration>,
     pub topics: BTreeMap<Uuid, Topic>,
     pub topic_ids: BTreeMap<String, Uuid>,
+    /// The topics' names that contain a period, each behind its form with underscores.
+    pub dotted_names: BTreeSet<(String, String)>,
     pub configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     pub quotas: BTreeMap<QuotaEntity, BTreeMap<String, f64>>,
     pub producer_ids_next: i64,
@@ -174,6 +176,10 @@ pub struct MetadataImage {
     pub zk_migration: i8,
     /// A metadata transaction (KIP-868) is open. Its records are applied but not yet published.
     pub in_transaction: bool,
+}
+
+fn dotted_name(name: &str) -> Option<(String, String)> {
+    name.contains('.').then(|| (name.replace('.', "_"), name.to_owned()))
 }
 
 /// The changes since the caller last took the delta.
@@ -357,6 +363,7 @@ impl MetadataImage {
             MetadataRecord::Topic(r) => {
                 let topic = Topic { name: owned(&r.name), id: r.topic_id, partitions: BTreeMap::new() };
                 self.topic_ids.insert(topic.name.clone(), topic.id);
+                self.dotted_names.extend(dotted_name(&topic.name));
                 self.topics.insert(topic.id, topic);
                 delta.topics_created.insert(r.topic_id);
             }
@@ -554,12 +561,24 @@ impl MetadataImage {
         Ok(())
     }
 
+    /// Returns a topic whose name differs from `name` at most in periods and underscores, which metric names do not tell apart.
+    pub fn colliding_topic(&self, name: &str) -> Option<&str> {
+        let from = (name.replace('.', "_"), String::new());
+        let dotted = self.dotted_names.range(&from..).next().filter(|(unified, _)| *unified == from.0);
+        dotted.map(|(_, name)| name.as_str()).or_else(|| Some(self.topic_ids.get_key_value(&from.0)?.0))
+    }
+
     fn remove_topic(&mut self, id: Uuid, delta: &mut MetadataDelta) -> Result<(), ReplayError> {
         let unknown = || ReplayError::Unknown { record: "RemoveTopicRecord", what: format!("topic {id}") };
         let topic = self.topics.remove(&id).ok_or_else(unknown)?;
         self.topic_ids.remove(&topic.name);
         self.configs.remove(&ConfigResource::topic(&topic.name));
-        delta.partitions.retain(|(topic, _)| *topic != id);
+        if let Some(name) = dotted_name(&topic.name) {
+            self.dotted_names.remove(&name);
+        }
+        for number in topic.partitions.keys() {
+            delta.partitions.remove(&(id, *number));
+        }
         delta.topics_created.remove(&id);
         delta.topics_deleted.insert(id, topic);
         Ok(())

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use faults::Fault;
 use protocol::wire::Uuid;
 use storage::LogConfig;
 
@@ -101,15 +102,15 @@ pub fn metadata_log_config(segment_bytes: u64, segment_ms: i64) -> LogConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedFaults {
     /// Votes and epochs are not written to disk: a restart forgets them.
-    pub vote_not_persisted: bool,
+    pub vote_not_persisted: Fault,
     /// Votes are granted to candidates whose log is behind.
-    pub vote_ignores_log: bool,
+    pub vote_ignores_log: Fault,
     /// The leader counts what it has written as if it were flushed, and followers acknowledge before the flush.
-    pub ack_before_flush: bool,
+    pub ack_before_flush: Fault,
     /// One voter fewer than a majority is enough to commit.
-    pub commit_without_majority: bool,
+    pub commit_without_majority: Fault,
     /// The leader commits entries of earlier epochs before one of its own.
-    pub commit_earlier_epochs: bool,
+    pub commit_earlier_epochs: Fault,
     /// The leader assumes that a replica which has a record also knows that it is committed.
-    pub written_counts_as_known: bool,
+    pub written_counts_as_known: Fault,
 }

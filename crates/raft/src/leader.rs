@@ -210,12 +210,12 @@ impl Leader {
         let mut ends: Vec<Option<i64>> = self.voters.values().map(|progress| progress.end_offset).collect();
         ends.sort_by(|a, b| b.cmp(a));
         let mut index = ends.len() / 2;
-        if self.planted.commit_without_majority {
+        if self.planted.commit_without_majority.is_on() {
             index = index.saturating_sub(1);
         }
         let Some(Some(offset)) = ends.get(index).copied() else { return false };
         // Raft §5.4.2: records of earlier epochs are committed only together with a record of the current epoch.
-        if offset <= self.epoch_start_offset && !self.planted.commit_earlier_epochs {
+        if offset <= self.epoch_start_offset && !self.planted.commit_earlier_epochs.is_on() {
             return false;
         }
         match self.high_watermark {
@@ -252,7 +252,7 @@ impl Leader {
         high_watermark: Option<i64>,
         now: Now,
     ) {
-        let assumes_known = self.planted.written_counts_as_known;
+        let assumes_known = self.planted.written_counts_as_known.is_on();
         let progress = self.progress_mut(key, now);
         let known = if assumes_known { i64::MAX } else { high_watermark.unwrap_or(progress.sent_high_watermark) };
         progress.heard = known.min(fetch_offset);
@@ -292,7 +292,8 @@ impl Leader {
 
     pub fn check(&self) {
         assert!(
-            self.high_watermark.is_none_or(|hw| hw > self.epoch_start_offset) || self.planted.commit_earlier_epochs
+            self.high_watermark.is_none_or(|hw| hw > self.epoch_start_offset)
+                || self.planted.commit_earlier_epochs.is_on()
         );
         assert!(!self.fetched_voters.contains(&self.own.key.id));
         assert!(self.voters.iter().all(|(id, progress)| *id == progress.key.id));

@@ -473,7 +473,7 @@ impl Quorum {
 
     /// A fetch acknowledges all records before its offset, so they must be on disk first.
     pub(crate) fn may_acknowledge_log(&self) -> bool {
-        !self.needs_flush() || self.log.is_flushed() || self.cfg.planted.ack_before_flush
+        !self.needs_flush() || self.log.is_flushed() || self.cfg.planted.ack_before_flush.is_on()
     }
 
     /// From now on the log's writes go to the directory's queue, under the metadata topic's id and partition 0.
@@ -509,7 +509,7 @@ impl Quorum {
 
     /// Counts the flushed part of the leader's own log towards the high watermark.
     pub(crate) fn on_local_flush(&mut self, now: Now) {
-        let end = if self.cfg.planted.ack_before_flush { self.log.end().offset } else { self.log.flushed() };
+        let end = if self.cfg.planted.ack_before_flush.is_on() { self.log.end().offset } else { self.log.flushed() };
         let Role::Leader(leader) = &mut self.role else { return };
         if leader.on_local_flush(end, now) {
             self.on_leader_high_watermark();
@@ -658,7 +658,7 @@ impl Quorum {
     /// done.
     pub(crate) fn persist(&mut self) {
         let state = self.election_state();
-        if !self.cfg.planted.vote_not_persisted {
+        if !self.cfg.planted.vote_not_persisted.is_on() {
             let written = self.being_written().or(self.persisted.as_ref());
             self.unwritten = (written != Some(&state)).then_some(state);
         }
@@ -678,7 +678,10 @@ impl Quorum {
         assert!(self.committed <= end, "committed {} is beyond the log's end {end}", self.committed);
         assert!(self.high_watermark().is_none_or(|hw| hw <= end));
         assert!(self.log.flushed() <= end);
-        if self.failed.is_none() && !self.cfg.planted.vote_not_persisted && !matches!(self.role, Role::Resigned(_)) {
+        if self.failed.is_none()
+            && !self.cfg.planted.vote_not_persisted.is_on()
+            && !matches!(self.role, Role::Resigned(_))
+        {
             let last = self.unwritten.as_ref().or(self.being_written());
             assert_eq!(last.or(self.persisted.as_ref()), Some(&self.election_state()), "disk and memory differ");
         }

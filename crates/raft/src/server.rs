@@ -70,7 +70,7 @@ impl Quorum {
         let ballot = Ballot {
             candidate: ReplicaKey::new(partition.replica_id, partition.replica_directory_id),
             pre_vote: partition.pre_vote,
-            log_is_up_to_date: end >= self.log.end() || self.cfg.planted.vote_ignores_log,
+            log_is_up_to_date: end >= self.log.end() || self.cfg.planted.vote_ignores_log.is_on(),
         };
         let granted = self.may_vote() && self.can_grant(&ballot, now);
         if granted && ballot.pre_vote {

@@ -132,7 +132,7 @@ impl Partition {
         if follower.log_end < 0 {
             return false;
         }
-        if self.settings.planted.join_isr_without_catching_up {
+        if self.settings.planted.join_isr_without_catching_up.is_on() {
             return true;
         }
         let registered = broker_epoch(id);

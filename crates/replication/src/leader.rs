@@ -235,7 +235,7 @@ impl Partition {
     pub(crate) fn maybe_advance(&mut self) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let mut to = self.log.ackable_end();
-        if !self.settings.planted.high_watermark_ignores_isr {
+        if !self.settings.planted.high_watermark_ignores_isr.is_on() {
             if self.is_under_min_isr() {
                 return false;
             }

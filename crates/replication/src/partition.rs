@@ -1,5 +1,6 @@
 //! A replica of a partition: its log, its role, and the role changes that metadata updates cause.
 
+use faults::Fault;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
@@ -18,19 +19,19 @@ const CONGESTION_MAX: u64 = 4;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedFaults {
     /// The high watermark is the leader's own log end.
-    pub high_watermark_ignores_isr: bool,
+    pub high_watermark_ignores_isr: Fault,
     /// acks=all is answered after the leader's append.
-    pub acknowledge_before_replication: bool,
+    pub acknowledge_before_replication: Fault,
     /// A follower truncates to its high watermark instead of to the divergence point.
-    pub truncate_to_high_watermark: bool,
+    pub truncate_to_high_watermark: Fault,
     /// A follower joins the ISR with its first fetch, however far behind.
-    pub join_isr_without_catching_up: bool,
+    pub join_isr_without_catching_up: Fault,
     /// A follower never truncates records that its leader lacks.
-    pub ignore_divergence: bool,
+    pub ignore_divergence: Fault,
     /// Sequence numbers of idempotent producers are not checked.
-    pub accept_duplicates: bool,
+    pub accept_duplicates: Fault,
     /// read_committed consumers get everything below the high watermark.
-    pub read_open_transactions: bool,
+    pub read_open_transactions: Fault,
 }
 
 /// The replication settings from the broker's and the topic's configuration.
@@ -155,7 +156,7 @@ impl Partition {
     }
 
     pub fn last_stable_offset(&self) -> i64 {
-        if self.settings.planted.read_open_transactions {
+        if self.settings.planted.read_open_transactions.is_on() {
             return self.high_watermark;
         }
         self.log.last_stable_offset(self.high_watermark)
@@ -288,7 +289,7 @@ impl Partition {
         self.before_append(now);
         let planted = self.settings.planted;
         let origin = match origin {
-            AppendOrigin::Client(_) if planted.accept_duplicates => AppendOrigin::Internal,
+            AppendOrigin::Client(_) if planted.accept_duplicates.is_on() => AppendOrigin::Internal,
             origin => origin,
         };
         let info = self.log.append_as_leader(batch, self.state.leader_epoch, origin, now).map_err(|e| match e {
@@ -321,7 +322,7 @@ impl Partition {
         if !self.is_leader() {
             return Some(ErrorCode::NotLeaderOrFollower);
         }
-        if self.high_watermark >= offset || self.settings.planted.acknowledge_before_replication {
+        if self.high_watermark >= offset || self.settings.planted.acknowledge_before_replication.is_on() {
             let enough = !self.is_under_min_isr();
             return Some(if enough { ErrorCode::None } else { ErrorCode::NotEnoughReplicasAfterAppend });
         }
@@ -401,7 +402,7 @@ impl Partition {
     /// where its last epoch ends in the leader's log.
     pub fn divergence_point(&self, leader_end: EpochEnd) -> i64 {
         let end = self.log.end_offset();
-        if self.settings.planted.ignore_divergence {
+        if self.settings.planted.ignore_divergence.is_on() {
             return i64::MAX;
         }
         let ours = self.log.epochs().end_offset_for(leader_end.epoch, end);
@@ -413,7 +414,7 @@ impl Partition {
             Some(ours) => ours.end_offset.min(end),
             None => leader_end.end_offset,
         };
-        if self.settings.planted.truncate_to_high_watermark { self.high_watermark } else { to.min(end) }
+        if self.settings.planted.truncate_to_high_watermark.is_on() { self.high_watermark } else { to.min(end) }
     }
 
     /// The quarantine reason for records from `offset` on that the leader does not have.
@@ -425,7 +426,7 @@ impl Partition {
     /// committed records.
     pub fn truncate_without_epochs(&mut self, now: Now) -> Result<(), StorageError> {
         // The planted fault is the behaviour before KIP-101, which lost records.
-        let planted = self.settings.planted.truncate_to_high_watermark;
+        let planted = self.settings.planted.truncate_to_high_watermark.is_on();
         let has_no_epochs = self.log.latest_epoch().is_none() && self.log.damage().is_none();
         if (planted || has_no_epochs) && self.log.end_offset() > self.high_watermark {
             self.truncate_to(self.high_watermark, Reason::Diverged, now)?;

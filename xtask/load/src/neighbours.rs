@@ -18,8 +18,8 @@ use crate::nodes::Nodes;
 
 /// The requests run at this size first, so that the JVM has compiled their handlers.
 const WARM_UP_ELEMENTS: usize = 2_000;
-/// The limits of Zwirn's APIs are these multiples of `zwirn.request.max.elements`.
-const FACTORS: [usize; 4] = [1, 3, 6, 20];
+/// The limits of Zwirn's APIs, in quarters of `zwirn.request.max.elements`. The first is the controller's limit for new topics.
+const QUARTERS: [usize; 5] = [1, 4, 12, 24, 80];
 const TIMEOUT: Duration = Duration::from_secs(20);
 const OWN_TOPIC: &str = "neighbour";
 
@@ -90,8 +90,8 @@ pub fn run(nodes: &Nodes, elements: usize, only: &str) -> Result<(), Failure> {
         let (mut worst, mut memory) = (0.0_f64, 0.0_f64);
         for of_api in all.chunk_by(|a, b| a.key == b.key && only.is_empty()) {
             longest.store(0, Relaxed);
-            for (extreme, factor) in of_api.iter().flat_map(|extreme| FACTORS.map(|factor| (extreme, factor))) {
-                send(&extreme.frame(elements * factor, topic));
+            for (extreme, quarters) in of_api.iter().flat_map(|extreme| QUARTERS.map(|quarters| (extreme, quarters))) {
+                send(&extreme.frame(elements * quarters / 4, topic));
                 memory = memory.max(nodes.rss_mb().unwrap_or(0.0));
                 std::thread::sleep(Duration::from_millis(5));
             }

@@ -11,22 +11,34 @@ const EDGES: &[(&str, &[&str])] = &[
     ("registry", &["protocol"]),
     // The most expensive requests of every API, for tests and benchmarks.
     ("extremes", &["protocol"]),
+    ("faults", &[]),
     ("hashing", &[]),
     ("text", &[]),
     ("security", &["hashing"]),
     // L1: logs behind the trait Disk; the cluster's metadata and its controller.
     ("storage", &["protocol", "text"]),
-    ("metadata", &["protocol", "security", "hashing", "text"]),
+    ("metadata", &["faults", "protocol", "security", "hashing", "text"]),
     // The events that nodes record, and the explanations built from them.
     ("chronicle", &["protocol"]),
     // L2: the state machines, which do not depend on each other.
-    ("raft", &["protocol", "storage"]),
-    ("replication", &["protocol", "storage"]),
-    ("coordinator", &["protocol"]),
+    ("raft", &["faults", "protocol", "storage"]),
+    ("replication", &["faults", "protocol", "storage"]),
+    ("coordinator", &["faults", "protocol"]),
     // L3: the Node.
     (
         "broker",
-        &["protocol", "security", "storage", "metadata", "raft", "replication", "coordinator", "chronicle", "testing"],
+        &[
+            "faults",
+            "protocol",
+            "security",
+            "storage",
+            "metadata",
+            "raft",
+            "replication",
+            "coordinator",
+            "chronicle",
+            "testing",
+        ],
     ),
     // In-process clusters for tests, including the broker's own.
     ("testing", &["protocol", "extremes", "security", "storage", "metadata", "broker"]),
@@ -38,6 +50,7 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "simulator",
         &[
+            "faults",
             "protocol",
             "security",
             "storage",
@@ -95,6 +108,10 @@ pub fn check(root: &Path, faults: &mut Vec<String>) -> Result<(), String> {
             faults.push(format!("crates/{dir}: a new crate has to be given its layer in xtask/src/tidy/layers.rs"));
             continue;
         };
+        let of_product = text.split("[dev-dependencies]").next().unwrap_or_default();
+        if dir != "simulator" && (of_product.contains("\"planted\"") || of_product.contains("faults/planted")) {
+            faults.push(format!("crates/{dir}/Cargo.toml: only tests and the simulator may enable planted faults"));
+        }
         for dependency in dependencies(&text) {
             let is_member = EDGES.iter().any(|(name, _)| *name == dependency);
             if is_member && !allowed.contains(&dependency) {

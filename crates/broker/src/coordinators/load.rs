@@ -93,7 +93,7 @@ impl ShardLoad {
             return LoadStep::Blocked;
         };
         let (from, high_watermark) = (self.next, replica.high_watermark());
-        let end = if planted.load_to_high_watermark { high_watermark } else { replica.log().end_offset() };
+        let end = if planted.load_to_high_watermark.is_on() { high_watermark } else { replica.log().end_offset() };
         if from >= end {
             let is_settled = high_watermark >= end || (S::SERVES_UNCOMMITTED_LOG && replica.is_under_min_isr());
             return if is_settled { LoadStep::Complete { end } } else { LoadStep::Blocked };

@@ -135,7 +135,8 @@ impl Health {
     /// Call this at [`Health::next_deadline`]. `disk_delays` has the wait of the oldest write in each log directory.
     pub fn tick(&mut self, disk_delays: &[(Uuid, i64)], raft: &Quorum, world: &World<'_>) -> Vec<Outcome> {
         let (now, mode) = (world.now, EvacuationMode::of(world.image, world.config));
-        let late_ms = self.due_ms.filter(|_| !self.planted.ignore_own_stall).map_or(0, |due_ms| now.mono_ms - due_ms);
+        let late_ms =
+            self.due_ms.filter(|_| !self.planted.ignore_own_stall.is_on()).map_or(0, |due_ms| now.mono_ms - due_ms);
         self.monitors.on_tick(late_ms, now);
         self.follow_targets(mode, raft, world);
         let interval_ms = PROBE_MS.max(PROBE_GAP_MS * self.monitors.len() as i64);
@@ -224,7 +225,9 @@ impl Health {
             for (directory, ms) in &answer.disk_delays {
                 match self.disk_test.compare(*ms, world.now) {
                     Comparison::Inconclusive => {}
-                    Comparison::BothAreSlow if !self.planted.ignore_own_disk => observe(Symptom::SlowDiskLikeOwn, *ms),
+                    Comparison::BothAreSlow if !self.planted.ignore_own_disk.is_on() => {
+                        observe(Symptom::SlowDiskLikeOwn, *ms)
+                    }
                     _ => observe(Symptom::SlowDisk(*directory), *ms),
                 }
             }
@@ -276,7 +279,7 @@ impl Health {
         let lost: BTreeSet<PartitionKey> = self.leaderships.own(world.now).collect();
         let is_evacuated = self.peers.evacuated.iter().any(|(broker, _)| *broker == world.config.node_id);
         let is_needed = is_evacuated || !lost.is_empty() || !self.peers.out_of_touch.is_empty();
-        (is_needed && !self.planted.keep_clients_waiting).then_some(Outcome::ReleaseClients { lost })
+        (is_needed && !self.planted.keep_clients_waiting.is_on()).then_some(Outcome::ReleaseClients { lost })
     }
 
     /// Returns `None` if this node does not take part.

@@ -160,7 +160,7 @@ impl Replicas {
             log.adopt(key.0)?;
         }
         log.update_config(log_config);
-        if !self.planted.write_under_lock {
+        if !self.planted.write_under_lock.is_on() {
             log.defer_writes(&self.queues[dir].writes, key);
         }
         log.check_against_metadata(state.leader_epoch);
@@ -191,7 +191,7 @@ impl Replicas {
         let mut config = settings::log_config(topic, world.config);
         // A follower then also keeps what its leader's retention deletes.
         config.delete &= !self.rollback.holds(key.0);
-        if self.planted.ignore_flush_messages {
+        if self.planted.ignore_flush_messages.is_on() {
             config.flush_messages = i64::MAX;
         }
         config

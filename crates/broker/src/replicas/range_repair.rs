@@ -113,7 +113,7 @@ impl Replicas {
                 (key, range.id()),
                 Retry { due_ms: world.now.mono_ms, failed_rounds: 0, is_inconclusive: false },
             );
-            if self.planted.serve_damaged_ranges {
+            if self.planted.serve_damaged_ranges.is_on() {
                 replica.partition.log_mut().release_range(range.id());
             }
         }

@@ -298,7 +298,7 @@ impl Replicas {
         for (key, replica) in self.all.iter_mut().filter(|(key, replica)| replica.dir == dir && is_due(key)) {
             let end = replica.partition.scrub_end();
             replica.partition.log_mut().begin_scrub(if *key == first { segment } else { 0 }, end);
-            if self.planted.scrub_ignores_epochs {
+            if self.planted.scrub_ignores_epochs.is_on() {
                 replica.partition.log_mut().ignore_epochs();
             }
             state.queue.push_back(*key);

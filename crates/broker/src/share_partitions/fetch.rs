@@ -292,7 +292,9 @@ impl SharePartitions {
                 }
                 Ok(ReadProgress::Reading) if is_first => {
                     let until_ms = self.partitions[&key].reader.awaited_until_ms(world.now.mono_ms);
-                    if let Some(attempt) = await_turn(until_ms).filter(|_| !self.planted.pass_over_cold_partitions) {
+                    if let Some(attempt) =
+                        await_turn(until_ms).filter(|_| !self.planted.pass_over_cold_partitions.is_on())
+                    {
                         return attempt;
                     }
                     attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading };

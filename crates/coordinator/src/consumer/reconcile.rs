@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use faults::Fault;
 use protocol::wire::Uuid;
 
 use super::group::{ConsumerGroup, CurrentAssignment, MemberState, OwnedPartitions, Partitions};
@@ -18,7 +19,7 @@ pub(crate) struct ReconcileStep<'a> {
     pub owned: Option<&'a Partitions>,
     pub cluster: &'a dyn ClusterView,
     /// See [`crate::PlantedGroupFaults`].
-    pub share_partitions: bool,
+    pub share_partitions: Fault,
 }
 
 impl ReconcileStep<'_> {
@@ -98,7 +99,7 @@ impl ReconcileStep<'_> {
             }
             for partition in target.into_iter().flatten().filter(|p| !owned.contains_key(p)) {
                 match self.group.owner(topic, *partition) {
-                    Some(owner) if owner != self.member_id && !self.share_partitions => waits = true,
+                    Some(owner) if owner != self.member_id && !self.share_partitions.is_on() => waits = true,
                     _ => free.push((topic, *partition)),
                 }
             }

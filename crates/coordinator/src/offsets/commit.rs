@@ -97,7 +97,7 @@ impl OffsetStore {
             group.on_offset_commit(&request.member_id, cx, now);
         }
         let mut response = Some((token, response));
-        if let Some((token, response)) = response.take_if(|_| cx.config.planted.answer_commits_early) {
+        if let Some((token, response)) = response.take_if(|_| cx.config.planted.answer_commits_early.is_on()) {
             cx.respond(token, response);
         }
         self.start_timeout(cx, now);

@@ -105,7 +105,7 @@ impl OffsetStore {
     pub fn end_transaction(&mut self, producer_id: i64, commit: bool, before: Ticket, config: &GroupConfig) {
         for (group, (topic, partition), offset) in self.pending.take(producer_id, before) {
             self.changed.note(&group, offset.record_bytes());
-            if !commit || config.planted.lose_transactional_offsets {
+            if !commit || config.planted.lose_transactional_offsets.is_on() {
                 continue;
             }
             let known = self.committed.entry(group).or_default();

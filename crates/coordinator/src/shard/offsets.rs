@@ -62,7 +62,7 @@ impl GroupShard {
 
     /// Whether an open transaction may still change this offset.
     pub fn is_unstable(&self, group: &str, topic: &str, partition: i32) -> bool {
-        self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.return_unstable_offsets
+        self.offsets.is_pending(group, topic, partition) && !self.cx.config.planted.return_unstable_offsets.is_on()
     }
 
     /// Handles OffsetDelete (KIP-496). `refused` returns the error for a partition that is unknown or not authorized.

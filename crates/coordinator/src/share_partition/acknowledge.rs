@@ -145,7 +145,7 @@ impl SharePartition {
         if cause != FailureCause::Rejected && delivery_count < self.config.delivery_limit {
             return Transition { offsets, delivery_count, to: DeliveryState::Available, failure: None };
         }
-        let is_skipped = self.planted.skip_dead_letters && cause != FailureCause::Rejected;
+        let is_skipped = self.planted.skip_dead_letters.is_on() && cause != FailureCause::Rejected;
         let is_dead_letter = self.config.has_dead_letter_topic && !is_skipped;
         let to = if is_dead_letter { DeliveryState::Archiving } else { DeliveryState::Archived };
         Transition { offsets, delivery_count, to, failure: Some((cause, member.clone())) }

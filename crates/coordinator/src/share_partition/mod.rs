@@ -14,6 +14,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use crate::share_state::{StateBatch, StateWrite, StoredState};
+use faults::Fault;
 use ranges::InFlightRanges;
 
 pub use acknowledge::{AcknowledgeError, AcknowledgeType, Acknowledgement};
@@ -35,15 +36,15 @@ pub struct DeliveryConfig {
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedSharePartitionFaults {
     /// A failed write of an acknowledgement counts as a success.
-    pub ignore_write_errors: bool,
+    pub ignore_write_errors: Fault,
     /// Loading treats the offsets between two stored ranges as complete.
-    pub skip_stored_gaps: bool,
+    pub skip_stored_gaps: Fault,
     /// Locks expire after half of their duration.
-    pub expire_locks_early: bool,
+    pub expire_locks_early: Fault,
     /// Records at the delivery limit are archived without a dead letter.
-    pub skip_dead_letters: bool,
+    pub skip_dead_letters: Fault,
     /// A fetch never waits for a partition whose records a worker has to read while another one has records.
-    pub pass_over_cold_partitions: bool,
+    pub pass_over_cold_partitions: Fault,
 }
 
 /// The states that the share coordinator stores, with their codes.
@@ -185,7 +186,8 @@ impl SharePartition {
             return None;
         }
         // The records between two stored ranges were acquired, or do not exist.
-        let between = if self.planted.skip_stored_gaps { RecordState::Complete } else { RecordState::Available };
+        let between =
+            if self.planted.skip_stored_gaps.is_on() { RecordState::Complete } else { RecordState::Available };
         self.ranges.set(OffsetRange::new(self.in_flight.end, offsets.start), InFlight::undelivered(between));
         let (state, delivery_count) = (DeliveryState::from_code(batch.delivery_state)?, batch.delivery_count.max(0));
         if state == DeliveryState::Archiving {
@@ -257,7 +259,7 @@ impl SharePartition {
     /// Takes the result of an [`Output::Write`]. Returns whether an acknowledgement may be answered with success.
     pub fn on_written(&mut self, id: WriteId, is_committed: bool) -> bool {
         let Some(PendingWrite { transitions, is_acknowledgement }) = self.writes.remove(&id) else { return false };
-        let is_committed = is_committed || self.planted.ignore_write_errors;
+        let is_committed = is_committed || self.planted.ignore_write_errors.is_on();
         self.is_start_stored |= is_committed;
         for Transition { offsets, delivery_count, to, failure } in transitions {
             if is_acknowledgement && !is_committed {
@@ -301,7 +303,7 @@ impl SharePartition {
     }
 
     fn new_lock(&mut self, member: &Arc<Member>, now_ms: i64) -> AcquisitionLock {
-        let divisor = if self.planted.expire_locks_early { 2 } else { 1 };
+        let divisor = if self.planted.expire_locks_early.is_on() { 2 } else { 1 };
         let expires_ms = now_ms + self.config.lock_duration_ms / divisor;
         self.next_expiry_ms = self.next_expiry_ms.min(expires_ms);
         AcquisitionLock { member: member.clone(), expires_ms }

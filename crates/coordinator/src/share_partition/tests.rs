@@ -2,6 +2,7 @@
 
 use std::collections::VecDeque;
 
+use faults::Fault;
 use protocol::error::ErrorCode;
 
 use super::AcknowledgeType::{Accept, Gap, Reject, Release, Renew};
@@ -415,9 +416,9 @@ fn seeded_runs_agree_with_the_model() {
 fn the_model_notices_each_planted_fault() {
     let none = PlantedSharePartitionFaults::default();
     for planted in [
-        PlantedSharePartitionFaults { ignore_write_errors: true, ..none },
-        PlantedSharePartitionFaults { skip_stored_gaps: true, ..none },
-        PlantedSharePartitionFaults { expire_locks_early: true, ..none },
+        PlantedSharePartitionFaults { ignore_write_errors: Fault::ON, ..none },
+        PlantedSharePartitionFaults { skip_stored_gaps: Fault::ON, ..none },
+        PlantedSharePartitionFaults { expire_locks_early: Fault::ON, ..none },
     ] {
         let fails = |seed| std::panic::catch_unwind(|| Model::new(seed, planted).run()).is_err();
         assert!((0..20).any(fails), "{planted:?}");

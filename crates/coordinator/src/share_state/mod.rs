@@ -14,6 +14,7 @@ mod writes;
 
 use std::collections::BTreeMap;
 
+use faults::Fault;
 use protocol::codec::Record as _;
 use protocol::error::ErrorCode;
 use protocol::messages::{ShareSnapshotKey, ShareUpdateKey};
@@ -34,9 +35,9 @@ pub const SHARE_STATE_TOPIC: &str = "__share_group_state";
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedShareStateFaults {
     /// The log is pruned up to its end, including the snapshots that are still needed.
-    pub prune_live_snapshots: bool,
+    pub prune_live_snapshots: Fault,
     /// Loading ignores the updates after a snapshot.
-    pub skip_updates: bool,
+    pub skip_updates: Fault,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -251,7 +252,8 @@ impl ShareStateShard {
     // the records that they replace for one more interval, so that a power loss cannot take both.
     fn prune(&mut self) {
         let needed = self.states.values().map(|state| state.needed_offset);
-        let needed = needed.filter(|_| !self.config.planted.prune_live_snapshots).min().unwrap_or(self.position);
+        let needed =
+            needed.filter(|_| !self.config.planted.prune_live_snapshots.is_on()).min().unwrap_or(self.position);
         let previous = self.next_prunable.replace((needed, self.writes.last_uncommitted()));
         self.prunable = previous.filter(|(_, waits_for)| waits_for.is_none()).map(|(offset, _)| offset);
     }
@@ -288,7 +290,7 @@ impl Shard for ShareStateShard {
                 Some(value) => self.states.entry(key).or_default().apply_snapshot(&value, self.position),
                 None => drop(self.states.remove(&key)),
             }
-        } else if let Some(value) = record.value()?.filter(|_| !self.config.planted.skip_updates) {
+        } else if let Some(value) = record.value()?.filter(|_| !self.config.planted.skip_updates.is_on()) {
             // The log may start between a snapshot and its updates. A later snapshot or tombstone then replaces them.
             let pruned = PartitionState { start_offset: -1, needed_offset: self.position, ..PartitionState::default() };
             self.states.entry(key).or_insert(pruned).apply_update(&Update::from_value(&value));

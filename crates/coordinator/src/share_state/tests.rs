@@ -1,5 +1,6 @@
 //! Tests of the share coordinator, observed through its responses and through a successor that replays its log.
 
+use faults::Fault;
 use protocol::records::{Batches, Scratch};
 
 use super::batches::combine;
@@ -13,7 +14,7 @@ const CONFIG: ShareStateConfig = ShareStateConfig {
     write_timeout_ms: 5_000,
     prune_interval_ms: INTERVAL_MS,
     cold_snapshot_interval_ms: INTERVAL_MS,
-    planted: PlantedShareStateFaults { prune_live_snapshots: false, skip_updates: false },
+    planted: PlantedShareStateFaults { prune_live_snapshots: Fault::OFF, skip_updates: Fault::OFF },
 };
 
 struct Harness {

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 
 use super::group::{CurrentAssignment, MemberState, StreamsGroup, StreamsMember};
 use super::tasks::{Holding, Role, TaskId, Tasks};
+use faults::Fault;
 
 /// The tasks that a heartbeat reports as owned.
 pub(super) type OwnedTasks = BTreeSet<(TaskId, Role)>;
@@ -18,7 +19,7 @@ pub(super) struct ReconcileStep<'a> {
     /// `None` if the heartbeat has no task lists.
     pub owned: Option<&'a OwnedTasks>,
     /// A planted fault: an active task does not wait for its previous owner.
-    pub share_tasks: bool,
+    pub share_tasks: Fault,
 }
 
 impl ReconcileStep<'_> {
@@ -83,7 +84,7 @@ impl ReconcileStep<'_> {
         self.group.holders(task).all(|(id, holder)| {
             let assigned = holder.current.assigned.get(task).filter(|_| id != self.member_id);
             assigned.into_iter().chain(holder.current.revoking.get(task)).all(|held| {
-                let is_second_owner = role == Role::Active && held.role == Role::Active && !self.share_tasks;
+                let is_second_owner = role == Role::Active && held.role == Role::Active && !self.share_tasks.is_on();
                 !is_second_owner && holder.info.process != self.member.info.process
             })
         })

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use faults::Fault;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 
@@ -170,7 +171,7 @@ fn a_partition_has_one_owner_at_most_and_one_in_the_end() {
 
 #[test]
 fn a_coordinator_that_gives_a_partition_away_too_soon_is_caught() {
-    let planted = PlantedGroupFaults { share_partitions: true, ..PlantedGroupFaults::default() };
+    let planted = PlantedGroupFaults { share_partitions: Fault::ON, ..PlantedGroupFaults::default() };
     let caught = (0..20).any(|seed| std::panic::catch_unwind(|| run_history(seed, planted)).is_err());
     assert!(caught, "no seed detected the planted fault");
 }

@@ -56,7 +56,7 @@ impl TransactionShard {
         if producer.id != current.producer_id {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
-        if producer.epoch != current.epoch && !self.config.planted.accept_fenced_producers {
+        if producer.epoch != current.epoch && !self.config.planted.accept_fenced_producers.is_on() {
             return Err(ErrorCode::ProducerFenced);
         }
         if entry.is_busy() {
@@ -104,7 +104,7 @@ impl TransactionShard {
             {
                 RequestEpoch::Retry
             }
-            _ if self.config.planted.accept_fenced_producers => RequestEpoch::Current,
+            _ if self.config.planted.accept_fenced_producers.is_on() => RequestEpoch::Current,
             _ => return Err(ErrorCode::ProducerFenced),
         };
         match (current.state, request_epoch, commit) {

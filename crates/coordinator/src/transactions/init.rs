@@ -42,7 +42,7 @@ impl TransactionShard {
                 || e.id == current.producer_id
                 || (e.id == current.previous_producer_id && is_exhausted(e.epoch))
         };
-        let planted = self.config.planted.accept_fenced_producers;
+        let planted = self.config.planted.accept_fenced_producers.is_on();
         if !planted && !expected.is_none_or(is_known) {
             return Err(ErrorCode::ProducerFenced);
         }

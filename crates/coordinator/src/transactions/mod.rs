@@ -14,6 +14,7 @@ mod view;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use faults::Fault;
 use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -37,13 +38,13 @@ const TOMBSTONES_MAX: usize = 256;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedTransactionFaults {
     /// EndTxn is acknowledged before its record is committed.
-    pub answer_ends_early: bool,
+    pub answer_ends_early: Fault,
     /// A transaction completes before its markers are written.
-    pub complete_without_markers: bool,
+    pub complete_without_markers: Fault,
     /// A producer's epoch is not compared with the current epoch of its transactional id.
-    pub accept_fenced_producers: bool,
+    pub accept_fenced_producers: Fault,
     /// A new coordinator does not complete the transactions that its predecessor prepared.
-    pub forget_prepared: bool,
+    pub forget_prepared: Fault,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -223,7 +224,7 @@ impl TransactionShard {
         self.entries.get_mut(id).expect("the caller has it").is_changing = true;
         let ticket = self.new_ticket();
         let is_end = matches!(answers[..], [(_, TransactionResponse::Ended(_))]);
-        let (early, answers) = match self.config.planted.answer_ends_early && is_end {
+        let (early, answers) = match self.config.planted.answer_ends_early.is_on() && is_end {
             true => (answers, Vec::new()),
             false => (Vec::new(), answers),
         };
@@ -257,7 +258,7 @@ impl TransactionShard {
         let Some(entry) = self.entries.get_mut(id) else { return };
         let current = &entry.current;
         entry.markers_since_ms = now.wall_ms;
-        if current.partitions.is_empty() || self.config.planted.complete_without_markers {
+        if current.partitions.is_empty() || self.config.planted.complete_without_markers.is_on() {
             return self.complete(id);
         }
         entry.markers_left = current.partitions.clone();
@@ -413,7 +414,7 @@ impl Shard for TransactionShard {
     /// Completes the transactions that an earlier coordinator prepared.
     fn on_loaded(&mut self, (): &(), now: Now) {
         self.footprints.extend(self.entries.iter().map(|(id, entry)| entry.footprint(id)));
-        if self.config.planted.forget_prepared {
+        if self.config.planted.forget_prepared.is_on() {
             return;
         }
         let prepared = self.entries.iter().filter(|(_, e)| e.current.state.is_prepared());

@@ -128,7 +128,7 @@ impl TransactionShard {
         if producer.id != current.producer_id {
             return Err(ErrorCode::InvalidProducerIdMapping);
         }
-        if producer.epoch != current.epoch && !self.config.planted.accept_fenced_producers {
+        if producer.epoch != current.epoch && !self.config.planted.accept_fenced_producers.is_on() {
             return Err(ErrorCode::ProducerFenced);
         }
         Ok(())

@@ -251,21 +251,17 @@ impl Controller {
         DynamicConfigs::of(&self.image, self.settings.node.node_id)
     }
 
-    /// The topic's configuration and the source of each value, for the CreateTopics response.
-    pub(super) fn effective_topic_configs(
-        &self,
-        explicit: &BTreeMap<String, String>,
-    ) -> Vec<CreatableTopicConfigs<'static>> {
+    /// The configuration of a topic without settings of its own and the source of each value, for the CreateTopics response.
+    pub(super) fn default_topic_configs(&self) -> Vec<CreatableTopicConfigs<'static>> {
         let entry = |entry: config::ConfigEntry| CreatableTopicConfigs {
-            // The topic's own values are returned exactly as the client wrote them.
-            value: explicit.get(&entry.name).cloned().or(entry.value).map(Into::into),
-            name: entry.name.into(),
+            name: entry.key.map_or(entry.name.into(), |key| key.name.into()),
+            value: entry.value.map(Into::into),
             read_only: entry.read_only,
             config_source: entry.source as i8,
             is_sensitive: entry.is_sensitive,
             ..Default::default()
         };
-        let entries = config::describe_topic_configs(Some(explicit), self.dynamic_configs(), &self.settings.node);
+        let entries = config::describe_topic_configs(None, self.dynamic_configs(), &self.settings.node);
         entries.into_iter().map(entry).collect()
     }
 

@@ -5,14 +5,15 @@ use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::CreatableTopic;
-use protocol::messages::create_topics_response::CreatableTopicResult;
+use protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::{Str, Uuid};
 
 use super::activation::config_record;
-use super::topics::{CLUSTER_METADATA_TOPIC, has_collision_chars, unify_collision_chars, validate_topic_name};
+use super::topics::{CLUSTER_METADATA_TOPIC, validate_topic_name};
 use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, own};
+use crate::config::ConfigSource;
 use crate::image::ConfigResource;
 
 /// A topic that passed every check.
@@ -32,9 +33,10 @@ impl Controller {
     ) -> ControllerResult<CreateTopicsResponse<'static>> {
         let repeated = repeated_names(request);
         let is_excessive = self.requested_partitions(request) > RECORDS_MAX_PER_OPERATION as i64;
+        let defaults = self.default_topic_configs();
         let mut records = Vec::new();
         let mut topics = Vec::with_capacity(request.topics.len());
-        for topic in request.topics.iter().filter(|t| !repeated.contains(&t.name.as_ref())) {
+        for topic in request.topics.iter().filter(|t| repeated.binary_search(&t.name.as_ref()).is_err()) {
             let created = if is_excessive {
                 let why = "Excessively large number of partitions per request.";
                 Err(ApiError::new(ErrorCode::PolicyViolation, why))
@@ -43,7 +45,7 @@ impl Controller {
             };
             topics.push(match created {
                 Ok(new) => {
-                    let result = self.creatable_result(&topic.name, &new);
+                    let result = creatable_result(&topic.name, &new, &defaults);
                     records.extend(new.records);
                     result
                 }
@@ -118,14 +120,9 @@ impl Controller {
             return Err(ApiError::new(ErrorCode::TopicAlreadyExists, format!("Topic '{name}' already exists.")));
         }
         validate_topic_name(name)?;
-        if has_collision_chars(name) {
-            let unified = unify_collision_chars(name);
-            let other =
-                self.image.topic_ids.keys().find(|n| has_collision_chars(n) && unify_collision_chars(n) == unified);
-            if let Some(other) = other {
-                let why = format!("Topic '{name}' collides with existing topic: {other}");
-                return Err(ApiError::new(ErrorCode::InvalidTopicException, why));
-            }
+        if let Some(other) = self.image.colliding_topic(name) {
+            let why = format!("Topic '{name}' collides with existing topic: {other}");
+            return Err(ApiError::new(ErrorCode::InvalidTopicException, why));
         }
         Ok(())
     }
@@ -196,19 +193,34 @@ impl Controller {
         }
         Ok(partitions.into_values().collect())
     }
+}
 
-    fn creatable_result(&self, name: &str, new: &NewTopic) -> CreatableTopicResult<'static> {
-        CreatableTopicResult {
-            name: own(name),
-            topic_id: new.id,
-            error_code: 0,
-            error_message: None,
-            topic_config_error_code: 0,
-            num_partitions: new.partitions.len() as i32,
-            replication_factor: new.partitions.first().map_or(0, |r| r.len()) as i16,
-            configs: Some(self.effective_topic_configs(&new.configs)),
-            ..Default::default()
+/// `defaults` is sorted by name. The topic's own values are returned exactly as the client wrote them.
+fn creatable_result(
+    name: &str,
+    new: &NewTopic,
+    defaults: &[CreatableTopicConfigs<'static>],
+) -> CreatableTopicResult<'static> {
+    let mut configs = defaults.to_vec();
+    for (key, value) in &new.configs {
+        let config_source = ConfigSource::DynamicTopicConfig as i8;
+        let entry =
+            CreatableTopicConfigs { name: own(key), value: Some(own(value)), config_source, ..Default::default() };
+        match configs.binary_search_by(|other| other.name.as_ref().cmp(key.as_str())) {
+            Ok(at) => configs[at] = entry,
+            Err(at) => configs.insert(at, entry),
         }
+    }
+    CreatableTopicResult {
+        name: own(name),
+        topic_id: new.id,
+        error_code: 0,
+        error_message: None,
+        topic_config_error_code: 0,
+        num_partitions: new.partitions.len() as i32,
+        replication_factor: new.partitions.first().map_or(0, |r| r.len()) as i16,
+        configs: Some(configs),
+        ..Default::default()
     }
 }
 

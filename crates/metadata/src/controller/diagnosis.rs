@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::health::{Observation, Scope, Symptom};
+use faults::Fault;
 
 /// No broker is sick on the word of fewer brokers.
 const WITNESSES_MIN: usize = 2;
@@ -34,7 +35,7 @@ pub(super) struct Electorate {
     /// The number of those that send reports or have not sent a heartbeat yet.
     pub reporters: usize,
     /// A planted fault.
-    pub trusts_any_witness: bool,
+    pub trusts_any_witness: Fault,
 }
 
 /// The witnesses of one symptom, each with the time for which it has seen it.
@@ -49,7 +50,7 @@ pub(super) fn diagnose(observations: &[(i32, Observation)], electorate: Electora
     }
     // A broker that has lost most of the others is more likely cut off than they are.
     let is_credible = |id: i32| {
-        electorate.trusts_any_witness || 2 * unreachable.get(&id).map_or(0, BTreeSet::len) < electorate.brokers
+        electorate.trusts_any_witness.is_on() || 2 * unreachable.get(&id).map_or(0, BTreeSet::len) < electorate.brokers
     };
     let mut credible: BTreeMap<(i32, Scope), Witnesses> = BTreeMap::new();
     let mut doubtful: BTreeMap<(i32, Scope), Witnesses> = BTreeMap::new();
@@ -63,7 +64,7 @@ pub(super) fn diagnose(observations: &[(i32, Observation)], electorate: Electora
         witnesses.entry((observation.broker, scope)).or_default().insert(*reporter, observation.for_ms);
     }
     let is_majority = |witnesses: &Witnesses| {
-        electorate.trusts_any_witness
+        electorate.trusts_any_witness.is_on()
             || (witnesses.len() >= WITNESSES_MIN && 2 * witnesses.len() >= electorate.reporters)
     };
     let mut sick: Vec<Finding> =
@@ -103,7 +104,8 @@ mod tests {
     fn silent(brokers: usize, pairs: &[(i32, i32)]) -> (Vec<(i32, Scope)>, Vec<i32>) {
         let observe = |broker| Observation { broker, epoch: 0, symptom: Symptom::Silent, for_ms: 1_000 };
         let observations: Vec<_> = pairs.iter().map(|(reporter, broker)| (*reporter, observe(*broker))).collect();
-        let found = diagnose(&observations, Electorate { brokers, reporters: brokers, trusts_any_witness: false });
+        let found =
+            diagnose(&observations, Electorate { brokers, reporters: brokers, trusts_any_witness: Fault::default() });
         (found.sick.iter().map(|f| (f.broker, f.scope)).collect(), found.no_worse.iter().map(|f| f.broker).collect())
     }
 

@@ -1,6 +1,8 @@
 //! Leader and ISR changes that result from broker state changes, ElectLeaders and periodic elections
 //! (`ReplicationControlManager.generateLeaderAndIsrUpdates`, `electLeaders`).
 
+use std::collections::BTreeSet;
+
 use protocol::enums::election_type;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -186,12 +188,12 @@ impl Controller {
                 all.map(|t| (t.name.clone(), t.partitions.keys().copied().collect())).collect()
             }
         };
-        let mut records = Vec::new();
+        let (mut records, mut changed) = (Vec::new(), BTreeSet::new());
         let mut results = Vec::with_capacity(requested.len());
         for (topic, partitions) in requested {
             let mut result = elect_leaders_response::ReplicaElectionResult { topic: own(&topic), ..Default::default() };
             for partition_id in partitions {
-                let elected = self.elect_leader(&topic, partition_id, election, &mut records);
+                let elected = self.elect_leader(&topic, partition_id, election, &mut records, &mut changed);
                 // A request for all partitions omits those that need no election from the response.
                 let is_idle = elected.as_ref().is_err_and(|e| e.error == ErrorCode::ElectionNotNeeded);
                 if request.topic_partitions.is_none() && is_idle {
@@ -218,6 +220,7 @@ impl Controller {
         number: i32,
         election: Election,
         records: &mut Vec<Record>,
+        changed: &mut BTreeSet<(Uuid, i32)>,
     ) -> Result<(), ApiError> {
         let unknown = |what: String| ApiError::new(ErrorCode::UnknownTopicOrPartition, what);
         let found = self.image.topic(topic).ok_or_else(|| unknown(format!("No such topic as {topic}")))?;
@@ -233,8 +236,7 @@ impl Controller {
         if records.len() >= RECORDS_MAX_PER_OPERATION {
             return Err(ApiError::new(ErrorCode::PolicyViolation, "the request asks for too many elections at once"));
         }
-        let already = |r: &Record| matches!(r, MetadataRecord::PartitionChange(c) if c.topic_id == found.id && c.partition_id == number);
-        if records.iter().any(already) {
+        if changed.contains(&(found.id, number)) {
             return Err(not_needed());
         }
         let mut change = self.change(found.id, number, partition);
@@ -244,6 +246,7 @@ impl Controller {
             None if election == Election::Preferred => return Err(ErrorCode::PreferredLeaderNotAvailable.into()),
             None => return Err(ErrorCode::EligibleLeadersNotAvailable.into()),
         }
+        changed.insert((found.id, number));
         Ok(())
     }
 }

@@ -9,6 +9,7 @@
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use faults::Fault;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord, PartitionChangeRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
@@ -42,13 +43,13 @@ const REPEAT_MS: i64 = 60_000;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct PlantedEvacuationFaults {
     /// The controller evacuates a broker after a single report from any peer.
-    pub trust_any_witness: bool,
+    pub trust_any_witness: Fault,
     /// An eviction ignores `min.insync.replicas` and the minimum of two.
-    pub ignore_isr_minimum: bool,
+    pub ignore_isr_minimum: Fault,
     /// A broker returns as soon as it has caught up.
-    pub skip_hold: bool,
+    pub skip_hold: Fault,
     /// A sick leader keeps its partitions.
-    pub keep_sick_leaders: bool,
+    pub keep_sick_leaders: Fault,
 }
 
 /// Why the controller leaves a broker with symptoms alone.
@@ -270,7 +271,7 @@ impl Controller {
         }
         let state = &mut self.evacuations;
         let hold_ms = match at.map(|at| state.all.remove(at)) {
-            _ if state.planted.skip_hold => 0,
+            _ if state.planted.skip_hold.is_on() => 0,
             Some(earlier) => (2 * earlier.hold_ms).clamp(HOLD_MIN_MS, HOLD_MAX_MS),
             None => HOLD_MIN_MS,
         };
@@ -338,7 +339,7 @@ impl Controller {
         let state = &self.evacuations;
         let leader = match partition.leader {
             leader if leader != broker => leader,
-            _ if state.planted.keep_sick_leaders => return None,
+            _ if state.planted.keep_sick_leaders.is_on() => return None,
             _ => {
                 let is_well = |id: &i32| {
                     let is_online = |b: &crate::image::BrokerRegistration| b.has_online(partition.directory_of(*id));
@@ -352,7 +353,7 @@ impl Controller {
                 partition.replicas.iter().copied().filter(is_well).min_by_key(rank)?
             }
         };
-        let isr_min = if state.planted.ignore_isr_minimum { 1 } else { self.isr_min(topic) };
+        let isr_min = if state.planted.ignore_isr_minimum.is_on() { 1 } else { self.isr_min(topic) };
         let evicts = may_evict && partition.isr.len() > isr_min;
         if !partition.has_leader() || (leader == partition.leader && !evicts) {
             return None;

@@ -10,6 +10,7 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use faults::Fault;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -30,8 +31,8 @@ const COPIES_MAX: usize = 20;
 #[derive(Clone, Copy, Debug, Default)]
 pub struct PlantedReplacementFaults {
     /// A broker's return does not reset its timer.
-    pub keep_timer: bool,
-    pub ignore_max_brokers: bool,
+    pub keep_timer: Fault,
+    pub ignore_max_brokers: Fault,
 }
 
 /// A step of a replacement that the operator should know of.
@@ -118,7 +119,9 @@ impl Replacement {
             Some(report) => self.reports.insert(broker, report),
             None => self.reports.remove(&broker),
         };
-        if !self.planted.keep_timer && self.absences.remove(&broker).is_some_and(|absence| absence.is_being_replaced) {
+        if !self.planted.keep_timer.is_on()
+            && self.absences.remove(&broker).is_some_and(|absence| absence.is_being_replaced)
+        {
             self.notices.push(ReplacementNotice::Returned { broker });
         }
     }
@@ -170,7 +173,7 @@ impl Controller {
             return Vec::new();
         }
         // Several absences suggest a lost rack or network. Copying all their data would overload the survivors.
-        if gone.len() > brokers_max && !state.planted.ignore_max_brokers {
+        if gone.len() > brokers_max && !state.planted.ignore_max_brokers.is_on() {
             state.status.blocked = due.iter().map(|id| gone[id]).sum();
             state.suspended_for = gone.into_keys().collect();
             if state.suspended_for != suspended_for {

@@ -11,14 +11,26 @@ use security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, NAME_WARNING, i
 
 use super::{ApiError, Controller, ControllerResult, Record, outcome, own};
 
+/// The keys of each credential are hashed while the other requests wait.
+const CHANGES_MAX: usize = 5_000;
+
 impl Controller {
     pub fn alter_user_scram_credentials(
         &mut self,
         request: &AlterUserScramCredentialsRequest<'_>,
     ) -> ControllerResult<AlterUserScramCredentialsResponse<'static>> {
         let mut changes: BTreeMap<&str, Result<Record, ApiError>> = BTreeMap::new();
-        let deletions = request.deletions.iter().map(|d| (d.name.as_ref(), self.scram_deletion(d)));
-        let upsertions = request.upsertions.iter().map(|u| (u.name.as_ref(), self.scram_upsertion(u)));
+        let size = match request.deletions.len() + request.upsertions.len() {
+            ..=CHANGES_MAX => Ok(()),
+            _ => Err(ApiError::new(
+                ErrorCode::PolicyViolation,
+                format!("one request may change at most {CHANGES_MAX} credentials"),
+            )),
+        };
+        let deletions =
+            request.deletions.iter().map(|d| (d.name.as_ref(), size.clone().and_then(|()| self.scram_deletion(d))));
+        let upsertions =
+            request.upsertions.iter().map(|u| (u.name.as_ref(), size.clone().and_then(|()| self.scram_upsertion(u))));
         for (user, change) in deletions.chain(upsertions) {
             match changes.get_mut(user) {
                 None => drop(changes.insert(user, change)),

@@ -524,12 +524,16 @@ fn placement_spreads_leaders_and_racks() {
 #[test]
 fn bad_topics_are_refused_one_by_one() {
     let mut cluster = Cluster::of_three();
-    assert_eq!(cluster.create("a.b", 1, 3, &[]), ErrorCode::None);
+    for name in ["a.b", "c_d_e", "f.g_h"] {
+        assert_eq!(cluster.create(name, 1, 3, &[]), ErrorCode::None);
+    }
     for (name, partitions, factor, expected) in [
         ("", 1, 1, ErrorCode::InvalidTopicException),
         ("..", 1, 1, ErrorCode::InvalidTopicException),
         ("bad name!", 1, 1, ErrorCode::InvalidTopicException),
         ("a_b", 1, 1, ErrorCode::InvalidTopicException),
+        ("c.d_e", 1, 1, ErrorCode::InvalidTopicException),
+        ("f_g.h", 1, 1, ErrorCode::InvalidTopicException),
         ("a.b", 1, 1, ErrorCode::TopicAlreadyExists),
         ("__cluster_metadata", 1, 1, ErrorCode::InvalidRequest),
         ("t", 0, 1, ErrorCode::InvalidPartitions),

@@ -40,15 +40,6 @@ pub fn topic_name_error(name: &str) -> Option<String> {
     Some(format!("Topic name is invalid: {why}"))
 }
 
-/// Metric names do not distinguish `.` from `_`, so two topic names must differ in more than that.
-pub(super) fn has_collision_chars(name: &str) -> bool {
-    name.contains(['.', '_'])
-}
-
-pub(super) fn unify_collision_chars(name: &str) -> String {
-    name.replace('.', "_")
-}
-
 /// A topic as a request identifies it.
 #[derive(Clone, PartialEq, Eq, PartialOrd, Ord)]
 enum TopicRef {

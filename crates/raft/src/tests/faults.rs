@@ -2,6 +2,7 @@
 //! snapshots at any time. No epoch may have two leaders, no committed record may change, and the quorum must recover when the faults
 //! end.
 
+use faults::Fault;
 use storage::Disk;
 
 use super::cluster::Cluster;
@@ -147,20 +148,23 @@ fn expect_caught(name: &str, planted: PlantedFaults) {
 
 #[test]
 fn forgotten_votes_are_noticed() {
-    expect_caught("vote_not_persisted", PlantedFaults { vote_not_persisted: true, ..Default::default() });
+    expect_caught("vote_not_persisted", PlantedFaults { vote_not_persisted: Fault::ON, ..Default::default() });
 }
 
 #[test]
 fn votes_for_short_logs_are_noticed() {
-    expect_caught("vote_ignores_log", PlantedFaults { vote_ignores_log: true, ..Default::default() });
+    expect_caught("vote_ignores_log", PlantedFaults { vote_ignores_log: Fault::ON, ..Default::default() });
 }
 
 #[test]
 fn acknowledging_before_the_flush_is_noticed() {
-    expect_caught("ack_before_flush", PlantedFaults { ack_before_flush: true, ..Default::default() });
+    expect_caught("ack_before_flush", PlantedFaults { ack_before_flush: Fault::ON, ..Default::default() });
 }
 
 #[test]
 fn committing_without_a_majority_is_noticed() {
-    expect_caught("commit_without_majority", PlantedFaults { commit_without_majority: true, ..Default::default() });
+    expect_caught(
+        "commit_without_majority",
+        PlantedFaults { commit_without_majority: Fault::ON, ..Default::default() },
+    );
 }
