@@ -108,6 +108,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     wait_until(LIMIT, "the cordon", || {
         operator.run("configs --describe --broker 1")?.has("cordoned.log.dirs=*").map(drop)
     })?;
+    operator.run("drain 1 --cancel")?.good()?.has("no drain is known to have cordoned it")?;
     operator.run("drain 1")?.good()?;
     operator.run("drain 1 --cancel")?.good()?.has("stays cordoned")?;
     operator.run("configs --alter --entity-type brokers --entity-name 1 --delete-config cordoned.log.dirs")?.good()?;

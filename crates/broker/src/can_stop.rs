@@ -1,7 +1,8 @@
 //! Decides for the `/can-stop` endpoint whether this node may be stopped now. The partition state comes from the image.
-//! Only the quorum leader knows which voters have caught up, so the node asks it.
+//! Only the quorum leader knows which voters have caught up, so the node asks it. It also asks the brokers that would take over
+//! for a sign of life, because a frozen broker stays in the ISR for seconds.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
 use metadata::controller::DamagedPeers;
@@ -12,61 +13,72 @@ use protocol::wire::Uuid;
 use crate::settings;
 use crate::world::World;
 
-/// How long a response from the quorum leader stays valid.
-const FRESH_MS: i64 = 1_000;
+/// How long the responses stay valid.
+const FRESH_MS: i64 = 250;
+/// A broker that has not answered within this time counts as silent.
+pub(crate) const BROKER_TIMEOUT_MS: i64 = 2_000;
 /// After this long without a response, the check reports that no controller is available.
 const RESPONSE_TIMEOUT_MS: i64 = 4_000;
 /// A voter counts as caught up only if it has fetched within this time. Voters fetch twice a second.
 const FETCH_AGE_MAX_MS: i64 = 5_000;
 
-/// The voters, the ones that have caught up, and the time of that information.
 #[derive(Debug, Default)]
 pub(crate) struct StopCheck {
-    voters: Vec<i32>,
-    caught_up: Vec<i32>,
-    at_ms: Option<i64>,
-    /// When the pending request was sent.
+    /// The voters and the ones that have caught up, once the quorum's leader has answered.
+    quorum: Option<(Vec<i32>, Vec<i32>)>,
+    /// Whether each broker that was asked has answered. `None` means that its request is under way.
+    brokers: BTreeMap<i32, Option<bool>>,
+    /// When the latest requests were sent, and when the latest response arrived.
     asked_ms: Option<i64>,
+    answered_ms: i64,
 }
 
 pub(crate) enum Progress {
     Done(Verdict),
-    /// The node has to send this request to the quorum's leader.
-    Ask(DescribeQuorumRequest<'static>),
+    /// The node has to send the request to the quorum's leader, and ApiVersions to the brokers.
+    Ask(DescribeQuorumRequest<'static>, Vec<i32>),
     Pending,
 }
 
 impl StopCheck {
     pub fn poll(&mut self, damaged: &DamagedPeers, world: &World<'_>) -> Progress {
-        let now_ms = world.now.mono_ms;
-        if self.at_ms.is_some_and(|at_ms| now_ms - at_ms <= FRESH_MS) {
-            return Progress::Done(judge(&self.facts(damaged, world)));
+        let (node, now_ms) = (world.config.node_id, world.now.mono_ms);
+        if self.brokers.values().any(Option::is_none) {
+            return Progress::Pending;
         }
-        match self.asked_ms {
-            Some(asked_ms) if now_ms - asked_ms >= RESPONSE_TIMEOUT_MS => {
+        match (&self.quorum, self.asked_ms) {
+            (Some(quorum), _) if now_ms - self.answered_ms <= FRESH_MS => {
+                Progress::Done(judge(&self.facts(quorum, damaged, world)))
+            }
+            (None, Some(asked_ms)) if now_ms - asked_ms < RESPONSE_TIMEOUT_MS => Progress::Pending,
+            (None, Some(_)) => {
                 self.asked_ms = None;
                 let line = "no: no controller answers, so it is unknown whether this node is needed".to_owned();
-                Progress::Done(Verdict {
-                    node: world.config.node_id,
-                    is_unknown: true,
-                    lines: vec![line],
-                    ..Verdict::default()
-                })
+                Progress::Done(Verdict { node, is_unknown: true, lines: vec![line], ..Verdict::default() })
             }
-            Some(_) => Progress::Pending,
-            None => {
-                self.asked_ms = Some(now_ms);
+            _ => {
+                let brokers = successors(world).into_iter().map(|id| (id, None)).collect();
+                *self = StopCheck { brokers, asked_ms: Some(now_ms), ..StopCheck::default() };
                 let partitions = vec![request::PartitionData::default()];
                 let topic =
                     request::TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
-                Progress::Ask(DescribeQuorumRequest { topics: vec![topic], ..Default::default() })
+                let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
+                Progress::Ask(request, self.brokers.keys().copied().collect())
             }
         }
     }
 
+    pub fn on_broker_result(&mut self, broker: i32, has_answered: bool, now: Now) {
+        self.brokers.insert(broker, Some(has_answered));
+        self.answered_ms = now.mono_ms;
+    }
+
     pub fn on_quorum_described(&mut self, response: &DescribeQuorumResponse<'_>, now: Now) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
-        let Some(partition) = partition.filter(|partition| partition.error_code == 0) else { return };
+        // The brokers' responses are too old once the check has timed out.
+        let Some(partition) = partition.filter(|partition| partition.error_code == 0 && self.asked_ms.is_some()) else {
+            return;
+        };
         let voters = &partition.current_voters;
         let latest_ms = voters.iter().map(|voter| voter.last_fetch_timestamp).max().unwrap_or(0);
         let caught_up = voters.iter().filter(|voter| {
@@ -74,15 +86,17 @@ impl StopCheck {
             voter.replica_id == partition.leader_id
                 || (follows && latest_ms - voter.last_fetch_timestamp <= FETCH_AGE_MAX_MS)
         });
-        *self = StopCheck {
-            caught_up: caught_up.map(|voter| voter.replica_id).collect(),
-            voters: voters.iter().map(|voter| voter.replica_id).collect(),
-            at_ms: Some(now.mono_ms),
-            asked_ms: None,
-        };
+        let caught_up = caught_up.map(|voter| voter.replica_id).collect();
+        self.quorum = Some((voters.iter().map(|voter| voter.replica_id).collect(), caught_up));
+        self.answered_ms = now.mono_ms;
     }
 
-    fn facts(&self, damaged: &DamagedPeers, world: &World<'_>) -> ClusterState {
+    fn facts(
+        &self,
+        (voters, caught_up): &(Vec<i32>, Vec<i32>),
+        damaged: &DamagedPeers,
+        world: &World<'_>,
+    ) -> ClusterState {
         let node = world.config.node_id;
         let (mut partitions, mut offline_replicas) = (Vec::new(), BTreeSet::new());
         for topic in world.image.topics.values() {
@@ -110,13 +124,14 @@ impl StopCheck {
         let named = |((topic, number), broker): &((Uuid, i32), i32)| {
             Some((world.image.topics.get(topic)?.name.clone(), *number, *broker))
         };
+        let silent = successors(world).into_iter().filter(|id| self.brokers.get(id) != Some(&Some(true)));
         ClusterState {
             damaged_replicas: damaged.0.iter().filter_map(named).collect(),
             node,
             is_known: true,
             partitions,
-            voters: self.voters.clone(),
-            voters_caught_up: self.caught_up.clone(),
+            voters: voters.clone(),
+            voters_caught_up: caught_up.clone(),
             live_brokers: world
                 .image
                 .brokers
@@ -125,7 +140,16 @@ impl StopCheck {
                 .map(|broker| broker.id)
                 .collect(),
             offline_replicas,
-            gaps: Vec::new(),
+            gaps: silent.map(|id| format!("broker {id} would have to take over, and does not answer")).collect(),
         }
     }
+}
+
+/// Returns the other brokers in the ISRs of this node's partitions.
+fn successors(world: &World<'_>) -> BTreeSet<i32> {
+    let node = world.config.node_id;
+    let partitions = world.image.topics.values().flat_map(|topic| topic.partitions.values());
+    let in_sync =
+        partitions.filter(|partition| partition.replicas.contains(&node)).flat_map(|partition| &partition.isr);
+    in_sync.copied().filter(|id| *id != node).collect()
 }

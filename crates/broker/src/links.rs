@@ -60,6 +60,8 @@ pub enum Purpose {
     Health,
     /// Requests to a share coordinator, which wait for the replication of their records.
     ShareState,
+    /// Requests for a sign of life before this node is stopped. Their timeout must not close another link.
+    StopCheck,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

@@ -217,7 +217,7 @@ fn lines(
 }
 
 fn remedy(absence: Absence, brokers: &[i32]) -> Option<String> {
-    let why = format!("zwirn why --broker {}", brokers.first()?);
+    let why = format!("`zwirn why --broker {}`", brokers.first()?);
     let (they, are) = if brokers.len() == 1 { ("it", "is") } else { ("they", "are") };
     let brokers = broker_list(brokers);
     Some(match absence {

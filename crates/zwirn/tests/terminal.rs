@@ -3,7 +3,7 @@
 #[expect(dead_code, reason = "the tests of the limits use the rest")]
 mod one_node;
 
-use std::io::Write;
+use std::io::{Read, Write};
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
@@ -117,4 +117,19 @@ fn only_the_name_of_the_script_keeps_the_behaviour_of_kafka() {
     for line in ["help topics", "topics -h"] {
         user.expect(line, "", 0, "--replication-factor");
     }
+}
+
+#[test]
+fn consume_stops_if_its_topic_is_created_again() {
+    let user = User::new("consume-recreated", "");
+    user.expect("produce t", "old\n", 0, "");
+    let mut command = Command::new(env!("CARGO_BIN_EXE_zwirn"));
+    command.args(["consume", "t", "-n", "2", "--bootstrap-server", &user.node.address()]);
+    let mut child = command.stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+    child.stdout.as_mut().unwrap().read_exact(&mut [0; 4]).unwrap();
+    user.expect("topics --delete --topic t", "", 0, "");
+    user.expect("produce t", "first\nsecond\n", 0, "");
+    let output = child.wait_with_output().unwrap();
+    assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b""[..]));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("has been deleted"));
 }

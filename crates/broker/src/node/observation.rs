@@ -1,14 +1,15 @@
 //! The node's reports about itself: status, metrics, log levels, and whether it may stop.
 
 use chronicle::stop::Verdict;
+use protocol::messages::ApiVersionsRequest;
 use protocol::time::Now;
 
 use super::Node;
-use super::outbound::ControllerRequest;
-use crate::can_stop::Progress;
+use super::outbound::{ControllerRequest, Pending};
+use crate::can_stop::{BROKER_TIMEOUT_MS, Progress};
 use crate::gateway::{ClientSeries, LogIns, Traffic};
 use crate::limits::{MemoryBudget, MemoryShare};
-use crate::links::Outgoing;
+use crate::links::{Outgoing, Purpose};
 use crate::loggers::{Loggers, PartLevel};
 use crate::status::{
     BrokerStatus, ClusterStatus, GroupStatus, NodeStatus, QuorumStatus, ShareCoordinatorStatus, TopicOffsets,
@@ -165,13 +166,17 @@ impl Node {
         self.loggers.take_changed()
     }
 
-    /// Returns `None` until the quorum's leader has answered; the driver asks again after the next turn.
+    /// Returns `None` until the other nodes have answered; the driver asks again after the next turn.
     pub fn can_stop(&mut self, now: Now) -> Option<Verdict> {
         self.schedule.require_full_turn();
         match self.stop_check.poll(self.replicas.damaged_peers(), &world!(self, now)) {
             Progress::Done(verdict) => return Some(verdict),
-            Progress::Ask(request) => {
-                self.send_to_controller(ControllerRequest::DescribeQuorum, Outgoing::new(request), now)
+            Progress::Ask(request, brokers) => {
+                self.send_to_controller(ControllerRequest::DescribeQuorum, Outgoing::new(request), now);
+                for id in brokers {
+                    let request = Outgoing::within((0, 0), ApiVersionsRequest::default());
+                    self.ask_broker(id, Purpose::StopCheck, request, (Pending::StopCheck(id), BROKER_TIMEOUT_MS), now);
+                }
             }
             Progress::Pending => {}
         }

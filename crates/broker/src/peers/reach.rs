@@ -77,7 +77,12 @@ impl Peers {
         // A broker's listeners need not be reachable from every node that watches it.
         if matches!(
             peer.purpose,
-            Purpose::Watch | Purpose::Handover | Purpose::Health | Purpose::Repair | Purpose::Comparison
+            Purpose::Watch
+                | Purpose::Handover
+                | Purpose::Health
+                | Purpose::Repair
+                | Purpose::Comparison
+                | Purpose::StopCheck
         ) {
             return;
         }
@@ -175,6 +180,7 @@ fn report_failure(
         | Purpose::Health
         | Purpose::Repair
         | Purpose::Comparison
+        | Purpose::StopCheck
         | Purpose::ShareState => {
             tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
         }

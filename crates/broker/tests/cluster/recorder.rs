@@ -196,6 +196,12 @@ fn a_node_says_whether_it_may_stop() {
     cluster.run(2_000);
     let verdict = ask(&mut cluster);
     assert!(verdict.may_stop, "{:?}", verdict.lines);
+    cluster.run(500);
+    let frozen = if cluster.node(1).unwrap().quorum_status().leader == Some(2) { 3 } else { 2 };
+    cluster.paused.insert(frozen);
+    assert!(!ask(&mut cluster).may_stop, "a frozen broker cannot take over");
+    cluster.resume(frozen);
+    cluster.run(10_000);
     cluster.kill(2);
     cluster.run_until("the ISR is small", |c| c.partition(id, 0).isr.len() == 2);
     cluster.run(7_000);

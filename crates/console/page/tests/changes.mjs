@@ -57,7 +57,7 @@ export async function dryRuns({ cluster }) {
   const plan = (path, body, method) => cluster.api(`${path}?dry_run=1`, { body, method });
   assert.deepEqual(rows(await plan("topics", { name: "planned" })), [["partitions", null, 1], ["replicas", null, 1]]);
   assert.deepEqual(rows(await plan("topics/journal/partitions", { count: 3 })), [["partitions", 2, 3]]);
-  assert.deepEqual(rows(await plan("topics/journal/configs", { "retention.ms": null })), [["retention.ms", "3600000", "604800000"]]);
+  assert.deepEqual(rows(await plan("topics/journal/configs", { "retention.ms": null })), [["retention.ms", "3600000", "8640000000"]]);
   assert.match((await plan("topics/journal/replicas", { partitions: { 0: [1] } })).warnings[0], /falls from 3 to 1/);
   assert.deepEqual(rows(await plan("topics/journal/records", { partitions: [1] }, "DELETE")), [["start offset of journal-1", 0, 100]]);
   assert.deepEqual(rows(await plan("topics/journal", {}, "DELETE")), [["partitions", 2, null], ["records", 200, null]]);

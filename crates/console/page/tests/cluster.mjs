@@ -103,7 +103,7 @@ export async function startCluster(home, base, registryPort) {
       `listeners=PLAINTEXT://127.0.0.1:${port("plain", id)},SASL_PLAINTEXT://127.0.0.1:${port("sasl", id)},CONTROLLER://127.0.0.1:${port("controller", id)}`,
       "listener.security.protocol.map=PLAINTEXT:PLAINTEXT,SASL_PLAINTEXT:SASL_PLAINTEXT,CONTROLLER:PLAINTEXT\nsasl.enabled.mechanisms=PLAIN",
       'listener.name.sasl_plaintext.plain.sasl.jaas.config=org.apache.kafka.common.security.plain.PlainLoginModule required user_admin="admin" user_reader="reader";',
-      "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS;User:admin",
+      "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:ANONYMOUS;User:admin\nlog.retention.hours=2400",
       "offsets.topic.num.partitions=3\nmin.insync.replicas=2\nzwirn.console.search.max.bytes.per.second=4000000",
       "share.coordinator.state.topic.num.partitions=3\ngroup.share.max.record.lock.duration.ms=600000\ngroup.share.max.session.timeout.ms=600000",
       id === 1 ? "zwirn.console.write.enable=true" : "",

@@ -10,7 +10,7 @@ use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicCo
 use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest, IncrementalAlterConfigsRequest};
 use serde_json::{Value, json};
-use tools::client::{ConfigDescription, NewTopic, Resource, Target};
+use tools::client::{Client, ConfigDescription, NewTopic, Resource, Target};
 
 use super::body::{Body, natural};
 use super::{Action, ActionError, Result, UNKNOWN, by_partition, check_results, counted, offsets_at, outcome};
@@ -119,7 +119,9 @@ pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<S
     for (key, value) in &wanted {
         let config = current.iter().find(|config| config.name == *key);
         let old = config.map_or(Some(UNKNOWN), |config| config.value.as_deref());
-        let new = value.map(str::to_owned).or_else(|| config.map_or(Some(UNKNOWN.to_owned()), inherited_value));
+        let new = value.map(str::to_owned).or_else(|| {
+            config.map_or(Some(UNKNOWN.to_owned()), |config| inherited_value(&mut action.session.client, config))
+        });
         action.record_change(*key, old, new.as_deref());
         if deletes_more(key, old.unwrap_or_default(), &new.unwrap_or_default()) {
             action.warn(format!("With this {key}, the brokers may delete records that the topic has now."));
@@ -150,20 +152,34 @@ fn alter_configs(action: &mut Action<'_>, topic: &str, wanted: &[(&str, Option<&
 }
 
 /// Returns the value that a key has once the topic no longer sets it.
-fn inherited_value(config: &ConfigDescription) -> Option<String> {
+fn inherited_value(client: &mut Client, config: &ConfigDescription) -> Option<String> {
     if config.source != TOPIC_SOURCE {
         return config.value.clone();
     }
-    let Some((_, name, value)) = config.synonyms.iter().find(|(source, ..)| *source != TOPIC_SOURCE) else {
-        return metadata::config::topic_key(&config.name)?.default_value().map(str::to_owned);
+    let names = metadata::config::topic_key_synonyms(&config.name);
+    let inherited = match config.synonyms.iter().find(|(source, ..)| *source != TOPIC_SOURCE) {
+        Some((_, name, value)) => Some((name.clone(), value.clone()?)),
+        // A broker lists no synonym unless the strongest one has a value, although a weaker one applies then.
+        None if names.len() > 1 => broker_value(client, &names),
+        None => return metadata::config::topic_key(&config.name)?.default_value().map(str::to_owned),
     };
-    // A broker's key may have another unit, as log.retention.hours has.
-    let unit_ms = match name.rsplit('.').next() {
-        Some("hours") => 3_600_000,
-        Some("minutes") => 60_000,
-        _ => return value.clone(),
+    let in_topic_unit = |(name, value): (String, String)| {
+        let unit_ms = match name.rsplit('.').next() {
+            Some("hours") => 3_600_000,
+            Some("minutes") => 60_000,
+            _ => return Some(value),
+        };
+        Some(value.parse::<i64>().ok()?.saturating_mul(unit_ms).max(-1).to_string())
     };
-    Some(value.as_deref()?.parse::<i64>().ok()?.saturating_mul(unit_ms).max(-1).to_string())
+    inherited.and_then(in_topic_unit).or(Some(UNKNOWN.to_owned()))
+}
+
+/// Returns the first of these keys that has a value on some broker, with that value.
+fn broker_value(client: &mut Client, names: &[&str]) -> Option<(String, String)> {
+    let name = client.describe_cluster(false).ok()?.nodes.first()?.id.to_string();
+    let configs = client.describe_configs(&Resource { kind: Resource::BROKER, name }).ok()?;
+    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.clone();
+    names.iter().find_map(|name| Some((name.to_string(), value(name)?)))
 }
 
 fn deletes_more(key: &str, old: &str, new: &str) -> bool {

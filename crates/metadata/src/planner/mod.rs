@@ -1,7 +1,7 @@
 //! Plans replica moves for `zwirn drain`, `zwirn rebalance` and the controller's automatic replacement.
 //!
 //! A plan is a pure function of a [`Layout`]. It keeps every replication factor and never counts on the space that its
-//! own moves will free, so its moves can run in any order. No partition survives the loss of fewer racks than before.
+//! own moves will free, so its moves can run in any order. No partition survives the loss of fewer racks than before, with or without its dead replicas.
 
 mod leaders;
 #[cfg(test)]
@@ -122,8 +122,11 @@ impl RackSpread {
         RackSpread(racks.iter().map(add).collect())
     }
 
+    /// Whether at least as many replicas survive the loss of each number of racks.
     fn is_as_safe_as(&self, other: &RackSpread) -> bool {
-        self.0.iter().zip(&other.0).all(|(own, other)| own <= other)
+        let (own_count, other_count) = (self.0.len(), other.0.len());
+        own_count >= other_count
+            && self.0.iter().zip(&other.0).all(|(own, other)| own_count - own >= other_count - other)
     }
 }
 

@@ -57,7 +57,14 @@ fn check(layout: &Layout, plan: &Plan, leaving: &BTreeSet<i32>) {
         let old = &layout.partitions[*index];
         assert_eq!(new.iter().collect::<BTreeSet<_>>().len(), old.replicas.len());
         assert!(old.leader.is_some() && !plan.obstacles.contains_key(index));
+        let live = |replicas: &[i32]| -> Vec<i32> {
+            replicas.iter().copied().filter(|id| layout.is_alive(*id) && !old.offline.contains(id)).collect()
+        };
         for lost in 1..=RACKS.len() as u32 {
+            assert!(
+                survivors(layout, &live(new), lost) >= survivors(layout, &live(&old.replicas), lost),
+                "{old:?} -> {new:?}"
+            );
             assert!(survivors(layout, new, lost) >= survivors(layout, &old.replicas, lost), "{old:?} -> {new:?}");
         }
         for id in new.iter().filter(|id| !old.replicas.contains(id) && !old.isr.contains(id)) {

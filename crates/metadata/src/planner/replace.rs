@@ -79,28 +79,43 @@ impl Planner<'_> {
         } else if let Some(id) = kept.iter().find(|id| !layout.brokers.contains_key(id)) {
             return Err(Obstacle::Unregistered(*id));
         }
-        let before = self.spread(partition.replicas.iter().copied());
-        let is_safe = |all: &Vec<i32>| ignores_racks || self.spread(all.iter().copied()).is_as_safe_as(&before);
-        match self.complete(index, kept.clone(), true).filter(is_safe) {
+        let before = self.spreads(index, &partition.replicas);
+        let is_safe = |all: &Vec<i32>| {
+            ignores_racks
+                || self.spreads(index, all).iter().zip(&before).all(|(after, before)| after.is_as_safe_as(before))
+        };
+        let safe = |needs_room| {
+            [false, true]
+                .into_iter()
+                .find_map(|by_live| self.complete(index, kept.clone(), needs_room, by_live).filter(is_safe))
+        };
+        match safe(true) {
             Some(all) => old.iter().zip(&all[kept.len()..]).for_each(|(from, to)| self.relocate(index, *from, *to)),
-            None => match self.complete(index, kept, false) {
-                None => return Err(Obstacle::NoBroker),
-                Some(all) => return Err(if is_safe(&all) { Obstacle::NoRoom } else { Obstacle::NoRack }),
-            },
+            None if safe(false).is_some() => return Err(Obstacle::NoRoom),
+            None if self.complete(index, kept.clone(), false, false).is_some() => return Err(Obstacle::NoRack),
+            None => return Err(Obstacle::NoBroker),
         }
         Ok(())
     }
 
+    /// Returns the spread of all replicas, and that of the live ones.
+    fn spreads(&self, index: usize, replicas: &[i32]) -> [RackSpread; 2] {
+        let is_live = |id: &i32| self.layout.is_alive(*id) && !self.layout.partitions[index].offline.contains(id);
+        [self.spread(replicas.iter().copied()), self.spread(replicas.iter().copied().filter(is_live))]
+    }
+
     /// Adds the brokers that spread the partition best, and among them the least loaded, until it has its replication factor again.
-    fn complete(&self, index: usize, mut replicas: Vec<i32>, needs_room: bool) -> Option<Vec<i32>> {
+    /// With `by_live`, the spread of the live replicas counts before that of all.
+    fn complete(&self, index: usize, mut replicas: Vec<i32>, needs_room: bool, by_live: bool) -> Option<Vec<i32>> {
         let partition = &self.layout.partitions[index];
         while replicas.len() < partition.replicas.len() {
             let is_taken =
                 |id: &i32| [&replicas, &partition.replicas, &partition.offline].iter().any(|ids| ids.contains(id));
             let candidates = self.rooms.keys().copied().filter(|id| !is_taken(id));
-            let rank = |id: &i32| -> (RackSpread, _) {
-                let spread = self.spread(replicas.iter().copied().chain([*id]));
-                (spread, (!self.has_copy(index, *id), self.load(*id), self.topic_count(index, *id)))
+            let rank = |id: &i32| {
+                let mut spreads = self.spreads(index, &[&replicas[..], &[*id]].concat());
+                spreads.rotate_left(usize::from(by_live));
+                (spreads, (!self.has_copy(index, *id), self.load(*id), self.topic_count(index, *id)))
             };
             replicas.push(candidates.filter(|id| !needs_room || self.fits(index, *id)).min_by_key(rank)?);
         }

@@ -132,14 +132,16 @@ impl Consumer {
                 }
             }
         }
+        if by_leader.is_empty() {
+            std::thread::sleep(wait.min(self.client.settings.retry_backoff));
+        } else {
+            self.fetch(by_leader, wait, &mut take)?;
+        }
+        // The metadata change only after the fetch, so that the caller can notice a new topic id before the next one.
         if !leaderless.is_empty() {
             self.refresh(leaderless);
         }
-        if by_leader.is_empty() {
-            std::thread::sleep(wait.min(self.client.settings.retry_backoff));
-            return Ok(());
-        }
-        self.fetch(by_leader, wait, &mut take)
+        Ok(())
     }
 
     fn refresh(&mut self, topics: BTreeSet<String>) {

@@ -30,6 +30,7 @@ mod stream;
 pub mod streams_groups;
 pub mod tokens;
 pub mod transactions;
+pub(crate) mod visibility;
 mod voters;
 
 use std::collections::BTreeMap;

@@ -7,6 +7,7 @@ use chronicle::{EventKind, Query, TAG};
 use protocol::wire::UnknownTags;
 
 use super::recordings::{MissingRecording, PATIENCE};
+use super::visibility::Visibility;
 use super::{Client, ClientError, ClusterNode};
 
 /// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
@@ -44,6 +45,8 @@ impl Client {
         }
         if live_brokers.contains(&node) {
             gaps.extend(self.hidden_replicas(node, &names));
+        } else if is_broker && !Visibility::ask(self)?.has_all_topics {
+            gaps.push(format!("broker {node} is fenced, and may have a topic that this user cannot see; the user needs Describe on all topics"));
         }
         for hosted in &mut partitions {
             hosted.min_isr = min_isr.get(&hosted.topic).copied().unwrap_or(1);

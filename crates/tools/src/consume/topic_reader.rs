@@ -7,6 +7,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use protocol::error::ErrorCode;
+use protocol::wire::Uuid;
 
 use super::output::Output;
 use super::start::{Start, Tail, newest};
@@ -32,6 +33,8 @@ type Ranges = BTreeMap<i32, Range<i64>>;
 pub struct TopicReader<'a> {
     consumer: Consumer,
     command: &'a Command,
+    /// The offsets of a new topic with the same name mean other records.
+    topic_id: Uuid,
     /// The partitions that existed at the start.
     initial: Vec<i32>,
     /// The partitions that a warning has called unavailable.
@@ -50,6 +53,7 @@ impl<'a> TopicReader<'a> {
         if let Some(partition) = command.partitions.iter().find(|wanted| !described.partitions.contains_key(wanted)) {
             return Err(format!("The topic {topic} has no partition {partition}."));
         }
+        let topic_id = described.id;
         client.settings.api_timeout = LOOKUP_TIMEOUT;
         if command.props.get("request.timeout.ms").is_none() {
             client.settings.request_timeout = STALL_TIMEOUT;
@@ -57,7 +61,7 @@ impl<'a> TopicReader<'a> {
         let config =
             FetchConfig { read_committed: command.read_committed, reset: Reset::None, ..FetchConfig::default() };
         let consumer = Consumer::new(client, config);
-        let mut reader = TopicReader { consumer, command, initial: Vec::new(), unavailable: BTreeSet::new() };
+        let mut reader = TopicReader { consumer, command, topic_id, initial: Vec::new(), unavailable: BTreeSet::new() };
         reader.initial = reader.partitions();
         Ok(reader)
     }
@@ -291,6 +295,10 @@ impl<'a> TopicReader<'a> {
         mut take: impl FnMut(&Message<'_>, &mut Output<'_, '_>) -> Result<(), Stop>,
     ) -> Result<BTreeMap<i32, i64>, Stop> {
         let (topic, mut taken) = (self.command.topic.as_str(), Ok(()));
+        let id = self.consumer.client.metadata.topics.get(topic).map_or(Uuid::ZERO, |topic| topic.id);
+        if !id.is_zero() && !self.topic_id.is_zero() && id != self.topic_id {
+            return Err(format!("The topic {topic} has been deleted and created again.").into());
+        }
         self.consumer.unassign_all();
         positions.iter().for_each(|(partition, offset)| self.consumer.assign(topic, *partition, Some(*offset)));
         let polled = self.consumer.poll(FETCH_WAIT, |message| {

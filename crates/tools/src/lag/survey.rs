@@ -4,13 +4,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use protocol::error::ErrorCode;
-use security::acl::{AclFilter, ResourceType, WILDCARD};
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::groups::GroupDescription;
+use crate::client::visibility::Visibility;
 use crate::client::{Client, ClientError, Topics};
 use crate::props::Props;
-use crate::random::random_uuid;
 
 const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// A person waits for the answer, and "unknown" is one.
@@ -153,35 +152,6 @@ pub fn run(mut client: Client, props: &Props, named: &[String]) -> Result<Survey
 
 fn is_not_found(error: &ClientError) -> bool {
     error.code() == Some(ErrorCode::GroupIdNotFound)
-}
-
-/// Brokers leave hidden topics and groups out of their responses without an error.
-struct Visibility {
-    has_all_groups: bool,
-    has_all_topics: bool,
-}
-
-impl Visibility {
-    fn ask(client: &mut Client) -> Result<Visibility, ClientError> {
-        let filter = AclFilter { resource_type: ResourceType::Topic as i8, ..AclFilter::ALL };
-        let acls = match client.describe_acls(&filter) {
-            Err(error) if error.code() == Some(ErrorCode::SecurityDisabled) => {
-                return Ok(Visibility { has_all_groups: true, has_all_topics: true });
-            }
-            // The same permission shows the ACLs and lists all groups.
-            Err(ClientError::Server { .. } | ClientError::Unsupported(_)) => {
-                return Ok(Visibility { has_all_groups: false, has_all_topics: false });
-            }
-            acls => acls?,
-        };
-        // A broker checks the permission before the topic's existence. A random name stands for the topics that no ACL names.
-        let other = random_uuid().to_string();
-        let names = acls.iter().map(|acl| acl.resource_name.as_str()).filter(|name| *name != WILDCARD);
-        let names: Vec<&str> = names.chain([other.as_str()]).collect::<BTreeSet<_>>().into_iter().collect();
-        client.refresh("describeTopics", Topics::Named(&names), false)?;
-        let is_hidden = client.metadata.topics.values().any(|topic| topic.error == ErrorCode::TopicAuthorizationFailed);
-        Ok(Visibility { has_all_groups: true, has_all_topics: !is_hidden })
-    }
 }
 
 /// Returns the groups that read topics, and the reasons why some may be missing.

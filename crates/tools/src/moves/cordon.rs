@@ -45,11 +45,15 @@ pub fn set(client: &mut Client, broker: i32, is_zwirn: bool) -> Result<String, C
 }
 
 /// Returns the line that reports the result, or `None` if the broker has no drain's cordon.
-pub fn lift(client: &mut Client, broker: i32) -> Result<Option<String>, ClientError> {
+pub fn lift(client: &mut Client, broker: i32, is_zwirn: bool) -> Result<Option<String>, ClientError> {
     let Cordons { current, previous } = read(client, broker)?;
     Ok(Some(match previous.as_ref().map(Option::as_deref) {
         _ if current.as_deref() != Some(ALL_DIRS) => return Ok(None),
         Some(Some(ALL_DIRS)) => format!("Broker {broker} stays cordoned, as it was before the drain."),
+        None if is_zwirn => format!(
+            "Broker {broker} stays cordoned, because no drain is known to have cordoned it. `zwirn configs --alter --broker {broker} \
+             --delete-config {CORDON}` lifts the cordon."
+        ),
         None | Some(Some(NO_DIRS)) => {
             client.alter_configs(&resource(broker), &[CORDON.to_owned(), PREVIOUS.to_owned()], &[])?;
             format!("Broker {broker} takes new replicas again.")

@@ -10,6 +10,7 @@ use super::survey::{Survey, explain};
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
 use crate::bootstrap;
+use crate::client::visibility::Visibility;
 use crate::terminal::Terminal;
 use crate::why::named;
 
@@ -104,6 +105,14 @@ impl Drain {
                 }
             }
             if is_idle {
+                if let Some(id) = self.leaving.difference(&survey.fully_listed).next()
+                    && !Visibility::ask(&mut mover.client).map_err(explain)?.has_all_topics
+                {
+                    return Err(format!(
+                        "Broker {id} cannot list all its replicas, and may have some of topics that this user cannot see. The tool needs \
+                         DESCRIBE on all topics."
+                    ));
+                }
                 let voters =
                     mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| voter.id).collect());
                 let voters: Option<Vec<i32>> = voters.ok();
@@ -142,6 +151,10 @@ impl Drain {
     fn cancel(&self, mover: &mut Mover<'_, '_>, survey: Survey) -> Result<(), String> {
         let registered = self.leaving.iter().filter(|id| survey.layout.brokers.contains_key(id));
         let (alive, down): (Vec<i32>, Vec<i32>) = registered.partition(|id| survey.layout.is_alive(**id));
+        let zwirn_brokers = survey.zwirn_brokers.clone();
+        if !alive.is_empty() {
+            mover.terminal.line(format_args!("This also lifts a drain's cordon from broker {}.", ids(&alive, ", ")));
+        }
         if mover.cancel(survey, &self.jobs(), |_, partition| {
             partition.removing.iter().any(|id| self.leaving.contains(id))
         })? {
@@ -151,7 +164,7 @@ impl Drain {
                 ));
             }
             for id in alive {
-                cordon::lift(&mut mover.client, id)
+                cordon::lift(&mut mover.client, id, zwirn_brokers.contains(&id))
                     .map_err(explain)?
                     .into_iter()
                     .for_each(|line| mover.terminal.line(line));

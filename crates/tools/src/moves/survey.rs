@@ -28,6 +28,8 @@ pub struct Survey {
     pub dirs: BTreeMap<i32, Vec<Vec<String>>>,
     /// The brokers that have reported a device, as only Zwirn does.
     pub zwirn_brokers: BTreeSet<i32>,
+    /// The brokers that have listed the replicas of all their directories, including those of hidden topics.
+    pub fully_listed: BTreeSet<i32>,
     /// The brokers that are not fenced and did not answer.
     silent: BTreeSet<i32>,
 }
@@ -165,6 +167,7 @@ impl Surveyor {
         if response.error_code != 0 {
             return Err(ClientError::server(ErrorCode::from_i16(response.error_code), None));
         }
+        survey.fully_listed.extend(response.results.iter().all(|dir| dir.error_code == 0).then_some(broker));
         let mut spaces = Vec::new();
         for dir in response.results.iter().filter(|dir| dir.error_code == 0) {
             for topic in &dir.topics {
