@@ -3,6 +3,7 @@
 //! may describe it.
 
 use std::cell::Cell;
+use std::net::IpAddr;
 
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
@@ -68,6 +69,10 @@ impl<'a> Rights<'a> {
 
     pub fn is_super_user(&self) -> bool {
         self.judged.as_ref().is_none_or(|(judge, _)| judge.is_super_user())
+    }
+
+    pub fn has_all_rights_from(&self, address: IpAddr) -> bool {
+        self.judged.as_ref().is_none_or(|(judge, _)| judge.has_all_rights_from(address))
     }
 
     pub fn may(&self, operation: Operation, kind: ResourceType, name: &str) -> bool {

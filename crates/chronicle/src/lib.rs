@@ -51,5 +51,8 @@ pub const DIGEST_TAG: u32 = TAG + 2;
 /// This field of a partition in a Fetch or ListOffsets response says which part of the log start delete-records explains. Followers
 /// get it, and so does a client whose ListOffsets request has the field.
 pub const LOG_START_TAG: u32 = TAG + 11;
+/// The tagged field of DescribeCluster in which the page names its visitor's address. The response has it with the value 1 if the
+/// user's ACLs allow at least as much from that address as from any other.
+pub const VISITOR_TAG: u32 = TAG + 19;
 /// The tagged field of DescribeCluster in which a node announces one of its events to another node.
 pub const ANNOUNCEMENT_TAG: u32 = TAG + 70;

@@ -5,13 +5,17 @@
 //! would go to every port of `localhost`, including other programs and other nodes' pages, while Basic credentials stay
 //! with their origin. The console stores no credentials.
 
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 use std::sync::Arc;
 use std::time::Duration;
 
+use chronicle::VISITOR_TAG;
 use metadata::config::{Listener, NodeConfig, SecurityProtocol, TlsListener};
 use protocol::error::ErrorCode;
+use protocol::messages::DescribeClusterRequest;
+use protocol::wire::UnknownTags;
 use tools::client::security::User;
-use tools::client::{Client, ClientError, Security, Settings};
+use tools::client::{Client, ClientError, Security, Settings, Target};
 
 use crate::memory::SessionMemory;
 use crate::request::Request;
@@ -82,8 +86,35 @@ impl ClusterAccess<'_> {
         }
     }
 
-    /// Returns a client that has logged in as the visitor.
-    pub fn connect(&self, request: &Request, memory: &Arc<SessionMemory>) -> Result<Client, AccessError> {
+    /// Returns a client that has logged in as the visitor. The brokers see this node's address, so a visitor is refused if ACLs may
+    /// allow less from the visitor's own.
+    pub fn connect(
+        &self,
+        request: &Request,
+        visitor: IpAddr,
+        memory: &Arc<SessionMemory>,
+    ) -> Result<Client, AccessError> {
+        let mut client = self.log_in(request, memory)?;
+        let is_here = [IpAddr::from(Ipv4Addr::LOCALHOST), Ipv6Addr::LOCALHOST.into()].contains(&visitor.to_canonical());
+        if is_here || self.config.authorizer.is_none() {
+            return Ok(client);
+        }
+        let unknown_tags = UnknownTags::one(VISITOR_TAG, visitor.to_string().as_bytes());
+        let build = |_: i16| DescribeClusterRequest { unknown_tags: unknown_tags.clone(), ..Default::default() };
+        let answer =
+            client.call("describeCluster", Target::Any, build, |response| ErrorCode::from_i16(response.error_code));
+        match answer
+            .and_then(|answer| Ok(answer.get()?.unknown_tags.get(VISITOR_TAG) == Some(&[1])))
+            .map_err(unavailable)?
+        {
+            true => Ok(client),
+            false => Err(AccessError::Forbidden(
+                "ACLs with a host restrict this user at your address, and the page cannot apply them; use the command-line tools",
+            )),
+        }
+    }
+
+    fn log_in(&self, request: &Request, memory: &Arc<SessionMemory>) -> Result<Client, AccessError> {
         // With the node's own certificate, every visitor would have the node's rights.
         let keys = |key: &str| {
             let is_own = key.starts_with("ssl.keystore.") || key == "ssl.key.password";

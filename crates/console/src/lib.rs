@@ -224,7 +224,7 @@ impl Connection {
                 "the password would cross the network unencrypted; set zwirn.http.tls.listener and use HTTPS",
             ));
         }
-        match access.connect(request, &memory) {
+        match access.connect(request, self.peer, &memory) {
             Ok(client) => Ok(Session {
                 client,
                 node_clients: Default::default(),

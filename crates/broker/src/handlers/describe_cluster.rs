@@ -1,5 +1,6 @@
 //! DescribeCluster (KIP-700, KIP-919): a broker lists the brokers, and a controller lists the controllers.
 
+use chronicle::VISITOR_TAG;
 use protocol::enums::endpoint_type;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -53,13 +54,16 @@ pub(crate) fn handle(
         true => call.rights().cluster_operations(),
         false => OPERATIONS_NOT_ASKED,
     };
+    let visitor = request.unknown_tags.get(VISITOR_TAG).and_then(|text| str::from_utf8(text).ok()?.parse().ok());
+    let verdict =
+        visitor.map(|address| UnknownTags::one(VISITOR_TAG, &[call.rights().has_all_rights_from(address).into()]));
     let response = DescribeClusterResponse {
         endpoint_type: here,
         cluster_id: call.cluster_id.to_owned().into(),
         controller_id,
         brokers,
         cluster_authorized_operations,
-        unknown_tags: recording,
+        unknown_tags: verdict.unwrap_or(recording),
         ..Default::default()
     };
     Ok(call.respond(&response))

@@ -48,7 +48,6 @@ pub(crate) struct Components<'a> {
     pub holds: &'a mut RequestHolds,
 }
 
-/// Partitions that this broker lacks take no memory beyond a fixed number of them.
 fn has_memory(
     call: &Call<'_>,
     member: (&str, &str),
@@ -58,7 +57,8 @@ fn has_memory(
 ) -> bool {
     let named = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.topic_id, p.partition_index)));
     let limit = MemoryBudget::of(call.world.config).share_partitions();
-    let has_memory = shares.has_memory_for(member, named.filter(|key| replicas.get(*key).is_some()), limit);
+    let has_memory =
+        shares.has_memory_for(member, call.cx.client_key(), named.map(|key| (key, replicas.get(key).is_some())), limit);
     if !has_memory {
         gateway.report_refusal(call.cx, Limit::SharePartitions(limit), call.world.now);
     }
@@ -93,7 +93,12 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         OPEN_EPOCH => {
             let (client, host) =
                 (client_id(frame).chars().take(CLIENT_ID_CHARS_MAX).collect(), call.cx.peer.to_string());
-            shares.open_session(group, Member { id: member.to_owned(), client, host }, conn, &call.world)
+            shares.open_session(
+                group,
+                Member { id: member.to_owned(), client, host },
+                (conn, call.cx.client_key()),
+                &call.world,
+            )
         }
         _ => shares.continue_session(group, member, epoch),
     };

@@ -290,6 +290,7 @@ impl Node {
         self.gateway.end_throttles(now, &mut self.effects);
         self.gateway.free_stuck_producers(now, &mut self.effects);
         self.replicas.refresh_throttles(now);
+        self.shares.begin_turn();
         self.quorum.tick(now);
         self.quorum.maybe_scrub(&self.config, now);
         if self.health.next_deadline() <= now.mono_ms {

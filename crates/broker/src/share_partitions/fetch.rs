@@ -11,7 +11,7 @@ use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
 use super::reading::{ByteBudget, DISK_WAIT_MS, ReadProgress, TURN_WAIT_MAX_MS};
-use super::{CacheKey, Delivery, RequestId, SessionRef, SharePartitions};
+use super::{CacheKey, Delivery, RequestId, SessionRef, SharePartitions, TURN_VISITS_MAX};
 use crate::authorization::Rights;
 use crate::effect::ConnId;
 use crate::replicas::Replicas;
@@ -40,8 +40,11 @@ pub(crate) struct FetchParams<'a> {
 pub(super) struct Fetch {
     pub session: SessionRef,
     min_bytes: u64,
+    /// The fetch needs at least this many bytes more before it acquires any.
+    missing_bytes: u64,
     max_bytes: u32,
     limits: AcquireLimits,
+    /// They are sorted by key.
     partitions: Vec<FetchPartition>,
     /// It is among the waiters of its share partitions.
     is_waiting: bool,
@@ -50,6 +53,8 @@ pub(super) struct Fetch {
 struct FetchPartition {
     key: PartitionKey,
     must_be_listed: bool,
+    /// Its bytes that have counted towards `min_bytes`.
+    bytes: u64,
     /// This is `None` while the partition is loading or has too many records in flight.
     result: Option<Result<Option<Delivery>, ErrorCode>>,
 }
@@ -118,6 +123,7 @@ impl SharePartitions {
         let part = |(key, is_new): (&PartitionKey, &bool)| FetchPartition {
             key: *key,
             must_be_listed: *is_new,
+            bytes: 0,
             result: refusal(*key).map(Err),
         };
         let mut partitions: Vec<FetchPartition> = session.partitions.iter().map(part).collect();
@@ -133,30 +139,67 @@ impl SharePartitions {
             partitions.retain(FetchPartition::has_failed);
         }
         session.fetch = Some(id);
-        Some(Fetch { session: of.clone(), min_bytes, max_bytes, limits, partitions, is_waiting: false })
+        Some(Fetch {
+            session: of.clone(),
+            min_bytes,
+            missing_bytes: 0,
+            max_bytes,
+            limits,
+            partitions,
+            is_waiting: false,
+        })
     }
 
     /// Evaluates the runnable requests and the waiters of the changed partitions, oldest first. A partition's remaining
-    /// waiters are not looked at once it has nothing left to give.
+    /// waiters are not looked at once it has nothing left to give. A round that exceeds the turn's budget continues in the next turn.
     pub(super) fn serve(&mut self, replicas: &mut Replicas, world: &World<'_>) {
-        let mut turns: BTreeSet<(RequestId, Option<CacheKey>)> = BTreeSet::new();
-        turns.extend(std::mem::take(&mut self.runnable).into_iter().map(|id| (id, None)));
-        for key in std::mem::take(&mut self.changed) {
-            turns
-                .extend(self.partitions.get(&key).and_then(|cached| cached.waiters.first()).map(|id| (*id, Some(key))));
-        }
-        while let Some((id, cause)) = turns.pop_first() {
-            let Some(key) = cause else {
-                self.evaluate(id, replicas, world);
-                continue;
-            };
-            let is_idle = self.partitions.get(&key).is_some_and(|cached| !cached.reader.is_busy());
-            if is_idle && matches!(self.supply(key, replicas, world), Ok(Supply::Records(_))) {
-                self.evaluate(id, replicas, world);
-                let next = self.partitions.get(&key).and_then(|cached| cached.waiters.range(id + 1..).next());
-                turns.extend(next.map(|next| (*next, Some(key))));
+        if self.round.is_empty() {
+            self.round.extend(std::mem::take(&mut self.runnable).into_iter().map(|id| (id, None)));
+            for key in std::mem::take(&mut self.changed) {
+                let first = self.partitions.get(&key).and_then(|cached| cached.waiters.first());
+                self.round.extend(first.map(|id| (*id, Some(key))));
             }
         }
+        // New requests do not wait for the end of a long round.
+        while self.visits < TURN_VISITS_MAX / 2
+            && let Some(id) = self.runnable.pop_first()
+        {
+            self.evaluate(id, replicas, world);
+        }
+        // One evaluation covers all partitions of a fetch.
+        let mut evaluated = None;
+        while self.visits < TURN_VISITS_MAX
+            && let Some((id, cause)) = self.round.pop_first()
+        {
+            self.visits += 1;
+            let mut is_due = evaluated != Some(id);
+            if let Some(key) = cause {
+                let is_idle = self.partitions.get(&key).is_some_and(|cached| !cached.reader.is_busy());
+                let Some(Ok(Supply::Records(offset))) = is_idle.then(|| self.supply(key, replicas, world)) else {
+                    continue;
+                };
+                is_due = is_due && self.may_have_enough(id, key, offset, replicas);
+                let next = self.partitions[&key].waiters.range(id + 1..).next();
+                self.round.extend(next.map(|next| (*next, Some(key))));
+            }
+            if is_due {
+                self.evaluate(id, replicas, world);
+                evaluated = Some(id);
+            }
+        }
+    }
+
+    /// Counts a partition's new bytes for a fetch that waits for `min_bytes`, so that a change need not survey all its partitions.
+    fn may_have_enough(&mut self, id: RequestId, key: CacheKey, offset: i64, replicas: &Replicas) -> bool {
+        let fetch = self.requests.get_mut(&id).and_then(|request| request.fetch.as_mut());
+        let Some(fetch) = fetch.filter(|fetch| fetch.missing_bytes > 1) else { return true };
+        let Ok(index) = fetch.partitions.binary_search_by_key(&key.0, |part| part.key) else { return true };
+        let counted = &mut fetch.partitions[index].bytes;
+        let bytes =
+            self.partitions[&key].reader.readable_bytes(key.0, offset, *counted + fetch.missing_bytes, replicas);
+        let added = bytes.saturating_sub(std::mem::replace(counted, bytes));
+        fetch.missing_bytes = fetch.missing_bytes.saturating_sub(added);
+        fetch.missing_bytes == 0
     }
 
     /// Begins to load the share partition if it is not cached.
@@ -186,9 +229,11 @@ impl SharePartitions {
 
     fn survey(&mut self, fetch: &mut Fetch, replicas: &Replicas, world: &World<'_>) -> Survey {
         let mut survey = Survey::default();
+        self.visits += fetch.partitions.len();
         for (index, part) in fetch.partitions.iter_mut().enumerate().filter(|(_, part)| !part.has_failed()) {
             let key = (part.key, fetch.session.group);
             let supply = self.supply(key, replicas, world);
+            part.bytes = 0;
             part.result =
                 supply.map(|supply| matches!(supply, Supply::Empty | Supply::Records(_)).then_some(None)).transpose();
             match supply {
@@ -201,7 +246,8 @@ impl SharePartitions {
                     survey.ready.push((self.partitions[&key].turn, index));
                     let missing = fetch.min_bytes.saturating_sub(survey.bytes);
                     let count = || self.partitions[&key].reader.readable_bytes(part.key, offset, missing, replicas);
-                    survey.bytes += if missing > 1 { count() } else { 1 };
+                    part.bytes = if missing > 1 { count() } else { 1 };
+                    survey.bytes += part.bytes;
                 }
                 Ok(Supply::Blocked | Supply::Empty) => {}
             }
@@ -226,6 +272,9 @@ impl SharePartitions {
         let is_over = deadline_ms <= now_ms
             || has_failed
             || (survey.loading_since_ms.is_none() && (survey.has_moved || (takes_nothing && is_readable())));
+        // A partition that has loaded may end the wait for other reasons.
+        let needs_only_bytes = !is_over && survey.loading_since_ms.is_none();
+        fetch.missing_bytes = if needs_only_bytes { fetch.min_bytes.saturating_sub(survey.bytes) } else { 0 };
         let is_due = !survey.ready.is_empty() && (is_over || survey.bytes >= fetch.min_bytes);
         let attempt = match is_due && throttled_until_ms.is_none() {
             true => self.acquire(id, fetch, survey, deadline_ms + TURN_WAIT_MAX_MS, replicas, world),
@@ -285,6 +334,7 @@ impl SharePartitions {
                     limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
                     (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
+                    self.session_mut(&fetch.session).into_iter().for_each(|it| _ = it.acquired_from.insert(key.0));
                     if is_first {
                         let turn = self.next_id();
                         self.partitions.entry(key).and_modify(|cached| cached.turn = turn);
@@ -320,7 +370,7 @@ impl SharePartitions {
         }
         let Some(session) = self.session_mut(&fetch.session) else { return Vec::new() };
         let mut listed = Vec::new();
-        for FetchPartition { key, must_be_listed, result } in fetch.partitions {
+        for FetchPartition { key, must_be_listed, result, .. } in fetch.partitions {
             let Some(result) = result.filter(|result| must_be_listed || !matches!(result, Ok(None))) else { continue };
             session.partitions.entry(key).and_modify(|must_be_listed| *must_be_listed = result.is_err());
             listed.push((key, result));

@@ -43,6 +43,9 @@ pub(crate) use outcome::{Delivery, Outcome, ShareResponse};
 pub(crate) use requests::{PartitionAcknowledgements, ResponseRoute, ShareRequest};
 pub(crate) use sessions::{CLOSE_EPOCH, OPEN_EPOCH, SessionRef};
 
+/// Fetches look at this many partitions in one turn of the node, which takes a few milliseconds.
+const TURN_VISITS_MAX: usize = 20_000;
+
 /// Identifies a group while this component has it.
 type GroupId = u64;
 /// Requests are numbered in the order of their arrival.
@@ -97,6 +100,10 @@ pub(crate) struct SharePartitions {
     runnable: BTreeSet<RequestId>,
     /// The partitions that may have records for their waiting fetches.
     changed: BTreeSet<CacheKey>,
+    /// The requests that the current round has yet to evaluate, each with the changed partition that it waits for.
+    round: BTreeSet<(RequestId, Option<CacheKey>)>,
+    /// The partitions that fetches have looked at in this turn.
+    visits: usize,
     /// The partitions whose leadership, start offset or dead letters need attention in this turn.
     due: BTreeSet<CacheKey>,
     timers: BTreeSet<(i64, Timer)>,
@@ -126,11 +133,15 @@ impl SharePartitions {
     }
 
     fn has_work(&self) -> bool {
-        !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty())
+        !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty() && self.round.is_empty())
             || self.dead_letter_memory.has_work()
     }
 
-    /// Runs everything that is due, and returns the work for the node.
+    pub fn begin_turn(&mut self) {
+        self.visits = 0;
+    }
+
+    /// Runs what is due, as far as the turn's budget allows, and returns the work for the node.
     pub fn drive(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<Outcome> {
         while let Some(&(_, timer)) = self.timers.first().filter(|(at_ms, _)| *at_ms <= world.now.mono_ms) {
             self.timers.pop_first();
@@ -139,7 +150,7 @@ impl SharePartitions {
                 Timer::Partition(key) => _ = self.due.insert(key),
             }
         }
-        while self.has_work() {
+        while self.has_work() && self.visits < TURN_VISITS_MAX {
             while let Some(key) = self.due.pop_first() {
                 self.poll_partition(key, replicas, world);
             }
@@ -187,6 +198,8 @@ impl SharePartitions {
 
     /// Drops all sessions and share partitions, and ends the requests that wait for them.
     pub fn end_service(&mut self) {
+        self.visits = 0;
+        self.round.retain(|(_, cause)| cause.is_none());
         for id in self.operations.keys().copied().collect::<Vec<_>>() {
             if let Some(Operation { kind: OperationKind::WriteState(_, Some(waiting)), .. }) =
                 self.operations.remove(&id)

@@ -191,7 +191,13 @@ fn read_latest(
         }
         total += batch.bytes;
         let offsets = OffsetRange::new(batch.base_offset, batch.next_offset);
-        batches.push(LogBatch { offsets, at: batch.at, bytes: batch.bytes, is_aborted: false });
+        batches.push(LogBatch {
+            offsets,
+            at: batch.at,
+            bytes: batch.bytes,
+            is_aborted: false,
+            is_marker: batch.is_control,
+        });
     }
     let Some(end) = batches.last().map(|last| last.offsets.end) else { return Ok(None) };
     let offset = wanted.start;
@@ -237,6 +243,7 @@ fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
             at: start,
             bytes,
             is_aborted,
+            is_marker: header.is_control(),
         })
     });
     // The plan ends before a damaged range.
@@ -282,10 +289,11 @@ impl SharePartitions {
             let batches = within_budget(batches, &budget);
             let acquired = state.acquire(member, limits, batches, world.now.mono_ms);
             let (Some(first), Some(last)) = (acquired.first(), acquired.last()) else {
-                // The offset has moved if the batches were aborted.
+                // The offset has moved if the batches were aborted or markers.
                 if state.next_offset() == Some(offset) {
                     return Ok(ReadProgress::Nothing);
                 }
+                self.take_outputs(key, None, world);
                 continue;
             };
             let records = slice(plan, batches, OffsetRange::new(first.offsets.start, last.offsets.end));

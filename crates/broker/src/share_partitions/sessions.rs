@@ -12,7 +12,7 @@ use replication::PartitionKey;
 
 use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
 use crate::effect::ConnId;
-use crate::limits::may_hold;
+use crate::limits::{ClientKey, may_hold};
 use crate::world::World;
 
 pub(crate) const OPEN_EPOCH: i32 = 0;
@@ -35,9 +35,12 @@ pub(super) struct Group {
 pub(super) struct Session {
     pub member: Arc<Member>,
     conn: ConnId,
+    client: ClientKey,
     next_epoch: i32,
     /// A partition's flag says that the next response lists it even without records, because it is new or had an error.
     pub partitions: BTreeMap<PartitionKey, bool>,
+    /// The member may hold records only in these partitions.
+    pub acquired_from: BTreeSet<PartitionKey>,
     /// Its pending fetch.
     pub fetch: Option<RequestId>,
 }
@@ -62,7 +65,12 @@ pub(crate) struct SessionRef {
 impl Group {
     /// An estimate of its memory.
     fn bytes(&self) -> usize {
-        let listed: usize = self.sessions.values().map(|session| session.partitions.len()).sum();
+        self.bytes_of(|_| true)
+    }
+
+    /// The memory of the selected sessions, and of the cached partitions.
+    fn bytes_of(&self, is_selected: impl Fn(&Session) -> bool) -> usize {
+        let listed: usize = self.sessions.values().filter(|it| is_selected(it)).map(|it| it.partitions.len()).sum();
         listed * LISTED_BYTES + self.partitions.len() * (CACHED_BYTES + self.name.len())
     }
 }
@@ -72,20 +80,46 @@ impl SharePartitions {
         self.groups.values().map(Group::bytes).sum()
     }
 
-    /// Whether the group's share of `limit` has room for those of `named` that the member's session lacks.
+    /// Whether `limit` has room for those of `named` that the member's session lacks. Each comes with whether this broker has it.
+    /// A client may hold more than one of its groups, but it leaves room for the others too.
     pub fn has_memory_for(
         &self,
         (name, member): (&str, &str),
-        named: impl Iterator<Item = PartitionKey>,
+        client: ClientKey,
+        named: impl Iterator<Item = (PartitionKey, bool)>,
         limit: usize,
     ) -> bool {
         let group = self.group_ids.get(name).and_then(|id| self.groups.get(id));
         let session = group.and_then(|group| group.sessions.get(member));
-        let new = named.filter(|key| session.is_none_or(|session| !session.partitions.contains_key(key)));
+        let new = named.filter(|(key, _)| session.is_none_or(|session| !session.partitions.contains_key(key)));
         let is_cached = |key: &PartitionKey| group.is_some_and(|group| group.partitions.contains(key));
-        let more: usize =
-            new.map(|key| LISTED_BYTES + if is_cached(&key) { 0 } else { CACHED_BYTES + name.len() }).sum();
-        more == 0 || may_hold(group.map_or(0, Group::bytes) + more, self.memory_bytes() + more, limit)
+        let cached_bytes = |(key, is_local): (PartitionKey, bool)| {
+            if is_local && !is_cached(&key) { CACHED_BYTES + name.len() } else { 0 }
+        };
+        let more: usize = new.map(|partition| LISTED_BYTES + cached_bytes(partition)).sum();
+        if more == 0 {
+            return true;
+        }
+        let is_own = |session: &Session| session.client == client;
+        let own_groups = self.groups.values().filter(|group| group.sessions.values().any(is_own));
+        let (own, total) = (own_groups.map(|group| group.bytes_of(is_own)).sum::<usize>(), self.memory_bytes() + more);
+        may_hold(group.map_or(0, Group::bytes) + more, total, limit) && may_hold((own + more) / 4, total, limit)
+    }
+
+    /// Whether the client may open a session.
+    // DIFFERS: one client can take all of Kafka's `group.share.max.share.sessions`. While a client has over half of them, Zwirn lets
+    // clients with few sessions exceed the limit by a quarter.
+    fn has_session_for(&self, client: ClientKey, limit: usize) -> bool {
+        if self.session_count < limit {
+            return true;
+        }
+        let mut counts = BTreeMap::<ClientKey, usize>::new();
+        for session in self.groups.values().flat_map(|group| group.sessions.values()) {
+            *counts.entry(session.client).or_default() += 1;
+        }
+        self.session_count < limit + limit.div_ceil(4)
+            && counts.get(&client).is_none_or(|own| *own < limit / 16)
+            && counts.values().any(|count| *count > limit / 2)
     }
 
     /// Replaces the member's session, if it has one. The member keeps its records.
@@ -93,14 +127,14 @@ impl SharePartitions {
         &mut self,
         group: &str,
         member: Member,
-        conn: ConnId,
+        (conn, client): (ConnId, ClientKey),
         world: &World<'_>,
     ) -> Result<SessionRef, ErrorCode> {
         self.is_active = true;
         let known = self.group_ids.get(group).copied();
-        let is_replacement = known.is_some_and(|id| self.remove_session(id, &member.id));
+        let replaced = known.and_then(|id| self.remove_session(id, &member.id));
         let limit = world.config.group_share_max_share_sessions;
-        if !is_replacement && self.session_count >= usize::try_from(limit).unwrap_or(0) {
+        if replaced.is_none() && !self.has_session_for(client, usize::try_from(limit).unwrap_or(0)) {
             let (group, Member { client, host, .. }) = (group.to_owned(), member);
             self.outcomes.push(Outcome::Event(EventKind::ShareSessionRefused {
                 group,
@@ -123,8 +157,17 @@ impl SharePartitions {
                 copy_verdicts: BTreeMap::new(),
             }
         });
-        let member = Arc::new(member);
-        let session = Session { member: member.clone(), conn, next_epoch: 1, partitions: BTreeMap::new(), fetch: None };
+        let (member, acquired_from) =
+            (Arc::new(member), replaced.map(|session| session.acquired_from).unwrap_or_default());
+        let session = Session {
+            member: member.clone(),
+            conn,
+            client,
+            next_epoch: 1,
+            partitions: BTreeMap::new(),
+            acquired_from,
+            fetch: None,
+        };
         entry.sessions.insert(member.id.clone(), session);
         self.session_count += 1;
         self.connections.entry(conn).or_default().sessions.insert((id, member.id.clone()));
@@ -158,26 +201,24 @@ impl SharePartitions {
         self.groups.get_mut(&session.group)?.sessions.get_mut(&session.member.id)
     }
 
-    /// Returns whether the session existed.
-    fn remove_session(&mut self, group: GroupId, member: &str) -> bool {
-        let Some(session) = self.groups.get_mut(&group).and_then(|group| group.sessions.remove(member)) else {
-            return false;
-        };
+    fn remove_session(&mut self, group: GroupId, member: &str) -> Option<Session> {
+        let session = self.groups.get_mut(&group)?.sessions.remove(member)?;
         self.session_count -= 1;
         if let Some(connection) = self.connections.get_mut(&session.conn) {
             connection.sessions.remove(&(group, member.to_owned()));
         }
         session.fetch.into_iter().for_each(|fetch| self.cancel_fetch(fetch, ErrorCode::None));
-        true
+        Some(session)
     }
 
     // DIFFERS: when a share session ends, Kafka releases the member's records only in the partitions that the session still
     // lists. Zwirn releases all of them.
     pub(super) fn close_session(&mut self, group: GroupId, member: &str, world: &World<'_>) {
-        if !self.remove_session(group, member) {
-            return;
+        let Some(session) = self.remove_session(group, member) else { return };
+        if self.groups[&group].sessions.is_empty() {
+            self.due.extend(self.groups[&group].partitions.iter().map(|partition| (*partition, group)));
         }
-        for partition in self.groups[&group].partitions.clone() {
+        for partition in session.acquired_from {
             let key = (partition, group);
             if let Some(state) = self.partitions.get_mut(&key).and_then(|cached| cached.state_mut()) {
                 state.release_member(member);
@@ -220,8 +261,9 @@ impl SharePartitions {
     }
 
     pub(super) fn holds_records(&self, session: &SessionRef) -> bool {
-        let partitions = self.groups.get(&session.group).into_iter().flat_map(|group| &group.partitions);
-        let mut states = partitions.filter_map(|partition| self.partitions[&(*partition, session.group)].state());
+        let own = self.groups.get(&session.group).and_then(|group| group.sessions.get(&session.member.id));
+        let partitions = own.into_iter().flat_map(|own| &own.acquired_from);
+        let mut states = partitions.filter_map(|partition| self.partitions.get(&(*partition, session.group))?.state());
         states.any(|state| state.is_holder(&session.member.id))
     }
 

@@ -363,3 +363,72 @@ fn a_broker_that_starts_holds_fetches_until_it_knows_the_cluster() {
     let error = ErrorCode::from_i16(cluster.share_fetch(&mut consumer, 1, &[]).error);
     assert!(matches!(error, ErrorCode::None | ErrorCode::NotLeaderOrFollower), "{error:?}");
 }
+
+/// Opens a session with the first `partitions` of a topic, and leaves its fetch waiting for `min_bytes`.
+fn open(
+    cluster: &mut Cluster,
+    conn: ConnId,
+    (group, member): (&str, &str),
+    (topic_id, partitions): (Uuid, i32),
+    min_bytes: i32,
+) {
+    use share_fetch_request::{FetchPartition, FetchTopic};
+    let partitions =
+        (0..partitions).map(|partition_index| FetchPartition { partition_index, ..Default::default() }).collect();
+    let request = ShareFetchRequest {
+        group_id: Some(group.into()),
+        member_id: Some(member.into()),
+        max_wait_ms: if min_bytes > 0 { 600_000 } else { 0 },
+        min_bytes,
+        max_bytes: i32::MAX,
+        max_records: 100,
+        topics: vec![FetchTopic { topic_id, partitions, ..Default::default() }],
+        ..Default::default()
+    };
+    cluster.send_frame(
+        1,
+        conn,
+        encode_request(ApiKey::ShareFetch, 2, 7, None, &request).expect("encodes")[4..].to_vec(),
+    );
+    cluster.run(1);
+}
+
+#[test]
+fn a_fetch_returns_once_its_partitions_have_min_bytes() {
+    let (mut cluster, topic) = queue_with(1, "", 3, &[]);
+    let consumer = cluster.share_consumer("m", topic);
+    open(&mut cluster, consumer.conn, ("g", "m"), (topic, 3), 250);
+    cluster.run(200);
+    // Each batch has 70 bytes.
+    for offset in 0..4 {
+        assert_eq!(cluster.take_share_fetch(&consumer), None);
+        cluster.append(topic, offset);
+    }
+    assert_eq!(cluster.take_share_fetch(&consumer).expect("it has enough").acquired.len(), 4);
+}
+
+#[test]
+fn one_client_leaves_sessions_and_memory_for_another() {
+    // Empty sessions reach the limit on their number, and those with unknown partitions the 16 MiB of the smallest budget.
+    for partitions in [0, 1_000] {
+        let (mut cluster, topic) =
+            queue_with(1, "group.share.max.share.sessions=300\nzwirn.memory.max.bytes=1\n", 1, &[]);
+        cluster.append(topic, 0);
+        let (heavy, now) = (ConnId(1 << 40), cluster.now);
+        cluster.node(1).expect("it runs").accepted(heavy, 0, [10, 0, 0, 9].into(), now);
+        for number in 0..310 {
+            open(
+                &mut cluster,
+                heavy,
+                (&format!("other{}", number / 10), &format!("m{number}")),
+                (Uuid([7; 16]), partitions),
+                0,
+            );
+        }
+        let last = cluster.answers.get_mut(&heavy).and_then(|answers| answers.pop_back()).expect("it is answered");
+        let (_, response) = decode_response::<ShareFetchRequest<'_>>(&last, 2).expect("decodes");
+        assert_eq!(response.error_code, ErrorCode::ShareSessionLimitReached as i16);
+        let mut consumer = cluster.share_consumer("m", topic);
+        assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
+    }
+}

@@ -16,6 +16,7 @@ pub struct LogBatch {
     pub bytes: u32,
     /// It belongs to an aborted transaction, and the group reads only committed records.
     pub is_aborted: bool,
+    pub is_marker: bool,
 }
 
 #[derive(Clone, Copy, Debug)]
@@ -47,6 +48,11 @@ impl Acquisition {
     }
 }
 
+fn overlapping(batches: &[LogBatch], offsets: OffsetRange) -> impl Iterator<Item = &LogBatch> {
+    let rest = &batches[batches.partition_point(|batch| batch.offsets.end <= offsets.start)..];
+    rest.iter().take_while(move |batch| batch.offsets.start < offsets.end)
+}
+
 impl SharePartition {
     /// The offset at which the next acquisition begins, or `None` while too many records are in flight.
     pub fn next_offset(&self) -> Option<i64> {
@@ -70,7 +76,20 @@ impl SharePartition {
         let mut acquisition =
             Acquisition { lock: self.new_lock(member, now_ms), limits, ranges: Vec::new(), records: 0 };
         while acquisition.records_left() > 0 && self.acquire_next(&mut acquisition, batches) {}
-        let acquired = self.archive_aborted(acquisition.ranges, batches);
+        let mut acquired = self.archive_aborted(acquisition.ranges, batches);
+        // DIFFERS: Kafka delivers transaction markers without any record. librdkafka does not acknowledge those, so they hold the start
+        // offset until their delivery limit. Zwirn skips them.
+        if !acquired.is_empty()
+            && acquired.iter().all(|range| overlapping(batches, range.offsets).all(|batch| batch.is_marker))
+        {
+            acquired.iter().for_each(|range| self.ranges.update(range.offsets, |_| Some(RecordState::Complete)));
+            self.advance();
+            // The lag counts the markers until a write has passed them. Further batches cause one anyway.
+            if batches.last().is_some_and(|last| last.offsets.end <= self.in_flight.end) {
+                self.write(Vec::new(), false);
+            }
+            acquired.clear();
+        }
         if !acquired.is_empty() {
             self.maybe_store_start();
         }
@@ -175,9 +194,7 @@ impl SharePartition {
     fn archive_aborted(&mut self, acquired: Vec<AcquiredRange>, batches: &[LogBatch]) -> Vec<AcquiredRange> {
         let mut kept = Vec::with_capacity(acquired.len());
         for AcquiredRange { mut offsets, delivery_count } in acquired {
-            let overlapping = &batches[batches.partition_point(|batch| batch.offsets.end <= offsets.start)..];
-            let end = offsets.end;
-            for batch in overlapping.iter().take_while(|batch| batch.offsets.start < end).filter(|b| b.is_aborted) {
+            for batch in overlapping(batches, offsets).filter(|batch| batch.is_aborted) {
                 let aborted = batch.offsets.intersection(offsets);
                 self.ranges.update(aborted, |_| Some(RecordState::Complete));
                 kept.push(AcquiredRange { offsets: OffsetRange::new(offsets.start, aborted.start), delivery_count });

@@ -22,7 +22,13 @@ fn member(id: &str) -> Arc<Member> {
 }
 
 fn batch(start: i64, end: i64) -> LogBatch {
-    LogBatch { offsets: OffsetRange::new(start, end), at: start as u32, bytes: (end - start) as u32, is_aborted: false }
+    LogBatch {
+        offsets: OffsetRange::new(start, end),
+        at: start as u32,
+        bytes: (end - start) as u32,
+        is_aborted: false,
+        is_marker: false,
+    }
 }
 
 /// A share partition over a log, whose writes succeed at once.
@@ -175,6 +181,16 @@ fn compacted_aborted_and_deleted_records_are_skipped() {
     assert!(s.failed.iter().any(|failed| (failed.offsets.start, failed.cause) == (5_011, FailureCause::Rejected)));
     s.partition.skip_deleted(5_020);
     assert_eq!(s.partition.in_flight(), OffsetRange::new(5_021, 5_021));
+}
+
+#[test]
+fn markers_are_delivered_only_with_records() {
+    let mut s = Scenario::new(CONFIG, &[]);
+    let marker = |offset| LogBatch { is_marker: true, ..batch(offset, offset + 1) };
+    s.log = vec![LogBatch { is_aborted: true, ..batch(0, 2) }, marker(2)];
+    assert_eq!((s.fetch("a", 50), s.partition.in_flight()), (Vec::new(), OffsetRange::new(3, 3)));
+    s.log.extend([batch(3, 4), marker(4)]);
+    assert_eq!(s.fetch("a", 50), [(3, 4, 1)]);
 }
 
 #[test]

@@ -117,6 +117,16 @@ impl Judge<'_> {
         }
     }
 
+    /// Whether the caller may do from `address` everything that it may do from any other.
+    pub fn has_all_rights_from(&self, address: IpAddr) -> bool {
+        let restricts = |acl: &Arc<Acl>| {
+            let is_denial = acl.permission != Permission::Allow as i8;
+            acl.host.as_str() != WILDCARD && acl.host.covers(address.to_canonical()) == is_denial
+        };
+        let mut held = self.own.into_iter().chain(self.everybodys).flat_map(PrincipalAcls::all);
+        self.is_super_user || (self.acls.is_some() && !held.any(restricts))
+    }
+
     /// Whether the caller may perform the operation on some resource of this type (KIP-679).
     pub fn may_somewhere(&self, operation: Operation, resource_type: ResourceType) -> bool {
         /// Kafka first tries this fixed name, which matters if a pattern covers it.

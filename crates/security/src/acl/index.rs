@@ -76,6 +76,10 @@ impl PrincipalAcls {
         self.0.get(&resource_type).into_iter().flat_map(move |patterns| patterns.covering(name)).flatten()
     }
 
+    pub fn all(&self) -> impl Iterator<Item = &Arc<Acl>> {
+        self.0.keys().flat_map(|resource_type| self.of_type(*resource_type))
+    }
+
     pub fn of_type(&self, resource_type: i8) -> impl Iterator<Item = &Arc<Acl>> {
         let patterns = self.0.get(&resource_type).into_iter();
         patterns.flat_map(|patterns| patterns.literal.values().chain(patterns.prefixed.values())).flatten()

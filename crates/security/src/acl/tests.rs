@@ -204,3 +204,13 @@ fn the_search_for_a_principal_considers_wildcards_denials_and_hosts() {
         assert_eq!(found, expected, "{acls:?}");
     }
 }
+
+#[test]
+fn an_address_has_all_rights_only_if_no_host_restricts_it() {
+    let acls = index(&["+User:a READ t@10.0.0.0/8", "-User:* READ u@10.0.0.2", "+User:b READ t"]);
+    let has_all = |user, address: &str| {
+        authorizer(false).judge(Some(&acls), &caller(user, "127.0.0.1")).has_all_rights_from(address.parse().unwrap())
+    };
+    assert!(has_all("a", "10.0.0.1") && has_all("b", "11.0.0.1"));
+    assert!(!has_all("a", "11.0.0.1") && !has_all("b", "10.0.0.2") && !has_all("b", "::ffff:10.0.0.2"));
+}

@@ -10,6 +10,7 @@ pub struct CachedBatch {
     /// Its position in the active segment.
     pub at: u32,
     pub bytes: u32,
+    pub is_control: bool,
 }
 
 impl Log {
@@ -17,10 +18,10 @@ impl Log {
     pub fn cached_batches(&self, offset: i64) -> impl Iterator<Item = CachedBatch> {
         let active = self.segments.values().next_back().filter(|active| active.cached_batch(offset).is_some());
         active.into_iter().flat_map(move |active| {
-            (active.tail.partition_point(|batch| batch.next_offset <= offset)..active.tail.len()).map(|index| {
-                let TailBatch { base_offset, next_offset, at, .. } = active.tail[index];
+            (active.tail.partition_point(|batch| batch.next_offset() <= offset)..active.tail.len()).map(|index| {
+                let batch @ TailBatch { base_offset, at, is_control, .. } = active.tail[index];
                 let end = active.tail.get(index + 1).map_or(active.size, |next| next.at);
-                CachedBatch { base_offset, next_offset, at, bytes: end - at }
+                CachedBatch { base_offset, next_offset: batch.next_offset(), at, bytes: end - at, is_control }
             })
         })
     }

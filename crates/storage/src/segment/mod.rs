@@ -34,10 +34,24 @@ const NO_TIMESTAMP: i64 = -1;
 #[derive(Clone, Copy, Debug)]
 struct TailBatch {
     base_offset: i64,
-    next_offset: i64,
+    last_offset_delta: i32,
     at: u32,
     /// The wall-clock time of its append, or 0 if recovery has found it.
     written_seconds: u32,
+    is_control: bool,
+}
+
+impl TailBatch {
+    #[inline]
+    fn on_disk(at: u32, header: &BatchHeader) -> TailBatch {
+        let BatchHeader { base_offset, last_offset_delta, .. } = *header;
+        TailBatch { base_offset, last_offset_delta, at, written_seconds: 0, is_control: header.is_control() }
+    }
+
+    #[inline]
+    fn next_offset(&self) -> i64 {
+        self.base_offset.saturating_add(i64::from(self.last_offset_delta) + 1)
+    }
 }
 
 /// Where a segment's largest timestamp comes from.
@@ -263,10 +277,8 @@ impl Segment {
             self.tail.pop_front();
         }
         self.tail.push_back(TailBatch {
-            base_offset: header.base_offset,
-            next_offset: header.next_offset(),
-            at: self.size,
             written_seconds: if self.writes.is_deferred() { (self.modified_ms / 1_000) as u32 } else { 0 },
+            ..TailBatch::on_disk(self.size, header)
         });
         self.bytes_since_index = self.bytes_since_index.saturating_add(header.size() as u32);
         self.size += header.size() as u32;
@@ -337,7 +349,8 @@ impl Segment {
 
     /// Limits the position cache. It keeps the batches that are not written yet, because no read could find them.
     pub fn trim_tail(&mut self, written_end: i64) {
-        while self.tail.len() > TAIL_MAX && self.tail.pop_front_if(|first| first.next_offset <= written_end).is_some() {
+        while self.tail.len() > TAIL_MAX && self.tail.pop_front_if(|first| first.next_offset() <= written_end).is_some()
+        {
         }
     }
 
@@ -380,7 +393,7 @@ impl Segment {
     /// The batch that contains an offset or follows it, if the position cache covers the offset.
     fn cached_batch(&self, offset: i64) -> Option<TailBatch> {
         self.tail.front().filter(|first| first.base_offset <= offset)?;
-        self.tail.get(self.tail.partition_point(|b| b.next_offset <= offset)).copied()
+        self.tail.get(self.tail.partition_point(|b| b.next_offset() <= offset)).copied()
     }
 
     /// The offset from which on the position cache has no transactional batch, or `None` if it is empty.
@@ -477,7 +490,7 @@ impl Segment {
         next_base: i64,
     ) -> io::Result<Option<ReadPlan>> {
         let first = match self.locate(offset)? {
-            Ok(first) if first.next_offset > next_base => return Err(io::ErrorKind::InvalidData.into()),
+            Ok(first) if first.next_offset() > next_base => return Err(io::ErrorKind::InvalidData.into()),
             Ok(first) => first,
             Err(at) if at < self.size => return Err(io::ErrorKind::InvalidData.into()),
             Err(_) => return Ok(None),
@@ -495,7 +508,7 @@ impl Segment {
         // The available range ends with a whole batch, so only a shorter read can split the first
         // one.
         if whole_first && len < available {
-            let size = match self.cached_position(first.next_offset).filter(|_| self.cached_batch(offset).is_some()) {
+            let size = match self.cached_position(first.next_offset()).filter(|_| self.cached_batch(offset).is_some()) {
                 Some(end) => end - first.at,
                 None => self.header_at(first.at)?.map_or(0, |header| header.size() as u32),
             };

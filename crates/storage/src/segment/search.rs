@@ -11,12 +11,6 @@ use super::{Segment, TailBatch};
 use crate::scan::Step;
 use crate::scrub::Boundary;
 
-impl TailBatch {
-    fn on_disk(at: u32, header: &BatchHeader) -> TailBatch {
-        TailBatch { base_offset: header.base_offset, next_offset: header.next_offset(), at, written_seconds: 0 }
-    }
-}
-
 impl Segment {
     /// The segment's indexes cannot address this offset or a later one.
     pub(crate) fn offset_limit(&self) -> i64 {
@@ -34,7 +28,7 @@ impl Segment {
             // A batch with a damaged header can claim the offsets of the next one.
             Ok(batch) => {
                 let size = self.header_at(batch.at)?.map_or(0, |header| header.size() as u32);
-                self.header_at(batch.at + size)?.is_none_or(|next| next.base_offset >= batch.next_offset)
+                self.header_at(batch.at + size)?.is_none_or(|next| next.base_offset >= batch.next_offset())
             }
             Err(at) => at >= self.size,
         };
