@@ -35,6 +35,7 @@ pub struct TopicReader<'a> {
     command: &'a Command,
     /// The offsets of a new topic with the same name mean other records.
     topic_id: Uuid,
+    opened_ms: i64,
     /// The partitions that existed at the start.
     initial: Vec<i32>,
     /// The partitions that a warning has called unavailable.
@@ -61,7 +62,14 @@ impl<'a> TopicReader<'a> {
         let config =
             FetchConfig { read_committed: command.read_committed, reset: Reset::None, ..FetchConfig::default() };
         let consumer = Consumer::new(client, config);
-        let mut reader = TopicReader { consumer, command, topic_id, initial: Vec::new(), unavailable: BTreeSet::new() };
+        let mut reader = TopicReader {
+            consumer,
+            command,
+            topic_id,
+            opened_ms: crate::terminal::wall_ms(),
+            initial: Vec::new(),
+            unavailable: BTreeSet::new(),
+        };
         reader.initial = reader.partitions();
         Ok(reader)
     }
@@ -269,7 +277,8 @@ impl<'a> TopicReader<'a> {
         for partition in self.partitions() {
             let start = match self.command.start {
                 _ if !self.initial.contains(&partition) => Start::Beginning,
-                Start::Last(_) => Start::End,
+                // The partition may have got records since its leader returned.
+                Start::Last(_) | Start::End => Start::Time(self.opened_ms),
                 start => start,
             };
             if !is_fresh || self.consumer.client.metadata.leader(topic, partition).is_none() {
