@@ -25,6 +25,8 @@ pub struct LoadReport {
     pub lags: Vec<LagHistory>,
     /// An older broker does not send this.
     pub gaps: Option<Gaps>,
+    /// The first of this broker's damaged replicas, as topic and partition. They come with the gaps.
+    pub damaged: Vec<(String, i32)>,
 }
 
 /// The gaps that Kafka's own responses do not report. Nothing here names a topic or group that the requester may not describe.
@@ -120,6 +122,10 @@ impl LoadReport {
                 .for_each(|is| w.bool(is));
             write_list(w, &Vec::from_iter(&gaps.groups_with_hidden_topics), |w, group| w.string(true, group));
         });
+        write_list(&mut w, &self.damaged, |w, (topic, partition)| {
+            w.string(true, topic);
+            w.i32(*partition);
+        });
         w.finish_inline().unwrap_or_default()
     }
 
@@ -151,6 +157,7 @@ impl LoadReport {
                 Ok(LagHistory { group: text(r)?, topic: text(r)?, samples: read_list(r, |r| r.varlong())? })
             })?,
             gaps: if r.rest().is_empty() { None } else { read_list(r, gaps)?.pop() },
+            damaged: if r.rest().is_empty() { Vec::new() } else { read_list(r, |r| Ok((text(r)?, r.i32()?)))? },
         })
     }
 }
@@ -183,6 +190,7 @@ mod tests {
             dirs: vec![dir],
             topics: vec![TopicLoad { topic: "t".into(), bytes: 1 << 40, traffic }],
             lags: vec![LagHistory { group: "g".into(), topic: "t".into(), samples: vec![0, 7] }],
+            damaged: vec![("t".into(), 3)],
             gaps: Some(Gaps {
                 has_hidden_topics: true,
                 groups_with_hidden_topics: ["g".into()].into(),
@@ -191,9 +199,10 @@ mod tests {
         };
         let bytes = report.encode();
         assert_eq!(LoadReport::decode(&[&bytes[..], b"a later field"].concat()).ok(), Some(report.clone()));
-        // One prefix is the report of an older broker.
+        // Two prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        assert_eq!(accepted, [LoadReport { gaps: None, ..report }]);
+        let older = LoadReport { damaged: Vec::new(), ..report };
+        assert_eq!(accepted, [LoadReport { gaps: None, ..older.clone() }, older]);
     }
 }

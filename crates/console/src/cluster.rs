@@ -70,6 +70,9 @@ pub fn overview(session: &mut Session) -> Result<Value> {
     ];
     offline.extend(late);
     offline.truncate(NAMED_MAX);
+    let damaged = survey.damaged().into_iter().map(|(topic, number)| format!("{topic}-{number}"));
+    offline.extend(damaged.filter(|name| !offline.contains(name)).collect::<Vec<_>>());
+    offline.truncate(NAMED_MAX);
     Ok(json!({
         "id": cluster.id,
         "nodes": nodes,
@@ -104,6 +107,7 @@ fn situation(
         down: down.map(|node| (node.id, node.host.clone())).collect(),
         unfenced,
         full: full_disks(survey),
+        damaged: survey.damaged(),
         min_isr: BTreeMap::new(),
         has_hidden_topics: survey.has_hidden_topics(),
         is_controller_down,
@@ -148,6 +152,11 @@ fn problems(
             count => format!("{count} partitions are under-replicated."),
         });
     }
+    wrong.extend(match survey.damaged().len() {
+        0 => None,
+        1 => Some("One partition has a damaged replica.".to_owned()),
+        count => Some(format!("{count} partitions have a damaged replica.")),
+    });
     if is_controller_down {
         wrong.push("No controller answers: nothing can be changed, and no leader can be elected.".to_owned());
     }

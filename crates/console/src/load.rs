@@ -50,6 +50,11 @@ impl Survey {
         self.reports.values().filter_map(|report| report.gaps.as_ref())
     }
 
+    /// Returns the partitions that have a damaged replica.
+    pub fn damaged(&self) -> BTreeSet<(String, i32)> {
+        self.reports.values().flat_map(|report| &report.damaged).cloned().collect()
+    }
+
     pub fn has_hidden_topics(&self) -> bool {
         self.gaps().any(|gaps| gaps.has_hidden_topics)
     }

@@ -17,6 +17,8 @@ pub struct ClusterState {
     pub unfenced: BTreeSet<i32>,
     /// The brokers with a full disk.
     pub full: BTreeSet<i32>,
+    /// The partitions with a damaged replica.
+    pub damaged: BTreeSet<(String, i32)>,
     pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
     pub min_isr: BTreeMap<String, usize>,
@@ -109,6 +111,11 @@ impl ClusterState {
         } else if let Some(first) = self.full.first() {
             let step = format!("Free some space, lower a retention or move replicas away: zwirn why --broker {first}");
             (format!("A disk of broker {first} is full."), step)
+        } else if let Some((topic, partition)) = self.damaged.first() {
+            let step = format!(
+                "The brokers repair it if another replica has the records. Follow that with zwirn why --topic {topic}"
+            );
+            (format!("A replica of {topic}-{partition} is damaged."), step)
         } else if let Some(first) = lagging.first() {
             let step =
                 format!("Wait while the replicas catch up. If the count does not fall, run zwirn why --broker {first}");
@@ -151,6 +158,12 @@ impl ClusterState {
         if !self.full.is_empty() {
             sentences.push("The replicas on a full disk refuse new records.".to_owned());
         }
+        if !self.damaged.is_empty() {
+            sentences.push(format!(
+                "Consumers may have to wait at the damaged records of {}.",
+                partitions(self.damaged.len())
+            ));
+        }
         if self.has_hidden_topics {
             sentences.push("The state of the other topics is unknown.".to_owned());
         }
@@ -185,7 +198,7 @@ impl ClusterState {
             );
         }
         let is_all_known = counts.is_every_min_isr_known && !self.has_hidden_topics && !self.voters.is_empty();
-        if sentences.is_empty() && is_all_known && counts.now == Impact::default() {
+        if sentences.is_empty() && is_all_known && counts.now == Impact::default() && self.damaged.is_empty() {
             sentences.push("The partitions would survive the loss of one more broker.".to_owned());
         }
         Some(sentences.join(" ")).filter(|text| !text.is_empty())
@@ -284,6 +297,8 @@ mod tests {
         assert!(text.starts_with(expected), "{text}");
         let text = statement_with(&[(ALL, ALL)], &[], ClusterState { full: [2].into(), ..Default::default() }).unwrap();
         assert!(text.starts_with("A disk of broker 2 is full. Clients can still read every partition."), "{text}");
+        let damaged = ClusterState { damaged: [("t".to_owned(), 0)].into(), ..Default::default() };
+        assert!(statement_with(&[(ALL, ALL)], &[], damaged).unwrap().starts_with("A replica of t-0 is damaged."));
         let hidden = ClusterState { has_hidden_topics: true, ..Default::default() };
         let text = statement_with(&[(ALL, &[1, 3])], &[2], hidden).unwrap();
         assert!(

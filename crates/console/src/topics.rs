@@ -1,6 +1,6 @@
 //! The topic list, and each partition's leader, followers and log end offsets.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::ops::Range;
 use std::time::Duration;
 
@@ -42,15 +42,21 @@ pub fn require_topic<'a>(client: &'a mut Client, name: &str) -> Result<&'a Topic
 }
 
 /// Replaces the client's metadata, because a live view would otherwise keep deleted topics. A replica that a reassignment
-/// is still copying is left out, so that a move does not look like a failure.
+/// is still copying is left out, so that a move does not look like a failure, unless writes may have to wait for it.
 pub fn refresh_all(client: &mut Client) -> Result<()> {
     client.metadata.topics.clear();
     client.refresh("listTopics", Topics::All, false)?;
     if !client.metadata.topics.values().any(is_degraded) {
         return Ok(());
     }
-    for ((topic, number), moves) in with_timeout(client, MOVES_TIMEOUT, Client::reassignments).unwrap_or_default() {
-        if let Some(p) = client.metadata.topics.get_mut(&topic).and_then(|topic| topic.partitions.get_mut(&number)) {
+    let moving = with_timeout(client, MOVES_TIMEOUT, Client::reassignments).unwrap_or_default();
+    let mut topics: Vec<String> = moving.keys().map(|(topic, _)| topic.clone()).collect();
+    topics.dedup();
+    let min_isr = client.min_isr(&topics).unwrap_or_default();
+    for ((topic, number), moves) in moving {
+        if let Some(p) = client.metadata.topics.get_mut(&topic).and_then(|topic| topic.partitions.get_mut(&number))
+            && min_isr.get(&topic).is_some_and(|min| p.isr.len() >= *min)
+        {
             p.replicas.retain(|id| p.isr.contains(id) || !moves.adding.contains(id));
         }
     }
@@ -75,7 +81,10 @@ pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
     let is_affected = |topic: &Topic| topic.partitions.values().any(|p| p.leader < 0 || is_silent(&p) || is_late(&p));
     let (wanted, only_degraded) = (request.text("q").unwrap_or_default(), request.flag("degraded"));
     let topics = session.client.metadata.topics.iter();
-    let fitting = topics.filter(|(name, topic)| name.contains(wanted) && (!only_degraded || is_affected(topic)));
+    let damaged: BTreeSet<String> = survey.damaged().into_iter().map(|(topic, _)| topic).collect();
+    let fitting = topics.filter(|(name, topic)| {
+        name.contains(wanted) && (!only_degraded || is_affected(topic) || damaged.contains(*name))
+    });
     let count = fitting.clone().count();
     let names: Vec<String> = fitting.take(TOPICS_MAX).map(|(name, _)| name.clone()).collect();
     let bounds = countable_bounds(session, &names);

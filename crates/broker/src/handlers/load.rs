@@ -15,6 +15,8 @@ use crate::gateway::Gateway;
 use crate::load::LoadHistory;
 use crate::replicas::Replicas;
 
+const DAMAGED_MAX: usize = 1_000;
+
 /// Returns the request's flags if it asks for a report.
 pub(crate) fn requested(call: &Call<'_>, body: &[u8]) -> Option<u8> {
     let tags = call.decode::<DescribeClusterRequest>(body).ok()?.unknown_tags;
@@ -64,6 +66,11 @@ pub(crate) fn handle(
         }
     }
     report.gaps = (flags & WITH_GAPS != 0).then(|| gaps(call, coordinators));
+    let damaged = replicas.damage_reports().filter_map(|((id, partition), _)| {
+        let topic = call.world.image.topics.get(&id).filter(|topic| may_describe(ResourceType::Topic, &topic.name))?;
+        Some((topic.name.clone(), partition))
+    });
+    report.damaged.extend(damaged.take(if flags & WITH_GAPS != 0 { DAMAGED_MAX } else { 0 }));
     let unknown_tags = UnknownTags::one(TAG, &report.encode());
     Ok(call.respond(&DescribeClusterResponse { unknown_tags, ..Default::default() }))
 }

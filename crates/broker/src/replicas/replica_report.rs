@@ -51,7 +51,7 @@ impl Replicas {
     }
 
     /// Checks each listed replica again, because retention or a truncation may have removed its damage.
-    pub(super) fn damage_reports(&self) -> impl Iterator<Item = (PartitionKey, Impairment)> {
+    pub fn damage_reports(&self) -> impl Iterator<Item = (PartitionKey, Impairment)> {
         self.damage_list.local.keys().filter_map(|key| Some((*key, self.damage_of(*key)?)))
     }
 

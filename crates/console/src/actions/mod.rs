@@ -5,6 +5,7 @@
 mod body;
 mod groups;
 mod produce;
+mod replica_settings;
 mod replicas;
 mod topics;
 

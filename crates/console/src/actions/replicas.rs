@@ -45,6 +45,8 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
         let racks: Vec<&String> = replicas.iter().filter_map(|id| node(id)?.rack.as_ref()).collect();
         racks.iter().map(|rack| racks.iter().filter(|other| *other == rack).count()).max().unwrap_or(0)
     };
+    let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
+    let min_isr = action.session.client.min_isr(&topics).unwrap_or_default();
     for (key @ (topic, partition), target) in moves {
         let current = action.session.client.metadata.partition(topic, *partition).map(|p| p.replicas.clone());
         let current = current.unwrap_or_default();
@@ -67,6 +69,11 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
         }
         if target.is_some() && running.contains_key(key) {
             action.warn("This replaces a running reassignment.");
+        }
+        if new.iter().any(|id| !original.contains(id)) && min_isr.get(topic).is_some_and(|min| original.len() < *min) {
+            action.warn(
+                "The topic has fewer replicas than min.insync.replicas, so writes with acks=all fail during the copy.",
+            );
         }
         if new.len() < original.len() {
             action.warn(format!("The number of replicas falls from {} to {}.", original.len(), new.len()));

@@ -10,14 +10,14 @@ use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicCo
 use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
 use protocol::messages::{CreatePartitionsRequest, CreateTopicsRequest, IncrementalAlterConfigsRequest};
 use serde_json::{Value, json};
-use tools::client::{Client, ConfigDescription, NewTopic, Resource, Target};
+use tools::client::{NewTopic, Resource, Target};
 
 use super::body::{Body, natural};
+use super::replica_settings::ReplicaSettings;
 use super::{Action, ActionError, Result, UNKNOWN, by_partition, check_results, counted, offsets_at, outcome};
 use crate::offsets;
 
 const VALIDATION_TIMEOUT_MS: i32 = 5_000;
-const TOPIC_SOURCE: i8 = metadata::config::ConfigSource::DynamicTopicConfig as i8;
 
 fn no_result() -> ActionError {
     ActionError("502 Bad Gateway", "the cluster's response has no result".to_owned())
@@ -113,15 +113,12 @@ pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<S
         wanted.push((key, value.as_str()));
     }
     action.partitions(topic, None)?;
-    let current =
-        action.session.client.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() })?;
+    let settings = ReplicaSettings::of_replicas(&mut action.session.client, topic)?;
     alter_configs(action, topic, &wanted)?;
     for (key, value) in &wanted {
-        let config = current.iter().find(|config| config.name == *key);
-        let old = config.map_or(Some(UNKNOWN), |config| config.value.as_deref());
-        let new = value.map(str::to_owned).or_else(|| {
-            config.map_or(Some(UNKNOWN.to_owned()), |config| inherited_value(&mut action.session.client, config))
-        });
+        let old = settings.current(key);
+        let old = old.as_deref();
+        let new = value.map(str::to_owned).or_else(|| settings.inherited(&mut action.session.client, key));
         action.record_change(*key, old, new.as_deref());
         if deletes_more(key, old.unwrap_or_default(), &new.unwrap_or_default()) {
             action.warn(format!("With this {key}, the brokers may delete records that the topic has now."));
@@ -151,42 +148,13 @@ fn alter_configs(action: &mut Action<'_>, topic: &str, wanted: &[(&str, Option<&
     Ok(outcome(result.error_code, result.error_message.as_deref())?)
 }
 
-/// Returns the value that a key has once the topic no longer sets it.
-fn inherited_value(client: &mut Client, config: &ConfigDescription) -> Option<String> {
-    if config.source != TOPIC_SOURCE {
-        return config.value.clone();
-    }
-    let names = metadata::config::topic_key_synonyms(&config.name);
-    let inherited = match config.synonyms.iter().find(|(source, ..)| *source != TOPIC_SOURCE) {
-        Some((_, name, value)) => Some((name.clone(), value.clone()?)),
-        // A broker lists no synonym unless the strongest one has a value, although a weaker one applies then.
-        None if names.len() > 1 => broker_value(client, &names),
-        None => return metadata::config::topic_key(&config.name)?.default_value().map(str::to_owned),
-    };
-    let in_topic_unit = |(name, value): (String, String)| {
-        let unit_ms = match name.rsplit('.').next() {
-            Some("hours") => 3_600_000,
-            Some("minutes") => 60_000,
-            _ => return Some(value),
-        };
-        Some(value.parse::<i64>().ok()?.saturating_mul(unit_ms).max(-1).to_string())
-    };
-    inherited.and_then(in_topic_unit).or(Some(UNKNOWN.to_owned()))
-}
-
-/// Returns the first of these keys that has a value on some broker, with that value.
-fn broker_value(client: &mut Client, names: &[&str]) -> Option<(String, String)> {
-    let name = client.describe_cluster(false).ok()?.nodes.first()?.id.to_string();
-    let configs = client.describe_configs(&Resource { kind: Resource::BROKER, name }).ok()?;
-    let value = |name: &str| configs.iter().find(|config| config.name == name)?.value.clone();
-    names.iter().find_map(|name| Some((name.to_string(), value(name)?)))
-}
-
 fn deletes_more(key: &str, old: &str, new: &str) -> bool {
     let limit = |text: &str| text.trim().parse::<i64>().ok().map(|limit| if limit < 0 { i64::MAX } else { limit });
     match key {
         "retention.ms" | "retention.bytes" => limit(new).zip(limit(old)).is_none_or(|(new, old)| new < old),
-        "cleanup.policy" => ["delete", "compact"].iter().any(|policy| new.contains(policy) && !old.contains(policy)),
+        "cleanup.policy" => {
+            new == UNKNOWN || ["delete", "compact"].iter().any(|policy| new.contains(policy) && !old.contains(policy))
+        }
         _ => false,
     }
 }

@@ -113,6 +113,15 @@ impl Client {
 
     pub fn describe_configs(&mut self, resource: &Resource) -> Result<Vec<ConfigDescription>, ClientError> {
         let target = self.owner_of(resource)?;
+        self.describe_configs_at(target, resource)
+    }
+
+    /// Each broker answers with its own defaults.
+    pub fn describe_configs_at(
+        &mut self,
+        target: Target,
+        resource: &Resource,
+    ) -> Result<Vec<ConfigDescription>, ClientError> {
         let build = |_: i16| DescribeConfigsRequest {
             resources: vec![DescribeConfigsResource {
                 resource_type: resource.kind,

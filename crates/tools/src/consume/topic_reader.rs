@@ -227,7 +227,13 @@ impl<'a> TopicReader<'a> {
                 .map(|(key, at)| (*key, *at))
                 .collect();
             if unread.is_empty() || progress_at.elapsed() >= STALL_TIMEOUT {
-                unread.keys().for_each(|partition| self.report_unavailable(*partition, output));
+                let topic = &self.command.topic;
+                for (partition, offset) in unread.iter().filter(|(partition, _)| self.unavailable.insert(**partition)) {
+                    output.warn(format!(
+                        "No leader of {topic}-{partition} delivers offset {offset}, so records are missing from the output. `zwirn why \
+                         --topic {topic}` may explain that."
+                    ));
+                }
                 return Ok(next);
             }
             let positions = self.poll(&unread, output, |message, output| {

@@ -168,6 +168,11 @@ fn list(client: &mut Client, visibility: &Visibility) -> Result<(BTreeSet<String
         omissions
             .push(format!("Groups may be missing: {OFFSETS_TOPIC} has no leader for {offline} of its partitions."));
     }
+    if client.metadata.topics.get(OFFSETS_TOPIC).is_some_and(|topic| topic.error == ErrorCode::TopicAuthorizationFailed)
+    {
+        omissions
+            .push(format!("Groups may be missing if a coordinator is down: you may not describe {OFFSETS_TOPIC}."));
+    }
     if !visibility.has_all_groups {
         omissions.push("Groups may be missing: you lack the permission Describe on the cluster.".to_owned());
     }

@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use metadata::planner::{Layout, Obstacle, PartitionState, Plan};
 
 use super::owner::Job;
-use super::report::{counted, ids, names, print_plan, remedy};
+use super::report::{counted, ids, names, remedy};
 use super::survey::{Survey, explain};
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
@@ -82,7 +82,7 @@ impl Drain {
             let is_awaited = |p: &PartitionState| self.concerns(p) && p.is_reassigning() && p.leader.is_some();
             let awaited = layout.partitions.iter().filter(|p| is_awaited(p)).count();
             let (obstacles, is_idle) = (self.obstacles(layout, &plan), plan.moves.is_empty() && awaited == 0);
-            print_plan(layout, &plan, mover.is_dry_run, mover.terminal);
+            mover.print_plan(layout, &plan);
             if !obstacles.is_empty() && (is_idle || !self.is_partial) {
                 let partial =
                     if is_idle { "" } else { "\nThe plan was not started. --partial moves the other partitions." };

@@ -15,7 +15,7 @@ use std::collections::BTreeMap;
 use std::io::{IsTerminal, stdin};
 use std::time::{Duration, Instant};
 
-use metadata::planner::{FREE_PERCENT_MIN, PartitionState};
+use metadata::planner::{FREE_PERCENT_MIN, Layout, PartitionState, Plan};
 
 use crate::argparse::{Option_, Parsed, flag, value};
 use crate::bootstrap;
@@ -75,6 +75,26 @@ impl<'a, 't> Mover<'a, 't> {
         let surveyor = Surveyor::new(&client, free_percent_min);
         let asks = !parsed.has("yes") && stdin().is_terminal();
         Ok(Mover { client, surveyor, terminal, parallel, is_dry_run: parsed.has("dry-run"), asks, ownership: None })
+    }
+
+    fn print_plan(&mut self, layout: &Layout, plan: &Plan) {
+        report::print_plan(layout, plan, self.is_dry_run, self.terminal);
+        // The brokers cap `min.insync.replicas` at the number of replicas, which includes those that are being added.
+        let moves = plan.moves.iter().map(|(index, to)| (&layout.partitions[*index], to));
+        let copied: Vec<_> =
+            moves.filter(|(p, to)| to.iter().any(|id| !p.replicas.contains(id))).map(|(p, _)| p).collect();
+        let mut topics: Vec<String> = copied.iter().map(|p| p.topic.clone()).collect();
+        topics.dedup();
+        let min_isr = self.client.min_isr(&topics).unwrap_or_default();
+        let blocked = report::names(
+            copied.into_iter().filter(|p| min_isr.get(&p.topic).is_some_and(|min| p.replicas.len() < *min)),
+        );
+        if !blocked.is_empty() {
+            self.terminal.error(format_args!(
+                "Warning: writes with acks=all to {blocked} fail during the copy, because min.insync.replicas exceeds the replication \
+                 factor. Lower that setting for the topic first."
+            ));
+        }
     }
 
     /// Returns whether the tool may change the cluster. It asks at most once.

@@ -3,7 +3,7 @@
 use metadata::planner::{Layout, PartitionState, Plan};
 
 use super::owner::{Job, unfinished_jobs};
-use super::report::{counted, names, print_plan, remedy};
+use super::report::{counted, names, remedy};
 use super::survey::Survey;
 use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, is_misled};
 use crate::argparse::{Program, flag};
@@ -61,7 +61,7 @@ fn rebalance(mover: &mut Mover<'_, '_>, mut survey: Survey) -> Result<(), String
     for round in 0..if running > 0 || heals { 2 } else { 1 } {
         let layout = &survey.layout;
         let plan = layout.rebalance();
-        print_plan(layout, &plan, mover.is_dry_run, mover.terminal);
+        mover.print_plan(layout, &plan);
         let awaited = if round == 0 { running } else { 0 };
         if awaited > 0 {
             mover.terminal.line(format_args!("The rebalance also waits for {}.", counted(awaited, "running move")));

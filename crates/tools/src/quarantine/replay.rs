@@ -143,6 +143,9 @@ struct Replay<'a> {
     producer: Option<Producer>,
     keeps_partitions: bool,
     written: u64,
+    /// Retention is about to delete the records with an earlier timestamp.
+    expiry_ms: Option<i64>,
+    expiring: u64,
     skipped: BTreeMap<Skip, u64>,
     damaged_bytes: u64,
 }
@@ -159,6 +162,8 @@ pub fn run(
     if source == target && !parsed.has("overwrite-keys") {
         check_not_compacted(&mut client, source, entries)?;
     }
+    let exists = client.metadata.partition(target, 0).is_some();
+    let expiry_ms = exists.then(|| super::target::check_retention(&mut client, target, terminal)).flatten();
     if source != target {
         super::target::prepare(&mut client, (source, target), parsed, terminal)?;
     }
@@ -169,6 +174,8 @@ pub fn run(
         producer: (!parsed.has("dry-run")).then_some(producer),
         keeps_partitions: partitions(target) > 0 && partitions(target) == partitions(source),
         written: 0,
+        expiry_ms,
+        expiring: 0,
         skipped: BTreeMap::new(),
         damaged_bytes: 0,
     };
@@ -176,7 +183,14 @@ pub fn run(
     replay.producer.iter_mut().for_each(Producer::flush);
     let flushed = replay.collect_acks().map_err(|error| error.to_string());
     replay.report(terminal);
-    result.and(flushed)
+    result.and(flushed)?;
+    match replay.expiring {
+        0 => Ok(()),
+        expiring => Err(format!(
+            "retention.ms of {target} lets the brokers delete {} at once or soon. Replay to a new topic before you purge the entries",
+            count(expiring, "record", "records")
+        )),
+    }
 }
 
 /// Entries of two reasons are copies of committed segments, whose values the cleaner may have dropped since.
@@ -283,6 +297,7 @@ impl Replay<'_> {
         record: &Record<'_>,
         state: Option<TxnState>,
     ) -> io::Result<()> {
+        self.expiring += u64::from(self.expiry_ms.is_some_and(|expiry_ms| (0..expiry_ms).contains(&record.timestamp)));
         let Some(producer) = &mut self.producer else {
             self.written += 1;
             return Ok(());

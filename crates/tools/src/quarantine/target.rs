@@ -6,8 +6,31 @@ use protocol::error::ErrorCode;
 
 use super::output::count;
 use crate::argparse::Parsed;
-use crate::client::{Client, NewTopic, Topics};
-use crate::terminal::Terminal;
+use crate::client::{Client, NewTopic, Resource, Topics};
+use crate::terminal::{Terminal, wall_ms};
+
+/// An operator needs this long to use replayed records.
+const RETENTION_LEFT_MS_MIN: i64 = 3_600_000;
+
+/// Warns of settings under which an existing target may drop records. Returns the timestamp below which retention is about to delete them.
+pub fn check_retention(client: &mut Client, target: &str, terminal: &mut Terminal<'_>) -> Option<i64> {
+    let mut warn =
+        |why: &str| terminal.error(format_args!("Warning: {target} {why}. Export the entries before you purge them."));
+    let configs = client.describe_configs(&Resource { kind: Resource::TOPIC, name: target.to_owned() });
+    let configs = configs.inspect_err(|_| warn("may delete the records soon, and its settings cannot be read")).ok()?;
+    let value = |key: &str| configs.iter().find(|config| config.name == key)?.value.as_deref();
+    let limit = |key: &str| value(key)?.parse::<i64>().ok().filter(|limit| *limit >= 0);
+    let policy = value("cleanup.policy")?;
+    if policy.contains("compact") {
+        warn("is compacted, so it keeps only the last record of each key");
+    }
+    if policy.contains("delete") && limit("retention.bytes").is_some() {
+        warn("has retention.bytes, so it may delete the records soon");
+    }
+    let retention_ms = limit("retention.ms")
+        .filter(|_| policy.contains("delete") && value("message.timestamp.type") == Some("CreateTime"))?;
+    Some(wall_ms().saturating_sub(retention_ms - RETENTION_LEFT_MS_MIN.min(retention_ms / 2)))
+}
 
 /// Creates the target if it is missing, and refuses one that a single disk could lose.
 pub fn prepare(
