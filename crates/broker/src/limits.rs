@@ -71,6 +71,11 @@ impl MemoryBudget {
         self.0 / 16
     }
 
+    /// The share coordinator's ranges.
+    pub fn share_state(self) -> usize {
+        self.0 / 32
+    }
+
     /// The sequence numbers of idempotent producers.
     pub fn producers(self) -> usize {
         self.0 / 8

@@ -142,6 +142,10 @@ impl Tally {
                 Err(error @ (ClientError::Timeout(_) | ClientError::Network(_))) => {
                     self.fail(outcome.tag, format!("{error}. The topic may have the record nevertheless."));
                 }
+                // A broker refuses a producer id like this if the user may write to no topic.
+                Err(error) if error.code() == Some(ErrorCode::ClusterAuthorizationFailed) => {
+                    self.fail(outcome.tag, "The user lacks the permission Write on the topic.".to_owned());
+                }
                 Err(error) => self.fail(outcome.tag, error.to_string()),
             }
         }

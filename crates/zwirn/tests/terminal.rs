@@ -56,6 +56,7 @@ fn produce_reports_every_record_that_is_not_acknowledged() {
     user.expect("produce t --key-separator :", "a:b\nc\n", 1, "Line 2 failed: The line has no key separator.");
     user.expect("produce t", &"x".repeat(2000), 1, "acknowledged 0 of the 1 lines");
     user.expect("produce t --partition 2", "a\n", 1, "has no partition 2");
+    user.expect("metadata backup --output backup", "", 0, "");
     user.expect("produce typo", "a\n", 1, "The topic typo does not exist");
 }
 

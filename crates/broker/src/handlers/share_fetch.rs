@@ -133,6 +133,7 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
             max_records: request.max_records.max(0).into(),
             batch_size: request.batch_size.into(),
             is_record_limit: request.share_acquire_mode == RECORD_LIMIT_MODE,
+            ranges_max: usize::MAX,
         },
     });
     let request =

@@ -45,6 +45,7 @@ impl Node {
             ("coordinators", self.coordinators.memory_bytes(), budget.coordinators()),
             ("sessions", self.replicas.session_bytes(), budget.sessions()),
             ("share_sessions", self.shares.memory_bytes(), budget.share_partitions()),
+            ("share_state", self.coordinators.share_state_bytes(), budget.share_state()),
             ("producers", self.replicas.producer_memory.bytes(), budget.producers()),
         ];
         shares.into_iter().map(|(name, used, limit)| MemoryShare { name, used, limit }).collect()

@@ -39,6 +39,7 @@ impl Node {
                     self.topic_creation.request_dead_letter_topic(name);
                     self.send_topic_creations(now);
                 }
+                Outcome::Limited { conn, action, limit } => self.gateway.report_limit(conn, action, limit, now),
                 Outcome::Event(what) => self.record(what, now),
             }
         }

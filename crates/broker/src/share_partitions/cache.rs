@@ -41,6 +41,8 @@ pub(super) struct CachedPartition {
     /// The id of the latest turn in which it was the first partition of a response, or 0.
     pub turn: u64,
     pub reader: LogReader,
+    /// Its ranges that count beyond the memory of every cached partition.
+    pub extra_ranges: usize,
     pub waiters: BTreeSet<RequestId>,
     pub dead_letters: DeadLetterQueue,
     /// The time of its entry in the timers, or `i64::MAX`.
@@ -119,6 +121,7 @@ impl SharePartitions {
             stage: Stage::Reading,
             latest_at_load: offset_of(partition, TimestampQuery::Latest),
             turn: 0,
+            extra_ranges: 0,
             reader: LogReader::new(group.settings.isolation),
             waiters: BTreeSet::new(),
             dead_letters: DeadLetterQueue::default(),
@@ -139,7 +142,10 @@ impl SharePartitions {
         self.timers.remove(&(cached.timer_ms, Timer::Partition(key)));
         self.dead_letter_memory.remove(key, &cached.dead_letters);
         self.runnable.extend(cached.waiters);
-        self.groups.entry(key.1).and_modify(|group| _ = group.partitions.remove(&key.0));
+        self.groups.entry(key.1).and_modify(|group| {
+            group.partitions.remove(&key.0);
+            group.extra_ranges -= cached.extra_ranges;
+        });
         self.remove_group_if_unused(key.1);
     }
 
@@ -274,6 +280,7 @@ impl SharePartitions {
         waiting: Option<(WriteId, (RequestId, usize))>,
         world: &World<'_>,
     ) {
+        self.count_ranges(key);
         let Some(cached) = self.partitions.get_mut(&key) else { return };
         let deadline_ms = cached.reader.next_deadline().min(cached.dead_letters.next_deadline());
         let Some(state) = cached.state_mut() else { return };

@@ -10,6 +10,7 @@ use protocol::error::ErrorCode;
 use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
+use super::memory::Allowance;
 use super::reading::{ByteBudget, DISK_WAIT_MS, ReadProgress, TURN_WAIT_MAX_MS};
 use super::{CacheKey, Delivery, RequestId, SessionRef, SharePartitions, TURN_VISITS_MAX};
 use crate::authorization::Rights;
@@ -69,7 +70,7 @@ impl FetchPartition {
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum Supply {
     Loading,
-    /// Too many records are in flight.
+    /// Too many records are in flight, or there is no memory to load the partition.
     Blocked,
     Empty,
     /// The log has records at this offset that may be acquired.
@@ -202,13 +203,9 @@ impl SharePartitions {
         fetch.missing_bytes == 0
     }
 
-    /// Begins to load the share partition if it is not cached.
     fn supply(&mut self, key: CacheKey, replicas: &Replicas, world: &World<'_>) -> Result<Supply, ErrorCode> {
         let partition = replicas.leader_for_reads(key.0, world.image)?;
-        let Some(cached) = self.partitions.get_mut(&key) else {
-            self.load(key, partition, world);
-            return Ok(Supply::Loading);
-        };
+        let Some(cached) = self.partitions.get_mut(&key) else { return Ok(Supply::Blocked) };
         let isolation = cached.reader.isolation;
         let Some(state) = cached.state_mut() else { return Ok(Supply::Loading) };
         let log_start = partition.log().log_start_offset();
@@ -227,12 +224,20 @@ impl SharePartitions {
         })
     }
 
+    /// Also begins to load the share partitions that are not cached.
     fn survey(&mut self, fetch: &mut Fetch, replicas: &Replicas, world: &World<'_>) -> Survey {
-        let mut survey = Survey::default();
+        let (mut survey, mut allowance) = (Survey::default(), Allowance::of(&fetch.session));
         self.visits += fetch.partitions.len();
         for (index, part) in fetch.partitions.iter_mut().enumerate().filter(|(_, part)| !part.has_failed()) {
             let key = (part.key, fetch.session.group);
-            let supply = self.supply(key, replicas, world);
+            let mut supply = self.supply(key, replicas, world);
+            if supply == Ok(Supply::Blocked)
+                && !self.partitions.contains_key(&key)
+                && let Some(partition) = replicas.get(part.key).filter(|_| allowance.add_partition(self, world))
+            {
+                self.load(key, partition, world);
+                supply = Ok(Supply::Loading);
+            }
             part.bytes = 0;
             part.result =
                 supply.map(|supply| matches!(supply, Supply::Empty | Supply::Records(_)).then_some(None)).transpose();
@@ -317,7 +322,7 @@ impl SharePartitions {
         ready.sort_by_key(|(turn, _)| *turn);
         let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
-        let mut read_ahead_left = max_bytes;
+        let (mut read_ahead_left, mut allowance) = (max_bytes, Allowance::of(&fetch.session));
         for (position, (_, index)) in ready.iter().enumerate() {
             if limits.max_records <= 0 {
                 break;
@@ -329,10 +334,12 @@ impl SharePartitions {
                 first_batch: if is_first { u32::MAX } else { bytes_left },
                 read_ahead: &mut read_ahead_left,
             };
+            limits.ranges_max = allowance.ranges_max(key, self, world);
             match self.read(key, &fetch.session.member, limits, budget, replicas, world) {
                 Ok(ReadProgress::Delivered(delivery)) => {
                     limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
+                    allowance.take_ranges(delivery.acquired.len());
                     (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
                     self.session_mut(&fetch.session).into_iter().for_each(|it| _ = it.acquired_from.insert(key.0));
                     if is_first {
@@ -348,6 +355,9 @@ impl SharePartitions {
                         return attempt;
                     }
                     attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading };
+                }
+                Ok(ReadProgress::Nothing) if self.range_count(key) >= limits.ranges_max => {
+                    allowance.report("left records out of a share fetch", self, world)
                 }
                 Ok(_) => {}
                 Err(code) => (part.result, attempt) = (Some(Err(code)), Attempt::Done),

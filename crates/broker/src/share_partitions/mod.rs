@@ -9,6 +9,7 @@ mod dead_letter_records;
 mod dead_letter_topic;
 mod dead_letters;
 mod fetch;
+mod memory;
 mod outcome;
 mod reading;
 mod report;
@@ -252,6 +253,8 @@ impl SharePartitions {
             self.session_count
         );
         assert_eq!(self.groups.values().map(|group| group.partitions.len()).sum::<usize>(), self.partitions.len());
+        let extra_ranges = self.partitions.values().map(|cached| cached.extra_ranges);
+        assert_eq!(extra_ranges.sum::<usize>(), self.groups.values().map(|group| group.extra_ranges).sum::<usize>());
         assert_eq!(self.groups.len(), self.group_ids.len());
         assert!(self.groups.values().all(|group| !group.sessions.is_empty() || !group.partitions.is_empty()));
         assert!(self.is_active || (self.groups.is_empty() && self.requests.is_empty() && self.timers.is_empty()));

@@ -9,7 +9,8 @@ use replication::PartitionKey;
 use storage::ReadPlan;
 
 use super::ResponseRoute;
-use crate::effect::DeadLetterEncoding;
+use crate::effect::{ConnId, DeadLetterEncoding};
+use crate::limits::Limit;
 
 pub(crate) enum Outcome {
     Respond(ShareResponse),
@@ -38,6 +39,12 @@ pub(crate) enum Outcome {
     },
     CreateDeadLetterTopic(String),
     Event(EventKind),
+    /// A connection's client has reached a limit.
+    Limited {
+        conn: Option<ConnId>,
+        action: &'static str,
+        limit: Limit,
+    },
 }
 
 /// The content of a ShareFetch or ShareAcknowledge response.

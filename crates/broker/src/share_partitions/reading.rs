@@ -262,6 +262,7 @@ impl SharePartitions {
         world: &World<'_>,
     ) -> Result<ReadProgress, ErrorCode> {
         loop {
+            self.visits += 1;
             let partition = replicas.leader_for_reads(key.0, world.image)?;
             let Some((state, reader)) = self.partitions.get_mut(&key).and_then(|cached| cached.state_and_reader())
             else {

@@ -7,6 +7,7 @@ use protocol::error::ErrorCode;
 use replication::PartitionKey;
 
 use super::fetch::{Fetch, FetchParams};
+use super::memory::Allowance;
 use super::{Outcome, RequestId, SessionRef, SharePartitions, ShareResponse, Timer};
 use crate::gateway::{QuotaClient, ReplyTo};
 use crate::replicas::Replicas;
@@ -53,7 +54,14 @@ impl SharePartitions {
         request.response.lock_duration_ms = self.groups[&session.group].settings.delivery.lock_duration_ms;
         request.deadline_ms = if fetch.is_some() { deadline_ms } else { world.now.mono_ms };
         request.fetch = fetch;
+        let mut allowance = Allowance::of(&session);
         for (partition, acknowledgements) in acknowledgements {
+            let key = (partition, session.group);
+            let acknowledgements = acknowledgements.map_err(AcknowledgeError::from).and_then(|all| {
+                let state = self.partitions.get(&key).and_then(|cached| cached.state());
+                let added = state.map_or(0, |state| state.added_ranges(&all));
+                allowance.add_ranges(key, added, self, world).then_some(all).ok_or(AcknowledgeError::NO_MEMORY)
+            });
             self.acknowledge(id, &session, partition, acknowledgements, world);
         }
         if closes_session {
@@ -94,7 +102,7 @@ impl SharePartitions {
         id: RequestId,
         session: &SessionRef,
         partition: PartitionKey,
-        acknowledgements: Result<Vec<Acknowledgement>, ErrorCode>,
+        acknowledgements: Result<Vec<Acknowledgement>, AcknowledgeError>,
         world: &World<'_>,
     ) {
         let (key, request) = ((partition, session.group), self.requests.get_mut(&id).expect("it is being submitted"));
@@ -105,7 +113,7 @@ impl SharePartitions {
         }
         request.acknowledged.push(counts);
         let result = match (acknowledgements, self.partitions.get_mut(&key)) {
-            (Err(code), _) => Err(code.into()),
+            (Err(error), _) => Err(error),
             (Ok(none), _) if none.is_empty() => Ok(None),
             // Kafka gives this error also if the partition's leader has changed.
             (Ok(_), None) => Err(AcknowledgeError {

@@ -12,14 +12,11 @@ use replication::PartitionKey;
 
 use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
 use crate::effect::ConnId;
-use crate::limits::{ClientKey, may_hold};
+use crate::limits::ClientKey;
 use crate::world::World;
 
 pub(crate) const OPEN_EPOCH: i32 = 0;
 pub(crate) const CLOSE_EPOCH: i32 = -1;
-/// The memory of a partition in a session, and of a cached share partition with some records in flight.
-const LISTED_BYTES: usize = 64;
-const CACHED_BYTES: usize = 2048;
 
 pub(super) struct Group {
     pub name: Arc<str>,
@@ -28,14 +25,16 @@ pub(super) struct Group {
     pub sessions: BTreeMap<String, Session>,
     /// Its cached share partitions.
     pub partitions: BTreeSet<PartitionKey>,
+    /// The sum of their [`super::cache::CachedPartition::extra_ranges`].
+    pub extra_ranges: usize,
     /// Whether the ACLs let its dead letters have copies of a topic's records. This caches a search through all principals.
     pub copy_verdicts: BTreeMap<Uuid, bool>,
 }
 
 pub(super) struct Session {
     pub member: Arc<Member>,
-    conn: ConnId,
-    client: ClientKey,
+    pub conn: ConnId,
+    pub client: ClientKey,
     next_epoch: i32,
     /// A partition's flag says that the next response lists it even without records, because it is new or had an error.
     pub partitions: BTreeMap<PartitionKey, bool>,
@@ -62,50 +61,7 @@ pub(crate) struct SessionRef {
     pub(super) member: Arc<Member>,
 }
 
-impl Group {
-    /// An estimate of its memory.
-    fn bytes(&self) -> usize {
-        self.bytes_of(|_| true)
-    }
-
-    /// The memory of the selected sessions, and of the cached partitions.
-    fn bytes_of(&self, is_selected: impl Fn(&Session) -> bool) -> usize {
-        let listed: usize = self.sessions.values().filter(|it| is_selected(it)).map(|it| it.partitions.len()).sum();
-        listed * LISTED_BYTES + self.partitions.len() * (CACHED_BYTES + self.name.len())
-    }
-}
-
 impl SharePartitions {
-    pub fn memory_bytes(&self) -> usize {
-        self.groups.values().map(Group::bytes).sum()
-    }
-
-    /// Whether `limit` has room for those of `named` that the member's session lacks. Each comes with whether this broker has it.
-    /// A client may hold more than one of its groups, but it leaves room for the others too.
-    pub fn has_memory_for(
-        &self,
-        (name, member): (&str, &str),
-        client: ClientKey,
-        named: impl Iterator<Item = (PartitionKey, bool)>,
-        limit: usize,
-    ) -> bool {
-        let group = self.group_ids.get(name).and_then(|id| self.groups.get(id));
-        let session = group.and_then(|group| group.sessions.get(member));
-        let new = named.filter(|(key, _)| session.is_none_or(|session| !session.partitions.contains_key(key)));
-        let is_cached = |key: &PartitionKey| group.is_some_and(|group| group.partitions.contains(key));
-        let cached_bytes = |(key, is_local): (PartitionKey, bool)| {
-            if is_local && !is_cached(&key) { CACHED_BYTES + name.len() } else { 0 }
-        };
-        let more: usize = new.map(|partition| LISTED_BYTES + cached_bytes(partition)).sum();
-        if more == 0 {
-            return true;
-        }
-        let is_own = |session: &Session| session.client == client;
-        let own_groups = self.groups.values().filter(|group| group.sessions.values().any(is_own));
-        let (own, total) = (own_groups.map(|group| group.bytes_of(is_own)).sum::<usize>(), self.memory_bytes() + more);
-        may_hold(group.map_or(0, Group::bytes) + more, total, limit) && may_hold((own + more) / 4, total, limit)
-    }
-
     /// Whether the client may open a session.
     // DIFFERS: one client can take all of Kafka's `group.share.max.share.sessions`. While a client has over half of them, Zwirn lets
     // clients with few sessions exceed the limit by a quarter.
@@ -154,6 +110,7 @@ impl SharePartitions {
                 settings,
                 sessions: BTreeMap::new(),
                 partitions: BTreeSet::new(),
+                extra_ranges: 0,
                 copy_verdicts: BTreeMap::new(),
             }
         });
@@ -195,6 +152,10 @@ impl SharePartitions {
             self.cancel_fetch(overtaken, ErrorCode::InvalidShareSessionEpoch);
         }
         Ok(found)
+    }
+
+    pub(super) fn session(&self, session: &SessionRef) -> Option<&Session> {
+        self.groups.get(&session.group)?.sessions.get(&session.member.id)
     }
 
     pub(super) fn session_mut(&mut self, session: &SessionRef) -> Option<&mut Session> {
@@ -261,8 +222,7 @@ impl SharePartitions {
     }
 
     pub(super) fn holds_records(&self, session: &SessionRef) -> bool {
-        let own = self.groups.get(&session.group).and_then(|group| group.sessions.get(&session.member.id));
-        let partitions = own.into_iter().flat_map(|own| &own.acquired_from);
+        let partitions = self.session(session).into_iter().flat_map(|own| &own.acquired_from);
         let mut states = partitions.filter_map(|partition| self.partitions.get(&(*partition, session.group))?.state());
         states.any(|state| state.is_holder(&session.member.id))
     }

@@ -432,3 +432,28 @@ fn one_client_leaves_sessions_and_memory_for_another() {
         assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
     }
 }
+
+#[test]
+fn ranges_in_flight_count_as_memory() {
+    let (mut cluster, topic) = queue(1, 30, &[]);
+    let used = |cluster: &mut Cluster| {
+        cluster
+            .node(1)
+            .expect("it runs")
+            .status()
+            .memory
+            .iter()
+            .find(|share| share.name == "share_sessions")
+            .unwrap()
+            .used
+    };
+    let mut consumer = cluster.share_consumer("m", topic);
+    cluster.share_fetch(&mut consumer, 30, &[]);
+    let before = used(&mut cluster);
+    let every_other: Vec<_> = (1..15).map(|at| (2 * at, 2 * at, ACCEPT)).collect();
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &every_other).acknowledge_error, 0);
+    assert!(used(&mut cluster) >= before + 3_000);
+    cluster.disconnect(&consumer);
+    cluster.run(500);
+    assert_eq!(used(&mut cluster), 0);
+}

@@ -44,6 +44,9 @@ pub struct AcknowledgeError {
 impl AcknowledgeError {
     pub const NOT_IN_FLIGHT: AcknowledgeError =
         invalid_state("Batch record not found. The request batch offsets are not found in the cache.");
+    pub const NO_MEMORY: AcknowledgeError = invalid_state(
+        "The group has used up its share of the broker's memory (zwirn.memory.max.bytes), so it can acknowledge only whole ranges.",
+    );
 }
 
 impl From<ErrorCode> for AcknowledgeError {
@@ -91,6 +94,14 @@ impl SharePartition {
             }
         }
         Ok((!transitions.is_empty()).then(|| self.write(transitions, true)))
+    }
+
+    /// Returns how many ranges the acknowledgements add at most. They must be sorted by offset.
+    pub fn added_ranges(&self, acknowledgements: &[Acknowledgement]) -> usize {
+        let mut bounds: Vec<i64> =
+            acknowledgements.iter().flat_map(|one| [one.offsets.start, one.offsets.end]).collect();
+        bounds.dedup();
+        bounds.into_iter().filter(|bound| self.ranges.is_inside_range(*bound)).count()
     }
 
     fn validate(&self, member: &Member, acknowledgements: &[Acknowledgement]) -> Result<(), AcknowledgeError> {

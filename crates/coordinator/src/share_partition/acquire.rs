@@ -26,6 +26,8 @@ pub struct AcquireLimits {
     pub batch_size: i64,
     /// `max_records` is a strict limit (KIP-1206). Otherwise whole batches are acquired.
     pub is_record_limit: bool,
+    /// No new records are acquired once the partition has this many ranges.
+    pub ranges_max: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -106,6 +108,10 @@ impl SharePartition {
             self.skip_gap(OffsetRange::new(next, first.offsets.start));
             return true;
         }
+        if first.is_aborted {
+            self.skip_gap(OffsetRange::new(next, first.offsets.end));
+            return true;
+        }
         let previous = acquisition.ranges.last().and_then(|range| from(range.offsets.last()).first());
         if previous.is_some_and(|previous| first.at.saturating_sub(previous.at + previous.bytes) > SKIPPED_BYTES_MAX) {
             return false;
@@ -115,6 +121,7 @@ impl SharePartition {
         match found {
             Some((_, Some(batch))) => return self.redeliver(acquisition, batch, readable),
             Some((offsets, None)) => self.acquire_new(acquisition, offsets, acquisition.records_left(), rest),
+            None if self.ranges.len() >= acquisition.limits.ranges_max => return false,
             None => {
                 self.acquire_new(acquisition, readable, acquisition.records_left().min(self.room()), rest);
             }
@@ -143,7 +150,8 @@ impl SharePartition {
             return self.lock(acquisition, batch.intersection(wanted), batch, 1);
         }
         for boundary in batches.iter().map(|log_batch| log_batch.offsets.start) {
-            if boundary - batch.start >= acquisition.limits.batch_size.max(1) {
+            let AcquireLimits { batch_size, ranges_max, .. } = acquisition.limits;
+            if boundary - batch.start >= batch_size.max(1) && self.ranges.len() + 1 < ranges_max {
                 let part = OffsetRange::new(batch.start, boundary);
                 self.lock(acquisition, part, part, 1);
                 batch.start = boundary;

@@ -127,6 +127,11 @@ impl InFlightRanges {
             .filter(|(part, _)| !part.is_empty())
     }
 
+    /// Whether `offset` lies in a range and is not its first.
+    pub fn is_inside_range(&self, offset: i64) -> bool {
+        self.ranges.range(..offset).next_back().is_some_and(|(_, (end, _))| offset < *end)
+    }
+
     /// Replaces the state of `offsets`.
     pub fn set(&mut self, offsets: OffsetRange, records: InFlight) {
         if offsets.is_empty() {

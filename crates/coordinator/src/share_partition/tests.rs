@@ -81,7 +81,10 @@ impl Scenario {
     }
 
     fn fetch(&mut self, id: &str, max_records: i64) -> Vec<(i64, i64, i16)> {
-        self.acquire(id, AcquireLimits { max_records, batch_size: max_records, is_record_limit: false })
+        self.acquire(
+            id,
+            AcquireLimits { max_records, batch_size: max_records, is_record_limit: false, ranges_max: usize::MAX },
+        )
     }
 
     fn acknowledge(&mut self, id: &str, ranges: &[(i64, i64, AcknowledgeType)]) -> ErrorCode {
@@ -102,7 +105,7 @@ impl Scenario {
 #[test]
 fn the_modes_round_to_batches_or_stop_at_the_limit() {
     let mut s = Scenario::new(CONFIG, &[]);
-    let limits = AcquireLimits { max_records: 35, batch_size: 15, is_record_limit: false };
+    let limits = AcquireLimits { max_records: 35, batch_size: 15, is_record_limit: false, ranges_max: usize::MAX };
     assert_eq!(s.acquire("a", limits), [(0, 19, 1), (20, 39, 1)]);
     let strict = AcquireLimits { max_records: 7, is_record_limit: true, ..limits };
     assert_eq!(s.acquire("b", strict), [(40, 46, 1)]);
@@ -181,6 +184,22 @@ fn compacted_aborted_and_deleted_records_are_skipped() {
     assert!(s.failed.iter().any(|failed| (failed.offsets.start, failed.cause) == (5_011, FailureCause::Rejected)));
     s.partition.skip_deleted(5_020);
     assert_eq!(s.partition.in_flight(), OffsetRange::new(5_021, 5_021));
+}
+
+#[test]
+fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
+    let mut s = Scenario::new(CONFIG, &[]);
+    s.log = [LogBatch { is_aborted: true, ..batch(0, 1_000) }]
+        .into_iter()
+        .chain((1_000..1_010).map(|at| batch(at, at + 1)))
+        .collect();
+    let limits = AcquireLimits { max_records: 1, batch_size: 1, is_record_limit: true, ranges_max: 3 };
+    assert_eq!(s.acquire("a", limits), [(1_000, 1_000, 1)]);
+    let limits = AcquireLimits { max_records: 5, is_record_limit: false, ..limits };
+    assert_eq!(s.acquire("a", limits), [(1_001, 1_001, 1), (1_002, 1_005, 1)]);
+    assert_eq!(s.acquire("a", limits), []);
+    let accept = |start, end| [Acknowledgement { offsets: OffsetRange::new(start, end), kind: Accept }];
+    assert_eq!([accept(1_001, 1_006), accept(1_003, 1_004)].map(|all| s.partition.added_ranges(&all)), [0, 2]);
 }
 
 #[test]
@@ -273,6 +292,7 @@ impl Model {
 
     fn fetch(&mut self, id: usize) {
         let limits = AcquireLimits {
+            ranges_max: usize::MAX,
             max_records: self.rng.i64(1..20),
             batch_size: self.rng.i64(0..20),
             is_record_limit: self.rng.bool(),

@@ -67,6 +67,10 @@ pub struct ShareStateShard {
     cold_snapshot_due_ms: i64,
 }
 
+/// Each share partition may always have this many ranges.
+const INCLUDED_BATCHES: usize = 16;
+const BATCH_BYTES: usize = 32;
+
 fn invalid(message: &'static str) -> StateError {
     StateError { code: ErrorCode::InvalidRequest, message }
 }
@@ -223,6 +227,26 @@ impl ShareStateShard {
         } else {
             update.to_record(key, state.snapshot_epoch)
         });
+    }
+
+    /// The memory of the ranges beyond the first few of each share partition. The footprint of its group covers those.
+    pub fn extra_bytes(&self) -> usize {
+        self.states.values().map(|state| state.batches.len().saturating_sub(INCLUDED_BATCHES) * BATCH_BYTES).sum()
+    }
+
+    /// Returns how much a write adds to [`ShareStateShard::extra_bytes`]. The result is exact only if it may exceed `room`. A small
+    /// write at the start offset counts as nothing, because it lets the state shrink.
+    pub fn growth(&self, key: &SharePartitionKey, write: &StateWrite, room: usize) -> usize {
+        let Some(state) = self.states.get(key) else { return 0 };
+        let (start_offset, before) = (state.start_offset.max(write.start_offset), state.batches.len());
+        let growth = |after: usize| after.saturating_sub(before.max(INCLUDED_BATCHES)) * BATCH_BYTES;
+        let at_most = growth(before + 2 * write.batches.len());
+        if at_most <= room {
+            return at_most;
+        }
+        let after = batches::combine(&state.batches, &write.batches, start_offset).len();
+        let is_at_start = write.batches.iter().any(|batch| batch.first_offset <= start_offset);
+        if is_at_start && after <= before + 2 { 0 } else { growth(after) }
     }
 
     fn summary(&self, key: &SharePartitionKey) -> StateSummary {

@@ -284,3 +284,16 @@ fn the_same_requests_write_the_same_bytes_as_kafka() {
     h.commit();
     assert_eq!(h.log, expected);
 }
+
+#[test]
+fn only_writes_that_leave_more_gaps_need_memory() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).unwrap();
+    let scattered: Vec<StateBatch> = (1..=20).map(|at| batch(3 * at, 3 * at, 2, 1)).collect();
+    let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
+    assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 0), 4 * BATCH_BYTES);
+    h.call(0, StateRequest::Write(write(0, 0, &scattered))).unwrap();
+    assert_eq!(h.shard.extra_bytes(), 4 * BATCH_BYTES);
+    let growth = |first, last| h.shard.growth(&key, &write(0, 0, &[batch(first, last, 2, 1)]), 0);
+    assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0]);
+}

@@ -42,7 +42,7 @@ impl fmt::Display for Reason {
         match self {
             Reason::SuperUser => f.write_str("super user"),
             Reason::Acl(acl) => write!(f, "{acl}"),
-            Reason::NoAcl => f.write_str("no ACL speaks of it"),
+            Reason::NoAcl => f.write_str("the resource has no ACL"),
             Reason::NoneAllows => f.write_str("no ACL allows it"),
             Reason::NotReady => f.write_str("the ACLs are not known yet"),
         }
@@ -119,12 +119,17 @@ impl Judge<'_> {
 
     /// Whether the caller may do from `address` everything that it may do from any other.
     pub fn has_all_rights_from(&self, address: IpAddr) -> bool {
-        let restricts = |acl: &Arc<Acl>| {
-            let is_denial = acl.permission != Permission::Allow as i8;
-            acl.host.as_str() != WILDCARD && acl.host.covers(address.to_canonical()) == is_denial
-        };
-        let mut held = self.own.into_iter().chain(self.everybodys).flat_map(PrincipalAcls::all);
-        self.is_super_user || (self.acls.is_some() && !held.any(restricts))
+        let held = || self.own.into_iter().chain(self.everybodys).flat_map(PrincipalAcls::all);
+        let covers = |acl: &Acl| acl.host.covers(address.to_canonical());
+        let allows = |acl: &Acl| acl.permission == Permission::Allow as i8;
+        let right = |acl: &Acl| (acl.resource_type, acl.pattern_type, acl.resource_name.clone(), acl.operation);
+        let mut elsewhere: BTreeSet<_> =
+            held().filter(|acl| allows(acl) && !covers(acl)).map(|acl| right(acl)).collect();
+        for acl in held().filter(|acl| allows(acl) && covers(acl)) {
+            elsewhere.remove(&right(acl));
+        }
+        let is_denied = held().any(|acl| !allows(acl) && covers(acl) && acl.host.as_str() != WILDCARD);
+        self.is_super_user || (self.acls.is_some() && elsewhere.is_empty() && !is_denied)
     }
 
     /// Whether the caller may perform the operation on some resource of this type (KIP-679).

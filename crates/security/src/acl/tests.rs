@@ -207,7 +207,8 @@ fn the_search_for_a_principal_considers_wildcards_denials_and_hosts() {
 
 #[test]
 fn an_address_has_all_rights_only_if_no_host_restricts_it() {
-    let acls = index(&["+User:a READ t@10.0.0.0/8", "-User:* READ u@10.0.0.2", "+User:b READ t"]);
+    let acls =
+        index(&["+User:a READ t@10.0.0.0/8", "-User:* READ u@10.0.0.2", "+User:b READ t", "+User:a READ t@12.0.0.1"]);
     let has_all = |user, address: &str| {
         authorizer(false).judge(Some(&acls), &caller(user, "127.0.0.1")).has_all_rights_from(address.parse().unwrap())
     };

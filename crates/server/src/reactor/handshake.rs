@@ -188,9 +188,9 @@ impl Reactor {
             Some(Purpose::Link { id, .. }) => {
                 let address = self.channels.get(token).and_then(|channel| channel.stream.peer_addr().ok());
                 if let (Some(address), Some((listener, host))) = (address, self.dials.target(id))
-                    && let Some(unsaid) = self.complaints.may_say(listener, (address.ip(), why), now.mono_ms)
+                    && let Some(suppressed) = self.complaints.may_say(listener, (address.ip(), why), now.mono_ms)
                 {
-                    tracing::warn!(listener, host, %address, why, unsaid, "no TLS connection to another node");
+                    tracing::warn!(listener, host, %address, why, suppressed, "no TLS connection to another node");
                 }
                 self.forget(token);
                 let next = self.dials.failed(id, &io::Error::other("no TLS"));
@@ -215,8 +215,8 @@ impl Reactor {
     pub(super) fn complain(&mut self, purpose: Purpose, why: &str) {
         let Purpose::Conn { peer, listener, .. } = purpose else { return };
         let listener = self.listening.name(listener).unwrap_or_default();
-        if let Some(unsaid) = self.complaints.may_say(listener, (peer, why), clock::mono_ms()) {
-            tracing::warn!(%peer, listener, why, unsaid, "connection closed");
+        if let Some(suppressed) = self.complaints.may_say(listener, (peer, why), clock::mono_ms()) {
+            tracing::warn!(%peer, listener, why, suppressed, "connection closed");
             if is_worth_recording(why) {
                 self.node.report(HostFault::ConnectionRejected { listener, peer, why }, clock::now());
             }

@@ -55,10 +55,10 @@ impl Reactor {
         let address = token.and_then(|token| self.channels.get(token)?.stream.peer_addr().ok());
         let ip = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
         if let Err(why) = &next
-            && let Some(unsaid) = self.complaints.may_say(LOG_IN, (ip, why), now.mono_ms)
+            && let Some(suppressed) = self.complaints.may_say(LOG_IN, (ip, why), now.mono_ms)
         {
             let address = address.map(tracing::field::display);
-            tracing::warn!(address, why, unsaid, "this node cannot log in to another");
+            tracing::warn!(address, why, suppressed, "this node cannot log in to another");
         }
         if token.is_some() {
             self.providers.login_produced(link, exchange, &next);

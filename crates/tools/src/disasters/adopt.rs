@@ -13,10 +13,11 @@ use protocol::wire::Uuid;
 
 use super::{ask, registered_brokers, resume};
 use crate::argparse::Parsed;
+use crate::bootstrap::connect;
 use crate::client::consumer::LATEST;
 use crate::client::{Client, ClientError, Resource, Target, Topics};
 use crate::progress::size;
-use crate::quorum::{connect, table};
+use crate::quorum::table;
 use crate::terminal::Terminal;
 
 /// The controller takes at most 10,000 records in one request.

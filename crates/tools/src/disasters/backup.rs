@@ -9,8 +9,8 @@ use metadata::Backup;
 use super::recover::{contents, replay};
 use super::{ask, registered_brokers};
 use crate::argparse::Parsed;
+use crate::bootstrap::connect;
 use crate::files::write_private;
-use crate::quorum::connect;
 use crate::terminal::{Terminal, timestamp};
 
 /// One broker may be cut off from the controller, so the newest of this many copies is saved.

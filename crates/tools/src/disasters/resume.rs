@@ -4,8 +4,8 @@ use metadata::RESTORE_KEY;
 
 use super::adopt;
 use crate::argparse::Parsed;
+use crate::bootstrap::connect;
 use crate::client::{Client, Resource, Topics};
-use crate::quorum::connect;
 use crate::terminal::Terminal;
 
 fn all_brokers() -> Resource {

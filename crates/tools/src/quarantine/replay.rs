@@ -13,11 +13,11 @@ use super::remote::{Brokers, LivePartition};
 use super::salvage::{BatchId, EntryReader, Piece, Transactions, TxnState, batch_id};
 use super::{by_partition, deleted_ends, failure};
 use crate::argparse::Parsed;
+use crate::bootstrap::connect;
 use crate::client::producer::{self, Config, Producer};
 use crate::client::{Client, ClientError, Resource, Topics};
 use crate::console_producer::producer_config;
 use crate::props::Props;
-use crate::quorum::connect;
 use crate::terminal::{Terminal, wall_ms};
 
 /// Why a record is not replayed.

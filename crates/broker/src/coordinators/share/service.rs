@@ -16,9 +16,13 @@ use super::messages::{Items, encode_response};
 use crate::coordinators::runtime::{Completion, Runtime};
 use crate::coordinators::{Coordinators, Outcome};
 use crate::gateway::ReplyTo;
+use crate::limits::MemoryBudget;
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
+
+const MEASURE_MS: i64 = 200;
+const WARNING_INTERVAL_MS: i64 = 10_000;
 
 struct PendingRequest {
     reply: ReplyTo,
@@ -34,6 +38,9 @@ pub(in crate::coordinators) struct StateService {
     pub runtime: Runtime<ShareStateShard, (u64, usize)>,
     request_next: u64,
     requests: BTreeMap<u64, PendingRequest>,
+    /// An upper bound of [`StateService::extra_bytes`], and the time until which it is not measured again.
+    used: (usize, i64),
+    warned_ms: Option<i64>,
 }
 
 impl StateService {
@@ -48,7 +55,39 @@ impl StateService {
             cold_snapshot_interval_ms: config.share_coordinator_cold_partition_snapshot_interval_ms,
             planted,
         };
-        Self { config, runtime, request_next: 0, requests: BTreeMap::new() }
+        Self { config, runtime, request_next: 0, requests: BTreeMap::new(), used: (0, i64::MIN), warned_ms: None }
+    }
+
+    pub fn extra_bytes(&self) -> usize {
+        self.runtime.loaded_shards().map(ShareStateShard::extra_bytes).sum()
+    }
+
+    // DIFFERS: Kafka's share coordinator keeps any number of ranges. Zwirn refuses writes that add many once their memory is used up.
+    fn has_memory_for(
+        &mut self,
+        shard: i32,
+        key: &SharePartitionKey,
+        request: &StateRequest,
+        world: &World<'_>,
+    ) -> bool {
+        let (StateRequest::Write(write), Some(shard)) = (request, self.runtime.peek(shard)) else { return true };
+        let (limit, now_ms) = (MemoryBudget::of(world.config).share_state(), world.now.mono_ms);
+        if now_ms >= self.used.1 && shard.growth(key, write, usize::MAX) > 0 {
+            self.used = (self.extra_bytes(), now_ms + MEASURE_MS);
+        }
+        let room = limit.saturating_sub(self.used.0);
+        let growth = shard.growth(key, write, room);
+        if growth <= room {
+            self.used.0 += growth;
+        } else if self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
+            self.warned_ms = Some(now_ms);
+            tracing::warn!(
+                group = &*key.group,
+                "the share coordinator refused a write: unfinished ranges have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
+                limit >> 20
+            );
+        }
+        growth <= room
     }
 
     pub fn check(&self) {
@@ -58,6 +97,10 @@ impl StateService {
 }
 
 impl Coordinators {
+    pub fn share_state_bytes(&self) -> usize {
+        self.share.service.extra_bytes()
+    }
+
     /// Handles a request of any of the share coordinator's APIs. The response arrives as an [`Outcome`].
     pub fn on_state_request(&mut self, reply: ReplyTo, group: Arc<str>, items: Items<StateRequest>, world: &World<'_>) {
         let service = &mut self.share.service;
@@ -68,7 +111,12 @@ impl Coordinators {
         let mut pending = PendingRequest { reply, results, left: 0, since_ms: world.now.mono_ms };
         for (index, (topic, partition, request)) in items.into_iter().enumerate() {
             let key = SharePartitionKey { group: group.clone(), topic, partition };
-            let code = match service.runtime.call(partition_of(&key.coordinator_key(), partitions), (id, index)) {
+            let shard = partition_of(&key.coordinator_key(), partitions);
+            if !service.has_memory_for(shard, &key, &request, world) {
+                pending.results.push((topic, partition, Err(ErrorCode::ThrottlingQuotaExceeded.into())));
+                continue;
+            }
+            let code = match service.runtime.call(shard, (id, index)) {
                 Ok((shard, token)) => {
                     shard.handle(&key, &request, world, token, world.now);
                     pending.left += 1;

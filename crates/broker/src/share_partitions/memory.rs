@@ -1,0 +1,142 @@
+//! The memory of share sessions, cached share partitions and their records in flight.
+//!
+//! A group may hold four times what remains free, and all groups of a client 16 times. A group's partitions count for each client
+//! that has a session in it.
+
+use coordinator::share_partition::SharePartition;
+use replication::PartitionKey;
+
+use super::sessions::{Group, Session};
+use super::{CacheKey, Outcome, SessionRef, SharePartitions};
+use crate::limits::{ClientKey, Limit, MemoryBudget};
+use crate::world::World;
+
+/// The memory of a partition in a session, of a cached share partition with [`INCLUDED_RANGES`], and of each further range.
+const LISTED_BYTES: usize = 64;
+const CACHED_BYTES: usize = 2048;
+const RANGE_BYTES: usize = 160;
+const INCLUDED_RANGES: usize = 8;
+
+/// What one request may still add. It is computed when the request first needs it.
+pub(super) struct Allowance<'a> {
+    session: &'a SessionRef,
+    bytes: Option<usize>,
+}
+
+impl Allowance<'_> {
+    pub fn of(session: &SessionRef) -> Allowance<'_> {
+        Allowance { session, bytes: None }
+    }
+
+    fn bytes(&mut self, shares: &SharePartitions, world: &World<'_>) -> &mut usize {
+        self.bytes.get_or_insert_with(|| {
+            let (group, limit) =
+                (shares.groups.get(&self.session.group), MemoryBudget::of(world.config).share_partitions());
+            shares.session(self.session).map_or(0, |session| shares.room(group, session.client, limit))
+        })
+    }
+
+    /// The number of ranges that a partition may have.
+    pub fn ranges_max(&mut self, key: CacheKey, shares: &SharePartitions, world: &World<'_>) -> usize {
+        let extra = shares.partitions.get(&key).map_or(0, |cached| cached.extra_ranges);
+        INCLUDED_RANGES + extra + *self.bytes(shares, world) / RANGE_BYTES
+    }
+
+    pub fn take_ranges(&mut self, count: usize) {
+        self.bytes = self.bytes.map(|bytes| bytes.saturating_sub(count * RANGE_BYTES));
+    }
+
+    /// Returns whether a partition may add `count` ranges, and counts them if so.
+    pub fn add_ranges(&mut self, key: CacheKey, count: usize, shares: &mut SharePartitions, world: &World<'_>) -> bool {
+        let after = shares.range_count(key) + count;
+        let fits = count == 0 || after <= INCLUDED_RANGES || after <= self.ranges_max(key, shares, world);
+        if fits {
+            self.take_ranges(count)
+        } else {
+            self.report("refused acknowledgements", shares, world)
+        }
+        fits
+    }
+
+    /// Returns whether the group may load another partition, and counts it if so.
+    pub fn add_partition(&mut self, shares: &mut SharePartitions, world: &World<'_>) -> bool {
+        let needed = CACHED_BYTES + shares.groups[&self.session.group].name.len();
+        let bytes = self.bytes(shares, world);
+        let fits = bytes.checked_sub(needed).map(|left| *bytes = left).is_some();
+        if !fits {
+            self.report("left partitions out of a share fetch", shares, world);
+        }
+        fits
+    }
+
+    pub fn report(&self, action: &'static str, shares: &mut SharePartitions, world: &World<'_>) {
+        let limit = Limit::SharePartitions(MemoryBudget::of(world.config).share_partitions());
+        let conn = shares.session(self.session).map(|session| session.conn);
+        if !matches!(shares.outcomes.last(), Some(Outcome::Limited { conn: last, .. }) if *last == conn) {
+            shares.outcomes.push(Outcome::Limited { conn, action, limit });
+        }
+    }
+}
+
+impl Group {
+    /// The memory of the selected sessions, and of the cached partitions.
+    fn bytes(&self, is_selected: impl Fn(&Session) -> bool) -> usize {
+        let listed: usize = self
+            .sessions
+            .values()
+            .filter(|it| is_selected(it))
+            .map(|it| it.partitions.len().max(it.acquired_from.len()))
+            .sum();
+        listed * LISTED_BYTES
+            + self.partitions.len() * (CACHED_BYTES + self.name.len())
+            + self.extra_ranges * RANGE_BYTES
+    }
+}
+
+impl SharePartitions {
+    pub fn memory_bytes(&self) -> usize {
+        self.groups.values().map(|group| group.bytes(|_| true)).sum()
+    }
+
+    /// Returns the bytes that a client may add to a group.
+    fn room(&self, group: Option<&Group>, client: ClientKey, limit: usize) -> usize {
+        let (free, is_own) = (limit.saturating_sub(self.memory_bytes()), |session: &Session| session.client == client);
+        let own_groups = self.groups.values().filter(|group| group.sessions.values().any(is_own));
+        let room = |held: usize, factor: usize| free.saturating_mul(factor).saturating_sub(held) / (factor + 1);
+        room(group.map_or(0, |group| group.bytes(|_| true)), 4)
+            .min(room(own_groups.map(|group| group.bytes(is_own)).sum(), 16))
+    }
+
+    /// Whether `limit` has room for those of `named` that the member's session lacks. Each comes with whether this broker has it.
+    pub fn has_memory_for(
+        &self,
+        (name, member): (&str, &str),
+        client: ClientKey,
+        named: impl Iterator<Item = (PartitionKey, bool)>,
+        limit: usize,
+    ) -> bool {
+        let group = self.group_ids.get(name).and_then(|id| self.groups.get(id));
+        let session = group.and_then(|group| group.sessions.get(member));
+        let new = named.filter(|(key, _)| session.is_none_or(|session| !session.partitions.contains_key(key)));
+        let is_cached = |key: &PartitionKey| group.is_some_and(|group| group.partitions.contains(key));
+        let cached_bytes = |(key, is_local): (PartitionKey, bool)| {
+            if is_local && !is_cached(&key) { CACHED_BYTES + name.len() } else { 0 }
+        };
+        let more: usize = new.map(|partition| LISTED_BYTES + cached_bytes(partition)).sum();
+        more == 0 || more <= self.room(group, client, limit)
+    }
+
+    pub(super) fn range_count(&self, key: CacheKey) -> usize {
+        self.partitions.get(&key).and_then(|cached| cached.state()).map_or(0, SharePartition::range_count)
+    }
+
+    /// Updates the group's sum after a change of the partition.
+    pub(super) fn count_ranges(&mut self, key: CacheKey) {
+        let Some(cached) = self.partitions.get_mut(&key) else { return };
+        let extra = cached.state().map_or(0, |state| state.range_count().saturating_sub(INCLUDED_RANGES));
+        let before = std::mem::replace(&mut cached.extra_ranges, extra);
+        if extra != before {
+            self.groups.entry(key.1).and_modify(|group| group.extra_ranges = group.extra_ranges + extra - before);
+        }
+    }
+}
