@@ -104,6 +104,9 @@ pub(crate) fn sentence(entry: &MergedEvent) -> Option<String> {
                 "INVALID_REQUEST" => {
                     "The group has no state there: its offsets were deleted, or no member was assigned yet."
                 }
+                "THROTTLING_QUOTA_EXCEEDED" => {
+                    "The share coordinator has no memory for more ranges; its log names the largest group."
+                }
                 _ => "`zwirn why --topic __share_group_state` may name the cause.",
             };
             format!(

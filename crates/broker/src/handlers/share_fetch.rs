@@ -129,17 +129,20 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         max_wait_ms,
         min_bytes: u64::from(request.min_bytes.clamp(0, max_bytes).unsigned_abs()),
         max_bytes: max_bytes.unsigned_abs(),
-        limits: AcquireLimits {
-            max_records: request.max_records.max(0).into(),
-            batch_size: request.batch_size.into(),
-            is_record_limit: request.share_acquire_mode == RECORD_LIMIT_MODE,
-            ranges_max: usize::MAX,
-        },
+        limits: acquire_limits(&request),
     });
-    let request =
-        ShareRequest { route: route(call, gateway), session, closes_session: epoch == CLOSE_EPOCH, acknowledgements };
-    shares.submit(request, fetch, &call.world);
+    let (route, closes_session) = (route(call, gateway), epoch == CLOSE_EPOCH);
+    shares.submit(ShareRequest { route, session, closes_session, acknowledgements }, fetch, &call.world);
     Ok(Reply::Later)
+}
+
+fn acquire_limits(request: &ShareFetchRequest<'_>) -> AcquireLimits {
+    AcquireLimits {
+        max_records: request.max_records.max(0).into(),
+        batch_size: request.batch_size.into(),
+        is_record_limit: request.share_acquire_mode == RECORD_LIMIT_MODE,
+        ranges_max: usize::MAX,
+    }
 }
 
 /// A response gets the quota of one window, because all workers that share the quota may ask at once.

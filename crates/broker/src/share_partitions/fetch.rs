@@ -322,6 +322,8 @@ impl SharePartitions {
         ready.sort_by_key(|(turn, _)| *turn);
         let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
+        // The allowance looks at every session.
+        self.visits += self.session_count / 8;
         let (mut read_ahead_left, mut allowance) = (max_bytes, Allowance::of(&fetch.session));
         for (position, (_, index)) in ready.iter().enumerate() {
             if limits.max_records <= 0 {

@@ -7,7 +7,7 @@ use coordinator::share_partition::SharePartition;
 use replication::PartitionKey;
 
 use super::sessions::{Group, Session};
-use super::{CacheKey, Outcome, SessionRef, SharePartitions};
+use super::{CacheKey, GroupId, Outcome, SessionRef, SharePartitions};
 use crate::limits::{ClientKey, Limit, MemoryBudget};
 use crate::world::World;
 
@@ -124,6 +124,21 @@ impl SharePartitions {
         };
         let more: usize = new.map(|partition| LISTED_BYTES + cached_bytes(partition)).sum();
         more == 0 || more <= self.room(group, client, limit)
+    }
+
+    /// Whether a group may load a partition with this many ranges. One without a session loads it only to store its start offset.
+    pub(super) fn admit_stored_ranges(&mut self, id: GroupId, count: usize, world: &World<'_>) -> bool {
+        let group = &self.groups[&id];
+        let Some(session) = group.sessions.values().next().filter(|_| count > INCLUDED_RANGES) else {
+            return count <= INCLUDED_RANGES;
+        };
+        let limit = MemoryBudget::of(world.config).share_partitions();
+        let fits = (count - INCLUDED_RANGES) * RANGE_BYTES <= self.room(Some(group), session.client, limit);
+        if !fits {
+            let (conn, action) = (Some(session.conn), "left partitions out of a share fetch");
+            self.outcomes.push(Outcome::Limited { conn, action, limit: Limit::SharePartitions(limit) });
+        }
+        fits
     }
 
     pub(super) fn range_count(&self, key: CacheKey) -> usize {

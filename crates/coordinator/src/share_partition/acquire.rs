@@ -26,7 +26,7 @@ pub struct AcquireLimits {
     pub batch_size: i64,
     /// `max_records` is a strict limit (KIP-1206). Otherwise whole batches are acquired.
     pub is_record_limit: bool,
-    /// No new records are acquired once the partition has this many ranges.
+    /// Once the partition has this many ranges, only its first records are acquired. Their end makes room.
     pub ranges_max: usize,
 }
 
@@ -101,6 +101,9 @@ impl SharePartition {
     /// Acquires or skips the records at the next offset. Returns whether the acquisition may continue.
     fn acquire_next(&mut self, acquisition: &mut Acquisition, batches: &[LogBatch]) -> bool {
         let Some(next) = self.next_offset() else { return false };
+        if self.ranges.len() >= acquisition.limits.ranges_max && next > self.in_flight.start {
+            return false;
+        }
         let from = |offset: i64| &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
         let rest = from(next);
         let (Some(first), Some(last)) = (rest.first(), rest.last()) else { return false };
@@ -121,7 +124,6 @@ impl SharePartition {
         match found {
             Some((_, Some(batch))) => return self.redeliver(acquisition, batch, readable),
             Some((offsets, None)) => self.acquire_new(acquisition, offsets, acquisition.records_left(), rest),
-            None if self.ranges.len() >= acquisition.limits.ranges_max => return false,
             None => {
                 self.acquire_new(acquisition, readable, acquisition.records_left().min(self.room()), rest);
             }
@@ -138,9 +140,11 @@ impl SharePartition {
     }
 
     /// Acquires about `count` of the records in `offsets`, which have no earlier delivery. `batches` begins with their first.
+    /// An aborted batch ends them.
     fn acquire_new(&mut self, acquisition: &mut Acquisition, offsets: OffsetRange, count: i64, batches: &[LogBatch]) {
         let wanted = offsets.prefix(count);
         let batches = &batches[..batches.partition_point(|batch| batch.offsets.start < wanted.end)];
+        let batches = &batches[..batches.iter().take_while(|batch| !batch.is_aborted).count()];
         let end = batches.last().map_or(wanted.end, |last| last.offsets.end.min(offsets.end));
         self.in_flight.end = self.in_flight.end.max(end);
         let mut batch = OffsetRange::new(offsets.start, end);
@@ -198,7 +202,8 @@ impl SharePartition {
         acquisition.ranges.push(AcquiredRange { offsets, delivery_count });
     }
 
-    /// Completes the aborted records among the acquired ones, and returns the others. Nothing is stored, as for a gap.
+    /// Completes the aborted records among the acquired ones, and returns the others. Nothing is stored, as for a gap. Only a
+    /// redelivery has any, after a change of the isolation level.
     fn archive_aborted(&mut self, acquired: Vec<AcquiredRange>, batches: &[LogBatch]) -> Vec<AcquiredRange> {
         let mut kept = Vec::with_capacity(acquired.len());
         for AcquiredRange { mut offsets, delivery_count } in acquired {

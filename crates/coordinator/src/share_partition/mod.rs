@@ -104,6 +104,9 @@ pub enum Output {
     LockExpired(OffsetRange, Arc<Member>),
 }
 
+/// A write with up to this many ranges stores them as Kafka does.
+const UNJOINED_BATCHES_MAX: usize = 8;
+
 /// One range's change of its stored state.
 struct Transition {
     offsets: OffsetRange,
@@ -309,20 +312,43 @@ impl SharePartition {
         AcquisitionLock { member: member.clone(), expires_ms }
     }
 
+    // DIFFERS: Kafka stores a range for each transaction marker between accepted records, and for the records between two of them.
+    // Zwirn joins the finished ranges of a long write, so that they take no memory at the share coordinator.
+    fn stored_batches(&self, transitions: &[Transition]) -> Vec<StateBatch> {
+        let mut batches: Vec<StateBatch> = Vec::new();
+        let mut finished_end = None;
+        for &Transition { offsets, delivery_count, to, .. } in transitions {
+            let is_finished = to.in_memory() == RecordState::Complete && transitions.len() > UNJOINED_BATCHES_MAX;
+            let continues = |end: i64| {
+                let mut between = self.ranges.within(OffsetRange::new(end, offsets.start));
+                is_finished
+                    && end <= offsets.start
+                    && between.all(|(_, records)| records.state == RecordState::Complete)
+            };
+            match batches.last_mut().filter(|_| finished_end.is_some_and(continues)) {
+                Some(last) => {
+                    (last.last_offset, last.delivery_count) = (offsets.last(), last.delivery_count.max(delivery_count))
+                }
+                None => batches.push(StateBatch {
+                    first_offset: offsets.start,
+                    last_offset: offsets.last(),
+                    delivery_state: to as i8,
+                    delivery_count,
+                }),
+            }
+            finished_end = is_finished.then_some(offsets.end);
+        }
+        batches
+    }
+
     /// As in Kafka, a write has the start offset from before its transitions move it.
     fn write(&mut self, transitions: Vec<Transition>, is_acknowledgement: bool) -> WriteId {
-        let batch = |transition: &Transition| StateBatch {
-            first_offset: transition.offsets.start,
-            last_offset: transition.offsets.last(),
-            delivery_state: transition.to as i8,
-            delivery_count: transition.delivery_count,
-        };
         let write = StateWrite {
             state_epoch: self.state_epoch,
             leader_epoch: self.leader_epoch,
             start_offset: self.in_flight.start,
             delivery_complete_count: i32::try_from(self.ranges.complete()).unwrap_or(i32::MAX),
-            batches: transitions.iter().map(batch).collect(),
+            batches: self.stored_batches(&transitions),
         };
         self.next_write += 1;
         let id = WriteId(self.next_write);

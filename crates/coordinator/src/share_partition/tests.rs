@@ -203,6 +203,25 @@ fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
 }
 
 #[test]
+fn records_between_aborted_ones_obey_the_limit_on_ranges_and_are_stored_as_one() {
+    let mut s = Scenario::new(CONFIG, &[]);
+    s.log = (0..60).map(|at| LogBatch { is_aborted: at % 2 == 1, ..batch(at, at + 1) }).collect();
+    let limits = AcquireLimits { max_records: 60, batch_size: 60, is_record_limit: false, ranges_max: 20 };
+    assert_eq!((s.acquire("a", limits).len(), s.partition.range_count()), (10, 20));
+    let accept = |at: i64| Transition {
+        offsets: OffsetRange::new(2 * at, 2 * at + 1),
+        delivery_count: 1,
+        to: DeliveryState::Acknowledged,
+        failure: None,
+    };
+    let stored = s.partition.stored_batches(&(0..10).filter(|at| *at != 4).map(accept).collect::<Vec<_>>());
+    assert_eq!(
+        stored.iter().map(|batch| (batch.first_offset, batch.last_offset)).collect::<Vec<_>>(),
+        [(0, 6), (10, 18)]
+    );
+}
+
+#[test]
 fn markers_are_delivered_only_with_records() {
     let mut s = Scenario::new(CONFIG, &[]);
     let marker = |offset| LogBatch { is_marker: true, ..batch(offset, offset + 1) };

@@ -229,9 +229,11 @@ impl ShareStateShard {
         });
     }
 
-    /// The memory of the ranges beyond the first few of each share partition. The footprint of its group covers those.
-    pub fn extra_bytes(&self) -> usize {
-        self.states.values().map(|state| state.batches.len().saturating_sub(INCLUDED_BATCHES) * BATCH_BYTES).sum()
+    /// The group of each share partition, with the memory of its ranges beyond the first few. The group's footprint covers those.
+    pub fn extra_bytes(&self) -> impl Iterator<Item = (&str, usize)> {
+        self.states
+            .iter()
+            .map(|(key, state)| (&*key.group, state.batches.len().saturating_sub(INCLUDED_BATCHES) * BATCH_BYTES))
     }
 
     /// Returns how much a write adds to [`ShareStateShard::extra_bytes`]. The result is exact only if it may exceed `room`. A small

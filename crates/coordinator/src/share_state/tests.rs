@@ -293,7 +293,7 @@ fn only_writes_that_leave_more_gaps_need_memory() {
     let key = SharePartitionKey { group: "g".into(), topic: h.topic, partition: 0 };
     assert_eq!(h.shard.growth(&key, &write(0, 0, &scattered), 0), 4 * BATCH_BYTES);
     h.call(0, StateRequest::Write(write(0, 0, &scattered))).unwrap();
-    assert_eq!(h.shard.extra_bytes(), 4 * BATCH_BYTES);
+    assert_eq!(h.shard.extra_bytes().next(), Some(("g", 4 * BATCH_BYTES)));
     let growth = |first, last| h.shard.growth(&key, &write(0, 0, &[batch(first, last, 2, 1)]), 0);
     assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0]);
 }

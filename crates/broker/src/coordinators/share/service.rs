@@ -59,7 +59,17 @@ impl StateService {
     }
 
     pub fn extra_bytes(&self) -> usize {
-        self.runtime.loaded_shards().map(ShareStateShard::extra_bytes).sum()
+        self.runtime.loaded_shards().flat_map(ShareStateShard::extra_bytes).map(|(_, bytes)| bytes).sum()
+    }
+
+    fn largest_group(&self) -> Option<&str> {
+        let mut sums = BTreeMap::<&str, usize>::new();
+        for (group, bytes) in
+            self.runtime.loaded_shards().flat_map(ShareStateShard::extra_bytes).filter(|(_, bytes)| *bytes > 0)
+        {
+            *sums.entry(group).or_default() += bytes;
+        }
+        sums.into_iter().max_by_key(|(_, bytes)| *bytes).map(|(group, _)| group)
     }
 
     // DIFFERS: Kafka's share coordinator keeps any number of ranges. Zwirn refuses writes that add many once their memory is used up.
@@ -83,7 +93,8 @@ impl StateService {
             self.warned_ms = Some(now_ms);
             tracing::warn!(
                 group = &*key.group,
-                "the share coordinator refused a write: unfinished ranges have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
+                largest_group = self.largest_group(),
+                "the share coordinator refused a write: the ranges of all groups have used up their {} MiB (zwirn.memory.max.bytes); delete the offsets of abandoned share groups",
                 limit >> 20
             );
         }
