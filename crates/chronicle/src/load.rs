@@ -27,6 +27,8 @@ pub struct LoadReport {
     pub gaps: Option<Gaps>,
     /// The first of this broker's damaged replicas, as topic and partition. They come with the gaps.
     pub damaged: Vec<(String, i32)>,
+    /// A log directory has failed, or was missing at the start.
+    pub has_failed_dir: bool,
 }
 
 /// The gaps that Kafka's own responses do not report. Nothing here names a topic or group that the requester may not describe.
@@ -126,6 +128,7 @@ impl LoadReport {
             w.string(true, topic);
             w.i32(*partition);
         });
+        w.bool(self.has_failed_dir);
         w.finish_inline().unwrap_or_default()
     }
 
@@ -158,6 +161,7 @@ impl LoadReport {
             })?,
             gaps: if r.rest().is_empty() { None } else { read_list(r, gaps)?.pop() },
             damaged: if r.rest().is_empty() { Vec::new() } else { read_list(r, |r| Ok((text(r)?, r.i32()?)))? },
+            has_failed_dir: !r.rest().is_empty() && r.bool()?,
         })
     }
 }
@@ -191,6 +195,7 @@ mod tests {
             topics: vec![TopicLoad { topic: "t".into(), bytes: 1 << 40, traffic }],
             lags: vec![LagHistory { group: "g".into(), topic: "t".into(), samples: vec![0, 7] }],
             damaged: vec![("t".into(), 3)],
+            has_failed_dir: false,
             gaps: Some(Gaps {
                 has_hidden_topics: true,
                 groups_with_hidden_topics: ["g".into()].into(),
@@ -199,10 +204,10 @@ mod tests {
         };
         let bytes = report.encode();
         assert_eq!(LoadReport::decode(&[&bytes[..], b"a later field"].concat()).ok(), Some(report.clone()));
-        // Two prefixes are the reports of older brokers.
+        // Some prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        let older = LoadReport { damaged: Vec::new(), ..report };
-        assert_eq!(accepted, [LoadReport { gaps: None, ..older.clone() }, older]);
+        let older = LoadReport { damaged: Vec::new(), ..report.clone() };
+        assert_eq!(accepted, [LoadReport { gaps: None, ..older.clone() }, older, report]);
     }
 }

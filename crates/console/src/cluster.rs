@@ -107,6 +107,7 @@ fn situation(
         down: down.map(|node| (node.id, node.host.clone())).collect(),
         unfenced,
         full: full_disks(survey),
+        failed_disks: failed_disks(survey),
         damaged: survey.damaged(),
         min_isr: BTreeMap::new(),
         has_hidden_topics: survey.has_hidden_topics(),
@@ -122,6 +123,10 @@ fn situation(
 
 fn full_disks(survey: &Survey) -> BTreeSet<i32> {
     survey.reports.iter().filter(|(_, report)| report.dirs.iter().any(|dir| dir.is_full)).map(|(id, _)| *id).collect()
+}
+
+fn failed_disks(survey: &Survey) -> BTreeSet<i32> {
+    survey.reports.iter().filter(|(_, report)| report.has_failed_dir).map(|(id, _)| *id).collect()
 }
 
 fn problems(
@@ -140,6 +145,7 @@ fn problems(
         }
     }
     wrong.extend(full_disks(survey).iter().map(|id| format!("A disk of broker {id} is full.")));
+    wrong.extend(failed_disks(survey).iter().map(|id| format!("A log directory of broker {id} has failed.")));
     if !offline.is_empty() {
         wrong.push(match offline.len() {
             1 => "One partition has no leader that answers: clients cannot read or write it.".to_owned(),

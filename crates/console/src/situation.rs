@@ -17,6 +17,8 @@ pub struct ClusterState {
     pub unfenced: BTreeSet<i32>,
     /// The brokers with a full disk.
     pub full: BTreeSet<i32>,
+    /// The brokers with a failed log directory.
+    pub failed_disks: BTreeSet<i32>,
     /// The partitions with a damaged replica.
     pub damaged: BTreeSet<(String, i32)>,
     pub has_hidden_topics: bool,
@@ -108,6 +110,11 @@ impl ClusterState {
             let step =
                 "Start the stopped controllers, or restore the network between them. The quorum needs a majority.";
             ("No controller answers.".to_owned(), step.to_owned())
+        } else if let Some(first) = self.failed_disks.first() {
+            let step = format!(
+                "Recreate its replicas elsewhere with zwirn rebalance, or replace the disk and restart the broker: zwirn why --broker {first}"
+            );
+            (format!("A log directory of broker {first} has failed."), step)
         } else if let Some(first) = self.full.first() {
             let step = format!("Free some space, lower a retention or move replicas away: zwirn why --broker {first}");
             (format!("A disk of broker {first} is full."), step)
@@ -297,6 +304,12 @@ mod tests {
         assert!(text.starts_with(expected), "{text}");
         let text = statement_with(&[(ALL, ALL)], &[], ClusterState { full: [2].into(), ..Default::default() }).unwrap();
         assert!(text.starts_with("A disk of broker 2 is full. Clients can still read every partition."), "{text}");
+        let failed = ClusterState { failed_disks: [2].into(), ..Default::default() };
+        assert!(
+            statement_with(&[(ALL, &[1, 3])], &[], failed)
+                .unwrap()
+                .starts_with("A log directory of broker 2 has failed.")
+        );
         let damaged = ClusterState { damaged: [("t".to_owned(), 0)].into(), ..Default::default() };
         assert!(statement_with(&[(ALL, ALL)], &[], damaged).unwrap().starts_with("A replica of t-0 is damaged."));
         let hidden = ClusterState { has_hidden_topics: true, ..Default::default() };

@@ -615,7 +615,7 @@ impl Replicas {
             copies: self.pacer.status(),
             quarantine: self.quarantine_status(),
             isr_changes: self.isr_changes,
-            offline_dirs: self.offline.failed.len() + self.offline.missing.len(),
+            offline_dirs: self.offline_dir_count(),
             damaged_replicas: self.damaged_replicas(),
             topics_with_paused_retention: self.rollback.held_count(),
             scrub: self.scrub_status(),

@@ -67,6 +67,10 @@ impl Replicas {
         !self.offline.failed.contains(&index)
     }
 
+    pub fn offline_dir_count(&self) -> usize {
+        self.offline.failed.len() + self.offline.missing.len()
+    }
+
     /// Returns the working directories that can hold replicas.
     pub(super) fn online_dirs(&self, config: &NodeConfig) -> impl Iterator<Item = usize> + Clone {
         let serves = |index: &usize| self.is_online(*index) && config.log_dirs.contains(&self.log_dirs[*index].path);

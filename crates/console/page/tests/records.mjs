@@ -84,7 +84,7 @@ export async function record({ browser, cluster, home }) {
   await browser.click("//tr[contains(., '9007199254740993,\"price\":1.0')]");
   await browser.says('"order": 9007199254740993,\n  "price": 1.0,\n  "note": "café <b>"');
   await browser.says(`source: web\n${MARKUP}: ${MARKUP}`);
-  await browser.says(/billing not yet[^]*search-index has read it/);
+  await browser.says(/billing not yet[^]*search-index is past it/);
   await browser.inspect("record");
   assert.equal(await browser.run(() => document.querySelectorAll("img, main b").length), 0);
   await browser.click("//button[.='Copy value']");
@@ -154,8 +154,7 @@ export async function transactions({ browser, cluster }) {
   const { records, searched } = await cluster.api("topics/ledger/search");
   assert.deepEqual(records.map((record) => record.transaction), ["committed", ...Array(searched - 1).fill("aborted")]);
   await browser.visit(`${cluster.page(1)}#/topic/ledger/records?record=0:0`);
-  await browser.says(/was aborted[^]*auditor is past it/);
-  assert.ok(!(await browser.text()).includes("has read it"));
+  await browser.says(/was aborted[^]*auditor is past it, and received it only if/);
   await browser.inspect("aborted");
   assert.equal(String(cluster.tool("consume ledger --last 2 --until-end")).length, 6);
   cluster.tool("consumer-groups --delete --group auditor");

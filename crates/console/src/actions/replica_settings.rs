@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use metadata::config::{ConfigSource, topic_key, topic_key_synonyms};
-use tools::client::{Client, ClientError, ConfigDescription, Resource, Target};
+use tools::client::{Client, ClientError, ConfigDescription, Resource};
 
 use super::UNKNOWN;
 
@@ -15,15 +15,7 @@ pub struct ReplicaSettings(Vec<(i32, Vec<ConfigDescription>)>);
 impl ReplicaSettings {
     /// The client must have the topic's metadata.
     pub fn of_replicas(client: &mut Client, topic: &str) -> Result<ReplicaSettings, ClientError> {
-        let partitions = client.metadata.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.values());
-        let replicas = partitions.flat_map(|partition| &partition.replicas).copied();
-        let brokers: BTreeSet<i32> = replicas.filter(|id| client.metadata.brokers.contains_key(id)).collect();
-        let resource = Resource { kind: Resource::TOPIC, name: topic.to_owned() };
-        let describe = |id| match client.describe_configs_at(Target::Broker(id), &resource) {
-            Err(error) if error.is_transient() => Ok((id, Vec::new())),
-            configs => Ok((id, configs?)),
-        };
-        brokers.into_iter().map(describe).collect::<Result<_, _>>().map(ReplicaSettings)
+        client.topic_configs_by_broker(topic).map(ReplicaSettings)
     }
 
     pub fn current(&self, key: &str) -> Option<String> {

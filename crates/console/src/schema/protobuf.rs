@@ -143,8 +143,19 @@ impl Schema {
         out.raw("}")
     }
 
-    /// The last occurrence of a field counts.
+    /// The last occurrence of a field counts, but those of a message are merged.
     fn singular(&self, field: &Field, found: &[WireField<'_>], out: &mut Output, depth: usize) -> DecodeResult {
+        if let (FieldType::Message(_), [_, _, ..]) = (field.kind, found) {
+            let mut merged = Vec::new();
+            for (_, value) in found {
+                let WireValue::Bytes(bytes) = value else {
+                    return Err("a message is not encoded as its type requires");
+                };
+                out.spend(bytes.len())?;
+                merged.extend_from_slice(bytes);
+            }
+            return self.value(field, WireValue::Bytes(&merged), out, depth);
+        }
         let value = found.last().map_or_else(|| default_value(field), |(_, value)| Ok(*value))?;
         self.value(field, value, out, depth)
     }

@@ -9,7 +9,8 @@ use crate::schema::{self, DecodedValue, SchemaSet};
 
 /// A larger buffer for lower-case text is freed after each use.
 const LOWERED_BYTES_KEPT: usize = 32 << 10;
-const OPAQUE: &str = "the value is binary and names no schema; the formats text and hex search its bytes as they are";
+const OPAQUE: &str =
+    "the value or a long key is binary and names no schema; the formats text and hex search its bytes as they are";
 
 #[derive(Default)]
 pub struct Filter {
@@ -105,7 +106,14 @@ impl Filter {
         }
         let mut value = record.value.map(|value| Readable::new(value, schemas));
         let mut is_match = self.text.as_mut().is_none_or(|text| {
-            value.iter().chain(&key).any(|part| part.contains(text)) || record.headers.any(|bytes| text.is_in(bytes))
+            value.iter().chain(&key).any(|part| part.contains(text))
+                || record.headers.any(|bytes| text.is_in(bytes))
+                || key.as_ref().is_some_and(|key| {
+                    key.decoded.is_none()
+                        && key.is_short()
+                        && key.is_opaque()
+                        && text.is_in(schema::hex(key.part.bytes).as_bytes())
+                })
         });
         if let Some(field) = self.field.as_ref().filter(|_| is_match) {
             is_match = value.iter_mut().chain(&mut key).any(|part| part.has_field(field));
@@ -113,7 +121,8 @@ impl Filter {
         if is_match {
             return Ok(true);
         }
-        let is_opaque = value.as_ref().is_some_and(Readable::is_opaque);
+        let is_opaque = value.as_ref().is_some_and(Readable::is_opaque)
+            || key.as_ref().is_some_and(|key| !key.is_short() && key.is_opaque());
         let doubt = value.into_iter().chain(key).find_map(|part| part.doubt);
         doubt.or_else(|| is_opaque.then(|| OPAQUE.to_owned())).map_or(Ok(false), Err)
     }
@@ -163,6 +172,11 @@ impl<'a> Readable<'a> {
             self.doubt.get_or_insert(why);
             false
         })
+    }
+
+    /// A binary key of this size is searched in hexadecimal, as the page shows it.
+    fn is_short(&self) -> bool {
+        self.part.bytes.len() <= 256
     }
 
     /// The bytes may be compressed, or in another encoding that nothing here reads.
@@ -239,6 +253,12 @@ mod tests {
         };
         let content = Content { key: part(key), value: part(value), headers: std::iter::empty() };
         Filter::with(conditions).unwrap().matches(content, &mut schemas)
+    }
+
+    #[test]
+    fn a_binary_key_is_searched_as_it_is_shown() {
+        assert_eq!(matches([None, Some("9F01c2"), None], b"\x9f\x01\xc2\xd3\x00", b"v"), Ok(true));
+        assert!(matches([None, Some("9f01"), None], &[0x81; 300], b"v").is_err());
     }
 
     #[test]

@@ -116,8 +116,22 @@ impl Client {
         self.describe_configs_at(target, resource)
     }
 
-    /// Each broker answers with its own defaults.
-    pub fn describe_configs_at(
+    /// Asks each unfenced broker with a replica of the topic, because their defaults may differ. A silent broker has no entries. The
+    /// client must have the topic's metadata.
+    pub fn topic_configs_by_broker(&mut self, topic: &str) -> Result<Vec<(i32, Vec<ConfigDescription>)>, ClientError> {
+        let partitions = self.metadata.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.values());
+        let replicas = partitions.flat_map(|partition| &partition.replicas).copied();
+        let brokers: std::collections::BTreeSet<i32> =
+            replicas.filter(|id| self.metadata.brokers.contains_key(id)).collect();
+        let resource = Resource { kind: Resource::TOPIC, name: topic.to_owned() };
+        let describe = |id| match self.describe_configs_at(Target::Broker(id), &resource) {
+            Err(error) if error.is_transient() => Ok((id, Vec::new())),
+            configs => Ok((id, configs?)),
+        };
+        brokers.into_iter().map(describe).collect()
+    }
+
+    fn describe_configs_at(
         &mut self,
         target: Target,
         resource: &Resource,

@@ -15,7 +15,7 @@ use super::{by_partition, deleted_ends, failure};
 use crate::argparse::Parsed;
 use crate::bootstrap::connect;
 use crate::client::producer::{self, Config, Producer};
-use crate::client::{Client, ClientError, Resource, Topics};
+use crate::client::{Client, ClientError, ConfigDescription, Topics};
 use crate::console_producer::producer_config;
 use crate::props::Props;
 use crate::terminal::{Terminal, wall_ms};
@@ -197,15 +197,14 @@ pub fn run(
 fn check_not_compacted(client: &mut Client, topic: &str, entries: &[EntryInfo]) -> Result<(), String> {
     let reasons = [Reason::Damaged, Reason::ExpiredByLeader].map(Reason::name);
     let Some(entry) = entries.iter().find(|entry| reasons.contains(&entry.reason.as_str())) else { return Ok(()) };
-    let state = match client.describe_configs(&Resource { kind: Resource::TOPIC, name: topic.to_owned() }) {
-        Ok(configs) => {
-            let policy = configs.into_iter().find(|config| config.name == "cleanup.policy").and_then(|c| c.value);
-            if policy.is_some_and(|policy| !policy.contains("compact")) {
-                return Ok(());
-            }
-            "is compacted".to_owned()
-        }
-        Err(error) => format!("may be compacted ({error})"),
+    let policy =
+        |settings: Vec<ConfigDescription>| settings.into_iter().find(|config| config.name == "cleanup.policy")?.value;
+    let policies: Option<Vec<String>> =
+        super::target::replica_settings(client, topic).into_iter().map(policy).collect();
+    let state = match policies {
+        Some(policies) if policies.iter().any(|policy| policy.contains("compact")) => "is compacted",
+        Some(_) => return Ok(()),
+        None => "may be compacted (its settings cannot be read)",
     };
     Err(format!(
         "{topic} {state}, and its {} entries can have keys that were changed or deleted since. Replay them to another topic, or pass --overwrite-keys",

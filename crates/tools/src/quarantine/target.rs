@@ -1,12 +1,13 @@
 //! The topic that a replay writes to. Once the entries are purged, it has the only copy of their records.
 
+use std::collections::BTreeSet;
 use std::ops::RangeInclusive;
 
 use protocol::error::ErrorCode;
 
 use super::output::count;
 use crate::argparse::Parsed;
-use crate::client::{Client, NewTopic, Resource, Topics};
+use crate::client::{Client, ConfigDescription, NewTopic, Topics};
 use crate::terminal::{Terminal, wall_ms};
 
 /// An operator needs this long to use replayed records.
@@ -14,22 +15,33 @@ const RETENTION_LEFT_MS_MIN: i64 = 3_600_000;
 
 /// Warns of settings under which an existing target may drop records. Returns the timestamp below which retention is about to delete them.
 pub fn check_retention(client: &mut Client, target: &str, terminal: &mut Terminal<'_>) -> Option<i64> {
-    let mut warn =
-        |why: &str| terminal.error(format_args!("Warning: {target} {why}. Export the entries before you purge them."));
-    let configs = client.describe_configs(&Resource { kind: Resource::TOPIC, name: target.to_owned() });
-    let configs = configs.inspect_err(|_| warn("may delete the records soon, and its settings cannot be read")).ok()?;
-    let value = |key: &str| configs.iter().find(|config| config.name == key)?.value.as_deref();
-    let limit = |key: &str| value(key)?.parse::<i64>().ok().filter(|limit| *limit >= 0);
-    let policy = value("cleanup.policy")?;
-    if policy.contains("compact") {
-        warn("is compacted, so it keeps only the last record of each key");
+    let (mut risks, mut shortest_ms) = (BTreeSet::new(), None::<i64>);
+    for settings in replica_settings(client, target) {
+        let value = |key: &str| settings.iter().find(|config| config.name == key)?.value.as_deref();
+        let Some(policy) = value("cleanup.policy") else {
+            risks.insert("may delete the records soon, and its settings cannot be read");
+            continue;
+        };
+        let limit =
+            |key: &str| value(key)?.parse::<i64>().ok().filter(|limit| *limit >= 0 && policy.contains("delete"));
+        risks
+            .extend(policy.contains("compact").then_some("is compacted, so it keeps only the last record of each key"));
+        risks.extend(limit("retention.bytes").map(|_| "has retention.bytes, so it may delete the records soon"));
+        let retention_ms = limit("retention.ms").filter(|_| value("message.timestamp.type") == Some("CreateTime"));
+        shortest_ms = shortest_ms.into_iter().chain(retention_ms).min();
     }
-    if policy.contains("delete") && limit("retention.bytes").is_some() {
-        warn("has retention.bytes, so it may delete the records soon");
+    for risk in risks {
+        terminal.error(format_args!("Warning: {target} {risk}. Export the entries before you purge them."));
     }
-    let retention_ms = limit("retention.ms")
-        .filter(|_| policy.contains("delete") && value("message.timestamp.type") == Some("CreateTime"))?;
-    Some(wall_ms().saturating_sub(retention_ms - RETENTION_LEFT_MS_MIN.min(retention_ms / 2)))
+    shortest_ms.map(|ms| wall_ms().saturating_sub(ms - RETENTION_LEFT_MS_MIN.min(ms / 2)))
+}
+
+/// Returns the topic's settings on each broker with a replica. Settings that cannot be read are an empty list.
+pub fn replica_settings(client: &mut Client, topic: &str) -> Vec<Vec<ConfigDescription>> {
+    match client.topic_configs_by_broker(topic) {
+        Ok(all) if !all.is_empty() => all.into_iter().map(|(_, settings)| settings).collect(),
+        _ => vec![Vec::new()],
+    }
 }
 
 /// Creates the target if it is missing, and refuses one that a single disk could lose.

@@ -9,6 +9,7 @@ use tools::props::Props;
 use tools::random::random_uuid;
 
 use super::control;
+use super::supervisor::shell_word;
 use crate::say::say;
 use crate::security::Passwords;
 
@@ -57,6 +58,12 @@ impl ClusterDir {
         if other { temporary } else { self }
     }
 
+    /// Returns the option that directs a control command to this directory, after a space. The default one needs none.
+    pub fn option(&self) -> String {
+        let is_found = ClusterDir::of(None, false).existing().dir == self.dir;
+        if is_found { String::new() } else { format!(" --dir {}", shell_word(&self.dir)) }
+    }
+
     pub fn socket(&self) -> PathBuf {
         self.dir.join(SOCKET)
     }
@@ -86,7 +93,7 @@ impl ClusterDir {
                 passwords: Passwords::read(&props),
             })
         };
-        let broken = format!("{} is damaged; zwirn dev purge removes the directory", path.display());
+        let broken = format!("{} is damaged; zwirn dev purge{} removes the directory", path.display(), self.option());
         known().map(Some).ok_or(broken)
     }
 
@@ -95,16 +102,18 @@ impl ClusterDir {
         let known = match self.known()? {
             Some(known) if brokers.is_some_and(|wanted| wanted != known.brokers) => {
                 return Err(format!(
-                    "{} holds a cluster of {} nodes, not {}; leave --brokers out, or remove its data with zwirn dev purge",
+                    "{} holds a cluster of {} nodes, not {}; leave --brokers out, or remove its data with zwirn dev purge{}",
                     self.dir.display(),
                     known.brokers,
-                    brokers.unwrap_or_default()
+                    brokers.unwrap_or_default(),
+                    self.option()
                 ));
             }
             Some(ClusterInfo { passwords: None, .. }) if secure => {
                 return Err(format!(
-                    "{} holds a cluster that needs no logins; choose another with --dir, or remove its data with zwirn dev purge",
-                    self.dir.display()
+                    "{} holds a cluster that needs no logins; choose another with --dir, or remove its data with zwirn dev purge{}",
+                    self.dir.display(),
+                    self.option()
                 ));
             }
             Some(known) => ClusterInfo { port, ..known },
@@ -147,7 +156,7 @@ impl ClusterDir {
     }
 
     pub fn purge(&self) -> Result<(), String> {
-        if self.known()?.is_none() {
+        if !self.dir.join(MARK).is_file() && self.known()?.is_none() {
             say!("There is no cluster in {}.", self.dir.display());
             return Ok(());
         }
@@ -188,6 +197,7 @@ mod tests {
         let known = claim(Some(3), 9092).unwrap();
         assert!(claim(None, 9500).unwrap() == ClusterInfo { port: 9500, ..known.clone() });
         assert!(claim(Some(5), 9092).err().unwrap().contains("a cluster of 3 nodes"));
+        assert!(claim(Some(5), 9092).err().unwrap().contains("zwirn dev purge --dir "));
         assert!(place.claim(None, 9092, true).err().unwrap().contains("needs no logins"));
         fs::create_dir_all(dir.join("node-2")).unwrap();
         fs::write(dir.join("node-2/meta.properties"), "version=1\ncluster.id=another\n").unwrap();

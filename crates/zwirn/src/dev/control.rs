@@ -63,7 +63,11 @@ pub struct ControlRequest {
 impl ControlSocket {
     pub fn open(place: &ClusterDir) -> Result<ControlSocket, String> {
         if is_running(place) {
-            return Err(format!("a cluster is already running in {}; zwirn dev status shows it", place.dir.display()));
+            return Err(format!(
+                "a cluster is already running in {}; zwirn dev status{} shows it",
+                place.dir.display(),
+                place.option()
+            ));
         }
         // A killed supervisor leaves its socket file behind.
         let path = place.socket();

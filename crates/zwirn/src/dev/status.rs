@@ -131,7 +131,12 @@ fn client(servers: &str, place: &ClusterDir) -> Result<Client, String> {
 
 fn report(nodes: &[Node], place: &ClusterDir) -> Result<Report, String> {
     let mut client = client(&servers(nodes).ok_or("no node is running")?, place)?;
-    let controller = client.describe_quorum().map_or(-1, |quorum| quorum.leader);
+    let running: Vec<i32> = nodes.iter().filter(|node| node.state == "running").map(|node| node.id).collect();
+    // Without a controller, the metadata describe the past.
+    if running.len() * 2 <= nodes.len() {
+        return Err(format!("it needs {} of its {} nodes to elect a controller", nodes.len() / 2 + 1, nodes.len()));
+    }
+    let controller = client.describe_quorum().map_err(|error| error.to_string())?.leader;
     client.topic_names().map_err(|error| error.to_string())?;
     let mut report =
         Report { controller, leads: BTreeMap::new(), topics: 0, partitions: 0, leaderless: 0, under_replicated: 0 };
@@ -139,9 +144,10 @@ fn report(nodes: &[Node], place: &ClusterDir) -> Result<Report, String> {
         report.topics += 1;
         for partition in topic.partitions.values() {
             report.partitions += 1;
-            report.leaderless += usize::from(partition.leader < 0);
-            report.under_replicated += usize::from(partition.isr.len() < partition.replicas.len());
-            *report.leads.entry(partition.leader).or_default() += 1;
+            report.leaderless += usize::from(!running.contains(&partition.leader));
+            report.under_replicated +=
+                usize::from(partition.isr.iter().filter(|id| running.contains(id)).count() < partition.replicas.len());
+            *report.leads.entry(partition.leader).or_default() += usize::from(running.contains(&partition.leader));
         }
     }
     Ok(report)

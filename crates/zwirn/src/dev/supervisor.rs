@@ -33,6 +33,8 @@ struct Supervisor {
     /// The nodes that were killed or have exited. They are not restarted automatically.
     down: BTreeSet<i32>,
     begun: Instant,
+    /// See [`ClusterDir::option`].
+    dir_option: String,
 }
 
 pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
@@ -42,6 +44,12 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
         let caught = signal_hook::flag::register_conditional_default(signal, stop.clone())
             .and_then(|_| signal_hook::flag::register(signal, stop.clone()));
         caught.map_err(|error| format!("signals cannot be caught: {error}"))?;
+    }
+    if place.ephemeral && args.dir.is_some() && place.known()?.is_some() {
+        let (dir, option) = (place.dir.display(), place.option());
+        return Err(format!(
+            "{dir} holds a cluster, which --ephemeral would remove; zwirn dev purge{option} does that"
+        ));
     }
     if place.ephemeral && !super::control::is_running(&place) && place.known()?.is_some() {
         place.remove()?;
@@ -65,7 +73,8 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
     cluster.prepare()?;
     let begun = Instant::now();
     cluster.start_all()?;
-    let mut supervisor = Supervisor { cluster, paused: BTreeSet::new(), down: BTreeSet::new(), begun };
+    let mut supervisor =
+        Supervisor { cluster, paused: BTreeSet::new(), down: BTreeSet::new(), begun, dir_option: place.option() };
     let ready = wait_ready(&mut supervisor.cluster, &stop);
     if let Err(message) = ready.and_then(|()| allow_client(&supervisor.cluster)) {
         let _ = supervisor.cluster.stop_all(STOP_TIMEOUT);
@@ -142,7 +151,8 @@ fn check_ports(nodes: &[NodeSpec]) -> Result<(), String> {
 }
 
 fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
-    say!("A cluster of {} nodes is ready after {} ms.\n", cluster.nodes.len(), took.as_millis());
+    let noun = if cluster.nodes.len() == 1 { "node" } else { "nodes" };
+    say!("A cluster of {} {noun} is ready after {} ms.\n", cluster.nodes.len(), took.as_millis());
     for node in &cluster.nodes {
         let pid = cluster.pid(node.id).unwrap_or(0);
         say!(
@@ -170,15 +180,13 @@ fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
     }
     // A variable would direct the commands to another cluster, and they find only the default directories.
     let is_set = |name: &&str| std::env::var_os(name).is_some_and(|value| !value.is_empty());
-    let is_found = ClusterDir::of(None, false).existing().dir == place.dir;
-    let mut address = String::new();
-    if !is_found || [SERVER_VARIABLE, CONFIG_VARIABLE, PROFILE_VARIABLE].iter().any(is_set) {
+    let (dir, mut address) = (place.option(), String::new());
+    if !dir.is_empty() || [SERVER_VARIABLE, CONFIG_VARIABLE, PROFILE_VARIABLE].iter().any(is_set) {
         address = format!(" --bootstrap-server {}", cluster.bootstrap());
         if let Some(security) = &cluster.security {
             address += &format!(" --command-config {}", shell_word(&security.client_file(CLIENT)));
         }
     }
-    let dir = if is_found { String::new() } else { format!(" --dir {}", shell_word(&place.dir)) };
     say!("Try these commands in a second terminal, in this directory:");
     say!("  zwirn topics{address} --create --topic first --partitions 3");
     say!("  echo hello | zwirn produce first{address}");
@@ -190,7 +198,7 @@ fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
     say!("\nCtrl-C stops the cluster.");
 }
 
-fn shell_word(path: &Path) -> String {
+pub fn shell_word(path: &Path) -> String {
     let text = path.display().to_string();
     if text.chars().all(|c| c.is_alphanumeric() || "/._-".contains(c)) {
         text
@@ -242,12 +250,12 @@ impl Supervisor {
                 self.cluster.kill(id)?;
                 self.paused.remove(&id);
                 self.down.insert(id);
-                Ok(format!("Node {id} was killed. zwirn dev restart {id} brings it back."))
+                Ok(format!("Node {id} was killed. zwirn dev restart {id}{} brings it back.", self.dir_option))
             }
             "pause" if alive => {
                 self.cluster.signal(id, Signal::STOP)?;
                 self.paused.insert(id);
-                Ok(format!("Node {id} is paused. zwirn dev resume {id} continues it."))
+                Ok(format!("Node {id} is paused. zwirn dev resume {id}{} continues it.", self.dir_option))
             }
             "resume" if self.paused.remove(&id) => {
                 self.cluster.signal(id, Signal::CONT)?;
@@ -255,7 +263,9 @@ impl Supervisor {
             }
             "resume" => Err(format!("node {id} is not paused")),
             "restart" => self.restart(id),
-            "kill" | "pause" => Err(format!("node {id} is not running; zwirn dev restart {id} starts it")),
+            "kill" | "pause" => {
+                Err(format!("node {id} is not running; zwirn dev restart {id}{} starts it", self.dir_option))
+            }
             _ => Err(format!("unknown command '{command}'")),
         }
     }

@@ -1,4 +1,4 @@
-// One record: its whole value, its headers, and the groups that have read it.
+// One record: its whole value, its headers, and the groups that are past it.
 
 import { asError, once, Result } from "../api";
 import { content, copy, download, formatted, visible } from "../content";
@@ -31,13 +31,13 @@ const TRANSACTIONS = {
   unknown: "The leader did not say whether the transaction of this record was committed or aborted.",
 };
 
-/** A broker does not know a group's isolation level, so an offset beyond a record proves a delivery only if the record is committed. */
+/** A broker does not know a group's isolation level, and an offset beyond a record does not prove a delivery. */
 function readBy(readers: Readers, { offset, transaction = "committed" }: KafkaRecord): Child {
   const passed = transaction !== "committed" && `is past it${transaction === "unknown" ? "" : ", and received it only if it uses read_uncommitted"}`;
   const state = (group: Readers["groups"][0]): Child => {
     if (/^share$/i.test(group.kind)) return (group.record?.state === "finished" && passed) || recordState(group);
     if (group.is_unknown) return h("span", { class: "warn" }, "has an unknown offset");
-    return group.committed !== null && group.committed > offset ? passed || "has read it" : h("span", { class: "warn" }, transaction === "aborted" ? "has not reached it" : "not yet");
+    return group.committed !== null && group.committed > offset ? passed || "is past it" : h("span", { class: "warn" }, transaction === "aborted" ? "has not reached it" : "not yet");
   };
   const groups = readers.groups.map((group) => h("li", { "data-key": group.name }, link(["group", group.name], group.name), " ", state(group)));
   return [
@@ -56,7 +56,7 @@ function details(topic: string, record: KafkaRecord, readers: Result<Readers>, f
     ["Key", [inline(key), " ", key && (key.decoded || schemaLabel(key)) && h("span", { class: "quiet" }, `${description(key)} `), sameKey]],
     headers.length > 0 && ["Headers", h("ul", { class: "plain" }, headers.slice(0, HEADERS_MAX).map(header), more > 0 && h("li", {}, `and ${number(more)} more`))],
     record.transaction !== undefined && ["Transaction", record.transaction],
-    [record.transaction === "aborted" ? "Groups" : "Read by", loaded(readers, (found) => readBy(found, record))],
+    ["Groups", loaded(readers, (found) => readBy(found, record))],
     ["Value", value ? description(value) : record.dead_letter ? "null" : "null (a tombstone)"],
   ]);
 }

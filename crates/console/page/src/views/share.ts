@@ -77,8 +77,8 @@ export function shareDetails(group: Group, share: Share): Child {
 /** Continues a share group's name with what the group has done with one record. */
 export function recordState({ record, committed, is_unknown }: Readers["groups"][0]): Child {
   if (!record && is_unknown) return h("span", { class: "warn" }, "has an unknown state here");
-  if (!record) return h("span", { class: "quiet" }, committed === null ? "has not read this partition" : `has finished the records before offset ${number(committed)}`);
-  if (!("delivery_count" in record) || record.delivery_count === 0) return record.state === "finished" ? "has finished it" : h("span", { class: "warn" }, "not yet");
+  if (!record) return h("span", { class: "quiet" }, committed === null ? "has not read this partition" : `is past the records before offset ${number(committed)}`);
+  if (!("delivery_count" in record) || record.delivery_count === 0) return record.state === "finished" ? "is past it: it was accepted, given up or skipped" : h("span", { class: "warn" }, "not yet");
   const deliveries = count(record.delivery_count, "delivery", "deliveries");
   return record.state === "given-up" ? h("span", { class: "bad" }, `gave up after ${deliveries}: ${cause(record)}`)
     : h("span", { class: "warn" }, `has it in flight after ${deliveries}: ${holder(record)}`);
