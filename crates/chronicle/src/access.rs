@@ -98,6 +98,10 @@ impl<'a> Viewer<'a> {
         events
     }
 
+    fn may_see(&mut self, topic: &str) -> bool {
+        self.may(&[DescribeTopic(topic)])
+    }
+
     /// Returns whether the user may see the event, and replaces the fields that need more.
     fn redact(&mut self, event: &mut EventKind) -> bool {
         use EventKind::*;
@@ -109,7 +113,7 @@ impl<'a> Viewer<'a> {
             QuorumLeader { .. } | QuorumLeaderLost { .. } | Decided { .. } | ClientsReleased { .. } => true,
             Evacuated { .. } | EvacuationWithheld { .. } | EvacuationEnded { .. } => true,
             ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } => true,
-            OfflineReplicasReplaced { .. } => true,
+            OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),
             SlowDisk { what: text, .. } | DirectoryFailed { error: text, .. } => self.hide_partition_names(text),
@@ -123,20 +127,18 @@ impl<'a> Viewer<'a> {
 
             TopicChanged { .. } | ConfigChanged { .. } | ResourceConfigChanged { .. } => self.redact_settings(event),
             TopicNotCreated { .. } | IdleThrottle { .. } | ThrottledMove { .. } => self.redact_settings(event),
-            PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            FellBehind { topic, .. } | NoLeader { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            PartitionEnd { topic, .. } | Truncated { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            ExpiredEarly { topic, .. } | DamagedReplica { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            Quarantined { topic, .. } | QuarantineEvicted { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            ReplicaDamaged { topic, .. } | ReplicasDiffer { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            RangeDamaged { topic, .. } | RangeRepaired { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            RangeUnrepaired { topic, .. } | SegmentUnreadable { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            RecordsLost { topic, .. } | RecordsInDoubt { topic, .. } => self.may(&[DescribeTopic(topic)]),
-            ReplicaOffline { topic, error, .. } => {
-                self.may(&[DescribeTopic(topic)]) && self.hide_partition_names(error)
-            }
+            PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may_see(topic),
+            FellBehind { topic, .. } | NoLeader { topic, .. } | NoReplicaOnline { topic, .. } => self.may_see(topic),
+            PartitionEnd { topic, .. } | Truncated { topic, .. } => self.may_see(topic),
+            ExpiredEarly { topic, .. } | DamagedReplica { topic, .. } => self.may_see(topic),
+            Quarantined { topic, .. } | QuarantineEvicted { topic, .. } => self.may_see(topic),
+            ReplicaDamaged { topic, .. } | ReplicasDiffer { topic, .. } => self.may_see(topic),
+            RangeDamaged { topic, .. } | RangeRepaired { topic, .. } => self.may_see(topic),
+            RangeUnrepaired { topic, .. } | SegmentUnreadable { topic, .. } => self.may_see(topic),
+            RecordsLost { topic, .. } | RecordsInDoubt { topic, .. } => self.may_see(topic),
+            ReplicaOffline { topic, error, .. } => self.may_see(topic) && self.hide_partition_names(error),
             UnderMinIsr { topic, min_isr, .. } => {
-                self.may(&[DescribeTopic(topic)]) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])
+                self.may_see(topic) && self.hide(min_isr, &[DescribeTopicConfigs(topic)])
             }
             WriteRefused { .. } | BlockingTransaction { .. } => self.redact_client(event),
             StrandedClient { .. } | ReaderOvertaken { .. } => self.redact_client(event),
@@ -181,7 +183,7 @@ impl<'a> Viewer<'a> {
         match event {
             // The detail quotes the topic's settings, or a record's timestamp.
             EventKind::WriteRefused { topic, detail, client, host, producer_id, epoch, .. } => {
-                if !self.may(&[DescribeTopic(topic)]) {
+                if !self.may_see(topic) {
                     return false;
                 }
                 if !self.may(&[ReadTopic(topic)]) {
@@ -190,7 +192,7 @@ impl<'a> Viewer<'a> {
                 detail.is_empty() || self.hide(detail, &[ReadTopic(topic), DescribeTopicConfigs(topic)])
             }
             EventKind::BlockingTransaction { topic, producer_id, .. } => {
-                let is_visible = self.may(&[DescribeTopic(topic)]);
+                let is_visible = self.may_see(topic);
                 if is_visible && !self.may(&[ReadTopic(topic)]) {
                     *producer_id = -1;
                 }
@@ -200,9 +202,7 @@ impl<'a> Viewer<'a> {
                 self.may(&[DescribeGroup(group), DescribeTopic(topic)])
             }
             EventKind::ReaderOvertaken { topic, client, host, .. } => {
-                self.may(&[DescribeTopic(topic)])
-                    && self.hide(client, &[ReadTopic(topic)])
-                    && self.hide(host, &[ReadTopic(topic)])
+                self.may_see(topic) && self.hide(client, &[ReadTopic(topic)]) && self.hide(host, &[ReadTopic(topic)])
             }
             EventKind::StrandedClient { topic, group, address, .. } => {
                 (topic.is_empty() || self.may(&[DescribeTopic(topic), ReadTopic(topic)]))
@@ -221,8 +221,7 @@ impl<'a> Viewer<'a> {
                 self.may(&[DescribeTopic(topic), DescribeTopicConfigs(topic), DescribeClusterConfigs])
             }
             EventKind::TopicChanged { topic, settings, .. } => {
-                self.may(&[DescribeTopic(topic)])
-                    && (settings.is_empty() || self.hide(settings, &[DescribeTopicConfigs(topic)]))
+                self.may_see(topic) && (settings.is_empty() || self.hide(settings, &[DescribeTopicConfigs(topic)]))
             }
             EventKind::ResourceConfigChanged { resource, name, key, value, old_value, .. }
                 if resource == GROUP_RESOURCE =>
@@ -235,7 +234,7 @@ impl<'a> Viewer<'a> {
             EventKind::ResourceConfigChanged { .. } => self.may(&[DescribeClusterConfigs]),
             // The reason quotes the brokers' settings, and can name a topic whose name collides with this one.
             EventKind::TopicNotCreated { topic, reason, setting, .. } => {
-                self.may(&[DescribeTopic(topic)])
+                self.may_see(topic)
                     && (setting.is_empty() || self.hide(setting, &[DescribeClusterConfigs]))
                     && self.hide(reason, &[DescribeClusterConfigs])
                     && (!setting.is_empty() || self.hide_topic_names(reason))
@@ -293,7 +292,7 @@ impl<'a> Viewer<'a> {
 
     fn hide_topics(&mut self, topics: &mut Vec<String>) -> bool {
         let count = topics.len();
-        topics.retain(|topic| self.may(&[DescribeTopic(topic)]));
+        topics.retain(|topic| self.may_see(topic));
         topics.extend((topics.len() < count).then(|| WITHHELD.to_owned()));
         true
     }

@@ -21,6 +21,7 @@ impl EventKind {
     pub fn is_condition(&self) -> bool {
         (100..120).contains(&self.id())
             || matches!(self, EventKind::RecordsInFlight { .. } | EventKind::StreamsGroupNotReady { .. })
+            || matches!(self, EventKind::NoReplicaOnline { .. } | EventKind::DirectoriesOffline { .. })
     }
 }
 
@@ -31,7 +32,9 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
     let kinds = [
         scope.quorum().into_iter().collect(),
         scope.fenced_brokers(),
+        scope.offline_directories(),
         scope.uncreated_topics(),
+        scope.offline_partitions().into_iter().collect(),
         scope.leaderless(),
         scope.under_min_isr(),
         scope.damaged_replicas(),
@@ -129,16 +132,51 @@ impl Scope<'_> {
         fenced.iter().filter(is_wanted).map(line).collect()
     }
 
+    /// Whether the subject is the cluster or one of these brokers. A topic's own lines describe its replicas.
+    fn covers_any_broker(&self, brokers: &[i32]) -> bool {
+        match self.subject {
+            Subject::Everything => true,
+            Subject::Broker(id) => brokers.contains(id),
+            _ => false,
+        }
+    }
+
+    fn offline_directories(&self) -> Vec<String> {
+        let line = |entry: &MergedEvent| match entry.event.kind {
+            EventKind::DirectoriesOffline { count } if self.covers_any_broker(&[entry.node]) => Some(format!(
+                "Now broker {} lacks {count} of its log directories. Repair the disk and restart the broker, or recreate the replicas \
+                 elsewhere with `zwirn rebalance`.",
+                entry.node
+            )),
+            _ => None,
+        };
+        self.all.iter().filter_map(line).collect()
+    }
+
+    fn offline_partitions(&self) -> Option<String> {
+        let name = |entry: &MergedEvent| match &entry.event.kind {
+            EventKind::NoReplicaOnline { topic, partition, replicas } if self.covers_any_broker(replicas) => {
+                Some(format!("{topic}-{partition}"))
+            }
+            _ => None,
+        };
+        let names: BTreeSet<String> = self.all.iter().filter_map(name).collect();
+        (!names.is_empty()).then(|| {
+            format!("Now clients cannot read or write {}: no replica is online.", abbreviated(&Vec::from_iter(names)))
+        })
+    }
+
     fn leaderless(&self) -> Vec<String> {
-        let mut groups: BTreeMap<(&[i32], &[i32]), BTreeSet<String>> = BTreeMap::new();
+        let mut groups: BTreeMap<(&[i32], &[i32]), BTreeSet<(&str, i32)>> = BTreeMap::new();
         for entry in self.all {
             if let EventKind::NoLeader { topic, partition, eligible, absent } = &entry.event.kind
                 && absent.iter().chain([&entry.node]).any(|node| self.covers(*node, topic, Some(*partition)))
             {
-                groups.entry((eligible, absent)).or_default().insert(format!("{topic}-{partition}"));
+                groups.entry((eligible, absent)).or_default().insert((topic, *partition));
             }
         }
-        let line = |((eligible, absent), names): ((&[i32], &[i32]), BTreeSet<String>)| {
+        let line = |((eligible, absent), partitions): ((&[i32], &[i32]), BTreeSet<(&str, i32)>)| {
+            let (topic, partition) = partitions.first().copied().unwrap_or_default();
             let wait = match (eligible, absent) {
                 ([], []) => "no replica is known to be complete, and the controller cannot compare the logs".to_owned(),
                 ([], _) => {
@@ -147,9 +185,11 @@ impl Scope<'_> {
                 _ => format!("the election waits for a complete replica, on {}", broker_list(eligible)),
             };
             format!(
-                "Now no broker leads {}: {wait}. `zwirn leader-election --election-type unclean` ends the wait, but can lose \
-                 acknowledged records.",
-                abbreviated(&Vec::from_iter(names))
+                "Now no broker leads {}: {wait}. `zwirn leader-election --election-type unclean --topic {topic} --partition \
+                 {partition}` ends the wait of one partition, but can lose acknowledged records.",
+                abbreviated(&Vec::from_iter(
+                    partitions.iter().map(|(topic, partition)| format!("{topic}-{partition}"))
+                ))
             )
         };
         groups.into_iter().map(line).collect()

@@ -170,6 +170,10 @@ events! {
     /// The node has a replica of a partition without a leader. `eligible` are the replicas that are known to be complete, and
     /// `absent` are those that are down or offline.
     NoLeader = 117 { topic: String, partition: i32, eligible: Vec<i32>, absent: Vec<i32> }
+    /// This is a condition. No replica of the partition is online, so none can report it.
+    NoReplicaOnline = 211 { topic: String, partition: i32, replicas: Vec<i32> }
+    /// This is a condition. That many of the node's log directories have failed, or were missing at its start.
+    DirectoriesOffline = 212 { count: i32 }
     /// The node's replica is damaged. A reassignment that removes other replicas waits for the repair.
     DamagedReplica = 118 { topic: String, partition: i32, delays_reassignment: bool }
     /// The node has left something out of its answer, because the user lacks these kinds of permissions.

@@ -33,6 +33,7 @@ enum Trouble {
 struct Stall<'a> {
     name: String,
     topic: &'a str,
+    partition: i32,
     offset: i64,
     unchanged_ms: i64,
     /// The number of offsets that the group has not read, or has lost.
@@ -130,7 +131,10 @@ fn examine<'a>(entry: &'a MergedEvent, end: &EventKind, changes: &[(i64, bool)])
     let is_of_member = matches!(trouble, Trouble::Retries | Trouble::Stuck | Trouble::NeverCommitted);
     let key = if is_of_member { (&**group, trouble, &**client, &**host) } else { (&**group, trouble, "", "") };
     let name = format!("{topic}-{partition}");
-    Some((key, Stall { name, topic, offset: position, unchanged_ms: *unchanged_ms, count, restarts }))
+    Some((
+        key,
+        Stall { name, topic, partition: *partition, offset: position, unchanged_ms: *unchanged_ms, count, restarts },
+    ))
 }
 
 fn describe((group, trouble, client, host): Key<'_>, stalls: &[Stall<'_>]) -> Option<String> {
@@ -143,13 +147,24 @@ fn describe((group, trouble, client, host): Key<'_>, stalls: &[Stall<'_>]) -> Op
         ..0 => format!("Now group {group} has committed nothing for {places}, and its lag is up to {count}"),
         _ => format!("Now group {group} has not moved past {places} for {time}, and its lag is {count}"),
     };
-    let reset = format!("zwirn consumer-groups --group {} --reset-offsets --topic {}", shell_word(group), first.topic);
-    let skip =
-        format!("To skip a bad record, stop the group and run `{reset}:PARTITION --to-offset OFFSET --execute`.");
+    let reset = format!("zwirn consumer-groups --group {} --reset-offsets", shell_word(group));
+    let skip = format!(
+        "To skip a bad record, stop the group and run `{reset} --topic {}:PARTITION --to-offset OFFSET --execute`.",
+        first.topic
+    );
+    let selected = || {
+        let mut topics = BTreeMap::<&str, Vec<String>>::new();
+        stalls.iter().for_each(|stall| topics.entry(stall.topic).or_default().push(stall.partition.to_string()));
+        topics
+            .iter()
+            .map(|(topic, partitions)| format!(" --topic {topic}:{}", partitions.join(",")))
+            .collect::<String>()
+    };
     Some(match trouble {
         Trouble::BeyondEnd => format!(
             "Now group {group} has committed {places}, beyond the end of the log. The topic was created again, or it lost \
-             records. The group may skip new records: stop it and run `{reset} --to-earliest --execute`."
+             records. The group may skip new records: stop it and run `{reset}{} --to-earliest --execute`.",
+            selected()
         ),
         Trouble::BeforeStart => format!(
             "Now group {group} has committed {places}, but retention or DeleteRecords removed the next {count} offsets before it \

@@ -1,6 +1,6 @@
 //! `kafka-groups`: lists groups of every type.
 
-use crate::client::groups::GroupListing;
+use crate::client::groups::{GroupListing, OFFSETS_TOPIC};
 use crate::client::{Client, ClientError, Settings};
 use crate::java::hash_order;
 use crate::jopt::{Opt, Parsed, Stop, Usage, flag, native, value};
@@ -33,18 +33,18 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Ok(parsed) => parsed,
         Err(stop) => return stop.report(&USAGE, terminal),
     };
-    let client = match connect(&parsed) {
+    let mut client = match connect(&parsed) {
         Ok(client) => client,
         Err(stop) => return stop.report(&USAGE, terminal),
     };
-    match list(&parsed, client) {
+    match list(&parsed, &mut client) {
         Ok(groups) => {
             if parsed.has("json") {
                 print_json(&groups, terminal)
             } else {
                 print(&groups, terminal)
             }
-            0
+            if has_unlisted_groups(&parsed, &mut client, terminal) { crate::invocation::TOLERATED_FAILURE } else { 0 }
         }
         Err(error) => {
             terminal.row(format_args!("Error while executing groups command : {error}"));
@@ -68,6 +68,19 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
     parsed.exclude("streams", &["consumer", "group-type", "protocol", "share"])
 }
 
+/// Warns if the command is about all groups, and no broker lists some of them.
+// DIFFERS: Kafka's group tools leave out the groups of an offline coordinator without a word. Zwirn's warn.
+pub fn has_unlisted_groups(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> bool {
+    let offline =
+        if parsed.has("list") || parsed.has("all-groups") { client.offline_coordinators().unwrap_or(0) } else { 0 };
+    if offline > 0 {
+        terminal.error(format_args!(
+            "Groups may be missing: {OFFSETS_TOPIC} has no leader for {offline} of its partitions."
+        ));
+    }
+    offline > 0
+}
+
 /// Creates the admin client of the group tools.
 pub fn connect(parsed: &Parsed) -> Result<Client, Stop> {
     let props = match parsed.get("command-config")? {
@@ -79,7 +92,7 @@ pub fn connect(parsed: &Parsed) -> Result<Client, Stop> {
     Ok(Client::new(settings))
 }
 
-fn list(parsed: &Parsed, mut client: Client) -> Result<Vec<GroupListing>, ClientError> {
+fn list(parsed: &Parsed, client: &mut Client) -> Result<Vec<GroupListing>, ClientError> {
     let mut groups = client.list_groups(&[], &[])?;
     let wanted = |name: &str| parsed.all(name).first();
     let is = |group: &GroupListing, kind: &str| group.kind.eq_ignore_ascii_case(kind);

@@ -340,5 +340,5 @@ fn reset_offsets(
     }
     let plans = if plan.is_empty() { vec![] } else { vec![(group.to_owned(), plan)] };
     reset::show(parsed, &plans, terminal);
-    Failure::partial_unless(reset::is_file_used(parsed, &plans))
+    Failure::partial_unless(reset::is_file_used(parsed, &plans, terminal))
 }

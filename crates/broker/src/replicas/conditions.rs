@@ -1,7 +1,7 @@
 //! Reports what is wrong with the partitions of this broker, for `zwirn why`.
 
 use chronicle::{EventKind, Query};
-use metadata::image::Topic;
+use metadata::image::{Partition, Topic};
 use replication::PartitionKey;
 
 use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
@@ -39,6 +39,10 @@ impl Replicas {
         let is_wanted = |key: &PartitionKey| self.get(*key).is_some_and(|partition| query.has_topic(&partition.topic));
         let leaderless = self.leaderless_log_ends().map(|report| report.partition).filter(is_wanted);
         out.extend(leaderless.filter_map(|key| no_leader(key, world)).take(CONDITIONS_MAX));
+        let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
+        out.extend(topics.flat_map(|topic| offline_partitions(topic, world)).take(CONDITIONS_MAX));
+        let count = self.offline_dir_count() as i32;
+        out.extend((count > 0).then_some(EventKind::DirectoriesOffline { count }));
         let damaged = self.damage_reports().map(|(key, _)| key).filter(is_wanted);
         out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
         let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));
@@ -116,11 +120,23 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     conditions.collect()
 }
 
+fn is_online(broker: i32, state: &Partition, world: &World<'_>) -> bool {
+    world.image.brokers.get(&broker).is_some_and(|b| b.is_active() && b.has_online(state.directory_of(broker)))
+}
+
+fn offline_partitions(topic: &Topic, world: &World<'_>) -> impl Iterator<Item = EventKind> {
+    let leaderless = topic.partitions.iter().filter(|(_, state)| !state.has_leader());
+    let offline = leaderless.filter(|(_, state)| !state.replicas.iter().any(|id| is_online(*id, state, world)));
+    offline.map(|(partition, state)| EventKind::NoReplicaOnline {
+        topic: topic.name.clone(),
+        partition: *partition,
+        replicas: state.replicas.clone(),
+    })
+}
+
 fn no_leader((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKind> {
     let (topic, state) = (world.image.topics.get(&id)?.name.clone(), world.image.partition(id, partition)?);
-    let is_absent = |id: &i32| {
-        world.image.brokers.get(id).is_some_and(|b| !b.is_active() || !b.has_online(state.directory_of(*id)))
-    };
+    let is_absent = |id: &i32| world.image.brokers.contains_key(id) && !is_online(*id, state, world);
     // Without ELR, an available ISR member that does not lead may have lost records.
     let eligible = state.isr.iter().chain(&state.elr).copied().filter(is_absent).collect();
     let absent = state.replicas.iter().copied().filter(is_absent).collect();

@@ -44,10 +44,17 @@ impl Replicas {
         let Some((topic, partition, kind)) = name.and_then(|name| storage::parse_partition_dir(name.to_str()?)) else {
             return false;
         };
+        let key = world.image.partition_key(&topic, partition);
+        let state = key.and_then(|key| world.image.partition(key.0, key.1));
+        let is_removed = state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
+            && key.is_none_or(|key| !self.all.contains_key(&key));
+        // A worker may still use a log whose directory its removal has renamed.
+        if is_removed && self.was_published && error.error.kind() == std::io::ErrorKind::NotFound {
+            return true;
+        }
         if !storage::concerns_one_file(&error.error) || !self.log_dirs[dir].is_healthy() {
             return false;
         }
-        let key = world.image.partition_key(&topic, partition);
         match (key.and_then(|key| Some((key, self.all.get_mut(&key)?))), kind) {
             (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir == dir => {
                 let log = replica.partition.log_mut();

@@ -9,6 +9,8 @@ use crate::schema::{self, DecodedValue, SchemaSet};
 
 /// A larger buffer for lower-case text is freed after each use.
 const LOWERED_BYTES_KEPT: usize = 32 << 10;
+/// Binary keys, values and headers up to this size are also searched in hexadecimal, as the page shows them.
+const HEX_BYTES_MAX: usize = 256;
 const OPAQUE: &str =
     "the value or a long key is binary and names no schema; the formats text and hex search its bytes as they are";
 
@@ -37,6 +39,7 @@ struct TextCondition {
     source: String,
     needle: Finder<'static>,
     is_ascii: bool,
+    is_hex: bool,
     lowered: Vec<u8>,
 }
 
@@ -107,13 +110,7 @@ impl Filter {
         let mut value = record.value.map(|value| Readable::new(value, schemas));
         let mut is_match = self.text.as_mut().is_none_or(|text| {
             value.iter().chain(&key).any(|part| part.contains(text))
-                || record.headers.any(|bytes| text.is_in(bytes))
-                || key.as_ref().is_some_and(|key| {
-                    key.decoded.is_none()
-                        && key.is_short()
-                        && key.is_opaque()
-                        && text.is_in(schema::hex(key.part.bytes).as_bytes())
-                })
+                || record.headers.any(|bytes| text.is_in(bytes) || text.is_in_hex(bytes))
         });
         if let Some(field) = self.field.as_ref().filter(|_| is_match) {
             is_match = value.iter_mut().chain(&mut key).any(|part| part.has_field(field));
@@ -122,7 +119,7 @@ impl Filter {
             return Ok(true);
         }
         let is_opaque = value.as_ref().is_some_and(Readable::is_opaque)
-            || key.as_ref().is_some_and(|key| !key.is_short() && key.is_opaque());
+            || key.as_ref().is_some_and(|key| key.part.bytes.len() > HEX_BYTES_MAX && key.is_opaque());
         let doubt = value.into_iter().chain(key).find_map(|part| part.doubt);
         doubt.or_else(|| is_opaque.then(|| OPAQUE.to_owned())).map_or(Ok(false), Err)
     }
@@ -156,10 +153,15 @@ impl<'a> Readable<'a> {
     fn contains(&self, text: &mut TextCondition) -> bool {
         let Part { bytes, format, .. } = self.part;
         let integer = || self.part.as_integer().filter(|_| is_binary(bytes));
+        let shows_hex = || format == Format::Auto && !(matches!(bytes, [0 | 0xff, ..]) && matches!(bytes.len(), 4 | 8));
         match &self.decoded {
             // The decoded text has fields of bytes in hexadecimal.
             Some(decoded) => text.is_in(decoded.text.as_bytes()) || format == Format::Schema && text.is_in(bytes),
-            None => text.is_in(bytes) || integer().is_some_and(|number| text.is_in(number.text.as_bytes())),
+            None => {
+                text.is_in(bytes)
+                    || integer().is_some_and(|number| text.is_in(number.text.as_bytes()))
+                    || shows_hex() && text.is_in_hex(bytes)
+            }
         }
     }
 
@@ -172,11 +174,6 @@ impl<'a> Readable<'a> {
             self.doubt.get_or_insert(why);
             false
         })
-    }
-
-    /// A binary key of this size is searched in hexadecimal, as the page shows it.
-    fn is_short(&self) -> bool {
-        self.part.bytes.len() <= 256
     }
 
     /// The bytes may be compressed, or in another encoding that nothing here reads.
@@ -192,11 +189,24 @@ fn is_json_object(bytes: &[u8]) -> bool {
 impl TextCondition {
     fn new(text: &str) -> TextCondition {
         let needle = Finder::new(&text.to_lowercase()).into_owned();
-        TextCondition { source: text.to_owned(), needle, is_ascii: text.is_ascii(), lowered: Vec::new() }
+        TextCondition {
+            source: text.to_owned(),
+            needle,
+            is_ascii: text.is_ascii(),
+            is_hex: text.bytes().all(|byte| byte.is_ascii_hexdigit()),
+            lowered: Vec::new(),
+        }
     }
 
     fn is_in(&mut self, bytes: &[u8]) -> bool {
         self.is_literally_in(bytes) || memchr::memchr(b'\\', bytes).is_some() && self.is_literally_in(&unescape(bytes))
+    }
+
+    fn is_in_hex(&mut self, bytes: &[u8]) -> bool {
+        self.is_hex
+            && bytes.len() <= HEX_BYTES_MAX
+            && is_binary(bytes)
+            && self.is_literally_in(schema::hex(bytes).as_bytes())
     }
 
     fn is_literally_in(&mut self, bytes: &[u8]) -> bool {
@@ -258,6 +268,7 @@ mod tests {
     #[test]
     fn a_binary_key_is_searched_as_it_is_shown() {
         assert_eq!(matches([None, Some("9F01c2"), None], b"\x9f\x01\xc2\xd3\x00", b"v"), Ok(true));
+        assert_eq!(matches([None, Some("9f01c2d3"), None], b"k", b"\x9f\x01\xc2\xd3"), Ok(true));
         assert!(matches([None, Some("9f01"), None], &[0x81; 300], b"v").is_err());
     }
 

@@ -16,6 +16,8 @@ use super::consumer::TopicPartition;
 use super::metadata::{Broker, Topics};
 use super::{Address, Answer, Client, ClientError, Target};
 
+pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupListing {
     pub group_id: String,
@@ -183,6 +185,13 @@ impl Client {
             }
             std::thread::sleep(self.settings.retry_backoff);
         }
+    }
+
+    /// Counts the partitions of the offsets topic that have no leader. No broker lists their groups.
+    pub fn offline_coordinators(&mut self) -> Result<usize, ClientError> {
+        self.refresh("describeTopics", Topics::Named(&[OFFSETS_TOPIC]), false)?;
+        let partitions = self.metadata.topics.get(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.keys());
+        Ok(partitions.filter(|partition| self.metadata.leader(OFFSETS_TOPIC, **partition).is_none()).count())
     }
 
     /// Lists the groups of all brokers. The client applies the filters that a broker does not support.

@@ -40,6 +40,8 @@ pub struct TopicReader<'a> {
     initial: Vec<i32>,
     /// The partitions that a warning has called unavailable.
     unavailable: BTreeSet<i32>,
+    /// The offset of each partition's open transaction that a warning has named.
+    held_back: BTreeMap<i32, i64>,
 }
 
 impl<'a> TopicReader<'a> {
@@ -69,26 +71,32 @@ impl<'a> TopicReader<'a> {
             opened_ms: crate::terminal::wall_ms(),
             initial: Vec::new(),
             unavailable: BTreeSet::new(),
+            held_back: BTreeMap::new(),
         };
         reader.initial = reader.partitions();
         Ok(reader)
     }
 
     pub fn read(&mut self, output: &mut Output<'_, '_>, follows: bool) -> Result<(), Stop> {
+        let result = self.print_records(output, follows);
+        output.has_gaps |= !self.unavailable.is_empty();
+        result
+    }
+
+    fn print_records(&mut self, output: &mut Output<'_, '_>, follows: bool) -> Result<(), Stop> {
         output.flush()?;
         let mut ranges = self.plan(&self.initial.clone(), self.command.start, output)?;
+        self.report_open_transactions(
+            &ranges.iter().map(|(partition, range)| (*partition, range.end)).collect(),
+            output,
+        )?;
         if let Start::Last(count) = self.command.start {
             ranges = self.narrow_to_last(ranges, count, output)?;
             output.holds_back = count <= SORTED_MAX;
         }
-        let positions = self.read_ranges(&ranges, output, |message, output| output.print(message));
-        output.has_gaps |= !follows && !self.unavailable.is_empty();
-        let positions = positions?;
+        let positions = self.read_ranges(&ranges, output, |message, output| output.print(message))?;
         output.release()?;
-        if follows {
-            return self.follow(positions, output);
-        }
-        self.report_open_transactions(&ranges, output)
+        if follows { self.follow(positions, output) } else { Ok(()) }
     }
 
     /// Returns the selected partitions that exist now.
@@ -157,12 +165,20 @@ impl<'a> TopicReader<'a> {
         }
     }
 
-    fn report_open_transactions(&mut self, ranges: &Ranges, output: &mut Output<'_, '_>) -> Result<(), Stop> {
-        let partitions: Vec<i32> = ranges.keys().copied().filter(|_| self.command.read_committed).collect();
+    /// Names each transaction once that keeps a partition from getting beyond its position.
+    fn report_open_transactions(
+        &mut self,
+        positions: &BTreeMap<i32, i64>,
+        output: &mut Output<'_, '_>,
+    ) -> Result<(), Stop> {
+        let partitions: Vec<i32> = positions.keys().copied().filter(|_| self.command.read_committed).collect();
         // The high watermark is read first, so that records which arrive meanwhile do not look like a transaction.
         let ends = self.look_up(&partitions, LATEST, false)?;
         for (partition, stable) in self.look_up(&partitions, LATEST, true)? {
-            if ends.get(&partition).is_some_and(|end| *end > stable) && ranges[&partition].end >= stable {
+            if ends.get(&partition).is_some_and(|end| *end > stable)
+                && positions[&partition] >= stable
+                && self.held_back.insert(partition, stable) != Some(stable)
+            {
                 output.warn(format!(
                     "An open transaction holds back the records of {}-{partition} from offset {stable}; \
                      --isolation read_uncommitted prints them.",
@@ -230,8 +246,7 @@ impl<'a> TopicReader<'a> {
                 let topic = &self.command.topic;
                 for (partition, offset) in unread.iter().filter(|(partition, _)| self.unavailable.insert(**partition)) {
                     output.warn(format!(
-                        "No leader of {topic}-{partition} delivers offset {offset}, so records are missing from the output. `zwirn why \
-                         --topic {topic}` may explain that."
+                        "No leader of {topic}-{partition} delivers offset {offset}, so records are missing from the output."
                     ));
                 }
                 return Ok(next);
@@ -256,7 +271,7 @@ impl<'a> TopicReader<'a> {
                 next.entry(partition).and_modify(|at| *at = end.min(*at));
             }
         }
-        let mut refreshed_at = Instant::now();
+        let (mut refreshed_at, mut earlier) = (Instant::now(), next.clone());
         loop {
             next =
                 self.poll(
@@ -268,7 +283,10 @@ impl<'a> TopicReader<'a> {
                 )?;
             if refreshed_at.elapsed() >= REFRESH {
                 self.refresh(&mut next, output)?;
-                refreshed_at = Instant::now();
+                earlier
+                    .retain(|partition, at| next.get(partition) == Some(at) && !self.unavailable.contains(partition));
+                self.report_open_transactions(&earlier, output)?;
+                (refreshed_at, earlier) = (Instant::now(), next.clone());
             }
         }
     }

@@ -156,7 +156,11 @@ pub fn run_command(
 ) -> u8 {
     match connect_with_timeout(parsed) {
         Ok(mut client) => {
-            command(parsed, &mut client, terminal).map_or_else(|e| e.report(usage, kind, terminal), |()| 0)
+            let result = command(parsed, &mut client, terminal);
+            let result = result.and_then(|()| {
+                Failure::partial_unless(!crate::groups::has_unlisted_groups(parsed, &mut client, terminal))
+            });
+            result.map_or_else(|e| e.report(usage, kind, terminal), |()| 0)
         }
         Err(stop) => stop.report(usage, terminal),
     }

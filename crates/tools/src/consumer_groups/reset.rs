@@ -96,11 +96,24 @@ pub fn run(
     }
     hash_order(&mut plans, |(group, _)| group, false);
     show(parsed, &plans, terminal);
-    Failure::partial_unless(is_complete && is_file_used(parsed, &plans))
+    Failure::partial_unless(is_file_used(parsed, &plans, terminal) && is_complete)
 }
 
-/// Returns false if `--from-file` has no rows for a group that `--group` names, or for any group at all.
-pub fn is_file_used(parsed: &Parsed, plans: &[(String, Plan)]) -> bool {
+/// Returns false if `--from-file` has no rows for a group that `--group` names, or for any group at all, or if it has
+/// rows for a group that `--all-groups` does not find.
+pub fn is_file_used(parsed: &Parsed, plans: &[(String, Plan)], terminal: &mut Terminal<'_>) -> bool {
+    let path = parsed.all("from-file").first().filter(|_| parsed.has("all-groups"));
+    let named = path.and_then(|path| from_file(path, parsed).ok()).unwrap_or_default();
+    let is_planned = |name: &String| plans.iter().any(|(group, _)| group == name || printable(group) == *name);
+    let missing: Vec<String> = named.into_keys().filter(|name| !is_planned(name)).collect();
+    if !missing.is_empty() {
+        let text = format!(
+            "The rows of these groups are ignored because they are not listed; name them with --group: {}",
+            missing.join(", ")
+        );
+        terminal.log("WARN", &printable(text), CLASS);
+        return false;
+    }
     let used = plans.iter().filter(|(_, plan)| !plan.is_empty()).count();
     !parsed.has("from-file") || (used > 0 && (used == plans.len() || parsed.has("all-groups")))
 }

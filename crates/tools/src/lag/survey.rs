@@ -6,12 +6,11 @@ use std::time::Duration;
 use protocol::error::ErrorCode;
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
-use crate::client::groups::GroupDescription;
+use crate::client::groups::{GroupDescription, OFFSETS_TOPIC};
 use crate::client::visibility::Visibility;
 use crate::client::{Client, ClientError, Topics};
 use crate::props::Props;
 
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 /// A person waits for the answer, and "unknown" is one.
 const CALL_TIMEOUT: Duration = Duration::from_secs(5);
 
@@ -160,9 +159,7 @@ fn list(client: &mut Client, visibility: &Visibility) -> Result<(BTreeSet<String
     let reads_topics = |protocol: &str| matches!(protocol, "" | "consumer" | "share" | "streams");
     let groups = client.list_groups(&[], &[])?.into_iter().filter(|group| reads_topics(&group.protocol_type));
     let names = groups.map(|group| group.group_id).collect();
-    client.refresh("describeTopics", Topics::Named(&[OFFSETS_TOPIC]), false)?;
-    let partitions = client.metadata.topics.get(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.keys());
-    let offline = partitions.filter(|partition| client.metadata.leader(OFFSETS_TOPIC, **partition).is_none()).count();
+    let offline = client.offline_coordinators()?;
     let mut omissions = Vec::new();
     if offline > 0 {
         omissions

@@ -50,13 +50,13 @@ pub fn delete<'a>(topics: &'a [String], client: &mut Client) -> Vec<(&'a String,
     topics.iter().filter_map(|topic| Some((topic, client.delete_topic(topic).err()?))).collect()
 }
 
-/// Deletes the topics that the options of `--reset-offsets` name.
+/// Deletes the topics that the options of `--reset-offsets` name, and returns whether all are gone.
 pub fn delete_after_reset(
     parsed: &Parsed,
     group: &str,
     client: &mut Client,
     terminal: &mut Terminal<'_>,
-) -> Result<(), Failure> {
+) -> Result<bool, Failure> {
     let topics = match parsed.has("delete-all-internal-topics") {
         true => of_group(group, client, terminal)?,
         false => parsed.all("delete-internal-topic").to_vec(),
@@ -67,6 +67,7 @@ pub fn delete_after_reset(
             _ => format!("due to {}", error.exception()),
         };
         group_error(&format!("Deleting internal topics for group '{group}' failed {reason}"), terminal);
+        return Ok(false);
     }
-    Ok(())
+    Ok(true)
 }

@@ -84,7 +84,13 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Ok(connected) => connected,
         Err(stop) => return stop.report(&USAGE, terminal),
     };
-    run(&parsed, &mut client, terminal).unwrap_or_else(|failure| match failure {
+    let result = run(&parsed, &mut client, terminal);
+    let result =
+        result.and_then(|code| match code == 0 && crate::groups::has_unlisted_groups(&parsed, &mut client, terminal) {
+            true => Err(Failure::Partial),
+            false => Ok(code),
+        });
+    result.unwrap_or_else(|failure| match failure {
         Failure::Partial => TOLERATED_FAILURE,
         // Unlike the other group tools of Kafka, this one exits with 1.
         failure => failure.report(&USAGE, "streams", terminal).min(1),
@@ -318,18 +324,20 @@ fn reset_offsets(
             continue;
         }
         let partitions = reset_scope(parsed, &group, client, terminal)?;
-        is_complete &= !(partitions.is_empty() && parsed.has("input-topic"));
         let mut plan = reset::plan(parsed, &group, &partitions, reset::committed_offsets, client, terminal)?;
         partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
+        let is_refused = partitions.is_empty() && parsed.has("input-topic");
+        is_complete &= !is_refused;
         if parsed.has("execute") {
             reset::commit(&group, &plan, client)?;
-            if state.is_some() {
-                internal_topics::delete_after_reset(parsed, &group, client, terminal)?;
+            // DIFFERS: Kafka's streams-groups tool deletes the internal topics although it has refused the reset. Zwirn's keeps them.
+            if state.is_some() && !(is_refused || (plan.is_empty() && parsed.has("from-file"))) {
+                is_complete &= internal_topics::delete_after_reset(parsed, &group, client, terminal)?;
             }
         }
         plans.push((group, plan));
     }
-    let result = Failure::partial_unless(is_complete && reset::is_file_used(parsed, &plans));
+    let result = Failure::partial_unless(reset::is_file_used(parsed, &plans, terminal) && is_complete);
     if parsed.has("export") {
         reset::show(parsed, &plans, terminal);
         return result;

@@ -15,6 +15,7 @@ use crate::security::Passwords;
 
 /// This file marks a directory as a development cluster's. Nothing is removed from a directory without it.
 const MARK: &str = "dev.properties";
+const MARK_HEAD: &str = "# The development cluster in this directory, made by zwirn dev.";
 const SOCKET: &str = "dev.sock";
 const DEFAULT: &str = ".zwirn";
 
@@ -75,10 +76,7 @@ impl ClusterDir {
             Ok(text) => text,
             Err(error) if error.kind() == ErrorKind::NotFound => {
                 return match fs::read_dir(&self.dir).map(|mut entries| entries.next().is_some()) {
-                    Ok(true) => Err(format!(
-                        "{} was not made by zwirn dev, so nothing is changed in it; choose another with --dir",
-                        self.dir.display()
-                    )),
+                    Ok(true) => Err(self.not_own()),
                     _ => Ok(None),
                 };
             }
@@ -94,7 +92,19 @@ impl ClusterDir {
             })
         };
         let broken = format!("{} is damaged; zwirn dev purge{} removes the directory", path.display(), self.option());
-        known().map(Some).ok_or(broken)
+        known().map(Some).ok_or_else(|| if self.is_own() { broken } else { self.not_own() })
+    }
+
+    /// Other programs have files with the marker's name too.
+    fn is_own(&self) -> bool {
+        fs::read(self.dir.join(MARK)).is_ok_and(|text| text.starts_with(MARK_HEAD.as_bytes()))
+    }
+
+    fn not_own(&self) -> String {
+        format!(
+            "{} was not made by zwirn dev, so nothing is changed in it; choose another with --dir",
+            self.dir.display()
+        )
     }
 
     /// Returns the directory's cluster, or creates one. The number of nodes is fixed, but the ports may change.
@@ -127,7 +137,7 @@ impl ClusterDir {
         self.check_owner(&known)?;
         fs::create_dir_all(&self.dir).map_err(|error| cannot(&self.dir, &error))?;
         let text = format!(
-            "# The development cluster in this directory, made by zwirn dev.\ncluster.id={}\nbrokers={}\nport={}\n{}",
+            "{MARK_HEAD}\ncluster.id={}\nbrokers={}\nport={}\n{}",
             known.cluster_id,
             known.brokers,
             known.port,
@@ -156,7 +166,7 @@ impl ClusterDir {
     }
 
     pub fn purge(&self) -> Result<(), String> {
-        if !self.dir.join(MARK).is_file() && self.known()?.is_none() {
+        if !self.is_own() && self.known()?.is_none() {
             say!("There is no cluster in {}.", self.dir.display());
             return Ok(());
         }
@@ -202,6 +212,8 @@ mod tests {
         fs::create_dir_all(dir.join("node-2")).unwrap();
         fs::write(dir.join("node-2/meta.properties"), "version=1\ncluster.id=another\n").unwrap();
         assert!(claim(None, 9092).err().unwrap().contains("belongs to cluster another"));
+        fs::write(dir.join(MARK), "db.url=x\n").unwrap();
+        assert!(place.purge().unwrap_err().contains("not made by zwirn dev"));
         fs::remove_file(dir.join(MARK)).unwrap();
         assert!(claim(None, 9092).err().unwrap().contains("not made by zwirn dev"));
         fs::remove_dir_all(dir).unwrap();
