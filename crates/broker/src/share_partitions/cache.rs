@@ -207,16 +207,15 @@ impl SharePartitions {
     }
 
     fn activate(&mut self, key: CacheKey, stored: &StoredState, start_offset: i64, world: &World<'_>) {
-        let Some(cached) = self.partitions.get(&key) else { return };
+        if self.partitions.contains_key(&key) && !self.admit_stored_ranges(key.1, stored.batches.len(), world) {
+            return self.fail_load(key, ErrorCode::CoordinatorNotAvailable, world);
+        }
+        let Some(cached) = self.partitions.get_mut(&key) else { return };
         let config = self.groups[&key.1].settings.delivery;
         let Some(state) = SharePartition::load(stored, start_offset, cached.load_epoch, config, self.planted) else {
             self.report_state_failure(key, ErrorCode::CorruptMessage, true);
             return self.fail_load(key, ErrorCode::UnknownServerError, world);
         };
-        if !self.admit_stored_ranges(key.1, state.range_count(), world) {
-            return self.fail_load(key, ErrorCode::CoordinatorNotAvailable, world);
-        }
-        let cached = self.partitions.get_mut(&key).expect("found above");
         cached.stage = Stage::Active(state);
         self.metrics.load_ms.add(world.now.mono_ms - cached.start_since.1);
         self.runnable.extend(&cached.waiters);

@@ -337,11 +337,13 @@ impl SharePartitions {
                 read_ahead: &mut read_ahead_left,
             };
             limits.ranges_max = allowance.ranges_max(key, self, world);
-            match self.read(key, &fetch.session.member, limits, budget, replicas, world) {
+            let ranges = self.range_count(key);
+            let progress = self.read(key, &fetch.session.member, limits, budget, replicas, world);
+            allowance.take_ranges(self.range_count(key).saturating_sub(ranges));
+            match progress {
                 Ok(ReadProgress::Delivered(delivery)) => {
                     limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
-                    allowance.take_ranges(delivery.acquired.len());
                     (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
                     self.session_mut(&fetch.session).into_iter().for_each(|it| _ = it.acquired_from.insert(key.0));
                     if is_first {

@@ -1,7 +1,7 @@
 //! The memory of share sessions, cached share partitions and their records in flight.
 //!
 //! A group may hold four times what remains free, and all groups of a client 16 times. A group's partitions count for each client
-//! that has a session in it.
+//! that has a session in it. A client with little memory has a reserve beyond the limit.
 
 use coordinator::share_partition::SharePartition;
 use replication::PartitionKey;
@@ -100,11 +100,14 @@ impl SharePartitions {
 
     /// Returns the bytes that a client may add to a group.
     fn room(&self, group: Option<&Group>, client: ClientKey, limit: usize) -> usize {
-        let (free, is_own) = (limit.saturating_sub(self.memory_bytes()), |session: &Session| session.client == client);
+        let (total, is_own) = (self.memory_bytes(), |session: &Session| session.client == client);
         let own_groups = self.groups.values().filter(|group| group.sessions.values().any(is_own));
-        let room = |held: usize, factor: usize| free.saturating_mul(factor).saturating_sub(held) / (factor + 1);
-        room(group.map_or(0, |group| group.bytes(|_| true)), 4)
-            .min(room(own_groups.map(|group| group.bytes(is_own)).sum(), 16))
+        let own: usize = own_groups.map(|group| group.bytes(is_own)).sum();
+        let room = |held: usize, factor: usize| {
+            limit.saturating_sub(total).saturating_mul(factor).saturating_sub(held) / (factor + 1)
+        };
+        let reserve = (limit / 16).saturating_sub(own).min((limit + limit / 2).saturating_sub(total));
+        room(group.map_or(0, |group| group.bytes(|_| true)), 4).min(room(own, 16)).max(reserve)
     }
 
     /// Whether `limit` has room for those of `named` that the member's session lacks. Each comes with whether this broker has it.
@@ -126,7 +129,7 @@ impl SharePartitions {
         more == 0 || more <= self.room(group, client, limit)
     }
 
-    /// Whether a group may load a partition with this many ranges. One without a session loads it only to store its start offset.
+    /// Whether a group may load a partition with this many stored ranges. One without a session loads it only to store its start offset.
     pub(super) fn admit_stored_ranges(&mut self, id: GroupId, count: usize, world: &World<'_>) -> bool {
         let group = &self.groups[&id];
         let Some(session) = group.sessions.values().next().filter(|_| count > INCLUDED_RANGES) else {

@@ -98,8 +98,10 @@ impl SharePartition {
 
     /// Returns how many ranges the acknowledgements add at most. They must be sorted by offset.
     pub fn added_ranges(&self, acknowledgements: &[Acknowledgement]) -> usize {
+        let finishes = |one: &Acknowledgement| matches!(one.kind, AcknowledgeType::Accept | AcknowledgeType::Gap);
+        let runs = acknowledgements.chunk_by(|a, b| a.offsets.end == b.offsets.start && finishes(a) && finishes(b));
         let mut bounds: Vec<i64> =
-            acknowledgements.iter().flat_map(|one| [one.offsets.start, one.offsets.end]).collect();
+            runs.flat_map(|run| [run[0].offsets.start, run[run.len() - 1].offsets.end]).collect();
         bounds.dedup();
         bounds.into_iter().filter(|bound| self.ranges.is_inside_range(*bound)).count()
     }

@@ -200,6 +200,8 @@ fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
     assert_eq!(s.acquire("a", limits), []);
     let accept = |start, end| [Acknowledgement { offsets: OffsetRange::new(start, end), kind: Accept }];
     assert_eq!([accept(1_001, 1_006), accept(1_003, 1_004)].map(|all| s.partition.added_ranges(&all)), [0, 2]);
+    let marker = Acknowledgement { offsets: OffsetRange::new(1_004, 1_006), kind: Gap };
+    assert_eq!(s.partition.added_ranges(&[accept(1_002, 1_004)[0], marker]), 0);
 }
 
 #[test]

@@ -70,6 +70,8 @@ pub struct ShareStateShard {
 /// Each share partition may always have this many ranges.
 const INCLUDED_BATCHES: usize = 16;
 const BATCH_BYTES: usize = 32;
+/// The stored codes of acknowledged and archived records.
+const FINISHED_STATES: [i8; 2] = [2, 4];
 
 fn invalid(message: &'static str) -> StateError {
     StateError { code: ErrorCode::InvalidRequest, message }
@@ -237,7 +239,7 @@ impl ShareStateShard {
     }
 
     /// Returns how much a write adds to [`ShareStateShard::extra_bytes`]. The result is exact only if it may exceed `room`. A small
-    /// write at the start offset counts as nothing, because it lets the state shrink.
+    /// write that only finishes the oldest records counts as nothing, because the next write drops them.
     pub fn growth(&self, key: &SharePartitionKey, write: &StateWrite, room: usize) -> usize {
         let Some(state) = self.states.get(key) else { return 0 };
         let (start_offset, before) = (state.start_offset.max(write.start_offset), state.batches.len());
@@ -247,8 +249,12 @@ impl ShareStateShard {
             return at_most;
         }
         let after = batches::combine(&state.batches, &write.batches, start_offset).len();
-        let is_at_start = write.batches.iter().any(|batch| batch.first_offset <= start_offset);
-        if is_at_start && after <= before + 2 { 0 } else { growth(after) }
+        let is_finished = |batch: &StateBatch| FINISHED_STATES.contains(&batch.delivery_state);
+        let is_next = |pair: &[StateBatch]| pair[0].last_offset.checked_add(1) == Some(pair[1].first_offset);
+        let finishes_start = write.batches.first().is_some_and(|first| first.first_offset <= start_offset)
+            && write.batches.iter().all(is_finished)
+            && write.batches.windows(2).all(is_next);
+        if finishes_start && after <= before + INCLUDED_BATCHES { 0 } else { growth(after) }
     }
 
     fn summary(&self, key: &SharePartitionKey) -> StateSummary {

@@ -296,4 +296,5 @@ fn only_writes_that_leave_more_gaps_need_memory() {
     assert_eq!(h.shard.extra_bytes().next(), Some(("g", 4 * BATCH_BYTES)));
     let growth = |first, last| h.shard.growth(&key, &write(0, 0, &[batch(first, last, 2, 1)]), 0);
     assert_eq!([growth(100, 100), growth(4, 5), growth(0, 0)], [BATCH_BYTES, 0, 0]);
+    assert_eq!(h.shard.growth(&key, &write(0, 0, &[batch(0, 0, 2, 1), batch(100, 100, 2, 1)]), 0), 2 * BATCH_BYTES);
 }
