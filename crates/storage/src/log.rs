@@ -401,6 +401,12 @@ impl Log {
         Ok(SequenceCheck::Next)
     }
 
+    /// The number of producer ids in memory, with those that wait for a verification or have failed it.
+    #[inline]
+    pub fn producer_id_count(&self) -> usize {
+        self.producers.entries().len() + self.verifications.len()
+    }
+
     /// Prepares the append of a transactional batch. Returns `None` if its transaction is already
     /// open in this log. Otherwise the caller must verify it with the coordinator and pass the
     /// guard to the append. `has_own_epoch` means transaction version 2.

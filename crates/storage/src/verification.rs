@@ -10,6 +10,10 @@ use std::collections::BTreeMap;
 use protocol::error::ErrorCode;
 use protocol::records::BatchHeader;
 
+/// A rejected verification stays until it expires, because it keeps the producer's batches in order. Those of offset commits have no
+/// sequence, so the older ones are dropped beyond this number.
+const UNORDERED_MAX: usize = 10_000;
+
 /// Identifies one verification. A guard is valid only until its transaction opens or ends. With the
 /// producer id alone, a late response could open the producer's next transaction without
 /// verification.
@@ -48,6 +52,10 @@ pub(crate) struct Verifications {
 impl Verifications {
     pub fn begin(&mut self, producer: (i64, i16), sequence: i32, has_own_epoch: bool, now_ms: i64) -> Guard {
         let (id, epoch) = producer;
+        if self.pending.len() > UNORDERED_MAX && self.next.is_multiple_of(UNORDERED_MAX as u64 / 2) {
+            let oldest = self.next - UNORDERED_MAX as u64 / 2;
+            self.pending.retain(|_, pending| pending.lowest_sequence >= 0 || pending.guard.0 > oldest);
+        }
         let next = &mut self.next;
         let pending = self.pending.entry(id).or_insert_with(|| {
             *next += 1;
@@ -63,6 +71,10 @@ impl Verifications {
             (pending.epoch, pending.lowest_sequence) = (epoch, sequence);
         }
         pending.guard
+    }
+
+    pub fn len(&self) -> usize {
+        self.pending.len()
     }
 
     pub fn allows(&self, producer_id: i64, verification: Verification) -> bool {
@@ -99,5 +111,22 @@ impl Verifications {
 
     pub fn expire(&mut self, now_ms: i64, expiration_ms: i64) {
         self.pending.retain(|_, pending| now_ms - pending.since_ms < expiration_ms);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn invented_ids_of_offset_commits_are_forgotten() {
+        let mut verifications = Verifications::default();
+        let ordered = verifications.begin((0, 0), 0, true, 0);
+        let last = (1..50_000).map(|id| verifications.begin((id, 0), -1, true, 0)).max_by_key(|guard| guard.0).unwrap();
+        assert!(verifications.len() <= 2 * UNORDERED_MAX);
+        assert!(
+            verifications.allows(0, Verification::Verified(ordered))
+                && verifications.allows(49_999, Verification::Verified(last))
+        );
     }
 }

@@ -426,8 +426,19 @@ fn begin_verifications(
             verified.partitions.insert(key, Err(ErrorCode::InvalidProducerIdMapping));
             continue;
         }
+        let memory = replicas.producer_memory;
         let Some(partition) = replicas.get_mut(key) else { continue };
-        match partition.begin_verification(of_batch, header.base_sequence, support.adds, call.world.now) {
+        let ids = partition.log().producer_id_count();
+        // The append refuses this batch.
+        if !memory.admits(ids, || MemoryBudget::of(call.world.config).producers())
+            && is_of_new_producer(bytes, partition)
+        {
+            continue;
+        }
+        let begun = partition.begin_verification(of_batch, header.base_sequence, support.adds, call.world.now);
+        let added = partition.log().producer_id_count().saturating_sub(ids);
+        replicas.producer_memory.add(added);
+        match begun {
             Ok(None) => {}
             Ok(Some(guard)) => {
                 verified.partitions.insert(key, Ok(guard));
@@ -552,8 +563,7 @@ fn append_produced(
     let (partition, _) = replicas.writable(key, by_id, len, &call.world)?;
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
-    let (ids, limit) =
-        (partition.log().producers().entries().len(), || MemoryBudget::of(call.world.config).producers());
+    let (ids, limit) = (partition.log().producer_id_count(), || MemoryBudget::of(call.world.config).producers());
     if !producer_memory.admits(ids, limit) && is_of_new_producer(&bytes, partition) {
         return Err(AppendRejection::at_limit(Limit::Producers(limit())));
     }
@@ -566,7 +576,7 @@ fn append_produced(
     ) {
         Ok(info) => {
             let log_start = partition.log().log_start_offset();
-            let added = partition.log().producers().entries().len().saturating_sub(ids);
+            let added = partition.log().producer_id_count().saturating_sub(ids);
             replicas.producer_memory.add(added);
             replicas.touch(key);
             Ok((info, log_start))

@@ -18,7 +18,7 @@ pub(crate) struct ProducerMemory {
 
 impl ProducerMemory {
     pub fn count<'a>(partitions: impl Iterator<Item = &'a Partition>) -> ProducerMemory {
-        ProducerMemory { ids: partitions.map(|partition| partition.log().producers().entries().len()).sum() }
+        ProducerMemory { ids: partitions.map(|partition| partition.log().producer_id_count()).sum() }
     }
 
     pub fn bytes(self) -> usize {

@@ -27,7 +27,10 @@ impl GroupShard {
         now: Now,
     ) {
         let metadata_bytes: usize = request.protocols.iter().map(|p| 8 + p.name.len() + p.metadata.len()).sum();
-        self.cx.changed.note(&request.group_id, 64 + client.client_id.len() + metadata_bytes);
+        let name_bytes = request.member_id.len()
+            + request.protocol_type.len()
+            + request.group_instance_id.as_deref().map_or(0, str::len);
+        self.cx.changed.note(&request.group_id, 64 + client.client_id.len() + name_bytes + metadata_bytes);
         let joined = match self.groups.get_mut(request.group_id.as_ref()) {
             Some(Group::Consumer(group)) if !group.is_empty() => group
                 .classic_join(request, version, client, cluster, token, &mut self.cx, now)

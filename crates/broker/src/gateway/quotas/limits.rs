@@ -2,15 +2,43 @@
 //! `ClientQuotaManager.DefaultQuotaCallback`).
 
 use std::collections::BTreeMap;
+use std::hash::BuildHasher;
 
 use metadata::image::QuotaEntity;
 use metadata::quotas::{CLIENT_ID, USER};
+use rustc_hash::FxBuildHasher;
+
+const CLIENT_ID_BYTES_MAX: usize = 255;
+const SMALL_USER_SCOPES: usize = 100;
 
 /// The clients that share one quota. An empty field matches all clients.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct Scope {
     user: String,
     client: String,
+}
+
+impl Scope {
+    /// The scope that a user's clients share while there are too many scopes.
+    pub fn overflow_of(user: &str) -> Scope {
+        Scope { user: user.to_owned(), client: "\0".to_owned() }
+    }
+
+    /// Whether its user has few of the scopes. A scope of all users never counts as that.
+    pub fn is_of_small_user<V>(&self, scopes: &BTreeMap<Scope, V>) -> bool {
+        let own = scopes
+            .range(Scope { user: self.user.clone(), client: String::new() }..)
+            .take_while(|(scope, _)| scope.user == self.user);
+        !self.user.is_empty() && own.take(SMALL_USER_SCOPES).count() < SMALL_USER_SCOPES
+    }
+}
+
+/// Replaces the end of a long client id with a hash, because scopes and waiting requests keep the id.
+pub(crate) fn shortened(id: String) -> String {
+    match id.len() > CLIENT_ID_BYTES_MAX {
+        true => format!("{}#{:016x}", &id[..id.floor_char_boundary(CLIENT_ID_BYTES_MAX)], FxBuildHasher.hash_one(&id)),
+        false => id,
+    }
 }
 
 /// One component of a quota entity: absent (`None`), the default (`Some(None)`) or a name.
@@ -31,7 +59,7 @@ impl Limits {
         let found = quotas.iter().filter(|(entity, _)| is_client(entity));
         let by_entity = found.filter_map(|(entity, values)| {
             let value = *values.get(key)?;
-            Some(((part(entity, USER), part(entity, CLIENT_ID)), value))
+            Some(((part(entity, USER), part(entity, CLIENT_ID).map(|name| name.map(shortened))), value))
         });
         Self { by_entity: by_entity.collect() }
     }
@@ -80,6 +108,16 @@ mod tests {
             (entity, [("k".to_owned(), *value)].into())
         });
         Limits::of_key(&quotas.collect(), "k")
+    }
+
+    #[test]
+    fn a_user_with_many_long_client_ids_takes_no_scope_from_another() {
+        let scope =
+            |user: &str, id: usize| limits(&[("UC", 1.0)]).resolve(user, &shortened(format!("{id:0>400}"))).unwrap().1;
+        let mut all: BTreeMap<Scope, ()> = (0..super::super::SENSORS_MAX).map(|id| (scope("heavy", id), ())).collect();
+        assert!(all.len() == super::super::SENSORS_MAX && all.keys().all(|scope| scope.client.len() < 300));
+        let mut tracked = |user| super::super::tracked(&mut all, scope(user, 1 << 20), user, |()| false);
+        assert_eq!([tracked("heavy"), tracked("other")], [Scope::overflow_of("heavy"), scope("other", 1 << 20)]);
     }
 
     #[test]

@@ -34,8 +34,8 @@ pub(crate) struct QuotaClient {
     id: String,
 }
 
-/// The limit on tracked rates of one kind. Idle rates are evicted first. Clients beyond the limit share one rate, so
-/// inventing client ids gains nothing.
+/// The limit on tracked rates of one kind. Idle rates are evicted first. Beyond the limit, the further clients of a user with many
+/// share one rate, so inventing client ids gains nothing and costs other users nothing.
 const SENSORS_MAX: usize = 10_000;
 
 /// The report of a delay names at most this many topics.
@@ -64,15 +64,19 @@ impl<K> Default for Meter<K> {
     }
 }
 
-/// Returns the rate of `key`, creating it if needed, or the rate of `shared` if the map is full.
-fn rate_of<K: Ord>(rates: &mut BTreeMap<K, Rate>, key: K, shared: K, window: Window, now_ms: i64) -> &mut Rate {
-    if rates.len() >= SENSORS_MAX && !rates.contains_key(&key) {
-        rates.retain(|_, rate| !rate.is_quiet(now_ms));
-        if rates.len() >= SENSORS_MAX {
-            return rates.entry(shared).or_insert_with(|| Rate::new(window));
-        }
+/// Returns whether the map has `key` or room for it, after evicting the idle entries.
+fn has_room<K: Ord, V>(map: &mut BTreeMap<K, V>, key: &K, mut is_idle: impl FnMut(&mut V) -> bool) -> bool {
+    if map.len() < SENSORS_MAX || map.contains_key(key) {
+        return true;
     }
-    rates.entry(key).or_insert_with(|| Rate::new(window))
+    map.retain(|_, value| !is_idle(value));
+    map.len() < SENSORS_MAX
+}
+
+/// Returns the key under which a scope of `user` is tracked.
+fn tracked<V>(map: &mut BTreeMap<Scope, V>, scope: Scope, user: &str, is_idle: impl FnMut(&mut V) -> bool) -> Scope {
+    let fits = has_room(map, &scope, is_idle) || (map.len() < 2 * SENSORS_MAX && scope.is_of_small_user(map));
+    if fits { scope } else { Scope::overflow_of(user) }
 }
 
 pub(crate) struct Quotas {
@@ -161,7 +165,8 @@ impl Quotas {
         let window = self.window;
         let meter = self.meter(kind);
         let Some((limit, scope)) = meter.limits.resolve(&client.user, &client.id) else { return 0 };
-        let rate = rate_of(&mut meter.rates, scope, Scope::default(), window, now.mono_ms);
+        let scope = tracked(&mut meter.rates, scope, &client.user, |rate| rate.is_quiet(now.mono_ms));
+        let rate = meter.rates.entry(scope).or_insert_with(|| Rate::new(window));
         if value > 0.0 {
             rate.record(value, now.mono_ms);
         }
@@ -174,12 +179,9 @@ impl Quotas {
     /// Returns the time until the scope's share fetches are paid for. A rate forgets an excess after its windows, so many
     /// consumers that each wait longer would together exceed their quota for good.
     fn add_share_debt(&mut self, client: &QuotaClient, bytes: u64, now: Now) -> i64 {
-        let Some((limit, mut scope)) = self.fetch.limits.resolve(&client.user, &client.id) else { return 0 };
+        let Some((limit, scope)) = self.fetch.limits.resolve(&client.user, &client.id) else { return 0 };
         let idle_ms = now.mono_ms as f64 - self.window.whole_seconds() * 1000.0;
-        if self.share_debts.len() >= SENSORS_MAX && !self.share_debts.contains_key(&scope) {
-            self.share_debts.retain(|_, paid_ms| *paid_ms > idle_ms);
-            scope = if self.share_debts.len() >= SENSORS_MAX { Scope::default() } else { scope };
-        }
+        let scope = tracked(&mut self.share_debts, scope, &client.user, |paid_ms| *paid_ms <= idle_ms);
         let paid_ms = self.share_debts.entry(scope).or_insert(idle_ms);
         *paid_ms = paid_ms.max(idle_ms) + bytes as f64 * 1000.0 / limit;
         ((*paid_ms - now.mono_ms as f64) as i64).clamp(0, WAIT_MAX_MS)
@@ -203,22 +205,23 @@ impl Quotas {
         let Some((rate, scope)) = found else { return MutationQuota::unlimited() };
         let burst = self.mutation_window.samples as f64 * self.mutation_window.size_ms as f64 / 1000.0 * rate;
         let fresh = Bucket::full(rate, burst, now.mono_ms);
-        let bucket = self.mutations.get(&scope).map_or(fresh, |kept| Bucket { rate, burst, ..*kept });
+        let overflow = || {
+            self.mutations
+                .get(&Scope::overflow_of(&cx.client.as_deref()?.user))
+                .filter(|_| self.mutations.len() >= SENSORS_MAX)
+        };
+        let bucket = self.mutations.get(&scope).or_else(overflow).map_or(fresh, |kept| Bucket { rate, burst, ..*kept });
         MutationQuota::limited(bucket, cx.reply.version >= strict_from, now.mono_ms)
     }
 
     pub fn give_back(&mut self, cx: &Context, quota: &MutationQuota) {
         let Some(bucket) = quota.bucket() else { return };
-        let found = cx.client.as_deref().and_then(|c| self.mutation_limits.resolve(&c.user, &c.id));
-        let Some((_, scope)) = found else { return };
-        if self.mutations.len() >= SENSORS_MAX && !self.mutations.contains_key(&scope) {
-            let now_ms = bucket.updated_ms;
-            self.mutations.retain(|_, kept| {
-                kept.refill(now_ms);
-                kept.tokens < kept.burst
-            });
-        }
-        let key = if self.mutations.len() >= SENSORS_MAX { Scope::default() } else { scope };
+        let Some(client) = cx.client.as_deref() else { return };
+        let Some((_, scope)) = self.mutation_limits.resolve(&client.user, &client.id) else { return };
+        let key = tracked(&mut self.mutations, scope, &client.user, |kept| {
+            kept.refill(bucket.updated_ms);
+            kept.tokens >= kept.burst
+        });
         self.mutations.insert(key, bucket);
     }
 
@@ -226,8 +229,9 @@ impl Quotas {
     fn connected(&mut self, peer: IpAddr, now: Now) -> i64 {
         let limits = &self.connection_limits;
         let Some(limit) = limits.get(&Some(peer)).or_else(|| limits.get(&None)).copied() else { return 0 };
-        let shared = IpAddr::V4(Ipv4Addr::UNSPECIFIED);
-        let rate = rate_of(&mut self.connections, peer, shared, self.window, now.mono_ms);
+        let is_tracked = has_room(&mut self.connections, &peer, |rate| rate.is_quiet(now.mono_ms));
+        let key = if is_tracked { peer } else { IpAddr::V4(Ipv4Addr::UNSPECIFIED) };
+        let rate = self.connections.entry(key).or_insert_with(|| Rate::new(self.window));
         rate.record(1.0, now.mono_ms);
         let wait_ms = rate.wait_ms(limit, now.mono_ms).min(self.window.size_ms);
         if wait_ms > 0 {
@@ -258,7 +262,7 @@ impl Gateway {
     /// Identifies a request's sender if quotas exist. This node's own requests count as the anonymous user.
     pub(super) fn quota_client(&self, frame: &[u8], principal: Option<&Principal>) -> Option<Arc<QuotaClient>> {
         let user = || principal.map_or_else(|| Principal::anonymous().name, |principal| principal.name.clone());
-        self.quotas.is_on().then(|| Arc::new(QuotaClient { user: user(), id: client_id(frame) }))
+        self.quotas.is_on().then(|| Arc::new(QuotaClient { user: user(), id: limits::shortened(client_id(frame)) }))
     }
 
     /// Returns the throttle time from the request quota and mutes the connection for that long.
