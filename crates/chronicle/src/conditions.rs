@@ -66,6 +66,8 @@ pub fn lacks_controller(all: &[MergedEvent]) -> bool {
     leaders.max().is_some_and(|leader| leader < 0)
 }
 
+type Partitions<'a> = BTreeSet<(&'a str, i32)>;
+
 struct Scope<'a> {
     all: &'a [MergedEvent],
     subject: &'a Subject,
@@ -167,7 +169,7 @@ impl Scope<'_> {
     }
 
     fn leaderless(&self) -> Vec<String> {
-        let mut groups: BTreeMap<(&[i32], &[i32]), BTreeSet<(&str, i32)>> = BTreeMap::new();
+        let mut groups: BTreeMap<(&[i32], &[i32]), Partitions<'_>> = BTreeMap::new();
         for entry in self.all {
             if let EventKind::NoLeader { topic, partition, eligible, absent } = &entry.event.kind
                 && absent.iter().chain([&entry.node]).any(|node| self.covers(*node, topic, Some(*partition)))
@@ -175,7 +177,7 @@ impl Scope<'_> {
                 groups.entry((eligible, absent)).or_default().insert((topic, *partition));
             }
         }
-        let line = |((eligible, absent), partitions): ((&[i32], &[i32]), BTreeSet<(&str, i32)>)| {
+        let line = |((eligible, absent), partitions): ((&[i32], &[i32]), Partitions<'_>)| {
             let (topic, partition) = partitions.first().copied().unwrap_or_default();
             let wait = match (eligible, absent) {
                 ([], []) => "no replica is known to be complete, and the controller cannot compare the logs".to_owned(),

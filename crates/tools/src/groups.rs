@@ -71,14 +71,13 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
 /// Warns if the command is about all groups, and no broker lists some of them.
 // DIFFERS: Kafka's group tools leave out the groups of an offline coordinator without a word. Zwirn's warn.
 pub fn has_unlisted_groups(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> bool {
-    let offline =
-        if parsed.has("list") || parsed.has("all-groups") { client.offline_coordinators().unwrap_or(0) } else { 0 };
-    if offline > 0 {
+    let may_lack = (parsed.has("list") || parsed.has("all-groups")) && client.may_have_offline_groups().unwrap_or(true);
+    if may_lack {
         terminal.error(format_args!(
-            "Groups may be missing: {OFFSETS_TOPIC} has no leader for {offline} of its partitions."
+            "Groups may be missing, because not every partition of {OFFSETS_TOPIC} is known to have a leader."
         ));
     }
-    offline > 0
+    may_lack
 }
 
 /// Creates the admin client of the group tools.

@@ -1,6 +1,7 @@
 //! A consumer without a group. It looks up offsets and fetches from the partition leaders, and it never commits.
 
 use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use protocol::enums::{list_offsets_timestamp, replica_id};
@@ -37,6 +38,8 @@ pub struct FetchConfig {
     pub partition_max_bytes: i32,
     pub reset: Reset,
     pub check_crcs: bool,
+    /// The leader is asked whether its log still has the last batch that was read; see [`Consumer::take_truncations`].
+    pub detects_truncation: bool,
 }
 
 impl Default for FetchConfig {
@@ -49,6 +52,7 @@ impl Default for FetchConfig {
             partition_max_bytes: 1 << 20,
             reset: Reset::Latest,
             check_crcs: true,
+            detects_truncation: false,
         }
     }
 }
@@ -70,13 +74,24 @@ pub struct Consumer {
     positions: BTreeMap<TopicPartition, Option<i64>>,
     /// The high watermarks in the latest responses.
     ends: BTreeMap<TopicPartition, i64>,
+    /// The position after each partition's last batch, with that batch's leader epoch.
+    epochs: BTreeMap<TopicPartition, (i64, i32)>,
+    truncations: Vec<(TopicPartition, Range<i64>)>,
     /// Rotates the partition that comes first in a fetch, so that a busy one cannot starve the others.
     turn: usize,
 }
 
 impl Consumer {
     pub fn new(client: Client, config: FetchConfig) -> Consumer {
-        Consumer { client, config, positions: BTreeMap::new(), ends: BTreeMap::new(), turn: 0 }
+        Consumer {
+            client,
+            config,
+            positions: BTreeMap::new(),
+            ends: BTreeMap::new(),
+            epochs: BTreeMap::new(),
+            truncations: Vec::new(),
+            turn: 0,
+        }
     }
 
     /// Assigns a partition. Without an offset, the reset policy chooses the position.
@@ -108,6 +123,11 @@ impl Consumer {
     /// Returns all assigned partitions, including those without a position yet.
     pub fn assigned(&self) -> Vec<TopicPartition> {
         self.positions.keys().cloned().collect()
+    }
+
+    /// Returns the offsets that were read and that a leader has lost since. Their partitions continue at the first of them.
+    pub fn take_truncations(&mut self) -> Vec<(TopicPartition, Range<i64>)> {
+        std::mem::take(&mut self.truncations)
     }
 
     pub fn reset(&self) -> Reset {
@@ -204,10 +224,15 @@ impl Consumer {
             let id = self.client.metadata.topics.get(&key.0).map_or(Uuid::ZERO, |topic| topic.id);
             let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
             let (name, id) = if by_id { ("", id) } else { (key.0.as_str(), Uuid::ZERO) };
+            let last = self
+                .epochs
+                .get(key)
+                .filter(|(at, _)| at == offset && version >= FetchPartition::LAST_FETCHED_EPOCH_SINCE);
             let partition = FetchPartition {
                 partition: key.1,
                 current_leader_epoch: if version >= FetchPartition::CURRENT_LEADER_EPOCH_SINCE { epoch } else { -1 },
                 fetch_offset: *offset,
+                last_fetched_epoch: last.map_or(-1, |(_, epoch)| *epoch),
                 partition_max_bytes: self.config.partition_max_bytes,
                 ..Default::default()
             };
@@ -295,8 +320,23 @@ impl Consumer {
             }
             code => return Err(ClientError::server(code, None)),
         }
-        let mut next = position;
+        let (mut next, end) = (position, &data.diverging_epoch);
+        if end.end_offset >= 0 {
+            self.epochs.remove(&key);
+            if end.end_offset < position {
+                self.epochs.insert(key.clone(), (end.end_offset, end.epoch));
+                self.truncations.push((key.clone(), end.end_offset..position));
+                self.positions.insert(key, Some(end.end_offset));
+            }
+            return Ok(true);
+        }
         let read = read_partition(topic, data, &self.config, &mut next, take);
+        if self.config.detects_truncation && next > position {
+            let batches = Batches::new(data.records.as_ref().map_or(&[] as &[u8], |records| records.bytes()))
+                .map_while(Result::ok);
+            let last = batches.take_while(|batch| batch.header.base_offset < next).last();
+            self.epochs.extend(last.map(|batch| (key.clone(), (next, batch.header.partition_leader_epoch))));
+        }
         self.positions.insert(key, Some(next));
         read
     }

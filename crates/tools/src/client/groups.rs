@@ -3,14 +3,17 @@
 use std::collections::BTreeMap;
 use std::time::Instant;
 
+use chronicle::load;
 use protocol::api::ApiKey;
 use protocol::codec::{Request, decode_all};
 use protocol::enums::{coordinator_type, member_type};
 use protocol::error::ErrorCode;
+use protocol::messages::DescribeClusterRequest;
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use protocol::messages::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
 use protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use protocol::messages::*;
+use protocol::wire::UnknownTags;
 
 use super::consumer::TopicPartition;
 use super::metadata::{Broker, Topics};
@@ -192,6 +195,26 @@ impl Client {
         self.refresh("describeTopics", Topics::Named(&[OFFSETS_TOPIC]), false)?;
         let partitions = self.metadata.topics.get(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.keys());
         Ok(partitions.filter(|partition| self.metadata.leader(OFFSETS_TOPIC, **partition).is_none()).count())
+    }
+
+    /// Whether a coordinator is offline, or may be. Only Zwirn tells a user who may not describe the offsets topic.
+    pub fn may_have_offline_groups(&mut self) -> Result<bool, ClientError> {
+        let offline = self.offline_coordinators()?;
+        if self
+            .metadata
+            .topics
+            .get(OFFSETS_TOPIC)
+            .is_none_or(|topic| topic.error != ErrorCode::TopicAuthorizationFailed)
+        {
+            return Ok(offline > 0);
+        }
+        let unknown_tags = UnknownTags::one(load::TAG, &[load::WITH_GAPS]);
+        let build = |_: i16| DescribeClusterRequest { unknown_tags: unknown_tags.clone(), ..Default::default() };
+        let answer = self.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
+        match answer.get()?.unknown_tags.get(load::TAG).and_then(|bytes| load::LoadReport::decode(bytes).ok()?.gaps) {
+            Some(gaps) => Ok(gaps.has_offline_groups),
+            None => Ok(self.describe_cluster(true)?.nodes.iter().any(|node| node.fenced)),
+        }
     }
 
     /// Lists the groups of all brokers. The client applies the filters that a broker does not support.

@@ -61,8 +61,12 @@ impl<'a> TopicReader<'a> {
         if command.props.get("request.timeout.ms").is_none() {
             client.settings.request_timeout = STALL_TIMEOUT;
         }
-        let config =
-            FetchConfig { read_committed: command.read_committed, reset: Reset::None, ..FetchConfig::default() };
+        let config = FetchConfig {
+            read_committed: command.read_committed,
+            reset: Reset::None,
+            detects_truncation: true,
+            ..FetchConfig::default()
+        };
         let consumer = Consumer::new(client, config);
         let mut reader = TopicReader {
             consumer,
@@ -271,16 +275,16 @@ impl<'a> TopicReader<'a> {
                 next.entry(partition).and_modify(|at| *at = end.min(*at));
             }
         }
+        let initial = self.initial.clone();
         let (mut refreshed_at, mut earlier) = (Instant::now(), next.clone());
         loop {
-            next =
-                self.poll(
-                    &next,
-                    output,
-                    |message, output| {
-                        if message.record.offset >= floor { output.print(message) } else { Ok(()) }
-                    },
-                )?;
+            next = self.poll(&next, output, |message, output| {
+                if message.record.offset >= floor || !initial.contains(&message.partition) {
+                    output.print(message)
+                } else {
+                    Ok(())
+                }
+            })?;
             if refreshed_at.elapsed() >= REFRESH {
                 self.refresh(&mut next, output)?;
                 earlier
@@ -339,6 +343,9 @@ impl<'a> TopicReader<'a> {
             taken.is_ok()
         });
         taken.and_then(|()| output.flush())?;
+        for ((_, partition), Range { start, end }) in self.consumer.take_truncations() {
+            output.warn(format!("{topic}-{partition} has lost its records at the offsets {start} to {}. The output continues at {start}.", end - 1));
+        }
         let mut next: BTreeMap<i32, i64> =
             self.consumer.positions().into_iter().map(|((_, partition), offset)| (partition, offset)).collect();
         match polled {

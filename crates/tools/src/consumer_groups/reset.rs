@@ -384,11 +384,14 @@ fn from_file(path: &str, parsed: &Parsed) -> Result<BTreeMap<String, Plan>, Fail
         let exception = format!("java.lang.RuntimeException: {text}");
         Failure::Failed(text, Some(exception))
     };
-    let text = crate::files::read_spreadsheet(path).map_err(|error| match error.kind() {
-        std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
-        _ => failed(format!("java.io.IOException: {path}: {error}")),
-    })?;
-    plan_file::parse(&text, parsed.all("group"), parsed.is_native).map_err(failed)
+    let text =
+        parsed.file_text.get().cloned().map_or_else(|| crate::files::read_spreadsheet(path), Ok).map_err(|error| {
+            match error.kind() {
+                std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
+                _ => failed(format!("java.io.IOException: {path}: {error}")),
+            }
+        })?;
+    plan_file::parse(parsed.file_text.get_or_init(|| text), parsed.all("group"), parsed.is_native).map_err(failed)
 }
 
 fn print(plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {

@@ -28,10 +28,15 @@ impl AdviceWriter<'_> {
             let Some(end) = after.find('`') else { break };
             let words: Vec<String> = after[..end].split(' ').map(str::to_owned).collect();
             let line = crate::find(&words[0]).map(|tool| CommandLine::scan(tool, &words[1..]));
-            let lacks = line.is_some_and(|line| {
-                !line.wants_help && line.address_option().is_some() && line.given_servers().is_none()
-            });
-            text.extend([before, START, &after[..end], if lacks { self.options } else { "" }, "`"]);
+            let line = line
+                .filter(|line| !line.wants_help && line.address_option().is_some() && line.given_servers().is_none());
+            let needs_broker = |line: &CommandLine<'_>| {
+                self.options.contains(" --bootstrap-controller ")
+                    && line.known.iter().all(|option| option.long != "bootstrap-controller")
+            };
+            let options = line
+                .map_or("", |line| if needs_broker(&line) { " --bootstrap-server BROKER:PORT" } else { self.options });
+            text.extend([before, START, &after[..end], options, "`"]);
             rest = &after[end + 1..];
         }
         text + rest
@@ -64,6 +69,11 @@ mod tests {
         assert_eq!(
             complete("Run `zwirn cluster unregister --id 3` or `zwirn why --group g`."),
             "Run `zwirn cluster unregister --id 3 --profile p` or `zwirn why --group g --profile p`."
+        );
+        let of_controller = AdviceWriter { inner: &mut io::sink(), options: " --bootstrap-controller c:1" };
+        assert_eq!(
+            of_controller.complete("`zwirn why` or `zwirn rebalance`"),
+            "`zwirn why --bootstrap-controller c:1` or `zwirn rebalance --bootstrap-server BROKER:PORT`"
         );
         let unchanged =
             "`zwirn dev`, `zwirn storage info`, `zwirn topics --help`, `zwirn why --bootstrap-server a:1`, `zwirn why";

@@ -181,7 +181,13 @@ impl ClusterDir {
     }
 
     pub fn remove(&self) -> Result<(), String> {
-        fs::remove_dir_all(&self.dir).map_err(|error| cannot(&self.dir, &error))
+        if !self.is_own() {
+            return Err(self.not_own());
+        }
+        // The directory may be a link.
+        fs::canonicalize(&self.dir).and_then(fs::remove_dir_all).map_err(|error| cannot(&self.dir, &error))?;
+        let _ = fs::remove_file(&self.dir);
+        Ok(())
     }
 }
 
