@@ -12,7 +12,7 @@ use protocol::records::BatchHeader;
 
 /// A rejected verification stays until it expires, because it keeps the producer's batches in order. Those of offset commits have no
 /// sequence, so the older ones are dropped beyond this number.
-const UNORDERED_MAX: usize = 10_000;
+const UNORDERED_MAX: usize = 4_000;
 
 /// Identifies one verification. A guard is valid only until its transaction opens or ends. With the
 /// producer id alone, a late response could open the producer's next transaction without
@@ -52,7 +52,10 @@ pub(crate) struct Verifications {
 impl Verifications {
     pub fn begin(&mut self, producer: (i64, i16), sequence: i32, has_own_epoch: bool, now_ms: i64) -> Guard {
         let (id, epoch) = producer;
-        if self.pending.len() > UNORDERED_MAX && self.next.is_multiple_of(UNORDERED_MAX as u64 / 2) {
+        if self.pending.len() > UNORDERED_MAX
+            && self.next.is_multiple_of(UNORDERED_MAX as u64 / 2)
+            && !self.pending.contains_key(&id)
+        {
             let oldest = self.next - UNORDERED_MAX as u64 / 2;
             self.pending.retain(|_, pending| pending.lowest_sequence >= 0 || pending.guard.0 > oldest);
         }

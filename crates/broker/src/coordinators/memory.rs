@@ -6,7 +6,8 @@ use std::collections::BTreeMap;
 use coordinator::Footprint;
 
 use super::Coordinators;
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::limits::{ClientKey, MemoryBudget, MemoryLedger};
+use crate::world::World;
 
 /// The latest callers of at least this many ids are remembered until their requests have taken effect.
 const CALLERS_MAX: usize = 10_000;
@@ -85,6 +86,15 @@ impl Coordinators {
 
     pub fn memory_bytes(&self) -> usize {
         self.memory.ledger.total()
+    }
+
+    /// Whether the client that initialized a transactional id may make its transaction grow. A leader asks for that in its name.
+    pub fn may_extend_transaction(&self, id: &str, world: &World<'_>) -> bool {
+        let Ok(partition) = self.transaction_partition(id, world) else { return true };
+        let owner = self.memory.owners.get(&(StateKind::Transaction, partition, Footprint::key_of(id)));
+        owner.is_none_or(|(client, _)| {
+            self.has_memory_for(*client, Growth::Replaces, MemoryBudget::of(world.config).coordinators())
+        })
     }
 
     /// A client that has used up its share can add nothing, but its groups keep working until the memory is a quarter beyond

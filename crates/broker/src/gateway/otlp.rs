@@ -17,6 +17,9 @@ const POINTS_MAX: usize = 2_000;
 const LABELS_MAX: usize = 16;
 const DELTA: u64 = 1;
 
+/// A point with a longer name and labels is dropped.
+const TEXT_BYTES_MAX: usize = 1_024;
+
 #[derive(Debug, PartialEq, Eq)]
 pub(crate) struct Malformed;
 
@@ -121,7 +124,7 @@ fn metric_points(bytes: &[u8], points: &mut Vec<Point>) -> Result<(), Malformed>
 }
 
 fn point(name: &str, bytes: &[u8], is_delta: bool, points: &mut Vec<Point>) -> Result<(), Malformed> {
-    if points.len() >= POINTS_MAX {
+    if points.len() >= POINTS_MAX || name.len() > TEXT_BYTES_MAX {
         return Ok(());
     }
     let mut point = Point { name: name.to_owned(), labels: Vec::new(), value: 0.0, is_delta };
@@ -135,7 +138,8 @@ fn point(name: &str, bytes: &[u8], is_delta: bool, points: &mut Vec<Point>) -> R
         }
     }
     point.labels.sort();
-    points.push(point);
+    let label_bytes: usize = point.labels.iter().map(|(key, value)| key.len() + value.len()).sum();
+    points.extend((name.len() + label_bytes <= TEXT_BYTES_MAX).then_some(point));
     Ok(())
 }
 
@@ -183,6 +187,12 @@ mod tests {
         assert_eq!(points[0], Point { name: "g".to_owned(), labels, value: 1.5, is_delta: false });
         assert_eq!(points[1], Point { name: "s".to_owned(), labels: vec![], value: 7.0, is_delta: true });
         assert_eq!(points.len(), 2);
+    }
+
+    #[test]
+    fn a_long_name_is_not_copied_for_each_point() {
+        let mut points = Vec::new();
+        assert_eq!((point(&"n".repeat(TEXT_BYTES_MAX + 1), &[], false, &mut points), points.len()), (Ok(()), 0));
     }
 
     #[test]

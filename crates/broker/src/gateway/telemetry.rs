@@ -306,7 +306,7 @@ impl Gateway {
         let software = connection.and_then(|connection| connection.software.clone()).unwrap_or_default();
         ClientInfo {
             instance,
-            client_id: client_id(frame),
+            client_id: super::quotas::shortened(client_id(frame)),
             software_name: software.0,
             software_version: software.1,
             address: Some(cx.peer),

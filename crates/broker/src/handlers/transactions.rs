@@ -83,16 +83,15 @@ pub(crate) fn add_partitions(
     for (index, transaction) in calls {
         let producer = Producer { id: transaction.producer_id, epoch: transaction.producer_epoch };
         let name = transaction.transactional_id.as_ref();
-        match coordinators.transaction_call(name, Waiting::Add { request: id, index }, &call.world) {
+        let waiting = Waiting::Add { request: id, index };
+        if !coordinators.may_extend_transaction(name, &call.world) {
+            coordinators.refuse_transaction_request(waiting, ErrorCode::PolicyViolation);
+            continue;
+        }
+        match coordinators.transaction_call(name, waiting, &call.world) {
             Ok((shard, token)) => {
-                shard.add_partitions(
-                    name,
-                    producer,
-                    partitions_of(&transaction.topics),
-                    version,
-                    token,
-                    call.world.now,
-                );
+                let partitions = partitions_of(&transaction.topics);
+                shard.add_partitions(name, producer, partitions, version, token, call.world.now);
             }
             Err(code) => coordinators.refuse_transaction_request(Waiting::Add { request: id, index }, code),
         }

@@ -193,7 +193,7 @@ impl Node {
         now: Now,
     ) {
         let call = call!(self, cx, now);
-        let handled = coordinator_memory::check(call, body, &mut self.coordinators, &mut self.gateway)
+        let handled = coordinator_memory::check(call, (0, body), &mut self.coordinators, &mut self.gateway)
             .transpose()
             .unwrap_or_else(|| txn_offsets::resume(call, body, verified, &mut self.coordinators));
         self.finish(cx.reply, handled);
@@ -203,7 +203,7 @@ impl Node {
         let (call, body) = (call!(self, cx, now), frame.get(body_at..).unwrap_or_default());
         let (coordinators, replicas, gateway) = (&mut self.coordinators, &mut self.replicas, &mut self.gateway);
         let holds = &mut self.holds;
-        if let Some(refusal) = coordinator_memory::check(call, body, coordinators, gateway)? {
+        if let Some(refusal) = coordinator_memory::check(call, (body_at, body), coordinators, gateway)? {
             return Ok(refusal);
         }
         match cx.reply.key {

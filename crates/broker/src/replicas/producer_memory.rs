@@ -18,7 +18,12 @@ pub(crate) struct ProducerMemory {
 
 impl ProducerMemory {
     pub fn count<'a>(partitions: impl Iterator<Item = &'a Partition>) -> ProducerMemory {
-        ProducerMemory { ids: partitions.map(|partition| partition.log().producer_id_count()).sum() }
+        // Nothing refuses the invented ids of offset commits, and their log limits them itself.
+        let ids = |partition: &Partition| match partition.topic == coordinator::OFFSETS_TOPIC {
+            true => partition.log().producers().entries().len(),
+            false => partition.log().producer_id_count(),
+        };
+        ProducerMemory { ids: partitions.map(ids).sum() }
     }
 
     pub fn bytes(self) -> usize {

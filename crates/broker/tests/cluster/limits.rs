@@ -265,6 +265,29 @@ fn a_client_that_fills_the_coordinators_can_add_nothing_but_others_can() {
 }
 
 #[test]
+fn long_names_in_heartbeats_count_as_growth() {
+    let (mut cluster, _) = small_node();
+    cluster.reconnect_from(1);
+    let heartbeat = |cluster: &mut Cluster, group: usize, member_epoch: i32| {
+        let (group_id, member_id) = (format!("c{group}").into(), "m".into());
+        let mut request = ConsumerGroupHeartbeatRequest { group_id, member_id, member_epoch, ..Default::default() };
+        if member_epoch == 0 {
+            (request.rebalance_timeout_ms, request.topic_partitions) = (60_000, Some(Vec::new()));
+            request.subscribed_topic_names = Some(vec!["none".into()]);
+        } else {
+            request.rack_id = Some("r".repeat(32_000).into());
+        }
+        let response = cluster.ask(1, ApiKey::ConsumerGroupHeartbeat, 1, &request);
+        let (_, response) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&response, 1).unwrap();
+        (ErrorCode::from_i16(response.error_code), response.member_epoch)
+    };
+    let epochs: Vec<i32> = (0..1_300).map(|group| heartbeat(&mut cluster, group, 0).1).collect();
+    (0..100).take_while(|number| cluster.commit_much(&format!("g{number}")) == ErrorCode::None).count();
+    let mut codes = epochs.into_iter().enumerate().map(|(group, epoch)| heartbeat(&mut cluster, group, epoch).0);
+    assert_eq!(codes.find(|code| *code != ErrorCode::None), Some(ErrorCode::GroupMaxSizeReached));
+}
+
+#[test]
 fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
     let (mut cluster, topic) = small_node();
     let mut connections = Vec::new();

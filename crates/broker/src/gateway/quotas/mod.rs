@@ -24,6 +24,7 @@ use super::{Context, Destination, Gateway};
 use crate::effect::{ConnId, Effect};
 use crate::rate::{Rate, Window};
 use crate::topics::is_valid_topic_name;
+pub(super) use limits::shortened;
 use limits::{Limits, Scope};
 
 /// The user and client id that a request is charged to.
@@ -262,7 +263,7 @@ impl Gateway {
     /// Identifies a request's sender if quotas exist. This node's own requests count as the anonymous user.
     pub(super) fn quota_client(&self, frame: &[u8], principal: Option<&Principal>) -> Option<Arc<QuotaClient>> {
         let user = || principal.map_or_else(|| Principal::anonymous().name, |principal| principal.name.clone());
-        self.quotas.is_on().then(|| Arc::new(QuotaClient { user: user(), id: limits::shortened(client_id(frame)) }))
+        self.quotas.is_on().then(|| Arc::new(QuotaClient { user: user(), id: shortened(client_id(frame)) }))
     }
 
     /// Returns the throttle time from the request quota and mutes the connection for that long.
