@@ -136,3 +136,14 @@ fn consume_stops_if_its_topic_is_created_again() {
     assert_eq!((output.status.code(), &output.stdout[..]), (Some(1), &b""[..]));
     assert!(String::from_utf8_lossy(&output.stderr).contains("has been deleted"));
 }
+
+#[test]
+fn a_reset_of_several_groups_changes_nothing_if_one_cannot_be_planned() {
+    let user = User::new("reset-groups", "");
+    user.expect("produce t", "a\nb\nc\n", 0, "");
+    let reset = "consumer-groups --group a --group b --reset-offsets --execute --from-file /dev/stdin";
+    user.expect(reset, "a,t,0,1\nb,t,0,1\n", 0, "");
+    user.expect(reset, "a,t,0,3\nb,t,7,3\n", 1, "t-7");
+    user.expect("lag a", "", 0, "is 2.");
+    user.expect("lag b", "", 0, "is 2.");
+}

@@ -14,6 +14,7 @@ use protocol::records::{Batches, ControlRecordType, Record, Scratch, TimestampTy
 use protocol::wire::Uuid;
 
 use super::metadata::Topics;
+use super::read_epochs::ReadEpochs;
 use super::{Answer, Client, ClientError, Target};
 
 pub const LATEST: i64 = list_offsets_timestamp::LATEST;
@@ -74,8 +75,7 @@ pub struct Consumer {
     positions: BTreeMap<TopicPartition, Option<i64>>,
     /// The high watermarks in the latest responses.
     ends: BTreeMap<TopicPartition, i64>,
-    /// The position after each partition's last batch, with that batch's leader epoch.
-    epochs: BTreeMap<TopicPartition, (i64, i32)>,
+    epochs: BTreeMap<TopicPartition, ReadEpochs>,
     truncations: Vec<(TopicPartition, Range<i64>)>,
     /// Rotates the partition that comes first in a fetch, so that a busy one cannot starve the others.
     turn: usize,
@@ -123,6 +123,15 @@ impl Consumer {
     /// Returns all assigned partitions, including those without a position yet.
     pub fn assigned(&self) -> Vec<TopicPartition> {
         self.positions.keys().cloned().collect()
+    }
+
+    /// Notes the end of a partition from which nothing was read yet, so that a truncation below it is noticed too.
+    pub fn note_end(&mut self, key: TopicPartition, found: FoundOffset) {
+        self.epochs.entry(key).or_insert_with(|| {
+            let mut epochs = ReadEpochs::starting_at(found.offset);
+            epochs.add(found.leader_epoch, found.offset);
+            epochs
+        });
     }
 
     /// Returns the offsets that were read and that a leader has lost since. Their partitions continue at the first of them.
@@ -224,15 +233,12 @@ impl Consumer {
             let id = self.client.metadata.topics.get(&key.0).map_or(Uuid::ZERO, |topic| topic.id);
             let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
             let (name, id) = if by_id { ("", id) } else { (key.0.as_str(), Uuid::ZERO) };
-            let last = self
-                .epochs
-                .get(key)
-                .filter(|(at, _)| at == offset && version >= FetchPartition::LAST_FETCHED_EPOCH_SINCE);
+            let last = self.epochs.get(key).filter(|_| version >= FetchPartition::LAST_FETCHED_EPOCH_SINCE);
             let partition = FetchPartition {
                 partition: key.1,
                 current_leader_epoch: if version >= FetchPartition::CURRENT_LEADER_EPOCH_SINCE { epoch } else { -1 },
                 fetch_offset: *offset,
-                last_fetched_epoch: last.map_or(-1, |(_, epoch)| *epoch),
+                last_fetched_epoch: last.and_then(|epochs| epochs.latest_at(*offset)).unwrap_or(-1),
                 partition_max_bytes: self.config.partition_max_bytes,
                 ..Default::default()
             };
@@ -321,21 +327,23 @@ impl Consumer {
             code => return Err(ClientError::server(code, None)),
         }
         let (mut next, end) = (position, &data.diverging_epoch);
-        if end.end_offset >= 0 {
-            self.epochs.remove(&key);
-            if end.end_offset < position {
-                self.epochs.insert(key.clone(), (end.end_offset, end.epoch));
-                self.truncations.push((key.clone(), end.end_offset..position));
-                self.positions.insert(key, Some(end.end_offset));
-            }
+        if let Some(epochs) = self.epochs.get_mut(&key).filter(|_| end.end_offset >= 0) {
+            let shared_end = epochs.truncate(end.epoch, end.end_offset).min(position);
+            self.truncations.extend((shared_end < position).then(|| (key.clone(), shared_end..position)));
+            self.positions.insert(key, Some(shared_end));
             return Ok(true);
         }
         let read = read_partition(topic, data, &self.config, &mut next, take);
         if self.config.detects_truncation && next > position {
-            let batches = Batches::new(data.records.as_ref().map_or(&[] as &[u8], |records| records.bytes()))
-                .map_while(Result::ok);
-            let last = batches.take_while(|batch| batch.header.base_offset < next).last();
-            self.epochs.extend(last.map(|batch| (key.clone(), (next, batch.header.partition_leader_epoch))));
+            let earlier = self.epochs.remove(&key).filter(|epochs| epochs.latest_at(position).is_some());
+            let mut epochs = earlier.unwrap_or_else(|| ReadEpochs::starting_at(position));
+            let batches = Batches::new(data.records.as_ref().map_or(&[] as &[u8], |records| records.bytes()));
+            for header in
+                batches.map_while(Result::ok).map(|batch| batch.header).take_while(|header| header.base_offset < next)
+            {
+                epochs.add(header.partition_leader_epoch, header.next_offset().min(next));
+            }
+            self.epochs.insert(key.clone(), epochs);
         }
         self.positions.insert(key, Some(next));
         read
@@ -433,6 +441,7 @@ fn read_partition(
 pub struct FoundOffset {
     pub offset: i64,
     pub timestamp: i64,
+    pub leader_epoch: i32,
 }
 
 impl Client {
@@ -534,7 +543,11 @@ impl Client {
             for partition in &topic.partitions {
                 let key = (topic.name.to_string(), partition.partition_index);
                 let result = match ErrorCode::from_i16(partition.error_code) {
-                    ErrorCode::None => Ok(FoundOffset { offset: partition.offset, timestamp: partition.timestamp }),
+                    ErrorCode::None => Ok(FoundOffset {
+                        offset: partition.offset,
+                        timestamp: partition.timestamp,
+                        leader_epoch: partition.leader_epoch,
+                    }),
                     code => Err(ClientError::server(code, None)),
                 };
                 out.insert(key, result);

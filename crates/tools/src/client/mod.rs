@@ -18,6 +18,7 @@ pub mod producer;
 pub mod quotas;
 mod range;
 mod reach;
+mod read_epochs;
 pub mod reader;
 mod reassign;
 mod recordings;

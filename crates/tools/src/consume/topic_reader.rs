@@ -118,7 +118,12 @@ impl<'a> TopicReader<'a> {
         let mut offsets = BTreeMap::new();
         for ((_, partition), found) in client.offsets(&wanted, read_committed) {
             match found {
-                Ok(found) => drop(offsets.insert(partition, found.offset)),
+                Ok(found) => {
+                    if time == LATEST {
+                        self.consumer.note_end((topic.clone(), partition), found);
+                    }
+                    offsets.insert(partition, found.offset);
+                }
                 Err(error) if error.is_transient() => {}
                 Err(error) => return Err(format!("The offsets of {topic}-{partition} cannot be read: {error}")),
             }
@@ -344,7 +349,7 @@ impl<'a> TopicReader<'a> {
         });
         taken.and_then(|()| output.flush())?;
         for ((_, partition), Range { start, end }) in self.consumer.take_truncations() {
-            output.warn(format!("{topic}-{partition} has lost its records at the offsets {start} to {}. The output continues at {start}.", end - 1));
+            output.warn(format!("{topic}-{partition} has lost its records at the offsets {start} to {}.", end - 1));
         }
         let mut next: BTreeMap<i32, i64> =
             self.consumer.positions().into_iter().map(|((_, partition), offset)| (partition, offset)).collect();

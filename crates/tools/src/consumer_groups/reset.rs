@@ -79,7 +79,7 @@ pub fn run(
             Err(error) => return Err(Failure::nested(error)),
         };
         let plan = match state.as_str() {
-            "Empty" | "Dead" => reset(parsed, group, client, terminal)?,
+            "Empty" | "Dead" => ordered_plan(parsed, group, client, terminal)?,
             _ => {
                 group_error(
                     &format!(
@@ -94,8 +94,12 @@ pub fn run(
         };
         plans.push((group.clone(), plan));
     }
+    let committed = commit_all(parsed, &mut plans, client);
     hash_order(&mut plans, |(group, _)| group, false);
-    show(parsed, &plans, terminal);
+    if committed.is_ok() || !plans.is_empty() {
+        show(parsed, &plans, terminal);
+    }
+    committed?;
     Failure::partial_unless(is_file_used(parsed, &plans, terminal) && is_complete)
 }
 
@@ -127,14 +131,24 @@ pub fn show(parsed: &Parsed, plans: &[(String, Plan)], terminal: &mut Terminal<'
     }
 }
 
-/// Plans, and commits unless it is a dry run.
-pub fn reset(parsed: &Parsed, group: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<Plan, Failure> {
+/// Commits the plans unless it is a dry run. After a failure, only the committed ones remain.
+// DIFFERS: Kafka's group tools commit each group's offsets before they plan the next, and show none after a failure. Zwirn's plan all first.
+pub fn commit_all(parsed: &Parsed, plans: &mut Vec<(String, Plan)>, client: &mut Client) -> Result<(), Failure> {
+    for at in (0..plans.len()).filter(|_| parsed.has("execute")) {
+        commit(&plans[at].0, &plans[at].1, client).inspect_err(|_| plans.truncate(at))?;
+    }
+    Ok(())
+}
+
+fn ordered_plan(
+    parsed: &Parsed,
+    group: &str,
+    client: &mut Client,
+    terminal: &mut Terminal<'_>,
+) -> Result<Plan, Failure> {
     let partitions = scope(parsed, group, client)?;
     let mut plan = plan(parsed, group, &partitions, committed_offsets, client, terminal)?;
     partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
-    if parsed.has("execute") {
-        commit(group, &plan, client)?;
-    }
     Ok(plan)
 }
 

@@ -307,7 +307,7 @@ fn reset_offsets(
     terminal: &mut Terminal<'_>,
 ) -> Result<(), Failure> {
     let mut plans: Vec<(String, Plan)> = Vec::new();
-    let mut is_complete = true;
+    let (mut reset_groups, mut is_complete) = (Vec::new(), true);
     for group in groups {
         let state = match client.describe_streams_group(&group) {
             Ok(described) => Some(described.state),
@@ -328,16 +328,21 @@ fn reset_offsets(
         partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
         let is_refused = partitions.is_empty() && parsed.has("input-topic");
         is_complete &= !is_refused;
-        if parsed.has("execute") {
-            reset::commit(&group, &plan, client)?;
-            // DIFFERS: Kafka's streams-groups tool deletes the internal topics although it has refused the reset. Zwirn's keeps them.
-            if state.is_some() && !(is_refused || (plan.is_empty() && parsed.has("from-file"))) {
-                is_complete &= internal_topics::delete_after_reset(parsed, &group, client, terminal)?;
-            }
+        // DIFFERS: Kafka's streams-groups tool deletes the internal topics although it has refused the reset. Zwirn's keeps them.
+        if state.is_some() && parsed.has("execute") && !(is_refused || (plan.is_empty() && parsed.has("from-file"))) {
+            reset_groups.push(group.clone());
         }
         plans.push((group, plan));
     }
-    let result = Failure::partial_unless(reset::is_file_used(parsed, &plans, terminal) && is_complete);
+    let committed = reset::commit_all(parsed, &mut plans, client);
+    if committed.is_err() && plans.is_empty() {
+        return committed;
+    }
+    for group in reset_groups.iter().filter(|group| plans.iter().any(|(done, _)| done == *group)) {
+        is_complete &= internal_topics::delete_after_reset(parsed, group, client, terminal)?;
+    }
+    let result =
+        committed.and_then(|()| Failure::partial_unless(reset::is_file_used(parsed, &plans, terminal) && is_complete));
     if parsed.has("export") {
         reset::show(parsed, &plans, terminal);
         return result;

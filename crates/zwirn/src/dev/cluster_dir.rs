@@ -186,7 +186,7 @@ impl ClusterDir {
         }
         // The directory may be a link.
         fs::canonicalize(&self.dir).and_then(fs::remove_dir_all).map_err(|error| cannot(&self.dir, &error))?;
-        let _ = fs::remove_file(&self.dir);
+        let _ = fs::remove_file(self.dir.components().as_path());
         Ok(())
     }
 }
