@@ -10,7 +10,10 @@ use crate::terminal::Terminal;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Kind {
     Flag,
+    /// The last value wins.
     Value,
+    /// The value says what the command acts on, so a second, different one is refused.
+    Selector,
     Append,
     /// The option takes one or more values.
     Many,
@@ -27,6 +30,10 @@ pub struct Option_ {
 
 pub const fn value(long: &'static str, short: &'static str, help: &'static str) -> Option_ {
     Option_ { long, short, kind: Kind::Value, required: false, help }
+}
+
+pub const fn selector(long: &'static str, short: &'static str, help: &'static str) -> Option_ {
+    Option_ { long, short, kind: Kind::Selector, required: false, help }
 }
 
 pub const fn required(long: &'static str, short: &'static str, help: &'static str) -> Option_ {
@@ -201,6 +208,11 @@ impl Program {
         if let Some(missing) = options().find(|option| option.required && !parsed.has(option.long)) {
             let short = if missing.short.is_empty() { String::new() } else { format!("/{}", missing.short) };
             return Err(format!("argument --{}{short} is required", missing.long));
+        }
+        for option in options().filter(|option| option.kind == Kind::Selector) {
+            if let Some([first, second]) = parsed.all(option.long).windows(2).find(|pair| pair[0] != pair[1]) {
+                return Err(format!("argument --{}: takes one value, but got '{first}' and '{second}'", option.long));
+            }
         }
         for group in command.map_or(&[] as &[&[&str]], |command| command.exclusive) {
             let given: Vec<&&str> = group.iter().filter(|name| parsed.has(name)).collect();

@@ -2,7 +2,7 @@
 
 use chronicle::stop::{judge, to_json};
 
-use crate::argparse::{Parsed, Program, flag, value};
+use crate::argparse::{Parsed, Program, flag, selector, value};
 use crate::bootstrap::{self, connect};
 use crate::terminal::Terminal;
 use crate::why::named;
@@ -14,7 +14,7 @@ pub(crate) const PROGRAM: Program = Program {
     options: &[
         bootstrap::SERVER,
         value("command-config", "", "Properties file for the client."),
-        value("node", "", "The node's node.id; the option name may be omitted."),
+        selector("node", "", "The node's node.id; the option name may be omitted."),
         flag("json", "", "Print one JSON object."),
     ],
     commands: &[],

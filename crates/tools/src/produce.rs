@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use protocol::error::ErrorCode;
 use signal_hook::consts::{SIGINT, SIGTERM};
 
-use crate::argparse::{Parsed, Program, append, flag, value};
+use crate::argparse::{Parsed, Program, append, flag, selector, value};
 use crate::bootstrap;
 use crate::client::producer::{Config, Producer, Record};
 use crate::client::{Client, ClientError, Topics};
@@ -34,7 +34,7 @@ pub(crate) const PROGRAM: Program = Program {
         value("key", "", "The key of every record."),
         value("key-separator", "", "Each line is a key, this text and a value. \\t stands for a tab."),
         append("header", "", "A header for every record: NAME=VALUE, or NAME for a null value. May be repeated."),
-        value("partition", "", "The partition. By default the key chooses it, as in Kafka's Java client."),
+        selector("partition", "", "The partition. By default the key chooses it, as in Kafka's Java client."),
         flag("tombstones", "", "Send an empty value as null, which deletes its key from a compacted topic."),
         value("compression", "", "none, gzip, snappy, lz4 or zstd."),
     ],
@@ -146,6 +146,10 @@ impl Tally {
                 Err(error) if error.code() == Some(ErrorCode::ClusterAuthorizationFailed) => {
                     self.fail(outcome.tag, "The user lacks the permission Write on the topic.".to_owned());
                 }
+                Err(error) if error.code() == Some(ErrorCode::MessageTooLarge) => {
+                    let hint = "a batch holds one large line, or small ones up to the client's batch.size";
+                    self.fail(outcome.tag, format!("{error} ({hint})"));
+                }
                 Err(error) => self.fail(outcome.tag, error.to_string()),
             }
         }
@@ -173,7 +177,11 @@ fn run(parsed: &Parsed, template: &Template<'_>, terminal: &mut Terminal<'_>) ->
         format!("The brokers acknowledged {} of the {} lines that were read.", tally.acknowledged, tally.lines);
     if let Some((line, why)) = tally.first_failure {
         terminal.error(printable(format_args!("Line {line} failed: {why}")));
-        return Err(summary);
+        return Err(match tally.acknowledged.saturating_sub(line - 1) {
+            0 if line == 1 => summary,
+            0 => format!("{summary} They are the lines before line {line}."),
+            later => format!("{summary} They are the lines before line {line}, and {later} later ones."),
+        });
     }
     let is_interrupted = stop.load(Ordering::Relaxed);
     if is_interrupted || io::stderr().is_terminal() {
@@ -196,7 +204,15 @@ fn config(parsed: &Parsed, mut props: Props) -> Result<Config, String> {
     }
     let (tuned, safe) = (producer_config(&props)?, Config::default());
     let in_flight_max = tuned.in_flight_max.min(safe.in_flight_max);
-    Ok(Config { acks: -1, idempotence: true, retries: safe.retries, in_flight_max, transactional_id: None, ..tuned })
+    Ok(Config {
+        acks: -1,
+        idempotence: true,
+        stops_at_failure: true,
+        retries: safe.retries,
+        in_flight_max,
+        transactional_id: None,
+        ..tuned
+    })
 }
 
 /// Fails before any input is read if the topic or the partition cannot be written to.

@@ -8,7 +8,9 @@ use crate::client::consumer::TopicPartition;
 use crate::client::groups::{GroupDescription, GroupListing};
 use crate::client::{Client, ClientError};
 use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_missing};
-use crate::consumer_groups::{Failure, available, delete_groups, group_error, names_of, reset, run_command};
+use crate::consumer_groups::{
+    Failure, available, check_dry_run, delete_groups, group_error, names_of, reset, run_command,
+};
 use crate::groups::{JSON, check_json, print_json};
 use crate::java::{hash_order, partition_order};
 use crate::jopt::{Parsed, Stop, Usage, flag, optional, value};
@@ -84,6 +86,7 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
         available(parsed, name, &["describe"])?;
     }
     available(parsed, "state", &["describe", "list"])?;
+    check_dry_run(parsed)?;
     check_json(parsed)?;
     parsed.require(&["bootstrap-server"])?;
     let count = |names: &[&str]| names.iter().filter(|name| parsed.has(name)).count();

@@ -8,7 +8,7 @@ use chronicle::{diagnose, explain, is_unsafe_in_terminal, lacks_controller, merg
 use protocol::error::ErrorCode;
 use protocol::json::quoted;
 
-use crate::argparse::{Option_, Parsed, Program, flag, value};
+use crate::argparse::{Option_, Parsed, Program, flag, selector, value};
 use crate::bootstrap::{self, connect};
 use crate::client::{Client, ClientError, MissingRecording, Recordings, TopicDescription};
 use crate::java::string_hash;
@@ -23,13 +23,13 @@ pub(crate) const PROGRAM: Program = Program {
         bootstrap::SERVER,
         value("bootstrap-controller", "", "Controllers to start from, instead of brokers."),
         value("command-config", "", "Properties file for the client."),
-        value(
+        selector(
             "topic",
             "",
             "The topic, topic:partition, or a group if no topic has that name; the option name may be omitted.",
         ),
-        value("broker", "", "A node, by its node.id."),
-        value("group", "", "A group of consumers."),
+        selector("broker", "", "A node, by its node.id."),
+        selector("group", "", "A group of consumers."),
         value("last", "", "How many sentences to print, 40 if not given."),
         flag("json", "", "Print one JSON object per sentence, with the events behind it."),
     ],

@@ -61,6 +61,34 @@ fn produce_reports_every_record_that_is_not_acknowledged() {
 }
 
 #[test]
+fn produce_leaves_no_gap_behind_a_refused_line() {
+    let user = User::new("produce-gap", "message.max.bytes=20000\n");
+    for failed in [1, 4, 1500] {
+        let line = |number| if number == failed { "x".repeat(30_000) + "\n" } else { format!("{number}\n") };
+        let (input, written): (String, String) = ((1..9000).map(line).collect(), (1..failed).map(line).collect());
+        user.expect(&format!("produce t{failed}"), &input, 1, &format!("acknowledged {} of the", failed - 1));
+        let (code, read) = user.run_words(&["consume", &format!("t{failed}"), "--until-end"], "");
+        assert_eq!((code, read), (0, written));
+    }
+}
+
+#[test]
+fn an_option_that_would_be_ignored_is_refused() {
+    let user = User::new("ignored-options", "");
+    for (line, text) in [
+        ("can-stop 1 2", "but got '1' and '2'"),
+        ("why a b", "but got 'a' and 'b'"),
+        ("quarantine replay --topic t --partition 0 --partition 1 --to-topic u", "but got '0' and '1'"),
+        ("consumer-groups --delete --all-groups --dry-run", "can't be used with"),
+        ("share-groups --delete-offsets --group g --topic t --dry-run", "can't be used with"),
+        ("consumer-groups --reset-offsets --group g --topic t --all-topics --to-latest", "can't be used with"),
+    ] {
+        let (code, said) = user.run_words(&line.split(' ').collect::<Vec<_>>(), "");
+        assert!(code != 0 && said.contains(text), "{line}: {said}");
+    }
+}
+
+#[test]
 fn lag_is_unknown_without_a_commit_or_after_a_deletion() {
     let user = User::new("lag", "");
     user.expect("topics --create --topic t --partitions 2", "", 0, "Created");

@@ -192,6 +192,7 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     }
     available(parsed, "state", &["describe", "list"])?;
     available(parsed, "type", &["list"])?;
+    check_dry_run(parsed)?;
     check_json(parsed)?;
     if !parsed.has("validate-regex") {
         parsed.require(&["bootstrap-server"])?;
@@ -225,6 +226,11 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     }
     parsed.exclude("group", &["all-groups", "list"])?;
     parsed.exclude("topic", &["list", "describe"])
+}
+
+/// Refuses `--dry-run` with a deletion, which would ignore it.
+pub fn check_dry_run(parsed: &Parsed) -> Result<(), Stop> {
+    if parsed.is_native { parsed.exclude("dry-run", &["delete", "delete-offsets"]) } else { Ok(()) }
 }
 
 /// Rejects the option `name` unless one of the options `with` is given too.

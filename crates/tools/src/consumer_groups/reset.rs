@@ -45,6 +45,9 @@ pub fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
         let text = "Option [reset-offsets] takes one of these options: [group], [all-groups]";
         return Err(Stop::Usage(text.to_owned()));
     }
+    if parsed.is_native && !parsed.has("from-file") {
+        parsed.exclude("topic", &["all-topics"])?;
+    }
     one_scenario(parsed)?;
     for name in ["to-offset", "shift-by"] {
         parsed.number::<i64>(name)?;

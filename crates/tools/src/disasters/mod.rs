@@ -9,7 +9,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::DescribeClusterRequest;
 use protocol::wire::UnknownTags;
 
-use crate::argparse::{Command, Option_, Program, append, flag, required, value};
+use crate::argparse::{Command, Option_, Program, append, flag, required, selector, value};
 use crate::bootstrap;
 use crate::client::{Client, ClientError, Target};
 use crate::terminal::Terminal;
@@ -72,8 +72,8 @@ pub(crate) const PROGRAM: Program = Program {
             options: &[
                 bootstrap::SERVER,
                 CLIENT_CONFIG,
-                value("topic", "", "The topic whose logs are adopted."),
-                value("topic-id", "", "Chooses among several topics that had this name."),
+                selector("topic", "", "The topic whose logs are adopted."),
+                selector("topic-id", "", "Chooses among several topics that had this name."),
                 value("new-name", "", "Adopts the logs under another name, if a new topic has taken theirs."),
                 value(
                     "partitions",

@@ -17,7 +17,7 @@ use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
 use storage::DiskFile;
 use storage::quarantine::Reason;
 
-use crate::argparse::{Command, Option_, Parsed, Program, append, flag, required, value};
+use crate::argparse::{Command, Option_, Parsed, Program, append, flag, required, selector, value};
 use crate::bootstrap::{self, connect};
 use crate::progress::Progress;
 use crate::terminal::Terminal;
@@ -42,9 +42,9 @@ pub(crate) const PROGRAM: Program = Program {
     options: &[
         bootstrap::SERVER,
         value("command-config", "", "Properties file for the client."),
-        value("topic", "", "Selects the entries of this topic. Every command except list requires it."),
-        value("partition", "", "Selects the entries of this partition."),
-        value("broker", "", "Selects the entries on this broker."),
+        selector("topic", "", "Selects the entries of this topic. Every command except list requires it."),
+        selector("partition", "", "Selects the entries of this partition."),
+        selector("broker", "", "Selects the entries on this broker."),
         append("entry", "", "Selects an entry by the id that list prints. May be repeated."),
         append(
             "reason",

@@ -10,7 +10,7 @@ use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 use storage::compare::{Comparison, ComparisonPlan, Report, UnreadRange};
 
-use crate::argparse::{Parsed, Program, append, flag, value};
+use crate::argparse::{Parsed, Program, append, flag, selector, value};
 use crate::bootstrap::{self, connect};
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::{Client, Topics};
@@ -31,7 +31,7 @@ pub(crate) const PROGRAM: Program = Program {
             "",
             "Compares this topic. May be repeated. The default is all topics, including internal ones.",
         ),
-        value("partition", "", "Compares only this partition of the topics."),
+        selector("partition", "", "Compares only this partition of the topics."),
         value("max-bytes-per-second", "", "The read rate of all replicas together. The default is 20 MiB/s."),
         flag("json", "", "Prints one JSON object per partition."),
     ],

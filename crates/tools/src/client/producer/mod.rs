@@ -45,6 +45,8 @@ pub struct Config {
     pub block_max: Duration,
     pub in_flight_max: usize,
     pub idempotence: bool,
+    /// A failed batch makes the later ones of its partition fail too, so the partition has no gap. It needs `idempotence`.
+    pub stops_at_failure: bool,
     /// Makes every record part of a transaction.
     pub transactional_id: Option<String>,
     /// How long a transaction may take before its coordinator aborts it.
@@ -68,6 +70,7 @@ impl Default for Config {
             block_max: Duration::from_secs(60),
             in_flight_max: 5,
             idempotence: true,
+            stops_at_failure: false,
             transactional_id: None,
             transaction_timeout: Duration::from_secs(60),
         }
@@ -119,6 +122,8 @@ pub struct Producer {
     /// The producer id and epoch. They are requested when the first records are ready.
     identity: Option<(i64, i16)>,
     sequences: BTreeMap<(String, i32), i32>,
+    /// With `stops_at_failure`, the first failed batch of each partition and its error.
+    stopped: BTreeMap<(String, i32), (u64, ClientError)>,
     transaction: Transaction,
     refresh_at: Option<Instant>,
     buffered_bytes: usize,
@@ -142,6 +147,7 @@ impl Producer {
             batch_serial: 0,
             identity: None,
             sequences: BTreeMap::new(),
+            stopped: BTreeMap::new(),
             transaction: Transaction::default(),
             refresh_at: None,
             buffered_bytes: 0,

@@ -23,6 +23,7 @@ impl Producer {
     /// Sends the ready batches, one per partition and request, until the brokers' in-flight limits are reached.
     pub(super) fn send_ready(&mut self, now: Instant) {
         loop {
+            self.fail_stopped();
             let mut by_leader: BTreeMap<i32, Vec<Key>> = BTreeMap::new();
             for (key, queue) in &self.queues {
                 if !queue.is_empty() && self.sendable(queue, now) {
@@ -52,7 +53,9 @@ impl Producer {
     fn sendable(&self, queue: &std::collections::VecDeque<Batch>, now: Instant) -> bool {
         let failed = queue.iter().any(|batch| matches!(batch.state, State::Retry(_)));
         let in_flight = queue.iter().any(|batch| batch.state == State::Sent);
-        if failed && in_flight {
+        // A broker that has refused a producer's first batch accepts any sequence number next.
+        let awaits_first = self.config.stops_at_failure && queue.front().is_some_and(|batch| batch.sequence == Some(0));
+        if (failed || awaits_first) && in_flight {
             return false;
         }
         let Some(next) = queue.iter().find(|batch| batch.state != State::Sent) else { return false };
@@ -390,6 +393,16 @@ impl Producer {
         }
     }
 
+    /// Fails the batches behind a failed one. The broker refuses those in flight as out of order.
+    fn fail_stopped(&mut self) {
+        for (key, (failed, error)) in self.stopped.clone() {
+            let later = self.queues[&key].iter().filter(|batch| batch.id > failed && batch.state != State::Sent);
+            for id in later.map(|batch| batch.id).collect::<Vec<_>>() {
+                self.finish(&key, id, Err(&error));
+            }
+        }
+    }
+
     fn fail_everything(&mut self, error: &ClientError) {
         let all: Vec<(Key, u64)> =
             self.queues.iter().flat_map(|(key, queue)| queue.iter().map(|batch| (key.clone(), batch.id))).collect();
@@ -399,7 +412,7 @@ impl Producer {
     }
 
     /// Completes the batch's records. A failed batch leaves a sequence gap that no broker would accept, so the producer
-    /// then requests a new id and restarts its sequences at zero.
+    /// then stops the partition, or requests a new id and restarts its sequences at zero.
     fn finish(&mut self, key: &Key, id: u64, result: Result<i64, &ClientError>) {
         let Some(queue) = self.queues.get_mut(key) else { return };
         let Some(at) = queue.iter().position(|batch| batch.id == id) else { return };
@@ -426,6 +439,10 @@ impl Producer {
         if let (Err(error), Some(_)) = (result, &self.config.transactional_id) {
             // The transaction must now be aborted. The producer id belongs to the transactional id and is kept.
             self.transaction.error.get_or_insert_with(|| error.clone());
+        } else if let (Err(error), true) = (result, self.config.stops_at_failure) {
+            if self.stopped.get(key).is_none_or(|(failed, _)| id < *failed) {
+                self.stopped.insert(key.clone(), (id, error.clone()));
+            }
         } else if result.is_err() && batch.sequence.is_some() {
             self.identity = None;
             self.sequences.clear();
