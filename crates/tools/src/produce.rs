@@ -31,7 +31,7 @@ pub(crate) const PROGRAM: Program = Program {
         bootstrap::SERVER,
         value("command-config", "", "Properties file for the client."),
         value("topic", "", "The topic; the option name may be omitted."),
-        value("key", "", "The key of every record."),
+        selector("key", "", "The key of every record."),
         value("key-separator", "", "Each line is a key, this text and a value. \\t stands for a tab."),
         append("header", "", "A header for every record: NAME=VALUE, or NAME for a null value. May be repeated."),
         selector("partition", "", "The partition. By default the key chooses it, as in Kafka's Java client."),
@@ -47,7 +47,8 @@ const LINES_AHEAD: usize = 64;
 const LINE_BYTES_MAX: usize = 100 << 20;
 /// A broker answers the same whether it is creating a topic or will not create it.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(3);
-const DELIVERY_TIMEOUT_MS: &str = "30000";
+/// A request times out early enough to be retried at the successor of a frozen leader.
+const TIMEOUTS_MS: [(&str, &str); 2] = [("delivery.timeout.ms", "30000"), ("request.timeout.ms", "10000")];
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     let args = named(args, &PROGRAM, "--topic");
@@ -124,6 +125,8 @@ impl<'a> Template<'a> {
 struct Tally {
     lines: u64,
     acknowledged: u64,
+    /// The failed lines that the topic may have nevertheless.
+    in_doubt: u64,
     /// The lowest number of a failed line, and the reason.
     first_failure: Option<(u64, String)>,
 }
@@ -137,11 +140,9 @@ impl Tally {
 
     fn collect(&mut self, producer: &mut Producer) {
         for outcome in producer.outcomes() {
+            self.in_doubt += u64::from(outcome.result.is_err() && outcome.may_be_written);
             match outcome.result {
                 Ok(_) => self.acknowledged += 1,
-                Err(error @ (ClientError::Timeout(_) | ClientError::Network(_))) => {
-                    self.fail(outcome.tag, format!("{error}. The topic may have the record nevertheless."));
-                }
                 // A broker refuses a producer id like this if the user may write to no topic.
                 Err(error) if error.code() == Some(ErrorCode::ClusterAuthorizationFailed) => {
                     self.fail(outcome.tag, "The user lacks the permission Write on the topic.".to_owned());
@@ -177,6 +178,12 @@ fn run(parsed: &Parsed, template: &Template<'_>, terminal: &mut Terminal<'_>) ->
         format!("The brokers acknowledged {} of the {} lines that were read.", tally.acknowledged, tally.lines);
     if let Some((line, why)) = tally.first_failure {
         terminal.error(printable(format_args!("Line {line} failed: {why}")));
+        if tally.in_doubt > 0 {
+            let count = tally.in_doubt;
+            terminal.error(format_args!(
+                "The topic may have {count} of the failed lines nevertheless, because their outcome is unknown."
+            ));
+        }
         return Err(match tally.acknowledged.saturating_sub(line - 1) {
             0 if line == 1 => summary,
             0 => format!("{summary} They are the lines before line {line}."),
@@ -197,7 +204,7 @@ fn config(parsed: &Parsed, mut props: Props) -> Result<Config, String> {
     }
     // The topic's limit decides on the size of a record.
     let request_bytes_max = LINE_BYTES_MAX.to_string();
-    for (key, default) in [("delivery.timeout.ms", DELIVERY_TIMEOUT_MS), ("max.request.size", &request_bytes_max)] {
+    for (key, default) in TIMEOUTS_MS.into_iter().chain([("max.request.size", request_bytes_max.as_str())]) {
         if props.get(key).is_none() {
             props.set(key, default);
         }

@@ -80,6 +80,7 @@ fn an_option_that_would_be_ignored_is_refused() {
         ("why a b", "but got 'a' and 'b'"),
         ("quarantine replay --topic t --partition 0 --partition 1 --to-topic u", "but got '0' and '1'"),
         ("consumer-groups --delete --all-groups --dry-run", "can't be used with"),
+        ("streams-groups --delete-offsets --group g --input-topic t --all-input-topics", "can't be used with"),
         ("share-groups --delete-offsets --group g --topic t --dry-run", "can't be used with"),
         ("consumer-groups --reset-offsets --group g --topic t --all-topics --to-latest", "can't be used with"),
     ] {

@@ -228,9 +228,10 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     parsed.exclude("topic", &["list", "describe"])
 }
 
-/// Refuses `--dry-run` with a deletion, which would ignore it.
+/// Refuses the options of a preview with a deletion, which would ignore them.
 pub fn check_dry_run(parsed: &Parsed) -> Result<(), Stop> {
-    if parsed.is_native { parsed.exclude("dry-run", &["delete", "delete-offsets"]) } else { Ok(()) }
+    let mut previews = ["dry-run", "export"].into_iter().filter(|_| parsed.is_native);
+    previews.try_for_each(|preview| parsed.exclude(preview, &["delete", "delete-offsets"]))
 }
 
 /// Rejects the option `name` unless one of the options `with` is given too.

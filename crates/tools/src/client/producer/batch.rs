@@ -39,6 +39,8 @@ pub struct Batch {
     pub size: usize,
     pub created: Instant,
     pub attempts: u32,
+    /// An attempt has ended without a definite refusal, so the partition may have the batch.
+    pub may_be_written: bool,
     /// The base sequence. It is set on the first send and kept across retries.
     pub sequence: Option<i32>,
     builder: Option<BatchBuilder>,
@@ -55,6 +57,7 @@ impl Batch {
             size: OVERHEAD,
             created: Instant::now(),
             attempts: 0,
+            may_be_written: false,
             sequence: None,
             builder: Some(BatchBuilder::new(spec)),
             bytes: Vec::new(),

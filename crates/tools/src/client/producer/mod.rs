@@ -105,6 +105,8 @@ pub struct Outcome {
     pub sent_at: Instant,
     pub done_at: Instant,
     pub result: Result<Delivered, ClientError>,
+    /// The partition may have the record even if the result is an error.
+    pub may_be_written: bool,
 }
 
 pub struct Producer {

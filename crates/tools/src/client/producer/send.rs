@@ -346,6 +346,8 @@ impl Producer {
         else {
             return;
         };
+        let refusals = [ErrorCode::OutOfOrderSequenceNumber, ErrorCode::NotEnoughReplicas];
+        batch.may_be_written |= error.code().is_none_or(|code| !refusals.contains(&code));
         if batch.attempts > retries {
             self.finish(key, id, Err(error));
         } else {
@@ -433,6 +435,7 @@ impl Producer {
                 value_len: tag.value_len,
                 sent_at: tag.sent_at,
                 done_at,
+                may_be_written: batch.may_be_written || matches!(result, Err(ClientError::Malformed(_))),
                 result,
             });
         }
