@@ -54,6 +54,8 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),
+        // It uses one core for minutes, so the other core would idle if it came last.
+        Stage::new("request work", request_work::stage),
         Stage::new("durability", |root| {
             simulate(root, &["--damage-matrix", "--one-in", "6"])?;
             simulate(root, &["--damage-pairs", "--one-in", "20"])?;
@@ -89,7 +91,6 @@ fn computing() -> Vec<Stage> {
         Stage::new("macos check", platforms::macos_check),
         Stage::new("arm demo", platforms::arm_demo).long(),
         Stage::new("hot paths", hot_paths::stage),
-        Stage::new("request work", request_work::stage),
         // Checkers that notice nothing would pass every seed.
         Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
     ]
