@@ -9,7 +9,7 @@ use crate::client::groups::{GroupDescription, GroupListing};
 use crate::client::{Client, ClientError};
 use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_missing};
 use crate::consumer_groups::{
-    Failure, available, check_dry_run, delete_groups, group_error, names_of, reset, run_command,
+    Failure, available, check_preview_options, delete_groups, group_error, names_of, reset, run_command,
 };
 use crate::groups::{JSON, check_json, print_json};
 use crate::java::{hash_order, partition_order};
@@ -86,7 +86,7 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
         available(parsed, name, &["describe"])?;
     }
     available(parsed, "state", &["describe", "list"])?;
-    check_dry_run(parsed)?;
+    check_preview_options(parsed)?;
     check_json(parsed)?;
     parsed.require(&["bootstrap-server"])?;
     let count = |names: &[&str]| names.iter().filter(|name| parsed.has(name)).count();

@@ -10,6 +10,7 @@ use protocol::json::quoted;
 
 use crate::argparse::{Option_, Parsed, Program, flag, selector, value};
 use crate::bootstrap::{self, connect};
+use crate::client::groups::OFFSETS_TOPIC;
 use crate::client::{Client, ClientError, MissingRecording, Recordings, TopicDescription};
 use crate::java::string_hash;
 use crate::terminal::{Terminal, timestamp};
@@ -37,8 +38,6 @@ pub(crate) const PROGRAM: Program = Program {
 };
 
 const LAST: usize = 40;
-/// The topic that stores the groups.
-const OFFSETS_TOPIC: &str = "__consumer_offsets";
 const TOPIC_DENIED: &str = "Topic authorization failed";
 /// A line about the state of partitions names at most this many.
 const NAMED_MAX: usize = 4;

@@ -66,7 +66,12 @@ fn produce_leaves_no_gap_behind_a_refused_line() {
     for failed in [1, 4, 1500] {
         let line = |number| if number == failed { "x".repeat(30_000) + "\n" } else { format!("{number}\n") };
         let (input, written): (String, String) = ((1..9000).map(line).collect(), (1..failed).map(line).collect());
-        user.expect(&format!("produce t{failed}"), &input, 1, &format!("acknowledged {} of the", failed - 1));
+        let summary = if failed == 1 {
+            "acknowledged 0 of the".to_owned()
+        } else {
+            format!("They are the lines before line {failed}.")
+        };
+        user.expect(&format!("produce t{failed}"), &input, 1, &summary);
         let (code, read) = user.run_words(&["consume", &format!("t{failed}"), "--until-end"], "");
         assert_eq!((code, read), (0, written));
     }

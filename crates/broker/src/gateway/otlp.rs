@@ -192,7 +192,8 @@ mod tests {
     #[test]
     fn a_long_name_is_not_copied_for_each_point() {
         let mut points = Vec::new();
-        assert_eq!((point(&"n".repeat(TEXT_BYTES_MAX + 1), &[], false, &mut points), points.len()), (Ok(()), 0));
+        // The malformed byte fails the call unless it returns before it builds the point.
+        assert_eq!((point(&"n".repeat(TEXT_BYTES_MAX + 1), &[0xff], false, &mut points), points.len()), (Ok(()), 0));
     }
 
     #[test]

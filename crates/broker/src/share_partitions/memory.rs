@@ -17,7 +17,7 @@ const CACHED_BYTES: usize = 2048;
 const RANGE_BYTES: usize = 160;
 const INCLUDED_RANGES: usize = 8;
 
-/// What one request may still add. It is computed when the request first needs it.
+/// The remaining memory budget of one request. It is computed on first use, because that scans all sessions.
 pub(super) struct Allowance<'a> {
     session: &'a SessionRef,
     bytes: Option<usize>,

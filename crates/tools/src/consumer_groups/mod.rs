@@ -192,7 +192,7 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     }
     available(parsed, "state", &["describe", "list"])?;
     available(parsed, "type", &["list"])?;
-    check_dry_run(parsed)?;
+    check_preview_options(parsed)?;
     check_json(parsed)?;
     if !parsed.has("validate-regex") {
         parsed.require(&["bootstrap-server"])?;
@@ -229,7 +229,7 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
 }
 
 /// Refuses the options of a preview with a deletion, which would ignore them.
-pub fn check_dry_run(parsed: &Parsed) -> Result<(), Stop> {
+pub fn check_preview_options(parsed: &Parsed) -> Result<(), Stop> {
     let mut previews = ["dry-run", "export"].into_iter().filter(|_| parsed.is_native);
     previews.try_for_each(|preview| parsed.exclude(preview, &["delete", "delete-offsets"]))
 }

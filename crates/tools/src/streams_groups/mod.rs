@@ -13,7 +13,7 @@ use crate::client::consumer::TopicPartition;
 use crate::client::groups::GroupListing;
 use crate::client::{Client, ClientError};
 use crate::consumer_groups::plan_file::Plan;
-use crate::consumer_groups::{self, Failure, available, check_dry_run, group_error, names_of, reset};
+use crate::consumer_groups::{self, Failure, available, check_preview_options, group_error, names_of, reset};
 use crate::groups::{JSON, check_json, print_json};
 use crate::invocation::TOLERATED_FAILURE;
 use crate::java::{hash_order, partition_order};
@@ -165,7 +165,7 @@ fn check_combinations(parsed: &Parsed) -> Result<(), Stop> {
     if parsed.is_native && !parsed.has("from-file") {
         parsed.exclude("input-topic", &["all-input-topics"])?;
     }
-    check_dry_run(parsed)?;
+    check_preview_options(parsed)?;
     parsed.exclude("input-topic", &["list", "describe", "delete"])?;
     if ACTIONS.iter().filter(|action| parsed.has(action)).count() == 1 {
         return Ok(());

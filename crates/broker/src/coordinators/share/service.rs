@@ -38,8 +38,9 @@ pub(in crate::coordinators) struct StateService {
     pub runtime: Runtime<ShareStateShard, (u64, usize)>,
     request_next: u64,
     requests: BTreeMap<u64, PendingRequest>,
-    /// An upper bound of [`StateService::extra_bytes`], and the time until which it is not measured again.
-    used: (usize, i64),
+    /// An upper bound of [`StateService::extra_bytes`] until the next measurement.
+    used_bytes: usize,
+    measure_at_ms: i64,
     warned_ms: Option<i64>,
 }
 
@@ -55,7 +56,15 @@ impl StateService {
             cold_snapshot_interval_ms: config.share_coordinator_cold_partition_snapshot_interval_ms,
             planted,
         };
-        Self { config, runtime, request_next: 0, requests: BTreeMap::new(), used: (0, i64::MIN), warned_ms: None }
+        Self {
+            config,
+            runtime,
+            request_next: 0,
+            requests: BTreeMap::new(),
+            used_bytes: 0,
+            measure_at_ms: i64::MIN,
+            warned_ms: None,
+        }
     }
 
     pub fn extra_bytes(&self) -> usize {
@@ -82,13 +91,13 @@ impl StateService {
     ) -> bool {
         let (StateRequest::Write(write), Some(shard)) = (request, self.runtime.peek(shard)) else { return true };
         let (limit, now_ms) = (MemoryBudget::of(world.config).share_state(), world.now.mono_ms);
-        if now_ms >= self.used.1 && shard.growth(key, write, usize::MAX) > 0 {
-            self.used = (self.extra_bytes(), now_ms + MEASURE_MS);
+        if now_ms >= self.measure_at_ms && shard.growth(key, write, usize::MAX) > 0 {
+            (self.used_bytes, self.measure_at_ms) = (self.extra_bytes(), now_ms + MEASURE_MS);
         }
-        let room = limit.saturating_sub(self.used.0);
+        let room = limit.saturating_sub(self.used_bytes);
         let growth = shard.growth(key, write, room);
         if growth <= room {
-            self.used.0 += growth;
+            self.used_bytes += growth;
         } else if self.warned_ms.is_none_or(|at_ms| now_ms - at_ms >= WARNING_INTERVAL_MS) {
             self.warned_ms = Some(now_ms);
             tracing::warn!(
