@@ -47,7 +47,7 @@ const LINES_AHEAD: usize = 64;
 const LINE_BYTES_MAX: usize = 100 << 20;
 /// A broker answers the same whether it is creating a topic or will not create it.
 const CREATION_TIMEOUT: Duration = Duration::from_secs(3);
-/// A request times out early enough to be retried at the successor of a frozen leader.
+/// A request times out before its records expire, which leaves time for a retry.
 const TIMEOUTS_MS: [(&str, &str); 2] = [("delivery.timeout.ms", "30000"), ("request.timeout.ms", "10000")];
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
