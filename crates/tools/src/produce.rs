@@ -161,7 +161,7 @@ fn run(parsed: &Parsed, template: &Template<'_>, terminal: &mut Terminal<'_>) ->
     let props = bootstrap::properties(parsed)?;
     let config = config(parsed, props.clone())?;
     let mut client = bootstrap::connect_with(parsed, &props)?;
-    client.settings.warn_as = None;
+    (client.settings.warn_as, client.settings.request_timeout) = (None, config.request_timeout);
     check_topic(&mut client, template, terminal)?;
     let mut producer = Producer::new(client.settings, config);
     let stop = Arc::new(AtomicBool::new(false));

@@ -167,11 +167,6 @@ impl Client {
         self.metadata.update(&answer.get()?);
         Ok(())
     }
-
-    /// Drops a broker's connection so that the next request goes to another node.
-    pub fn distrust(&mut self, id: i32) {
-        self.drop_connection(id);
-    }
 }
 
 #[cfg(test)]

@@ -173,6 +173,8 @@ pub struct Client {
     connections: BTreeMap<i32, Connection>,
     /// Which of the bootstrap addresses to try next.
     next: usize,
+    /// The broker that stopped answering last. Other brokers get the calls that any node can serve.
+    suspect: Option<i32>,
     /// The active controller, if the addresses are those of controllers.
     active: Option<i32>,
     /// When each warning was last printed, so that retries do not repeat it every second.
@@ -182,8 +184,8 @@ pub struct Client {
 
 impl Client {
     pub fn new(settings: Settings) -> Client {
-        let (connections, warned, has_explained) = Default::default();
-        Client { settings, metadata: Metadata::default(), connections, next: 0, active: None, warned, has_explained }
+        let (metadata, connections, warned, has_explained) = Default::default();
+        Client { settings, metadata, connections, next: 0, suspect: None, active: None, warned, has_explained }
     }
 
     pub fn connect(bootstrap: &str) -> Result<Client, ClientError> {
@@ -307,13 +309,14 @@ impl Client {
         }
         let known: Vec<i32> =
             if self.settings.controllers { vec![] } else { self.metadata.brokers.keys().copied().collect() };
-        let bootstrap = self.settings.bootstrap.len();
+        let count = self.settings.bootstrap.len();
+        let mut ids: Vec<i32> = (0..count).map(|step| -1 - ((self.next + step) % count) as i32).chain(known).collect();
+        if let Some(suspect) = self.suspect {
+            // A bootstrap address may be the suspect's.
+            ids.sort_by_key(|id| (*id == suspect, *id < 0));
+        }
         let mut last = ClientError::Network("no address to connect to".to_owned());
-        for step in 0..bootstrap + known.len() {
-            let id = match step.checked_sub(bootstrap) {
-                None => -1 - ((self.next + step) % bootstrap) as i32,
-                Some(i) => known[i],
-            };
+        for id in ids {
             match self.connection(id) {
                 Ok(_) => return Ok(id),
                 Err(error) => last = error,
@@ -322,10 +325,16 @@ impl Client {
         Err(last)
     }
 
+    /// Makes `Target::Any` calls avoid a broker whose connection was lost.
+    pub fn distrust(&mut self, id: i32) {
+        self.connections.retain(|other, _| *other >= 0 && *other != id);
+        self.suspect = Some(id);
+    }
+
     /// Makes the next `Target::Any` call go to another node.
     fn rotate(&mut self) {
         self.connections.clear();
-        self.active = None;
+        (self.active, self.suspect) = (None, None);
         self.next = (self.next + 1) % self.settings.bootstrap.len().max(1);
     }
 

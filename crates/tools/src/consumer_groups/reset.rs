@@ -95,6 +95,10 @@ pub fn run(
                 vec![]
             }
         };
+        if parsed.is_native && state == "Dead" && plan.is_empty() && !parsed.has("from-file") {
+            group_error(&format!("The group '{group}' does not exist, so --all-topics selects nothing."), terminal);
+            is_complete = false;
+        }
         plans.push((group.clone(), plan));
     }
     let committed = commit_all(parsed, &mut plans, client);
@@ -323,6 +327,10 @@ pub fn plan(
             return Ok(vec![]);
         };
         let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
+        let is_limited = parsed.is_native && !partitions.is_empty() && !parsed.has("all-topics");
+        if let Some((topic, partition)) = named.iter().find(|key| is_limited && partitions.binary_search(key).is_err()) {
+            return Err(Failure::Usage(format!("{path} has a row for {topic}-{partition}, which the other options do not select.")));
+        }
         check_topics(&named, path, client)?;
         all_valid(&named, client)?;
         return in_range(wanted.clone(), client, terminal);
