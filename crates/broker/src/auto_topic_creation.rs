@@ -115,7 +115,7 @@ impl AutoTopicCreation {
             known.said_ms = if is_due { now.mono_ms } else { known.said_ms };
             return is_due;
         }
-        if self.refused.len() >= TOPICS_MAX && !self.refused.contains_key(topic) {
+        if self.refused.len() >= TOPICS_MAX && !self.refused.contains_key(topic) && !is_internal(topic) {
             self.refused.retain(|name, old| is_internal(name) || now.mono_ms - old.said_ms < SILENCE_MS);
             if self.refused.len() >= TOPICS_MAX {
                 return false;

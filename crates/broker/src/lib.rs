@@ -18,6 +18,7 @@ mod load;
 mod loggers;
 mod long_responses;
 mod node;
+mod pattern_queue;
 mod peers;
 mod planted;
 mod quorum;

@@ -43,6 +43,8 @@ mod evacuation;
 mod fencing;
 #[path = "cluster/full_disks.rs"]
 mod full_disks;
+#[path = "cluster/group_limits.rs"]
+mod group_limits;
 #[path = "cluster/handover.rs"]
 mod handover;
 #[path = "cluster/hung_disks.rs"]

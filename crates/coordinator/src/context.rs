@@ -75,10 +75,11 @@ pub(crate) struct Context {
     /// The latest metadata version that created topics. Regular expressions may match those topics.
     pub new_topics_version: i64,
     pub changed: ChangedGroups,
+    /// Whether the sender of the current request has memory for a new target assignment. If not, its group keeps the old one.
+    pub may_assign: bool,
     /// The regular expressions that a worker has to match.
     pub regex_queries: Vec<RegexQuery>,
-    /// The groups' timers as (time, group id). An entry is stale if it differs from the group's `wake_ms` or the group
-    /// is gone.
+    /// The groups' timers as (time, group id).
     timers: BTreeSet<(i64, String)>,
     outputs: Vec<Output<Response>>,
     events: Vec<ShardEvent>,
@@ -96,6 +97,7 @@ impl Context {
             topics_version: 0,
             new_topics_version: -1,
             changed: ChangedGroups::default(),
+            may_assign: true,
             regex_queries: Vec::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
@@ -127,20 +129,19 @@ impl Context {
         self.timers.remove(&(std::mem::replace(wake_ms, i64::MAX), group_id.to_owned()));
     }
 
-    pub fn has_timer(&self, group_id: &str, at_ms: i64) -> bool {
-        self.timers.contains(&(at_ms, group_id.to_owned()))
+    /// Asserts that these are all timers.
+    pub fn check_timers<'a>(&self, expected: impl Iterator<Item = (i64, &'a str)>) {
+        let timers = self.timers.iter().map(|(at_ms, id)| (*at_ms, id.as_str()));
+        assert_eq!(BTreeSet::from_iter(timers), expected.filter(|(at_ms, _)| *at_ms < i64::MAX).collect());
     }
 
     pub fn next_timer_ms(&self) -> i64 {
         self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
     }
 
-    pub fn take_due_timers(&mut self, now: Now) -> Vec<(i64, String)> {
-        let mut due = Vec::new();
-        while self.timers.first().is_some_and(|(at_ms, _)| *at_ms <= now.mono_ms) {
-            due.extend(self.timers.pop_first());
-        }
-        due
+    /// Removes a timer that is due, and returns its group.
+    pub fn take_due_timer(&mut self, now: Now) -> Option<String> {
+        if self.next_timer_ms() <= now.mono_ms { self.timers.pop_first().map(|(_, id)| id) } else { None }
     }
 
     pub fn next_ticket(&self) -> Ticket {

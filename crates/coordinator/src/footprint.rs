@@ -50,6 +50,10 @@ impl ChangedGroups {
 pub(crate) struct Measurements(BTreeMap<u64, (usize, usize)>);
 
 impl Measurements {
+    pub fn bytes_of(&self, id: &str) -> usize {
+        self.0.get(&Footprint::key_of(id)).map_or(0, |(bytes, _)| *bytes)
+    }
+
     /// Returns the group's new footprint if it was measured and differs.
     pub fn update(&mut self, id: &str, changed: usize, measure: impl FnOnce() -> usize) -> Option<Footprint> {
         let key = Footprint::key_of(id);

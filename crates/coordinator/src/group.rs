@@ -25,7 +25,7 @@ impl Group {
         match self {
             Self::Classic(group) => group.on_timer(cx, now),
             Self::Share(group) => group.on_timer(cluster, cx, now),
-            Self::Streams(group) => group.on_timer(cluster, cx, now),
+            Self::Streams(group) => group.on_timer(cx, now),
             Self::Consumer(group) => {
                 if let Some(downgraded) = group.on_timer(cluster, cx, now) {
                     *self = Self::Classic(downgraded);

@@ -53,8 +53,8 @@ pub(crate) trait GroupKind {
 
     /// Starts the members' sessions and the group's timer once the partition is replayed.
     fn on_loaded(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now);
-    /// Called when the group is deleted or converted. A kind that holds back responses must send them here.
-    fn on_removed(&mut self, _cx: &mut Context) {}
+    /// Called when the group is deleted or converted. It cancels its timer and sends the responses that it holds back.
+    fn on_removed(&mut self, cx: &mut Context);
     /// Returns the tombstones that delete the group's own records. The offset store deletes the offsets.
     fn tombstones(&self) -> Vec<Record>;
 

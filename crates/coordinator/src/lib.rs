@@ -48,6 +48,17 @@ pub use streams::{CreateInternalTopics, STREAMS, StreamsHeartbeat, StreamsSettin
 /// The internal topic that holds groups and their offsets.
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
+/// The limit for the id of a new group, member or instance. Records, metrics and events repeat these ids for each partition.
+// DIFFERS: a new group, member or instance id may have 1,024 bytes, and a member keeps as much of its client id. Kafka allows 32,767.
+pub const ID_BYTES_MAX: usize = 1024;
+
+const LONG_ID: &str = "A member id or instance id may have at most 1024 bytes.";
+
+/// Whether a heartbeat joins with an id beyond [`ID_BYTES_MAX`].
+fn joins_with_long_id(epoch: i32, member: &str, instance: Option<&str>) -> bool {
+    epoch == 0 && member.len().max(instance.map_or(0, str::len)) > ID_BYTES_MAX
+}
+
 /// Returns the partition that holds a group or a transactional id. Like Kafka, it uses `Utils.abs` of Java's
 /// `String.hashCode`.
 pub fn partition_of(group: &str, partitions: i32) -> i32 {

@@ -36,7 +36,7 @@ pub struct VerificationGuard(pub Option<u64>);
 #[derive(Clone, Debug, PartialEq)]
 pub enum Output<R> {
     Respond(Token, R),
-    /// The runtime appends the records as one batch. It then calls [`Shard::on_committed`] in ticket order, or drops
+    /// The runtime appends the records as one batch, unless they take megabytes. It then calls [`Shard::on_committed`] in ticket order, or drops
     /// the shard.
     Write(Ticket, Vec<Record>),
     /// The runtime appends the records as one batch of the producer's open transaction. It may call

@@ -180,7 +180,12 @@ fn a_reset_of_several_groups_changes_nothing_if_one_cannot_be_planned() {
     user.expect(reset, "a,t,0,3\nb,t,7,3\n", 1, "t-7");
     user.expect("produce u", "a\n", 0, "");
     user.expect(&format!("{reset} --topic u"), "a,t,0,3\nb,t,0,3\n", 1, "has a row for t-0");
-    user.expect("consumer-groups --group typo --reset-offsets --all-topics --to-latest --execute", "", 1, "does not exist");
+    user.expect(
+        "consumer-groups --group typo --reset-offsets --all-topics --to-latest --execute",
+        "",
+        1,
+        "does not exist",
+    );
     user.expect("lag a", "", 0, "is 2.");
     user.expect("lag b", "", 0, "is 2.");
 }

@@ -14,7 +14,7 @@ const ORDER: &[&str] = &[
     "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
     "forwarding", "controller",
     // Handlers use components, and the node connects both.
-    "handlers", "validations", "node", "lib",
+    "handlers", "validations", "pattern_queue", "node", "lib",
 ];
 
 pub fn check(sources: &[Source], faults: &mut Vec<String>) {

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
-use coordinator::{RegexQuery, Response, Token, partition_of};
+use coordinator::{Footprint, ID_BYTES_MAX, RegexQuery, Response, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::error::ErrorCode;
@@ -18,7 +18,6 @@ use super::conditions::to_event;
 use super::memory::StateKind;
 use super::runtime::{Completion, Runtime};
 use super::{Coordinators, OffsetChange, Outcome};
-use crate::effect::PatternMatch;
 use crate::gateway::{Context, ReplyTo};
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
@@ -132,9 +131,14 @@ impl Coordinators {
         world: &World<'_>,
     ) -> Result<(&mut GroupShard, Token), ErrorCode> {
         let partition = self.group_partition(group, world);
-        self.memory.note_call(StateKind::Group, group);
+        if group.len() > ID_BYTES_MAX && !self.groups.runtime.serving(partition)?.has_group(group) {
+            return Err(ErrorCode::InvalidGroupId);
+        }
+        let may_assign = self.note_group_call(group, partition, world);
         let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
-        self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)
+        let (shard, token) = self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
+        shard.set_may_assign(may_assign);
+        Ok((shard, token))
     }
 
     /// Works like [`Coordinators::group_call`], but rejects an empty group id. Only offset requests may use one.
@@ -227,10 +231,9 @@ impl Coordinators {
         let events = self.groups.runtime.take_events().into_iter();
         self.outcomes.extend(events.map(|event| Outcome::Event(to_event(event))));
         self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());
-        for mut query in self.groups.runtime.take_driven().into_iter().flat_map(|(_, shard)| shard.take_regex_queries())
-        {
-            let work = PatternMatch::new(&query.regex, std::mem::take(&mut query.topics));
-            self.outcomes.push(Outcome::MatchRegex(Box::new(query), work));
+        for query in self.groups.runtime.take_driven().into_iter().flat_map(|(_, shard)| shard.take_regex_queries()) {
+            let client = self.memory.latest_caller(StateKind::Group, Footprint::key_of(&query.group));
+            self.outcomes.push(Outcome::MatchRegex(client.unwrap_or_default(), Box::new(query)));
         }
         self.answer_groups();
         busy
@@ -239,6 +242,12 @@ impl Coordinators {
     pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>, world: &World<'_>) {
         if let Ok(shard) = self.group_shard(&query.group, world) {
             shard.on_regex_matched(query, topics);
+        }
+    }
+
+    pub fn on_regex_dropped(&mut self, query: &RegexQuery, world: &World<'_>) {
+        if let Ok(shard) = self.group_shard(&query.group, world) {
+            shard.on_regex_dropped(query);
         }
     }
 

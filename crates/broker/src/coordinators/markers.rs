@@ -1,6 +1,6 @@
 //! Sends transaction markers from the coordinator to the partition leaders (WriteTxnMarkers).
 //!
-//! All markers that are due at the end of a turn go out in one request per leader. If a marker is not written, the
+//! The markers that are due at the end of a turn go out in one request per leader. If a marker is not written, the
 //! coordinator looks up the leader again and retries after a short delay. It retries for as long as it is the
 //! coordinator, because a prepared transaction must complete.
 
@@ -20,6 +20,9 @@ use crate::world::World;
 
 /// The delay before a failed marker is sent again.
 const RETRY_MS: i64 = 50;
+/// After this many markers in one turn, further transactions wait for [`PAUSE_MS`].
+const TURN_MARKERS_MAX: usize = 2_000;
+const PAUSE_MS: i64 = 2;
 
 /// A partition of `__transaction_state` and a transactional id in it.
 type Key = (i32, String);
@@ -28,6 +31,8 @@ struct Task {
     markers: Markers,
     /// The partitions whose marker is neither written nor in flight.
     unsent: BTreeSet<TopicPartition>,
+    /// The time of its latest entry in `due`.
+    due_ms: i64,
 }
 
 /// The part of a task that one request carries.
@@ -43,20 +48,28 @@ pub(crate) struct SentMarkers {
 pub(crate) struct MarkerQueue {
     tasks: BTreeMap<Key, Task>,
     due: BTreeSet<(i64, Key)>,
+    paused_until_ms: Option<i64>,
 }
 
 impl MarkerQueue {
     /// Replaces the task that an earlier shard of the same partition may have left.
     pub fn add(&mut self, partition: i32, markers: Markers) {
         let key = (partition, markers.transactional_id.clone());
-        self.due.retain(|(_, known)| *known != key);
-        self.due.insert((i64::MIN, key.clone()));
-        let unsent = markers.partitions.clone();
-        self.tasks.insert(key, Task { markers, unsent });
+        self.remove(&key);
+        // Small transactions go first.
+        let (unsent, due_ms) = (markers.partitions.clone(), i64::MIN + markers.partitions.len() as i64);
+        self.due.insert((due_ms, key.clone()));
+        self.tasks.insert(key, Task { markers, unsent, due_ms });
+    }
+
+    fn remove(&mut self, key: &Key) {
+        if let Some((key, task)) = self.tasks.remove_entry(key) {
+            self.due.remove(&(task.due_ms, key));
+        }
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.due.first().map_or(i64::MAX, |(due_ms, _)| *due_ms)
+        self.due.first().map_or(i64::MAX, |(due_ms, _)| self.paused_until_ms.unwrap_or(i64::MIN).max(*due_ms))
     }
 
     fn send_again(&mut self, key: Key, partitions: impl IntoIterator<Item = TopicPartition>, at_ms: i64) {
@@ -64,6 +77,7 @@ impl MarkerQueue {
         let was_idle = task.unsent.is_empty();
         task.unsent.extend(partitions);
         if was_idle && !task.unsent.is_empty() {
+            task.due_ms = at_ms;
             self.due.insert((at_ms, key));
         }
     }
@@ -78,13 +92,13 @@ impl Coordinators {
     /// Sends the markers that are due. Returns whether there were any.
     pub(super) fn send_markers(&mut self, world: &World<'_>) -> bool {
         let mut by_broker: BTreeMap<i32, Vec<SentMarkers>> = BTreeMap::new();
-        let mut busy = false;
-        while let Some((due_ms, key)) = self.markers.due.first().cloned() {
-            if due_ms > world.now.mono_ms {
-                break;
-            }
+        let (mut busy, mut count) = (false, 0);
+        while self.markers.next_deadline() <= world.now.mono_ms
+            && let Some((_, key)) = self.markers.due.pop_first()
+        {
             busy = true;
-            self.markers.due.remove(&(due_ms, key.clone()));
+            count += self.markers.tasks.get(&key).map_or(0, |task| task.unsent.len());
+            self.markers.paused_until_ms = (count >= TURN_MARKERS_MAX).then_some(world.now.mono_ms + PAUSE_MS);
             self.route(key, &mut by_broker, world);
         }
         for (broker, sent) in by_broker {
@@ -104,7 +118,7 @@ impl Coordinators {
         let shard = self.transactions.runtime.peek(key.0);
         if shard.is_none_or(|shard| shard.coordinator_epoch() != task.markers.coordinator_epoch) {
             // A newer coordinator, here or on another broker, sends these markers.
-            self.markers.tasks.remove(&key);
+            self.markers.remove(&key);
             return;
         }
         let (producer, coordinator_epoch) = (task.markers.producer, task.markers.coordinator_epoch);
@@ -164,10 +178,10 @@ impl Coordinators {
         if partitions.is_empty() {
             return;
         }
-        let Ok(shard) = self.transactions.runtime.serving(key.0) else { return };
+        let Ok(shard) = self.transactions.runtime.serving(key.0) else { return self.markers.remove(key) };
         shard.on_marked(&key.1, producer, partitions);
         if !shard.awaits_markers(&key.1) {
-            self.markers.tasks.remove(key);
+            self.markers.remove(key);
         }
     }
 
@@ -224,7 +238,7 @@ impl Coordinators {
             }
             if is_fenced {
                 tracing::info!(transactional_id = sent.key.1, "a newer coordinator writes this transaction's markers");
-                self.markers.tasks.remove(&sent.key);
+                self.markers.remove(&sent.key);
                 continue;
             }
             self.markers.send_again(sent.key.clone(), again, world.now.mono_ms + RETRY_MS);

@@ -41,6 +41,8 @@ pub(super) struct CoordinatorMemory {
     owners: BTreeMap<(StateKind, i32, u64), (ClientKey, usize)>,
     /// The sender of the request that is being handled.
     caller: ClientKey,
+    /// The partition of the latest request to a group, until its growth is counted.
+    unmeasured: Option<i32>,
     /// The current and the previous generation of the ids' latest callers.
     callers: [BTreeMap<(StateKind, u64), ClientKey>; 2],
 }
@@ -51,6 +53,10 @@ impl CoordinatorMemory {
         if self.callers[0].len() >= CALLERS_MAX {
             self.callers[1] = std::mem::take(&mut self.callers[0]);
         }
+    }
+
+    pub fn latest_caller(&self, kind: StateKind, key: u64) -> Option<ClientKey> {
+        self.callers.iter().find_map(|callers| callers.get(&(kind, key))).copied()
     }
 
     pub fn apply(&mut self, kind: StateKind, resizes: Vec<Resize>) {
@@ -71,8 +77,7 @@ impl CoordinatorMemory {
         let (owner, before) = self.owners.remove(&(kind, partition, key)).unwrap_or_default();
         self.ledger.remove(owner, before);
         if bytes > 0 {
-            let caller = self.callers.iter().find_map(|callers| callers.get(&(kind, key))).filter(|_| bytes > before);
-            let owner = caller.copied().unwrap_or(owner);
+            let owner = self.latest_caller(kind, key).filter(|_| bytes > before).unwrap_or(owner);
             self.ledger.add(owner, bytes);
             self.owners.insert((kind, partition, key), (owner, bytes));
         }
@@ -80,8 +85,20 @@ impl CoordinatorMemory {
 }
 
 impl Coordinators {
+    /// Begins a request. One turn can have many, so the growth by the previous one is counted first.
     pub fn set_caller(&mut self, caller: ClientKey) {
+        if let Some(partition) = self.memory.unmeasured.take() {
+            self.groups.runtime.measure(partition);
+            self.memory.apply(StateKind::Group, self.groups.runtime.take_resizes());
+        }
         self.memory.caller = caller;
+    }
+
+    /// Returns whether the caller has memory for new assignments, which can be far larger than its request.
+    pub(super) fn note_group_call(&mut self, group: &str, partition: i32, world: &World<'_>) -> bool {
+        self.memory.note_call(StateKind::Group, group);
+        self.memory.unmeasured = Some(partition);
+        self.has_memory_for(self.memory.caller, Growth::Replaces, MemoryBudget::of(world.config).coordinators())
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -10,8 +10,8 @@ use storage::Guard;
 
 use super::transactions::CoordinatorOp;
 use super::verification::HeldProduce;
-use crate::effect::PatternMatch;
 use crate::gateway::{Context, ReplyTo};
+use crate::limits::ClientKey;
 use crate::links::Outgoing;
 
 pub(crate) enum Outcome {
@@ -39,7 +39,7 @@ pub(crate) enum Outcome {
         result: Result<(), ErrorCode>,
     },
     /// Has a worker match a subscription. The result goes to `Coordinators::on_regex_matched`.
-    MatchRegex(Box<RegexQuery>, Box<PatternMatch>),
+    MatchRegex(ClientKey, Box<RegexQuery>),
     /// Records an event for `zwirn why`.
     Event(EventKind),
 

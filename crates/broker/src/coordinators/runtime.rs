@@ -19,6 +19,8 @@ use crate::replicas::{ReadResults, Replicas};
 
 /// A shard whose ISR is too small is dropped once this many of its writes wait.
 const UNCOMMITTED_WRITES_MAX: usize = 10_000;
+/// A larger write takes several batches, because a batch that exceeds a segment would fail the whole shard.
+const BATCH_BYTES_MAX: usize = 8 << 20;
 
 /// An appended batch that the shard must be told about once the high watermark passes it.
 enum Appended {
@@ -275,6 +277,13 @@ impl<S: Shard, W> Runtime<S, W> {
         std::mem::take(&mut self.events)
     }
 
+    /// Adds the shard's changes to [`Runtime::take_resizes`].
+    pub fn measure(&mut self, partition: i32) {
+        if let Some(slot) = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none()) {
+            self.resizes.extend(slot.shard.take_footprints().into_iter().map(|size| Resize::Changed(partition, size)));
+        }
+    }
+
     pub fn take_resizes(&mut self) -> Vec<Resize> {
         std::mem::take(&mut self.resizes)
     }
@@ -389,10 +398,10 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// Appends a shard's writes and passes on its responses. Returns whether there were any.
     fn process_outputs(&mut self, partition: i32, replicas: &mut Replicas, now: Now) -> bool {
+        self.measure(partition);
         let serving = self.shards.get_mut(&partition).filter(|slot| slot.loading.is_none());
         let Some(slot) = serving else { return false };
         self.events.extend(slot.shard.take_events());
-        self.resizes.extend(slot.shard.take_footprints().into_iter().map(|size| Resize::Changed(partition, size)));
         let outputs = slot.shard.take_outputs();
         let busy = !outputs.is_empty();
         for output in outputs {
@@ -402,15 +411,15 @@ impl<S: Shard, W> Runtime<S, W> {
                     self.completions.extend(waiter.map(|(_, waiter)| Completion::Answered(waiter, response)));
                 }
                 Output::Write(ticket, records) => {
-                    let batch = self.batch(BatchSpec::default(), &records, now);
-                    if !self.write(partition, ticket, batch, AppendOrigin::Internal, replicas, now) {
+                    let batches = self.batches(BatchSpec::default(), &records, now);
+                    if !self.write(partition, ticket, batches, AppendOrigin::Internal, replicas, now) {
                         break;
                     }
                 }
                 Output::WriteInTransaction(ticket, producer, guard, records) => {
-                    let batch = self.batch(in_transaction(producer), &records, now);
+                    let batches = self.batches(in_transaction(producer), &records, now);
                     let origin = AppendOrigin::Offsets(self.verification(guard));
-                    if !self.write(partition, ticket, batch, origin, replicas, now) {
+                    if !self.write(partition, ticket, batches, origin, replicas, now) {
                         break;
                     }
                 }
@@ -446,13 +455,20 @@ impl<S: Shard, W> Runtime<S, W> {
         true
     }
 
-    fn batch(&self, spec: BatchSpec, records: &[Record], now: Now) -> Vec<u8> {
-        let (base_sequence, compression) = (S::BASE_SEQUENCE, self.compression);
-        let mut builder = BatchBuilder::new(BatchSpec { base_sequence, compression, ..spec });
+    /// Returns at least one batch.
+    fn batches(&self, spec: BatchSpec, records: &[Record], now: Now) -> Vec<Vec<u8>> {
+        let spec = BatchSpec { base_sequence: S::BASE_SEQUENCE, compression: self.compression, ..spec };
+        let (mut batches, mut builder, mut bytes) = (Vec::new(), BatchBuilder::new(spec), 0);
         for record in records {
+            if bytes > BATCH_BYTES_MAX {
+                batches.push(std::mem::replace(&mut builder, BatchBuilder::new(spec)).build());
+                bytes = 0;
+            }
+            bytes += record.key.len() + record.value.as_ref().map_or(0, Vec::len);
             builder.append(now.wall_ms, Some(&record.key), record.value.as_deref(), &[]);
         }
-        builder.build()
+        batches.push(builder.build());
+        batches
     }
 
     fn verification(&self, guard: VerificationGuard) -> Verification {
@@ -463,12 +479,12 @@ impl<S: Shard, W> Runtime<S, W> {
         }
     }
 
-    /// Appends a batch. Returns false if the append failed and the shard must be reloaded from the log.
+    /// Appends the batches of a write. Returns false if the append failed and the shard must be reloaded from the log.
     fn write(
         &mut self,
         partition: i32,
         ticket: Ticket,
-        batch: Vec<u8>,
+        batches: Vec<Vec<u8>>,
         origin: AppendOrigin,
         replicas: &mut Replicas,
         now: Now,
@@ -481,11 +497,13 @@ impl<S: Shard, W> Runtime<S, W> {
             self.touched.insert(partition);
             return true;
         }
-        match replica.append_as_leader(&batch, origin, slot.writes.len() >= UNCOMMITTED_WRITES_MAX, now) {
-            Ok(info) => {
+        let needs_isr = slot.writes.len() >= UNCOMMITTED_WRITES_MAX;
+        let append = |_, batch: Vec<u8>| Ok(replica.append_as_leader(&batch, origin, needs_isr, now)?.last_offset + 1);
+        match batches.into_iter().try_fold(0, append) {
+            Ok(end) => {
                 replicas.touch(slot.key);
-                slot.writes.push_back((info.last_offset + 1, Appended::Ticket(ticket)));
-                slot.shard.on_position(info.last_offset + 1);
+                slot.writes.push_back((end, Appended::Ticket(ticket)));
+                slot.shard.on_position(end);
                 true
             }
             Err(AppendRefused::Code(code)) if is_producer_error(code) => {

@@ -35,7 +35,7 @@ pub(crate) fn check(
     }
     let code = match call.cx.reply.key {
         ApiKey::OffsetCommit | ApiKey::TxnOffsetCommit => ErrorCode::InvalidCommitOffsetSize,
-        ApiKey::InitProducerId | ApiKey::AddPartitionsToTxn => ErrorCode::PolicyViolation,
+        ApiKey::InitProducerId | ApiKey::AddPartitionsToTxn | ApiKey::AddOffsetsToTxn => ErrorCode::PolicyViolation,
         _ => ErrorCode::GroupMaxSizeReached,
     };
     gateway.report_refusal(call.cx, Limit::Coordinators(limit), call.world.now);
@@ -127,6 +127,7 @@ fn growth_of(
         ApiKey::AddPartitionsToTxn if call.version() < AddPartitionsToTxnRequest::TRANSACTIONS_SINCE => {
             Some(Growth::Replaces)
         }
+        ApiKey::AddOffsetsToTxn => Some(Growth::Replaces),
         _ => None,
     })
 }

@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use coordinator::ID_BYTES_MAX;
 use coordinator::{CONSUMER, ClientInfo, GroupShard, OffsetTopic, partition_of};
+use protocol::codec::{Message, encode_all};
 use protocol::enums::{coordinator_type, group_version, member_type};
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
@@ -41,15 +43,25 @@ pub(crate) fn join_group(call: &Call<'_>, frame: &[u8], body_at: usize, coordina
     if !may_be_member(call, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
     }
-    if request.protocols.len() > PROTOCOLS_MAX {
+    let has_long_instance = request.group_instance_id.as_ref().is_some_and(|id| id.len() > ID_BYTES_MAX);
+    if request.protocols.len() > PROTOCOLS_MAX || has_long_instance {
         return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     }
-    let world = call.world;
-    match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
+    // The coordinator makes a member id from a client id or an instance id, and a UUID.
+    if request.member_id.len() > 2 * ID_BYTES_MAX {
+        return Ok(call.refuse(&request, ErrorCode::UnknownMemberId));
+    }
+    let (world, body) = (call.world, empty_body::<JoinGroupRequest<'_>>(call));
+    match coordinators.member_call(&request.group_id, call.cx.reply, &body, &world) {
         Ok((shard, token)) => shard.join(&request, call.version(), client, &world, token, call.world.now),
         Err(code) => return Ok(call.refuse(&request, code)),
     }
     Ok(Reply::Later)
+}
+
+/// JoinGroup and SyncGroup can wait for minutes after their connection has closed, and their refusals repeat nothing of the body.
+fn empty_body<R: Message + Default>(call: &Call<'_>) -> Vec<u8> {
+    encode_all(&R::default(), call.version()).expect("every version holds the defaults")
 }
 
 pub(crate) fn sync_group(call: &Call<'_>, body: &[u8], coordinators: &mut Coordinators) -> Handled {
@@ -61,8 +73,8 @@ pub(crate) fn sync_group(call: &Call<'_>, body: &[u8], coordinators: &mut Coordi
     if !may_be_member(call, &request.group_id) {
         return Ok(call.refuse(&request, ErrorCode::GroupAuthorizationFailed));
     }
-    let world = call.world;
-    match coordinators.member_call(&request.group_id, call.cx.reply, body, &world) {
+    let (world, body) = (call.world, empty_body::<SyncGroupRequest<'_>>(call));
+    match coordinators.member_call(&request.group_id, call.cx.reply, &body, &world) {
         Ok((shard, token)) => shard.sync(&request, &world, token, call.world.now),
         Err(code) => return Ok(call.refuse(&request, code)),
     }
@@ -528,9 +540,9 @@ fn distinct(names: &[protocol::wire::Str<'_>]) -> Vec<String> {
 
 /// Identifies the sender of a request.
 pub(super) fn client_info(cx: &Context, frame: &[u8]) -> Result<ClientInfo, DecodeError> {
-    let client_id = decode_request_header(&mut Reader::new(frame))?.client_id;
+    let client_id = decode_request_header(&mut Reader::new(frame))?.client_id.unwrap_or_default();
     Ok(ClientInfo {
-        client_id: client_id.map(|id| id.into_owned()).unwrap_or_default(),
+        client_id: client_id[..client_id.floor_char_boundary(ID_BYTES_MAX)].to_owned(),
         client_host: format!("/{}", cx.peer),
     })
 }

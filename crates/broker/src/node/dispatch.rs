@@ -10,14 +10,14 @@ use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
-use super::work::Task;
 use crate::apis::{self, Access};
 use crate::authorization::NOT_AUTHORIZED;
-use crate::effect::{Job, ListenerKind, Work};
+use crate::effect::ListenerKind;
 use crate::gateway::{Context, Head, HeldRequest, Reply, RequestCost};
 use crate::handlers::controller::ControllerAccess;
 use crate::handlers::*;
 use crate::links::Outgoing;
+use crate::pattern_queue::PatternQuery;
 
 /// Borrows the fields that a [`Call`] needs, and leaves the components free to be borrowed mutably.
 macro_rules! call {
@@ -303,7 +303,7 @@ impl Node {
             {
                 Ok(reply) => Ok(reply),
                 Err((list, work)) => {
-                    self.run(Task::ListTransactions(list), Work::Job(Job::Match(work)), now);
+                    self.match_on_worker(cx.client_key(), PatternQuery::Listing(list, work), now);
                     Ok(Reply::Later)
                 }
             },

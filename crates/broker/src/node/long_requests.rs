@@ -1,4 +1,5 @@
-//! Requests that take too long for one turn. A list is built in slices, and a worker validates large or expanding batches.
+//! Requests that take too long for one turn. A list is built in slices, and workers validate large or expanding batches
+//! and match regular expressions.
 
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
@@ -8,12 +9,14 @@ use storage::Payload;
 
 use super::Node;
 use super::work::Task;
-use crate::effect::{BatchValidation, Job, Work};
-use crate::gateway::{Context, ListSlice, Reply};
+use crate::effect::{BatchValidation, Job, PatternMatch, Work};
+use crate::gateway::{Context, ListSlice, Reply, ReplyTo};
 use crate::handlers::Handled;
 use crate::handlers::produce::{DeferredProduce, Progress};
-use crate::limits::{Limit, MemoryBudget};
+use crate::limits::{ClientKey, Limit, MemoryBudget};
 use crate::long_responses::LongResponse;
+use crate::pattern_queue::PatternQuery;
+use protocol::messages::ListTransactionsResponse;
 
 impl Node {
     /// Answers a request that has reached a limit. The response covers at least its first item, and names the limit if the API
@@ -75,6 +78,41 @@ impl Node {
             let refusal = self.refuse_at_limit(&cx, &body, Limit::ResponseBytes(bytes_max), now);
             self.finish(cx.reply, refusal);
         }
+    }
+
+    pub(super) fn match_on_worker(&mut self, client: ClientKey, query: PatternQuery, now: Now) {
+        match self.patterns.add(client, query) {
+            Some(PatternQuery::Subscription(query)) => self.coordinators.on_regex_dropped(&query, &world!(self, now)),
+            Some(PatternQuery::Listing(list, _)) => self.refuse_listing(list.to),
+            None => self.begin_match(now),
+        }
+    }
+
+    pub(super) fn on_match_done(&mut self, now: Now) {
+        self.patterns.end();
+        self.begin_match(now);
+    }
+
+    fn begin_match(&mut self, now: Now) {
+        for to in self.patterns.take_orphans(|conn| self.gateway.is_open(conn)) {
+            self.refuse_listing(to);
+        }
+        let (task, work) = match self.patterns.begin() {
+            Some(PatternQuery::Subscription(mut query)) => {
+                let topics = query.begin(&world!(self, now));
+                let work = PatternMatch::new(&query.regex, topics);
+                (Task::Subscription(query), work)
+            }
+            Some(PatternQuery::Listing(list, work)) => (Task::ListTransactions(list), work),
+            None => return,
+        };
+        self.run(task, Work::Job(Job::Match(work)), now);
+    }
+
+    /// Clients retry after this error.
+    fn refuse_listing(&mut self, to: ReplyTo) {
+        let error_code = ErrorCode::CoordinatorLoadInProgress.into();
+        self.reply(to, to.respond(&ListTransactionsResponse { error_code, ..Default::default() }));
     }
 
     pub(super) fn validate_on_worker(&mut self, request: Box<DeferredProduce>, work: Box<BatchValidation>, now: Now) {

@@ -73,6 +73,7 @@ use crate::links::{Contact, Links, Purpose};
 use crate::load::LoadHistory;
 use crate::loggers::Loggers;
 use crate::long_responses::LongResponses;
+use crate::pattern_queue::PatternQueue;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
@@ -121,6 +122,7 @@ pub struct Node {
     holds: RequestHolds,
     long_responses: LongResponses,
     validations: Validations,
+    patterns: PatternQueue,
     recorder: Recorder,
     load: LoadHistory,
     loggers: Loggers,

@@ -14,6 +14,7 @@ use crate::effect::{Job, Work};
 use crate::handlers::produce::Progress;
 use crate::handlers::{digest, disasters, produce, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
+use crate::pattern_queue::PatternQuery;
 use crate::registration::lifecycle::Due;
 use crate::replicas::{self, PeerRequest, Reader};
 use crate::{forwarding, peers, quorum, registration};
@@ -186,8 +187,8 @@ impl Node {
                     self.shares.on_state_written(id, result, &world!(self, now))
                 }
                 Outcome::Event(what) => self.record(what, now),
-                Outcome::MatchRegex(query, work) => {
-                    self.run(Task::Subscription(query), Work::Job(Job::Match(work)), now);
+                Outcome::MatchRegex(client, query) => {
+                    self.match_on_worker(client, PatternQuery::Subscription(query), now)
                 }
                 Outcome::Produce(held) => {
                     self.gateway.hold_back(held.request.cx.reply.to, false);

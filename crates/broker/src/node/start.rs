@@ -110,6 +110,7 @@ impl Node {
             holds: Default::default(),
             long_responses: Default::default(),
             validations: Default::default(),
+            patterns: Default::default(),
             loggers: Default::default(),
             load: Default::default(),
             stop_check: Default::default(),

@@ -171,8 +171,12 @@ impl Node {
             (Task::DeadLetters(id), Output::DeadLetters(batch)) => self.shares.on_dead_letters_encoded(id, batch),
             (Task::Subscription(query), Output::Match(topics)) => {
                 self.coordinators.on_regex_matched(&query, topics, &world!(self, now));
+                self.on_match_done(now);
             }
-            (Task::ListTransactions(list), Output::Match(ids)) => self.reply(list.to, list.respond(ids)),
+            (Task::ListTransactions(list), Output::Match(ids)) => {
+                self.reply(list.to, list.respond(ids));
+                self.on_match_done(now);
+            }
             (Task::ConfigTrial(request), Output::Trial(result)) => {
                 let to = request.request.cx.reply;
                 let handled = request.forward(result, &mut self.forwarder, now);

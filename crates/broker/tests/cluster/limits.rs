@@ -11,7 +11,7 @@ use protocol::records::Compression;
 use super::*;
 
 /// One node with the smallest budget, which gives requests and responses 32 MiB each, and groups 64 MiB.
-fn small_node() -> (Cluster, Uuid) {
+pub(super) fn small_node() -> (Cluster, Uuid) {
     let more = "zwirn.memory.max.bytes=0\noffsets.topic.replication.factor=1\noffset.metadata.max.bytes=32000\n";
     let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
     cluster.run(3_000);
@@ -24,18 +24,18 @@ fn small_node() -> (Cluster, Uuid) {
 
 impl Cluster {
     /// Opens a connection from the address 10.0.0.`host`, and makes it the one that `send` and `ask` use.
-    fn reconnect_from(&mut self, host: u8) -> ConnId {
+    pub(super) fn reconnect_from(&mut self, host: u8) -> ConnId {
         let (conn, now) = (ConnId(self.clients[&1].0 + 1_000), self.now);
         self.node(1).unwrap().accepted(conn, 0, IpAddr::from([10, 0, 0, host]), now);
         self.clients.insert(1, conn);
         conn
     }
 
-    fn has_answer(&self, conn: ConnId) -> bool {
+    pub(super) fn has_answer(&self, conn: ConnId) -> bool {
         self.answers.get(&conn).is_some_and(|answers| !answers.is_empty())
     }
 
-    fn memory_of(&mut self, share: &str) -> usize {
+    pub(super) fn memory_of(&mut self, share: &str) -> usize {
         self.node(1).unwrap().status().memory.iter().find(|of| of.name == share).unwrap().used
     }
 
@@ -59,11 +59,11 @@ impl Cluster {
     }
 
     /// Commits about 1 MB for the group.
-    fn commit_much(&mut self, group: &str) -> ErrorCode {
+    pub(super) fn commit_much(&mut self, group: &str) -> ErrorCode {
         self.commit_with(group, 32_000)
     }
 
-    fn commit_with(&mut self, group: &str, metadata_bytes: usize) -> ErrorCode {
+    pub(super) fn commit_with(&mut self, group: &str, metadata_bytes: usize) -> ErrorCode {
         let committed_metadata = Some("m".repeat(metadata_bytes).into());
         let offset = OffsetCommitRequestPartition { committed_metadata, ..Default::default() };
         let partitions =

@@ -8,6 +8,7 @@ use protocol::time::Now;
 use crate::context::Context;
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, read_subscription};
 use crate::events::{ClientInfo, RebalanceEvent};
+use crate::footprint::{of_client, of_protocols, of_texts};
 use crate::machine::Token;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -50,7 +51,19 @@ pub(crate) struct Member {
 /// have rejoined many times under other ids.
 pub(crate) const NEW_MEMBER_TIMEOUT_MS: i64 = 5 * 60_000;
 
+/// One record holds all members of a group and their assignments, and it must fit a segment.
+pub(crate) const MEMBERS_BYTES_MAX: usize = 32 << 20;
+/// The subscriptions of a group with more topics count as unknown, so its offsets stay while it has members.
+// DIFFERS: the offsets of a classic group whose members subscribe to more than 10,000 topics neither expire nor can be deleted while it
+// has members. Kafka keeps only those of the subscribed topics.
+pub(super) const CONSUMED_TOPICS_MAX: usize = 10_000;
+
 impl Member {
+    /// An upper bound on its part of the group's record, without the assignment.
+    pub fn record_bytes(&self, id: &str) -> usize {
+        id.len() + of_texts([&self.instance]) + of_client(&self.client) + of_protocols(&self.protocols)
+    }
+
     pub fn metadata(&self, protocol: &str) -> Vec<u8> {
         self.protocols.iter().find(|(name, _)| name == protocol).map(|(_, data)| data.clone()).unwrap_or_default()
     }
@@ -100,6 +113,8 @@ pub(crate) struct ClassicGroup {
     protocol_counts: BTreeMap<String, usize>,
     /// The number of members that wait for their JoinGroup response.
     joined: usize,
+    /// The sum of [`Member::record_bytes`].
+    members_bytes: usize,
     /// The time of the group's timer. It is never later than any of the group's deadlines.
     pub wake_ms: i64,
 }
@@ -126,6 +141,7 @@ impl ClassicGroup {
             state_since_ms: Some(now.wall_ms),
             protocol_counts: BTreeMap::new(),
             joined: 0,
+            members_bytes: 0,
             wake_ms: i64::MAX,
         }
     }
@@ -141,6 +157,10 @@ impl ClassicGroup {
 
     pub fn joined(&self) -> usize {
         self.joined
+    }
+
+    pub fn members_bytes(&self) -> usize {
+        self.members_bytes
     }
 
     pub fn all_joined(&self) -> bool {
@@ -196,6 +216,8 @@ impl ClassicGroup {
         self.leader.get_or_insert_with(|| id.clone());
         self.joined += usize::from(member.awaiting_join.is_some());
         self.count(&member.protocols, true);
+        self.members_bytes += member.record_bytes(&id);
+        self.members_bytes -= self.members.get(&id).map_or(0, |before| before.record_bytes(&id));
         let before = self.members.insert(id, member);
         if let Some(before) = &before {
             self.joined -= usize::from(before.awaiting_join.is_some());
@@ -228,6 +250,7 @@ impl ClassicGroup {
     pub fn remove_member(&mut self, id: &str) -> Option<Member> {
         let member = self.members.remove(id)?;
         self.unsynced.remove(id);
+        self.members_bytes -= member.record_bytes(id);
         self.joined -= usize::from(member.awaiting_join.is_some());
         self.count(&member.protocols, false);
         if let Some(instance) = &member.instance {
@@ -278,7 +301,12 @@ impl ClassicGroup {
         for member in self.members.values() {
             let metadata = member.metadata(&protocol);
             let (_, subscription) = read_subscription(&metadata)?;
-            topics.extend(subscription.topics.iter().map(|topic| topic.clone().into_owned()));
+            for topic in &subscription.topics {
+                if !topics.contains(&**topic) && topics.insert(topic.to_string()) && topics.len() > CONSUMED_TOPICS_MAX
+                {
+                    return None;
+                }
+            }
         }
         Some(topics)
     }
@@ -310,6 +338,7 @@ impl ClassicGroup {
     pub fn check_invariants(&self) {
         assert!(self.wake_ms <= self.next_deadline(), "the timer would miss a deadline");
         assert_eq!(self.joined, self.members.values().filter(|m| m.awaiting_join.is_some()).count());
+        assert_eq!(self.members_bytes, self.members.iter().map(|(id, m)| m.record_bytes(id)).sum::<usize>());
         assert!(self.state != GroupState::Empty || self.members.is_empty(), "an empty group has members");
         assert!(self.unsynced.iter().all(|id| self.members.contains_key(id)), "a SyncGroup is due from a non-member");
         for (instance, id) in &self.static_members {

@@ -6,7 +6,7 @@ use protocol::messages::{JoinGroupRequest, JoinGroupResponse};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use super::group::{ClassicGroup, GroupState, Member, NEW_MEMBER_TIMEOUT_MS};
+use super::group::{ClassicGroup, GroupState, MEMBERS_BYTES_MAX, Member, NEW_MEMBER_TIMEOUT_MS};
 use super::sync::refuse_sync;
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
@@ -94,6 +94,12 @@ impl ClassicGroup {
             is_new: true,
             session_end_ms: now.mono_ms + NEW_MEMBER_TIMEOUT_MS,
         };
+        let known_id = member.instance.as_ref().and_then(|id| self.static_members.get(id)).map_or(member_id, |id| id);
+        let replaced = self.members.get(known_id).map_or(0, |known| known.record_bytes(known_id));
+        let bytes = member.record_bytes(known_id);
+        if bytes > replaced && self.members_bytes() + bytes - replaced > MEMBERS_BYTES_MAX {
+            return Err((ErrorCode::GroupMaxSizeReached, member_id.to_owned()));
+        }
         let join = JoinAttempt { protocol_type: request.protocol_type.clone().into_owned(), member, version, token };
         if member_id.is_empty() { self.join_new(join, cx, now) } else { self.join_known(member_id, join, cx, now) }
     }
@@ -251,7 +257,7 @@ impl ClassicGroup {
         }
         let was_empty = self.state == GroupState::Empty;
         if self.state == GroupState::CompletingRebalance {
-            self.members.values_mut().for_each(|member| member.assignment.clear());
+            self.members.values_mut().for_each(|member| member.assignment = Vec::new());
         }
         let mut waiting: Vec<Token> = Vec::new();
         for member in self.members.values_mut().filter(|member| member.awaiting_sync.is_some()) {

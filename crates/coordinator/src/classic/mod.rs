@@ -17,7 +17,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 pub use self::group::GroupState;
-pub(crate) use self::group::{ClassicGroup, Member};
+pub(crate) use self::group::{ClassicGroup, MEMBERS_BYTES_MAX, Member};
 pub(crate) use self::join::{JoinError, refuse_join, validate_join};
 pub(crate) use self::leave::LeavingMember;
 pub(crate) use self::records::parse_record;
@@ -94,11 +94,14 @@ impl GroupKind for ClassicGroup {
                 + names
                 + member.assignment.len()
         });
+        // A timer can end the join phase, so the set of topics is counted before it is built.
+        let next_consumed = self.members_bytes() + (16 * self.members_bytes()).min(64 * group::CONSUMED_TOPICS_MAX);
         of_members
+            + of_names(&self.unsynced)
             + of_named(&self.static_members, String::len)
             + of_named(&self.pending, |_| 0)
-            + self.consumed.as_ref().map_or(0, of_names)
-            + of_texts([&self.protocol_type, &self.protocol])
+            + self.consumed.as_ref().map_or(0, of_names).max(next_consumed * usize::from(self.has_consumer_protocol()))
+            + of_texts([&self.protocol_type, &self.protocol, &self.leader])
     }
 
     fn member_count(&self) -> usize {

@@ -83,9 +83,9 @@ impl ConsumerGroup {
 
     /// The joining member gets its response without waiting for the others, and learns of a rebalance from its
     /// SyncGroup. No rebalance is needed if all members have reached the latest assignment.
-    fn downgrade_after_join(&self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> ClassicGroup {
-        let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
+    fn downgrade_after_join(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) -> ClassicGroup {
         let mut classic = self.downgrade(&BTreeSet::new(), cluster, cx, now);
+        let is_reconciled = |member: &ConsumerMember| member.current.is_reconciled_to(self.epoch);
         if self.assignment_epoch != self.epoch || !self.members.values().all(is_reconciled) {
             classic.rebalance(cx, now);
         }

@@ -96,7 +96,8 @@ impl ConsumerGroup {
         for id in ids {
             changes.drop_member(self, id);
         }
-        let unused: Vec<String> = self.regexes.keys().filter(|regex| !self.uses_regex(regex)).cloned().collect();
+        let used: BTreeSet<&String> = self.members.values().map(|member| &member.info.regex).collect();
+        let unused: Vec<String> = self.regexes.keys().filter(|regex| !used.contains(regex)).cloned().collect();
         for regex in unused {
             changes.make(self, Change::Regex(regex, None));
         }

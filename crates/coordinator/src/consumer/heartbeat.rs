@@ -63,6 +63,9 @@ pub(crate) fn validate_heartbeat(
     if request.group_id.trim().is_empty() {
         return invalid("GroupId can't be empty.");
     }
+    if crate::joins_with_long_id(epoch, &request.member_id, request.instance_id.as_deref()) {
+        return invalid(crate::LONG_ID);
+    }
     if is_blank(&request.instance_id) {
         return invalid("InstanceId can't be empty.");
     }
@@ -349,7 +352,9 @@ impl ConsumerGroup {
                 },
             });
         }
-        self.maybe_assign(cluster, changes, &cx.config, now);
+        if cx.may_assign {
+            self.maybe_assign(cluster, changes, &cx.config, now);
+        }
         let step = ReconcileStep {
             group: self,
             member_id: &update.id,

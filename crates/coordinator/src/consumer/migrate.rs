@@ -16,7 +16,7 @@ use super::group::{
     Partitions,
 };
 use super::heartbeat::{Refusal, refuse};
-use crate::classic::{ClassicGroup, GroupState, Member};
+use crate::classic::{ClassicGroup, GroupState, MEMBERS_BYTES_MAX, Member};
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::Context;
@@ -95,10 +95,15 @@ impl ConsumerGroup {
             return false;
         }
         let count = self.members.len() - leaving.len();
-        if !config.migration.downgrades() || count > config.size_max {
+        let of_member = |(id, member): (&String, &ConsumerMember)| {
+            member.info.classic.as_ref().map_or(0, |info| to_classic(member, info).record_bytes(id))
+        };
+        let is_too_large =
+            count > config.size_max || self.members.iter().map(of_member).sum::<usize>() > MEMBERS_BYTES_MAX;
+        if !config.migration.downgrades() || is_too_large {
             tracing::info!(
                 group = self.id,
-                "only classic members remain, but group.consumer.migration.policy or group.max.size prevents a downgrade"
+                "only classic members remain, but group.consumer.migration.policy or the group's size prevents a downgrade"
             );
             return false;
         }
@@ -107,12 +112,13 @@ impl ConsumerGroup {
 
     /// Writes the conversion and returns the classic group. It is stable, and each member has its target assignment.
     pub(super) fn downgrade(
-        &self,
+        &mut self,
         leaving: &BTreeSet<String>,
         cluster: &dyn ClusterView,
         cx: &mut Context,
         now: Now,
     ) -> ClassicGroup {
+        self.on_removed(cx);
         let mut records = self.tombstones();
         let mut classic = self.to_classic_group(leaving, cluster, now);
         records.push(classic.record());

@@ -67,8 +67,10 @@ impl GroupKind for ConsumerGroup {
         let of_members = self.members.iter().map(|(id, member)| {
             let (info, current) = (&member.info, &member.current);
             let owned = current.assigned.values().chain(current.revoking.values());
-            // The index of owners has the member's id for each partition.
-            let of_partitions: usize = owned.map(|owned| of_map(owned) + 320 + owned.len() * (64 + id.len())).sum();
+            // The index of owners has the member's id for each partition. A target counts before the member has reached it.
+            let of_topic = |partitions: usize| 450 + partitions * (80 + id.len());
+            let target = self.target.get(id).into_iter().flatten().map(|(_, partitions)| of_topic(partitions.len()));
+            let of_partitions = owned.map(|owned| of_topic(owned.len())).sum::<usize>().max(target.sum());
             let of_classic = info.classic.as_ref().map_or(0, |classic| of_protocols(&classic.protocols));
             let of_strings =
                 id.len() + info.regex.len() + of_texts([&info.instance, &info.rack]) + of_client(&info.client);
@@ -97,6 +99,10 @@ impl GroupKind for ConsumerGroup {
     fn on_loaded(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
         self.finish_replay(cluster, now);
         self.set_timer(self.next_deadline(), cx);
+    }
+
+    fn on_removed(&mut self, cx: &mut Context) {
+        cx.cancel_timer(&self.id, &mut self.wake_ms);
     }
 
     fn tombstones(&self) -> Vec<Record> {

@@ -16,18 +16,25 @@ const REGEX_REFRESH_MIN_MS: i64 = 10_000;
 /// One heartbeat matches at most this many expressions itself.
 const QUICK_MATCHES_MAX: usize = 4;
 
-/// A regular expression that a worker has to match against `topics`.
+/// A regular expression that a worker has to match against the cluster's topics.
 pub struct RegexQuery {
     pub group: String,
     pub regex: String,
-    pub topics: Vec<String>,
-    /// The version of the metadata that `topics` come from.
+    /// The version of the metadata that the topics come from.
     version: i64,
+}
+
+impl RegexQuery {
+    /// Returns the topics for the worker. A waiting query holds no copy of them.
+    pub fn begin(&mut self, cluster: &dyn ClusterView) -> Vec<String> {
+        self.version = cluster.version();
+        cluster.topic_names().map(str::to_owned).collect()
+    }
 }
 
 #[derive(Clone, Debug)]
 pub(crate) enum SlowRegex {
-    /// A worker has a query of this many bytes.
+    /// A worker has the query, and its result can take this many bytes.
     Matching(usize),
     /// The topics, and the version of the metadata that they come from.
     Matched(BTreeSet<String>, i64),
@@ -90,11 +97,10 @@ impl ConsumerGroup {
     }
 
     fn ask_worker(&mut self, regex: String, cluster: &dyn ClusterView, cx: &mut Context) {
-        let topics: Vec<String> = cluster.topic_names().map(str::to_owned).collect();
-        let bytes = topics.iter().map(|topic| size_of::<String>() + topic.len()).sum();
+        let bytes = cluster.topic_names().map(|topic| 2 * size_of::<String>() + topic.len()).sum();
         self.slow_regexes.insert(regex.clone(), SlowRegex::Matching(bytes));
         cx.changed.note(&self.id, ChangedGroups::LARGE);
-        cx.regex_queries.push(RegexQuery { group: self.id.clone(), regex, topics, version: cluster.version() });
+        cx.regex_queries.push(RegexQuery { group: self.id.clone(), regex, version: cluster.version() });
     }
 
     pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>) {

@@ -100,8 +100,11 @@ impl Offsets {
         after.abs_diff(before.map_or(0, |(offset, _)| offset.record_bytes()))
     }
 
-    pub fn bytes(&self) -> usize {
-        of_named(&self.0, |partitions| of_nested(partitions, |(offset, _)| offset.metadata.len()))
+    /// The memory includes the keys of the records, because one deletion builds all of them.
+    pub fn bytes(&self, group: &str) -> usize {
+        let of_keys: usize =
+            self.0.iter().map(|(topic, partitions)| partitions.len() * (group.len() + topic.len())).sum();
+        of_keys + of_named(&self.0, |partitions| of_nested(partitions, |(offset, _)| offset.metadata.len()))
     }
 
     pub fn is_empty(&self) -> bool {

@@ -78,7 +78,7 @@ impl OffsetStore {
 
     /// An estimate of the memory of a group's committed and pending offsets.
     pub fn bytes_of(&self, group: &str) -> usize {
-        self.committed.get(group).map_or(0, Offsets::bytes) + self.pending.bytes_of(group)
+        self.committed.get(group).map_or(0, |offsets| offsets.bytes(group)) + self.pending.bytes_of(group)
     }
 
     pub fn check(&self) {

@@ -6,57 +6,62 @@ use super::{CommittedOffset, TopicPartition};
 use crate::footprint::of_map;
 use crate::machine::Ticket;
 
-/// Offsets by producer id and group. Invariant: `of_group` lists exactly the producers that have pending offsets in
-/// each group.
+/// Invariant: `by_producer` indexes exactly the entries of `by_group`, and no inner collection is empty.
 #[derive(Default)]
 pub(super) struct PendingOffsets {
-    by_producer: BTreeMap<i64, BTreeMap<String, BTreeMap<TopicPartition, CommittedOffset>>>,
-    of_group: BTreeMap<String, BTreeSet<i64>>,
+    /// Each group's offsets by partition and producer id.
+    by_group: BTreeMap<String, BTreeMap<(TopicPartition, i64), CommittedOffset>>,
+    by_producer: BTreeMap<i64, BTreeMap<String, BTreeSet<TopicPartition>>>,
 }
 
 impl PendingOffsets {
     pub fn put(&mut self, producer_id: i64, group: &str, key: TopicPartition, offset: CommittedOffset) {
-        let groups = self.by_producer.entry(producer_id).or_default();
-        groups.entry(group.to_owned()).or_default().insert(key, offset);
-        self.of_group.entry(group.to_owned()).or_default().insert(producer_id);
+        self.by_producer.entry(producer_id).or_default().entry(group.to_owned()).or_default().insert(key.clone());
+        self.by_group.entry(group.to_owned()).or_default().insert((key, producer_id), offset);
+    }
+
+    /// Removes an offset if `is_wanted` accepts the ticket of its write.
+    fn remove_if(
+        &mut self,
+        group: &str,
+        entry: &(TopicPartition, i64),
+        is_wanted: impl Fn(Ticket) -> bool,
+    ) -> Option<CommittedOffset> {
+        let offsets = self.by_group.get_mut(group)?;
+        offsets.get(entry).filter(|offset| is_wanted(offset.written))?;
+        let removed = offsets.remove(entry);
+        if offsets.is_empty() {
+            self.by_group.remove(group);
+        }
+        let groups = self.by_producer.get_mut(&entry.1).expect("the index has every entry");
+        if groups.get_mut(group).is_some_and(|keys| keys.remove(&entry.0) && keys.is_empty()) {
+            groups.remove(group);
+        }
+        if groups.is_empty() {
+            self.by_producer.remove(&entry.1);
+        }
+        removed
     }
 
     /// Removes the offsets of a write that the log refused.
     pub fn withdraw(&mut self, producer_id: i64, group: &str, written: Ticket) {
-        if let Some(offsets) = self.by_producer.get_mut(&producer_id).and_then(|groups| groups.get_mut(group)) {
-            offsets.retain(|_, pending| pending.written != written);
+        let keys = self.by_producer.get(&producer_id).and_then(|groups| groups.get(group));
+        for key in keys.cloned().unwrap_or_default() {
+            self.remove_if(group, &(key, producer_id), |ticket| ticket == written);
         }
-        self.remove_if_empty(producer_id, group);
     }
 
-    fn remove_if_empty(&mut self, producer_id: i64, group: &str) {
-        let Some(groups) = self.by_producer.get_mut(&producer_id) else { return };
-        if groups.get(group).is_none_or(BTreeMap::is_empty) {
-            groups.remove(group);
-            if groups.is_empty() {
-                self.by_producer.remove(&producer_id);
-            }
-            if let Some(producers) = self.of_group.get_mut(group) {
-                producers.remove(&producer_id);
-                if producers.is_empty() {
-                    self.of_group.remove(group);
-                }
-            }
-        }
+    fn entries_of(&self, group: &str, topic: &str, partition: i32) -> impl Iterator<Item = &(TopicPartition, i64)> {
+        let entry = move |producer_id| ((topic.to_owned(), partition), producer_id);
+        let range = self.by_group.get(group).map(|offsets| offsets.range(entry(i64::MIN)..=entry(i64::MAX)));
+        range.into_iter().flatten().map(|(entry, _)| entry)
     }
 
     /// Removes the pending offsets that were written before a deletion. A later non-transactional commit does not
     /// remove them: readers of stable offsets still wait until the transaction ends.
     pub fn delete(&mut self, group: &str, topic: &str, partition: i32, written: Ticket) {
-        let key = (topic.to_owned(), partition);
-        for producer in self.of_group.get(group).cloned().unwrap_or_default() {
-            let offsets = self.by_producer.get_mut(&producer).and_then(|groups| groups.get_mut(group));
-            if let Some(offsets) = offsets {
-                if offsets.get(&key).is_some_and(|pending| pending.written < written) {
-                    offsets.remove(&key);
-                }
-            }
-            self.remove_if_empty(producer, group);
+        for entry in self.entries_of(group, topic, partition).cloned().collect::<Vec<_>>() {
+            self.remove_if(group, &entry, |ticket| ticket < written);
         }
     }
 
@@ -67,61 +72,53 @@ impl PendingOffsets {
     }
 
     pub fn has(&self, group: &str, topic: &str, partition: i32) -> bool {
-        let Some(producers) = self.of_group.get(group) else { return false };
-        let key = (topic.to_owned(), partition);
-        producers.iter().any(|p| self.by_producer.get(p).and_then(|g| g.get(group)?.get(&key)).is_some())
+        self.entries_of(group, topic, partition).next().is_some()
     }
 
     pub fn iter(&self) -> impl Iterator<Item = (&str, TopicPartition, &CommittedOffset)> {
-        let groups = self.by_producer.values().flatten();
-        groups.flat_map(|(group, offsets)| offsets.iter().map(move |(key, o)| (group.as_str(), key.clone(), o)))
+        let groups = self.by_group.iter();
+        groups.flat_map(|(group, offsets)| offsets.iter().map(move |((key, _), o)| (group.as_str(), key.clone(), o)))
     }
 
+    /// Each offset counts as if its producer had no other, because the index then takes the most.
     pub fn bytes_of(&self, group: &str) -> usize {
-        let producers = self.of_group.get(group).into_iter().flatten();
-        let of_producer = |offsets: &BTreeMap<TopicPartition, CommittedOffset>| {
-            let of_texts: usize = offsets.iter().map(|((topic, _), offset)| topic.len() + offset.metadata.len()).sum();
-            600 + group.len() + of_map(offsets) + of_texts
+        let Some(offsets) = self.by_group.get(group) else { return 0 };
+        let of_entry = |(((topic, _), _), offset): (&(TopicPartition, i64), &CommittedOffset)| {
+            1_000 + group.len() + 2 * topic.len() + offset.metadata.len()
         };
-        producers.filter_map(|producer| self.by_producer.get(producer)?.get(group)).map(of_producer).sum()
+        of_map(offsets) + offsets.iter().map(of_entry).sum::<usize>()
     }
 
     pub fn has_group(&self, group: &str) -> bool {
-        self.of_group.contains_key(group)
+        self.by_group.contains_key(group)
     }
 
     pub fn partitions_of(&self, group: &str) -> BTreeSet<TopicPartition> {
-        let producers = self.of_group.get(group).into_iter().flatten();
-        let offsets = producers.filter_map(|p| self.by_producer.get(p)?.get(group));
-        offsets.flat_map(|offsets| offsets.keys().cloned()).collect()
+        self.by_group.get(group).into_iter().flat_map(BTreeMap::keys).map(|(key, _)| key.clone()).collect()
     }
 
     /// Removes and returns the producer's offsets that were written before `before`.
     pub fn take(&mut self, producer_id: i64, before: Ticket) -> Vec<(String, TopicPartition, CommittedOffset)> {
-        let Some(groups) = self.by_producer.get_mut(&producer_id) else { return Vec::new() };
         let mut taken = Vec::new();
-        for (group, offsets) in &mut *groups {
-            let of_transaction = offsets.extract_if(.., |_, pending| pending.written < before);
-            taken.extend(of_transaction.map(|(key, offset)| (group.clone(), key, offset)));
-        }
-        let names: Vec<String> = groups.keys().cloned().collect();
-        for group in names {
-            self.remove_if_empty(producer_id, &group);
+        for (group, keys) in self.by_producer.get(&producer_id).cloned().unwrap_or_default() {
+            for entry in keys.into_iter().map(|key| (key, producer_id)) {
+                let offset = self.remove_if(&group, &entry, |ticket| ticket < before);
+                taken.extend(offset.map(|offset| (group.clone(), entry.0, offset)));
+            }
         }
         taken
     }
 
     pub fn check(&self) {
-        let mut entries = 0;
+        let mut indexed = 0;
         for (producer_id, groups) in &self.by_producer {
             assert!(!groups.is_empty(), "producer {producer_id} has an entry without groups");
-            for (group, offsets) in groups {
-                assert!(!offsets.is_empty(), "producer {producer_id} has an entry without offsets");
-                let is_indexed = self.of_group.get(group).is_some_and(|producers| producers.contains(producer_id));
-                assert!(is_indexed, "producer {producer_id} is missing from the index of {group}");
-                entries += 1;
+            for (group, keys) in groups {
+                assert!(!keys.is_empty(), "producer {producer_id} has an entry without offsets");
+                assert!(keys.iter().all(|key| self.by_group[group].contains_key(&(key.clone(), *producer_id))));
+                indexed += keys.len();
             }
         }
-        assert_eq!(entries, self.of_group.values().map(BTreeSet::len).sum::<usize>(), "the index has stale producers");
+        assert_eq!(indexed, self.by_group.values().map(BTreeMap::len).sum::<usize>(), "the index lacks offsets");
     }
 }

@@ -31,14 +31,21 @@ use crate::records::{Record, ReplayError};
 
 /// An empty group, with its entries in the shard's maps and in the broker's accounts.
 const GROUP_BYTES: usize = 2 * size_of::<Group>() + 400;
+/// A timer or an expiry takes time in proportion to its group. After groups of this size in one tick, the others wait for a
+/// millisecond, and another one for each [`PAUSE_BYTES_PER_MS`].
+const TICK_BYTES: usize = 256 << 10;
+const PAUSE_BYTES_PER_MS: usize = 4 << 20;
 
-/// Invariant: the context has a timer for the `wake_ms` of every group that has set one. The groups, the offset store
+/// Invariant: the context's timers are exactly the groups' `wake_ms`. The groups, the offset store
 /// and the context state their own invariants.
 pub struct GroupShard {
     groups: BTreeMap<String, Group>,
     offsets: OffsetStore,
     cx: Context,
     retention_due_ms: i64,
+    /// The group with which an interrupted expiry of offsets continues.
+    expiry_from: String,
+    paused_until_ms: i64,
     /// The groups with a replayed change above the high watermark. Offset commits do not count.
     changed_groups: BTreeSet<String>,
     measurements: Measurements,
@@ -51,6 +58,8 @@ impl GroupShard {
             offsets: OffsetStore::default(),
             cx: Context::new(config, seed),
             retention_due_ms: now.mono_ms + config.retention_check_ms,
+            expiry_from: String::new(),
+            paused_until_ms: i64::MIN,
             changed_groups: BTreeSet::new(),
             measurements: Measurements::default(),
         }
@@ -68,6 +77,11 @@ impl GroupShard {
         self.groups.get(group).is_some_and(|group| group.has_member(member))
     }
 
+    /// Sets whether the next request may make its group compute a target assignment.
+    pub fn set_may_assign(&mut self, may_assign: bool) {
+        self.cx.may_assign = may_assign;
+    }
+
     pub fn take_regex_queries(&mut self) -> Vec<RegexQuery> {
         std::mem::take(&mut self.cx.regex_queries)
     }
@@ -76,6 +90,14 @@ impl GroupShard {
     pub fn on_regex_matched(&mut self, query: &RegexQuery, topics: Option<Vec<String>>) {
         if let Some(Group::Consumer(group)) = self.groups.get_mut(&query.group) {
             group.on_regex_matched(query, topics);
+        }
+    }
+
+    /// The query was not run. The group's next heartbeat asks again.
+    pub fn on_regex_dropped(&mut self, query: &RegexQuery) {
+        if let Some(Group::Consumer(group)) = self.groups.get_mut(&query.group) {
+            group.slow_regexes.remove(&query.regex);
+            group.checked_topics_version = None;
         }
     }
 
@@ -250,14 +272,21 @@ impl Shard for GroupShard {
     }
 
     fn next_deadline(&self) -> i64 {
-        self.cx.next_timer_ms().min(self.offsets.next_deadline()).min(self.retention_due_ms)
+        self.cx.next_timer_ms().min(self.retention_due_ms).max(self.paused_until_ms).min(self.offsets.next_deadline())
     }
 
     /// Times out offset commits, sessions and rebalances, and expires old offsets.
     fn tick(&mut self, cluster: &(dyn ClusterView + '_), now: Now) {
         self.offsets.time_out_commits(&mut self.cx, now);
-        for (at_ms, id) in self.cx.take_due_timers(now) {
-            if let Some(group) = self.groups.get_mut(&id).filter(|group| group.wake_ms() == at_ms) {
+        if now.mono_ms < self.paused_until_ms {
+            return;
+        }
+        let mut spent = 0;
+        while spent < TICK_BYTES
+            && let Some(id) = self.cx.take_due_timer(now)
+        {
+            spent += self.measurements.bytes_of(&id).max(GROUP_BYTES);
+            if let Some(group) = self.groups.get_mut(&id) {
                 let members = group.member_count();
                 group.on_timer(cluster, &mut self.cx, now);
                 let has_lost_members = group.member_count() != members || group.is_empty();
@@ -265,16 +294,16 @@ impl Shard for GroupShard {
             }
         }
         if now.mono_ms >= self.retention_due_ms {
-            self.retention_due_ms = now.mono_ms + self.cx.config.retention_check_ms;
-            self.expire_offsets(now);
+            spent += self.expire_offsets(now);
+        }
+        if spent >= TICK_BYTES {
+            self.paused_until_ms = now.mono_ms + 1 + (spent / PAUSE_BYTES_PER_MS) as i64;
         }
     }
 
     fn check(&self) {
-        for (id, group) in &self.groups {
-            group.check();
-            assert!(group.wake_ms() == i64::MAX || self.cx.has_timer(id, group.wake_ms()), "{id} has lost its timer");
-        }
+        self.groups.values().for_each(|group| group.check());
+        self.cx.check_timers(self.groups.iter().map(|(id, group)| (group.wake_ms(), id.as_str())));
         self.offsets.check();
         self.cx.check();
     }

@@ -7,7 +7,7 @@ use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest, TxnOffsetComm
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use super::{GroupShard, write_deletion};
+use super::{GROUP_BYTES, GroupShard, TICK_BYTES, write_deletion};
 use crate::group::Group;
 use crate::machine::{Token, VerificationGuard};
 use crate::offsets::{self, CommittedOffset, OffsetTopic};
@@ -87,10 +87,17 @@ impl GroupShard {
     }
 
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
-    pub(super) fn expire_offsets(&mut self, now: Now) {
+    /// Returns the size of the groups that it has looked at. The next call continues if they reach [`TICK_BYTES`].
+    pub(super) fn expire_offsets(&mut self, now: Now) -> usize {
         // An uncommitted write may renew a group's offsets, so that group waits for the next check.
         let busy: BTreeSet<String> = offsets::uncommitted(&self.cx).map(|(group, ..)| group.to_owned()).collect();
-        for (id, group) in Self::sorted_groups(&self.groups).into_iter().filter(|(id, _)| !busy.contains(*id)) {
+        let (from, mut spent) = (std::mem::take(&mut self.expiry_from), 0);
+        for (id, group) in self.groups.range(from..).filter(|(id, _)| !busy.contains(*id)) {
+            if spent >= TICK_BYTES {
+                self.expiry_from.clone_from(id);
+                return spent;
+            }
+            spent += self.measurements.bytes_of(id).max(GROUP_BYTES);
             let Some(expired) = self.offsets.expired(id, &**group, &self.cx.config, now) else { continue };
             let all = self.offsets.of_group(id).count();
             if expired.len() == all && group.is_empty() && !self.offsets.has_pending(id) {
@@ -104,5 +111,7 @@ impl GroupShard {
                 offsets::write_tombstones(id.to_owned(), expired, &mut self.cx);
             }
         }
+        self.retention_due_ms = now.mono_ms + self.cx.config.retention_check_ms;
+        spent
     }
 }

@@ -12,7 +12,7 @@ use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version};
 use crate::events::{ClientInfo, Position};
 use crate::group::Group;
 
-/// A member writes its own assignment, so the number of partitions in it is not trusted.
+/// A member writes its own assignment, so neither its partitions nor their number are trusted.
 const ASSIGNED_MAX: usize = 10_000;
 
 impl GroupShard {
@@ -20,7 +20,10 @@ impl GroupShard {
     pub fn positions(&self, id: &str, cluster: &dyn ClusterView) -> BTreeMap<(String, i32), Position> {
         let mut out: BTreeMap<(String, i32), Position> = BTreeMap::new();
         let mut assign = |topic: &str, partitions: &[i32], client_id: &str, client_host: &str| {
-            for partition in partitions.iter().take(ASSIGNED_MAX - out.len()) {
+            let count = cluster.topic_id(topic).and_then(|id| cluster.partition_count(id)).unwrap_or(0);
+            for partition in
+                partitions.iter().filter(|partition| (0..count).contains(*partition)).take(ASSIGNED_MAX - out.len())
+            {
                 let owner = ClientInfo { client_id: client_id.to_owned(), client_host: client_host.to_owned() };
                 out.entry((topic.to_owned(), *partition)).or_default().owner = Some(owner);
             }

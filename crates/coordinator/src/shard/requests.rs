@@ -45,6 +45,9 @@ impl GroupShard {
         };
         if let Err((code, member_id)) = joined {
             classic::refuse_join(token, code, member_id, &mut self.cx);
+            if self.offsets.of_group(&request.group_id).next().is_some() {
+                self.ensure_group(&request.group_id, now);
+            }
         }
     }
 
@@ -57,7 +60,8 @@ impl GroupShard {
         let id = request.group_id.as_ref();
         let refuse = |code: ErrorCode| (code, request.member_id.clone().into_owned());
         // An empty consumer group or streams group is deleted to free its id. Its offsets remain.
-        if let Some(empty @ (Group::Consumer(_) | Group::Streams(_))) = self.groups.get(id) {
+        if let Some(empty @ (Group::Consumer(_) | Group::Streams(_))) = self.groups.get_mut(id) {
+            empty.on_removed(&mut self.cx);
             self.cx.write_group(id, empty.tombstones());
             self.groups.remove(id);
         }

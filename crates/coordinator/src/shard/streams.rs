@@ -76,7 +76,10 @@ impl GroupShard {
         let mut response = group.heartbeat(heartbeat, cluster, records, &mut self.cx, now)?;
         // As in Kafka, the first member's endpoint belongs to epoch 0.
         (group.endpoint_epoch, response.endpoint_information_epoch) = (0, 0);
-        // A timer that the classic group has left behind is stale, and the shard ignores it.
+        // Both groups' timers may be the same entry.
+        let wake_ms = std::mem::replace(&mut group.wake_ms, i64::MAX);
+        self.groups.get_mut(id).into_iter().for_each(|classic| classic.on_removed(&mut self.cx));
+        group.set_timer(wake_ms, &mut self.cx);
         self.groups.insert(id.to_owned(), Group::Streams(group));
         Ok(response)
     }

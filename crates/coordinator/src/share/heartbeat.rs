@@ -40,6 +40,7 @@ pub fn refuse_invalid_share_heartbeat(
         _ if request.member_id.trim().is_empty() => "MemberId can't be empty.",
         _ if request.group_id.trim().is_empty() => "GroupId can't be empty.",
         _ if request.rack_id.as_ref().is_some_and(|rack| rack.trim().is_empty()) => "RackId can't be empty.",
+        epoch if crate::joins_with_long_id(epoch, &request.member_id, None) => crate::LONG_ID,
         member_epoch::JOIN if !has_topics => "SubscribedTopicNames must be set in first request.",
         epoch if epoch < member_epoch::LEAVE => "MemberEpoch is invalid.",
         _ => return None,
@@ -65,7 +66,7 @@ impl ShareGroup {
             ..Default::default()
         };
         if request.member_epoch == member_epoch::LEAVE {
-            self.remove_member(id, "left", cluster, cx);
+            self.remove_members(&[id.to_owned()], "left", cluster, cx);
             return Ok(ShareHeartbeat { response, ..ShareHeartbeat::default() });
         }
         let settings = cluster.share_settings(&self.id);
@@ -73,11 +74,15 @@ impl ShareGroup {
         let is_checked = self.checked_topics_version == Some(cx.topics_version);
         if !is_checked {
             self.maybe_bump_epoch(id, cause, cluster, cx);
+        }
+        let assigns = !is_checked && cx.may_assign;
+        if assigns {
             self.maybe_assign(settings.assignment_interval_ms, cluster, now);
         }
         let has_changed = self.reconcile(id, self.epoch != epoch_before, cluster);
-        let operation = if is_checked { None } else { self.initialize_subscribed(cluster, cx) };
-        self.checked_topics_version = (self.assignment_epoch == self.epoch).then_some(cx.topics_version);
+        let operation = if assigns { self.initialize_subscribed(cluster, cx) } else { None };
+        let is_current = self.assignment_epoch == self.epoch && (is_checked || assigns);
+        self.checked_topics_version = is_current.then_some(cx.topics_version);
         let member = self.members.get_mut(id).expect("the member was known or has joined");
         member.session_end_ms = now.mono_ms + settings.session_timeout_ms;
         cx.set_timer(&self.id, &mut self.wake_ms, member.session_end_ms);
@@ -210,23 +215,30 @@ impl ShareGroup {
     }
 
     /// Kafka's replay requires this order of the tombstones.
-    fn remove_member(&mut self, id: &str, cause: &'static str, cluster: &dyn ClusterView, cx: &mut Context) {
-        tracing::info!(group = self.id, member = id, cause, "member is removed");
-        self.report_rebalance(id, cause, cx);
-        self.change(Change::CurrentAssignment(id.to_owned(), None));
-        self.change(Change::Target(id.to_owned(), None));
-        self.change(Change::MemberInfo(id.to_owned(), None));
-        self.bump_epoch(metadata_hash(&self.subscribed_topics(), cluster));
-        self.write(cx);
+    fn remove_members(&mut self, ids: &[String], cause: &'static str, cluster: &dyn ClusterView, cx: &mut Context) {
+        for (at, id) in ids.iter().enumerate() {
+            tracing::info!(group = self.id, member = id, cause, "member is removed");
+            self.report_rebalance(id, cause, cx);
+            self.change(Change::CurrentAssignment(id.clone(), None));
+            self.change(Change::Target(id.clone(), None));
+            self.change(Change::MemberInfo(id.clone(), None));
+            // The hash reads the subscriptions of all members.
+            let is_last = at + 1 == ids.len();
+            self.bump_epoch(if is_last {
+                metadata_hash(&self.subscribed_topics(), cluster)
+            } else {
+                self.metadata_hash
+            });
+            self.write(cx);
+        }
     }
 
     /// Removes the members whose session has expired, and sets the timer for the next one.
     pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
         self.wake_ms = i64::MAX;
         let expired = self.members.iter().filter(|(_, member)| member.session_end_ms <= now.mono_ms);
-        for id in expired.map(|(id, _)| id.clone()).collect::<Vec<_>>() {
-            self.remove_member(&id, "sent no heartbeat within its session timeout", cluster, cx);
-        }
+        let expired: Vec<String> = expired.map(|(id, _)| id.clone()).collect();
+        self.remove_members(&expired, "sent no heartbeat within its session timeout", cluster, cx);
         self.set_timer(cx);
     }
 

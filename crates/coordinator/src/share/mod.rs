@@ -90,6 +90,10 @@ impl GroupKind for ShareGroup {
         self.set_timer(cx);
     }
 
+    fn on_removed(&mut self, cx: &mut Context) {
+        cx.cancel_timer(&self.id, &mut self.wake_ms);
+    }
+
     /// Only an empty group is deleted, so there are no records of members. Kafka's replay requires this order.
     fn tombstones(&self) -> Vec<Record> {
         let changes = [Change::Assignment(None), Change::StatePartitions(None), Change::Group(None)];

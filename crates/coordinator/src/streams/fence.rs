@@ -9,7 +9,6 @@ use super::changes::Change;
 use super::group::{CurrentAssignment, GroupMetadata, StreamsGroup};
 use super::heartbeat::StreamsHeartbeat;
 use super::tasks::Tasks;
-use crate::cluster::ClusterView;
 use crate::consumer::Refusal;
 use crate::context::Context;
 use crate::events::{ClientInfo, ShardEvent};
@@ -69,7 +68,7 @@ impl StreamsGroup {
     }
 
     /// Handles the deadlines that have passed, and sets the timer for the next one.
-    pub fn on_timer(&mut self, cluster: &dyn ClusterView, cx: &mut Context, now: Now) {
+    pub fn on_timer(&mut self, cx: &mut Context, now: Now) {
         self.wake_ms = i64::MAX;
         let overdue = self.members.iter().filter(|(_, member)| member.deadline() <= now.mono_ms);
         let overdue: Vec<_> = overdue.map(|(id, member)| (id.clone(), member.session_end_ms <= now.mono_ms)).collect();
@@ -81,9 +80,9 @@ impl StreamsGroup {
             };
             self.fence_member(&id, cause, &mut records, cx);
         }
-        if self.delayed_until_ms.take_if(|until_ms| *until_ms <= now.mono_ms).is_some() {
-            self.maybe_assign(&cluster.streams_settings(&self.id), &mut records, now);
-        }
+        // DIFFERS: Kafka assigns a streams group's tasks when its initial delay ends. Here the next heartbeat does, so that the work
+        // counts for its client. Members learn their tasks no later.
+        self.delayed_until_ms.take_if(|until_ms| *until_ms <= now.mono_ms);
         if !records.is_empty() {
             cx.write_group(&self.id, records);
         }

@@ -77,7 +77,7 @@ impl StreamsGroup {
         task_end_offsets.into_iter().for_each(|offsets| member.task_end_offsets = offsets);
 
         self.maybe_bump_epoch(id, member_cause, &settings, records, cx);
-        let delay = self.maybe_assign(&settings, records, now);
+        let delay = self.maybe_assign(&settings, records, cx, now);
         let tasks_changed = self.reconcile(id, owned.as_ref(), records, cx, now);
         let member = &self.members[id];
         if endpoint_changed || (tasks_changed && member.info.endpoint.is_some()) {
@@ -179,10 +179,11 @@ impl StreamsGroup {
     }
 
     /// Computes the target assignment if the group epoch needs one. Returns the name of the setting that delays it.
-    pub(super) fn maybe_assign(
+    fn maybe_assign(
         &mut self,
         settings: &StreamsSettings,
         records: &mut Vec<Record>,
+        cx: &Context,
         now: Now,
     ) -> Option<&'static str> {
         if self.delayed_until_ms.is_some() {
@@ -190,6 +191,9 @@ impl StreamsGroup {
         }
         if self.assignment_epoch >= self.metadata.epoch {
             return None;
+        }
+        if !cx.may_assign {
+            return Some("memory budget");
         }
         let age_ms = now.wall_ms.saturating_sub(self.assigned_at_ms);
         if self.assigned_at_ms != 0 && (0..settings.assignment_interval_ms).contains(&age_ms) {

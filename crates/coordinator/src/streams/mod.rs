@@ -35,7 +35,7 @@ pub use self::heartbeat::{CreateInternalTopics, StreamsHeartbeat};
 pub(crate) use self::replay::parse_record;
 pub(crate) use self::response::bounded;
 pub use self::settings::StreamsSettings;
-use self::tasks::{Role, TaskId};
+use self::tasks::{Role, TaskId, TaskOffsets};
 pub(crate) use self::validate::validate_heartbeat;
 use crate::cluster::ClusterView;
 use crate::context::Context;
@@ -76,20 +76,27 @@ impl GroupKind for StreamsGroup {
     }
 
     fn bytes(&self) -> usize {
-        let of_members = of_named(&self.members, |member| {
+        let of_offsets = |offsets: &TaskOffsets| {
+            of_map(offsets) + offsets.keys().map(|task| 32 + task.subtopology.len()).sum::<usize>()
+        };
+        let of_members = self.members.iter().map(|(id, member)| {
             let (info, current) = (&member.info, &member.current);
             let endpoint = info.endpoint.as_ref().map_or(0, |(host, _)| host.len());
             let of_strings =
                 of_texts([&info.instance, &info.rack]) + of_client(&info.client) + info.process.len() + endpoint;
-            // The index of holders has an entry of about twice the size for each task.
-            let of_tasks = 3 * (of_map(&current.assigned) + of_map(&current.revoking));
-            of_strings
+            // The index of holders has an entry of about twice the size for each task. A target counts before the member has reached it.
+            let of_target = self.target.get(&**id).map_or(0, of_map);
+            let of_tasks = 3 * of_target.max(of_map(&current.assigned) + of_map(&current.revoking));
+            2 * id.len()
+                + of_strings
                 + of_named(&info.tags, String::len)
                 + of_tasks
-                + of_map(&member.task_offsets)
-                + of_map(&member.task_end_offsets)
+                + of_offsets(&member.task_offsets)
+                + of_offsets(&member.task_end_offsets)
         });
-        of_members
+        of_members.sum::<usize>()
+            + of_map(&self.members)
+            + of_texts([&self.obstacle, &self.shutdown_requester])
             + of_named(&self.target, of_map)
             + of_named(&self.static_members, String::len)
             + self.topology.as_ref().map_or(0, topology::Topology::bytes)

@@ -85,6 +85,9 @@ fn validate_changelogs(topology: &request::Topology<'_>) -> Result<(), Refusal> 
 }
 
 fn validate_sizes(request: &StreamsGroupHeartbeatRequest<'_>, size: usize) -> Result<(), Refusal> {
+    if crate::joins_with_long_id(request.member_epoch, &request.member_id, request.instance_id.as_deref()) {
+        return invalid(crate::LONG_ID);
+    }
     if size > HEARTBEAT_BYTES_MAX {
         return invalid(format!("The heartbeat has {size} bytes. The limit is {HEARTBEAT_BYTES_MAX}."));
     }

@@ -530,3 +530,34 @@ fn java_hash(text: &str) -> i32 {
     let hash = text.bytes().fold(0i64, |hash, b| (hash * 31 + i64::from(b)) & 0xffff_ffff) as u32 as i32;
     hash.abs()
 }
+
+#[test]
+fn timers_of_many_groups_take_several_ticks() {
+    let mut h = harness();
+    for number in 0..1_000 {
+        let request = ConsumerGroupHeartbeatRequest {
+            group_id: format!("g{number}").into(),
+            ..consumer::Client::new("m", &["t"]).request()
+        };
+        h.shard.consumer_heartbeat(&request, 1, ClientInfo::default(), &h.cluster, Token(number), h.now);
+    }
+    h.settle();
+    let live = |h: &Harness| h.shard.summaries().filter(|group| group.members > 0).count();
+    h.advance(60_000);
+    assert!((1..1_000).contains(&live(&h)) && h.shard.next_deadline() > h.now.mono_ms);
+    (0..10).for_each(|_| h.advance(1));
+    assert_eq!(live(&h), 0);
+}
+
+#[test]
+fn the_members_of_a_classic_group_fit_one_record() {
+    let mut h = harness();
+    let metadata = vec![0; 20 << 20];
+    let [first, second] = ["a", "b"].map(|instance| h.join_with_metadata("", Some(instance), 9, &metadata));
+    assert_eq!(h.joined(second).error_code, ErrorCode::GroupMaxSizeReached as i16);
+    h.advance(100);
+    h.advance(100);
+    assert_eq!(h.joined(first).error_code, 0);
+    let restarted = h.join_with_metadata("", Some("a"), 9, &metadata);
+    assert_eq!(h.joined(restarted).error_code, 0);
+}

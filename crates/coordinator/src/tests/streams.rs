@@ -188,7 +188,7 @@ fn a_task_goes_to_its_standby_owner_or_to_the_member_with_most_of_its_state() {
         assert!(thread.active.is_empty(), "the initial delay runs");
     }
     b.advance(3_000);
-    assert_eq!(b.streams_state().0, "Reconciling");
+    assert_eq!(b.streams_state().0, "Assigning");
     b.beat_all(&mut threads, 1);
     let owner = |partition| threads.iter().position(|thread| thread.active.contains(&("0".to_owned(), partition)));
     assert_eq!([0, 2, 5].map(owner), [Some(1), Some(1), Some(0)]);

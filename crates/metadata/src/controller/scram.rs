@@ -98,6 +98,10 @@ impl Controller {
         if !is_name_portable(&upsertion.name) {
             tracing::warn!(user = %upsertion.name, "{NAME_WARNING}");
         }
+        // DIFFERS: a SCRAM salt may have 4 KiB. Kafka limits only the size of the metadata record.
+        if upsertion.salt.len() > 4 << 10 {
+            return unacceptable("the salt is longer than 4 KiB");
+        }
         let (stored_key, server_key) = mechanism.keys(&upsertion.salted_password);
         Ok(MetadataRecord::UserScramCredential(UserScramCredentialRecord {
             name: own(&upsertion.name),

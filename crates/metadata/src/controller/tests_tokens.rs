@@ -14,7 +14,7 @@ fn at(hours: i64) -> Now {
     Now { mono_ms: 2_000 + hours * HOUR_MS, wall_ms: 1_800_000_000_000 + hours * HOUR_MS }
 }
 
-fn create(cluster: &mut Cluster, renewer: &'static str, now: Now) -> CreateDelegationTokenResponse<'static> {
+fn create(cluster: &mut Cluster, renewer: &str, now: Now) -> CreateDelegationTokenResponse<'static> {
     let (kind, name) = renewer.split_once(':').expect("a principal");
     let renewer = CreatableRenewers { principal_type: kind.into(), principal_name: name.into(), ..Default::default() };
     let request = CreateDelegationTokenRequest { renewers: vec![renewer], max_lifetime_ms: -1, ..Default::default() };
@@ -83,4 +83,12 @@ fn a_token_needs_a_secret_and_renewers_that_are_users() {
     assert_eq!(without, ErrorCode::DelegationTokenAuthDisabled.into());
     let with = Cluster::new(settings_with(("delegation.token.secret.key", "s")));
     assert_eq!(error_code(with, "Group:x"), ErrorCode::InvalidPrincipalType.into());
+}
+
+#[test]
+fn the_tokens_of_one_requester_are_bounded() {
+    let mut cluster = Cluster::new(settings_with(("delegation.token.secret.key", "s")));
+    let mut error_of = |bytes: usize| create(&mut cluster, &format!("User:{}", "r".repeat(bytes)), at(0)).error_code;
+    assert_eq!(error_of(32_767), ErrorCode::PolicyViolation.into());
+    assert_eq!((0..1_000).take_while(|_| error_of(30_000) == 0).count(), 275);
 }

@@ -15,6 +15,17 @@ use crate::tokens::is_expired;
 /// One sweep removes at most this many expired tokens.
 pub(super) const TOKENS_MAX_PER_SWEEP: usize = 1_000;
 
+/// Every user who has logged in may create tokens, and every node keeps all of them.
+// DIFFERS: the names in a delegation token may have 32 KB, and the tokens that one user has requested 8 MiB. Kafka has no limit.
+const TOKEN_BYTES_MAX: usize = 32_000;
+const REQUESTER_BYTES_MAX: usize = 8 << 20;
+
+/// About the memory of a token.
+fn bytes_of(token: &DelegationTokenRecord<'_>) -> usize {
+    let names = [&token.owner, &token.requester].into_iter().chain(&token.renewers);
+    300 + names.map(|name| 32 + name.len()).sum::<usize>()
+}
+
 /// Maps the hash of each token's HMAC to its id. It is built on first use.
 pub(super) type TokenIndex = Option<BTreeMap<[u8; 32], String>>;
 
@@ -62,10 +73,6 @@ impl Controller {
         let max_timestamp = now.wall_ms.saturating_add(life_ms);
         let expiration_timestamp = max_timestamp.min(now.wall_ms.saturating_add(node.delegation_token_expiry_time_ms));
         let id = self.random_uuid().to_string();
-        let key = secret.key_of(&id);
-        if let Some(ids) = &mut self.token_index {
-            ids.insert(hash_of(&key), id.clone());
-        }
         let renewers = request.renewers.iter().map(|renewer| format!("User:{}", renewer.principal_name).into());
         let record = DelegationTokenRecord {
             owner: owner.to_string().into(),
@@ -77,6 +84,18 @@ impl Controller {
             token_id: own(&id),
             ..Default::default()
         };
+        let others = self.image.tokens.values().filter(|token| token.requester == record.requester);
+        let bytes = bytes_of(&record);
+        if bytes > TOKEN_BYTES_MAX || bytes + others.map(bytes_of).sum::<usize>() > REQUESTER_BYTES_MAX {
+            return refused(CreateDelegationTokenResponse {
+                error_code: ErrorCode::PolicyViolation.into(),
+                ..response
+            });
+        }
+        let key = secret.key_of(&id);
+        if let Some(ids) = &mut self.token_index {
+            ids.insert(hash_of(&key), id.clone());
+        }
         let response = CreateDelegationTokenResponse {
             issue_timestamp_ms: now.wall_ms,
             expiry_timestamp_ms: expiration_timestamp,

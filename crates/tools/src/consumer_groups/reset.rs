@@ -328,8 +328,11 @@ pub fn plan(
         };
         let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
         let is_limited = parsed.is_native && !partitions.is_empty() && !parsed.has("all-topics");
-        if let Some((topic, partition)) = named.iter().find(|key| is_limited && partitions.binary_search(key).is_err()) {
-            return Err(Failure::Usage(format!("{path} has a row for {topic}-{partition}, which the other options do not select.")));
+        if let Some((topic, partition)) = named.iter().find(|key| is_limited && partitions.binary_search(key).is_err())
+        {
+            return Err(Failure::Usage(format!(
+                "{path} has a row for {topic}-{partition}, which the other options do not select."
+            )));
         }
         check_topics(&named, path, client)?;
         all_valid(&named, client)?;

@@ -1,0 +1,93 @@
+//! One client reaches a limit of the group coordinator, and the others go on.
+
+use protocol::messages::join_group_request::JoinGroupRequestProtocol;
+
+use super::limits::small_node;
+use super::*;
+
+fn joining(group: &str) -> ConsumerGroupHeartbeatRequest<'static> {
+    ConsumerGroupHeartbeatRequest {
+        group_id: group.to_owned().into(),
+        member_id: "m".into(),
+        rebalance_timeout_ms: 60_000,
+        subscribed_topic_names: Some(vec!["t".into()]),
+        topic_partitions: Some(Vec::new()),
+        ..Default::default()
+    }
+}
+
+impl Cluster {
+    /// Returns the error, the member's epoch and the number of its partitions.
+    fn consumer_heartbeat(&mut self, request: &ConsumerGroupHeartbeatRequest<'_>) -> (ErrorCode, i32, usize) {
+        let response = self.ask(1, ApiKey::ConsumerGroupHeartbeat, 1, request);
+        let (_, response) = decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&response, 1).unwrap();
+        let topics = response.assignment.iter().flat_map(|assignment| &assignment.topic_partitions);
+        (ErrorCode::from_i16(response.error_code), response.member_epoch, topics.map(|t| t.partitions.len()).sum())
+    }
+}
+
+#[test]
+fn ids_that_records_would_repeat_are_limited() {
+    let (mut cluster, _) = small_node();
+    let long = "x".repeat(1_025);
+    assert_eq!(cluster.commit_with(&long[1..], 0), ErrorCode::None);
+    assert_eq!(cluster.commit_with(&long, 0), ErrorCode::InvalidGroupId);
+    let request = ConsumerGroupHeartbeatRequest { member_id: long.into(), ..joining("g") };
+    assert_eq!(cluster.consumer_heartbeat(&request).0, ErrorCode::InvalidRequest);
+
+    // The member id would not fit the group's record.
+    let request = JoinGroupRequest {
+        group_id: "g".into(),
+        session_timeout_ms: 10_000,
+        protocol_type: "consumer".into(),
+        protocols: vec![JoinGroupRequestProtocol { name: "range".into(), ..Default::default() }],
+        ..Default::default()
+    };
+    let frame = encode_request(ApiKey::JoinGroup, 6, 0, Some(&"c".repeat(32_767)), &request).unwrap();
+    let (conn, now) = (cluster.reconnect_from(1), cluster.now);
+    assert!(cluster.node(1).unwrap().frame(conn, frame[4..].into(), now));
+    cluster.run(10);
+    let response = cluster.answers.get_mut(&conn).unwrap().pop_front().unwrap();
+    assert_eq!(decode_response::<JoinGroupRequest<'_>>(&response, 6).unwrap().1.member_id.len(), 1_024 + 37);
+}
+
+#[test]
+fn a_client_beyond_its_share_gets_no_new_assignment_and_keeps_its_members() {
+    let (mut cluster, _) = small_node();
+    cluster.reconnect_from(1);
+    let waiting = ConsumerGroupHeartbeatRequest { subscribed_topic_names: Some(vec!["later".into()]), ..joining("g") };
+    let (_, member_epoch, _) = cluster.consumer_heartbeat(&waiting);
+    let groups = || (0..100).map(|number| format!("g{number}"));
+    assert!(groups().all(|group| cluster.commit_with(&group, 0) == ErrorCode::None));
+    assert!(groups().any(|group| cluster.commit_much(&group) != ErrorCode::None));
+    cluster.create_topic(1, "later", 3, 1);
+    cluster.run(2_000);
+    let (group_id, member_id) = ("g".into(), "m".into());
+    let plain = ConsumerGroupHeartbeatRequest { group_id, member_id, member_epoch, ..Default::default() };
+    assert_eq!(cluster.consumer_heartbeat(&plain), (ErrorCode::None, member_epoch, 0));
+    let groups_names = groups().map(Into::into).collect();
+    cluster.ask(1, ApiKey::DeleteGroups, 2, &DeleteGroupsRequest { groups_names, ..Default::default() });
+    assert_eq!(cluster.consumer_heartbeat(&plain), (ErrorCode::None, member_epoch + 1, 3));
+}
+
+#[test]
+fn a_write_that_exceeds_a_segment_does_not_fail_the_shard() {
+    let more = "offsets.topic.replication.factor=1\noffsets.topic.num.partitions=1\n\
+                offsets.topic.segment.bytes=10000000\noffset.metadata.max.bytes=32000\n";
+    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, more);
+    cluster.run(3_000);
+    cluster.create_topic(1, "t", 1, 1);
+    let find = FindCoordinatorRequest { coordinator_keys: vec!["g".into()], ..Default::default() };
+    cluster.ask(1, ApiKey::FindCoordinator, 4, &find);
+    cluster.run(1_000);
+    use offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
+    let offset =
+        OffsetCommitRequestPartition { committed_metadata: Some("m".repeat(32_000).into()), ..Default::default() };
+    let topic = OffsetCommitRequestTopic { name: "t".into(), partitions: vec![offset; 400], ..Default::default() };
+    let request = OffsetCommitRequest { group_id: "g".into(), topics: vec![topic], ..Default::default() };
+    let response = cluster.ask(1, ApiKey::OffsetCommit, 8, &request);
+    assert_eq!(
+        decode_response::<OffsetCommitRequest<'_>>(&response, 8).unwrap().1.topics[0].partitions[0].error_code,
+        0
+    );
+}
