@@ -86,9 +86,8 @@ impl Node {
         let quorum = quorum_config(&config, metadata_dir, &cluster_id, planted.raft);
         let (quorum, bootstrap) = open_metadata(quorum, metadata_dir, &config, &disk, rng.u64(..), now)?;
         let recorder = Recorder::open(disk.clone(), &metadata_dir.path, now);
-        let before = previous_end(metadata_dir, &quorum, &recorder);
         let (incarnation, secret) = (random_uuid(&mut rng), random_secret(&mut rng));
-        let events = start_events(before, &new_disks, &log_dirs, &missing);
+        let events = start_events(previous_end(metadata_dir, &quorum, &recorder), &new_disks, &log_dirs, &missing);
         let directories = Directories { backlog: backlog.clone(), online: log_dirs, missing };
         let mut node = Node {
             gateway: Gateway::new(&config),

@@ -192,6 +192,7 @@ impl ClassicGroup {
         if self.members.is_empty() {
             self.protocol_type = Some(join.protocol_type);
         }
+        self.set_timer(join.member.session_end_ms, cx);
         self.add_member(member_id.clone(), join.member);
         self.joined_since = true;
         self.report_rebalance(&member_id, "joined", cx);

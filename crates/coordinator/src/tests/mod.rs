@@ -561,3 +561,11 @@ fn the_members_of_a_classic_group_fit_one_record() {
     let restarted = h.join_with_metadata("", Some("a"), 9, &metadata);
     assert_eq!(h.joined(restarted).error_code, 0);
 }
+
+#[test]
+fn a_new_member_waits_for_a_long_rebalance_no_longer_than_five_minutes() {
+    let mut h = harness_with(GroupConfig { initial_rebalance_delay_ms: 900_000, ..GroupConfig::default() });
+    let token = h.join_as("", None, 3, 1);
+    h.advance(300_000);
+    assert_eq!(h.joined(token).error_code, ErrorCode::UnknownMemberId as i16);
+}

@@ -319,24 +319,7 @@ pub fn plan(
         return at_time(partitions, wall_ms().saturating_sub(by), client, terminal);
     }
     if let Some(path) = parsed.get("from-file").map_err(of_stop)? {
-        let all = from_file(path, parsed)?;
-        warn_of_unused_groups(&all, group, parsed.all("group"), terminal);
-        // An exported plan has the printable form of each group id.
-        let Some(wanted) = all.get(group).or_else(|| all.get(&printable(group))) else {
-            group_error(&format!("No reset plan for group {group} found."), terminal);
-            return Ok(vec![]);
-        };
-        let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
-        let is_limited = parsed.is_native && !partitions.is_empty() && !parsed.has("all-topics");
-        if let Some((topic, partition)) = named.iter().find(|key| is_limited && partitions.binary_search(key).is_err())
-        {
-            return Err(Failure::Usage(format!(
-                "{path} has a row for {topic}-{partition}, which the other options do not select."
-            )));
-        }
-        check_topics(&named, path, client)?;
-        all_valid(&named, client)?;
-        return in_range(wanted.clone(), client, terminal);
+        return plan_from_file((path, parsed), group, partitions, client, terminal);
     }
     if parsed.has("to-current") {
         let committed = current(client, group).map_err(Failure::nested)?;
@@ -348,6 +331,34 @@ pub fn plan(
     let all: Vec<String> = SCENARIOS.iter().map(|name| format!("[{name}]")).collect();
     let text = format!("Option '[reset-offsets]' requires one of the following scenarios: [{}]", all.join(", "));
     Err(Failure::Usage(text))
+}
+
+/// If options name topics, `partitions` has theirs in order.
+fn plan_from_file(
+    (path, parsed): (&str, &Parsed),
+    group: &str,
+    partitions: &[TopicPartition],
+    client: &mut Client,
+    terminal: &mut Terminal<'_>,
+) -> Result<Plan, Failure> {
+    let all = from_file(path, parsed)?;
+    warn_of_unused_groups(&all, group, parsed.all("group"), terminal);
+    // An exported plan has the printable form of each group id.
+    let Some(wanted) = all.get(group).or_else(|| all.get(&printable(group))) else {
+        group_error(&format!("No reset plan for group {group} found."), terminal);
+        return Ok(vec![]);
+    };
+    let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
+    let is_limited =
+        parsed.is_native && (parsed.has("topic") || parsed.has("input-topic")) && !parsed.has("all-topics");
+    if let Some((topic, partition)) = named.iter().find(|key| is_limited && partitions.binary_search(key).is_err()) {
+        return Err(Failure::Usage(format!(
+            "{path} has a row for {topic}-{partition}, which the other options do not select."
+        )));
+    }
+    check_topics(&named, path, client)?;
+    all_valid(&named, client)?;
+    in_range(wanted.clone(), client, terminal)
 }
 
 pub fn offsets(partitions: &[TopicPartition], timestamp: i64, client: &mut Client) -> Result<Plan, Failure> {
