@@ -14,11 +14,12 @@ use protocol::messages::FetchRequest;
 use protocol::request_size::RequestSize;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
+use security::acl::{CLUSTER_NAME, Caller, Operation, ResourceType};
 
 use super::connections::DelayedClose;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
-use crate::effect::{ConnId, ListenerKind};
+use crate::effect::ConnId;
 use crate::limits::{ClientKey, EXPANDED_BYTES_MAX, Limit, MemoryBudget, SMALL_FRAME_BYTES, TurnResponses};
 use crate::world::World;
 
@@ -69,13 +70,14 @@ pub(crate) struct RequestCost {
 }
 
 impl RequestCost {
+    /// A request that `is_from_node` has the larger limits.
     #[inline]
-    pub fn of(head: &Head, frame: &[u8], kind: ListenerKind, world: &World<'_>) -> Result<RequestCost, DecodeError> {
+    pub fn of(head: &Head, frame: &[u8], is_from_node: bool, world: &World<'_>) -> Result<RequestCost, DecodeError> {
         if frame.len() <= SMALL_FRAME_BYTES || !head.key.versions().contains(&head.version) {
             return Ok(RequestCost::default());
         }
         let Some(api) = apis::find(head.key) else { return Ok(RequestCost::default()) };
-        let (is_from_node, body) = (api.is_between_nodes(kind), &frame[head.body_at..]);
+        let body = &frame[head.body_at..];
         let factor = if is_from_node { apis::BETWEEN_NODES } else { api.elements_factor };
         let mut base = world.config.zwirn_request_max_elements.unsigned_abs() as usize;
         let mut elements_max = base * factor;
@@ -109,7 +111,7 @@ pub(super) struct Admission {
     paused_until_ms: i64,
     /// Connections whose last request was long take turns. This is the time of the last turn that was handed out.
     last_turn_ms: i64,
-    /// The API and the elements of the last request that was admitted.
+    /// The API and the elements of the last request that was admitted, unless it came from a node.
     latest: Option<(ApiKey, usize)>,
     /// The requests that were not admitted, so that they are measured only once.
     pub(super) delayed: BTreeMap<ConnId, RequestCost>,
@@ -131,7 +133,6 @@ fn is_narrow_produce(head: &Head, frame: &[u8]) -> bool {
         && size().is_ok_and(|size| size.elements <= ELEMENTS_MAX && size.expanded_bytes <= SMALL_FRAME_BYTES)
 }
 
-/// A client that only claims to be a follower is refused by the handler, and so holds nothing.
 fn is_follower_fetch(head: &Head, frame: &[u8]) -> bool {
     let decode = || FetchRequest::decode(&mut Reader::new(&frame[head.body_at..]), head.version);
     head.key == ApiKey::Fetch && decode().is_ok_and(|fetch| fetch.replica_id.max(fetch.replica_state.replica_id) >= 0)
@@ -164,7 +165,10 @@ impl Gateway {
     ) -> Result<Option<RequestCost>, DecodeError> {
         let Some(connection) = self.connections.get(conn) else { return Ok(Some(RequestCost::default())) };
         let earlier = self.admission.delayed.remove(&conn);
-        let mut cost = earlier.map_or_else(|| RequestCost::of(head, frame, connection.kind, world), Ok)?;
+        let is_between_nodes = || apis::find(head.key).is_some_and(|api| api.is_between_nodes(connection.kind));
+        let is_from_node =
+            || frame.len() > SMALL_FRAME_BYTES && is_between_nodes() && self.has_cluster_action(conn, world);
+        let mut cost = earlier.map_or_else(|| RequestCost::of(head, frame, is_from_node(), world), Ok)?;
         cost.is_from_node |= connection.is_follower && head.key == ApiKey::Fetch;
         let now_ms = world.now.mono_ms;
         let mut until_ms = self.admission.paused_until_ms.max(connection.turn_ms);
@@ -179,11 +183,14 @@ impl Gateway {
         if lacks_memory {
             until_ms = until_ms.max(now_ms + RETRY_MS);
         }
-        if until_ms > now_ms && earlier.is_none() && cost.exceeds.is_none() && is_follower_fetch(head, frame) {
+        let is_follower = || self.has_cluster_action(conn, world) && is_follower_fetch(head, frame);
+        if until_ms > now_ms && earlier.is_none() && cost.exceeds.is_none() && is_follower() {
             (cost.is_from_node, until_ms) = (true, now_ms);
         }
         if until_ms == now_ms {
-            self.admission.latest = Some((head.key, cost.size.elements));
+            // A refusal does no work for the elements, and a request that skips the pauses starts none.
+            let elements = cost.size.elements.min(cost.exceeds.map_or(usize::MAX, |_| PROMPT_ELEMENTS_MAX + 1));
+            self.admission.latest = (!cost.is_from_node).then_some((head.key, elements));
             return Ok(Some(cost));
         }
         if lacks_memory && earlier.is_none() {
@@ -193,6 +200,15 @@ impl Gateway {
         self.admission.delayed.insert(conn, cost);
         self.connections.mute(conn, until_ms);
         Ok(None)
+    }
+
+    fn has_cluster_action(&self, conn: ConnId, world: &World<'_>) -> bool {
+        let Some(connection) = self.connections.get(conn).filter(|_| self.is_authenticated(conn)) else { return false };
+        world.config.authorizer.as_ref().is_none_or(|authorizer| {
+            let caller = Caller { principal: connection.principal.clone(), address: connection.peer };
+            let judge = authorizer.judge(Some(world.image.acls.index()), &caller);
+            judge.decide(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME).is_allowed
+        })
     }
 
     /// Counts the memory of an admitted request until it is answered.

@@ -86,7 +86,7 @@ impl Node {
     /// A broker of Apache Kafka forwards requests of any size.
     fn dispatch_forwarded(&mut self, request: &HeldRequest, now: Now) -> Handled {
         let HeldRequest { cx, frame, body_at } = request;
-        match RequestCost::of(&Head::parse(frame)?, frame, ListenerKind::Broker, &world!(self, now))?.exceeds {
+        match RequestCost::of(&Head::parse(frame)?, frame, false, &world!(self, now))?.exceeds {
             Some(limit) => self.refuse_at_limit(cx, request.body(), limit, now),
             None => self.dispatch(cx, Payload::from(frame), *body_at, now),
         }

@@ -31,7 +31,20 @@ impl Cluster {
         conn
     }
 
-    pub(super) fn has_answer(&self, conn: ConnId) -> bool {
+    /// Sends a request, and reports that the node took `micros` for it.
+    fn send_slow(&mut self, micros: u64) {
+        let conn = self.send(1, ApiKey::Metadata, 12, &MetadataRequest::default());
+        self.report_time(conn, micros);
+    }
+
+    /// Does nothing if the node has not taken the connection's request.
+    fn report_time(&mut self, conn: ConnId, micros: u64) {
+        self.settle();
+        let now = self.now;
+        self.node(1).unwrap().request_took(conn, micros * 1_000, now);
+    }
+
+    fn has_answer(&self, conn: ConnId) -> bool {
         self.answers.get(&conn).is_some_and(|answers| !answers.is_empty())
     }
 
@@ -366,4 +379,28 @@ fn a_worker_matches_a_large_subscription_pattern() {
         response.assignment.into_iter().flat_map(|a| a.topic_partitions).map(|t| t.topic_id).collect::<Vec<_>>()
     });
     assert_eq!(assigned, [vec![], vec![topic]]);
+}
+
+#[test]
+fn only_a_node_skips_the_pause_with_its_markers_and_it_starts_none() {
+    use write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
+    let topic = WritableTxnMarkerTopic { name: "t".into(), partition_indexes: vec![0; 15_000], ..Default::default() };
+    let markers = vec![WritableTxnMarker { topics: vec![topic], ..Default::default() }];
+    let request = WriteTxnMarkersRequest { markers, ..Default::default() };
+    for (super_user, is_node) in [("ANONYMOUS", true), ("other", false)] {
+        let more = format!(
+            "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer\nsuper.users=User:{super_user}\n"
+        );
+        let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, &more);
+        cluster.run(3_000);
+        cluster.send_slow(5_000);
+        cluster.reconnect_from(1);
+        let conn = cluster.send(1, ApiKey::WriteTxnMarkers, 1, &request);
+        cluster.report_time(conn, 100_000);
+        assert_eq!(cluster.has_answer(conn), is_node);
+        let other = cluster.reconnect_from(2);
+        cluster.send(1, ApiKey::Metadata, 12, &MetadataRequest::default());
+        cluster.run(10);
+        assert!(cluster.has_answer(other));
+    }
 }
