@@ -105,6 +105,8 @@ pub struct Channel {
     /// The peer will send no more: read until the end, however short the reads.
     pub hung_up: bool,
     pub write_blocked: bool,
+    /// The channel is paused until its peer has read enough of the output.
+    pub waits_for_reader: bool,
     pub last_active_ms: i64,
     pub last_written_ms: i64,
     pub reservation: Reservation,
@@ -131,6 +133,7 @@ impl Channel {
             is_queued: false,
             hung_up: false,
             write_blocked: false,
+            waits_for_reader: false,
             last_active_ms: now_ms,
             last_written_ms: now_ms,
             reservation: Reservation::None,
@@ -145,9 +148,13 @@ impl Channel {
     /// Whether the node wants no more requests from the peer now, or the peer is not reading its responses.
     pub fn is_held_back(&self, node: &Node) -> bool {
         match self.purpose {
-            Purpose::Conn { id, .. } => self.output.bytes() >= OUTPUT_BYTES_MAX || !node.may_read(id),
+            Purpose::Conn { id, .. } => self.is_output_full() || !node.may_read(id),
             Purpose::Link { .. } => false,
         }
+    }
+
+    pub fn is_output_full(&self) -> bool {
+        self.output.bytes() >= OUTPUT_BYTES_MAX
     }
 
     /// Returns the number of successive checks at which a frame with a reservation has made no progress.

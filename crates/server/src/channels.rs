@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::sync::Arc;
 use std::time::Duration;
 
-use broker::{ConnId, Frame};
+use broker::Frame;
 use mio::event::Event;
 use mio::{Events, Poll, Token};
 use protocol::records::Scratch;
@@ -20,7 +20,7 @@ use crate::frame::Budget;
 use crate::metrics::Metrics;
 use crate::network_thread::LoadMeter;
 use crate::output::{Progress, Staging};
-use crate::shared::{NodeLock, Shared};
+use crate::shared::{NodeLock, Shared, ThreadMessage};
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// Queued writes keep the scratch buffers that hold their records. The thread runs them once this many are in use.
@@ -280,7 +280,13 @@ impl Channels {
         match end {
             ReadEnd::Drained => channel.readable = false,
             ReadEnd::More => queue(&mut self.ready, token, channel),
-            ReadEnd::Paused => drop(self.paused.insert(token)),
+            ReadEnd::Paused => {
+                self.paused.insert(token);
+                channel.waits_for_reader = channel.is_output_full();
+                if let (Purpose::Conn { id, .. }, false) = (channel.purpose, channel.waits_for_reader) {
+                    node.pause(id);
+                }
+            }
             ReadEnd::Exhausted => self.reserve_frame(token, node),
             ReadEnd::Closed | ReadEnd::Broken(_) | ReadEnd::Refused(_) => return Some(end),
         }
@@ -334,6 +340,10 @@ impl Channels {
                     // Other connections get their turn first.
                     Progress::More => self.dirty.push(token),
                 }
+                if channel.waits_for_reader && !channel.is_output_full() {
+                    channel.waits_for_reader = false;
+                    self.resume(token);
+                }
                 true
             }
             Err(error) => {
@@ -343,22 +353,25 @@ impl Channels {
         }
     }
 
-    /// Queues the connections that may be able to read again. A failed attempt pauses them again.
-    pub fn resume(&mut self, node: &NodeLock) {
-        let Channels { paused, all, ready, .. } = self;
-        paused.retain(|token| {
-            let Some(channel) = all.get_mut(token) else { return false };
-            let is_held = channel.is_held_back(node);
-            if !is_held {
-                queue(ready, *token, channel);
+    /// Resumes the connections that the node reports, on whichever thread they are. This is the thread `thread`.
+    #[inline]
+    pub fn resume_all(&mut self, thread: usize, node: &mut NodeLock) {
+        let Some(resumed) = node.take_resumed() else { return };
+        for token in resumed.into_iter().map(|conn| Token(conn.0 as usize)) {
+            match node.shared_ref().owner(token) == thread {
+                true => self.resume(token),
+                false => node.shared().post(token, ThreadMessage::Resume(token)),
             }
-            is_held
-        });
+        }
     }
 
-    /// Returns the client connections that the node holds back.
-    pub fn held_back(&self) -> Vec<ConnId> {
-        self.paused.iter().map(|token| ConnId(token.0 as u64)).collect()
+    /// Queues a paused connection. If it still cannot be read, the attempt pauses it again.
+    pub fn resume(&mut self, token: Token) {
+        if self.paused.remove(&token)
+            && let Some(channel) = self.all.get_mut(&token)
+        {
+            queue(&mut self.ready, token, channel);
+        }
     }
 
     /// Returns the client connections that have been idle for too long.

@@ -177,8 +177,7 @@ impl NetworkThread {
     }
 
     fn timeout(&mut self) -> Duration {
-        let held_back = self.channels.held_back();
-        if !self.node.shared().may_sleep(self.number, held_back) || !self.node.writes.is_empty() {
+        if !self.node.shared().may_sleep(self.number) || !self.node.writes.is_empty() {
             return Duration::ZERO;
         }
         let at = self.node.shared().back_at(self.number, self.housekeeping_ms);
@@ -196,6 +195,7 @@ impl NetworkThread {
                 ThreadMessage::Send(token, frame) => self.channels.send(token, frame),
                 ThreadMessage::Close(token, reason) => self.close(token, reason),
                 ThreadMessage::Reserved(token) => self.channels.on_reserved(token),
+                ThreadMessage::Resume(token) => self.channels.resume(token),
                 ThreadMessage::Drop(token) => {
                     self.channels.remove(token);
                     self.node.shared().closed(token);
@@ -224,8 +224,7 @@ impl NetworkThread {
             self.config = self.node.config().clone();
             self.node.shared().wake(FIRST);
         }
-        self.node.shared().wake_resumed();
-        self.channels.resume(&self.node);
+        self.channels.resume_all(self.number, &mut self.node);
     }
 
     fn carry_out(&mut self, effect: Effect, now: Now) {

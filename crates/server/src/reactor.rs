@@ -205,8 +205,7 @@ impl Reactor {
     }
 
     fn timeout(&mut self) -> Duration {
-        let held_back = self.channels.held_back();
-        let has_messages = !self.node.shared().may_sleep(FIRST, held_back);
+        let has_messages = !self.node.shared().may_sleep(FIRST);
         if has_messages
             || self.touched
             || !self.node.writes.is_empty()
@@ -462,9 +461,8 @@ impl Reactor {
             logging::set_levels(&levels);
         }
         self.log_started();
-        self.node.shared().wake_resumed();
         self.channels.has_company = self.node.shared_ref().threads() > 1;
-        self.channels.resume(&self.node);
+        self.channels.resume_all(FIRST, &mut self.node);
     }
 
     fn on_message(&mut self, message: ThreadMessage, now: Now) {
@@ -472,6 +470,7 @@ impl Reactor {
             ThreadMessage::Send(token, frame) => self.channels.send(token, frame),
             ThreadMessage::Close(token, reason) => self.close(token, &reason),
             ThreadMessage::Reserved(token) => self.channels.on_reserved(token),
+            ThreadMessage::Resume(token) => self.channels.resume(token),
             ThreadMessage::Effect(effect) => self.carry_out(effect, now),
             ThreadMessage::Adopt(token, channel) => {
                 network_thread::adopt(&self.poll, &mut self.channels, token, *channel)

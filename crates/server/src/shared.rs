@@ -10,7 +10,7 @@ use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
 use std::time::{Duration, Instant};
 
-use broker::{ConnId, Effect, Frame, LinkId, MemoryBudget, Node, WorkId};
+use broker::{Effect, Frame, LinkId, MemoryBudget, Node, WorkId};
 use mio::{Token, Waker};
 use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
@@ -43,6 +43,8 @@ pub enum ThreadMessage {
     Adopt(Token, Box<Channel>),
     /// The connection's frame has got its reservation of memory.
     Reserved(Token),
+    /// The node wants requests from this paused connection again.
+    Resume(Token),
     /// Only the first thread can carry out this effect.
     Effect(Effect),
     /// Tells the first thread that a connection has closed, with the reason if it should be logged.
@@ -60,8 +62,6 @@ struct ThreadState {
     is_asleep: bool,
     /// The thread wakes up by this time.
     until_ms: i64,
-    /// The connections that the node has paused. Their thread is woken when the node resumes one.
-    held_back: Vec<ConnId>,
     /// The recent work of its connections, in bytes.
     work: u64,
     /// The fraction of time that this work took.
@@ -126,7 +126,6 @@ impl Shared {
             waker,
             is_asleep: false,
             until_ms: 0,
-            held_back: Vec::new(),
             work: 0,
             busy: 0.0,
             idle: 1.0,
@@ -217,9 +216,8 @@ impl Shared {
     }
 
     /// Marks the thread as asleep, unless its mailbox has messages.
-    pub fn may_sleep(&mut self, thread: usize, held_back: Vec<ConnId>) -> bool {
+    pub fn may_sleep(&mut self, thread: usize) -> bool {
         let state = &mut self.states[thread];
-        state.held_back = held_back;
         state.is_asleep = state.mailbox.is_empty();
         state.is_asleep
     }
@@ -237,16 +235,6 @@ impl Shared {
 
     pub fn woke(&mut self, thread: usize) {
         self.states[thread].is_asleep = false;
-    }
-
-    /// Wakes the threads whose paused connections the last turn has resumed.
-    pub fn wake_resumed(&mut self) {
-        for thread in 0..self.states.len() {
-            let state = &self.states[thread];
-            if state.is_asleep && state.held_back.iter().any(|conn| self.node.may_read(*conn)) {
-                self.wake(thread);
-            }
-        }
     }
 
     /// Decides whether a thread should hand connections to another, which may not have been started yet.

@@ -93,6 +93,8 @@ pub(super) struct Connection {
     is_pipelined: bool,
     /// Set while the next request waits for admission. The value says whether it may be pipelined.
     held_back: Option<bool>,
+    /// The driver has stopped reading, and waits for the connection to appear in [`Connections::resumed`].
+    is_paused: bool,
     /// It returns to [`IN_FLIGHT_MAX`] when the only request in flight is answered.
     in_flight_max: usize,
     slot_first: u64,
@@ -110,6 +112,8 @@ pub(super) struct Connections {
     pub memory: RequestMemory,
     /// The closed connections of share consumers, until the node takes them.
     pub closed_share_consumers: Vec<ConnId>,
+    /// The paused connections that may be read again, until the driver takes them.
+    pub resumed: Vec<ConnId>,
 }
 
 const NOT_MUTED: i64 = i64::MIN;
@@ -124,6 +128,7 @@ impl Default for Connections {
             anonymous,
             memory: RequestMemory::default(),
             closed_share_consumers: Vec::new(),
+            resumed: Vec::new(),
         }
     }
 }
@@ -165,6 +170,7 @@ impl Connections {
             closes_after_mute: None,
             is_pipelined: false,
             held_back: None,
+            is_paused: false,
             in_flight_max: IN_FLIGHT_MAX,
             slot_first: 0,
             answers: VecDeque::new(),
@@ -209,12 +215,14 @@ impl Connections {
     }
 
     pub fn may_read(&self, conn: ConnId) -> bool {
-        let open = self.open.get(&conn);
-        open.is_some_and(|conn| {
-            conn.answers.len() < conn.in_flight_max
-                && conn.muted_until_ms == NOT_MUTED
-                && conn.held_back.is_none_or(|pipelined| conn.can_admit(pipelined))
-        })
+        self.open.get(&conn).is_some_and(Connection::may_read)
+    }
+
+    pub fn pause(&mut self, id: ConnId) {
+        if let Some(conn) = self.open.get_mut(&id) {
+            conn.is_paused = true;
+            conn.resume(id, &mut self.resumed);
+        }
     }
 
     /// Whether the next request may be handled now. If not, the driver stops reading the connection and submits the
@@ -233,6 +241,7 @@ impl Connections {
     pub fn set_pipelined(&mut self, id: ConnId, is_pipelined: bool) {
         if let Some(conn) = self.open.get_mut(&id) {
             conn.is_pipelined = is_pipelined;
+            conn.resume(id, &mut self.resumed);
         }
     }
 
@@ -262,6 +271,7 @@ impl Connections {
             if let Some(delayed_close) = conn.closes_after_mute.take() {
                 return Some((id, delayed_close));
             }
+            conn.resume(id, &mut self.resumed);
         }
         None
     }
@@ -305,6 +315,7 @@ impl Connections {
                 effects.push(Effect::Respond { conn: id, frame, asked: Some(asked) });
             }
         }
+        conn.resume(id, &mut self.resumed);
     }
 
     pub fn check(&self) {
@@ -312,6 +323,7 @@ impl Connections {
         let muted: BTreeSet<(i64, ConnId)> = muted.map(|(id, conn)| (conn.muted_until_ms, *id)).collect();
         assert_eq!(muted, self.muted, "the index lists exactly the muted connections");
         for conn in self.open.values() {
+            assert!(!(conn.is_paused && conn.may_read()), "the driver hears of each connection that it may read again");
             assert!(
                 matches!(conn.answers.front(), None | Some(Answer::Waiting(..))),
                 "a finished response is sent at once"
@@ -333,6 +345,21 @@ impl Connection {
     pub fn note_waiting_response(&mut self, bytes: usize) {
         if !self.is_node && !self.is_follower {
             self.in_flight_max = self.in_flight_max.min((WAITING_RESPONSE_BYTES / bytes.max(1)).max(IN_FLIGHT_MIN));
+        }
+    }
+
+    fn may_read(&self) -> bool {
+        self.answers.len() < self.in_flight_max
+            && self.muted_until_ms == NOT_MUTED
+            && self.held_back.is_none_or(|pipelined| self.can_admit(pipelined))
+    }
+
+    /// Every change that can make [`Connection::may_read`] true ends with this call.
+    #[inline]
+    fn resume(&mut self, id: ConnId, resumed: &mut Vec<ConnId>) {
+        if self.is_paused && self.may_read() {
+            self.is_paused = false;
+            resumed.push(id);
         }
     }
 
@@ -412,5 +439,26 @@ mod tests {
             i32::from_be_bytes(frame.bytes[2..6].try_into().expect("four bytes"))
         };
         assert_eq!((told(0, 70), told(90, 70)), (70, 90));
+    }
+
+    #[test]
+    fn a_paused_connection_is_reported_once_when_its_last_obstacle_ends() {
+        let (mut connections, conn) = (Connections::default(), ConnId(1));
+        connections.opened(conn, "PLAINTEXT", ListenerKind::Broker, IpAddr::from([127, 0, 0, 1]), None);
+        for is_muted in [false, true] {
+            let slot = connections.take_slot(conn, ApiKey::Fetch, None, Now::default()).unwrap();
+            assert!(!connections.admits(conn, false));
+            connections.pause(conn);
+            connections.mute(conn, if is_muted { 10 } else { NOT_MUTED });
+            connections.answer(conn, slot, None, &mut Vec::new());
+            assert_eq!(connections.resumed.is_empty(), is_muted);
+            connections.unmute(10);
+            assert_eq!(std::mem::take(&mut connections.resumed), [conn]);
+        }
+        connections.take_slot(conn, ApiKey::Produce, None, Now::default());
+        assert!(!connections.admits(conn, true));
+        connections.pause(conn);
+        connections.set_pipelined(conn, true);
+        assert_eq!(connections.resumed, [conn]);
     }
 }

@@ -149,6 +149,15 @@ impl Gateway {
         self.connections.may_read(conn)
     }
 
+    pub fn pause(&mut self, conn: ConnId) {
+        self.connections.pause(conn);
+    }
+
+    #[inline]
+    pub fn take_resumed(&mut self) -> Option<Vec<ConnId>> {
+        (!self.connections.resumed.is_empty()).then(|| std::mem::take(&mut self.connections.resumed))
+    }
+
     pub fn connection_count(&self) -> usize {
         self.connections.count()
     }

@@ -193,6 +193,17 @@ impl Node {
         self.gateway.may_read(conn)
     }
 
+    /// Reports that the driver has stopped reading the connection. [`Node::take_resumed`] names it once it may be read again.
+    pub fn pause(&mut self, conn: ConnId) {
+        self.gateway.pause(conn);
+    }
+
+    /// Returns the paused connections that may be read again, in the order in which the driver should read them.
+    #[inline]
+    pub fn take_resumed(&mut self) -> Option<Vec<ConnId>> {
+        self.gateway.take_resumed()
+    }
+
     pub fn rights_of(&self, conn: ConnId) -> ConnectionRights {
         self.gateway.rights_of(conn, self.config.authorizer.is_some())
     }
