@@ -17,6 +17,7 @@ use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Caller, Operation, ResourceType};
 
 use super::connections::DelayedClose;
+use super::turns::Turns;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
 use crate::effect::ConnId;
@@ -38,11 +39,6 @@ const RETRY_MS: i64 = 20;
 const PROMPT_ELEMENTS_MAX: usize = 2_000;
 /// Shorter requests cannot delay others by more than their turn in the driver's queue.
 const NEGLIGIBLE_NANOS: u64 = 100_000;
-/// After this much time on requests that are not prompt, they pause for [`PAUSE_MS`].
-const SLICE_NANOS: u64 = 4_000_000;
-const PAUSE_MS: i64 = 2;
-/// A longer time says more about the machine than about the request.
-const COUNTED_MS_MAX: i64 = 100;
 const CLOSE_DELAY_MS: i64 = 1_000;
 const LOG_INTERVAL_MS: i64 = 10_000;
 
@@ -106,15 +102,11 @@ impl RequestCost {
 /// Requests that are not prompt share the node's time with those that are.
 #[derive(Default)]
 pub(super) struct Admission {
-    /// The time of such requests since their last pause.
-    spent_nanos: u64,
-    paused_until_ms: i64,
-    /// Connections whose last request was long take turns. This is the time of the last turn that was handed out.
-    last_turn_ms: i64,
+    turns: Turns,
     /// The API and the elements of the last request that was admitted, unless it came from a node.
     latest: Option<(ApiKey, usize)>,
-    /// The requests that were not admitted, so that they are measured only once.
-    pub(super) delayed: BTreeMap<ConnId, RequestCost>,
+    /// The requests that were not admitted, so that they are measured only once, and since when they wait.
+    pub(super) delayed: BTreeMap<ConnId, (RequestCost, i64)>,
     responses: TurnResponses,
     /// When each limit was last logged.
     logged: Vec<(Discriminant<Limit>, i64)>,
@@ -147,8 +139,7 @@ impl Gateway {
         (head, frame): (&Head, &[u8]),
         world: &World<'_>,
     ) -> Result<Option<RequestCost>, DecodeError> {
-        let Admission { paused_until_ms, last_turn_ms, delayed, .. } = &self.admission;
-        let is_calm = world.now.mono_ms >= *paused_until_ms.max(last_turn_ms) && delayed.is_empty();
+        let is_calm = self.admission.turns.is_idle(world.now.mono_ms) && self.admission.delayed.is_empty();
         let has_memory = || self.connections.memory.total() == 0;
         if is_calm && (frame.len() <= SMALL_FRAME_BYTES || (has_memory() && is_narrow_produce(head, frame))) {
             self.admission.latest = Some((head.key, 0));
@@ -168,12 +159,13 @@ impl Gateway {
         let is_between_nodes = || apis::find(head.key).is_some_and(|api| api.is_between_nodes(connection.kind));
         let is_from_node =
             || frame.len() > SMALL_FRAME_BYTES && is_between_nodes() && self.has_cluster_action(conn, world);
-        let mut cost = earlier.map_or_else(|| RequestCost::of(head, frame, is_from_node(), world), Ok)?;
+        let mut cost =
+            earlier.map_or_else(|| RequestCost::of(head, frame, is_from_node(), world), |(cost, _)| Ok(cost))?;
         cost.is_from_node |= connection.is_follower && head.key == ApiKey::Fetch;
         let now_ms = world.now.mono_ms;
-        let mut until_ms = self.admission.paused_until_ms.max(connection.turn_ms);
-        if until_ms <= now_ms || cost.is_from_node || is_prompt(head.key, cost.size.elements) {
-            until_ms = now_ms;
+        let mut until_ms = now_ms;
+        if !self.admission.turns.is_idle(now_ms) && !cost.is_from_node && !is_prompt(head.key, cost.size.elements) {
+            until_ms = until_ms.max(self.admission.turns.wait_until_ms(connection.client_key()));
         }
         let limit = MemoryBudget::of(world.config).requests();
         let (memory, is_produce) = (&self.connections.memory, head.key == ApiKey::Produce);
@@ -197,7 +189,7 @@ impl Gateway {
             self.note_client_id(conn, frame);
             self.report_limit(Some(conn), "delayed a request", Limit::Requests(limit), world.now);
         }
-        self.admission.delayed.insert(conn, cost);
+        self.admission.delayed.insert(conn, (cost, earlier.map_or(now_ms, |(_, since_ms)| since_ms)));
         self.connections.mute(conn, until_ms);
         Ok(None)
     }
@@ -250,16 +242,20 @@ impl Gateway {
         let Some(connection) = self.connections.get_mut(conn).filter(|connection| !connection.is_follower) else {
             return;
         };
-        let took_ms = ((nanos / 1_000_000) as i64).min(COUNTED_MS_MAX);
-        let (admission, ended_ms) = (&mut self.admission, now.mono_ms + took_ms);
-        admission.spent_nanos += nanos;
-        if admission.spent_nanos >= SLICE_NANOS {
-            (admission.spent_nanos, admission.paused_until_ms) = (0, ended_ms + PAUSE_MS);
+        connection.was_slow |= self.admission.turns.count(connection.client_key(), nanos, now.mono_ms);
+    }
+
+    /// The first delayed request may start the next pause. The client whose last turn is longest ago therefore comes first, and
+    /// then its oldest request.
+    pub(super) fn take_resumed_in_order(&mut self) -> Vec<ConnId> {
+        let mut resumed = std::mem::take(&mut self.connections.resumed);
+        if !self.admission.delayed.is_empty() {
+            resumed.sort_by_cached_key(|conn| {
+                let ((_, since_ms), connection) = (self.admission.delayed.get(conn)?, self.connections.get(*conn)?);
+                Some((self.admission.turns.turn_ms(connection.client_key()), connection.was_slow, *since_ms))
+            });
         }
-        if nanos >= SLICE_NANOS {
-            admission.last_turn_ms = admission.last_turn_ms.max(now.mono_ms) + 2 * took_ms + PAUSE_MS;
-            connection.turn_ms = admission.last_turn_ms;
-        }
+        resumed
     }
 
     /// Tells the log and `zwirn why` that a client has reached a limit. `action` is what the node did, such as "closed a connection".

@@ -77,8 +77,8 @@ pub(super) struct Connection {
     /// The beginning of the client id in its first requests.
     pub client_id: String,
     pub committer: super::committers::Committer,
-    /// After a long request, the next one that is not prompt waits until this time.
-    pub turn_ms: i64,
+    /// Whether it has sent a long request. Its delayed requests then come after those of the client's other connections.
+    pub was_slow: bool,
     /// Whether all topics of its last produce request were authorized.
     pub may_produce: bool,
     /// Whether it has sent share requests, whose sessions end with it.
@@ -162,7 +162,7 @@ impl Connections {
             is_node: false,
             client_id: String::new(),
             committer: Default::default(),
-            turn_ms: 0,
+            was_slow: false,
             may_produce: false,
             is_share_consumer: false,
             lookups: Some(0),

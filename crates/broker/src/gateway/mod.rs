@@ -23,6 +23,7 @@ mod stuck_producers;
 mod telemetry;
 mod token_logins;
 mod traffic;
+mod turns;
 
 use std::collections::VecDeque;
 use std::net::IpAddr;
@@ -155,7 +156,7 @@ impl Gateway {
 
     #[inline]
     pub fn take_resumed(&mut self) -> Option<Vec<ConnId>> {
-        (!self.connections.resumed.is_empty()).then(|| std::mem::take(&mut self.connections.resumed))
+        (!self.connections.resumed.is_empty()).then(|| self.take_resumed_in_order())
     }
 
     pub fn connection_count(&self) -> usize {

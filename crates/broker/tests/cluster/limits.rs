@@ -404,3 +404,39 @@ fn only_a_node_skips_the_pause_with_its_markers_and_it_starts_none() {
         assert!(cluster.has_answer(other));
     }
 }
+
+#[test]
+fn new_connections_give_a_client_no_further_turns() {
+    for (micros, wait_ms) in [(40_000, 42), (2_500, 4)] {
+        let (mut cluster, _) = small_node();
+        let heavy = [(); 10].map(|()| {
+            let conn = cluster.reconnect_from(1);
+            cluster.send_slow(micros);
+            conn
+        });
+        let other = cluster.reconnect_from(2);
+        cluster.send_slow(micros);
+        cluster.run(wait_ms);
+        assert!(cluster.has_answer(other) && !cluster.has_answer(heavy[2]));
+        cluster.run(100);
+        assert!(heavy.iter().all(|conn| cluster.has_answer(*conn)));
+    }
+}
+
+#[test]
+fn delayed_requests_resume_with_the_least_busy_client_and_connection() {
+    let (mut cluster, _) = small_node();
+    let slow = cluster.reconnect_from(1);
+    cluster.send_slow(40_000);
+    cluster.send_slow(0);
+    let [sibling, other] = [1, 2].map(|host| {
+        let conn = cluster.reconnect_from(host);
+        cluster.send_slow(0);
+        conn
+    });
+    let later = protocol::time::Now { mono_ms: cluster.now.mono_ms + 100, ..cluster.now };
+    let node = cluster.node(1).unwrap();
+    [slow, sibling, other].into_iter().for_each(|conn| node.pause(conn));
+    node.turn(later);
+    assert_eq!(node.take_resumed(), Some(vec![other, sibling, slow]));
+}

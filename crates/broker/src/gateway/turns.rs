@@ -1,0 +1,81 @@
+//! Shares the node's time among the requests that are not prompt. They all pause after each slice of time, and the client that
+//! has used most of the slice waits longer than the others.
+
+use std::collections::BTreeMap;
+
+use crate::limits::ClientKey;
+
+/// After this much time on requests that are not prompt, they pause for [`PAUSE_MS`].
+const SLICE_NANOS: u64 = 4_000_000;
+const PAUSE_MS: i64 = 2;
+/// A longer time says more about the machine than about the request.
+const COUNTED_MS_MAX: i64 = 100;
+/// No turn lies further in the future, however many clients send long requests. A past turn is forgotten after as long.
+const LEAD_MS_MAX: i64 = 1_000;
+
+#[derive(Default)]
+pub(super) struct Turns {
+    /// The time of each client since the last pause.
+    slice: BTreeMap<ClientKey, u64>,
+    paused_until_ms: i64,
+    /// The time from which each of the recently busy clients may send again.
+    turns: BTreeMap<ClientKey, i64>,
+    /// The latest of the turns. It is never before the end of the pause.
+    last_turn_ms: i64,
+}
+
+impl Turns {
+    /// Whether no client has to wait.
+    #[inline]
+    pub fn is_idle(&self, now_ms: i64) -> bool {
+        now_ms >= self.last_turn_ms
+    }
+
+    /// Returns 0 for a client that has not been busy lately.
+    pub fn turn_ms(&self, client: ClientKey) -> i64 {
+        self.turns.get(&client).copied().unwrap_or(0)
+    }
+
+    /// The time before which the client's requests wait.
+    pub fn wait_until_ms(&self, client: ClientKey) -> i64 {
+        self.paused_until_ms.max(self.turn_ms(client))
+    }
+
+    /// Counts a request that began at `now_ms`, and returns whether it was a long one.
+    pub fn count(&mut self, client: ClientKey, nanos: u64, now_ms: i64) -> bool {
+        *self.slice.entry(client).or_default() += nanos;
+        if self.slice.values().sum::<u64>() < SLICE_NANOS {
+            return false;
+        }
+        let busiest = std::mem::take(&mut self.slice).into_iter().max_by_key(|(_, nanos)| *nanos);
+        let (took_ms, is_long) = (((nanos / 1_000_000) as i64).min(COUNTED_MS_MAX), nanos >= SLICE_NANOS);
+        self.paused_until_ms = now_ms + took_ms + PAUSE_MS;
+        // Long requests queue behind each other, and together get half of the time.
+        let turn_ms = match is_long {
+            true => (self.last_turn_ms.max(now_ms) + 2 * took_ms + PAUSE_MS).min(now_ms + LEAD_MS_MAX),
+            false => self.paused_until_ms + 1,
+        };
+        self.last_turn_ms = self.last_turn_ms.max(turn_ms);
+        self.turns.retain(|_, turn_ms| now_ms - *turn_ms < LEAD_MS_MAX);
+        let own_ms = self.turns.entry(busiest.map_or(client, |(busiest, _)| busiest)).or_default();
+        *own_ms = turn_ms.max(*own_ms);
+        is_long
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_crowd_cannot_push_turns_far_ahead() {
+        let client = |number: i64| ClientKey::of(None, (number as u32).to_be_bytes().into());
+        let mut turns = Turns::default();
+        for number in 0..1_000 {
+            turns.count(client(number), 100_000_000, number * 102);
+        }
+        turns.count(client(-1), 5_000_000, 102_000);
+        assert!((102_500..=102_000 + LEAD_MS_MAX).contains(&turns.wait_until_ms(client(-1))));
+        assert!(turns.turns.len() < 25 && turns.is_idle(102_000 + LEAD_MS_MAX));
+    }
+}
