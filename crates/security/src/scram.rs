@@ -27,6 +27,10 @@ pub fn is_name_portable(user: &str) -> bool {
 /// Explains the consequence of a name that is not [portable](is_name_portable).
 pub const NAME_WARNING: &str = "a SCRAM user with a non-ASCII name can log in to Zwirn, but not to Apache Kafka";
 
+// DIFFERS: Kafka accepts a first SCRAM message of up to `sasl.server.max.receive.size`. Zwirn accepts 4 KiB, because the
+// server keeps three copies of the nonce until the login ends.
+const HELLO_BYTES_MAX: usize = 4 << 10;
+
 /// A client sends this extension to log in with a delegation token.
 const BY_TOKEN: (&str, &str) = ("tokenauth", "true");
 
@@ -103,6 +107,9 @@ pub struct Hello {
 
 impl Hello {
     pub fn read(message: &[u8]) -> Result<Hello, &'static str> {
+        if message.len() > HELLO_BYTES_MAX {
+            return Err("the first message is longer than 4 KiB");
+        }
         let text = std::str::from_utf8(message).map_err(|_| "the first message is not UTF-8")?;
         let mut parts = text.splitn(3, ',');
         let (binding, acts_as, bare) = (parts.next(), parts.next(), parts.next());
@@ -340,5 +347,11 @@ mod tests {
             let (mut client, _) = Client::new(Mechanism::Sha256, "a", false, "x");
             assert!(client.answer(question.as_bytes(), &mut password).is_err(), "{question}");
         }
+    }
+
+    #[test]
+    fn a_long_first_message_is_refused() {
+        let read = |nonce_bytes| Hello::read(&Client::new(Mechanism::Sha256, "a", false, &"x".repeat(nonce_bytes)).1);
+        assert!(read(4_000).is_ok() && read(4_100).is_err());
     }
 }
