@@ -37,7 +37,7 @@ mod world;
 
 pub use effect::{ConnId, Effect, Frame, Job, LinkId, ListenerKind, Origin, Output, Region, Work, WorkId};
 pub use gateway::{
-    ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, TopicTraffic, Traffic,
+    ClientSeries, ConnectionRights, IN_FLIGHT_MAX, Inspection, LogInCounts, LogIns, LoginQueue, TopicTraffic, Traffic,
 };
 pub use limits::{ClientKey, Limit, MemoryBudget, MemoryShare};
 pub use links::QuorumChannel;

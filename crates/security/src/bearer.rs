@@ -11,6 +11,10 @@ pub const SEPARATOR: char = '\u{1}';
 pub const INVALID_TOKEN: &str = r#"{"status":"invalid_token"}"#;
 pub const INSUFFICIENT_SCOPE: &str = r#"{"status":"insufficient_scope"}"#;
 
+// DIFFERS: Kafka accepts any number of SASL extensions in an OAUTHBEARER message. Zwirn accepts 100, because it reads them
+// before it knows the client.
+const EXTENSIONS_MAX: usize = 100;
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Message {
     pub token: Secret,
@@ -33,7 +37,11 @@ impl Message {
         let pairs = pairs.strip_suffix(SEPARATOR).filter(|pairs| pairs.is_empty() || pairs.ends_with(SEPARATOR));
         let pairs = pairs.ok_or("the message is not terminated")?;
         let mut extensions = BTreeMap::new();
-        for pair in pairs.split_terminator(SEPARATOR) {
+        for (index, pair) in pairs.split_terminator(SEPARATOR).enumerate() {
+            // One of the pairs is the token.
+            if index > EXTENSIONS_MAX {
+                return Err("the message has more than 100 extensions");
+            }
             let (key, value) = pair.split_once('=').ok_or("a part of the message has no value")?;
             check(key, value)?;
             extensions.insert(key.to_owned(), value.to_owned());
@@ -99,5 +107,12 @@ mod tests {
         ] {
             assert!(Message::read(text.as_bytes()).is_err(), "{text:?}");
         }
+    }
+
+    #[test]
+    fn extensions_are_limited() {
+        let read =
+            |count| Message::read(format!("n,,\x01auth=Bearer e30\x01{}\x01", "k=v\x01".repeat(count)).as_bytes());
+        assert!(read(100).is_ok() && read(101).is_err());
     }
 }

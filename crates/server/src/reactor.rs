@@ -85,6 +85,7 @@ pub struct Reactor {
     secured: TlsContexts,
     handshakes: Handshakes,
     providers: CredentialProviders,
+    logins: logins::Logins,
     complaints: Complaints,
     metrics: Metrics,
     load: LoadMeter,
@@ -144,6 +145,7 @@ impl Reactor {
             secured,
             handshakes: Handshakes::default(),
             providers,
+            logins: logins::Logins::default(),
             complaints: Complaints::default(),
             metrics: Metrics::default(),
             load: LoadMeter::default(),
@@ -293,6 +295,7 @@ impl Reactor {
         }
         if let Purpose::Conn { id, peer, listener } = purpose {
             self.providers.closed(id);
+            self.logins.on_closed(peer, id);
             self.metrics.closed += 1;
             self.listening.disconnected(listener);
             if let Some(count) = self.per_ip.get_mut(&peer) {

@@ -81,7 +81,7 @@ pub struct Workers {
     throttle: Arc<CleanerThrottle>,
 }
 
-/// The submitters bound the queues: one cleaning per log, and one lookup per name.
+/// The submitters bound the queues: one cleaning per log, one lookup per name, and a few handshakes and logins.
 #[derive(Default)]
 struct Queue {
     jobs: Mutex<VecDeque<Job>>,

@@ -13,6 +13,7 @@ mod held_requests;
 mod inspection;
 mod log_ins;
 mod login;
+mod login_queue;
 mod observations;
 mod otlp;
 mod quotas;
@@ -52,6 +53,7 @@ pub(crate) use held_requests::{HeldRequest, HeldRequests};
 pub use inspection::Inspection;
 pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};
+pub use login_queue::LoginQueue;
 pub(crate) use quotas::{Kind, QuotaClient};
 pub(crate) use reply::{Destination, ListSlice, LocalId, Reply, ReplyTo, applied_offset_of};
 pub(crate) use request::{Context, Head, client_id};
@@ -127,7 +129,9 @@ impl Gateway {
     /// broker that used it, if any.
     pub fn closed(&mut self, conn: ConnId) -> Option<Option<i32>> {
         self.admission.delayed.remove(&conn);
-        self.connections.closed(conn).map(|connection| connection.broker)
+        let connection = self.connections.closed(conn)?;
+        self.token_logins.on_closed(connection.peer, conn);
+        Some(connection.broker)
     }
 
     /// Closes the connection. Its pending requests get no response.

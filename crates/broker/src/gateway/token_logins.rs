@@ -1,14 +1,16 @@
 //! Authentication with delegation tokens. Deriving a token's SCRAM credential takes thousands of hash iterations, so a
-//! worker does it once per token and mechanism while the login waits.
+//! worker does it once per token and mechanism while the login waits. The worker is also that of the TLS handshakes, so it gets
+//! one derivation at a time.
 
 use std::collections::BTreeMap;
+use std::net::IpAddr;
 
 use security::sasl::TokenUser;
 use security::scram::{Credential, Hello, Mechanism};
 use security::tokens::CredentialWork;
 
-use super::{Context, Gateway, HeldRequest};
-use crate::effect::{Effect, Job, Owner, Work};
+use super::{Context, Gateway, HeldRequest, LoginQueue};
+use crate::effect::{ConnId, Effect, Job, Owner, Work};
 use crate::world::World;
 
 type Key = (String, Mechanism);
@@ -16,10 +18,25 @@ type Key = (String, Mechanism);
 #[derive(Default)]
 pub(super) struct TokenLogins {
     known: BTreeMap<Key, Credential>,
-    waiting: BTreeMap<Key, Vec<HeldRequest>>,
+    waiting: LoginQueue<(Box<CredentialWork>, HeldRequest)>,
+    /// The login whose credential the worker derives.
+    running: Option<HeldRequest>,
 }
 
 impl TokenLogins {
+    pub fn on_closed(&mut self, peer: IpAddr, conn: ConnId) {
+        self.waiting.remove(peer, conn);
+    }
+
+    fn start_next(&mut self, effects: &mut Vec<Effect>) {
+        if self.running.is_none()
+            && let Some((conn, (work, held))) = self.waiting.pop()
+        {
+            self.running = Some(held);
+            effects.push(Owner::Connection(conn).run(Work::Job(Job::DeriveCredential(work))));
+        }
+    }
+
     pub fn user(&self, mechanism: Mechanism, token: &str, world: &World<'_>) -> Result<TokenUser, &'static str> {
         if world.config.token_secret.is_none() {
             return Err("the client uses a delegation token, but delegation.token.secret.key is not set");
@@ -49,14 +66,9 @@ impl Gateway {
         if logins.known.contains_key(&key) || world.image.token_owner(&key.0, world.now.wall_ms).is_err() {
             return false;
         }
-        let held = HeldRequest::new(cx, (frame, body_at));
-        if let Some(waiting) = logins.waiting.get_mut(&key) {
-            waiting.push(held);
-            return true;
-        }
         let work = Box::new(secret.work_for(&key.0, mechanism, self.nonces.draw()));
-        effects.push(Owner::Connection(conn).run(Work::Job(Job::DeriveCredential(work))));
-        logins.waiting.insert(key, vec![held]);
+        logins.waiting.push(cx.peer, conn, (work, HeldRequest::new(cx, (frame, body_at))));
+        logins.start_next(effects);
         true
     }
 
@@ -66,15 +78,17 @@ impl Gateway {
         work: CredentialWork,
         credential: Credential,
         world: &World<'_>,
+        effects: &mut Vec<Effect>,
     ) -> Vec<HeldRequest> {
-        let TokenLogins { known, waiting } = &mut self.token_logins;
+        let TokenLogins { known, waiting, running } = &mut self.token_logins;
         // A token has at most two credentials, one per mechanism. Any excess belongs to removed tokens.
         if known.len() >= 2 * world.image.tokens.len() {
             known.retain(|(token, _), _| world.image.tokens.contains_key(token));
         }
-        let key = (work.token, work.mechanism);
-        let held = waiting.remove(&key).unwrap_or_default();
-        known.insert(key, credential);
+        let others = waiting.extract(|(other, _)| other.token == work.token && other.mechanism == work.mechanism);
+        let held = running.take().into_iter().chain(others.into_iter().map(|(_, held)| held)).collect();
+        known.insert((work.token, work.mechanism), credential);
+        self.token_logins.start_next(effects);
         held
     }
 }

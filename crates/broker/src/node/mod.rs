@@ -170,6 +170,11 @@ impl Node {
         self.gateway.set_nonces(nonces);
     }
 
+    /// Returns `None` if the connection has closed.
+    pub fn peer_of(&self, conn: ConnId) -> Option<IpAddr> {
+        self.gateway.client_of(conn).map(|(_, peer)| peer)
+    }
+
     /// Whether the client has authenticated or does not need to.
     pub fn is_authenticated(&self, conn: ConnId) -> bool {
         self.gateway.is_authenticated(conn)

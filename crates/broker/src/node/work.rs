@@ -108,7 +108,7 @@ impl Node {
             (Owner::Task(number), output) => self.on_task_done(number, output, now),
             (Owner::Write(id), Output::Write(output)) => self.on_written(id, output, now),
             (Owner::Connection(_), Output::Credential(derived)) => {
-                let held = self.gateway.credential_made(derived.0, derived.1, world);
+                let held = self.gateway.credential_made(derived.0, derived.1, world, effects);
                 self.handle_held(held, now);
             }
             (Owner::Connection(conn), Output::Verdict(verdict)) => {
