@@ -17,6 +17,7 @@ use tls::Session;
 use crate::client_sockets::Registration;
 use crate::clock;
 use crate::frame::{Budget, Delivery, FrameError, FrameReader, GROWTH_BYTES_MIN, Limit, Room, frames};
+use crate::handshakes::HandshakeInput;
 use crate::logging;
 use crate::metrics::Metrics;
 use crate::output::{Output, Progress, Staging};
@@ -77,13 +78,14 @@ pub enum Encryption {
         session: Option<Box<Session>>,
         /// The handshake's deadline, or the remaining time while a worker has the session.
         until_ms: i64,
+        input: Box<HandshakeInput>,
     },
     Session(Box<Session>),
 }
 
 impl Encryption {
-    pub fn handshaking(session: Session, until_ms: i64) -> Encryption {
-        Encryption::Handshaking { session: Some(Box::new(session)), until_ms }
+    pub fn handshaking(session: Option<Session>, until_ms: i64) -> Encryption {
+        Encryption::Handshaking { session: session.map(Box::new), until_ms, input: Box::default() }
     }
 
     pub fn has_output(&self) -> bool {

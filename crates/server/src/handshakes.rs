@@ -2,7 +2,8 @@
 //!
 //! Handshakes that have begun go before new ones. Otherwise none would finish until all had begun, and in a large crowd
 //! every client would time out. Only a few are with the workers at a time. The others wait here, where they can be
-//! ordered and where a client that leaves costs nothing.
+//! ordered and where a client that leaves costs nothing. A peer cannot keep the priority for long, because a step needs a
+//! complete record and a handshake has few steps.
 
 use std::collections::VecDeque;
 
@@ -11,6 +12,64 @@ use tls::Session;
 
 /// This keeps all workers busy until the loop's next turn.
 const AT_WORK_MAX: usize = 16;
+/// An ordinary handshake has two or three steps. One with more than this loses the priority of [`Rank::Answered`].
+const PROMPT_STEPS_MAX: u8 = 8;
+/// The longest chain of certificates takes 45 TCP segments, and each may complete a record.
+const STEPS_MAX: u8 = 64;
+const HEADER_BYTES: usize = 5;
+const PAYLOAD_BYTES_MAX: usize = 18 * 1024;
+
+/// Collects the bytes of a handshake until they complete a TLS record.
+#[derive(Default)]
+pub struct HandshakeInput {
+    /// The incomplete last record.
+    tail: Vec<u8>,
+    /// The session already has this many bytes of `tail`.
+    delivered: usize,
+    steps: u8,
+}
+
+impl HandshakeInput {
+    /// Returns the bytes for the next step, if there is one. They include the start of the next record, which may belong to the
+    /// first request.
+    pub fn add(&mut self, received: &[u8]) -> Result<Option<Vec<u8>>, String> {
+        self.tail.extend_from_slice(received);
+        let complete = complete_bytes(&self.tail);
+        if complete == 0 {
+            return Ok(None);
+        }
+        if self.steps == STEPS_MAX {
+            return Err(format!("the peer sends its TLS handshake in more than {STEPS_MAX} pieces"));
+        }
+        let bytes = self.tail[self.delivered..].to_vec();
+        self.tail = self.tail.split_off(complete);
+        (self.delivered, self.steps) = (self.tail.len(), self.steps + 1);
+        Ok(Some(bytes))
+    }
+
+    pub fn is_prompt(&self) -> bool {
+        self.steps < PROMPT_STEPS_MAX
+    }
+}
+
+/// Returns the length of the complete records at the start. Bytes that are not TLS count too, so that the session rejects them.
+fn complete_bytes(bytes: &[u8]) -> usize {
+    let mut at = 0;
+    loop {
+        let payload = match bytes[at..] {
+            [20..=23, 3, _, high, low, ..] => usize::from(u16::from_be_bytes([high, low])),
+            [] | [20..=23] | [20..=23, 3, ..] => return at,
+            _ => return bytes.len(),
+        };
+        if payload > PAYLOAD_BYTES_MAX {
+            return bytes.len();
+        }
+        if at + HEADER_BYTES + payload > bytes.len() {
+            return at;
+        }
+        at += HEADER_BYTES + payload;
+    }
+}
 
 /// The priority of a handshake, highest first.
 #[derive(Clone, Copy, Debug)]
@@ -87,5 +146,26 @@ mod tests {
             let begun = order[..is_in].iter().collect::<std::collections::BTreeSet<_>>().len();
             assert!(begun <= client + 1 + AT_WORK_MAX, "{client} is in when {begun} have begun");
         }
+    }
+
+    #[test]
+    fn only_a_complete_record_or_plain_text_makes_a_step() {
+        let mut input = HandshakeInput::default();
+        let record = [&[23, 3, 3, 1, 0][..], &[7; 256]].concat();
+        assert!(record[..260].iter().all(|byte| input.add(&[*byte]) == Ok(None)));
+        assert_eq!(input.add(&[7, 23, 3]), Ok(Some([&record[..], &[23, 3]].concat())));
+        assert_eq!(input.add(&record[2..9]), Ok(None));
+        assert_eq!(input.add(&record[9..]), Ok(Some(record[2..].to_vec())));
+        for plain in [&b"\0"[..], b"GET /", &[22, 3, 3, 255, 255]] {
+            assert_eq!(HandshakeInput::default().add(plain), Ok(Some(plain.to_vec())));
+        }
+    }
+
+    #[test]
+    fn tiny_records_lose_their_priority_and_then_the_connection() {
+        let mut input = HandshakeInput::default();
+        let steps = (0..100).map_while(|_| input.add(&[22, 3, 3, 0, 1, 0]).ok().map(|_| input.is_prompt()));
+        let steps: Vec<bool> = steps.collect();
+        assert_eq!((steps.iter().filter(|is_prompt| **is_prompt).count(), steps.len()), (7, 64));
     }
 }

@@ -29,7 +29,7 @@ impl Reactor {
             return Ok(Encryption::None);
         }
         let server = self.secured.server(listener).ok_or("the listener's keys are not loaded")?;
-        Ok(Encryption::handshaking(Session::server(server)?, clock::mono_ms() + PATIENCE_MS))
+        Ok(Encryption::handshaking(Some(Session::server(server)?), clock::mono_ms() + PATIENCE_MS))
     }
 
     /// Starts TLS on a newly connected link. Returns whether the link uses TLS.
@@ -41,7 +41,7 @@ impl Reactor {
         let session = client.and_then(|client| Session::client(client, host));
         match session {
             Ok(session) => {
-                channel.encryption = Encryption::Handshaking { session: None, until_ms: i64::MAX };
+                channel.encryption = Encryption::handshaking(None, i64::MAX);
                 self.handshakes.sent();
                 self.workers.submit(Job::Handshake { token, session: Box::new(session), received: Vec::new() });
             }
@@ -54,11 +54,12 @@ impl Reactor {
     /// remaining time.
     pub(super) fn queue_handshake(&mut self, token: Token) {
         let Some(channel) = self.channels.get_mut(token) else { return };
-        let Encryption::Handshaking { session, until_ms } = &mut channel.encryption else { return };
+        let Encryption::Handshaking { session, until_ms, input } = &mut channel.encryption else { return };
         // The session is queued or with a worker, and reading resumes when it returns.
         let Some(taken) = session.take() else { return };
         *until_ms = until_ms.saturating_sub(clock::mono_ms());
         let rank = match taken.has_answered() {
+            _ if !input.is_prompt() => Rank::Other,
             true => Rank::Answered,
             false if self.is_of_cluster(token) => Rank::OfCluster,
             false => Rank::Other,
@@ -87,7 +88,7 @@ impl Reactor {
         }
     }
 
-    /// Reads the received bytes and hands them to a worker.
+    /// Reads the received bytes and hands them to a worker once they complete a record.
     fn read_handshake(&mut self, token: Token, session: Box<Session>) {
         let Some(channel) = self.channels.get_mut(token) else { return };
         let is_conn = matches!(channel.purpose, Purpose::Conn { .. });
@@ -104,9 +105,18 @@ impl Reactor {
             }
             Ok(n) => {
                 self.metrics.bytes_in += n as u64;
-                self.handshakes.sent();
-                received.truncate(n);
-                self.workers.submit(Job::Handshake { token, session, received });
+                let Encryption::Handshaking { input, .. } = &mut channel.encryption else { return };
+                match input.add(&received[..n]) {
+                    Ok(Some(received)) => {
+                        self.handshakes.sent();
+                        self.workers.submit(Job::Handshake { token, session, received });
+                    }
+                    Ok(None) => {
+                        give_back(channel, session);
+                        self.channels.is_readable(token);
+                    }
+                    Err(why) => self.tls_failed(token, &why),
+                }
             }
             Err(error) if matches!(error.kind(), ErrorKind::WouldBlock | ErrorKind::Interrupted) => {
                 channel.readable = false;
@@ -225,7 +235,7 @@ impl Reactor {
 
     pub(super) fn close_endless_handshakes(&mut self, now_ms: i64) {
         let is_late = |encryption: &Encryption| match encryption {
-            Encryption::Handshaking { session, until_ms } => session.is_some() && *until_ms <= now_ms,
+            Encryption::Handshaking { session, until_ms, .. } => session.is_some() && *until_ms <= now_ms,
             _ => false,
         };
         let late = self.channels.iter().filter(|(_, channel)| is_late(&channel.encryption)).map(|(token, _)| token);
@@ -240,7 +250,7 @@ impl Reactor {
 
 /// Returns the session to its channel, and resumes the peer's timeout.
 fn give_back(channel: &mut Channel, session: Box<Session>) {
-    if let Encryption::Handshaking { session: place, until_ms } = &mut channel.encryption {
+    if let Encryption::Handshaking { session: place, until_ms, .. } = &mut channel.encryption {
         *place = Some(session);
         *until_ms = until_ms.saturating_add(clock::mono_ms());
     }
