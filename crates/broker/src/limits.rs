@@ -111,6 +111,7 @@ pub enum Limit {
     ExpandedBytes(usize),
     ResponseBytes(usize),
     DecompressedBytes,
+    EnvelopeBytes(usize),
     Frames(usize),
     Requests(usize),
     Responses(usize),
@@ -136,6 +137,10 @@ impl fmt::Display for Limit {
             }
             Limit::DecompressedBytes => {
                 return write!(f, "the request's batches take too much to decompress or to compress again");
+            }
+            Limit::EnvelopeBytes(max) => {
+                let what = "the request and its envelope for the controller";
+                return write!(f, "{what} take more than {max} bytes (socket.request.max.bytes)");
             }
             Limit::Frames(bytes) => ("incomplete requests", bytes),
             Limit::Requests(bytes) => ("waiting requests", bytes),

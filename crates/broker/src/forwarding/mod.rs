@@ -13,6 +13,7 @@ use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 
 use crate::gateway::{Client, Context, Reply, ReplyTo, applied_offset_of};
+use crate::limits::Limit;
 use crate::world::World;
 
 pub(crate) use configs::{ConfigResult, LocalResults, respond_to_alter_configs};
@@ -25,6 +26,17 @@ const TIMEOUT_MS: i64 = 30_000;
 const RETRY_MS: i64 = 20;
 /// A broker that reaches the controller but not the metadata log holds a response for at most this long.
 const APPLY_WAIT_MS: i64 = 1_000;
+/// An envelope's header and fields take less than this, apart from the request and the user's name.
+const ENVELOPE_BYTES: usize = 128;
+
+/// Fails if the controller would close the link at the request's envelope. The controller is assumed to have this node's limit.
+// DIFFERS: Kafka forwards a request even if its envelope exceeds `socket.request.max.bytes`. Zwirn's broker answers
+// INVALID_REQUEST, because the controller would close the connection that other clients' requests share.
+pub(crate) fn check_envelope_size(cx: &Context, frame: &[u8], world: &World<'_>) -> Result<(), Limit> {
+    let bytes_max = world.config.socket_request_max_bytes.max(0) as usize;
+    let name_bytes = cx.principal.as_ref().map_or(0, |principal| principal.name.len());
+    if frame.len() + name_bytes + ENVELOPE_BYTES <= bytes_max { Ok(()) } else { Err(Limit::EnvelopeBytes(bytes_max)) }
+}
 
 pub(crate) enum Outcome {
     /// The node sends it to the active controller, or hands it back with [`Forwarder::retry_later`].

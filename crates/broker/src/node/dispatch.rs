@@ -13,6 +13,7 @@ use super::outbound::ControllerRequest;
 use crate::apis::{self, Access};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::effect::ListenerKind;
+use crate::forwarding::check_envelope_size;
 use crate::gateway::{Context, Head, HeldRequest, Reply, RequestCost};
 use crate::handlers::controller::ControllerAccess;
 use crate::handlers::*;
@@ -122,6 +123,10 @@ impl Node {
     }
 
     fn forward(&mut self, cx: &Context, frame: &[u8], body_at: usize, now: Now) -> Handled {
+        let body = frame.get(body_at..).unwrap_or_default();
+        if let Err(limit) = check_envelope_size(cx, frame, &world!(self, now)) {
+            return self.refuse_at_limit(cx, body, limit, now);
+        }
         let call = call!(self, cx, now);
         let handled = match cx.reply.key {
             ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {
@@ -133,12 +138,7 @@ impl Node {
             ApiKey::CreateDelegationToken | ApiKey::RenewDelegationToken | ApiKey::ExpireDelegationToken => {
                 tokens::check_and_forward(call, frame, body_at, &mut self.forwarder, &self.gateway)
             }
-            ApiKey::CreatePartitions
-                if let Some(refusal) =
-                    topic_changes::refuse_internal(call, frame.get(body_at..).unwrap_or_default())? =>
-            {
-                Ok(refusal)
-            }
+            ApiKey::CreatePartitions if let Some(refusal) = topic_changes::refuse_internal(call, body)? => Ok(refusal),
             _ => {
                 self.forwarder.forward(cx, frame, Vec::new(), now);
                 Ok(Reply::Later)

@@ -440,3 +440,27 @@ fn delayed_requests_resume_with_the_least_busy_client_and_connection() {
     node.turn(later);
     assert_eq!(node.take_resumed(), Some(vec![other, sibling, slow]));
 }
+
+fn creating(name: &str) -> CreateTopicsRequest<'_> {
+    let topic = CreatableTopic { name: name.into(), num_partitions: 1, replication_factor: 1, ..Default::default() };
+    CreateTopicsRequest { topics: vec![topic], timeout_ms: 10_000, ..Default::default() }
+}
+
+fn creation_result(response: &[u8]) -> ErrorCode {
+    ErrorCode::from_i16(decode_response::<CreateTopicsRequest<'_>>(response, 7).unwrap().1.topics[0].error_code)
+}
+
+#[test]
+fn a_request_whose_envelope_would_be_too_large_is_not_forwarded() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "socket.request.max.bytes=100000\n");
+    cluster.run_until_ready();
+    let broker = cluster.active_controller() % 3 + 1;
+    for (bytes, code) in [(100_000, ErrorCode::InvalidRequest), (99_800, ErrorCode::None)] {
+        let mut frame = encode_request(ApiKey::CreateTopics, 7, 7, None, &creating("t")).unwrap().split_off(4);
+        frame.resize(bytes, 0);
+        let conn = cluster.connect(broker, 0);
+        cluster.send_frame(broker, conn, frame);
+        cluster.run(1_000);
+        assert_eq!(creation_result(&cluster.answers[&conn][0]), code);
+    }
+}
