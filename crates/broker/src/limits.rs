@@ -112,6 +112,7 @@ pub enum Limit {
     ResponseBytes(usize),
     DecompressedBytes,
     EnvelopeBytes(usize),
+    Forwards,
     Frames(usize),
     Requests(usize),
     Responses(usize),
@@ -142,6 +143,7 @@ impl fmt::Display for Limit {
                 let what = "the request and its envelope for the controller";
                 return write!(f, "{what} take more than {max} bytes (socket.request.max.bytes)");
             }
+            Limit::Forwards => return write!(f, "too many of the client's requests wait for the controller"),
             Limit::Frames(bytes) => ("incomplete requests", bytes),
             Limit::Requests(bytes) => ("waiting requests", bytes),
             Limit::Responses(bytes) => ("unread responses", bytes),

@@ -19,8 +19,8 @@ use security::sasl::{self, Login};
 
 use crate::effect::{Effect, Frame, LinkId};
 
-/// The number of requests that may wait on one link. Owners keep far fewer in flight, so reaching it is a bug.
-const REQUESTS_MAX: usize = 4096;
+/// The number of requests that may wait on one link. Owners keep fewer in flight, so reaching it is a bug.
+pub(crate) const REQUESTS_MAX: usize = 4096;
 const CONNECT_TIMEOUT: &str = "socket.connection.setup.timeout.ms";
 /// The connection timeout if the file sets none. A dead host that sends nothing must not hold a request any longer.
 /// DIFFERS: Kafka's connection timeout starts at 10 s and doubles after each failure, up to
@@ -39,6 +39,8 @@ pub enum Purpose {
     Quorum,
     /// Requests of this broker to the active controller.
     Control,
+    /// Clients' requests to the active controller, which must not delay this broker's heartbeats and ISR changes.
+    Forwarding,
     /// Forwarded changes of users and ACLs. The controller's responses wait for all brokers, so no other request may
     /// queue behind them.
     Access,

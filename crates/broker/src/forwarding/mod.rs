@@ -13,13 +13,18 @@ use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 
 use crate::gateway::{Client, Context, Reply, ReplyTo, applied_offset_of};
-use crate::limits::Limit;
+use crate::limits::{ClientKey, Limit, MemoryLedger};
+use crate::links::REQUESTS_MAX;
 use crate::world::World;
 
 pub(crate) use configs::{ConfigResult, LocalResults, respond_to_alter_configs};
 
-/// Beyond this number of requests that wait for a controller, further ones are refused at once.
-const WAITING_MAX: usize = 10_000;
+/// The clients share this much for the requests that the controller has not answered yet.
+const PENDING_BYTES_MAX: usize = 16 << 20;
+/// A request counts at least this much, so that all of them fit one link.
+const CHARGE_BYTES_MIN: usize = PENDING_BYTES_MAX / REQUESTS_MAX;
+/// The gateway counts the memory of larger requests.
+const CHARGE_BYTES_MAX: usize = 32 << 10;
 /// Clients give up after `request.timeout.ms`, which is 30 s by default.
 const TIMEOUT_MS: i64 = 30_000;
 /// The pause between attempts while the controller is unknown or answers NOT_CONTROLLER.
@@ -52,9 +57,23 @@ pub(crate) struct Forward {
     pub request: Vec<u8>,
     pub client: Client,
     pub deadline_ms: i64,
+    pub charge: Charge,
     /// The resources that this broker has taken out of the request.
     local: LocalResults,
     not_before_ms: i64,
+}
+
+/// A request's part of [`PENDING_BYTES_MAX`].
+#[derive(Clone, Copy)]
+pub(crate) struct Charge {
+    client: ClientKey,
+    bytes: usize,
+}
+
+impl Charge {
+    fn of(cx: &Context, frame: &[u8]) -> Charge {
+        Charge { client: cx.client_key(), bytes: frame.len().clamp(CHARGE_BYTES_MIN, CHARGE_BYTES_MAX) }
+    }
 }
 
 impl Forward {
@@ -71,32 +90,39 @@ struct UnappliedResponse {
     frame: Vec<u8>,
 }
 
-/// Invariant: at most [`WAITING_MAX`] requests wait for a controller.
+/// Invariant: `pending` holds the charge of each [`Forward`], here or on its way, until its reply.
 #[derive(Default)]
 pub(crate) struct Forwarder {
+    pending: MemoryLedger,
     waiting: VecDeque<Box<Forward>>,
     unapplied: Vec<UnappliedResponse>,
     outcomes: Vec<Outcome>,
 }
 
 impl Forwarder {
+    /// Fails if the client's pending requests have used up its share.
+    pub fn check_share(&self, cx: &Context, frame: &[u8]) -> Result<(), Limit> {
+        let Charge { client, bytes } = Charge::of(cx, frame);
+        if self.pending.allows(client, bytes, PENDING_BYTES_MAX) { Ok(()) } else { Err(Limit::Forwards) }
+    }
+
     /// `frame` is the request's header and body, without the resources in `local`.
     pub fn forward(&mut self, cx: &Context, frame: &[u8], local: LocalResults, now: Now) {
         let principal = cx.principal.clone().expect("a node sends its own requests to the controller directly");
+        let charge = Charge::of(cx, frame);
+        self.pending.add(charge.client, charge.bytes);
         self.outcomes.push(Outcome::Send(Box::new(Forward {
             reply: cx.reply,
             request: frame.to_vec(),
             client: Client { peer: cx.peer, principal },
             deadline_ms: now.mono_ms + TIMEOUT_MS,
+            charge,
             local,
             not_before_ms: now.mono_ms,
         })));
     }
 
     pub fn retry_later(&mut self, mut forward: Box<Forward>, now: Now) {
-        if self.waiting.len() >= WAITING_MAX {
-            return self.refuse(*forward, ErrorCode::RequestTimedOut);
-        }
         forward.not_before_ms = now.mono_ms + RETRY_MS;
         self.waiting.push_back(forward);
     }
@@ -143,7 +169,13 @@ impl Forwarder {
         body: &[u8],
         world: &World<'_>,
     ) -> Result<(), DecodeError> {
-        let envelope = EnvelopeResponse::decode(&mut Reader::new(body), 0)?;
+        let envelope = match EnvelopeResponse::decode(&mut Reader::new(body), 0) {
+            Ok(envelope) => envelope,
+            Err(error) => {
+                self.refuse(*forward, ErrorCode::UnknownServerError);
+                return Err(error);
+            }
+        };
         match ErrorCode::from_i16(envelope.error_code) {
             ErrorCode::None => {
                 let data = envelope.response_data.as_deref().unwrap_or_default();
@@ -159,7 +191,7 @@ impl Forwarder {
             ErrorCode::NotController => self.retry_later(forward, world.now),
             // The client asks for the API versions again on its next connection.
             ErrorCode::UnsupportedVersion => {
-                self.reply(forward.reply, Reply::Close("the controller does not have this version".to_owned()));
+                self.end(*forward, Reply::Close("the controller does not have this version".to_owned()));
             }
             error => {
                 tracing::warn!(
@@ -175,7 +207,8 @@ impl Forwarder {
 
     /// `frame` is the controller's whole response to the client's request.
     pub fn on_response(&mut self, forward: Forward, frame: Vec<u8>) {
-        let Forward { reply: to, local, .. } = forward;
+        let Forward { reply: to, local, charge, .. } = forward;
+        self.release(charge);
         let field = to.key.throttle_at(to.version).and_then(|at| frame.get(at..)?.first_chunk());
         let throttle_ms = field.map_or(0, |field| i32::from_be_bytes(*field));
         let reply =
@@ -190,15 +223,22 @@ impl Forwarder {
             decode_request_header(&mut reader).map(|_| forward.request.get(reader.position()..).unwrap_or_default());
         match body.and_then(|body| to.refuse_raw(body, code, None)) {
             Ok(Reply::Send(frame)) => self.on_response(forward, frame.bytes),
-            _ => self.reply(to, Reply::Close(format!("{}: {}", to.key.name(), code.name()))),
+            _ => self.end(forward, Reply::Close(format!("{}: {}", to.key.name(), code.name()))),
         }
     }
 
-    fn reply(&mut self, to: ReplyTo, reply: Reply) {
-        self.outcomes.push(Outcome::Reply { to, reply, throttle_ms: 0 });
+    /// Ends a request without a response.
+    pub fn end(&mut self, forward: Forward, reply: Reply) {
+        self.release(forward.charge);
+        self.outcomes.push(Outcome::Reply { to: forward.reply, reply, throttle_ms: 0 });
+    }
+
+    pub fn release(&mut self, charge: Charge) {
+        self.pending.remove(charge.client, charge.bytes);
     }
 
     pub fn check(&self) {
-        assert!(self.waiting.len() <= WAITING_MAX, "the number of requests that wait for a controller is bounded");
+        let charges = self.waiting.iter().map(|forward| forward.charge.bytes);
+        assert!(charges.sum::<usize>() <= self.pending.total(), "each request that waits for a controller is counted");
     }
 }

@@ -127,6 +127,10 @@ impl Node {
         if let Err(limit) = check_envelope_size(cx, frame, &world!(self, now)) {
             return self.refuse_at_limit(cx, body, limit, now);
         }
+        if let Err(limit) = self.forwarder.check_share(cx, frame) {
+            self.gateway.report_refusal(cx, limit, now);
+            return cx.reply.refuse_raw(body, ErrorCode::RequestTimedOut, Some(&limit.to_string()));
+        }
         let call = call!(self, cx, now);
         let handled = match cx.reply.key {
             ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {

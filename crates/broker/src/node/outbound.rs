@@ -19,7 +19,7 @@ use crate::apis::waits_for_brokers;
 use crate::auto_topic_creation::Creation;
 use crate::coordinators::CoordinatorOp;
 use crate::forwarding::Forward;
-use crate::gateway::{Client, Destination, Head, LocalId};
+use crate::gateway::{Client, Destination, Head, LocalId, Reply};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
 use crate::{health, peers, registration, replicas};
 
@@ -103,9 +103,10 @@ impl Node {
             ApiKey::BrokerHeartbeat => self.config.broker_heartbeat_interval_ms.max(HEARTBEAT_TIMEOUT_MIN_MS),
             _ => self.config.controller_socket_timeout_ms,
         };
+        let link = if request.key == ApiKey::Envelope { Purpose::Forwarding } else { Purpose::Control };
         if self.controller.is_active() {
             self.send_to_self(Pending::Controller(purpose), request, now);
-        } else if let Some(peer) = self.controller_peer(Purpose::Control) {
+        } else if let Some(peer) = self.controller_peer(link) {
             self.links.request(&peer, request, (Pending::Controller(purpose), timeout_ms), now, &mut self.effects);
         } else {
             self.on_controller_failure(purpose, Failure::Disconnected, now);
@@ -113,12 +114,15 @@ impl Node {
     }
 
     pub(super) fn send_forward(&mut self, forward: Box<Forward>, now: Now) {
-        let to = forward.reply;
-        let purpose = if waits_for_brokers(to.key) { Purpose::Access } else { Purpose::Control };
-        if self.controller.is_active() {
+        let (to, charge) = (forward.reply, forward.charge);
+        let purpose = if waits_for_brokers(to.key) { Purpose::Access } else { Purpose::Forwarding };
+        if to.to.conn().is_some_and(|conn| !self.gateway.is_open(conn)) {
+            self.forwarder.end(*forward, Reply::Nothing);
+        } else if self.controller.is_active() {
             let (request, client) = (forward.request.clone(), forward.client.clone());
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
             if let Err(error) = self.dispatch_own(pending, Some(&client), &request, now) {
+                self.forwarder.release(charge);
                 self.finish(to, Err(error));
             }
         } else if let Some(peer) = self.controller_peer(purpose) {
@@ -297,6 +301,10 @@ impl Node {
     }
 
     fn on_controller_failure(&mut self, purpose: ControllerRequest, failure: Failure, now: Now) {
+        // Forwarded requests have a long timeout, so a late heartbeat is the first sign that their connection is dead too.
+        if failure == Failure::TimedOut && matches!(purpose, ControllerRequest::Registration(_)) {
+            self.links.close_all(Purpose::Forwarding, &mut self.effects);
+        }
         let world = &world!(self, now);
         match purpose {
             ControllerRequest::Registration(request) => self.registration.on_failure(request, failure, world),

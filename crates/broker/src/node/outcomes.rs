@@ -279,6 +279,7 @@ impl Node {
         self.settle_controller(now);
         // The previous leader may be frozen, and with it every request that waits for its response.
         self.links.close_all(Purpose::Control, &mut self.effects);
+        self.links.close_all(Purpose::Forwarding, &mut self.effects);
         self.links.close_all(Purpose::Access, &mut self.effects);
         // This broker's session with a new controller starts now.
         self.registration.hurry();

@@ -162,7 +162,7 @@ fn report_failure(
         _ => "it takes connections but does not answer",
     };
     match peer.purpose {
-        Purpose::Quorum | Purpose::Control | Purpose::Access => {
+        Purpose::Quorum | Purpose::Control | Purpose::Forwarding | Purpose::Access => {
             tracing::warn!(voter, address, for_ms, "a controller cannot be reached: {why}");
         }
         Purpose::Replication => {

@@ -464,3 +464,39 @@ fn a_request_whose_envelope_would_be_too_large_is_not_forwarded() {
         assert_eq!(creation_result(&cluster.answers[&conn][0]), code);
     }
 }
+
+#[test]
+fn without_a_controller_a_client_has_a_share_of_the_forwarded_requests_until_it_leaves() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    cluster.clients.insert(1, ConnId(1_000_000));
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.run(5_000);
+    let create = |cluster: &mut Cluster, host| {
+        cluster.reconnect_from(host);
+        cluster.send(1, ApiKey::CreateTopics, 7, &creating(&format!("{host:0>32000}")))
+    };
+    let heavy: Vec<ConnId> = (0..450).map(|_| create(&mut cluster, 1)).collect();
+    let other = create(&mut cluster, 2);
+    cluster.run(100);
+    assert!(!cluster.has_answer(heavy[400]) && !cluster.has_answer(other));
+    assert_eq!(creation_result(&cluster.answers[&heavy[449]][0]), ErrorCode::RequestTimedOut);
+    let now = cluster.now;
+    heavy.into_iter().for_each(|conn| cluster.node(1).unwrap().closed(conn, now));
+    cluster.run(100);
+    let again = create(&mut cluster, 1);
+    cluster.run(100);
+    assert!(!cluster.has_answer(again));
+}
+
+#[test]
+fn a_forwarded_request_does_not_use_the_link_of_the_heartbeats() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let broker = cluster.active_controller() % 3 + 1;
+    let (conn, now) = (cluster.connect(broker, 0), cluster.now);
+    let frame = encode_request(ApiKey::CreateTopics, 7, 7, None, &creating("t")).unwrap().split_off(4);
+    let node = cluster.node(broker).unwrap();
+    assert!(node.frame(conn, frame.as_slice().into(), now));
+    assert!(matches!(node.take_effects()[..], [broker::Effect::Connect { port: 9093, .. }]));
+}
