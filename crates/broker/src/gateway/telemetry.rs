@@ -4,7 +4,7 @@
 //! the last value of each series for the Prometheus endpoint. It drops a client that has been silent for three push
 //! intervals.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 
 use metadata::{ConfigResource, MetadataDelta, MetadataImage};
@@ -101,16 +101,19 @@ struct Client {
     version: u64,
     asked_ms: Option<i64>,
     pushed_ms: Option<i64>,
-    seen_ms: i64,
+    /// The client is dropped after this time, unless it sends another request.
+    expires_ms: i64,
     is_terminating: bool,
     /// The error of the last push. Some errors allow the client to request its subscription again at once.
     last_error: ErrorCode,
     client_id: String,
+    series: BTreeMap<SeriesKey, f64>,
 }
 
-type SeriesKey = (Uuid, String, Vec<(String, String)>);
+/// A name and its labels.
+type SeriesKey = (String, Vec<(String, String)>);
 
-/// Invariant: each series belongs to a known client.
+/// Invariants: `expiries` lists each client once; `series_count` is the number of all clients' series.
 #[derive(Default)]
 pub(super) struct Telemetry {
     is_on: bool,
@@ -118,7 +121,8 @@ pub(super) struct Telemetry {
     subscriptions: BTreeMap<String, Subscription>,
     version: u64,
     clients: BTreeMap<Uuid, Client>,
-    series: BTreeMap<SeriesKey, f64>,
+    expiries: BTreeSet<(i64, Uuid)>,
+    series_count: usize,
 }
 
 impl Telemetry {
@@ -170,29 +174,32 @@ impl Telemetry {
             if self.clients.len() >= CLIENTS_MAX && !self.clients.contains_key(&info.instance) {
                 return Err(ErrorCode::ThrottlingQuotaExceeded);
             }
+            let (expires_ms, series) =
+                self.clients.remove(&info.instance).map(|old| (old.expires_ms, old.series)).unwrap_or_default();
             let client = Client {
                 wanted: self.wanted_of(info),
                 version: self.version,
                 asked_ms: None,
                 pushed_ms: None,
-                seen_ms: now.mono_ms,
+                expires_ms,
                 is_terminating: false,
                 last_error: ErrorCode::None,
                 client_id: info.client_id.clone(),
+                series,
             };
             self.clients.insert(info.instance, client);
         }
         let client = self.clients.get_mut(&info.instance).expect("inserted above if it was not there");
-        client.seen_ms = now.mono_ms;
+        self.expiries.remove(&(client.expires_ms, info.instance));
+        client.expires_ms = now.mono_ms + (client.wanted.interval_ms * 3).max(EXPIRY_MIN_MS);
+        self.expiries.insert((client.expires_ms, info.instance));
         Ok(client)
     }
 
     fn forget_silent(&mut self, now: Now) {
-        let is_silent = |c: &Client| now.mono_ms - c.seen_ms > (c.wanted.interval_ms * 3).max(EXPIRY_MIN_MS);
-        let silent: Vec<Uuid> = self.clients.iter().filter(|(_, c)| is_silent(c)).map(|(id, _)| *id).collect();
-        for id in silent {
-            self.clients.remove(&id);
-            self.series.retain(|(instance, ..), _| *instance != id);
+        while let Some(&(_, id)) = self.expiries.first().filter(|(expires_ms, _)| *expires_ms < now.mono_ms) {
+            self.expiries.pop_first();
+            self.series_count -= self.clients.remove(&id).map_or(0, |client| client.series.len());
         }
     }
 
@@ -255,31 +262,35 @@ impl Telemetry {
             return Err(ErrorCode::InvalidRecord);
         };
         for Point { name, labels, value, is_delta } in points {
-            let is_full = self.series.len() >= SERIES_MAX;
-            match self.series.entry((instance, name, labels)) {
+            let (is_full, before) = (self.series_count >= SERIES_MAX, client.series.len());
+            match client.series.entry((name, labels)) {
                 std::collections::btree_map::Entry::Vacant(_) if is_full => {}
                 entry => {
                     let kept = entry.or_insert(0.0);
                     *kept = if is_delta { *kept + value } else { value };
                 }
             }
+            self.series_count += client.series.len() - before;
         }
         Ok(())
     }
 
     /// Yields every series with its client, for the metrics endpoint.
     fn series(&self) -> impl Iterator<Item = ClientSeries<'_>> {
-        self.series.iter().map(|((instance, name, labels), value)| ClientSeries {
-            instance: *instance,
-            client_id: self.clients.get(instance).map_or("", |client| &client.client_id),
-            name,
-            labels,
-            value: *value,
+        self.clients.iter().flat_map(|(instance, client)| {
+            client.series.iter().map(|((name, labels), value)| ClientSeries {
+                instance: *instance,
+                client_id: &client.client_id,
+                name,
+                labels,
+                value: *value,
+            })
         })
     }
 
     pub fn check(&self) {
-        assert!(self.series.keys().all(|(client, ..)| self.clients.contains_key(client)), "each series has its client");
+        assert_eq!(self.expiries.len(), self.clients.len(), "each client has one expiry");
+        assert_eq!(self.series_count, self.clients.values().map(|client| client.series.len()).sum::<usize>());
     }
 }
 
@@ -374,6 +385,9 @@ fn is_due(last_ms: Option<i64>, interval_ms: i64, now: Now) -> bool {
 mod tests {
     use super::*;
 
+    /// A push with the gauge `m` and one point.
+    const ONE_GAUGE: &[u8] = b"\x0a\x0b\x12\x09\x12\x07\x0a\x01m\x2a\x02\x0a\x00";
+
     fn at(ms: i64) -> Now {
         Now { mono_ms: ms, wall_ms: ms }
     }
@@ -433,10 +447,25 @@ mod tests {
         let mut telemetry = telemetry(&[]);
         let info = client(1, "app");
         telemetry.ask(&info, at(0)).expect("it may ask");
-        telemetry.series.insert((info.instance, "m".to_owned(), vec![]), 1.0);
+        telemetry.take(info.instance, Some(ONE_GAUGE)).expect("valid");
         assert_eq!(telemetry.series().count(), 1);
         telemetry.ask(&client(2, "other"), at(INTERVAL_DEFAULT_MS * 3 + 1)).expect("it may ask");
         assert_eq!(telemetry.series().count(), 0);
         assert_eq!(telemetry.take(Uuid([2; 16]), Some(&[0xff; 20])), Err(ErrorCode::InvalidRecord));
+    }
+
+    #[test]
+    fn a_request_moves_the_expiry_and_a_new_subscription_keeps_the_series() {
+        let (mut telemetry, expiry_ms) = (telemetry(&[]), INTERVAL_DEFAULT_MS * 3);
+        for info in [client(1, "app"), client(2, "silent")] {
+            telemetry.ask(&info, at(0)).expect("it may ask");
+            telemetry.take(info.instance, Some(ONE_GAUGE)).expect("valid");
+        }
+        telemetry.update(&MetadataImage::default());
+        telemetry.ask(&client(1, "app"), at(10)).expect("it may ask");
+        telemetry.forget_silent(at(expiry_ms + 1));
+        telemetry.check();
+        assert_eq!(telemetry.series().map(|series| series.client_id).collect::<Vec<_>>(), ["app"]);
+        assert_eq!(telemetry.expiries, [(expiry_ms + 10, Uuid([1; 16]))].into());
     }
 }
