@@ -114,9 +114,10 @@ mod tests {
     fn a_user_with_many_long_client_ids_takes_no_scope_from_another() {
         let scope =
             |user: &str, id: usize| limits(&[("UC", 1.0)]).resolve(user, &shortened(format!("{id:0>400}"))).unwrap().1;
-        let mut all: BTreeMap<Scope, ()> = (0..super::super::SENSORS_MAX).map(|id| (scope("heavy", id), ())).collect();
+        let all: BTreeMap<Scope, ()> = (0..super::super::SENSORS_MAX).map(|id| (scope("heavy", id), ())).collect();
         assert!(all.len() == super::super::SENSORS_MAX && all.keys().all(|scope| scope.client.len() < 300));
-        let mut tracked = |user| super::super::tracked(&mut all, scope(user, 1 << 20), user, |()| false);
+        let mut sensors = super::super::Sensors { all, ..Default::default() };
+        let mut tracked = |user| sensors.tracked(scope(user, 1 << 20), user, 0, |()| false);
         assert_eq!([tracked("heavy"), tracked("other")], [Scope::overflow_of("heavy"), scope("other", 1 << 20)]);
     }
 

@@ -38,6 +38,8 @@ pub(crate) struct QuotaClient {
 /// The limit on tracked rates of one kind. Idle rates are evicted first. Beyond the limit, the further clients of a user with many
 /// share one rate, so inventing client ids gains nothing and costs other users nothing.
 const SENSORS_MAX: usize = 10_000;
+/// A full map is searched for idle entries at most this often.
+const SWEEP_MS: i64 = 1_000;
 
 /// The report of a delay names at most this many topics.
 const TOPICS_NAMED_MAX: usize = 12;
@@ -56,28 +58,49 @@ pub(crate) enum Kind {
 /// The limits of one quota key and the measured rates.
 struct Meter<K> {
     limits: Limits,
-    rates: BTreeMap<K, Rate>,
+    rates: Sensors<K, Rate>,
 }
 
 impl<K> Default for Meter<K> {
     fn default() -> Self {
-        Self { limits: Limits::default(), rates: BTreeMap::new() }
+        Self { limits: Limits::default(), rates: Sensors::default() }
     }
 }
 
-/// Returns whether the map has `key` or room for it, after evicting the idle entries.
-fn has_room<K: Ord, V>(map: &mut BTreeMap<K, V>, key: &K, mut is_idle: impl FnMut(&mut V) -> bool) -> bool {
-    if map.len() < SENSORS_MAX || map.contains_key(key) {
-        return true;
-    }
-    map.retain(|_, value| !is_idle(value));
-    map.len() < SENSORS_MAX
+/// The tracked rates or buckets of one kind.
+struct Sensors<K, V> {
+    all: BTreeMap<K, V>,
+    /// The idle ones are not looked for again before this time.
+    next_sweep_ms: i64,
 }
 
-/// Returns the key under which a scope of `user` is tracked.
-fn tracked<V>(map: &mut BTreeMap<Scope, V>, scope: Scope, user: &str, is_idle: impl FnMut(&mut V) -> bool) -> Scope {
-    let fits = has_room(map, &scope, is_idle) || (map.len() < 2 * SENSORS_MAX && scope.is_of_small_user(map));
-    if fits { scope } else { Scope::overflow_of(user) }
+impl<K, V> Default for Sensors<K, V> {
+    fn default() -> Self {
+        Sensors { all: BTreeMap::new(), next_sweep_ms: i64::MIN }
+    }
+}
+
+impl<K: Ord, V> Sensors<K, V> {
+    /// Returns whether `key` is tracked or there is room for it, after evicting the idle entries.
+    fn has_room(&mut self, key: &K, now_ms: i64, mut is_idle: impl FnMut(&mut V) -> bool) -> bool {
+        if self.all.len() < SENSORS_MAX || self.all.contains_key(key) {
+            return true;
+        }
+        if now_ms >= self.next_sweep_ms {
+            self.next_sweep_ms = now_ms + SWEEP_MS;
+            self.all.retain(|_, value| !is_idle(value));
+        }
+        self.all.len() < SENSORS_MAX
+    }
+}
+
+impl<V> Sensors<Scope, V> {
+    /// Returns the key under which a scope of `user` is tracked.
+    fn tracked(&mut self, scope: Scope, user: &str, now_ms: i64, is_idle: impl FnMut(&mut V) -> bool) -> Scope {
+        let fits = self.has_room(&scope, now_ms, is_idle)
+            || (self.all.len() < 2 * SENSORS_MAX && scope.is_of_small_user(&self.all));
+        if fits { scope } else { Scope::overflow_of(user) }
+    }
 }
 
 pub(crate) struct Quotas {
@@ -87,11 +110,11 @@ pub(crate) struct Quotas {
     fetch: Meter<Scope>,
     request: Meter<Scope>,
     /// When each scope's share fetches are paid for, in milliseconds.
-    share_debts: BTreeMap<Scope, f64>,
+    share_debts: Sensors<Scope, f64>,
     mutation_limits: Limits,
-    mutations: BTreeMap<Scope, Bucket>,
+    mutations: Sensors<Scope, Bucket>,
     connection_limits: BTreeMap<Option<IpAddr>, f64>,
-    connections: BTreeMap<IpAddr, Rate>,
+    connections: Sensors<IpAddr, Rate>,
     /// Whether any user or client quota exists.
     is_on: bool,
 }
@@ -107,11 +130,11 @@ impl Quotas {
             produce: Meter::default(),
             fetch: Meter::default(),
             request: Meter::default(),
-            share_debts: BTreeMap::new(),
+            share_debts: Sensors::default(),
             mutation_limits: Limits::default(),
-            mutations: BTreeMap::new(),
+            mutations: Sensors::default(),
             connection_limits: BTreeMap::new(),
-            connections: BTreeMap::new(),
+            connections: Sensors::default(),
             is_on: false,
         }
     }
@@ -120,16 +143,16 @@ impl Quotas {
     pub fn update(&mut self, image: &MetadataImage) {
         self.produce.limits = Limits::of_key(&image.quotas, PRODUCER_BYTE_RATE);
         self.fetch.limits = Limits::of_key(&image.quotas, CONSUMER_BYTE_RATE);
-        self.share_debts.clear();
+        self.share_debts.all.clear();
         self.request.limits = Limits::of_key(&image.quotas, REQUEST_PERCENTAGE);
         self.mutation_limits = Limits::of_key(&image.quotas, CONTROLLER_MUTATION_RATE);
         for meter in [&mut self.produce, &mut self.fetch, &mut self.request] {
             if meter.limits.is_empty() {
-                meter.rates.clear();
+                meter.rates.all.clear();
             }
         }
         // A bucket's size derives from its rate, so no bucket outlives the last limit.
-        self.mutations.retain(|_, _| !self.mutation_limits.is_empty());
+        self.mutations.all.retain(|_, _| !self.mutation_limits.is_empty());
         let of_ip = |(kind, name): &(String, Option<String>)| {
             (kind == IP).then(|| name.as_deref().map(str::parse).transpose().ok()).flatten()
         };
@@ -139,7 +162,7 @@ impl Quotas {
         });
         self.connection_limits = limits.collect();
         if self.connection_limits.is_empty() {
-            self.connections.clear();
+            self.connections.all.clear();
         }
         let users = [&self.produce.limits, &self.fetch.limits, &self.request.limits, &self.mutation_limits];
         self.is_on = users.iter().any(|limits| !limits.is_empty());
@@ -166,8 +189,8 @@ impl Quotas {
         let window = self.window;
         let meter = self.meter(kind);
         let Some((limit, scope)) = meter.limits.resolve(&client.user, &client.id) else { return 0 };
-        let scope = tracked(&mut meter.rates, scope, &client.user, |rate| rate.is_quiet(now.mono_ms));
-        let rate = meter.rates.entry(scope).or_insert_with(|| Rate::new(window));
+        let scope = meter.rates.tracked(scope, &client.user, now.mono_ms, |rate| rate.is_quiet(now.mono_ms));
+        let rate = meter.rates.all.entry(scope).or_insert_with(|| Rate::new(window));
         if value > 0.0 {
             rate.record(value, now.mono_ms);
         }
@@ -182,8 +205,8 @@ impl Quotas {
     fn add_share_debt(&mut self, client: &QuotaClient, bytes: u64, now: Now) -> i64 {
         let Some((limit, scope)) = self.fetch.limits.resolve(&client.user, &client.id) else { return 0 };
         let idle_ms = now.mono_ms as f64 - self.window.whole_seconds() * 1000.0;
-        let scope = tracked(&mut self.share_debts, scope, &client.user, |paid_ms| *paid_ms <= idle_ms);
-        let paid_ms = self.share_debts.entry(scope).or_insert(idle_ms);
+        let scope = self.share_debts.tracked(scope, &client.user, now.mono_ms, |paid_ms| *paid_ms <= idle_ms);
+        let paid_ms = self.share_debts.all.entry(scope).or_insert(idle_ms);
         *paid_ms = paid_ms.max(idle_ms) + bytes as f64 * 1000.0 / limit;
         ((*paid_ms - now.mono_ms as f64) as i64).clamp(0, WAIT_MAX_MS)
     }
@@ -208,10 +231,12 @@ impl Quotas {
         let fresh = Bucket::full(rate, burst, now.mono_ms);
         let overflow = || {
             self.mutations
+                .all
                 .get(&Scope::overflow_of(&cx.client.as_deref()?.user))
-                .filter(|_| self.mutations.len() >= SENSORS_MAX)
+                .filter(|_| self.mutations.all.len() >= SENSORS_MAX)
         };
-        let bucket = self.mutations.get(&scope).or_else(overflow).map_or(fresh, |kept| Bucket { rate, burst, ..*kept });
+        let bucket =
+            self.mutations.all.get(&scope).or_else(overflow).map_or(fresh, |kept| Bucket { rate, burst, ..*kept });
         MutationQuota::limited(bucket, cx.reply.version >= strict_from, now.mono_ms)
     }
 
@@ -219,20 +244,20 @@ impl Quotas {
         let Some(bucket) = quota.bucket() else { return };
         let Some(client) = cx.client.as_deref() else { return };
         let Some((_, scope)) = self.mutation_limits.resolve(&client.user, &client.id) else { return };
-        let key = tracked(&mut self.mutations, scope, &client.user, |kept| {
+        let key = self.mutations.tracked(scope, &client.user, bucket.updated_ms, |kept| {
             kept.refill(bucket.updated_ms);
             kept.tokens >= kept.burst
         });
-        self.mutations.insert(key, bucket);
+        self.mutations.all.insert(key, bucket);
     }
 
     /// Records a new connection and returns its throttle time.
     fn connected(&mut self, peer: IpAddr, now: Now) -> i64 {
         let limits = &self.connection_limits;
         let Some(limit) = limits.get(&Some(peer)).or_else(|| limits.get(&None)).copied() else { return 0 };
-        let is_tracked = has_room(&mut self.connections, &peer, |rate| rate.is_quiet(now.mono_ms));
+        let is_tracked = self.connections.has_room(&peer, now.mono_ms, |rate| rate.is_quiet(now.mono_ms));
         let key = if is_tracked { peer } else { IpAddr::V4(Ipv4Addr::UNSPECIFIED) };
-        let rate = self.connections.entry(key).or_insert_with(|| Rate::new(self.window));
+        let rate = self.connections.all.entry(key).or_insert_with(|| Rate::new(self.window));
         rate.record(1.0, now.mono_ms);
         let wait_ms = rate.wait_ms(limit, now.mono_ms).min(self.window.size_ms);
         if wait_ms > 0 {
@@ -376,5 +401,24 @@ impl Gateway {
             }
             self.close(conn, reason, effects);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_full_map_is_searched_once_a_second() {
+        let mut sensors = Sensors { all: (0..SENSORS_MAX).map(|key| (key, ())).collect(), ..Sensors::default() };
+        let mut visits = 0;
+        for now_ms in 0..SWEEP_MS {
+            assert!(!sensors.has_room(&SENSORS_MAX, now_ms, |()| {
+                visits += 1;
+                false
+            }));
+        }
+        assert_eq!(visits, SENSORS_MAX);
+        assert!(sensors.has_room(&SENSORS_MAX, SWEEP_MS, |()| true));
     }
 }
