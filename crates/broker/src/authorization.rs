@@ -9,6 +9,7 @@ use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
+use security::abbreviate;
 use security::acl::{AuditLine, CLUSTER_NAME, Caller, Judge, Operation, PatternType, ResourceType, Verdict};
 
 use crate::gateway::Context;
@@ -132,7 +133,8 @@ impl<'a> Rights<'a> {
                 ..=DENIALS_LOGGED_MAX => requester.log(&verdict, operation, (kind, name)),
                 AFTER_LOGGED => tracing::info!(
                     target: AUTHORIZER_LOGGER,
-                    principal = %requester.caller.principal,
+                    principal = %abbreviate(&requester.caller.principal.to_string()),
+                    host = %requester.caller.address,
                     request = requester.request.name(),
                     "further denials of this request are not logged"
                 ),
@@ -144,12 +146,15 @@ impl<'a> Rights<'a> {
 }
 
 impl Requester {
-    /// Writes the audit line. Its logger and message are Apache Kafka's, because SIEM rules parse them.
+    /// Writes the audit line. Its logger and message are Apache Kafka's, because SIEM rules parse them. The server limits the
+    /// denials of each `principal` and `host`.
     fn log(&self, verdict: &Verdict, operation: Operation, (kind, name): (ResourceType, &str)) {
-        let (principal, host, request) = (&self.caller.principal, self.caller.address, self.request.name());
+        let (principal, host, request) = (self.caller.principal.to_string(), self.caller.address, self.request.name());
+        let principal = abbreviate(&principal);
         let line = AuditLine { caller: &self.caller, verdict, operation, resource: (kind, name), request };
         let operation = Operation::name_of(operation as i8);
         let literal = PatternType::name_of(PatternType::Literal as i8);
+        let name = abbreviate(name);
         let resource = format_args!("{}:{literal}:{name}", ResourceType::name_of(kind as i8));
         let rule = &verdict.reason;
         if verdict.is_allowed {

@@ -1,6 +1,7 @@
 //! Principals, authentication and authorization. The crate has only values and state machines: it uses no sockets,
 //! files, clocks or random numbers.
 
+mod abbreviation;
 pub mod acl;
 pub mod bearer;
 pub mod external;
@@ -17,6 +18,7 @@ mod secret;
 pub mod tokens;
 pub mod url;
 
+pub use abbreviation::abbreviate;
 pub use mapping::PrincipalRules;
 pub use nonce::Nonces;
 pub use principal::Principal;

@@ -15,6 +15,7 @@ mod clock;
 mod complaints;
 mod connection_limits;
 mod credential_providers;
+mod denial_limit;
 mod dial;
 mod disk_threads;
 mod endpoints;

@@ -6,7 +6,7 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::OnceLock;
 
-use broker::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER};
+use broker::{LogLevel, PartLevel, REQUEST_LOGGER};
 use protocol::api::ApiKey;
 use protocol::header::decode_request_header;
 use protocol::wire::Reader;
@@ -14,7 +14,7 @@ use tracing::field::{Field, Visit};
 use tracing::level_filters::LevelFilter;
 use tracing::{Event, Level, Subscriber};
 use tracing_subscriber::Layer;
-use tracing_subscriber::filter::{Targets, filter_fn};
+use tracing_subscriber::filter::Targets;
 use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::layer::{Layered, SubscriberExt};
@@ -23,6 +23,7 @@ use tracing_subscriber::reload;
 use tracing_subscriber::util::SubscriberInitExt;
 
 use crate::clock;
+use crate::denial_limit::LineFilter;
 use crate::log_output::{self, Output};
 use crate::log4j;
 
@@ -52,14 +53,13 @@ pub fn init(format: LogFormat, level: Option<&str>, audit: Option<&Path>) -> Res
         LogFormat::Json => json_notice,
     };
     let output = log_output::to_stdout(notice).map_err(|error| format!("logging cannot start: {error}"))?;
-    let is_apart = audit.is_some();
     let mut layers = vec![
-        layer(format, output).with_filter(filter_fn(move |of| !is_apart || of.target() != AUTHORIZER_LOGGER)).boxed(),
+        layer(format, output).with_filter(LineFilter { takes_audit: audit.is_none(), takes_others: true }).boxed(),
     ];
     if let Some(path) = audit {
         let output = log_output::to_file(path, notice);
         let output = output.map_err(|error| format!("--audit-log {}: {error}", path.display()))?;
-        layers.push(layer(format, output).with_filter(filter_fn(|of| of.target() == AUTHORIZER_LOGGER)).boxed());
+        layers.push(layer(format, output).with_filter(LineFilter { takes_audit: true, takes_others: false }).boxed());
     }
     let started = tracing_subscriber::registry().with(filter).with(layers).try_init();
     started.map_err(|error| format!("logging cannot start: {error}"))?;

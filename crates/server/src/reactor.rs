@@ -26,6 +26,7 @@ use crate::clock;
 use crate::complaints::Complaints;
 use crate::connection_limits::{AcceptRate, DescriptorReserve, has_host_names, per_ip_max};
 use crate::credential_providers::CredentialProviders;
+use crate::denial_limit;
 use crate::dial::{Dials, Target};
 use crate::frame::Limit;
 use crate::handshakes::Handshakes;
@@ -633,6 +634,7 @@ impl Reactor {
             }
             self.node.unlocked(|| std::thread::sleep(Duration::from_millis(1)));
         }
+        denial_limit::poll(i64::MAX);
         tracing::info!("stopped");
         self.exit = Some(ExitCode::SUCCESS);
     }
@@ -676,6 +678,7 @@ impl Reactor {
         self.node.expire_over_limit(now);
         self.note_growth(now.mono_ms);
         self.node.sample_load(now);
+        denial_limit::poll(now.mono_ms);
         self.close_endless_handshakes(now.mono_ms);
         self.secured.keep(&self.config, &self.workers, now.mono_ms, false);
         self.secured.warn_of_expiries(now.wall_ms);

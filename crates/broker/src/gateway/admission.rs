@@ -262,7 +262,7 @@ impl Gateway {
     #[cold]
     pub fn report_limit(&mut self, conn: Option<ConnId>, action: &str, limit: Limit, now: Now) {
         let Some(connection) = conn.and_then(|conn| self.connections.get(conn)) else { return };
-        let (user, host) = (connection.principal.name.clone(), connection.peer.to_string());
+        let (user, host) = (security::abbreviate(&connection.principal.name).into_owned(), connection.peer.to_string());
         let client = connection.client_id.clone();
         let (logged, kind) = (&mut self.admission.logged, std::mem::discriminant(&limit));
         logged.retain(|(_, at_ms)| now.mono_ms - at_ms < LOG_INTERVAL_MS);

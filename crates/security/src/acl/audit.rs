@@ -4,6 +4,7 @@ use std::fmt;
 use std::net::IpAddr;
 
 use super::{Caller, Operation, Reason, ResourceType, Verdict};
+use crate::abbreviate;
 
 pub struct AuditLine<'a> {
     pub caller: &'a Caller,
@@ -18,7 +19,9 @@ impl fmt::Display for AuditLine<'_> {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         let AuditLine { caller, verdict, operation, resource: (kind, name), request } = self;
         let decision = if verdict.is_allowed { "Allowed" } else { "Denied" };
-        let (principal, operation) = (&caller.principal, Operation::name_of(*operation as i8));
+        let (principal, operation) = (caller.principal.to_string(), Operation::name_of(*operation as i8));
+        // DIFFERS: Kafka's audit line has the principal and the resource in full. Zwirn omits the middle of a name above 512 bytes.
+        let (principal, name) = (abbreviate(&principal), abbreviate(name));
         // Java writes all eight groups of an IPv6 address.
         let host = match caller.address.to_canonical() {
             IpAddr::V4(address) => address.to_string(),
@@ -80,5 +83,15 @@ mod tests {
         assert!(allowed.contains("rule MatchingAcl(acl=StandardAcl[resourceType=TRANSACTIONAL_ID, "), "{allowed}");
         assert!(line("10.0.0.1", true, Reason::NoAcl).ends_with("rule DefaultAllow"));
         assert!(line("10.0.0.1", true, Reason::SuperUser).ends_with("rule SuperUser"));
+    }
+
+    #[test]
+    fn long_names_are_shortened() {
+        let name = "x".repeat(32_000);
+        let caller = Caller { principal: Arc::new(Principal::user(&name)), address: [10, 0, 0, 1].into() };
+        let (verdict, resource) =
+            (&Verdict { is_allowed: false, reason: Reason::NoneAllows }, (ResourceType::Topic, &*name));
+        let line = AuditLine { caller: &caller, verdict, operation: Operation::Write, resource, request: "Produce" };
+        assert!(line.to_string().len() < 1_400);
     }
 }

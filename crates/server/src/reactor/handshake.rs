@@ -226,6 +226,7 @@ impl Reactor {
         let Purpose::Conn { peer, listener, .. } = purpose else { return };
         let listener = self.listening.name(listener).unwrap_or_default();
         if let Some(suppressed) = self.complaints.may_say(listener, (peer, why), clock::mono_ms()) {
+            let why = &*security::abbreviate(why);
             tracing::warn!(%peer, listener, why, suppressed, "connection closed");
             if is_worth_recording(why) {
                 self.node.report(HostFault::ConnectionRejected { listener, peer, why }, clock::now());
