@@ -32,6 +32,7 @@ mod schema;
 mod search;
 mod share_groups;
 mod situation;
+mod slots;
 mod streams_groups;
 mod topics;
 
@@ -49,9 +50,13 @@ use metadata::config::NodeConfig;
 pub use request::RequestHead;
 use request::{CSRF_HEADER, Request};
 use response::{PacedSocket, Response, UNAUTHORIZED};
+use slots::Slots;
 
 /// Each connection has a thread. A browser keeps one open for live updates and a few more briefly.
 const CONNECTIONS_MAX: usize = 48;
+const ADDRESS_CONNECTIONS_MAX: usize = 40;
+/// The live streams of a user at an address. The rest of the address's connections remain for the other users of a proxy.
+const VISITOR_STREAMS_MAX: usize = 32;
 /// After a refusal, this much of the body is read and dropped. Unread bytes would reset the connection and destroy the reply.
 const DISCARDED_BYTES_MAX: u64 = 1 << 20;
 
@@ -74,6 +79,7 @@ pub struct Connection {
 
 pub struct Console {
     open: Arc<AtomicUsize>,
+    addresses: Slots<IpAddr>,
     memory: Arc<MemoryBudget>,
     launcher: Launcher,
     shared: Arc<OnceLock<Arc<Shared>>>,
@@ -85,6 +91,7 @@ pub(crate) struct Shared {
     memory: Arc<MemoryBudget>,
     processes: decoder::ProcessPool,
     registry: Option<schema::Registry>,
+    streams: Slots<(IpAddr, Option<String>)>,
 }
 
 impl Shared {
@@ -95,6 +102,7 @@ impl Shared {
             memory,
             processes: decoder::ProcessPool::new(launcher),
             registry: schema::Registry::of(config),
+            streams: Slots::new(VISITOR_STREAMS_MAX),
         }
     }
 }
@@ -102,7 +110,13 @@ impl Shared {
 impl Console {
     /// All visitors together can make the page hold `memory_bytes`. Records of 1 MiB need a budget of 32 MiB.
     pub fn new(memory_bytes: usize, launcher: Launcher) -> Console {
-        Console { open: Arc::default(), memory: MemoryBudget::new(memory_bytes), launcher, shared: Arc::default() }
+        Console {
+            open: Arc::default(),
+            addresses: Slots::new(ADDRESS_CONNECTIONS_MAX),
+            memory: MemoryBudget::new(memory_bytes),
+            launcher,
+            shared: Arc::default(),
+        }
     }
 
     /// This does not block.
@@ -110,9 +124,13 @@ impl Console {
         let (open, shared, memory, launcher) =
             (self.open.clone(), self.shared.clone(), self.memory.clone(), self.launcher);
         let account = memory.account();
+        let slot = self.addresses.take(connection.peer);
         let admitted = match open.fetch_add(1, Ordering::Relaxed) {
             CONNECTIONS_MAX.. => {
                 Err(format!("the page has reached its limit of {CONNECTIONS_MAX} connections; try again"))
+            }
+            _ if slot.is_none() => {
+                Err(format!("this address has reached its limit of {ADDRESS_CONNECTIONS_MAX} connections; try again"))
             }
             _ => account.lease(THREAD_BYTES).map_err(|shortage| shortage.0),
         };
@@ -129,7 +147,7 @@ impl Console {
             // This may read a trust store, so it does not run on the endpoint's thread.
             let shared = shared.get_or_init(|| Arc::new(Shared::new(&connection.config, memory, launcher)));
             let _ = connection.respond(head, shared, account);
-            drop(lease);
+            drop((lease, slot));
             open.fetch_sub(1, Ordering::Relaxed);
         };
         // If the thread cannot start, the connection closes.
@@ -161,7 +179,14 @@ impl Connection {
         let response = match (request.is_read_only(), request.path.as_str()) {
             (is_read_only, path) if path.starts_with(API) => match self.open_session(&request, shared, memory) {
                 Ok(mut session) => match path.strip_prefix("/api/v1/live/").filter(|_| is_read_only) {
-                    Some(route) => return live::stream(stream, &mut session, route, &request),
+                    Some(route) => match shared.streams.take((self.peer, session.user.clone())) {
+                        Some(_slot) => return live::stream(stream, &mut session, route, &request),
+                        None => {
+                            let why =
+                                format!("this visitor has reached its limit of {VISITOR_STREAMS_MAX} live streams");
+                            Response::error("503 Service Unavailable", &why)
+                        }
+                    },
                     None => api::respond(&mut session, &path[API.len()..], &request),
                 },
                 Err(refusal) => refusal,
@@ -250,18 +275,38 @@ mod tests {
 
     /// None of the routes used here connects to the cluster.
     fn exchange(line: &str, headers: &str) -> String {
+        let mut response = String::new();
+        let console = Console::new(32 << 20, decoder::tests::in_thread);
+        open(&console, 1, line, headers).read_to_string(&mut response).unwrap();
+        response
+    }
+
+    /// The console sees a client at 127.0.0.`host`.
+    fn open(console: &Console, host: u8, line: &str, headers: &str) -> TcpStream {
         let text = "process.roles=broker\nnode.id=1\ncontroller.quorum.voters=2@h:9093\nlog.dirs=/d\n\
                     controller.listener.names=CONTROLLER\nlisteners=PLAINTEXT://127.0.0.1:1\n\
                     zwirn.console.allowed.hosts=ui.example\n";
         let config = Arc::new(NodeConfig::from_text(text, "f", &[]).expect("valid").0);
         let listener = TcpListener::bind("127.0.0.1:0").unwrap();
-        let mut client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
-        let (stream, peer) = listener.accept().unwrap();
-        let connection = Connection { stream, peer: peer.ip(), is_encrypted: false, body_start: Vec::new(), config };
-        Console::new(32 << 20, decoder::tests::in_thread).serve(connection, request::tests::head(line, headers));
-        let mut response = String::new();
-        client.read_to_string(&mut response).unwrap();
-        response
+        let client = TcpStream::connect(listener.local_addr().unwrap()).unwrap();
+        let (stream, peer) = (listener.accept().unwrap().0, [127, 0, 0, host].into());
+        let connection = Connection { stream, peer, is_encrypted: false, body_start: Vec::new(), config };
+        console.serve(connection, request::tests::head(line, headers));
+        client
+    }
+
+    #[test]
+    fn the_streams_of_one_visitor_leave_room_for_others() {
+        let (console, mut clients) = (Console::new(32 << 20, decoder::tests::in_thread), Vec::new());
+        let mut is_served = |host, line: &str| {
+            let (mut client, mut status) = (open(&console, host, line, "host: localhost"), [0; 12]);
+            client.read_exact(&mut status).unwrap();
+            clients.push(client);
+            status.ends_with(b"200")
+        };
+        let stream = "GET /api/v1/live/?a=visitor";
+        assert_eq!((0..CONNECTIONS_MAX).take_while(|_| is_served(1, stream)).count(), VISITOR_STREAMS_MAX);
+        assert!(is_served(1, "GET /page.css") && is_served(2, stream));
     }
 
     #[test]

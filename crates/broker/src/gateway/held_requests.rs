@@ -1,9 +1,10 @@
 //! A bounded queue of requests that wait for a condition. The queue's owner defines the condition.
 
 use super::Context;
+use crate::limits::MemoryLedger;
 
-/// The size limit of one queue, so that held requests cannot exhaust memory.
-const BYTES_MAX: usize = 4 << 20;
+/// The size limit of one queue, so that held requests cannot exhaust memory. One client may hold four fifths of it.
+const BYTES_MAX: usize = 5 << 20;
 
 /// A whole frame with its header.
 pub(crate) struct HeldRequest {
@@ -12,10 +13,10 @@ pub(crate) struct HeldRequest {
     pub body_at: usize,
 }
 
-/// `W` describes what a request waits for. Invariant: `bytes` is the total size of the frames.
+/// `W` describes what a request waits for. Invariant: `bytes` holds the sizes of the frames.
 pub(crate) struct HeldRequests<W> {
     held: Vec<(HeldRequest, W)>,
-    bytes: usize,
+    bytes: MemoryLedger,
 }
 
 impl HeldRequest {
@@ -30,20 +31,20 @@ impl HeldRequest {
 
 impl<W> Default for HeldRequests<W> {
     fn default() -> Self {
-        HeldRequests { held: Vec::new(), bytes: 0 }
+        HeldRequests { held: Vec::new(), bytes: MemoryLedger::default() }
     }
 }
 
 impl<W> HeldRequests<W> {
-    pub fn has_capacity(&self, frame: &[u8]) -> bool {
-        self.bytes + frame.len() <= BYTES_MAX
+    pub fn has_capacity(&self, cx: &Context, frame: &[u8]) -> bool {
+        self.bytes.allows(cx.client_key(), frame.len(), BYTES_MAX)
     }
 
-    /// Holds the request, or returns `false` if the queue is full.
+    /// Holds the request, or returns `false` if its client has used up its share.
     pub fn put(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), waits_for: W) -> bool {
-        let has_capacity = self.has_capacity(frame);
+        let has_capacity = self.has_capacity(cx, frame);
         if has_capacity {
-            self.bytes += frame.len();
+            self.bytes.add(cx.client_key(), frame.len());
             self.held.push((HeldRequest::new(cx, (frame, body_at)), waits_for));
         }
         has_capacity
@@ -56,7 +57,7 @@ impl<W> HeldRequests<W> {
             if waits(&request, &mut waits_for) {
                 self.held.push((request, waits_for));
             } else {
-                self.bytes -= request.frame.len();
+                self.bytes.remove(request.cx.client_key(), request.frame.len());
                 due.push(request);
             }
         }
@@ -73,7 +74,7 @@ impl<W> HeldRequests<W> {
     }
 
     pub fn check(&self) {
-        assert_eq!(self.bytes, self.held.iter().map(|(request, _)| request.frame.len()).sum::<usize>());
-        assert!(self.bytes <= BYTES_MAX, "held requests are bounded");
+        assert_eq!(self.bytes.total(), self.held.iter().map(|(request, _)| request.frame.len()).sum::<usize>());
+        assert!(self.bytes.total() <= BYTES_MAX, "held requests are bounded");
     }
 }

@@ -57,7 +57,7 @@ impl Peers {
     /// the response briefly until a new leader exists.
     pub fn hold_in_doubt(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
         if !matches!(cx.reply.key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::DescribeTopicPartitions)
-            || !self.doubts.held.has_capacity(frame)
+            || !self.doubts.held.has_capacity(cx, frame)
         {
             return false;
         }

@@ -15,6 +15,8 @@ const INTERVAL_MAX_MS: i64 = 10 * 60_000;
 const QUIET_MS: i64 = 2 * 60_000;
 /// Beyond this number of episodes of one kind, new ones are dropped until one ends.
 const EPISODES_MAX: usize = 50;
+/// As many episodes again are reserved for the sources that have fewer than this, so that one cannot hide all others.
+const SMALL_SOURCE_EPISODES: usize = 3;
 const KEY_CHARS_MAX: usize = 300;
 
 /// An event, with the wall-clock time and the metadata offset of its latest occurrence.
@@ -34,6 +36,21 @@ struct Episode {
 #[derive(Default)]
 pub(super) struct Episodes(BTreeMap<&'static str, BTreeMap<[String; 3], Episode>>);
 
+/// The user and the address that an event is about, as far as it names them, or else its group.
+fn source(what: &EventKind) -> [&str; 2] {
+    match what {
+        EventKind::Throttled { user, .. } => [user, ""],
+        EventKind::ClientLimited { user, host, .. } => [user, host],
+        EventKind::WriteRefused { host, .. } | EventKind::ConnectionRejected { host, .. } => ["", host],
+        EventKind::ReaderOvertaken { group, host, .. } => [group, host],
+        EventKind::RecordsArchived { group, .. }
+        | EventKind::RecordLocksExpired { group, .. }
+        | EventKind::DeadLettersLost { group, .. }
+        | EventKind::ShareStateFailed { group, .. } => [group, ""],
+        _ => ["", ""],
+    }
+}
+
 impl Episodes {
     /// Returns the event if it must be recorded now.
     pub fn note(&mut self, mut what: EventKind, applied: i64, now: Now) -> Option<EventKind> {
@@ -46,7 +63,10 @@ impl Episodes {
             episodes.insert(key, Episode { latest, last_ms: now.mono_ms, is_dirty: true, ..episode });
             return None;
         }
-        if episodes.len() >= EPISODES_MAX {
+        let mut own = episodes.values().filter(|episode| source(&episode.latest.0) == source(&what));
+        if episodes.len() >= EPISODES_MAX
+            && (episodes.len() >= 2 * EPISODES_MAX || own.nth(SMALL_SOURCE_EPISODES - 1).is_some())
+        {
             return None;
         }
         let episode = Episode {
@@ -123,5 +143,20 @@ mod tests {
         );
         let crowd = (0..10_000).filter_map(|client| episodes.note(throttled(client, 1), 0, Now::default()));
         assert_eq!(crowd.count(), EPISODES_MAX);
+    }
+
+    #[test]
+    fn one_user_with_many_client_ids_hides_no_other() {
+        let mut episodes = Episodes::default();
+        let mut recorded = |name: &str| {
+            let events = (0..100).map(|client| throttled(client, 1)).filter_map(|mut what| {
+                if let EventKind::Throttled { user, .. } = &mut what {
+                    *user = name.to_owned();
+                }
+                episodes.note(what, 0, Now::default())
+            });
+            events.count()
+        };
+        assert_eq!([recorded("heavy"), recorded("other")], [EPISODES_MAX, SMALL_SOURCE_EPISODES]);
     }
 }

@@ -17,6 +17,7 @@ use replication::PartitionKey;
 
 use crate::effect::{ConnId, ListenerKind};
 use crate::gateway::{Context, HeldRequest};
+use crate::limits::{ClientKey, MemoryLedger};
 use crate::replicas::{HoldReason, Replicas};
 use crate::world::World;
 use barrier::{BARRIER_MS, MetadataBarrier, Ticket};
@@ -26,8 +27,8 @@ const HOLD_MS: i64 = 2_000;
 const STALE_METADATA_HOLD_MS: i64 = 250;
 /// After a hold that ended in a refusal, the produce requests behind it are refused without another wait for this long.
 const EXEMPTION_MS: i64 = 1_000;
-/// A request that would exceed this total is handled at once.
-const HELD_BYTES_MAX: usize = 64 << 20;
+/// One client may hold four fifths of this. A request beyond its client's share is handled at once.
+const HELD_BYTES_MAX: usize = 80 << 20;
 /// A request waits for at most this many of its partitions.
 const PARTITIONS_MAX: usize = 10_000;
 /// Kafka's limit for the length of a topic name.
@@ -62,6 +63,7 @@ struct Hold {
     timeout_ms: i64,
     /// The memory of the request and of `partitions`.
     bytes: usize,
+    client: ClientKey,
 }
 
 /// A connection and a partition. `None` stands for all partitions that the metadata do not show.
@@ -72,7 +74,7 @@ type Exemption = (ConnId, Option<PartitionKey>);
 #[derive(Default)]
 pub(crate) struct RequestHolds {
     held: Vec<(Hold, HeldRequest)>,
-    bytes: usize,
+    bytes: MemoryLedger,
     deadline_ms: Option<i64>,
     exemptions: BTreeSet<Exemption>,
     exemption_ends: VecDeque<(i64, Exemption)>,
@@ -211,7 +213,19 @@ impl RequestHolds {
             cx.reply.to.conn().filter(|_| cx.kind == ListenerKind::Broker && !cx.has_waited && timeout_ms > 0)?;
         self.barrier.advance(world.offset, world.now);
         let (ticket, since_ms) = (self.barrier.next_ticket(), world.now.mono_ms);
-        Some((conn, Hold { need, partitions: Vec::new(), cursor: 0, ticket, since_ms, timeout_ms, bytes: 0 }))
+        Some((
+            conn,
+            Hold {
+                need,
+                partitions: Vec::new(),
+                cursor: 0,
+                ticket,
+                since_ms,
+                timeout_ms,
+                bytes: 0,
+                client: cx.client_key(),
+            },
+        ))
     }
 
     /// `waits` pairs each partition with the time for which the request may wait for it.
@@ -226,19 +240,19 @@ impl RequestHolds {
         let Some(until_ms) = waits.first().map(|(limit_ms, _)| hold.until_ms(*limit_ms)) else { return false };
         hold.partitions = waits.into_iter().map(|(_, partition)| partition).collect();
         hold.bytes = frame.0.len() + hold.partitions.iter().map(PartitionRef::bytes).sum::<usize>();
-        if self.bytes + hold.bytes > HELD_BYTES_MAX {
+        if !self.bytes.allows(hold.client, hold.bytes, HELD_BYTES_MAX) {
             return false;
         }
         let is_unknown = |partition| known_key(partition, world).is_none();
         if !world.is_active_controller && (hold.need == Need::Assignment || hold.partitions.iter().any(is_unknown)) {
             self.barrier.request(hold.ticket);
         }
+        self.bytes.add(hold.client, hold.bytes);
         self.push(hold, HeldRequest::new(&Context { has_waited: true, ..cx.clone() }, frame), until_ms);
         true
     }
 
     fn push(&mut self, hold: Hold, request: HeldRequest, until_ms: i64) {
-        self.bytes += hold.bytes;
         self.deadline_ms = Some(self.next_deadline().min(until_ms));
         self.held.push((hold, request));
     }
@@ -301,12 +315,13 @@ impl RequestHolds {
     #[cold]
     pub fn release(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<HeldRequest> {
         let mut released = Vec::new();
-        (self.bytes, self.deadline_ms) = (0, None);
+        self.deadline_ms = None;
         for (mut hold, request) in std::mem::take(&mut self.held) {
             if let Some(until_ms) = self.deadline_ms(&mut hold, replicas, world) {
                 self.push(hold, request, until_ms);
                 continue;
             }
+            self.bytes.remove(hold.client, hold.bytes);
             if let Some(conn) = producer_conn(&request) {
                 let keys = hold.partitions.iter().map(|partition| known_key(partition, world));
                 for key in keys.filter(|key| key.is_none_or(|key| replicas.led(key).is_none())) {
@@ -334,7 +349,7 @@ impl RequestHolds {
         let producers: Vec<ConnId> = self.held.iter().filter_map(|(_, request)| producer_conn(request)).collect();
         let distinct: BTreeSet<&ConnId> = producers.iter().collect();
         assert_eq!(distinct.len(), producers.len(), "a connection has at most one held produce request");
-        assert_eq!(self.bytes, self.held.iter().map(|(hold, _)| hold.bytes).sum::<usize>());
+        assert_eq!(self.bytes.total(), self.held.iter().map(|(hold, _)| hold.bytes).sum::<usize>());
         assert_eq!(self.exemptions.len(), self.exemption_ends.len(), "each exemption has its end");
     }
 }

@@ -500,3 +500,20 @@ fn a_forwarded_request_does_not_use_the_link_of_the_heartbeats() {
     assert!(node.frame(conn, frame.as_slice().into(), now));
     assert!(matches!(node.take_effects()[..], [broker::Effect::Connect { port: 9093, .. }]));
 }
+
+#[test]
+fn a_client_that_fills_the_queue_of_a_starting_broker_disconnects_only_itself() {
+    let mut cluster = Cluster::new(3);
+    [2, 3].into_iter().for_each(|id| cluster.kill(id));
+    cluster.close_reasons = Some(Vec::new());
+    cluster.clients.insert(1, ConnId(1_000_000));
+    let mut closed = |host, count| {
+        for _ in 0..count {
+            cluster.reconnect_from(host);
+            cluster.send(1, ApiKey::CreateTopics, 7, &creating(&"x".repeat(30_000)));
+        }
+        cluster.run(10);
+        cluster.close_reasons.replace(Vec::new()).unwrap().len()
+    };
+    assert_eq!([closed(1, 200), closed(2, 10)], [61, 0]);
+}
