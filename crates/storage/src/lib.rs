@@ -36,6 +36,7 @@ mod retention;
 pub mod scan;
 pub mod scrub;
 mod segment;
+mod snapshots;
 mod stray_logs;
 mod times;
 mod truncation;

@@ -21,21 +21,18 @@ use crate::checkpoint::is_full;
 use crate::cold::LoadedRecords;
 use crate::damage::Damage;
 use crate::disk::{DiskRef, FileRef};
-use crate::disposal::{PendingDeletion, SideFiles, TailCut};
+use crate::disposal::{PendingDeletion, TailCut};
 use crate::epochs::LeaderEpochs;
 use crate::producers::{ProducerStates, SequenceCheck};
 use crate::quarantine::Entry;
 use crate::rebuild::PendingReplay;
 use crate::scrub::ScrubState;
 use crate::segment::{Segment, file_name};
+use crate::snapshots::SkippedSnapshots;
 use crate::txn_index::AbortedTxn;
 use crate::verification::{Guard, Verification, Verifications};
 use crate::writes::{Unwritten, Write, WriteQueue};
 use crate::{LogConfig, Payload};
-
-/// An interim producer snapshot is written after this many appended bytes. That bounds the replay
-/// after a crash.
-const INTERIM_SNAPSHOT_BYTES: u64 = 16 << 20;
 
 /// A disk failure or an unusable file, which needs an operator's attention.
 #[derive(Debug)]
@@ -227,6 +224,7 @@ pub struct Log {
     /// which belongs to no segment.
     pub(crate) snapshot_bytes: u64,
     pub(crate) interim_snapshot: Option<i64>,
+    pub(crate) skipped_snapshots: SkippedSnapshots,
     /// The producer state as of the previous interim snapshot step.
     pub(crate) earlier_producers: Option<Box<ProducerStates>>,
     /// The cleaner's last pass has compacted everything below this offset.
@@ -445,7 +443,7 @@ impl Log {
                 // after the gap, because after a power loss a gap between segments looks like lost
                 // data.
                 let is_addressable = header.last_offset() - self.next_offset <= i64::from(i32::MAX);
-                self.roll(if is_addressable { self.next_offset } else { header.base_offset }, now)?;
+                self.roll_for_append(if is_addressable { self.next_offset } else { header.base_offset }, now)?;
             }
             at += header.size();
             pending += header.size() as u64;
@@ -547,63 +545,40 @@ impl Log {
             || segment.time_index.is_nearly_full()
     }
 
-    /// Seals the active segment and starts the next one.
+    /// Seals the active segment and starts the next one, with a producer snapshot.
     pub fn roll(&mut self, base_offset: i64, now: Now) -> Result<(), StorageError> {
+        self.start_segment(base_offset, true, now)
+    }
+
+    /// A producer's timestamps can cause a roll for each batch, so the snapshot may be skipped.
+    #[cold]
+    fn roll_for_append(&mut self, base_offset: i64, now: Now) -> Result<(), StorageError> {
+        let with_snapshot = self.is_roll_snapshot_due();
+        self.start_segment(base_offset, with_snapshot, now)
+    }
+
+    fn start_segment(&mut self, base_offset: i64, with_snapshot: bool, now: Now) -> Result<(), StorageError> {
         if self.active().base_offset == base_offset {
             return Ok(());
         }
         self.write_aborts().and_then(|()| self.before_roll(base_offset)).map_err(|e| self.failed(e))?;
         self.producers.end_offset = self.next_offset.max(base_offset);
-        self.write_snapshot(&self.producers)?;
-        let (sealed, result) = (self.active().base_offset, self.active().seal());
-        result.map_err(|e| self.failed(e))?;
+        if with_snapshot {
+            self.write_snapshot(&self.producers)?;
+        }
+        let (sealed, sealed_bytes) = (self.active().base_offset, self.active().size);
+        self.active().seal().map_err(|e| self.failed(e))?;
         let segment = Segment::create(&self.writes, &self.dir, base_offset, &self.config, now.wall_ms);
         let segment = segment.map_err(|e| self.failed(e))?;
         self.segments.insert(base_offset, segment);
         self.active_aborts.clear();
         self.dir_is_dirty = true;
-        self.snapshot_bytes = self.size;
         self.on_rolled(sealed).map_err(|e| self.failed(e))?;
-        self.remove_interim_snapshot()
-    }
-
-    pub(crate) fn write_snapshot(&self, producers: &ProducerStates) -> Result<(), StorageError> {
-        let (path, bytes) = producers.snapshot(&self.dir);
-        self.writes.submit(Write::Snapshot { path, bytes }).map_err(|e| self.failed(e))
-    }
-
-    /// If enough was appended, writes an interim producer snapshot and the pending index entries,
-    /// which shortens recovery.
-    pub(crate) fn maybe_write_interim_snapshot(&mut self) -> Result<(), StorageError> {
-        // Retention shrinks the log, so progress counts from the smaller size.
-        self.snapshot_bytes = self.snapshot_bytes.min(self.size);
-        if self.size - self.snapshot_bytes < INTERIM_SNAPSHOT_BYTES {
-            return Ok(());
+        if with_snapshot {
+            return self.on_roll_snapshot(base_offset);
         }
-        self.write_aborts().map_err(|e| self.failed(e))?;
-        let writes = self.writes.clone();
-        let segment = self.active();
-        let written = segment.time_index.write(&writes).and_then(|()| segment.index.write(&writes));
-        written.map_err(|e| self.failed(e))?;
-        self.snapshot_bytes = self.size;
-        self.producers.end_offset = self.next_offset;
-        // A snapshot keeps one batch per producer, and a replay keeps five. Writing the state of
-        // the previous step makes recovery replay the batches that an active producer may still
-        // retry.
-        let Some(earlier) = self.earlier_producers.replace(Box::new(self.producers.clone())) else { return Ok(()) };
-        self.write_snapshot(&earlier)?;
-        self.remove_interim_snapshot()?;
-        self.interim_snapshot = Some(earlier.end_offset);
+        self.skipped_snapshots.add(sealed_bytes);
         Ok(())
-    }
-
-    pub(crate) fn remove_interim_snapshot(&mut self) -> Result<(), StorageError> {
-        let Some(offset) = self.interim_snapshot.take() else { return Ok(()) };
-        if self.segments.contains_key(&offset) {
-            return Ok(());
-        }
-        let path = self.dir.join(file_name(offset, "snapshot"));
-        self.disk.remove_side_file_later(&path).map_err(|e| self.failed(e))
     }
 
     /// Plans a read from one segment. A read at the end of a sealed segment continues in the next one. This reads headers
@@ -727,6 +702,7 @@ impl Log {
             size: 0,
             snapshot_bytes: 0,
             interim_snapshot: None,
+            skipped_snapshots: SkippedSnapshots::default(),
             earlier_producers: None,
             cleaned_upto: None,
             cleaning: None,

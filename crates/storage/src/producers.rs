@@ -19,6 +19,8 @@ use crate::txn_index::AbortedTxn;
 /// in flight.
 const BATCHES_KEPT: usize = 5;
 const SNAPSHOT_VERSION: i16 = 1;
+const SNAPSHOT_HEADER_BYTES: u64 = 10;
+const SNAPSHOT_ENTRY_BYTES: u64 = 46;
 const NO_SEQUENCE: i32 = -1;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -345,6 +347,10 @@ impl ProducerStates {
 
     pub fn clear(&mut self, end_offset: i64) {
         *self = ProducerStates { end_offset, ..ProducerStates::default() };
+    }
+
+    pub(crate) fn snapshot_len(&self) -> u64 {
+        SNAPSHOT_HEADER_BYTES + self.entries.len() as u64 * SNAPSHOT_ENTRY_BYTES
     }
 
     /// The path and content of `<end offset>.snapshot`, which holds only the last batch of each producer.

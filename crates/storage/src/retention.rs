@@ -233,7 +233,7 @@ impl Log {
         self.disk.remove_side_files_later(&self.dir, Box::new(is_below))
     }
 
-    /// Removes the files whose deletion delay has passed. This is cheap if there is nothing to do.
+    /// Runs the periodic tasks, such as removing the files whose deletion delay has passed.
     pub fn poll(&mut self, now: Now) -> Result<(), StorageError> {
         let due: Vec<_> = self.pending_deletions.extract_if(.., |(due_ms, _)| *due_ms <= now.mono_ms).collect();
         due.iter().try_for_each(|(_, pending)| pending.finish(&*self.disk)).map_err(|e| self.failed(e))?;
@@ -242,7 +242,7 @@ impl Log {
             self.save_requested_start();
             self.epochs.save().map_err(|e| self.failed(e))?;
         }
-        self.maybe_write_interim_snapshot()
+        self.poll_snapshots()
     }
 
     /// Removes expired producers. This visits all producers, so call it only every

@@ -22,6 +22,7 @@ use crate::producers::ProducerStates;
 use crate::scan::Scanner;
 use crate::scrub::{DamagedRange, Defect, RangeId};
 use crate::segment::file_name;
+use crate::snapshots::is_worth_writing;
 use crate::txn_index::{self, AbortedTxn};
 
 /// This file has the first repaired offset and the one after the last until the replay ends. Apache Kafka ignores it.
@@ -345,7 +346,8 @@ impl ProducerReplay {
         if agrees && next_base >= self.repaired.end && self.target.live.as_ref().is_some_and(is_right) {
             return Ok(ReplayStep::Unneeded);
         }
-        if !agrees {
+        let has_file = || self.disk.exists(&self.dir.join(file_name(next_base, "snapshot")));
+        if !agrees && (is_worth_writing(&self.states, self.target.size) || has_file()) {
             let (path, bytes) = self.states.snapshot(&self.dir);
             self.disk.write_atomically(&path, &bytes)?;
         }

@@ -57,7 +57,7 @@ impl DirectoryWrites {
         })
     }
 
-    /// The bytes of records that are not written yet.
+    /// The bytes of records and producer snapshots that are not written yet.
     pub fn queued_bytes(&self) -> u64 {
         self.queued_bytes.load(Ordering::Relaxed)
     }

@@ -35,7 +35,7 @@ enum Status {
 struct State {
     waiting: VecDeque<Write>,
     status: Status,
-    /// The bytes of records in waiting and running writes.
+    /// The bytes of records and producer snapshots in waiting and running writes.
     bytes: u64,
     /// The log end that finished writes have reached, until the log asks for it.
     reached: Option<i64>,
@@ -100,7 +100,8 @@ impl WriteQueue {
         if !self.is_deferred() {
             return write.execute(&*self.disk, &*self.disk);
         }
-        self.enqueue(|waiting| waiting.push_back(write), 0);
+        let bytes = write.queued_bytes();
+        self.enqueue(|waiting| waiting.push_back(write), bytes);
         Ok(())
     }
 
@@ -162,10 +163,11 @@ impl WriteQueue {
                 state.waiting.push_front(write);
                 return result;
             }
-            state.bytes -= write.record_bytes();
+            let bytes = write.queued_bytes();
+            state.bytes -= bytes;
             state.reached = write.end_offset().or(state.reached);
             drop(state);
-            directory.on_written(write.record_bytes());
+            directory.on_written(bytes);
         }
         Ok(())
     }

@@ -171,8 +171,13 @@ impl Write {
         }
     }
 
-    pub fn record_bytes(&self) -> u64 {
-        if let Write::Records(records) = self { records.len } else { 0 }
+    /// The bytes that count towards the length of the queue.
+    pub fn queued_bytes(&self) -> u64 {
+        match self {
+            Write::Records(records) => records.len,
+            Write::Snapshot { bytes, .. } => bytes.len() as u64,
+            _ => 0,
+        }
     }
 
     pub fn end_offset(&self) -> Option<i64> {

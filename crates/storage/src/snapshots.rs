@@ -1,0 +1,116 @@
+//! Decides when a log writes producer snapshots.
+//!
+//! A roll writes one, and an interim snapshot bounds the replay within a segment. A snapshot grows with the number of producers,
+//! so a large one waits until the log has appended as many bytes as it has.
+
+use crate::Log;
+use crate::disposal::SideFiles;
+use crate::log::StorageError;
+use crate::producers::ProducerStates;
+use crate::segment::file_name;
+use crate::writes::Write;
+
+/// An interim producer snapshot is written after this many appended bytes. That bounds the replay
+/// after a crash.
+const INTERIM_SNAPSHOT_BYTES: u64 = 16 << 20;
+/// A snapshot up to this size costs no more than the other files of a segment.
+const SMALL_SNAPSHOT_BYTES: u64 = 16 << 10;
+
+/// The rolls since the last one that wrote a snapshot.
+#[derive(Default)]
+pub(crate) struct SkippedSnapshots {
+    /// The size of the segments that they have sealed.
+    sealed_bytes: u64,
+    /// The next poll writes one snapshot for all of them, because retention and the cleaner may remove their batches.
+    needs_substitute: bool,
+    /// The offset of the last such snapshot.
+    substitute: Option<i64>,
+}
+
+impl SkippedSnapshots {
+    pub fn add(&mut self, sealed_bytes: u32) {
+        self.sealed_bytes += u64::from(sealed_bytes);
+        self.needs_substitute = true;
+    }
+}
+
+/// Whether a snapshot is worth writing if it saves the replay of `log_bytes`.
+pub(crate) fn is_worth_writing(producers: &ProducerStates, log_bytes: u64) -> bool {
+    producers.snapshot_len() <= log_bytes.max(SMALL_SNAPSHOT_BYTES)
+}
+
+impl Log {
+    pub(crate) fn write_snapshot(&self, producers: &ProducerStates) -> Result<(), StorageError> {
+        let (path, bytes) = producers.snapshot(&self.dir);
+        self.writes.submit(Write::Snapshot { path, bytes }).map_err(|e| self.failed(e))
+    }
+
+    // DIFFERS: Kafka writes a producer snapshot at every roll. Here a roll skips one that exceeds both 16 KiB and the segments since
+    // the last one, and a single snapshot at the log end replaces the skipped ones at the next checkpoint.
+    pub(crate) fn is_roll_snapshot_due(&mut self) -> bool {
+        let log_bytes = self.skipped_snapshots.sealed_bytes + u64::from(self.active().size);
+        is_worth_writing(&self.producers, log_bytes)
+    }
+
+    /// A roll has written the snapshot at this offset, which makes the ones that belong to no roll obsolete.
+    pub(crate) fn on_roll_snapshot(&mut self, offset: i64) -> Result<(), StorageError> {
+        self.snapshot_bytes = self.size;
+        let substitute = std::mem::take(&mut self.skipped_snapshots).substitute;
+        substitute.filter(|old| *old != offset).map_or(Ok(()), |old| self.remove_snapshot(old))?;
+        self.remove_interim_snapshot()
+    }
+
+    /// Writes the snapshots that are due.
+    pub(crate) fn poll_snapshots(&mut self) -> Result<(), StorageError> {
+        // Snapshots must not pile up behind a write that has failed.
+        if self.skipped_snapshots.needs_substitute && !self.has_blocked_writes() {
+            self.write_substitute_snapshot()?;
+        }
+        self.maybe_write_interim_snapshot()
+    }
+
+    fn write_substitute_snapshot(&mut self) -> Result<(), StorageError> {
+        self.write_aborts().map_err(|e| self.failed(e))?;
+        self.producers.end_offset = self.next_offset;
+        self.write_snapshot(&self.producers)?;
+        self.skipped_snapshots.needs_substitute = false;
+        let previous = self.skipped_snapshots.substitute.replace(self.next_offset);
+        previous.filter(|old| *old != self.next_offset).map_or(Ok(()), |old| self.remove_snapshot(old))
+    }
+
+    /// If enough was appended, writes an interim producer snapshot and the pending index entries,
+    /// which shortens recovery.
+    fn maybe_write_interim_snapshot(&mut self) -> Result<(), StorageError> {
+        // Retention shrinks the log, so progress counts from the smaller size.
+        self.snapshot_bytes = self.snapshot_bytes.min(self.size);
+        let appended = self.size - self.snapshot_bytes;
+        if appended < INTERIM_SNAPSHOT_BYTES || !is_worth_writing(&self.producers, appended) {
+            return Ok(());
+        }
+        self.write_aborts().map_err(|e| self.failed(e))?;
+        let writes = self.writes.clone();
+        let segment = self.active();
+        let written = segment.time_index.write(&writes).and_then(|()| segment.index.write(&writes));
+        written.map_err(|e| self.failed(e))?;
+        self.snapshot_bytes = self.size;
+        self.producers.end_offset = self.next_offset;
+        // A snapshot keeps one batch per producer, and a replay keeps five. Writing the state of
+        // the previous step makes recovery replay the batches that an active producer may still
+        // retry.
+        let Some(earlier) = self.earlier_producers.replace(Box::new(self.producers.clone())) else { return Ok(()) };
+        self.write_snapshot(&earlier)?;
+        self.remove_interim_snapshot()?;
+        self.interim_snapshot = Some(earlier.end_offset);
+        Ok(())
+    }
+
+    pub(crate) fn remove_interim_snapshot(&mut self) -> Result<(), StorageError> {
+        let interim = self.interim_snapshot.take().filter(|offset| !self.segments.contains_key(offset));
+        interim.map_or(Ok(()), |offset| self.remove_snapshot(offset))
+    }
+
+    fn remove_snapshot(&self, offset: i64) -> Result<(), StorageError> {
+        let path = self.dir.join(file_name(offset, "snapshot"));
+        self.disk.remove_side_file_later(&path).map_err(|e| self.failed(e))
+    }
+}

@@ -1,0 +1,66 @@
+//! Tests that producers and readers cannot make a log hold or write much more than its records.
+
+use protocol::wire::Uuid;
+
+use super::*;
+use crate::DirectoryWrites;
+
+const WEEK_MS: i64 = 7 * 24 * 3_600_000;
+
+fn add_producers(log: &mut Log, count: i64) {
+    (0..count).for_each(|id| _ = log.append_as_leader(&batch(id, 0, 1, 0), 0, CLIENT, NOW).expect("a new producer"));
+}
+
+/// Appends one batch for each of these weeks from now, and each rolls the segment.
+fn append_weekly(log: &mut Log, weeks: std::ops::Range<i64>) {
+    for week in weeks {
+        let spec = BatchSpec { producer_id: 0, producer_epoch: 0, base_sequence: week as i32, ..BatchSpec::default() };
+        let mut builder = BatchBuilder::new(spec);
+        builder.append(NOW.wall_ms + week * (WEEK_MS + 1), None, None, &[]);
+        log.append_as_leader(&builder.build(), 0, CLIENT, NOW).expect("the next sequence");
+    }
+}
+
+fn snapshots(disk: &MemDisk) -> Vec<Vec<u8>> {
+    disk.files_with(Path::new(DIR), ".snapshot")
+}
+
+#[test]
+fn rolls_by_timestamp_write_no_more_snapshots_than_records() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    add_producers(&mut log, 1_000);
+    append_weekly(&mut log, 1..51);
+    assert_eq!((log.segment_count(), snapshots(&disk).len()), (51, 1));
+    assert_eq!(snapshots(&disk)[0].len() as u64, log.producers.snapshot_len());
+    let restarted = open(&disk.copy(), &LogConfig::default(), Evidence::Unknown);
+    assert!(restarted.producers.agrees_with(&log.producers, i64::MIN));
+    for week in 51..55 {
+        log.poll(NOW).expect("memory");
+        assert_eq!(snapshots(&disk).len(), 2, "each substitute replaces the previous one");
+        append_weekly(&mut log, week..week + 1);
+    }
+}
+
+#[test]
+fn producers_outlive_their_segments_although_the_rolls_have_skipped_their_snapshots() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    add_producers(&mut log, 1_000);
+    append_weekly(&mut log, 1..5);
+    log.set_log_start(log.end_offset() - 1, NOW).and_then(|()| log.poll(NOW)).expect("memory");
+    assert_eq!(open(&disk.copy(), &LogConfig::default(), Evidence::SameBoot).producers.entries().len(), 1_000);
+}
+
+#[test]
+fn a_queued_snapshot_counts_towards_the_queue() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    add_producers(&mut log, 100);
+    let directory = DirectoryWrites::new(&Backlog::new(Arc::new(disk), &[]), Path::new("/logs"), 0);
+    log.defer_writes(&directory, (Uuid::ZERO, 0));
+    log.roll(log.end_offset(), NOW).expect("memory");
+    assert_eq!(directory.queued_bytes(), log.producers.snapshot_len());
+    directory.take_work(false).run();
+    assert_eq!(directory.queued_bytes(), 0);
+}
