@@ -28,7 +28,7 @@ use crate::quarantine::Entry;
 use crate::rebuild::PendingReplay;
 use crate::scrub::ScrubState;
 use crate::segment::{Segment, file_name};
-use crate::snapshots::SkippedSnapshots;
+use crate::snapshots::{HeldSnapshot, SkippedSnapshots};
 use crate::txn_index::AbortedTxn;
 use crate::verification::{Guard, Verification, Verifications};
 use crate::writes::{Unwritten, Write, WriteQueue};
@@ -225,8 +225,7 @@ pub struct Log {
     pub(crate) snapshot_bytes: u64,
     pub(crate) interim_snapshot: Option<i64>,
     pub(crate) skipped_snapshots: SkippedSnapshots,
-    /// The producer state as of the previous interim snapshot step.
-    pub(crate) earlier_producers: Option<Box<ProducerStates>>,
+    pub(crate) held_snapshot: Option<Box<HeldSnapshot>>,
     /// The cleaner's last pass has compacted everything below this offset.
     pub(crate) cleaned_upto: Option<i64>,
     /// The cancellation flag of the running cleaner pass.
@@ -703,7 +702,7 @@ impl Log {
             snapshot_bytes: 0,
             interim_snapshot: None,
             skipped_snapshots: SkippedSnapshots::default(),
-            earlier_producers: None,
+            held_snapshot: None,
             cleaned_upto: None,
             cleaning: None,
         }

@@ -17,7 +17,7 @@ impl Log {
         self.producers = original.producers.clone();
         self.producers.end_offset = self.next_offset;
         self.verifications = std::mem::take(&mut original.verifications);
-        self.earlier_producers = None;
+        self.held_snapshot = None;
         let (path, bytes) = self.producers.snapshot(&self.dir);
         self.disk.replace_later(&path, bytes).map_err(|e| self.failed(e))?;
         let offset = self.next_offset;

@@ -242,7 +242,7 @@ impl Log {
             self.save_requested_start();
             self.epochs.save().map_err(|e| self.failed(e))?;
         }
-        self.poll_snapshots()
+        self.poll_snapshots(now)
     }
 
     /// Removes expired producers. This visits all producers, so call it only every

@@ -3,6 +3,8 @@
 //! A roll writes one, and an interim snapshot bounds the replay within a segment. A snapshot grows with the number of producers,
 //! so a large one waits until the log has appended as many bytes as it has.
 
+use protocol::time::Now;
+
 use crate::Log;
 use crate::disposal::SideFiles;
 use crate::log::StorageError;
@@ -15,6 +17,16 @@ use crate::writes::Write;
 const INTERIM_SNAPSHOT_BYTES: u64 = 16 << 20;
 /// A snapshot up to this size costs no more than the other files of a segment.
 const SMALL_SNAPSHOT_BYTES: u64 = 16 << 10;
+/// Clients give up on a batch sooner than this; `delivery.timeout.ms` defaults to two minutes in Java and to five in librdkafka.
+const HOLD_MS: i64 = 6 * 60_000;
+
+/// An interim snapshot stays in memory until the next one is taken, or for [`HOLD_MS`]. A snapshot keeps one batch per producer,
+/// and a replay keeps five, so recovery should replay the batches that an active producer may still retry.
+pub(crate) struct HeldSnapshot {
+    offset: i64,
+    bytes: Vec<u8>,
+    due_ms: i64,
+}
 
 /// The rolls since the last one that wrote a snapshot.
 #[derive(Default)]
@@ -54,19 +66,22 @@ impl Log {
 
     /// A roll has written the snapshot at this offset, which makes the ones that belong to no roll obsolete.
     pub(crate) fn on_roll_snapshot(&mut self, offset: i64) -> Result<(), StorageError> {
-        self.snapshot_bytes = self.size;
+        (self.snapshot_bytes, self.held_snapshot) = (self.size, None);
         let substitute = std::mem::take(&mut self.skipped_snapshots).substitute;
         substitute.filter(|old| *old != offset).map_or(Ok(()), |old| self.remove_snapshot(old))?;
         self.remove_interim_snapshot()
     }
 
     /// Writes the snapshots that are due.
-    pub(crate) fn poll_snapshots(&mut self) -> Result<(), StorageError> {
+    pub(crate) fn poll_snapshots(&mut self, now: Now) -> Result<(), StorageError> {
         // Snapshots must not pile up behind a write that has failed.
         if self.skipped_snapshots.needs_substitute && !self.has_blocked_writes() {
             self.write_substitute_snapshot()?;
         }
-        self.maybe_write_interim_snapshot()
+        if self.held_snapshot.as_ref().is_some_and(|held| held.due_ms <= now.mono_ms) {
+            self.write_held_snapshot()?;
+        }
+        self.maybe_take_interim_snapshot(now)
     }
 
     fn write_substitute_snapshot(&mut self) -> Result<(), StorageError> {
@@ -78,9 +93,9 @@ impl Log {
         previous.filter(|old| *old != self.next_offset).map_or(Ok(()), |old| self.remove_snapshot(old))
     }
 
-    /// If enough was appended, writes an interim producer snapshot and the pending index entries,
+    /// If enough was appended, takes an interim producer snapshot and writes the pending index entries,
     /// which shortens recovery.
-    fn maybe_write_interim_snapshot(&mut self) -> Result<(), StorageError> {
+    fn maybe_take_interim_snapshot(&mut self, now: Now) -> Result<(), StorageError> {
         // Retention shrinks the log, so progress counts from the smaller size.
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
         let appended = self.size - self.snapshot_bytes;
@@ -94,14 +109,25 @@ impl Log {
         written.map_err(|e| self.failed(e))?;
         self.snapshot_bytes = self.size;
         self.producers.end_offset = self.next_offset;
-        // A snapshot keeps one batch per producer, and a replay keeps five. Writing the state of
-        // the previous step makes recovery replay the batches that an active producer may still
-        // retry.
-        let Some(earlier) = self.earlier_producers.replace(Box::new(self.producers.clone())) else { return Ok(()) };
-        self.write_snapshot(&earlier)?;
-        self.remove_interim_snapshot()?;
-        self.interim_snapshot = Some(earlier.end_offset);
+        self.write_held_snapshot()?;
+        let (_, bytes) = self.producers.snapshot(&self.dir);
+        let (offset, due_ms) = (self.next_offset, now.mono_ms + HOLD_MS);
+        self.held_snapshot = Some(Box::new(HeldSnapshot { offset, bytes, due_ms }));
         Ok(())
+    }
+
+    fn write_held_snapshot(&mut self) -> Result<(), StorageError> {
+        let Some(held) = self.held_snapshot.take().filter(|held| held.offset >= self.log_start) else { return Ok(()) };
+        let path = self.dir.join(file_name(held.offset, "snapshot"));
+        self.writes.submit(Write::Snapshot { path, bytes: held.bytes }).map_err(|e| self.failed(e))?;
+        self.remove_interim_snapshot()?;
+        self.interim_snapshot = Some(held.offset);
+        Ok(())
+    }
+
+    /// The memory of the interim snapshot that is not written yet.
+    pub fn held_snapshot_bytes(&self) -> usize {
+        self.held_snapshot.as_ref().map_or(0, |held| held.bytes.len())
     }
 
     pub(crate) fn remove_interim_snapshot(&mut self) -> Result<(), StorageError> {

@@ -224,7 +224,7 @@ impl Log {
         self.trim_damage();
         self.unwritten_aborts.clear();
         self.producers.clear(offset);
-        self.earlier_producers = None;
+        self.held_snapshot = None;
         self.remove_snapshots(i64::MAX)
     }
 

@@ -10,7 +10,8 @@ const PRODUCER_BYTES: usize = 256;
 /// A partition always accepts this many ids, so that other partitions cannot lock out its producers.
 const GUARANTEED_IDS: usize = 1_000;
 
-/// The ids of all replicas at the last count, and those that producers have added since.
+/// The ids of all replicas at the last count, and those that producers have added since. A snapshot in memory counts
+/// as the ids that would take as much.
 #[derive(Clone, Copy, Default)]
 pub(crate) struct ProducerMemory {
     ids: usize,
@@ -23,7 +24,8 @@ impl ProducerMemory {
             true => partition.log().producers().entries().len(),
             false => partition.log().producer_id_count(),
         };
-        ProducerMemory { ids: partitions.map(ids).sum() }
+        let snapshot_ids = |partition: &Partition| partition.log().held_snapshot_bytes() / PRODUCER_BYTES;
+        ProducerMemory { ids: partitions.map(|partition| ids(partition) + snapshot_ids(partition)).sum() }
     }
 
     pub fn bytes(self) -> usize {

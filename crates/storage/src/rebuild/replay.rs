@@ -192,7 +192,7 @@ impl Log {
             return Ok(());
         }
         // The next start must not load an older snapshot.
-        (self.producers.end_offset, self.earlier_producers) = (self.next_offset, None);
+        (self.producers.end_offset, self.held_snapshot) = (self.next_offset, None);
         self.write_snapshot(&self.producers)?;
         if self.interim_snapshot != Some(self.next_offset) {
             self.remove_interim_snapshot()?;

@@ -44,7 +44,7 @@ impl Log {
             }
         }
         self.snapshot_bytes = self.size;
-        self.earlier_producers = None;
+        self.held_snapshot = None;
         self.producers = states;
         self.restore_recent_batches()?;
         self.begin_abort_replay();

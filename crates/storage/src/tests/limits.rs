@@ -64,3 +64,15 @@ fn a_queued_snapshot_counts_towards_the_queue() {
     directory.take_work(false).run();
     assert_eq!(directory.queued_bytes(), 0);
 }
+
+#[test]
+fn an_interim_snapshot_is_held_encoded_and_only_while_producers_may_retry() {
+    let disk = MemDisk::new();
+    let mut log = create(&disk, LogConfig::default());
+    add_producers(&mut log, 100);
+    log.append_as_leader(&batch(-1, -1, 1, 16 << 20), 0, CLIENT, NOW).expect("memory");
+    log.poll(NOW).expect("memory");
+    assert_eq!((log.held_snapshot_bytes() as u64, snapshots(&disk).len()), (log.producers.snapshot_len(), 0));
+    log.poll(Now { mono_ms: 600_000, ..NOW }).expect("memory");
+    assert_eq!((log.held_snapshot_bytes(), snapshots(&disk).len()), (0, 1));
+}
