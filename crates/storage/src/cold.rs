@@ -1,5 +1,6 @@
 //! Reads that may wait for the disk. A worker runs them on detached copies of the segments, which share the open files but
-//! no state with the log. [`Log::finish_read`] takes the result, and keeps the indexes that the worker has loaded.
+//! no state with the log. A file that a worker opens stays open only until its records are sent.
+//! [`Log::finish_read`] takes the result, and keeps the indexes that the worker has loaded.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -137,6 +138,8 @@ impl ColdRead {
             if kept_bytes < KEPT_BYTES_MAX {
                 read.answer = read.run();
             }
+            // Closing a file can wait for the disk too, so only a plan without its bytes takes one back to the node.
+            read.segments.values_mut().for_each(|segment| segment.close());
             if let Ok(ReadAnswer::Records(records)) = &read.answer {
                 kept_bytes += records.plan.loaded.as_ref().map_or(0, Vec::len);
             }

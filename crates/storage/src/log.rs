@@ -108,6 +108,7 @@ impl fmt::Display for AppendError {
 /// A byte range of a segment file. If there is nothing to read, `len` is 0.
 #[derive(Clone)]
 pub struct ReadPlan {
+    /// This is `None` if the plan is empty or has its bytes.
     pub file: Option<FileRef>,
     pub at: u64,
     pub len: u32,

@@ -242,6 +242,7 @@ impl Log {
             self.save_requested_start();
             self.epochs.save().map_err(|e| self.failed(e))?;
         }
+        self.release_idle_segments().map_err(|e| self.failed(e))?;
         self.poll_snapshots(now)
     }
 

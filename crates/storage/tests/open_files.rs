@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
 use storage::real::RealDisk;
-use storage::{AppendOrigin, Evidence, Log, LogConfig, OpenOptions, Verification};
+use storage::{AppendOrigin, ColdRead, Evidence, Log, LogConfig, OpenOptions, ReadAnswer, RecordQuery, Verification};
 
 const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_100_000 };
 
@@ -63,5 +63,32 @@ fn a_log_of_many_segments_has_the_last_two_open() {
     // A closed segment can still be read.
     let first = log.read(0, 1 << 20, true, None).expect("in range").bytes().expect("there");
     assert!(!first.is_empty());
+    (0..2).for_each(|_| log.poll(NOW).expect("a disk that works"));
+    assert_eq!(open_below(&dir), 1, "idle segments are closed");
+    std::fs::remove_dir_all(dir).expect("ours");
+}
+
+#[test]
+fn readers_of_an_old_segment_share_one_descriptor_and_close_it() {
+    let dir = scratch("readers");
+    let mut log = open(&dir, &LogConfig { segment_bytes: 30_000, ..LogConfig::default() }, Evidence::CleanShutdown);
+    for n in 0..10 {
+        let mut builder = BatchBuilder::new(BatchSpec::default());
+        builder.append(n, None, Some(&[b'x'; 20_000]), &[]);
+        log.append_as_leader(&builder.build(), 0, AppendOrigin::Internal, NOW).expect("free space");
+    }
+    let mut read = |offset| {
+        let query = RecordQuery { offset, upto: i64::MAX, bytes_max: 1, with_aborted: false, with_bytes: false };
+        let mut reads = [log.cold_read(query).expect("in range")];
+        ColdRead::run_all(&mut reads);
+        let [read] = reads;
+        let Ok(ReadAnswer::Records(records)) = log.finish_read(read) else { panic!("no records at {offset}") };
+        records
+    };
+    let unsent: Vec<_> = (0..5).map(|_| read(0)).collect();
+    assert!(open_below(&dir) <= 3);
+    drop(unsent);
+    (0..10).for_each(|offset| drop(read(offset)));
+    assert_eq!(open_below(&dir), 2);
     std::fs::remove_dir_all(dir).expect("ours");
 }

@@ -97,7 +97,7 @@ impl Replicas {
         }
         // The fetch keeps the positions to count from, and reads again once there is enough.
         for records in wait.loaded.values_mut().flatten() {
-            (records.plan.len, records.plan.loaded) = (0, None);
+            (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
         }
         self.fetches.add(wait);
     }

@@ -27,7 +27,7 @@ impl Segment {
     pub(crate) fn detach(&self, offset: i64, timestamp: Option<i64>) -> Box<Segment> {
         Box::new(Segment {
             writes: WriteQueue::discarding(self.writes.disk().clone()),
-            file: self.file.clone(),
+            file: self.file.for_reader(),
             index: self.index.excerpt(|entry| entry.offset <= offset),
             time_index: self.time_index.excerpt(|entry| timestamp.is_none_or(|wanted| entry.timestamp < wanted)),
             age_check: None,
@@ -122,6 +122,7 @@ impl Segment {
         }
         let len = (at - from) as u32;
         let loaded = (kept.len() == len as usize).then_some(kept);
-        Ok(((len > 0).then_some(ReadPlan { file: Some(file), at: from, len, base_offset, loaded }), damage))
+        let file = loaded.is_none().then_some(file);
+        Ok(((len > 0).then_some(ReadPlan { file, at: from, len, base_offset, loaded }), damage))
     }
 }

@@ -2,6 +2,7 @@
 
 mod cached_batches;
 mod detached;
+mod idle;
 mod search;
 
 use std::collections::VecDeque;
@@ -91,6 +92,8 @@ pub struct Segment {
     tail: VecDeque<TailBatch>,
     /// The offset after the last transactional batch that this process has noted.
     transactions_end: i64,
+    /// The segment was sealed or searched since the last poll.
+    was_used: bool,
 }
 
 /// The files of a segment, in the order in which Kafka renames them. The last one often does not
@@ -161,6 +164,7 @@ impl Segment {
             modified_ms: now_ms,
             tail: VecDeque::new(),
             transactions_end: 0,
+            was_used: false,
         }))
     }
 
@@ -195,6 +199,7 @@ impl Segment {
             created_ms: now_ms,
             tail: VecDeque::new(),
             transactions_end: 0,
+            was_used: false,
         }))
     }
 
@@ -335,6 +340,7 @@ impl Segment {
     /// Ends appends: adds the largest timestamp to the time index and trims the files to their
     /// contents.
     pub fn seal(&mut self) -> io::Result<()> {
+        self.was_used = true;
         if let Some(max) = self.max_timestamp {
             self.time_index.maybe_append(&self.writes, max)?;
         }
@@ -430,6 +436,7 @@ impl Segment {
 
     /// Loads the offset index if necessary, and rebuilds it if it is unusable.
     pub fn load_index(&mut self) -> io::Result<()> {
+        self.was_used = true;
         let is_loaded = self.index.is_loaded() || self.index.load(&**self.writes.disk());
         let is_usable = is_loaded && self.index.last().is_none_or(|last| last.at < self.size.max(1));
         if is_usable { Ok(()) } else { self.rebuild_indexes() }

@@ -103,8 +103,8 @@ impl Log {
         while let Some((sealed, _)) = self.unwritten.rolls.pop_front_if(|(_, done)| done.get().is_some()) {
             let active = self.active().base_offset;
             self.segments.get_mut(&sealed).filter(|_| sealed < active).into_iter().for_each(|segment| segment.retire());
-            // The segment that was just sealed stays open for readers that lag a little.
-            self.segments.range_mut(..sealed).try_for_each(|(_, segment)| segment.close_later())?;
+            // The segment that was just sealed stays open for its flush, until it is idle or the next one is sealed.
+            self.segments.range_mut(..sealed).next_back().map_or(Ok(()), |(_, segment)| segment.close_later())?;
         }
         self.unwritten.deletion.take().map_or(Ok(()), |(reason, now)| self.delete_hidden_segments(reason, now))
     }

@@ -3,10 +3,11 @@
 use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
-use std::sync::{Arc, OnceLock};
+use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use super::lock;
 use crate::Payload;
-use crate::disk::{Disk, FileRef, OpenMode};
+use crate::disk::{Disk, DiskFile, FileRef, OpenMode};
 use crate::disposal::{self, Deletion, SideFiles};
 use crate::txn_index::{self, AbortedTxn};
 
@@ -19,11 +20,25 @@ const PROMPT_BYTES_MAX: u64 = 2 << 20;
 pub(crate) struct SegmentFile {
     pub path: PathBuf,
     file: OnceLock<FileRef>,
+    /// A worker's copy opens the file through the log's value.
+    origin: Option<Arc<SegmentFile>>,
+    /// The descriptor that the copies and their read plans share. It closes with the last of them.
+    readers: Mutex<Option<Weak<dyn DiskFile>>>,
 }
 
 impl SegmentFile {
     pub fn new(path: PathBuf, file: Option<FileRef>) -> Arc<SegmentFile> {
-        Arc::new(SegmentFile { path, file: file.map_or_else(OnceLock::new, OnceLock::from) })
+        let file = file.map_or_else(OnceLock::new, OnceLock::from);
+        Arc::new(SegmentFile { path, file, origin: None, readers: Mutex::default() })
+    }
+
+    /// Returns a copy whose reads leave no descriptor in this value. A node may have more segments than descriptors.
+    pub fn for_reader(self: &Arc<Self>) -> Arc<SegmentFile> {
+        if self.opened().is_some() {
+            return self.clone();
+        }
+        let (path, origin) = (self.path.clone(), Some(self.clone()));
+        Arc::new(SegmentFile { path, file: OnceLock::new(), origin, readers: Mutex::default() })
     }
 
     pub fn opened(&self) -> Option<&FileRef> {
@@ -33,8 +48,27 @@ impl SegmentFile {
     pub fn open(&self, disk: &dyn Disk) -> io::Result<&FileRef> {
         match self.file.get() {
             Some(file) => Ok(file),
-            None => disk.open(&self.path, OpenMode::ReadWrite).map(|file| self.file.get_or_init(|| file)),
+            None => self.open_unopened(disk),
         }
+    }
+
+    #[cold]
+    fn open_unopened(&self, disk: &dyn Disk) -> io::Result<&FileRef> {
+        let file = match &self.origin {
+            Some(origin) => origin.open_for_readers(disk)?,
+            None => disk.open(&self.path, OpenMode::ReadWrite)?,
+        };
+        Ok(self.file.get_or_init(|| file))
+    }
+
+    fn open_for_readers(&self, disk: &dyn Disk) -> io::Result<FileRef> {
+        let shared = lock(&self.readers).as_ref().and_then(Weak::upgrade);
+        if let Some(file) = shared {
+            return Ok(file);
+        }
+        let file = disk.open(&self.path, OpenMode::ReadWrite)?;
+        *lock(&self.readers) = Some(Arc::downgrade(&file));
+        Ok(file)
     }
 
     fn create(&self, disk: &dyn Disk) -> io::Result<()> {
