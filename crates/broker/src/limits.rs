@@ -66,6 +66,11 @@ impl MemoryBudget {
         self.0 / 32
     }
 
+    /// The indexes of sealed segments that are being read.
+    pub(crate) fn indexes(self) -> usize {
+        self.0 / 32
+    }
+
     /// Share sessions and the state of their partitions.
     pub fn share_partitions(self) -> usize {
         self.0 / 16

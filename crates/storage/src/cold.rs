@@ -131,6 +131,16 @@ impl ColdRead {
         ColdRead { with_headers: true, with_runs, ..self }
     }
 
+    /// The memory of the indexes that [`Log::finish_read`] may keep.
+    pub fn index_bytes(&self) -> usize {
+        self.segments.values().map(|segment| segment.index_bytes()).sum()
+    }
+
+    /// Keeps the indexes that the worker has loaded out of the log's memory. The next read loads them again.
+    pub fn drop_indexes(&mut self) {
+        self.segments.values_mut().for_each(|segment| segment.drop_loaded_indexes());
+    }
+
     /// Runs the reads in order. Those beyond the limit of memory get no answer.
     pub fn run_all(reads: &mut [ColdRead]) {
         let mut kept_bytes = 0;

@@ -92,28 +92,52 @@ pub struct Index<E> {
     entries: Vec<E>,
     written: usize,
     entries_max: usize,
-    /// False until the file has been read. Sealed segments load their indexes on demand.
+    /// False until the file has been read. Sealed segments load their indexes on demand, and unload them when they are idle.
     is_loaded: bool,
+    /// The entries are only a few of a loaded index.
+    is_excerpt: bool,
 }
 
 impl<E: IndexEntry> Index<E> {
     pub fn create(writes: &Arc<WriteQueue>, path: &Path, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
         writes.submit(Write::ResizeIndex { path: path.to_owned(), keep: 0, len: (entries_max * E::SIZE) as u64 })?;
-        Ok(Self { path: path.into(), base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: true })
+        Ok(Self { is_loaded: true, ..Self::unloaded(path, base_offset, bytes_max) })
     }
 
     /// Creates an index for an existing file without reading it.
     pub fn unloaded(path: &Path, base_offset: i64, bytes_max: u64) -> Self {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
-        Self { path: path.into(), base_offset, entries: Vec::new(), written: 0, entries_max, is_loaded: false }
+        let (path, entries) = (path.into(), Vec::new());
+        Self { path, base_offset, entries, written: 0, entries_max, is_loaded: false, is_excerpt: false }
+    }
+
+    /// Frees the entries if the file has them all. An empty index stays loaded, which shows that its segment has no timestamps.
+    pub fn unload(&mut self) {
+        if !self.entries.is_empty() && self.written == self.entries.len() {
+            (self.entries, self.written, self.is_loaded, self.is_excerpt) = (Vec::new(), 0, false, false);
+        }
+    }
+
+    pub fn heap_bytes(&self) -> usize {
+        if self.is_excerpt { 0 } else { self.entries.capacity() * size_of::<E>() }
+    }
+
+    /// Whether all entries are in memory.
+    pub fn is_complete(&self) -> bool {
+        self.is_loaded && !self.is_excerpt
     }
 
     /// A copy with the last few entries for which `is_before` holds. The copy of an unloaded index reads the whole file.
     pub fn excerpt(&self, is_before: impl Fn(&E) -> bool) -> Self {
         let before = &self.entries[..self.entries.partition_point(is_before)];
         let entries = before[before.len().saturating_sub(EXCERPT_ENTRIES)..].to_vec();
-        Self { path: self.path.clone(), written: entries.len(), entries, ..*self }
+        Self { path: self.path.clone(), written: entries.len(), entries, is_excerpt: self.is_loaded, ..*self }
+    }
+
+    /// A copy that reads the whole file.
+    pub fn unloaded_copy(&self) -> Self {
+        Self { path: self.path.clone(), entries: Vec::new(), written: 0, is_loaded: false, is_excerpt: false, ..*self }
     }
 
     pub fn mark_unwritten(&mut self) {
@@ -128,10 +152,11 @@ impl<E: IndexEntry> Index<E> {
     /// It stops at the padding, which is 10 MB in each of the two active indexes of perhaps
     /// thousands of partitions.
     pub fn load(&mut self, disk: &dyn Disk) -> bool {
-        let Some(entries) = self.read_entries(disk) else { return false };
+        let Some(mut entries) = self.read_entries(disk) else { return false };
+        entries.shrink_to_fit();
         self.written = entries.len();
         self.entries = entries;
-        self.is_loaded = true;
+        (self.is_loaded, self.is_excerpt) = (true, false);
         true
     }
 
@@ -189,7 +214,7 @@ impl<E: IndexEntry> Index<E> {
     pub fn clear(&mut self) {
         self.entries.clear();
         self.written = 0;
-        self.is_loaded = true;
+        (self.is_loaded, self.is_excerpt) = (true, false);
     }
 
     pub fn last(&self) -> Option<&E> {

@@ -221,6 +221,7 @@ pub struct Log {
     /// The offset up to which the latest flush covers the log. A truncation lowers it.
     pub(crate) flushing_upto: i64,
     pub(crate) size: u64,
+    pub(crate) sealed_index_bytes: usize,
     /// The log's size at the last producer snapshot, and the offset of the last interim snapshot,
     /// which belongs to no segment.
     pub(crate) snapshot_bytes: u64,
@@ -700,6 +701,7 @@ impl Log {
             quarantined: Vec::new(),
             flushing_upto: 0,
             size: 0,
+            sealed_index_bytes: 0,
             snapshot_bytes: 0,
             interim_snapshot: None,
             skipped_snapshots: SkippedSnapshots::default(),

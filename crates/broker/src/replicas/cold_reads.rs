@@ -13,7 +13,7 @@ use super::searches::{Search, SearchQueue, SearchStep};
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
-use crate::limits::ClientKey;
+use crate::limits::{ClientKey, MemoryBudget};
 
 /// A directory whose oldest read has run for this long counts as stalled.
 pub(super) const STALLED_READ_MS: i64 = 500;
@@ -63,6 +63,8 @@ pub(super) struct ColdReads {
     running: BTreeMap<(usize, u64), i64>,
     /// By directory. A waiting search counts as one part of its operation.
     searches: BTreeMap<usize, SearchQueue>,
+    /// The memory of sealed segments' indexes at the last count, and what reads have added since.
+    index_bytes: usize,
 }
 
 impl ColdReads {
@@ -180,12 +182,20 @@ impl Replicas {
         }
     }
 
+    pub(super) fn count_indexes(&mut self) {
+        self.reads.index_bytes = self.all.values().map(|replica| replica.partition.log().sealed_index_bytes()).sum();
+    }
+
     fn finish_read(
         &mut self,
         key: PartitionKey,
-        read: ColdRead,
+        mut read: ColdRead,
         world: &World<'_>,
     ) -> Option<Result<ReadAnswer, ErrorCode>> {
+        match self.reads.index_bytes + read.index_bytes() {
+            bytes if bytes <= MemoryBudget::of(world.config).indexes() => self.reads.index_bytes = bytes,
+            _ => read.drop_indexes(),
+        }
         // The logs of a stopping broker take no more writes, not even of rebuilt indexes.
         let log = self.all.get_mut(&key).filter(|_| self.is_published)?.partition.log_mut();
         let result = log.finish_read(read);

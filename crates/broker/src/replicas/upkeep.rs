@@ -142,6 +142,7 @@ impl Replicas {
             self.collect_suspects();
             self.flush_largest_tails(world.now);
             self.finish_deletions(world);
+            self.count_indexes();
             self.reopen_replicas(world);
         }
         if self.retention.is_due(world.now) {

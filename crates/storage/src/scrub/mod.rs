@@ -399,7 +399,8 @@ impl Log {
     fn write_indexes(&mut self, base: i64) -> io::Result<()> {
         let is_active = self.segment_end(base) == i64::MAX;
         let segment = self.segments.get_mut(&base).expect("the caller has changed it");
-        if is_active { segment.activate() } else { segment.seal() }
+        // The segment counts as unsealed until the files are written, so it keeps its indexes in memory until then.
+        if is_active { segment.activate() } else { segment.seal().and_then(|()| self.on_rolled(base)) }
     }
 
     /// Asks for a rebuild, because the range cannot be repaired in place.

@@ -25,16 +25,29 @@ impl Segment {
     /// A copy that can search for `offset`, or for `timestamp` from there. It takes only that part of a loaded index, and
     /// it writes nothing.
     pub(crate) fn detach(&self, offset: i64, timestamp: Option<i64>) -> Box<Segment> {
+        // Without the time index, the caller cannot know the offset at which a search by timestamp begins.
+        let knows_offset = timestamp.is_none() || self.time_index.is_loaded();
         Box::new(Segment {
             writes: WriteQueue::discarding(self.writes.disk().clone()),
             file: self.file.for_reader(),
-            index: self.index.excerpt(|entry| entry.offset <= offset),
+            index: match knows_offset {
+                true => self.index.excerpt(|entry| entry.offset <= offset),
+                false => self.index.unloaded_copy(),
+            },
             time_index: self.time_index.excerpt(|entry| timestamp.is_none_or(|wanted| entry.timestamp < wanted)),
             age_check: None,
             tombstone_bytes: None,
+            was_used: false,
             tail: VecDeque::from_iter(self.cached_batch(offset).filter(|_| timestamp.is_none())),
             ..*self
         })
+    }
+
+    /// Makes a detached copy give back no index entries, unless it has rebuilt them.
+    pub(crate) fn drop_loaded_indexes(&mut self) {
+        if !self.writes.has_discarded() {
+            self.unload_indexes();
+        }
     }
 
     /// Keeps what a detached copy has read. Returns whether it has rebuilt the indexes, whose files are then due.
@@ -45,12 +58,19 @@ impl Segment {
             detached.time_index.mark_unwritten();
             self.time_source = detached.time_source;
         }
-        if is_rebuilt || !self.index.is_loaded() {
+        // The segment may have unloaded an index of which the copy has only an excerpt.
+        if is_rebuilt || (!self.index.is_loaded() && detached.index.is_complete()) {
             self.index = detached.index;
         }
-        if is_rebuilt || !self.time_index.is_loaded() {
+        if is_rebuilt {
             (self.time_index, self.max_timestamp) = (detached.time_index, detached.max_timestamp);
+        } else if !self.time_index.is_loaded() {
+            self.max_timestamp = self.max_timestamp.or(detached.max_timestamp);
+            if detached.time_index.is_complete() {
+                self.time_index = detached.time_index;
+            }
         }
+        self.was_used |= detached.was_used;
         is_rebuilt
     }
 

@@ -3,7 +3,7 @@
 use protocol::wire::Uuid;
 
 use super::*;
-use crate::DirectoryWrites;
+use crate::{ColdRead, DirectoryWrites, ReadAnswer, RecordQuery};
 
 const WEEK_MS: i64 = 7 * 24 * 3_600_000;
 
@@ -75,4 +75,57 @@ fn an_interim_snapshot_is_held_encoded_and_only_while_producers_may_retry() {
     assert_eq!((log.held_snapshot_bytes() as u64, snapshots(&disk).len()), (log.producers.snapshot_len(), 0));
     log.poll(Now { mono_ms: 600_000, ..NOW }).expect("memory");
     assert_eq!((log.held_snapshot_bytes(), snapshots(&disk).len()), (0, 1));
+}
+
+/// Returns a log whose first segment is sealed, and has an index entry for each of its 100 batches but the first.
+fn log_with_sealed_indexes(disk: &MemDisk) -> Log {
+    let mut log = create(disk, LogConfig { index_interval_bytes: 0, ..LogConfig::default() });
+    for offset in 0..100 {
+        let mut builder = BatchBuilder::new(BatchSpec::default());
+        builder.append(NOW.wall_ms + offset, None, None, &[]);
+        log.append_as_leader(&builder.build(), 0, CLIENT, NOW).expect("memory");
+    }
+    log.roll(100, NOW).expect("memory");
+    log
+}
+
+fn run_read(log: &Log, offset: i64) -> ColdRead {
+    let query = RecordQuery { offset, upto: i64::MAX, bytes_max: 1, with_aborted: false, with_bytes: true };
+    let mut reads = [log.cold_read(query).expect("in range")];
+    ColdRead::run_all(&mut reads);
+    let [read] = reads;
+    read
+}
+
+fn index_bytes_after_poll(log: &mut Log) -> usize {
+    log.poll(NOW).expect("memory");
+    log.sealed_index_bytes()
+}
+
+#[test]
+fn a_sealed_segment_keeps_its_indexes_only_while_it_is_read() {
+    let disk = MemDisk::new();
+    let mut log = log_with_sealed_indexes(&disk);
+    assert!(index_bytes_after_poll(&mut log) > 0);
+    assert_eq!(index_bytes_after_poll(&mut log), 0);
+    let (deleted, blocking) = disk.serve(|| log.apply_retention(100, NOW).expect("memory"));
+    assert_eq!((deleted, blocking), (false, Vec::new()), "retention reads no index");
+    for is_kept in [false, true, true, true] {
+        let mut read = run_read(&log, 50);
+        if !is_kept {
+            read.drop_indexes();
+        }
+        assert!(matches!(log.finish_read(read), Ok(ReadAnswer::Records(records)) if records.plan.base_offset == 50));
+        assert_eq!(index_bytes_after_poll(&mut log) > 0, is_kept);
+    }
+    assert_eq!(log.search_now(Some(NOW.wall_ms + 70)).expect("intact").map(|found| found.offset), Some(70));
+}
+
+#[test]
+fn a_slow_read_does_not_replace_an_unloaded_index_with_its_excerpt() {
+    let mut log = log_with_sealed_indexes(&MemDisk::new());
+    let read = run_read(&log, 50);
+    (0..2).for_each(|_| log.poll(NOW).expect("memory"));
+    log.finish_read(read).expect("intact");
+    assert!(!log.segments[&0].index.is_loaded() && !log.segments[&0].time_index.is_loaded());
 }
