@@ -176,8 +176,7 @@ impl Partition {
         }
         let plan = self.log.read(request.offset, request.bytes_max, request.whole_first, Some(upto))?;
         if request.isolation == Isolation::Committed && plan.len > 0 {
-            // A read ends with its segment.
-            let upto = upto.min(self.log.segment_end(plan.base_offset));
+            let upto = upto.min(self.log.end_of_plan(&plan));
             result.aborted = self.log.aborted_transactions(request.offset, upto).map_err(ReadFailure::Storage)?;
         }
         result.plan = (plan.len > 0).then_some(plan);

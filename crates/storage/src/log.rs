@@ -504,6 +504,7 @@ impl Log {
     pub(crate) fn note_abort(&mut self, aborted: AbortedTxn) -> io::Result<()> {
         self.unwritten_aborts.push(aborted);
         self.active_aborts.list.push(aborted);
+        self.active_aborts.trim();
         // The marker is in the segment already, so a full disk must not fail its append.
         self.write_aborts().or_else(|error| if is_full(&error) { Ok(()) } else { Err(error) })
     }

@@ -11,6 +11,8 @@ use crate::disposal::SideFiles;
 const ENTRY_LEN: usize = 34;
 /// Each entry stands for a batch and a marker of 139 bytes or more, and a segment has at most 2 GiB.
 const FILE_BYTES_MAX: u64 = 512 << 20;
+/// A search reads a file in pieces of this size.
+const CHUNK_BYTES: usize = 4096 * ENTRY_LEN;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTxn {
@@ -46,19 +48,37 @@ impl AbortedTxn {
 }
 
 pub fn read(disk: &dyn Disk, path: &Path) -> io::Result<Vec<AbortedTxn>> {
-    read_head(disk, path, FILE_BYTES_MAX)
-}
-
-fn read_head(disk: &dyn Disk, path: &Path, bytes_max: u64) -> io::Result<Vec<AbortedTxn>> {
     if !disk.exists(path) {
         return Ok(Vec::new());
     }
-    let bytes = disk.read_head(path, bytes_max.min(FILE_BYTES_MAX) as usize)?;
-    Ok(bytes
-        .chunks_exact(ENTRY_LEN)
-        .filter_map(AbortedTxn::decode)
-        .filter(|txn| txn.first_offset < txn.last_offset)
-        .collect())
+    Ok(decode_all(&disk.read_head(path, FILE_BYTES_MAX as usize)?).collect())
+}
+
+fn decode_all(bytes: &[u8]) -> impl Iterator<Item = AbortedTxn> {
+    bytes.chunks_exact(ENTRY_LEN).filter_map(AbortedTxn::decode).filter(|txn| txn.first_offset < txn.last_offset)
+}
+
+/// Adds the entries of one file that overlap a range. Returns whether an entry shows that no later one does.
+fn collect_from(
+    disk: &dyn Disk,
+    (path, bytes_max): (&Path, u64),
+    range: &Range<i64>,
+    found: &mut Vec<AbortedTxn>,
+) -> io::Result<bool> {
+    if !disk.exists(path) {
+        return Ok(false);
+    }
+    let file = disk.open(path, OpenMode::Read)?;
+    let len = file.len()?.min(bytes_max).min(FILE_BYTES_MAX) as usize;
+    let mut chunk = vec![0; len.min(CHUNK_BYTES)];
+    for at in (0..len).step_by(CHUNK_BYTES) {
+        let read = file.read_at(&mut chunk[..CHUNK_BYTES.min(len - at)], at as u64)?;
+        found.extend(decode_all(&chunk[..read]).filter(|txn| txn.overlaps(range)));
+        if decode_all(&chunk[..read]).any(|txn| txn.last_stable_offset >= range.end) {
+            return Ok(true);
+        }
+    }
+    Ok(false)
 }
 
 /// The entries that overlap a range. `segments` has the path and the size of each segment from that of the range on. An index
@@ -72,9 +92,7 @@ pub fn collect<'a>(
     let mut found = Vec::new();
     for (segment, size) in segments {
         // An entry is smaller than its marker.
-        let entries = read_head(disk, &segment.with_extension("txnindex"), size).unwrap_or_default();
-        found.extend(entries.iter().filter(|txn| txn.overlaps(&range)));
-        if entries.iter().any(|txn| txn.last_stable_offset >= range.end) {
+        if collect_from(disk, (&segment.with_extension("txnindex"), size), &range, &mut found).unwrap_or(false) {
             break;
         }
     }

@@ -98,6 +98,7 @@ impl Replicas {
         // The fetch keeps the positions to count from, and reads again once there is enough.
         for records in wait.loaded.values_mut().flatten() {
             (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
+            records.aborted = Vec::new();
         }
         self.fetches.add(wait);
     }

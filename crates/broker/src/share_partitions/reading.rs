@@ -215,9 +215,10 @@ fn read_latest(
     Ok(plan.filter(|plan| plan.len == total).map(|plan| (plan, batches)))
 }
 
-/// Describes the batches that a worker has read.
+/// Describes the batches that a worker has read, and frees their headers and aborted transactions.
 fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
-    let aborted = records.aborted.iter().map(|txn| ((txn.producer_id, txn.first_offset), txn.last_offset));
+    let aborted = std::mem::take(&mut records.aborted).into_iter();
+    let aborted = aborted.map(|txn| ((txn.producer_id, txn.first_offset), txn.last_offset));
     let aborted: BTreeMap<(i64, i64), i64> = aborted.collect();
     let is_aborted = |header: &BatchHeader| {
         let latest =

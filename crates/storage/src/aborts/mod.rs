@@ -24,8 +24,10 @@ use markers::{Finding, Marker, MarkerCache, MarkerSearch, Source};
 
 /// A log remembers this many ranges that nobody can repair, which is as many as the scrub tracks.
 const UNREPAIRABLE_MAX: usize = 1024;
+/// A log keeps at least half this many of the latest aborts in memory. Each has a batch and a marker, so they cover the position cache.
+const ACTIVE_ABORTS_MAX: usize = 4096;
 
-/// The aborted transactions whose markers this process has appended to the active segment or has replayed.
+/// The latest aborted transactions whose markers this process has appended to the active segment or has replayed.
 #[derive(Default)]
 pub(crate) struct ActiveAborts {
     /// These are in the order of their markers.
@@ -37,6 +39,15 @@ pub(crate) struct ActiveAborts {
 impl ActiveAborts {
     pub fn clear(&mut self) {
         *self = ActiveAborts::default();
+    }
+
+    /// Drops the oldest entries of a full list. Reads that need them go to a worker.
+    pub fn trim(&mut self) {
+        if self.list.len() >= ACTIVE_ABORTS_MAX {
+            let dropped = self.list.drain(..self.list.len() - ACTIVE_ABORTS_MAX / 2);
+            self.complete_from = dropped.map(|txn| txn.last_offset + 1).fold(self.complete_from, i64::max);
+            self.list.shrink_to(ACTIVE_ABORTS_MAX);
+        }
     }
 }
 
@@ -236,12 +247,15 @@ impl AbortSearch {
         true
     }
 
-    /// Lists the aborted transactions of `offsets`, which begin in this segment and may reach beyond the batches.
+    /// Lists the aborted transactions of `offsets`, which begin in this segment, up to the end of the last batch.
+    // DIFFERS: Kafka lists a fetch's aborted transactions up to the next index entry behind its records, or to the segment's end. Here
+    // the list ends with the last returned batch.
     // DIFFERS: Kafka takes a fetch's aborted transactions from the `.txnindex` files. If one is lost or short,
     // `read_committed` consumers get aborted records, and a wrong one hides committed records. Here the markers in the log
     // decide, and the response has the index's entries that agree with them.
     pub fn finish(&self, disk: &dyn Disk, segment: i64, offsets: Range<i64>) -> io::Result<Aborts> {
-        let mut entries = self.entries(disk, segment, offsets);
+        let upto = self.end.map_or(offsets.end, |end| end.offset.min(offsets.end));
+        let mut entries = self.entries(disk, segment, offsets.start..upto);
         let Some(end) = self.end.filter(|_| !self.latest.is_empty()) else {
             return Ok(Aborts { list: entries, limit: None });
         };

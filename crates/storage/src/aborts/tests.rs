@@ -66,7 +66,8 @@ fn consume(log: &mut Log, mut offset: i64, bytes_max: u32) -> (Vec<i64>, i64) {
     while offset < log.end_offset() {
         let (plan, mut aborted) = if log.knows_position(offset) && log.knows_aborts(offset) {
             let plan = log.read(offset, bytes_max, true, None).expect("in memory");
-            (plan, log.aborted_transactions(offset, i64::MAX).expect("in memory"))
+            let end = log.end_of_plan(&plan);
+            (plan, log.aborted_transactions(offset, end).expect("in memory"))
         } else {
             let Ok(records) = cold_read(log, offset, bytes_max) else { break };
             (records.plan, records.aborted)
@@ -142,17 +143,16 @@ fn a_lost_short_foreign_or_wrong_index_changes_nothing_that_a_consumer_sees() {
 }
 
 #[test]
-fn a_read_lists_exactly_the_entries_of_an_intact_index() {
+fn a_read_lists_exactly_the_entries_of_an_intact_index_up_to_its_last_batch() {
     for seed in 0..4 {
         let mut log = open(&MemDisk::new());
         fill(&mut log, seed);
         for (offset, bytes_max) in (0..log.end_offset()).flat_map(|offset| [(offset, 1), (offset, 1_000)]) {
-            let listed = log.aborted_transactions(offset, log.segment_end(offset)).expect("memory");
-            assert_eq!(
-                cold_read(&mut log, offset, bytes_max).expect("intact").aborted,
-                listed,
-                "seed {seed}: {offset}"
-            );
+            let records = cold_read(&mut log, offset, bytes_max).expect("intact");
+            let bytes = records.plan.bytes().expect("memory");
+            let end = Batches::new(&bytes).flatten().last().expect("a batch").header.next_offset();
+            let listed = log.aborted_transactions(offset, end).expect("memory");
+            assert_eq!(records.aborted, listed, "seed {seed}: {offset}");
         }
     }
 }
@@ -262,4 +262,23 @@ fn readers_pass_a_repaired_transaction_that_has_ended_although_its_marker_is_dam
     log.declare_unrepairable(marker..marker + 1);
     log.note_stale_producers(first..first + 1);
     assert!(cold_read(&mut log, first, 1).is_ok_and(|read| read.plan.len > 0));
+}
+
+#[test]
+fn many_aborts_take_bounded_memory_and_a_small_read_lists_only_its_own() {
+    let mut log = open(&MemDisk::new());
+    let mut committed = Vec::new();
+    // This transaction overlaps all others, and its entry is the last one of a long index.
+    write(&mut log, 2, 1);
+    for number in 0..ACTIVE_ABORTS_MAX + 500 {
+        let (offset, commits) = (write(&mut log, 1, 1), number % 100 == 99);
+        end(&mut log, 1, commits);
+        committed.extend(commits.then_some(offset));
+    }
+    let last = end(&mut log, 2, false);
+    assert!(log.active_aborts.list.len() < ACTIVE_ABORTS_MAX && !log.knows_aborts(0));
+    assert_eq!(cold_read(&mut log, 1, 1).expect("intact").aborted.len(), 2);
+    let plan = log.read(last - 1_000, 1, true, None).expect("in memory");
+    assert_eq!(log.aborted_transactions(last - 1_000, log.end_of_plan(&plan)).expect("in memory").len(), 2);
+    assert_eq!(consume(&mut log, 0, 50_000).0, committed);
 }

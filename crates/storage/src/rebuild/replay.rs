@@ -187,6 +187,7 @@ impl Log {
             self.active_aborts.list.retain(|aborted| aborted.last_offset >= replay.states.end_offset);
             let replayed = replay.aborts.iter().filter(|aborted| aborted.last_offset < replay.states.end_offset);
             self.active_aborts.list.splice(0..0, replayed.copied());
+            self.active_aborts.trim();
         }
         if !self.producers.correct(before, &replay.states, replay.start) {
             return Ok(());

@@ -1,7 +1,7 @@
 //! The bounds of a log's latest batches, for a reader that must know them without a read.
 
 use super::TailBatch;
-use crate::Log;
+use crate::{Log, ReadPlan};
 
 #[derive(Clone, Copy, Debug)]
 pub struct CachedBatch {
@@ -14,6 +14,18 @@ pub struct CachedBatch {
 }
 
 impl Log {
+    /// An offset that lies behind all batches of a plan. It is that of the next batch if the position cache has one.
+    pub fn end_of_plan(&self, plan: &ReadPlan) -> i64 {
+        let active = self.segments.last_key_value().filter(|(base, _)| **base <= plan.base_offset);
+        let Some((_, active)) = active else { return self.segment_end(plan.base_offset) };
+        let end = plan.at + u64::from(plan.len);
+        if end >= u64::from(active.size) {
+            return i64::MAX;
+        }
+        let next = active.tail.get(active.tail.partition_point(|batch| u64::from(batch.at) < end));
+        next.map_or(i64::MAX, |batch| batch.base_offset)
+    }
+
     /// Returns the batches from `offset`'s to the log end, or none if the position cache does not cover that offset.
     pub fn cached_batches(&self, offset: i64) -> impl Iterator<Item = CachedBatch> {
         let active = self.segments.values().next_back().filter(|active| active.cached_batch(offset).is_some());
