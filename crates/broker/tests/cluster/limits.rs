@@ -44,6 +44,12 @@ impl Cluster {
         self.node(1).unwrap().request_took(conn, micros * 1_000, now);
     }
 
+    fn close(&mut self, conn: ConnId) {
+        let now = self.now;
+        self.node(1).unwrap().closed(conn, now);
+        self.settle();
+    }
+
     fn has_answer(&self, conn: ConnId) -> bool {
         self.answers.get(&conn).is_some_and(|answers| !answers.is_empty())
     }
@@ -332,6 +338,25 @@ fn a_fetch_session_that_does_not_fit_is_not_kept() {
     assert!(has_session(&wide_fetch(topic, false)));
     assert!(!has_session(&wide_fetch(topic, false)));
     assert!(has_session(&FetchRequest { session_epoch: 0, ..fetch_request(topic, 0) }));
+}
+
+#[test]
+fn closed_connections_take_only_their_own_fetches_out_of_the_purgatory() {
+    let (mut cluster, topic) = small_node();
+    let request = FetchRequest { max_wait_ms: 600_000, ..fetch_request(topic, 0) };
+    let mut open = Vec::new();
+    for round in 1..=3 {
+        for _ in 0..4 {
+            cluster.reconnect_from(1);
+            open.push(cluster.send(1, ApiKey::Fetch, 17, &request));
+        }
+        cluster.settle();
+        [open.remove(round), open.remove(0)].into_iter().for_each(|conn| cluster.close(conn));
+        assert_eq!(cluster.node(1).unwrap().status().broker.unwrap().waiting.fetches, open.len());
+    }
+    cluster.reconnect_from(2);
+    cluster.produce(1, topic, "ends the waits");
+    assert!(open.iter().all(|conn| cluster.has_answer(*conn)));
 }
 
 #[test]

@@ -66,13 +66,16 @@ impl FetchWait {
     }
 }
 
-/// Invariant: `by_session` and `by_partition` refer only to existing waits.
+/// Invariant: `by_session`, `by_partition` and `by_connection` refer only to existing waits.
 #[derive(Default)]
 pub(crate) struct FetchWaits {
     next: u64,
     waits: BTreeMap<u64, FetchWait>,
     by_session: BTreeMap<SessionId, u64>,
-    by_partition: BTreeMap<PartitionKey, Vec<u64>>,
+    by_partition: BTreeMap<PartitionKey, BTreeSet<u64>>,
+    /// This has the waits with ids below `indexed_end`. Most waits end before anybody asks for a connection's, and never get here.
+    by_connection: BTreeSet<(Option<ConnId>, u64)>,
+    indexed_end: u64,
     deadlines: BTreeSet<(i64, u64)>,
     /// The fetches that wait for a disk read, with their original deadlines.
     cold: BTreeMap<u64, i64>,
@@ -100,7 +103,7 @@ impl FetchWaits {
             }
             FetchSource::Own(session) => {
                 for key in session.keys() {
-                    self.by_partition.entry(key).or_default().push(id);
+                    self.by_partition.entry(key).or_default().insert(id);
                 }
             }
         }
@@ -154,6 +157,9 @@ impl FetchWaits {
     }
 
     pub fn untrack(&mut self, id: u64, wait: &FetchWait) {
+        if id < self.indexed_end {
+            self.by_connection.remove(&(wait.reply.to.conn(), id));
+        }
         self.cold.remove(&id);
         self.deadlines.remove(&(wait.deadline_ms, id));
         match &wait.source {
@@ -165,7 +171,7 @@ impl FetchWaits {
             FetchSource::Own(session) => {
                 for key in session.keys() {
                     if let Some(ids) = self.by_partition.get_mut(&key) {
-                        ids.retain(|other| *other != id);
+                        ids.remove(&id);
                         if ids.is_empty() {
                             self.by_partition.remove(&key);
                         }
@@ -179,15 +185,15 @@ impl FetchWaits {
         self.by_session.get(&session).copied()
     }
 
-    /// Marks a partition as changed in the sessionless fetches that wait for it, and returns those.
-    pub fn touch(&mut self, key: PartitionKey) -> &[u64] {
-        let ids = self.by_partition.get(&key).map_or(&[][..], Vec::as_slice);
+    /// Marks a partition as changed in the sessionless fetches that wait for it, and adds those to `touched`.
+    pub fn touch(&mut self, key: PartitionKey, touched: &mut Vec<u64>) {
+        let Some(ids) = self.by_partition.get(&key) else { return };
         for id in ids {
             if let Some(FetchWait { source: FetchSource::Own(session), .. }) = self.waits.get_mut(id) {
                 session.touch(key);
             }
+            touched.push(*id);
         }
-        ids
     }
 
     pub fn due(&self, now: Now) -> Vec<u64> {
@@ -198,8 +204,10 @@ impl FetchWaits {
         self.waits.keys().copied().collect()
     }
 
-    fn of_connection(&self, conn: ConnId) -> Vec<u64> {
-        self.waits.iter().filter(|(_, w)| w.reply.to.conn() == Some(conn)).map(|(id, _)| *id).collect()
+    fn of_connection(&mut self, conn: ConnId) -> Vec<u64> {
+        let new = self.waits.range(std::mem::replace(&mut self.indexed_end, self.next)..);
+        self.by_connection.extend(new.map(|(id, wait)| (wait.reply.to.conn(), *id)));
+        self.by_connection.range((Some(conn), 0)..=(Some(conn), u64::MAX)).map(|(_, id)| *id).collect()
     }
 
     pub fn forget_connection(&mut self, conn: ConnId) {
@@ -209,9 +217,12 @@ impl FetchWaits {
     }
 
     pub fn check(&self) {
-        let mut ids = self.by_session.values().chain(self.by_partition.values().flatten()).chain(self.cold.keys());
+        let ids = self.by_session.values().chain(self.by_partition.values().flatten()).chain(self.cold.keys());
+        let mut ids = ids.chain(self.by_connection.iter().map(|(_, id)| id));
         assert!(ids.all(|id| self.waits.contains_key(id)), "the indexes name only waiting fetches");
         assert_eq!(self.deadlines.len(), self.waits.len(), "each fetch has one deadline");
+        let indexed = self.waits.range(..self.indexed_end).count();
+        assert_eq!(self.by_connection.len(), indexed, "a closed connection finds its fetches without a scan");
     }
 }
 
@@ -231,7 +242,7 @@ impl Replicas {
             self.settle_produces(key);
             self.settle_deletes(key, world);
             fetches.extend(self.sessions.touch(key).iter().filter_map(|session| self.fetches.of_session(*session)));
-            fetches.extend(self.fetches.touch(key));
+            self.fetches.touch(key, &mut fetches);
         }
         if self.touched.is_empty() && touched.capacity() <= REUSED_ENTRIES_MAX {
             self.touched = touched;
