@@ -72,8 +72,8 @@ pub struct FetchSession {
     names: BTreeMap<Uuid, String>,
     /// In a session without topic ids, the partitions of topics that do not exist.
     missing: BTreeMap<(String, i32), SessionEntry>,
-    /// The longest name that `missing` has had.
-    missing_name_max: usize,
+    /// The length of all names in `names` and `missing`.
+    name_bytes: usize,
 }
 
 impl FetchSession {
@@ -88,7 +88,7 @@ impl FetchSession {
             rank_next: 0,
             names: BTreeMap::new(),
             missing: BTreeMap::new(),
-            missing_name_max: 0,
+            name_bytes: 0,
         }
     }
 
@@ -126,6 +126,13 @@ impl FetchSession {
         if let Some((rank, _)) = self.partitions.remove(&key) {
             self.ready.remove(&rank);
         }
+        if !self.uses_topic_ids && self.partitions.range((key.0, i32::MIN)..=(key.0, i32::MAX)).next().is_none() {
+            self.take_name(key.0);
+        }
+    }
+
+    fn take_name(&mut self, topic: Uuid) -> Option<String> {
+        self.names.remove(&topic).inspect(|name| self.name_bytes -= name.len())
     }
 
     pub fn entry(&self, key: PartitionKey) -> Option<&SessionEntry> {
@@ -146,7 +153,7 @@ impl FetchSession {
 
     /// An estimate of its memory.
     pub fn bytes(&self) -> usize {
-        self.len() * PARTITION_BYTES + self.missing.len() * self.missing_name_max
+        self.len() * PARTITION_BYTES + self.name_bytes
     }
 
     /// Marks a partition as changed, so that the next fetch reads it.
@@ -186,9 +193,13 @@ impl FetchSession {
         }
     }
 
-    /// Records the name by which a topic was requested. The name outlives the topic's deletion.
+    /// Records the name by which a topic was requested. The name outlives the topic's deletion, and goes with its last
+    /// partition.
     pub fn name(&mut self, topic: Uuid, name: &str) {
-        self.names.entry(topic).or_insert_with(|| name.to_owned());
+        self.names.entry(topic).or_insert_with(|| {
+            self.name_bytes += name.len();
+            name.to_owned()
+        });
     }
 
     pub fn name_of(&self, topic: Uuid) -> Option<&str> {
@@ -203,14 +214,13 @@ impl FetchSession {
     /// Adds a partition of an unknown topic, unless the session already has [`MISSING_MAX`] of
     /// them.
     pub fn put_missing(&mut self, name: &str, partition: i32, entry: SessionEntry) {
-        if self.missing.len() < MISSING_MAX {
-            self.missing_name_max = self.missing_name_max.max(name.len());
-            self.missing.insert((name.to_owned(), partition), entry);
+        if self.missing.len() < MISSING_MAX && self.missing.insert((name.to_owned(), partition), entry).is_none() {
+            self.name_bytes += name.len();
         }
     }
 
     pub fn forget_missing(&mut self, name: &str, partition: i32) -> Option<SessionEntry> {
-        self.missing.remove(&(name.to_owned(), partition))
+        self.missing.remove(&(name.to_owned(), partition)).inspect(|_| self.name_bytes -= name.len())
     }
 
     pub fn missing(&self) -> impl Iterator<Item = (&str, i32)> {
@@ -219,7 +229,7 @@ impl FetchSession {
 
     /// Moves the partitions of a deleted topic to `missing`, and returns their keys.
     fn on_topic_deleted(&mut self, topic: Uuid) -> Vec<PartitionKey> {
-        let Some(name) = self.names.remove(&topic) else { return Vec::new() };
+        let Some(name) = self.take_name(topic) else { return Vec::new() };
         let of_topic = self.partitions.range((topic, i32::MIN)..=(topic, i32::MAX));
         let lost: Vec<(PartitionKey, SessionEntry)> = of_topic.map(|(key, (_, entry))| (*key, *entry)).collect();
         for (key, entry) in &lost {
@@ -374,5 +384,33 @@ impl FetchSessions {
             }
         }
         ids
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const TOPIC: Uuid = Uuid([1; 16]);
+    const ENTRY: SessionEntry = SessionEntry {
+        offset: 0,
+        log_start: 0,
+        bytes_max: 1,
+        leader_epoch: 0,
+        last_fetched_epoch: -1,
+        sent_high_watermark: -1,
+        sent_log_start: -1,
+        sent_requested_start: -1,
+    };
+
+    #[test]
+    fn a_name_counts_as_memory_and_goes_with_its_last_partition() {
+        let mut session = FetchSession::new(false, false);
+        (0..2).for_each(|partition| _ = session.put((TOPIC, partition), ENTRY));
+        session.name(TOPIC, "orders");
+        session.forget((TOPIC, 0));
+        assert_eq!((session.name_of(TOPIC), session.bytes()), (Some("orders"), PARTITION_BYTES + 6));
+        session.forget((TOPIC, 1));
+        assert_eq!((session.names().count(), session.bytes()), (0, 0));
     }
 }
