@@ -123,6 +123,7 @@ pub enum Limit {
     Responses(usize),
     Coordinators(usize),
     Sessions(usize),
+    MissingPartitions(usize),
     SharePartitions(usize),
     Producers(usize),
 }
@@ -154,6 +155,12 @@ impl fmt::Display for Limit {
             Limit::Responses(bytes) => ("unread responses", bytes),
             Limit::Coordinators(bytes) => ("groups, offsets and transactional ids", bytes),
             Limit::Sessions(bytes) => ("fetch sessions", bytes),
+            Limit::MissingPartitions(max) => {
+                return write!(
+                    f,
+                    "the fetch lists more than {max} partitions that do not exist, or a topic name that is too long"
+                );
+            }
             Limit::SharePartitions(bytes) => ("share sessions", bytes),
             Limit::Producers(bytes) => {
                 let what = "for producer ids (zwirn.memory.max.bytes)";

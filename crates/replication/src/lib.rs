@@ -21,7 +21,7 @@ pub use isr::{AlterOutcome, IsrChange, LaggingFollower};
 pub use leader::Follower;
 pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, PlantedFaults, Role, Settings};
 pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, TimestampQuery};
-pub use session::{FetchSession, FetchSessions, SessionEntry, SessionId};
+pub use session::{FetchSession, FetchSessions, MISSING_MAX, SessionEntry, SessionId};
 
 use protocol::wire::Uuid;
 

@@ -17,8 +17,10 @@ use crate::fetcher::next_epoch;
 /// (`min.incremental.fetch.session.eviction.ms`).
 const EVICTION_MS: i64 = 120_000;
 
-/// The maximum number of partitions of unknown topics in one session.
-const MISSING_MAX: usize = 1_000;
+/// The maximum number of partitions that do not exist in a consumer's session. Every response reports them again.
+pub const MISSING_MAX: usize = 1_000;
+/// No topic has a longer name.
+const NAME_BYTES_MAX: usize = 249;
 /// The memory of a partition in a session's maps and in the index of sessions.
 const PARTITION_BYTES: usize = 300;
 
@@ -225,6 +227,16 @@ impl FetchSession {
 
     pub fn missing(&self) -> impl Iterator<Item = (&str, i32)> {
         self.missing.keys().map(|(name, partition)| (name.as_str(), *partition))
+    }
+
+    /// Whether it has over [`MISSING_MAX`] partitions that do not exist, or a name that no topic can have.
+    // DIFFERS: A Kafka fetch session keeps any number of partitions that do not exist. Zwirn gives a consumer with more than 1,000 no
+    // session, and closes one that grows beyond that.
+    pub fn has_too_many_missing(&self, exists: impl Fn(PartitionKey) -> bool) -> bool {
+        // A partition with an error is always ready.
+        let (unknown, room) = (self.ready.values().filter(|key| !exists(**key)), MISSING_MAX - self.missing.len());
+        (self.ready.len() > room && unknown.count() > room)
+            || self.missing().any(|(name, _)| name.len() > NAME_BYTES_MAX)
     }
 
     /// Moves the partitions of a deleted topic to `missing`, and returns their keys.

@@ -13,7 +13,6 @@ use super::fetch_response::{failed, respond};
 use super::{Call, Handled};
 use crate::effect::Effect;
 use crate::gateway::{Gateway, Reply};
-use crate::limits::{Limit, MemoryBudget};
 use crate::replicas::{FetchSource, FetchWait, REPAIR_REPLICA_ID, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 
@@ -95,8 +94,7 @@ fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gat
 /// A consumer has asked for a session and got none.
 #[cold]
 fn report_lost_session(call: &Call<'_>, session: &FetchSession, replicas: &Replicas, gateway: &mut Gateway) {
-    if !session.is_empty() && !replicas.has_session_memory(session.bytes(), session.bytes(), &call.world) {
-        let limit = Limit::Sessions(MemoryBudget::of(call.world.config).sessions());
+    if let Some(limit) = replicas.exceeded_limit(session, &call.world).filter(|_| !session.is_empty()) {
         gateway.report_limit(call.cx.reply.to.conn(), "did not keep the fetch session", limit, call.world.now);
     }
 }

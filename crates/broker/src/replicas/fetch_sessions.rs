@@ -4,11 +4,11 @@ use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::{FetchTopic, ForgottenTopic};
 use protocol::wire::Uuid;
-use replication::{FetchSession, Isolation, PartitionKey, ReadRequest, Reader, SessionEntry, SessionId};
+use replication::{FetchSession, Isolation, MISSING_MAX, PartitionKey, ReadRequest, Reader, SessionEntry, SessionId};
 
 use super::purgatory::FetchSource;
 use super::{Outcome, Replicas, World};
-use crate::limits::{MemoryBudget, may_hold};
+use crate::limits::{Limit, MemoryBudget, may_hold};
 
 /// A partition in a request. `name` is set only in versions that identify topics by name.
 struct RequestedPartition<'r> {
@@ -51,7 +51,7 @@ impl Replicas {
                 self.put_in_session(id, asked, entry);
             }
             let bytes = self.sessions.get_mut(id).map_or(0, |session| session.bytes());
-            if is_consumers && bytes > bytes_before && !self.has_session_memory(bytes, 0, world) {
+            if is_consumers && bytes > bytes_before && !self.admit_growth(id, world) {
                 self.sessions.close(id);
                 return Err(ErrorCode::FetchSessionIdNotFound);
             }
@@ -69,8 +69,8 @@ impl Replicas {
         for (asked, entry) in self.entries(request, by_id, world) {
             put(&mut session, &asked, entry);
         }
-        let lacks_memory = || !is_follower && !self.has_session_memory(session.bytes(), session.bytes(), world);
-        if request.session_epoch < 0 || session.is_empty() || lacks_memory() {
+        let is_refused = || !is_follower && self.exceeded_limit(&session, world).is_some();
+        if request.session_epoch < 0 || session.is_empty() || is_refused() {
             return Ok((FetchSource::Own(Box::new(session)), true));
         }
         let rng = &mut self.rng;
@@ -84,10 +84,21 @@ impl Replicas {
         self.sessions.consumer_bytes()
     }
 
-    /// Whether a consumer's session may have `bytes`, of which `uncounted` are not in the cache yet. A consumer without a session
-    /// sends full requests.
-    pub fn has_session_memory(&self, bytes: usize, uncounted: usize, world: &World<'_>) -> bool {
-        may_hold(bytes, self.sessions.consumer_bytes() + uncounted, MemoryBudget::of(world.config).sessions())
+    /// Whether a consumer's session that has grown may stay.
+    fn admit_growth(&mut self, id: SessionId, world: &World<'_>) -> bool {
+        let Some(session) = self.sessions.get_mut(id).filter(|session| !has_too_many_missing(session, world)) else {
+            return false;
+        };
+        may_hold(session.bytes(), self.sessions.consumer_bytes(), MemoryBudget::of(world.config).sessions())
+    }
+
+    /// The limit that keeps a consumer's new session out of the cache. A consumer without a session sends full requests.
+    pub fn exceeded_limit(&self, session: &FetchSession, world: &World<'_>) -> Option<Limit> {
+        if has_too_many_missing(session, world) {
+            return Some(Limit::MissingPartitions(MISSING_MAX));
+        }
+        let (bytes, limit) = (session.bytes(), MemoryBudget::of(world.config).sessions());
+        (!may_hold(bytes, self.sessions.consumer_bytes() + bytes, limit)).then_some(Limit::Sessions(limit))
     }
 
     fn entries<'r>(
@@ -211,6 +222,10 @@ impl Replicas {
             self.check_damage(key, world);
         }
     }
+}
+
+fn has_too_many_missing(session: &FetchSession, world: &World<'_>) -> bool {
+    session.has_too_many_missing(|(topic, partition)| world.image.partition(topic, partition).is_some())
 }
 
 /// Adds a partition to a session that is not in the cache yet.

@@ -77,6 +77,23 @@ impl Cluster {
         results.map(|r| (ErrorCode::from_i16(r.error_code), r.error_message.unwrap_or_default().into_owned())).collect()
     }
 
+    /// Adds partitions to the session with this id and epoch. Returns the response's error, session id and number of partitions.
+    fn fetch_in_session(
+        &mut self,
+        (session_id, session_epoch): (i32, i32),
+        topic: Uuid,
+        partitions: std::ops::Range<i32>,
+    ) -> (ErrorCode, i32, usize) {
+        let mut request = FetchRequest { session_id, session_epoch, max_wait_ms: 0, ..fetch_request(topic, 0) };
+        let one = request.topics[0].partitions[0].clone();
+        request.topics[0].partitions =
+            partitions.map(|partition| FetchPartition { partition, ..one.clone() }).collect();
+        let response = self.ask(1, ApiKey::Fetch, 17, &request);
+        let (_, response) = decode_response::<FetchRequest<'_>>(&response, 17).unwrap();
+        let count = response.responses.iter().map(|topic| topic.partitions.len()).sum();
+        (ErrorCode::from_i16(response.error_code), response.session_id, count)
+    }
+
     /// Commits about 1 MB for the group.
     pub(super) fn commit_much(&mut self, group: &str) -> ErrorCode {
         self.commit_with(group, 32_000)
@@ -126,14 +143,10 @@ fn zeros(mib: usize) -> Vec<u8> {
     builder.build()
 }
 
-/// A fetch for 20,000 partitions that do not exist, or that waits for one that does.
-fn wide_fetch(topic: Uuid, is_waiting: bool) -> FetchRequest<'static> {
-    let mut request =
-        FetchRequest { max_wait_ms: 600_000, session_epoch: -i32::from(is_waiting), ..fetch_request(topic, 0) };
-    let one = request.topics[0].partitions[0].clone();
-    let index = |number: i32| if is_waiting { 0 } else { number };
-    request.topics[0].partitions =
-        (0..20_000).map(|number| FetchPartition { partition: index(number), ..one.clone() }).collect();
+/// A fetch that names one partition 20,000 times, and waits for it.
+fn wide_fetch(topic: Uuid) -> FetchRequest<'static> {
+    let mut request = FetchRequest { max_wait_ms: 600_000, ..fetch_request(topic, 0) };
+    request.topics[0].partitions = vec![request.topics[0].partitions[0].clone(); 20_000];
     request
 }
 
@@ -312,7 +325,7 @@ fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
     let mut connections = Vec::new();
     for _ in 0..8 {
         connections.push(cluster.reconnect_from(1));
-        cluster.send(1, ApiKey::Fetch, 17, &wide_fetch(topic, true));
+        cluster.send(1, ApiKey::Fetch, 17, &wide_fetch(topic));
     }
     cluster.settle();
     let each = cluster.memory_of("requests") / 4;
@@ -331,13 +344,26 @@ fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
 #[test]
 fn a_fetch_session_that_does_not_fit_is_not_kept() {
     let (mut cluster, topic) = small_node();
-    let mut has_session = |request: &FetchRequest<'_>| {
-        let response = cluster.ask(1, ApiKey::Fetch, 17, request);
-        decode_response::<FetchRequest<'_>>(&response, 17).unwrap().1.session_id != 0
-    };
-    assert!(has_session(&wide_fetch(topic, false)));
-    assert!(!has_session(&wide_fetch(topic, false)));
-    assert!(has_session(&FetchRequest { session_epoch: 0, ..fetch_request(topic, 0) }));
+    let kept = (0..40).filter(|_| cluster.fetch_in_session((0, 0), topic, 0..1_000).1 != 0).count();
+    assert!((20..30).contains(&kept), "{kept}");
+}
+
+#[test]
+fn a_fetch_session_keeps_few_partitions_that_do_not_exist() {
+    let (mut cluster, topic) = small_node();
+    for topic in [topic, Uuid([9; 16])] {
+        assert_eq!(cluster.fetch_in_session((0, 0), topic, 30..1_031), (ErrorCode::None, 0, 1_001));
+        let (_, id, _) = cluster.fetch_in_session((0, 0), topic, 30..1_029);
+        assert_eq!(cluster.fetch_in_session((id, 1), topic, 1_029..1_030), (ErrorCode::None, id, 1_000));
+        assert_eq!(cluster.fetch_in_session((id, 2), topic, 1_030..1_031).0, ErrorCode::FetchSessionIdNotFound);
+    }
+    assert!(cluster.limited_clients()[0].1.contains("partitions that do not exist"));
+    for (name_bytes, has_session) in [(249, true), (250, false)] {
+        let mut request = FetchRequest { session_epoch: 0, ..fetch_request(Uuid::ZERO, 0) };
+        request.topics[0].topic = "n".repeat(name_bytes).into();
+        let response = cluster.ask(1, ApiKey::Fetch, 12, &request);
+        assert_eq!(decode_response::<FetchRequest<'_>>(&response, 12).unwrap().1.session_id != 0, has_session);
+    }
 }
 
 #[test]
