@@ -176,6 +176,11 @@ impl fmt::Display for Limit {
 pub struct ClientKey(u64);
 
 impl ClientKey {
+    /// Identifies the client for the crates below this one.
+    pub(crate) fn number(self) -> u64 {
+        self.0
+    }
+
     pub fn of(principal: Option<&Principal>, peer: IpAddr) -> ClientKey {
         ClientKey(FxBuildHasher.hash_one((principal.map(|principal| &principal.name), peer)))
     }

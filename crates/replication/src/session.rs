@@ -62,6 +62,8 @@ impl SessionEntry {
 pub struct FetchSession {
     pub is_follower: bool,
     pub uses_topic_ids: bool,
+    /// It identifies the client that has opened the session.
+    pub client: u64,
     epoch_next: i32,
     last_used_ms: i64,
     /// Each partition with its rank. Fetches read partitions in the order of their ranks.
@@ -83,6 +85,7 @@ impl FetchSession {
         Self {
             is_follower,
             uses_topic_ids,
+            client: 0,
             epoch_next: 1,
             last_used_ms: 0,
             partitions: BTreeMap::new(),
@@ -117,6 +120,10 @@ impl FetchSession {
                 self.partitions.insert(key, (rank, entry)).is_none()
             }
         }
+    }
+
+    fn is_idle(&self, now: Now) -> bool {
+        now.mono_ms - self.last_used_ms > EVICTION_MS
     }
 
     fn next_rank(&mut self) -> u64 {
@@ -256,12 +263,17 @@ impl FetchSession {
 pub struct FetchSessions {
     slots_max: usize,
     sessions: BTreeMap<SessionId, FetchSession>,
+    /// Each list is sorted.
     by_partition: BTreeMap<PartitionKey, Vec<SessionId>>,
+    /// The number of consumers' sessions, by client.
+    counts: BTreeMap<u64, usize>,
+    evicted: Vec<SessionId>,
 }
 
 impl FetchSessions {
     pub fn new(slots_max: usize) -> Self {
-        Self { slots_max, sessions: BTreeMap::new(), by_partition: BTreeMap::new() }
+        let (sessions, by_partition, counts, evicted) = Default::default();
+        Self { slots_max, sessions, by_partition, counts, evicted }
     }
 
     pub fn len(&self) -> usize {
@@ -282,6 +294,31 @@ impl FetchSessions {
         self.sessions.values().filter(|session| !session.is_follower).map(FetchSession::bytes).sum()
     }
 
+    /// The memory of one client's sessions, and that of all consumers' sessions.
+    pub fn bytes_of(&self, client: u64) -> (usize, usize) {
+        let consumers = self.sessions.values().filter(|session| !session.is_follower);
+        consumers.fold((0, 0), |(own, total), session| {
+            (own + if session.client == client { session.bytes() } else { 0 }, total + session.bytes())
+        })
+    }
+
+    /// Evicts consumers' idle sessions, oldest first, until `fits` accepts the result of [`FetchSessions::bytes_of`]. Returns whether
+    /// it does.
+    pub fn make_room(&mut self, client: u64, fits: impl Fn(usize, usize) -> bool, now: Now) -> bool {
+        let (mut own, mut total) = self.bytes_of(client);
+        if fits(own, total) {
+            return true;
+        }
+        let idle = self.sessions.iter().filter(|(_, session)| !session.is_follower && session.is_idle(now));
+        let mut idle: Vec<(i64, SessionId)> = idle.map(|(id, session)| (session.last_used_ms, *id)).collect();
+        idle.sort_unstable();
+        idle.into_iter().filter_map(|(_, id)| self.evict(id)).any(|session| {
+            own -= if session.client == client { session.bytes() } else { 0 };
+            total -= session.bytes();
+            fits(own, total)
+        })
+    }
+
     /// Stores a session and returns its id, or returns the session if all slots are in use.
     /// `random` is called until it yields a free id.
     pub fn open(
@@ -290,7 +327,7 @@ impl FetchSessions {
         mut random: impl FnMut() -> i32,
         now: Now,
     ) -> Result<SessionId, Box<FetchSession>> {
-        if self.sessions.len() >= self.slots_max && !self.evict(&session, now) {
+        if self.sessions.len() >= self.slots_max && self.victim(&session, now).and_then(|id| self.evict(id)).is_none() {
             return Err(Box::new(session));
         }
         let id = loop {
@@ -301,27 +338,38 @@ impl FetchSessions {
         };
         session.last_used_ms = now.mono_ms;
         for key in session.keys() {
-            self.by_partition.entry(key).or_default().push(id);
+            self.subscribe(key, id);
+        }
+        if !session.is_follower {
+            *self.counts.entry(session.client).or_default() += 1;
         }
         self.sessions.insert(id, session);
         Ok(id)
     }
 
-    /// Rule 24: evicts an idle session or, in favour of a follower, a consumer's session.
-    fn evict(&mut self, for_session: &FetchSession, now: Now) -> bool {
-        let oldest = self.sessions.iter().min_by_key(|(_, s)| s.last_used_ms);
-        let idle = oldest.filter(|(_, s)| now.mono_ms - s.last_used_ms > EVICTION_MS).map(|(id, _)| *id);
-        let unprivileged = || {
-            let consumers = self.sessions.iter().filter(|(_, s)| !s.is_follower);
-            consumers.min_by_key(|(_, s)| s.last_used_ms).map(|(id, _)| *id).filter(|_| for_session.is_follower)
+    /// Rule 24: chooses the session that gives up its slot. That is an idle one or, in favour of a follower, a consumer's.
+    // DIFFERS: One client can take all of Kafka's `max.incremental.fetch.session.cache.slots`. In Zwirn, a consumer gets a slot of the
+    // client with the most sessions, if that has at least two more than its own client.
+    fn victim(&self, new: &FetchSession, now: Now) -> Option<SessionId> {
+        let oldest = |is_candidate: &dyn Fn(&FetchSession) -> bool| {
+            let candidates = self.sessions.iter().filter(|(_, session)| is_candidate(session));
+            candidates.min_by_key(|(_, session)| session.last_used_ms).map(|(id, _)| *id)
         };
-        match idle.or_else(unprivileged) {
-            Some(id) => {
-                self.close(id);
-                true
-            }
-            None => false,
-        }
+        oldest(&|session| session.is_idle(now)).or_else(|| {
+            let (largest, count) = self.counts.iter().max_by_key(|(_, count)| **count)?;
+            let may_evict = new.is_follower || *count > self.counts.get(&new.client).map_or(1, |own| own + 1);
+            may_evict.then(|| oldest(&|session| !session.is_follower && session.client == *largest))?
+        })
+    }
+
+    fn evict(&mut self, id: SessionId) -> Option<FetchSession> {
+        self.evicted.push(id);
+        self.close(id)
+    }
+
+    /// Returns a session that was evicted, once. Nothing wakes a fetch that waits in it any more.
+    pub fn pop_evicted(&mut self) -> Option<SessionId> {
+        self.evicted.pop()
     }
 
     pub fn close(&mut self, id: SessionId) -> Option<FetchSession> {
@@ -329,12 +377,25 @@ impl FetchSessions {
         for key in session.keys() {
             self.unsubscribe(key, id);
         }
+        if let Some(count) = self.counts.get_mut(&session.client).filter(|_| !session.is_follower) {
+            *count -= 1;
+            if *count == 0 {
+                self.counts.remove(&session.client);
+            }
+        }
         Some(session)
+    }
+
+    fn subscribe(&mut self, key: PartitionKey, id: SessionId) {
+        let ids = self.by_partition.entry(key).or_default();
+        ids.insert(ids.partition_point(|other| *other < id), id);
     }
 
     fn unsubscribe(&mut self, key: PartitionKey, id: SessionId) {
         if let Some(ids) = self.by_partition.get_mut(&key) {
-            ids.retain(|other| *other != id);
+            if let Ok(at) = ids.binary_search(&id) {
+                ids.remove(at);
+            }
             if ids.is_empty() {
                 self.by_partition.remove(&key);
             }
@@ -368,7 +429,7 @@ impl FetchSessions {
     pub fn put(&mut self, id: SessionId, key: PartitionKey, entry: SessionEntry) {
         let Some(session) = self.sessions.get_mut(&id) else { return };
         if session.put(key, entry) {
-            self.by_partition.entry(key).or_default().push(id);
+            self.subscribe(key, id);
         }
     }
 
@@ -414,6 +475,20 @@ mod tests {
         sent_log_start: -1,
         sent_requested_start: -1,
     };
+
+    #[test]
+    fn clients_end_up_with_equal_parts_of_the_slots() {
+        let (mut sessions, mut next_id) = (FetchSessions::new(6), 0);
+        let mut open_all = |client: u64| {
+            let open = |_: &i32| {
+                next_id += 1;
+                let session = FetchSession { client, ..FetchSession::new(false, true) };
+                sessions.open(session, || next_id, Now { mono_ms: 0, wall_ms: 0 }).is_ok()
+            };
+            (0..10).filter(open).count()
+        };
+        assert_eq!([1, 2, 3, 1, 2].map(&mut open_all), [6, 3, 2, 0, 0]);
+    }
 
     #[test]
     fn a_name_counts_as_memory_and_goes_with_its_last_partition() {

@@ -52,7 +52,7 @@ pub(crate) fn handle(
         let reply = respond(waiting.into(), &call.world, replicas, gateway);
         gateway.send(to, reply, call.world.offset, effects);
     }
-    let (source, is_full) = match replicas.fetch_source(&request, reader, version, &call.world) {
+    let (source, is_full) = match replicas.fetch_source(&request, reader, call.cx, &call.world) {
         Ok(source) => source,
         Err(code) => return Ok(call.respond(&FetchResponse { error_code: code.into(), ..Default::default() })),
     };

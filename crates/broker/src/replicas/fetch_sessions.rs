@@ -8,6 +8,7 @@ use replication::{FetchSession, Isolation, MISSING_MAX, PartitionKey, ReadReques
 
 use super::purgatory::FetchSource;
 use super::{Outcome, Replicas, World};
+use crate::gateway::Context;
 use crate::limits::{Limit, MemoryBudget, may_hold};
 
 /// A partition in a request. `name` is set only in versions that identify topics by name.
@@ -23,10 +24,10 @@ impl Replicas {
         &mut self,
         request: &FetchRequest<'_>,
         reader: Reader,
-        version: i16,
+        cx: &Context,
         world: &World<'_>,
     ) -> Result<(FetchSource, bool), ErrorCode> {
-        let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
+        let by_id = cx.reply.version >= FetchTopic::TOPIC_ID_SINCE;
         let is_follower = matches!(reader, Reader::Follower { .. });
         if let Reader::Follower { id, .. } = reader
             && world.image.brokers.contains_key(&id)
@@ -37,9 +38,9 @@ impl Replicas {
         if request.session_epoch > 0 {
             let session = self.sessions.resume(id, request.session_epoch, by_id, world.now)?;
             let (bytes_before, is_consumers) = (session.bytes(), !session.is_follower);
-            if let Some(waiting) = self.fetches.of_session(id).and_then(|wait| self.fetches.remove(wait)) {
+            if let Some(waiting) = self.fetches.of_session(id) {
                 // The waiting fetch arrived on another connection, and its client has abandoned it.
-                self.outcomes.push(Outcome::FetchRefused(waiting, ErrorCode::InvalidFetchSessionEpoch));
+                self.refuse_fetch(waiting, ErrorCode::InvalidFetchSessionEpoch);
             }
             for topic in &request.forgotten_topics_data {
                 self.forget_in_session(id, topic, by_id, world);
@@ -69,15 +70,43 @@ impl Replicas {
         for (asked, entry) in self.entries(request, by_id, world) {
             put(&mut session, &asked, entry);
         }
-        let is_refused = || !is_follower && self.exceeded_limit(&session, world).is_some();
-        if request.session_epoch < 0 || session.is_empty() || is_refused() {
+        if request.session_epoch < 0 || session.is_empty() {
             return Ok((FetchSource::Own(Box::new(session)), true));
         }
-        let rng = &mut self.rng;
-        match self.sessions.open(session, || rng.i32(..), world.now) {
-            Ok(id) => Ok((FetchSource::Session(id), true)),
-            Err(session) => Ok((FetchSource::Own(session), true)),
+        session.client = cx.client_key().number();
+        Ok((self.open_session(session, world), true))
+    }
+
+    fn open_session(&mut self, session: FetchSession, world: &World<'_>) -> FetchSource {
+        let mut is_admitted =
+            || !has_too_many_missing(&session, world) && self.make_room(session.client, session.bytes(), world);
+        if !session.is_follower && !is_admitted() {
+            return FetchSource::Own(Box::new(session));
         }
+        let opened = self.sessions.open(session, || self.rng.i32(..), world.now);
+        self.end_evicted_fetches();
+        opened.map_or_else(FetchSource::Own, FetchSource::Session)
+    }
+
+    /// Whether a client may keep its sessions and add `bytes`. Idle sessions of any client make room.
+    fn make_room(&mut self, client: u64, bytes: usize, world: &World<'_>) -> bool {
+        let limit = MemoryBudget::of(world.config).sessions();
+        let fits = self.sessions.make_room(client, |own, total| may_hold(own + bytes, total + bytes, limit), world.now);
+        self.end_evicted_fetches();
+        fits
+    }
+
+    fn end_evicted_fetches(&mut self) {
+        while let Some(id) = self.sessions.pop_evicted() {
+            if let Some(waiting) = self.fetches.of_session(id) {
+                self.refuse_fetch(waiting, ErrorCode::FetchSessionIdNotFound);
+            }
+        }
+    }
+
+    #[cold]
+    fn refuse_fetch(&mut self, id: u64, code: ErrorCode) {
+        self.outcomes.extend(self.fetches.remove(id).map(|wait| Outcome::FetchRefused(wait, code)));
     }
 
     pub fn session_bytes(&self) -> usize {
@@ -86,10 +115,8 @@ impl Replicas {
 
     /// Whether a consumer's session that has grown may stay.
     fn admit_growth(&mut self, id: SessionId, world: &World<'_>) -> bool {
-        let Some(session) = self.sessions.get_mut(id).filter(|session| !has_too_many_missing(session, world)) else {
-            return false;
-        };
-        may_hold(session.bytes(), self.sessions.consumer_bytes(), MemoryBudget::of(world.config).sessions())
+        let session = self.sessions.get_mut(id).filter(|session| !has_too_many_missing(session, world));
+        session.map(|session| session.client).is_some_and(|client| self.make_room(client, 0, world))
     }
 
     /// The limit that keeps a consumer's new session out of the cache. A consumer without a session sends full requests.
@@ -98,7 +125,8 @@ impl Replicas {
             return Some(Limit::MissingPartitions(MISSING_MAX));
         }
         let (bytes, limit) = (session.bytes(), MemoryBudget::of(world.config).sessions());
-        (!may_hold(bytes, self.sessions.consumer_bytes() + bytes, limit)).then_some(Limit::Sessions(limit))
+        let (own, total) = self.sessions.bytes_of(session.client);
+        (!may_hold(own + bytes, total + bytes, limit)).then_some(Limit::Sessions(limit))
     }
 
     fn entries<'r>(

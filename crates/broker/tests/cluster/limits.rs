@@ -342,10 +342,16 @@ fn a_client_whose_requests_hold_its_share_waits_while_others_are_served() {
 }
 
 #[test]
-fn a_fetch_session_that_does_not_fit_is_not_kept() {
+fn fetch_sessions_count_for_their_client_and_idle_ones_make_room() {
     let (mut cluster, topic) = small_node();
-    let kept = (0..40).filter(|_| cluster.fetch_in_session((0, 0), topic, 0..1_000).1 != 0).count();
-    assert!((20..30).contains(&kept), "{kept}");
+    // Each session takes 300 KB of the 8 MiB.
+    let fill = |cluster: &mut Cluster, host, count| {
+        cluster.reconnect_from(host);
+        (0..count).filter(|_| cluster.fetch_in_session((0, 0), topic, 0..1_000).1 != 0).count()
+    };
+    assert_eq!([fill(&mut cluster, 1, 25), fill(&mut cluster, 2, 6)], [22, 4]);
+    cluster.run(121_000);
+    assert_eq!(fill(&mut cluster, 3, 10), 10);
 }
 
 #[test]
