@@ -13,6 +13,7 @@ use security::abbreviate;
 use security::acl::{AuditLine, CLUSTER_NAME, Caller, Judge, Operation, PatternType, ResourceType, Verdict};
 
 use crate::gateway::Context;
+use crate::limits::ClientKey;
 use crate::loggers::AUTHORIZER_LOGGER;
 
 /// The error message that tools print beside the error code.
@@ -28,6 +29,12 @@ const AFTER_LOGGED: u32 = DENIALS_LOGGED_MAX + 1;
 pub(crate) struct Requester {
     caller: Caller,
     request: ApiKey,
+}
+
+impl Requester {
+    pub fn client_key(&self) -> ClientKey {
+        ClientKey::of(Some(&self.caller.principal), self.caller.address)
+    }
 }
 
 impl Context {

@@ -159,6 +159,11 @@ impl Cluster {
         }
     }
 
+    /// The number of cold reads that nodes have handed to the workers of hung directories.
+    pub fn hung_reads(&self) -> usize {
+        self.hung_jobs.iter().filter(|(_, _, job)| matches!(job, Job::ColdReads(_))).count()
+    }
+
     fn hangs(&self, id: i32, job: &Job) -> bool {
         self.hung_dirs.iter().any(|(of, dir)| *of == id && job.path().is_some_and(|path| path.starts_with(dir)))
     }

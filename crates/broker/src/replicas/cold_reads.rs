@@ -1,7 +1,7 @@
 //! Reads that may wait for the disk. Each directory's workers run their own part, so that only the request or background
-//! task that needs a disk waits for it.
+//! task that needs a disk waits for it. Clients' reads wait in a [`ReadQueue`] first.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
@@ -9,7 +9,7 @@ use replication::PartitionKey;
 use storage::{ColdRead, OutOfRange, ReadAnswer};
 
 use super::future_replicas::CopyId;
-use super::searches::{Search, SearchQueue, SearchStep};
+use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, Turn};
 use super::{Outcome, Replicas, Task, World};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
@@ -40,17 +40,29 @@ pub(crate) enum Reader {
     SharePartition(u64),
 }
 
+/// A client's reads are canceled when their owner goes away.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ReadOwner {
+    Connection(ConnId),
+    /// The waiting fetch with this id.
+    Fetch(u64),
+    /// The cached share partition with this generation.
+    SharePartition(u64),
+}
+
 /// One directory's part of an operation's reads.
 pub(crate) struct ReadPart {
     operation: u64,
     dir: usize,
+    began_ms: i64,
     keys: Vec<PartitionKey>,
-    /// This is set for a step of a search.
-    searcher: Option<ClientKey>,
+    /// This is set for a step of a client's reads.
+    turn: Option<Turn>,
 }
 
 struct Operation {
     then: Continuation,
+    owner: Option<ReadOwner>,
     parts_left: usize,
     results: ReadResults,
 }
@@ -59,43 +71,75 @@ struct Operation {
 pub(super) struct ColdReads {
     next: u64,
     operations: BTreeMap<u64, Operation>,
-    /// The start time of each running part, by directory and operation.
-    running: BTreeMap<(usize, u64), i64>,
-    /// By directory. A waiting search counts as one part of its operation.
-    searches: BTreeMap<usize, SearchQueue>,
+    by_owner: BTreeSet<(ReadOwner, u64)>,
+    /// The directory, the start time and the operation of each running part.
+    running: BTreeSet<(usize, i64, u64)>,
+    /// By directory. An operation's waiting steps count as one of its parts.
+    queues: BTreeMap<usize, ReadQueue>,
     /// The memory of sealed segments' indexes at the last count, and what reads have added since.
     index_bytes: usize,
 }
 
 impl ColdReads {
     pub fn is_stalled(&self, dir: usize, now: Now) -> bool {
-        let oldest = self.running.range((dir, 0)..(dir + 1, 0)).next();
-        oldest.is_some_and(|(_, began_ms)| now.mono_ms - began_ms >= STALLED_READ_MS)
+        self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - STALLED_READ_MS, u64::MAX)).next().is_some()
     }
 }
 
 impl Replicas {
-    /// [`Outcome::Read`] follows when everything has been read.
+    /// Reads for the node itself. [`Outcome::Read`] follows when everything has been read.
     pub fn read_for(&mut self, reads: Vec<(PartitionKey, ColdRead)>, reader: Reader, now: Now) {
         self.read_first(reads, Continuation::Other(reader), now);
     }
 
-    /// Resumes `then` when all reads have completed. There must be at least one.
+    /// Reads without waiting for any client's turn, and resumes `then` when all reads have completed. There must be at least one.
     pub(super) fn read_first(&mut self, reads: Vec<(PartitionKey, ColdRead)>, then: Continuation, now: Now) {
-        let (operation, parts) = self.begin_operation(reads, then);
+        let (operation, parts) = self.begin_operation(reads, then, None);
         for (dir, reads) in parts {
             self.begin_part((dir, operation), reads, None, now);
         }
     }
 
+    /// Reads for the waiting fetch with this id. A broker's fetch has no client, and waits for no turn.
+    pub(super) fn read_for_fetch(&mut self, id: u64, queries: ReadQueries, client: Option<ClientKey>, now: Now) {
+        if let Some(client) = client {
+            return self.queue_reads(queries, Continuation::Fetch(id), (client, Some(ReadOwner::Fetch(id))), now);
+        }
+        let (operation, parts) = self.begin_operation(queries, Continuation::Fetch(id), None);
+        for (dir, queries) in parts {
+            self.begin_part((dir, operation), self.prepare_reads(queries), None, now);
+        }
+    }
+
     /// Searches at least one partition by timestamp. [`Outcome::Read`] follows.
     pub fn search_for(&mut self, queries: Vec<(PartitionKey, Option<i64>)>, cx: &Context, body: &[u8], now: Now) {
-        let reader = Reader::Offsets { cx: cx.clone(), body: body.to_vec() };
-        let (operation, parts) = self.begin_operation(queries, Continuation::Other(reader));
+        let then = Continuation::Other(Reader::Offsets { cx: cx.clone(), body: body.to_vec() });
+        let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
+        self.queue_reads(queries, then, (cx.client_key(), cx.reply.to.conn().map(ReadOwner::Connection)), now);
+    }
+
+    /// Reads one partition in a client's turn. [`Outcome::Read`] follows, without a result if the read is canceled.
+    pub fn read_in_turn(
+        &mut self,
+        query: (PartitionKey, ReadQuery),
+        reader: Reader,
+        (client, owner): (ClientKey, ReadOwner),
+        now: Now,
+    ) {
+        self.queue_reads(vec![query], Continuation::Other(reader), (client, Some(owner)), now);
+    }
+
+    fn queue_reads(
+        &mut self,
+        queries: ReadQueries,
+        then: Continuation,
+        (client, owner): (ClientKey, Option<ReadOwner>),
+        now: Now,
+    ) {
+        let (operation, parts) = self.begin_operation(queries, then, owner);
         for (dir, queries) in parts {
-            let search = Search { operation, conn: cx.reply.to.conn(), queries };
-            self.reads.searches.entry(dir).or_default().add(cx.client_key(), search);
-            self.begin_search_steps(dir, now);
+            self.reads.queues.entry(dir).or_default().add(client, operation, queries);
+            self.begin_steps(dir, now);
         }
     }
 
@@ -104,72 +148,84 @@ impl Replicas {
         &mut self,
         items: Vec<(PartitionKey, T)>,
         then: Continuation,
+        owner: Option<ReadOwner>,
     ) -> (u64, BTreeMap<usize, Vec<(PartitionKey, T)>>) {
         let mut parts: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for (key, item) in items {
             parts.entry(self.all[&key].dir).or_default().push((key, item));
         }
-        let operation = self.reads.next;
+        let id = self.reads.next;
         self.reads.next += 1;
-        self.reads.operations.insert(operation, Operation { then, parts_left: parts.len(), results: BTreeMap::new() });
-        (operation, parts)
+        self.reads.by_owner.extend(owner.map(|owner| (owner, id)));
+        self.reads.operations.insert(id, Operation { then, owner, parts_left: parts.len(), results: BTreeMap::new() });
+        (id, parts)
+    }
+
+    fn prepare_reads(&self, queries: ReadQueries) -> Vec<(PartitionKey, ColdRead)> {
+        queries.into_iter().filter_map(|(key, query)| Some((key, query.into_read(self.get(key)?)?))).collect()
     }
 
     fn begin_part(
         &mut self,
         (dir, operation): (usize, u64),
         reads: Vec<(PartitionKey, ColdRead)>,
-        searcher: Option<ClientKey>,
+        turn: Option<Turn>,
         now: Now,
     ) {
         let (keys, reads) = reads.into_iter().unzip();
-        self.reads.running.insert((dir, operation), now.mono_ms);
-        let part = ReadPart { operation, dir, keys, searcher };
+        self.reads.running.insert((dir, now.mono_ms, operation));
+        let part = ReadPart { operation, dir, began_ms: now.mono_ms, keys, turn };
         self.outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
     }
 
-    fn begin_search_steps(&mut self, dir: usize, now: Now) {
-        while let Some(SearchStep { client, search, has_more }) =
-            self.reads.searches.entry(dir).or_default().begin_step()
+    fn begin_steps(&mut self, dir: usize, now: Now) {
+        while let Some(ReadStep { turn, operation, queries, has_more }) =
+            self.reads.queues.entry(dir).or_default().begin_step()
         {
-            self.reads.operations.entry(search.operation).and_modify(|of| of.parts_left += usize::from(has_more));
-            let read = |(key, timestamp)| Some((key, self.get(key)?.log().cold_search(timestamp)));
-            let reads = search.queries.into_iter().filter_map(read).collect();
-            self.begin_part((dir, search.operation), reads, Some(client), now);
+            self.reads.operations.entry(operation).and_modify(|of| of.parts_left += usize::from(has_more));
+            self.begin_part((dir, operation), self.prepare_reads(queries), Some(turn), now);
         }
     }
 
-    pub(super) fn cancel_searches(&mut self, conn: ConnId) {
-        let canceled: Vec<u64> = self.reads.searches.values_mut().flat_map(|queue| queue.cancel(conn)).collect();
-        for id in canceled {
-            let mut operation = self.reads.operations.remove(&id).expect("it waits for this search");
-            operation.parts_left -= 1;
+    /// Drops the owner's reads that have not begun.
+    pub fn cancel_reads(&mut self, owner: ReadOwner) {
+        let owned = self.reads.by_owner.extract_if((owner, 0)..=(owner, u64::MAX), |_| true);
+        for (_, id) in owned.collect::<Vec<_>>() {
+            let mut operation = self.reads.operations.remove(&id).expect("an owner's operations exist");
+            for queue in self.reads.queues.values_mut() {
+                operation.parts_left -= usize::from(queue.cancel(id));
+            }
             match operation {
-                Operation { then: Continuation::Other(reader), parts_left: 0, results } => {
+                Operation { parts_left: 1.., .. } => drop(self.reads.operations.insert(id, operation)),
+                Operation { then: Continuation::Other(reader), results, .. } => {
                     self.outcomes.push(Outcome::Read(reader, results));
                 }
-                operation => drop(self.reads.operations.insert(id, operation)),
+                _ => {}
             }
         }
     }
 
     pub(super) fn on_cold_reads(&mut self, part: ReadPart, reads: Vec<ColdRead>, world: &World<'_>) {
-        self.reads.running.remove(&(part.dir, part.operation));
-        if let Some(client) = part.searcher {
-            self.reads.searches.entry(part.dir).or_default().end_step(client);
-            self.begin_search_steps(part.dir, world.now);
+        self.reads.running.remove(&(part.dir, part.began_ms, part.operation));
+        let finish = |(key, read)| Some((key, self.finish_read(key, read, world)?));
+        let results: ReadResults = part.keys.into_iter().zip(reads).filter_map(finish).collect();
+        // The next steps find the indexes that this one has loaded.
+        if let Some(turn) = part.turn {
+            self.reads.queues.entry(part.dir).or_default().end_step(turn);
+            self.begin_steps(part.dir, world.now);
         }
         let mut operation = self.reads.operations.remove(&part.operation).expect("it waits for this part");
         operation.parts_left -= 1;
-        for (key, read) in part.keys.into_iter().zip(reads) {
-            operation.results.extend(self.finish_read(key, read, world).map(|result| (key, result)));
-        }
-        if let Continuation::Fetch(id) = operation.then {
-            self.on_fetch_loaded(id, std::mem::take(&mut operation.results), operation.parts_left == 0, world);
+        match operation.then {
+            Continuation::Fetch(id) => self.on_fetch_loaded(id, results, operation.parts_left == 0, world),
+            _ => operation.results.extend(results),
         }
         if operation.parts_left > 0 {
             self.reads.operations.insert(part.operation, operation);
             return;
+        }
+        if let Some(owner) = operation.owner {
+            self.reads.by_owner.remove(&(owner, part.operation));
         }
         match operation.then {
             Continuation::Fetch(_) => {}

@@ -4,11 +4,13 @@
 use metadata::image::Topic;
 use replication::{Isolation, Partition, PartitionKey, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
-use storage::{ColdRead, LoadedRecords, ReadAnswer};
+use storage::{LoadedRecords, ReadAnswer};
 
-use super::cold_reads::{Continuation, ReadResults, STALLED_READ_MS};
+use super::cold_reads::{ReadOwner, ReadResults, STALLED_READ_MS};
 use super::purgatory::FetchWait;
+use super::read_queue::{ReadQueries, ReadQuery};
 use super::{Outcome, Replica, Replicas, World};
+use crate::authorization::Requester;
 
 /// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
 const RECHECK_MS: i64 = 50;
@@ -75,8 +77,9 @@ impl Replicas {
         if reads.is_empty() {
             return Some(ReadyFetch { wait, plan: Some(plan) });
         }
+        let client = wait.requester.as_ref().map(Requester::client_key);
         let id = self.fetches.add_cold(wait, world.now.mono_ms + STALLED_READ_MS);
-        self.read_first(reads, Continuation::Fetch(id), world.now);
+        self.read_for_fetch(id, reads, client, world.now);
         None
     }
 
@@ -128,8 +131,12 @@ impl Replicas {
             return self.fetches.postpone(id, wait, world.now.mono_ms + RECHECK_MS);
         }
         self.fetches.untrack(id, &wait);
-        let ready =
-            if is_cold { Some(ReadyFetch { wait, plan: Some(plan) }) } else { self.load_or_answer(wait, plan, world) };
+        let ready = if is_cold {
+            self.cancel_reads(ReadOwner::Fetch(id));
+            Some(ReadyFetch { wait, plan: Some(plan) })
+        } else {
+            self.load_or_answer(wait, plan, world)
+        };
         self.outcomes.extend(ready.map(Outcome::Fetch));
     }
 
@@ -187,7 +194,7 @@ impl Replicas {
         self.throttles.leader_is_exceeded() && replica.throttled.leading && !replica.partition.state().isr.contains(&id)
     }
 
-    fn cold_reads(&self, wait: &FetchWait, plan: &FetchPlan, world: &World<'_>) -> Vec<(PartitionKey, ColdRead)> {
+    fn cold_reads(&self, wait: &FetchWait, plan: &FetchPlan, world: &World<'_>) -> ReadQueries {
         let (mut reads, mut left) = (Vec::new(), u64::from(wait.max_bytes.max(1)));
         let mut has_news = None;
         for part in plan.partitions.iter().filter(|part| part.action == Action::Cold) {
@@ -199,7 +206,7 @@ impl Replicas {
             }
             let bytes_max = part.entry.bytes_max.min(u32::try_from(left).unwrap_or(u32::MAX));
             let request = read_request(&part.entry, wait.isolation, bytes_max, true);
-            reads.extend(replica.partition.cold_read(&request).map(|read| (part.key, read)));
+            reads.push((part.key, ReadQuery::Fetch(request)));
             left -= self.readable_bytes(part, wait, left).min(u64::from(bytes_max));
             if left == 0 {
                 break;

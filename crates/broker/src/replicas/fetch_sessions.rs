@@ -106,7 +106,8 @@ impl Replicas {
 
     #[cold]
     fn refuse_fetch(&mut self, id: u64, code: ErrorCode) {
-        self.outcomes.extend(self.fetches.remove(id).map(|wait| Outcome::FetchRefused(wait, code)));
+        let wait = self.drop_fetch(id);
+        self.outcomes.extend(wait.map(|wait| Outcome::FetchRefused(wait, code)));
     }
 
     pub fn session_bytes(&self) -> usize {

@@ -34,6 +34,7 @@ mod producer_memory;
 mod purgatory;
 mod quarantine;
 mod range_repair;
+mod read_queue;
 mod reading;
 mod repair;
 mod repair_sources;
@@ -42,7 +43,6 @@ mod replica_report;
 mod retention;
 mod rollback;
 mod scrub;
-mod searches;
 mod share_reads;
 mod throttles;
 mod truncation;
@@ -92,11 +92,12 @@ use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
 use writes::DirectoryQueue;
 
-pub(crate) use cold_reads::{ReadResults, Reader};
+pub(crate) use cold_reads::{ReadOwner, ReadResults, Reader};
 pub(crate) use fetch_plan::ReadyFetch;
 pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
 pub(crate) use purgatory::{DeleteWait, FetchSource, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
+pub(crate) use read_queue::ReadQuery;
 pub(crate) use reading::PartitionRead;
 pub(crate) use repair_sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
 
@@ -575,8 +576,10 @@ impl Replicas {
     }
 
     pub fn forget_connection(&mut self, conn: ConnId) {
-        self.fetches.forget_connection(conn);
-        self.cancel_searches(conn);
+        for id in self.fetches.of_connection(conn) {
+            self.drop_fetch(id);
+        }
+        self.cancel_reads(ReadOwner::Connection(conn));
     }
 
     pub fn next_deadline(&self) -> i64 {

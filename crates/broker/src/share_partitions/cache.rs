@@ -13,7 +13,8 @@ use storage::ReadAnswer;
 use super::dead_letters::DeadLetterQueue;
 use super::reading::LogReader;
 use super::{CacheKey, GroupSettings, OperationKind, Outcome, RequestId, SharePartitions, Timer};
-use crate::replicas::{Reader, Replicas};
+use crate::limits::ClientKey;
+use crate::replicas::{ReadQuery, Replicas};
 use crate::status::RecentValues;
 use crate::world::World;
 
@@ -31,6 +32,8 @@ pub(super) struct CachedPartition {
     /// It distinguishes this entry from earlier ones with the same key.
     pub generation: u64,
     pub topic: String,
+    /// The client whose fetch has loaded it.
+    pub client: ClientKey,
     /// The partition's latest leader epoch. This broker has led it without a break since the state was read.
     leader_epoch: i32,
     /// The epoch with which the state was read, and is written.
@@ -109,13 +112,14 @@ impl SharePartitions {
         SharePartitionKey { group: self.groups[&group].name.clone(), topic, partition }
     }
 
-    pub(super) fn load(&mut self, key: CacheKey, partition: &Partition, world: &World<'_>) {
+    pub(super) fn load(&mut self, key: CacheKey, partition: &Partition, client: ClientKey, world: &World<'_>) {
         let (generation, leader_epoch) = (self.next_id(), partition.leader_epoch());
         let group = self.groups.get_mut(&key.1).expect("a fetch's group has its session");
         group.partitions.insert(key.0);
         let cached = CachedPartition {
             generation,
             topic: partition.topic.clone(),
+            client,
             leader_epoch,
             load_epoch: leader_epoch,
             stage: Stage::Reading,
@@ -142,6 +146,7 @@ impl SharePartitions {
         self.timers.remove(&(cached.timer_ms, Timer::Partition(key)));
         self.dead_letter_memory.remove(key, &cached.dead_letters);
         self.runnable.extend(cached.waiters);
+        self.unloaded.push(cached.generation);
         self.groups.entry(key.1).and_modify(|group| {
             group.partitions.remove(&key.0);
             group.extra_ranges -= cached.extra_ranges;
@@ -187,9 +192,8 @@ impl SharePartitions {
         let Some(offset) = found else { return };
         let OffsetReset::ByDuration { ms } = reset else { return self.activate(key, &stored, offset, world) };
         cached.stage = Stage::Searching(stored, offset);
-        let search = partition.log().cold_search(Some(world.now.wall_ms.saturating_sub(ms).max(0)));
-        let id = self.begin_operation(key, OperationKind::SearchStart);
-        replicas.read_for(vec![(key.0, search)], Reader::SharePartition(id), world.now);
+        let (search, client) = (ReadQuery::Search(Some(world.now.wall_ms.saturating_sub(ms).max(0))), cached.client);
+        self.begin_read(key, (OperationKind::SearchStart, search), client, replicas, world);
     }
 
     // DIFFERS: with `share.auto.offset.reset=by_duration:…` and no record that new, Kafka fails every fetch with

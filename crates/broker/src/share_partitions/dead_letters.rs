@@ -20,7 +20,8 @@ use super::dead_letter_records::{self, DeadLetters, Format, Originals};
 use super::dead_letter_topic::{Obstacle, Target};
 use super::{CacheKey, OperationKind, Outcome, SharePartitions};
 use crate::effect::EncodedDeadLetters;
-use crate::replicas::{Reader, Replicas};
+use crate::limits::ClientKey;
+use crate::replicas::{ReadQuery, Replicas};
 use crate::settings::topic_config;
 use crate::world::World;
 
@@ -221,8 +222,9 @@ impl SharePartitions {
         let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
         self.dead_letter_memory.reserve(queue, target.bytes_max.max(batch_bytes_max.max(READ_BYTES) as usize));
         queue.step = Step::Reading;
-        let id = self.begin_operation(key, OperationKind::ReadDeadLetters(offset));
-        replicas.read_for(vec![(key.0, read)], Reader::SharePartition(id), world.now);
+        // The read holds memory that all groups share, so it must not wait behind a client's fetches. All dead letters share one turn.
+        let read = (OperationKind::ReadDeadLetters(offset), ReadQuery::Prepared(Box::new(read)));
+        self.begin_read(key, read, ClientKey::default(), replicas, world);
     }
 
     /// `offset` is where the read began.

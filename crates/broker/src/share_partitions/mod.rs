@@ -27,8 +27,8 @@ use protocol::error::ErrorCode;
 use replication::{Isolation, PartitionKey};
 
 use crate::effect::ConnId;
-use crate::limits::TurnResponses;
-use crate::replicas::{ReadResults, Replicas};
+use crate::limits::{ClientKey, TurnResponses};
+use crate::replicas::{ReadOwner, ReadQuery, ReadResults, Reader, Replicas};
 use crate::status::ShareStatus;
 use crate::world::World;
 use cache::CachedPartition;
@@ -109,6 +109,8 @@ pub(crate) struct SharePartitions {
     due: BTreeSet<CacheKey>,
     timers: BTreeSet<(i64, Timer)>,
     operations: BTreeMap<u64, Operation>,
+    /// The generations of the partitions that were unloaded since the last drive, which cancels their waiting reads.
+    unloaded: Vec<u64>,
     window_memory: WindowMemory,
     dead_letter_memory: DeadLetterMemory,
     outcomes: Vec<Outcome>,
@@ -157,6 +159,9 @@ impl SharePartitions {
             }
             self.admit_dead_letters(replicas, world);
             self.serve(replicas, world);
+        }
+        for generation in std::mem::take(&mut self.unloaded) {
+            replicas.cancel_reads(ReadOwner::SharePartition(generation));
         }
         self.is_active = !(self.groups.is_empty() && self.connections.is_empty() && self.requests.is_empty());
         std::mem::take(&mut self.outcomes)
@@ -237,6 +242,20 @@ impl SharePartitions {
         let id = self.next_id();
         self.operations.insert(id, Operation { key, generation: self.partitions[&key].generation, kind });
         id
+    }
+
+    /// Has a worker read in the client's turn. [`SharePartitions::on_read`] takes the result.
+    fn begin_read(
+        &mut self,
+        key: CacheKey,
+        (kind, query): (OperationKind, ReadQuery),
+        client: ClientKey,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+    ) {
+        let (id, owner) =
+            (self.begin_operation(key, kind), ReadOwner::SharePartition(self.partitions[&key].generation));
+        replicas.read_in_turn((key.0, query), Reader::SharePartition(id), (client, owner), world.now);
     }
 
     /// Returns `None` if the operation's share partition was unloaded meanwhile.

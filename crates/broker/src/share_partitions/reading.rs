@@ -13,7 +13,7 @@ use replication::{Isolation, Partition, PartitionKey, ReadRequest};
 use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
 
 use super::{CacheKey, Delivery, OperationKind, SharePartitions};
-use crate::replicas::{Reader, Replicas};
+use crate::replicas::{ReadQuery, Replicas};
 use crate::world::World;
 
 /// The page cache keeps a window's bytes for at least this long.
@@ -282,7 +282,7 @@ impl SharePartitions {
                     latest = read_latest(key.0, wanted, (reader.isolation, budget.bytes), replicas, world)?;
                     let Some((plan, batches)) = &latest else {
                         let wanted = (OffsetRange::new(offset, end), limits.is_record_limit);
-                        self.read_ahead(key, wanted, budget.read_ahead, replicas, world);
+                        self.read_ahead(key, member, wanted, budget.read_ahead, replicas, world);
                         return Ok(ReadProgress::Reading);
                     };
                     (plan, &batches[..])
@@ -311,6 +311,7 @@ impl SharePartitions {
     fn read_ahead(
         &mut self,
         key: CacheKey,
+        member: &Member,
         (offsets, counts_records): (OffsetRange, bool),
         bytes_left: &mut u32,
         replicas: &mut Replicas,
@@ -329,8 +330,8 @@ impl SharePartitions {
             reader.read_since_ms = world.now.mono_ms;
         }
         let kind = OperationKind::ReadRecords(reader.isolation);
-        let id = self.begin_operation(key, kind);
-        replicas.read_for(vec![(key.0, read.with_headers(counts_records))], Reader::SharePartition(id), world.now);
+        let query = ReadQuery::Prepared(Box::new(read.with_headers(counts_records)));
+        self.begin_read(key, (kind, query), self.client_of(key.1, member), replicas, world);
     }
 
     pub(super) fn on_records_read(

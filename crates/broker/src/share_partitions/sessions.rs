@@ -158,6 +158,11 @@ impl SharePartitions {
         self.groups.get(&session.group)?.sessions.get(&session.member.id)
     }
 
+    pub(super) fn client_of(&self, group: GroupId, member: &Member) -> ClientKey {
+        let session = self.groups.get(&group).and_then(|group| group.sessions.get(&member.id));
+        session.map_or_else(ClientKey::default, |session| session.client)
+    }
+
     pub(super) fn session_mut(&mut self, session: &SessionRef) -> Option<&mut Session> {
         self.groups.get_mut(&session.group)?.sessions.get_mut(&session.member.id)
     }

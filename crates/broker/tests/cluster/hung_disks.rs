@@ -79,6 +79,32 @@ fn a_fetch_gets_its_other_partitions_while_a_cold_read_hangs() {
 }
 
 #[test]
+fn a_lagging_follower_does_not_wait_behind_the_reads_of_clients() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let (busy, topic) = (cluster.create_topic_on(1, "busy"), cluster.create_topic(1, "t", 3, 3));
+    cluster.run(500);
+    let index = (0..3).find(|index| cluster.partition(topic, *index).leader == 1).expect("each broker leads one");
+    cluster.produce(1, busy, "old");
+    cluster.kill(3);
+    cluster.run(500);
+    assert_eq!(cluster.produce_any(1, (topic, index), (None, Some("old")), 1).0, ErrorCode::None);
+    cluster.run(15_000);
+    assert!(!cluster.partition(topic, index).isr.contains(&3));
+    cluster.hang_disk(1, "/data/busy-0");
+    for host in 1..10 {
+        let (conn, now) = (ConnId((1 << 40) + u64::from(host)), cluster.now);
+        cluster.node(1).expect("it runs").accepted(conn, 0, [10, 0, 0, host].into(), now);
+        let frame = encode_request(ApiKey::Fetch, 17, 7, None, &fetch_request(busy, 0)).expect("encodes");
+        cluster.send_frame(1, conn, frame[4..].to_vec());
+    }
+    cluster.settle();
+    assert_eq!(cluster.hung_reads(), 3, "the fourth reader stays free");
+    cluster.start(3);
+    cluster.run_until("the follower catches up", |c| c.partition(topic, index).isr.contains(&3));
+}
+
+#[test]
 fn the_queue_of_a_hung_disk_is_bounded() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     let (topic, healthy, sick) = cluster.topic_on_both_disks(1);

@@ -392,6 +392,31 @@ fn closed_connections_take_only_their_own_fetches_out_of_the_purgatory() {
 }
 
 #[test]
+fn abandoned_fetches_of_old_records_leave_a_reader_to_others_and_are_canceled() {
+    let (mut cluster, topic) = small_node();
+    (0..2).for_each(|partition| _ = cluster.produce_to(1, (topic, partition), "old"));
+    cluster.run(6_000);
+    cluster.hang_disk(1, "/data/t-0");
+    let send_from = |cluster: &mut Cluster, host, request: &FetchRequest<'_>| {
+        cluster.reconnect_from(host);
+        let conn = cluster.send(1, ApiKey::Fetch, 17, request);
+        cluster.settle();
+        conn
+    };
+    let abandoned: Vec<_> = (0..50).map(|_| send_from(&mut cluster, 1, &fetch_request(topic, 0))).collect();
+    assert_eq!(cluster.hung_reads(), 2);
+    let mut other = fetch_request(topic, 0);
+    other.topics[0].partitions[0].partition = 1;
+    let conn = send_from(&mut cluster, 2, &other);
+    assert!(cluster.has_answer(conn));
+    abandoned.into_iter().for_each(|conn| cluster.close(conn));
+    cluster.release_disks();
+    cluster.hang_disk(1, "/data/t-0");
+    cluster.settle();
+    assert_eq!(cluster.hung_reads(), 0, "the reads that had not begun are canceled");
+}
+
+#[test]
 fn after_a_long_request_only_prompt_ones_are_taken_at_once() {
     let (mut cluster, topic) = small_node();
     let slow = cluster.reconnect_from(1);

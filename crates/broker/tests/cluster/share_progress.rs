@@ -48,6 +48,24 @@ fn a_hung_disk_does_not_keep_the_other_partitions_waiting() {
 }
 
 #[test]
+fn reads_ahead_wait_for_their_turn_and_end_with_the_last_session() {
+    let (mut cluster, topic) = queue_with(1, "", 6, &[]);
+    (0..6).for_each(|partition| _ = cluster.produce_to(1, (topic, partition), "old"));
+    cluster.run(6_000);
+    let hang = |cluster: &mut Cluster| (0..6).for_each(|index| cluster.hang_disk(1, &format!("/data/t-{index}")));
+    hang(&mut cluster);
+    let mut consumer = Consumer { partitions: 6, ..cluster.share_consumer("a", topic) };
+    cluster.send_share_fetch(&mut consumer, 6, &[], 60_000);
+    cluster.run(5_000);
+    assert_eq!(cluster.hung_reads(), 2);
+    cluster.disconnect(&consumer);
+    cluster.release_disks();
+    hang(&mut cluster);
+    cluster.run(100);
+    assert_eq!(cluster.hung_reads(), 0);
+}
+
+#[test]
 fn a_slow_consumer_gets_the_backlog_from_a_slow_disk() {
     let (mut cluster, mut consumer) = consumer_with_backlog();
     let mut poll = || {

@@ -11,7 +11,7 @@ use storage::LoadedRecords;
 use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
-use crate::replicas::{Outcome, REUSED_ENTRIES_MAX, Replicas};
+use crate::replicas::{Outcome, REUSED_ENTRIES_MAX, ReadOwner, Replicas};
 use crate::world::World;
 
 pub(crate) enum FetchSource {
@@ -204,16 +204,10 @@ impl FetchWaits {
         self.waits.keys().copied().collect()
     }
 
-    fn of_connection(&mut self, conn: ConnId) -> Vec<u64> {
+    pub fn of_connection(&mut self, conn: ConnId) -> Vec<u64> {
         let new = self.waits.range(std::mem::replace(&mut self.indexed_end, self.next)..);
         self.by_connection.extend(new.map(|(id, wait)| (wait.reply.to.conn(), *id)));
         self.by_connection.range((Some(conn), 0)..=(Some(conn), u64::MAX)).map(|(_, id)| *id).collect()
-    }
-
-    pub fn forget_connection(&mut self, conn: ConnId) {
-        for id in self.of_connection(conn) {
-            self.remove(id);
-        }
     }
 
     pub fn check(&self) {
@@ -287,9 +281,15 @@ impl Replicas {
         self.fetches.of_session(session).and_then(|id| self.take_fetch(id))
     }
 
+    /// Removes a fetch, and cancels its reads that have not begun.
+    pub(in crate::replicas) fn drop_fetch(&mut self, id: u64) -> Option<FetchWait> {
+        self.cancel_reads(ReadOwner::Fetch(id));
+        self.fetches.remove(id)
+    }
+
     pub(in crate::replicas) fn end_all_fetches(&mut self) {
         for id in self.fetches.all() {
-            let wait = self.fetches.remove(id);
+            let wait = self.drop_fetch(id);
             self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
         }
     }
