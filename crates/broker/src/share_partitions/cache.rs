@@ -145,6 +145,7 @@ impl SharePartitions {
         let Some(cached) = self.partitions.remove(&key) else { return };
         self.timers.remove(&(cached.timer_ms, Timer::Partition(key)));
         self.dead_letter_memory.remove(key, &cached.dead_letters);
+        self.forget_failures(key.1, &cached.failures);
         self.runnable.extend(cached.waiters);
         self.unloaded.push(cached.generation);
         self.groups.entry(key.1).and_modify(|group| {

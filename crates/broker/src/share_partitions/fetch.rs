@@ -51,7 +51,7 @@ pub(super) struct Fetch {
     is_waiting: bool,
 }
 
-struct FetchPartition {
+pub(super) struct FetchPartition {
     key: PartitionKey,
     must_be_listed: bool,
     /// Its bytes that have counted towards `min_bytes`.

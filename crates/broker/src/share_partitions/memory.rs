@@ -3,19 +3,36 @@
 //! A group may hold four times what remains free, and all groups of a client 16 times. A group's partitions count for each client
 //! that has a session in it. A client with little memory has a reserve beyond the limit.
 
+use std::collections::VecDeque;
+
+use chronicle::queues::DeadLetter;
 use coordinator::share_partition::SharePartition;
 use replication::PartitionKey;
 
+use super::fetch::FetchPartition;
 use super::sessions::{Group, Session};
 use super::{CacheKey, GroupId, Outcome, SessionRef, SharePartitions};
 use crate::limits::{ClientKey, Limit, MemoryBudget};
 use crate::world::World;
 
-/// The memory of a partition in a session, of a cached share partition with [`INCLUDED_RANGES`], and of each further range.
-const LISTED_BYTES: usize = 64;
+/// The memory of a group without its name, and of a session with its member's names.
+const GROUP_BYTES: usize = 3072;
+const SESSION_BYTES: usize = 1536;
+/// The memory of a partition in a session, which includes its entries in a waiting fetch and among the waiters.
+const LISTED_BYTES: usize = 128 + size_of::<FetchPartition>();
+/// The memory of a cached share partition with [`INCLUDED_RANGES`], and of each further range.
 const CACHED_BYTES: usize = 2048;
 const RANGE_BYTES: usize = 160;
 const INCLUDED_RANGES: usize = 8;
+/// A partition remembers this many of the failures that the page shows.
+const FAILURES_MAX: usize = 20;
+/// Nothing refuses a failure, so all partitions' failures together grow only to this fraction of the share.
+const FAILURES_SHARE_DIVISOR: usize = 8;
+
+fn failure_bytes(failures: &VecDeque<DeadLetter>) -> usize {
+    let text_bytes = |failure: &DeadLetter| failure.client.len() + failure.host.len() + failure.topic.len();
+    failures.iter().map(|failure| size_of::<DeadLetter>() + text_bytes(failure)).sum()
+}
 
 /// The remaining memory budget of one request. It is computed on first use, because that scans all sessions.
 pub(super) struct Allowance<'a> {
@@ -79,17 +96,13 @@ impl Allowance<'_> {
 }
 
 impl Group {
-    /// The memory of the selected sessions, and of the cached partitions.
+    /// The memory of the group, of the selected sessions, and of the cached partitions.
     fn bytes(&self, is_selected: impl Fn(&Session) -> bool) -> usize {
-        let listed: usize = self
-            .sessions
-            .values()
-            .filter(|it| is_selected(it))
-            .map(|it| it.partitions.len().max(it.acquired_from.len()))
-            .sum();
-        listed * LISTED_BYTES
-            + self.partitions.len() * (CACHED_BYTES + self.name.len())
-            + self.extra_ranges * RANGE_BYTES
+        let session_bytes =
+            |it: &Session| SESSION_BYTES + it.partitions.len().max(it.acquired_from.len()) * LISTED_BYTES;
+        let sessions: usize = self.sessions.values().filter(|it| is_selected(it)).map(session_bytes).sum();
+        let partitions = self.partitions.len() * (CACHED_BYTES + self.name.len()) + self.extra_ranges * RANGE_BYTES;
+        GROUP_BYTES + self.name.len() + sessions + partitions + self.failure_bytes
     }
 }
 
@@ -110,7 +123,8 @@ impl SharePartitions {
         room(group.map_or(0, |group| group.bytes(|_| true)), 4).min(room(own, 16)).max(reserve)
     }
 
-    /// Whether `limit` has room for those of `named` that the member's session lacks. Each comes with whether this broker has it.
+    /// Whether `limit` has room for the member's group and session, and for those of `named` that the session lacks. Each comes with
+    /// whether this broker has it.
     pub fn has_memory_for(
         &self,
         (name, member): (&str, &str),
@@ -125,7 +139,9 @@ impl SharePartitions {
         let cached_bytes = |(key, is_local): (PartitionKey, bool)| {
             if is_local && !is_cached(&key) { CACHED_BYTES + name.len() } else { 0 }
         };
-        let more: usize = new.map(|partition| LISTED_BYTES + cached_bytes(partition)).sum();
+        let more = new.map(|partition| LISTED_BYTES + cached_bytes(partition)).sum::<usize>()
+            + group.map_or(GROUP_BYTES + name.len(), |_| 0)
+            + session.map_or(SESSION_BYTES, |_| 0);
         more == 0 || more <= self.room(group, client, limit)
     }
 
@@ -142,6 +158,30 @@ impl SharePartitions {
             self.outcomes.push(Outcome::Limited { conn, action, limit: Limit::SharePartitions(limit) });
         }
         fits
+    }
+
+    /// Remembers a partition's latest failure. Once the failures have used up their memory, it has to replace older ones.
+    pub(super) fn remember_failure(&mut self, key: CacheKey, failure: DeadLetter, world: &World<'_>) {
+        let Some(failures) = self.partitions.get_mut(&key).map(|cached| &mut cached.failures) else { return };
+        let limit = MemoryBudget::of(world.config).share_partitions() / FAILURES_SHARE_DIVISOR;
+        let before = failure_bytes(failures);
+        let bytes_max = before + limit.saturating_sub(self.failure_bytes);
+        failures.push_back(failure);
+        while failures.len() > FAILURES_MAX || failure_bytes(failures) > bytes_max {
+            failures.pop_front();
+        }
+        failures.shrink_to_fit();
+        let after = failure_bytes(failures);
+        self.count_failures(key.1, before, after);
+    }
+
+    pub(super) fn forget_failures(&mut self, group: GroupId, failures: &VecDeque<DeadLetter>) {
+        self.count_failures(group, failure_bytes(failures), 0);
+    }
+
+    fn count_failures(&mut self, group: GroupId, before: usize, after: usize) {
+        self.failure_bytes = self.failure_bytes + after - before;
+        self.groups.entry(group).and_modify(|group| group.failure_bytes = group.failure_bytes + after - before);
     }
 
     pub(super) fn range_count(&self, key: CacheKey) -> usize {

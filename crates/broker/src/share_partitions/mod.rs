@@ -111,6 +111,8 @@ pub(crate) struct SharePartitions {
     operations: BTreeMap<u64, Operation>,
     /// The generations of the partitions that were unloaded since the last drive, which cancels their waiting reads.
     unloaded: Vec<u64>,
+    /// The sum of the groups' [`Group::failure_bytes`].
+    failure_bytes: usize,
     window_memory: WindowMemory,
     dead_letter_memory: DeadLetterMemory,
     outcomes: Vec<Outcome>,
@@ -274,6 +276,7 @@ impl SharePartitions {
         assert_eq!(self.groups.values().map(|group| group.partitions.len()).sum::<usize>(), self.partitions.len());
         let extra_ranges = self.partitions.values().map(|cached| cached.extra_ranges);
         assert_eq!(extra_ranges.sum::<usize>(), self.groups.values().map(|group| group.extra_ranges).sum::<usize>());
+        assert_eq!(self.groups.values().map(|group| group.failure_bytes).sum::<usize>(), self.failure_bytes);
         assert_eq!(self.groups.len(), self.group_ids.len());
         assert!(self.groups.values().all(|group| !group.sessions.is_empty() || !group.partitions.is_empty()));
         assert!(self.is_active || (self.groups.is_empty() && self.requests.is_empty() && self.timers.is_empty()));

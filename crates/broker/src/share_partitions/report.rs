@@ -15,7 +15,6 @@ use crate::world::World;
 const PARTITIONS_MAX: usize = 500;
 const PARTITION_RANGES_MAX: usize = 200;
 const RANGES_MAX: usize = 5_000;
-const FAILURES_MAX: usize = 20;
 /// A condition names the holders of this many ranges.
 const HOLDERS_MAX: usize = 3;
 /// The counters of at most this many groups outlive their sessions.
@@ -113,10 +112,7 @@ impl SharePartitions {
             dead_letter_topic: letter.topic.clone(),
             repeats: Repeats::ONCE,
         }));
-        if let Some(failures) = self.partitions.get_mut(&key).map(|cached| &mut cached.failures) {
-            failures.drain(..failures.len().saturating_sub(FAILURES_MAX - 1));
-            failures.push_back(letter);
-        }
+        self.remember_failure(key, letter, world);
     }
 
     pub(super) fn report_lost_dead_letters(&mut self, key: CacheKey, letters: &[DeadLetters], reason: &str) {

@@ -17,6 +17,8 @@ use crate::world::World;
 
 pub(crate) const OPEN_EPOCH: i32 = 0;
 pub(crate) const CLOSE_EPOCH: i32 = -1;
+/// The counters of a group with a longer name end with the group, because no share counts them afterwards.
+const METRIC_NAME_BYTES_MAX: usize = 255;
 
 pub(super) struct Group {
     pub name: Arc<str>,
@@ -27,6 +29,8 @@ pub(super) struct Group {
     pub partitions: BTreeSet<PartitionKey>,
     /// The sum of their [`super::cache::CachedPartition::extra_ranges`].
     pub extra_ranges: usize,
+    /// The memory of their [`super::cache::CachedPartition::failures`].
+    pub failure_bytes: usize,
     /// Whether the ACLs let its dead letters have copies of a topic's records. This caches a search through all principals.
     pub copy_verdicts: BTreeMap<Uuid, bool>,
 }
@@ -111,6 +115,7 @@ impl SharePartitions {
                 sessions: BTreeMap::new(),
                 partitions: BTreeSet::new(),
                 extra_ranges: 0,
+                failure_bytes: 0,
                 copy_verdicts: BTreeMap::new(),
             }
         });
@@ -199,6 +204,9 @@ impl SharePartitions {
         if let Some(group) =
             self.groups.get(&id).filter(|group| group.sessions.is_empty() && group.partitions.is_empty())
         {
+            if group.name.len() > METRIC_NAME_BYTES_MAX {
+                self.metrics.groups.remove(&group.name);
+            }
             self.group_ids.remove(&group.name);
             self.groups.remove(&id);
         }

@@ -433,20 +433,43 @@ fn one_client_leaves_sessions_and_memory_for_another() {
     }
 }
 
+fn used(cluster: &mut Cluster) -> usize {
+    let memory = cluster.node(1).expect("it runs").status().memory;
+    memory.iter().find(|share| share.name == "share_sessions").expect("it is reported").used
+}
+
+#[test]
+fn groups_without_partitions_and_waiting_fetches_count_as_memory() {
+    let (mut cluster, topic) = queue_with(1, "zwirn.memory.max.bytes=1\n", 1, &[]);
+    let conn = cluster.connect(1, 0);
+    open(&mut cluster, conn, ("g", "m"), (Uuid([7; 16]), 1_000), 0);
+    cluster.run(5_000);
+    assert!(used(&mut cluster) >= 1_000 * 200);
+    for number in 0..600 {
+        open(&mut cluster, conn, (&format!("{number:032000}"), "m"), (topic, 0), 0);
+    }
+    let last = cluster.answers.get_mut(&conn).and_then(|answers| answers.pop_back()).expect("it is answered");
+    let (_, response) = decode_response::<ShareFetchRequest<'_>>(&last, 2).expect("decodes");
+    assert_eq!(response.error_code, ErrorCode::ShareSessionLimitReached as i16);
+}
+
+#[test]
+fn the_failures_that_the_page_shows_count_as_memory() {
+    let (mut cluster, topic) = queue(1, 20, &[]);
+    let mut consumer = cluster.share_consumer("m", topic);
+    cluster.share_fetch(&mut consumer, 1, &[]);
+    let before = used(&mut cluster);
+    (0..20).for_each(|offset| _ = cluster.share_fetch(&mut consumer, 1, &[(offset, offset, REJECT)]));
+    assert_eq!(cluster.queue_report(1).partitions[0].dead_letters.len(), 20);
+    assert!(used(&mut cluster) >= before + 20 * 100);
+    cluster.disconnect(&consumer);
+    cluster.run(500);
+    assert_eq!(used(&mut cluster), 0);
+}
+
 #[test]
 fn ranges_in_flight_count_as_memory() {
     let (mut cluster, topic) = queue(1, 30, &[]);
-    let used = |cluster: &mut Cluster| {
-        cluster
-            .node(1)
-            .expect("it runs")
-            .status()
-            .memory
-            .iter()
-            .find(|share| share.name == "share_sessions")
-            .unwrap()
-            .used
-    };
     let mut consumer = cluster.share_consumer("m", topic);
     cluster.share_fetch(&mut consumer, 30, &[]);
     let before = used(&mut cluster);
