@@ -40,7 +40,7 @@ pub(crate) struct Api {
 }
 
 /// The response is built in slices, and lists things of which a cluster can have more than partitions.
-const SLICED: usize = 20;
+const SLICED: usize = 10;
 /// Most elements are single numbers: the acknowledgement of a record, or the partition of a task.
 const NUMBERS: usize = 6;
 /// The controller accepts up to 10,000 new partitions, and a request may assign several replicas to each.

@@ -11,7 +11,7 @@ use protocol::wire::Uuid;
 use crate::config::GroupConfig;
 use crate::consumer::RegexQuery;
 use crate::events::{RebalanceEvent, ShardEvent};
-use crate::footprint::ChangedGroups;
+use crate::footprint::{ChangedGroups, Footprint};
 use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
@@ -66,6 +66,34 @@ pub(crate) enum OnCommit {
     },
 }
 
+impl OnCommit {
+    fn group(&self) -> &str {
+        match self {
+            OnCommit::Group { group, .. }
+            | OnCommit::Assign { group, .. }
+            | OnCommit::Offsets { group, .. }
+            | OnCommit::DeleteGroup { group, .. }
+            | OnCommit::PendingOffsets { group, .. } => group,
+        }
+    }
+}
+
+/// The client whose request is being handled.
+#[derive(Clone, Copy, Debug)]
+pub struct Sender {
+    pub key: u64,
+    /// Whether it has memory for a new target assignment. If not, its group keeps the old one.
+    pub may_assign: bool,
+}
+
+impl Sender {
+    /// Timers have no client.
+    pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true };
+}
+
+/// A smaller write does not count for its sender.
+const COUNTED_WRITE_BYTES: usize = 4 << 10;
+
 /// Invariants: `writes` holds exactly the writes that are neither committed nor refused; every key of `deferred` is in
 /// `writes`.
 pub(crate) struct Context {
@@ -75,8 +103,7 @@ pub(crate) struct Context {
     /// The latest metadata version that created topics. Regular expressions may match those topics.
     pub new_topics_version: i64,
     pub changed: ChangedGroups,
-    /// Whether the sender of the current request has memory for a new target assignment. If not, its group keeps the old one.
-    pub may_assign: bool,
+    pub sender: Sender,
     /// The regular expressions that a worker has to match.
     pub regex_queries: Vec<RegexQuery>,
     /// The groups' timers as (time, group id).
@@ -85,6 +112,10 @@ pub(crate) struct Context {
     events: Vec<ShardEvent>,
     rng: fastrand::Rng,
     writes: BTreeMap<Ticket, OnCommit>,
+    /// The keys of `writes` by the hash of their group's id.
+    writes_by_group: BTreeSet<(u64, Ticket)>,
+    /// The sender and the bytes of the large ones among `writes`.
+    large_writes: BTreeMap<Ticket, (u64, usize)>,
     /// Responses that wait for a write which they do not own.
     deferred: BTreeMap<Ticket, Vec<(Token, Response)>>,
     ticket_next: u64,
@@ -97,13 +128,15 @@ impl Context {
             topics_version: 0,
             new_topics_version: -1,
             changed: ChangedGroups::default(),
-            may_assign: true,
+            sender: Sender::NOBODY,
             regex_queries: Vec::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),
             events: Vec::new(),
             rng: fastrand::Rng::with_seed(seed),
             writes: BTreeMap::new(),
+            writes_by_group: BTreeSet::new(),
+            large_writes: BTreeMap::new(),
             deferred: BTreeMap::new(),
             ticket_next: 0,
         }
@@ -156,16 +189,25 @@ impl Context {
 
     pub fn await_write(&mut self, action: OnCommit) -> Ticket {
         let ticket = self.take_ticket();
+        self.writes_by_group.insert((Footprint::key_of(action.group()), ticket));
         self.writes.insert(ticket, action);
         ticket
     }
 
-    pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
+    fn begin_write(&mut self, records: &[Record], action: OnCommit) -> Ticket {
+        let bytes = records.iter().map(|record| record.key.len() + record.value.as_ref().map_or(0, Vec::len)).sum();
         if let OnCommit::Group { group, .. } | OnCommit::Assign { group, .. } = &action {
-            let bytes = records.iter().map(|record| record.key.len() + record.value.as_ref().map_or(0, Vec::len));
-            self.changed.note(group, bytes.sum());
+            self.changed.note(group, bytes);
         }
         let ticket = self.await_write(action);
+        if bytes >= COUNTED_WRITE_BYTES {
+            self.large_writes.insert(ticket, (self.sender.key, bytes));
+        }
+        ticket
+    }
+
+    pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
+        let ticket = self.begin_write(&records, action);
         self.outputs.push(Output::Write(ticket, records));
     }
 
@@ -180,12 +222,23 @@ impl Context {
         records: Vec<Record>,
         action: OnCommit,
     ) {
-        let ticket = self.await_write(action);
+        let ticket = self.begin_write(&records, action);
         self.outputs.push(Output::WriteInTransaction(ticket, producer, guard, records));
     }
 
     pub fn uncommitted_writes(&self) -> impl Iterator<Item = &OnCommit> {
         self.writes.values()
+    }
+
+    /// Returns the group's uncommitted writes in the order of the log.
+    pub fn writes_of(&self, group: &str) -> impl DoubleEndedIterator<Item = (Ticket, &OnCommit)> {
+        let key = Footprint::key_of(group);
+        let tickets = self.writes_by_group.range((key, Ticket(0))..=(key, Ticket(u64::MAX)));
+        tickets.map(|(_, ticket)| (*ticket, &self.writes[ticket])).filter(move |(_, action)| action.group() == group)
+    }
+
+    pub fn uncommitted_bytes_of(&self, sender: u64) -> usize {
+        self.large_writes.values().filter(|(key, _)| *key == sender).map(|(_, bytes)| bytes).sum()
     }
 
     pub fn uncommitted_write(&mut self, ticket: Ticket) -> Option<&mut OnCommit> {
@@ -194,7 +247,10 @@ impl Context {
 
     /// Removes a write that was committed or refused, and returns its action.
     pub fn take_write(&mut self, ticket: Ticket) -> Option<OnCommit> {
-        self.writes.remove(&ticket)
+        let action = self.writes.remove(&ticket)?;
+        self.writes_by_group.remove(&(Footprint::key_of(action.group()), ticket));
+        self.large_writes.remove(&ticket);
+        Some(action)
     }
 
     pub fn respond(&mut self, token: Token, response: Response) {
@@ -204,14 +260,11 @@ impl Context {
     /// Responds once the group's earlier changes are committed, because the response may reveal them. Offsets and other groups
     /// do not delay it, so heartbeats go on while the ISR is too small for writes.
     pub fn respond_when_committed(&mut self, group_id: &str, token: Token, response: Response) {
-        let is_change = |action: &OnCommit| match action {
-            OnCommit::Group { group, .. } | OnCommit::Assign { group, .. } | OnCommit::DeleteGroup { group, .. } => {
-                group == group_id
-            }
-            OnCommit::Offsets { .. } | OnCommit::PendingOffsets { .. } => false,
-        };
-        match self.writes.iter().rfind(|(_, action)| is_change(action)) {
-            Some((last, _)) => self.deferred.entry(*last).or_default().push((token, response)),
+        let is_change =
+            |action: &OnCommit| !matches!(action, OnCommit::Offsets { .. } | OnCommit::PendingOffsets { .. });
+        let last = self.writes_of(group_id).rfind(|(_, action)| is_change(action)).map(|(ticket, _)| ticket);
+        match last {
+            Some(last) => self.deferred.entry(last).or_default().push((token, response)),
             None => self.respond(token, response),
         }
     }
@@ -241,6 +294,7 @@ impl Context {
 
     pub fn check(&self) {
         assert!(self.writes.keys().all(|ticket| *ticket < self.next_ticket()), "a write has an unissued ticket");
+        assert_eq!(self.writes_by_group.len(), self.writes.len(), "the index of writes is stale");
         assert!(self.deferred.keys().all(|ticket| self.writes.contains_key(ticket)), "a response waits for no write");
     }
 }

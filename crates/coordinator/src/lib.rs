@@ -35,7 +35,7 @@ pub use classic::{CLASSIC, GroupState};
 pub use cluster::{ClusterView, GroupSettings};
 pub use config::{GroupConfig, MigrationPolicy, PlantedGroupFaults};
 pub use consumer::{CONSUMER, ConsumerGroupState, Partitions, Pattern, RegexQuery};
-pub use context::Response;
+pub use context::{Response, Sender};
 pub use events::{ClientInfo, Commit, Position, RebalanceEvent, ShardEvent};
 pub use footprint::Footprint;
 pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};

@@ -237,7 +237,8 @@ impl Walk {
             Kind::String => {
                 let len = r.string_len(self.flexible)?.unwrap_or(0);
                 // The decoder replaces each invalid byte with three.
-                let decoded = if std::str::from_utf8(r.take(len)?).is_ok() { len } else { 3 * len };
+                let bytes = r.take(len)?;
+                let decoded = if bytes.is_ascii() || std::str::from_utf8(bytes).is_ok() { len } else { 3 * len };
                 self.add_bytes(decoded, 1);
                 return Ok(decoded);
             }

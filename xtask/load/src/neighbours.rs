@@ -19,7 +19,7 @@ use crate::nodes::Nodes;
 /// The requests run at this size first, so that the JVM has compiled their handlers.
 const WARM_UP_ELEMENTS: usize = 2_000;
 /// The limits of Zwirn's APIs, in quarters of `zwirn.request.max.elements`. The first is the controller's limit for new topics.
-const QUARTERS: [usize; 5] = [1, 4, 12, 24, 80];
+const QUARTERS: [usize; 6] = [1, 4, 12, 24, 40, 80];
 const TIMEOUT: Duration = Duration::from_secs(20);
 const OWN_TOPIC: &str = "neighbour";
 

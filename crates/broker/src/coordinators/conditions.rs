@@ -9,6 +9,8 @@ use crate::world::World;
 /// The limits on the groups that one request examines, and on the conditions of each kind in its response.
 const GROUPS_MAX: usize = 1_000;
 const CONDITIONS_MAX: usize = 5_000;
+/// One request examines no further group after this many assigned partitions and offsets.
+const POSITIONS_MAX: usize = 200_000;
 /// Leaders report only transactions that have been open for longer than this.
 const OPEN_MS_MIN: i64 = 1_000;
 
@@ -68,7 +70,10 @@ impl Coordinators {
             (Some(group), _) => {
                 out.extend(self.group_state(group, world));
                 let shard = self.groups.runtime.peek(self.group_partition(group, world));
-                out.extend(bounded(shard.into_iter().flat_map(|shard| group_offsets(shard, group, world)), false));
+                out.extend(bounded(
+                    shard.into_iter().flat_map(|shard| group_offsets(shard, group, world, &mut 0)),
+                    false,
+                ));
             }
             (None, topics) => {
                 // `zwirn why NAME` points to a group that has the topic's name.
@@ -101,11 +106,17 @@ impl Coordinators {
             groups.filter(|(_, group)| group.members > 0 || group.offsets().any(|(topic, ..)| query.has_topic(topic)));
         let mut groups: Vec<_> = groups.collect();
         groups.sort_by_key(|(_, group)| group.members == 0);
-        let offsets =
-            groups.iter().take(GROUPS_MAX).flat_map(|(shard, group)| group_offsets(shard, group.group, world));
         let is_wanted =
             |event: &EventKind| matches!(event, EventKind::GroupOffset { topic, .. } if query.has_topic(topic));
-        bounded(offsets.filter(is_wanted), groups.len() > GROUPS_MAX)
+        let (mut offsets, mut examined, mut work) = (Vec::new(), 0, 0);
+        for (shard, group) in groups.iter().take(GROUPS_MAX) {
+            if offsets.len() > CONDITIONS_MAX || work > POSITIONS_MAX {
+                break;
+            }
+            offsets.extend(group_offsets(shard, group.group, world, &mut work).into_iter().filter(is_wanted));
+            examined += 1;
+        }
+        bounded(offsets.into_iter(), examined < groups.len())
     }
 }
 
@@ -118,7 +129,7 @@ fn bounded(mut offsets: impl Iterator<Item = EventKind>, lacks_groups: bool) -> 
     out
 }
 
-fn group_offsets(shard: &GroupShard, group: &str, world: &World<'_>) -> Vec<EventKind> {
+fn group_offsets(shard: &GroupShard, group: &str, world: &World<'_>, work: &mut usize) -> Vec<EventKind> {
     let age = |at_ms: i64| world.now.wall_ms.saturating_sub(at_ms).max(0);
     let event = |((topic, partition), Position { commit, owner }): ((String, i32), Position)| {
         let owner = owner.unwrap_or_default();
@@ -133,5 +144,5 @@ fn group_offsets(shard: &GroupShard, group: &str, world: &World<'_>) -> Vec<Even
             client: owner.client_id,
         }
     };
-    shard.positions(group, world).into_iter().map(event).collect()
+    shard.positions(group, world, work).into_iter().map(event).collect()
 }

@@ -6,6 +6,7 @@ use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TO
 use coordinator::{Footprint, ID_BYTES_MAX, RegexQuery, Response, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
+use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::delete_groups_response::DeletableGroupResult;
 use protocol::messages::{
@@ -22,6 +23,9 @@ use crate::gateway::{Context, ReplyTo};
 use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
+
+/// A small request can write a large record. A client must retry while this much of its writes is not replicated.
+const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) struct Waiting {
     reply: ReplyTo,
@@ -134,10 +138,16 @@ impl Coordinators {
         if group.len() > ID_BYTES_MAX && !self.groups.runtime.serving(partition)?.has_group(group) {
             return Err(ErrorCode::InvalidGroupId);
         }
-        let may_assign = self.note_group_call(group, partition, world);
+        let sender = self.note_group_call(group, partition, world);
+        // A refusal of these two would begin another rebalance or delay one. Each follows a JoinGroup.
+        let may_retry = !matches!(reply.key, ApiKey::SyncGroup | ApiKey::LeaveGroup);
+        let uncommitted: usize = self.serving_groups().map(|shard| shard.uncommitted_bytes_of(sender.key)).sum();
+        if may_retry && uncommitted > UNCOMMITTED_BYTES_MAX {
+            return Err(ErrorCode::CoordinatorLoadInProgress);
+        }
         let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
         let (shard, token) = self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
-        shard.set_may_assign(may_assign);
+        shard.set_sender(sender);
         Ok((shard, token))
     }
 

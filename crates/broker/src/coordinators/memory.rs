@@ -3,7 +3,7 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::Footprint;
+use coordinator::{Footprint, Sender};
 
 use super::Coordinators;
 use crate::limits::{ClientKey, MemoryBudget, MemoryLedger};
@@ -94,11 +94,11 @@ impl Coordinators {
         self.memory.caller = caller;
     }
 
-    /// Returns whether the caller has memory for new assignments, which can be far larger than its request.
-    pub(super) fn note_group_call(&mut self, group: &str, partition: i32, world: &World<'_>) -> bool {
+    pub(super) fn note_group_call(&mut self, group: &str, partition: i32, world: &World<'_>) -> Sender {
         self.memory.note_call(StateKind::Group, group);
         self.memory.unmeasured = Some(partition);
-        self.has_memory_for(self.memory.caller, Growth::Replaces, MemoryBudget::of(world.config).coordinators())
+        let (client, limit) = (self.memory.caller, MemoryBudget::of(world.config).coordinators());
+        Sender { key: client.number(), may_assign: self.has_memory_for(client, Growth::Replaces, limit) }
     }
 
     pub fn memory_bytes(&self) -> usize {

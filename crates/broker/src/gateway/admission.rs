@@ -164,8 +164,12 @@ impl Gateway {
         cost.is_from_node |= connection.is_follower && head.key == ApiKey::Fetch;
         let now_ms = world.now.mono_ms;
         let mut until_ms = now_ms;
-        if !self.admission.turns.is_idle(now_ms) && !cost.is_from_node && !is_prompt(head.key, cost.size.elements) {
-            until_ms = until_ms.max(self.admission.turns.wait_until_ms(connection.client_key()));
+        let turns = &self.admission.turns;
+        if !turns.is_idle(now_ms) && !cost.is_from_node {
+            let client = connection.client_key();
+            if !is_prompt(head.key, cost.size.elements) || turns.is_demoted(client, head.key, now_ms) {
+                until_ms = until_ms.max(turns.wait_until_ms(client));
+            }
         }
         let limit = MemoryBudget::of(world.config).requests();
         let (memory, is_produce) = (&self.connections.memory, head.key == ApiKey::Produce);
@@ -236,13 +240,16 @@ impl Gateway {
     pub(super) fn count_time(&mut self, conn: ConnId, nanos: u64, now: Now) {
         let Some((key, elements)) = self.admission.latest.take() else { return };
         let nanos = nanos.max(elements as u64 * ELEMENT_NANOS);
-        if nanos < NEGLIGIBLE_NANOS || is_prompt(key, elements) {
+        if nanos < NEGLIGIBLE_NANOS {
             return;
         }
         let Some(connection) = self.connections.get_mut(conn).filter(|connection| !connection.is_follower) else {
             return;
         };
-        connection.was_slow |= self.admission.turns.count(connection.client_key(), nanos, now.mono_ms);
+        let (turns, client) = (&mut self.admission.turns, connection.client_key());
+        if !is_prompt(key, elements) || turns.demote_if_long(client, key, nanos, now.mono_ms) {
+            connection.was_slow |= turns.count(client, nanos, now.mono_ms);
+        }
     }
 
     /// The first delayed request may start the next pause. The client whose last turn is longest ago therefore comes first, and

@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use protocol::api::ApiKey;
+
 use crate::limits::ClientKey;
 
 /// After this much time on requests that are not prompt, they pause for [`PAUSE_MS`].
@@ -22,6 +24,8 @@ pub(super) struct Turns {
     turns: BTreeMap<ClientKey, i64>,
     /// The latest of the turns. It is never before the end of the pause.
     last_turn_ms: i64,
+    /// Until these times, a client's heartbeats of one kind take turns too, because one of them was long.
+    demotions: BTreeMap<(ClientKey, ApiKey), i64>,
 }
 
 impl Turns {
@@ -39,6 +43,22 @@ impl Turns {
     /// The time before which the client's requests wait.
     pub fn wait_until_ms(&self, client: ClientKey) -> i64 {
         self.paused_until_ms.max(self.turn_ms(client))
+    }
+
+    pub fn is_demoted(&self, client: ClientKey, key: ApiKey, now_ms: i64) -> bool {
+        self.demotions.get(&(client, key)).is_some_and(|until_ms| now_ms < *until_ms)
+    }
+
+    /// Returns whether a prompt request was long, and must be counted. A small heartbeat can assign a large group.
+    pub fn demote_if_long(&mut self, client: ClientKey, key: ApiKey, nanos: u64, now_ms: i64) -> bool {
+        let may_assign =
+            matches!(key, ApiKey::ConsumerGroupHeartbeat | ApiKey::ShareGroupHeartbeat | ApiKey::StreamsGroupHeartbeat);
+        let is_long = may_assign && nanos >= SLICE_NANOS;
+        if is_long {
+            self.demotions.retain(|_, until_ms| now_ms < *until_ms);
+            self.demotions.insert((client, key), now_ms + 2 * LEAD_MS_MAX);
+        }
+        is_long
     }
 
     /// Counts a request that began at `now_ms`, and returns whether it was a long one.

@@ -91,3 +91,24 @@ fn a_write_that_exceeds_a_segment_does_not_fail_the_shard() {
         0
     );
 }
+
+#[test]
+fn a_client_retries_while_its_large_writes_are_not_committed() {
+    let (mut cluster, _) = small_node();
+    let subscribed_topic_names = Some((0..300).map(|number| format!("{number:<30000}").into()).collect());
+    let large = ConsumerGroupHeartbeatRequest { subscribed_topic_names, ..joining("large") };
+    let conns = [(1, large), (1, joining("small")), (2, joining("other"))].map(|(host, request)| {
+        let frame = encode_request(ApiKey::ConsumerGroupHeartbeat, 1, 0, None, &request).unwrap();
+        let (conn, now) = (cluster.reconnect_from(host), cluster.now);
+        assert!(cluster.node(1).unwrap().frame(conn, frame[4..].into(), now));
+        conn
+    });
+    cluster.run(100);
+    let codes = conns.map(|conn| {
+        let response = cluster.answers.get_mut(&conn).unwrap().pop_front().unwrap();
+        ErrorCode::from_i16(decode_response::<ConsumerGroupHeartbeatRequest<'_>>(&response, 1).unwrap().1.error_code)
+    });
+    assert_eq!(codes, [ErrorCode::None, ErrorCode::CoordinatorLoadInProgress, ErrorCode::None]);
+    cluster.reconnect_from(1);
+    assert_eq!(cluster.consumer_heartbeat(&joining("small")).0, ErrorCode::None);
+}

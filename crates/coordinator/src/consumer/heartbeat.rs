@@ -352,7 +352,7 @@ impl ConsumerGroup {
                 },
             });
         }
-        if cx.may_assign {
+        if cx.sender.may_assign {
             self.maybe_assign(cluster, changes, &cx.config, now);
         }
         let step = ReconcileStep {

@@ -23,6 +23,11 @@ use crate::context::Context;
 use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
 use crate::kind::GroupKind;
 
+/// An upgrade reads this many subscribed topics and assigned partitions at most, which clients choose freely in a classic group.
+// DIFFERS: a classic group whose members list more than 500,000 topics and partitions is not upgraded, and an upgrade drops assigned
+// partitions that do not exist or already have an owner. Kafka converts whatever the members have sent.
+const UPGRADE_ELEMENTS_MAX: usize = 500_000;
+
 impl ConsumerGroup {
     /// Builds the consumer group that corresponds to a classic group with members.
     pub(super) fn upgrade(
@@ -50,11 +55,18 @@ impl ConsumerGroup {
         group.epoch = classic.generation;
         group.assignment_epoch = classic.generation;
         let protocol = classic.protocol.clone().unwrap_or_default();
+        let mut budget = UPGRADE_ELEMENTS_MAX;
         for (id, member) in &classic.members {
-            let (info, assigned) = match read_member(member, &protocol, cluster) {
+            let (info, mut assigned) = match read_member(member, &protocol, cluster, &mut budget) {
                 Ok(read) => read,
                 Err(why) => return cannot(why),
             };
+            assigned.retain(|topic, partitions| {
+                let existing = 0..cluster.partition_count(*topic).unwrap_or(0);
+                partitions
+                    .retain(|partition| existing.contains(partition) && group.owner(*topic, *partition).is_none());
+                !partitions.is_empty()
+            });
             let owned = assigned.iter().map(|(topic, partitions)| {
                 (*topic, partitions.iter().map(|partition| (*partition, classic.generation)).collect())
             });
@@ -168,20 +180,27 @@ const MALFORMED: &str = "the embedded consumer protocol is malformed";
 const CUSTOM: &str =
     "the user data of a custom assignor would be lost; switch the members to a built-in assignor first";
 
+fn spend(budget: &mut usize, elements: usize) -> Result<(), &'static str> {
+    *budget = budget.checked_sub(elements).ok_or("its members list too many topics and partitions")?;
+    Ok(())
+}
+
 /// Returns a classic consumer's metadata and its assignment by topic id.
 fn read_member(
     member: &Member,
     protocol: &str,
     cluster: &dyn ClusterView,
+    budget: &mut usize,
 ) -> Result<(MemberInfo, Partitions), &'static str> {
     // DIFFERS: a classic group can be upgraded before its first rebalance has completed and selected a protocol. Kafka
     // answers the first member of the consumer protocol with UNKNOWN_SERVER_ERROR, which is fatal for that member.
     let chosen = member.protocols.iter().find(|(name, _)| name == protocol).or(member.protocols.first());
     let subscription = chosen.map(|(_, metadata)| metadata.clone()).unwrap_or_default();
     let (_, subscription) = read_subscription(&subscription).ok_or(MALFORMED)?;
+    spend(budget, subscription.topics.len())?;
     let assigned = match member.assignment.is_empty() {
         true => Partitions::new(),
-        false => read_assignment(&member.assignment, cluster)?,
+        false => read_assignment(&member.assignment, cluster, budget)?,
     };
     let classic = ClassicMemberInfo {
         session_timeout_ms: i32::try_from(member.session_timeout_ms).unwrap_or(i32::MAX),
@@ -200,7 +219,7 @@ fn read_member(
 }
 
 /// Fails if the assignment is malformed or has user data, which an upgrade would lose.
-fn read_assignment(bytes: &[u8], cluster: &dyn ClusterView) -> Result<Partitions, &'static str> {
+fn read_assignment(bytes: &[u8], cluster: &dyn ClusterView, budget: &mut usize) -> Result<Partitions, &'static str> {
     let version = i16::from_be_bytes(*bytes.first_chunk::<2>().ok_or(MALFORMED)?);
     let newest = *<ConsumerProtocolAssignment<'_> as protocol::codec::Message>::VERSIONS.end();
     if version < 0 {
@@ -211,6 +230,7 @@ fn read_assignment(bytes: &[u8], cluster: &dyn ClusterView) -> Result<Partitions
     if assignment.user_data.as_ref().is_some_and(|data| !data.is_empty()) {
         return Err(CUSTOM);
     }
+    spend(budget, assignment.assigned_partitions.iter().map(|topic| topic.partitions.len().max(1)).sum())?;
     let known = assignment.assigned_partitions.iter().filter_map(|t| Some((cluster.topic_id(&t.topic)?, t)));
     Ok(partitions_of(known.map(|(id, t)| (id, t.partitions.as_slice()))))
 }

@@ -9,7 +9,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::committed::offset_record;
-use super::{CommittedOffset, OffsetStore, TopicPartition, uncommitted};
+use super::{CommittedOffset, OffsetStore, TopicPartition, offsets_in, uncommitted_of};
 use crate::config::GroupConfig;
 use crate::context::{Context, OnCommit, Response};
 use crate::events::{ShardEvent, topic_names};
@@ -75,7 +75,7 @@ impl OffsetStore {
     fn partitions_to_delete(&self, id: &str, cx: &Context) -> BTreeSet<TopicPartition> {
         let mut partitions = self.pending.partitions_of(id);
         partitions.extend(self.of_group(id).map(|(topic, partition, _)| (topic.to_owned(), partition)));
-        partitions.extend(uncommitted(cx).filter(|(group, ..)| *group == id).map(|(_, partition, _)| partition));
+        partitions.extend(uncommitted_of(id, cx));
         partitions
     }
 
@@ -122,7 +122,9 @@ impl OffsetStore {
                 offsets.of_topic(topic).map(move |(p, offset)| (group.as_str(), (topic.clone(), p), offset))
             })
         });
-        for (group, partition, offset) in committed.chain(self.pending.iter()).chain(uncommitted(cx)) {
+        for (group, partition, offset) in
+            committed.chain(self.pending.iter()).chain(offsets_in(cx.uncommitted_writes()))
+        {
             if topics.get(&partition.0).is_some_and(|id| offset.is_of(*id)) {
                 deleted.entry(group.to_owned()).or_default().insert(partition);
             }

@@ -88,13 +88,20 @@ impl OffsetStore {
     }
 }
 
-/// Returns the non-transactional offsets that are written but not yet committed, each with its group.
-pub(crate) fn uncommitted(cx: &Context) -> impl Iterator<Item = (&str, TopicPartition, &CommittedOffset)> {
-    let written = cx.uncommitted_writes().filter_map(|action| match action {
+/// Returns the non-transactional offsets of uncommitted writes, each with its group.
+pub(crate) fn offsets_in<'a>(
+    writes: impl Iterator<Item = &'a OnCommit>,
+) -> impl Iterator<Item = (&'a str, TopicPartition, &'a CommittedOffset)> {
+    let written = writes.filter_map(|action| match action {
         OnCommit::Offsets { group, offsets, .. } => Some((group.as_str(), offsets)),
         _ => None,
     });
     written.flat_map(|(group, offsets)| {
         offsets.iter().filter_map(move |(topic, p, o)| Some((group, (topic.clone(), *p), o.as_ref()?)))
     })
+}
+
+/// Returns the partitions for which a group has a non-transactional offset that is written but not yet committed.
+pub(crate) fn uncommitted_of(group: &str, cx: &Context) -> impl Iterator<Item = TopicPartition> {
+    offsets_in(cx.writes_of(group).map(|(_, action)| action)).map(|(_, partition, _)| partition)
 }

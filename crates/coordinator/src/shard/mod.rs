@@ -21,7 +21,7 @@ use crate::classic::ClassicGroup;
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::consumer::RegexQuery;
-use crate::context::{Context, OnCommit, Response};
+use crate::context::{Context, OnCommit, Response, Sender};
 use crate::events::ShardEvent;
 use crate::footprint::{ChangedGroups, Footprint, Measurements};
 use crate::group::Group;
@@ -77,9 +77,14 @@ impl GroupShard {
         self.groups.get(group).is_some_and(|group| group.has_member(member))
     }
 
-    /// Sets whether the next request may make its group compute a target assignment.
-    pub fn set_may_assign(&mut self, may_assign: bool) {
-        self.cx.may_assign = may_assign;
+    /// Names the client of the next request.
+    pub fn set_sender(&mut self, sender: Sender) {
+        self.cx.sender = sender;
+    }
+
+    /// The bytes of the large writes that a client has caused and that are not committed yet.
+    pub fn uncommitted_bytes_of(&self, sender: u64) -> usize {
+        self.cx.uncommitted_bytes_of(sender)
     }
 
     pub fn take_regex_queries(&mut self) -> Vec<RegexQuery> {
@@ -281,6 +286,7 @@ impl Shard for GroupShard {
         if now.mono_ms < self.paused_until_ms {
             return;
         }
+        self.cx.sender = Sender::NOBODY;
         let mut spent = 0;
         while spent < TICK_BYTES
             && let Some(id) = self.cx.take_due_timer(now)

@@ -1,6 +1,6 @@
 //! The offset requests. The group decides whether a request is allowed, and the offset store carries it out.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest, TxnOffsetCommitRequest};
@@ -89,15 +89,17 @@ impl GroupShard {
     /// Deletes the offsets that are past their retention. An empty group is deleted together with its last offsets.
     /// Returns the size of the groups that it has looked at. The next call continues if they reach [`TICK_BYTES`].
     pub(super) fn expire_offsets(&mut self, now: Now) -> usize {
-        // An uncommitted write may renew a group's offsets, so that group waits for the next check.
-        let busy: BTreeSet<String> = offsets::uncommitted(&self.cx).map(|(group, ..)| group.to_owned()).collect();
         let (from, mut spent) = (std::mem::take(&mut self.expiry_from), 0);
-        for (id, group) in self.groups.range(from..).filter(|(id, _)| !busy.contains(*id)) {
+        for (id, group) in self.groups.range(from..) {
             if spent >= TICK_BYTES {
                 self.expiry_from.clone_from(id);
                 return spent;
             }
             spent += self.measurements.bytes_of(id).max(GROUP_BYTES);
+            // An uncommitted write may renew a group's offsets, so that group waits for the next check.
+            if offsets::uncommitted_of(id, &self.cx).next().is_some() {
+                continue;
+            }
             let Some(expired) = self.offsets.expired(id, &**group, &self.cx.config, now) else { continue };
             let all = self.offsets.of_group(id).count();
             if expired.len() == all && group.is_empty() && !self.offsets.has_pending(id) {

@@ -16,14 +16,19 @@ use crate::group::Group;
 const ASSIGNED_MAX: usize = 10_000;
 
 impl GroupShard {
-    /// Returns the partitions that have a committed offset or an assigned member.
-    pub fn positions(&self, id: &str, cluster: &dyn ClusterView) -> BTreeMap<(String, i32), Position> {
-        let mut out: BTreeMap<(String, i32), Position> = BTreeMap::new();
+    /// Returns the partitions that have a committed offset or an assigned member. It adds the entries that it has read to `work`.
+    pub fn positions(
+        &self,
+        id: &str,
+        cluster: &dyn ClusterView,
+        work: &mut usize,
+    ) -> BTreeMap<(String, i32), Position> {
+        let (mut out, mut read) = (BTreeMap::<(String, i32), Position>::new(), 0);
         let mut assign = |topic: &str, partitions: &[i32], client_id: &str, client_host: &str| {
-            let count = cluster.topic_id(topic).and_then(|id| cluster.partition_count(id)).unwrap_or(0);
-            for partition in
-                partitions.iter().filter(|partition| (0..count).contains(*partition)).take(ASSIGNED_MAX - out.len())
-            {
+            let partitions = &partitions[..partitions.len().min(ASSIGNED_MAX.saturating_sub(read))];
+            read += partitions.len().max(1);
+            let count = || cluster.topic_id(topic).and_then(|id| cluster.partition_count(id)).unwrap_or(0);
+            for partition in partitions.iter().filter(|partition| (0..count()).contains(*partition)) {
                 let owner = ClientInfo { client_id: client_id.to_owned(), client_host: client_host.to_owned() };
                 out.entry((topic.to_owned(), *partition)).or_default().owner = Some(owner);
             }
@@ -47,6 +52,7 @@ impl GroupShard {
         for (topic, partition, commit) in self.offsets.commits(id) {
             out.entry((topic.to_owned(), partition)).or_default().commit = Some(commit);
         }
+        *work += read + out.len() + self.measurements.bytes_of(id) / 1_000;
         out
     }
 }

@@ -32,8 +32,9 @@ impl GroupShard {
             + request.group_instance_id.as_deref().map_or(0, str::len);
         self.cx.changed.note(&request.group_id, 64 + client.client_id.len() + name_bytes + metadata_bytes);
         let joined = match self.groups.get_mut(request.group_id.as_ref()) {
-            Some(Group::Consumer(group)) if !group.is_empty() => group
-                .classic_join(request, version, client, cluster, token, &mut self.cx, now)
+            Some(Group::Consumer(group)) if !group.is_empty() => classic::validate_join(request, &self.cx.config)
+                .map_err(|code| (code, request.member_id.to_string()))
+                .and_then(|()| group.classic_join(request, version, client, cluster, token, &mut self.cx, now))
                 .map(|downgraded| self.store_downgraded(downgraded)),
             Some(Group::Share(_)) => Err((ErrorCode::InconsistentGroupProtocol, String::new())),
             Some(Group::Streams(group)) if !group.is_empty() => {

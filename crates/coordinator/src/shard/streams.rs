@@ -58,8 +58,7 @@ impl GroupShard {
     ) -> Result<StreamsGroupHeartbeatResponse<'static>, Refusal> {
         let (id, epoch) = (heartbeat.request.group_id.as_ref(), heartbeat.request.member_epoch);
         // The log has lost the topology of a group whose deletion is written. The member joins again afterwards.
-        let deletes_group = |write: &OnCommit| matches!(write, OnCommit::DeleteGroup { group, .. } if group == id);
-        if epoch == 0 && self.cx.uncommitted_writes().any(deletes_group) {
+        if epoch == 0 && self.cx.writes_of(id).any(|(_, write)| matches!(write, OnCommit::DeleteGroup { .. })) {
             return Err(ErrorCode::CoordinatorNotAvailable.into());
         }
         let not_found = |message: String| refuse(ErrorCode::GroupIdNotFound, message);

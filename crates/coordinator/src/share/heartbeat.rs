@@ -75,7 +75,7 @@ impl ShareGroup {
         if !is_checked {
             self.maybe_bump_epoch(id, cause, cluster, cx);
         }
-        let assigns = !is_checked && cx.may_assign;
+        let assigns = !is_checked && cx.sender.may_assign;
         if assigns {
             self.maybe_assign(settings.assignment_interval_ms, cluster, now);
         }

@@ -192,7 +192,7 @@ impl StreamsGroup {
         if self.assignment_epoch >= self.metadata.epoch {
             return None;
         }
-        if !cx.may_assign {
+        if !cx.sender.may_assign {
             return Some("memory budget");
         }
         let age_ms = now.wall_ms.saturating_sub(self.assigned_at_ms);

@@ -581,3 +581,28 @@ fn the_metadata_hash_equals_kafkas() {
     }
     assert_eq!(metadata_hash(&BTreeSet::from(["gone"]), &cluster), 0);
 }
+
+#[test]
+fn an_upgrade_keeps_only_partitions_that_exist() {
+    let mut h = harness();
+    let topic = h.cluster.put(1, "t", 2);
+    let token = h.join_classic("", Some("old"), &Owned::new());
+    h.advance(100);
+    h.advance(100);
+    let joined = h.joined(token);
+    let assignments = vec![sync_group_request::SyncGroupRequestAssignment {
+        member_id: joined.member_id.clone(),
+        assignment: classic_assignment(&[-1, 1, 2, 7]).into(),
+        ..Default::default()
+    }];
+    let (member_id, generation_id) = (joined.member_id, joined.generation_id);
+    let request =
+        SyncGroupRequest { group_id: "g".into(), generation_id, member_id, assignments, ..Default::default() };
+    h.shard.sync(&request, &h.cluster, Token(1_000), h.now);
+    h.settle();
+    let mut new = Client::new("new", &["t"]);
+    h.send_heartbeat(&mut new);
+    assert_eq!(new.assignment, Owned::from([(topic, 0)]));
+    let members = h.shard.describe_consumer("g", &h.cluster).unwrap().members;
+    assert_eq!(members.iter().flat_map(|m| &m.assignment.topic_partitions).flat_map(|t| &t.partitions).count(), 2);
+}
