@@ -3,7 +3,7 @@
 
 mod configs;
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use protocol::codec::Decode;
 use protocol::error::ErrorCode;
@@ -25,6 +25,8 @@ const PENDING_BYTES_MAX: usize = 16 << 20;
 const CHARGE_BYTES_MIN: usize = PENDING_BYTES_MAX / REQUESTS_MAX;
 /// The gateway counts the memory of larger requests.
 const CHARGE_BYTES_MAX: usize = 32 << 10;
+/// The controller reads a broker's link in order, so a client's further requests wait here.
+const CLIENT_ACTIVE_MAX: usize = 4;
 /// Clients give up after `request.timeout.ms`, which is 30 s by default.
 const TIMEOUT_MS: i64 = 30_000;
 /// The pause between attempts while the controller is unknown or answers NOT_CONTROLLER.
@@ -94,6 +96,8 @@ struct UnappliedResponse {
 #[derive(Default)]
 pub(crate) struct Forwarder {
     pending: MemoryLedger,
+    /// For each client with pending requests: how many are under way, and the others.
+    clients: BTreeMap<ClientKey, (usize, VecDeque<Box<Forward>>)>,
     waiting: VecDeque<Box<Forward>>,
     unapplied: Vec<UnappliedResponse>,
     outcomes: Vec<Outcome>,
@@ -111,7 +115,7 @@ impl Forwarder {
         let principal = cx.principal.clone().expect("a node sends its own requests to the controller directly");
         let charge = Charge::of(cx, frame);
         self.pending.add(charge.client, charge.bytes);
-        self.outcomes.push(Outcome::Send(Box::new(Forward {
+        self.clients.entry(charge.client).or_default().1.push_back(Box::new(Forward {
             reply: cx.reply,
             request: frame.to_vec(),
             client: Client { peer: cx.peer, principal },
@@ -119,7 +123,18 @@ impl Forwarder {
             charge,
             local,
             not_before_ms: now.mono_ms,
-        })));
+        }));
+        self.send_next(charge.client);
+    }
+
+    fn send_next(&mut self, client: ClientKey) {
+        let Some((active, queue)) = self.clients.get_mut(&client) else { return };
+        if let Some(forward) = queue.pop_front_if(|_| *active < CLIENT_ACTIVE_MAX) {
+            *active += 1;
+            self.outcomes.push(Outcome::Send(forward));
+        } else if *active == 0 {
+            self.clients.remove(&client);
+        }
     }
 
     pub fn retry_later(&mut self, mut forward: Box<Forward>, now: Now) {
@@ -217,7 +232,7 @@ impl Forwarder {
     }
 
     /// Responds in the controller's place.
-    fn refuse(&mut self, forward: Forward, code: ErrorCode) {
+    pub fn refuse(&mut self, forward: Forward, code: ErrorCode) {
         let (to, mut reader) = (forward.reply, Reader::new(&forward.request));
         let body =
             decode_request_header(&mut reader).map(|_| forward.request.get(reader.position()..).unwrap_or_default());
@@ -235,6 +250,8 @@ impl Forwarder {
 
     pub fn release(&mut self, charge: Charge) {
         self.pending.remove(charge.client, charge.bytes);
+        self.clients.entry(charge.client).and_modify(|(active, _)| *active -= 1);
+        self.send_next(charge.client);
     }
 
     pub fn check(&self) {

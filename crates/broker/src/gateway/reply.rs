@@ -173,8 +173,14 @@ impl Gateway {
         match (reply, to.to) {
             (Reply::Send(frame), to) => self.send_frame(to, frame, applied, effects),
             (Reply::Nothing, Destination::Client { conn, slot }) => self.connections.answer(conn, slot, None, effects),
-            (Reply::Close(reason), to) if let Some(conn) = to.conn() => self.close(conn, reason, effects),
-            (Reply::Nothing | Reply::Close(_) | Reply::Later, _) => {}
+            (Reply::Close(reason), Destination::Client { conn, .. }) => self.close(conn, reason, effects),
+            // Other clients' requests share the broker's connection.
+            (Reply::Close(_), Destination::Envelope { conn, slot, correlation_id }) => {
+                let envelope = EnvelopeResponse { error_code: ErrorCode::InvalidRequest.into(), ..Default::default() };
+                self.send_envelope((conn, slot), correlation_id, &envelope, effects);
+            }
+            (Reply::Close(_), Destination::Local(id)) => self.local_answers.push_back((id, Vec::new())),
+            (Reply::Nothing | Reply::Later, _) => {}
             (Reply::Slice(_), _) => unreachable!("the node joins the slices of a response"),
         }
     }
@@ -188,14 +194,25 @@ impl Gateway {
                 let unknown_tags = UnknownTags::one(APPLIED_OFFSET_TAG, &applied.to_be_bytes());
                 let envelope =
                     EnvelopeResponse { response_data: Some(inner.into()), unknown_tags, ..Default::default() };
-                let (bytes, _) = encode_response(ApiKey::Envelope, 0, correlation_id, &envelope)
-                    .expect("an envelope holds any frame that was itself encoded");
-                self.connections.answer(conn, slot, Some(Frame { bytes, ..Frame::default() }), effects);
+                self.send_envelope((conn, slot), correlation_id, &envelope, effects);
             }
             Destination::Local(id) => self.local_answers.push_back((id, frame.bytes)),
         }
     }
 
+    fn send_envelope(
+        &mut self,
+        (conn, slot): (ConnId, Slot),
+        correlation_id: i32,
+        envelope: &EnvelopeResponse<'_>,
+        effects: &mut Vec<Effect>,
+    ) {
+        let (bytes, _) = encode_response(ApiKey::Envelope, 0, correlation_id, envelope)
+            .expect("an envelope holds any frame that was itself encoded");
+        self.connections.answer(conn, slot, Some(Frame { bytes, ..Frame::default() }), effects);
+    }
+
+    /// The frame is empty if the handler has given no response.
     pub fn next_local_answer(&mut self) -> Option<(LocalId, Vec<u8>)> {
         self.local_answers.pop_front()
     }

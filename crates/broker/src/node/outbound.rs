@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
+use protocol::error::ErrorCode;
 use protocol::header::decode_response_header;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
@@ -118,6 +119,8 @@ impl Node {
         let purpose = if waits_for_brokers(to.key) { Purpose::Access } else { Purpose::Forwarding };
         if to.to.conn().is_some_and(|conn| !self.gateway.is_open(conn)) {
             self.forwarder.end(*forward, Reply::Nothing);
+        } else if forward.deadline_ms <= now.mono_ms {
+            self.forwarder.refuse(*forward, ErrorCode::RequestTimedOut);
         } else if self.controller.is_active() {
             let (request, client) = (forward.request.clone(), forward.client.clone());
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
@@ -208,9 +211,13 @@ impl Node {
             match self.loopback.pending.remove(&id) {
                 None => {}
                 Some((Pending::Controller(ControllerRequest::Forward(forward)), ..)) => {
-                    self.forwarder.on_response(*forward, frame);
+                    match frame.is_empty() {
+                        true => self.forwarder.refuse(*forward, ErrorCode::UnknownServerError),
+                        false => self.forwarder.on_response(*forward, frame),
+                    }
                     self.settle_forwarder(now);
                 }
+                Some((pending, ..)) if frame.is_empty() => self.on_request_failed(pending, Failure::Disconnected, now),
                 Some((pending, key, version)) => {
                     self.on_response(pending, version, body_of(&frame, key, version).into(), now)
                 }

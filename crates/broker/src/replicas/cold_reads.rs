@@ -15,8 +15,11 @@ use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
 use crate::limits::{ClientKey, MemoryBudget};
 
-/// A directory whose oldest read has run for this long counts as stalled.
+/// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
+/// Otherwise a slow disk's reads would always be given up.
 pub(super) const STALLED_READ_MS: i64 = 500;
+const STALLED_READ_MS_MAX: i64 = 10_000;
+const RECENT_MS: i64 = 30_000;
 
 /// The result of each read. A partition that this broker no longer has is missing.
 pub(crate) type ReadResults = BTreeMap<PartitionKey, Result<ReadAnswer, ErrorCode>>;
@@ -74,6 +77,8 @@ pub(super) struct ColdReads {
     by_owner: BTreeSet<(ReadOwner, u64)>,
     /// The directory, the start time and the operation of each running part.
     running: BTreeSet<(usize, i64, u64)>,
+    /// By directory: the duration and the end of the slowest recent part.
+    slowest: BTreeMap<usize, (i64, i64)>,
     /// By directory. An operation's waiting steps count as one of its parts.
     queues: BTreeMap<usize, ReadQueue>,
     /// The memory of sealed segments' indexes at the last count, and what reads have added since.
@@ -82,7 +87,20 @@ pub(super) struct ColdReads {
 
 impl ColdReads {
     pub fn is_stalled(&self, dir: usize, now: Now) -> bool {
-        self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - STALLED_READ_MS, u64::MAX)).next().is_some()
+        let limit_ms = (3 * self.slowest_ms(dir, now)).clamp(STALLED_READ_MS, STALLED_READ_MS_MAX);
+        self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - limit_ms, u64::MAX)).next().is_some()
+    }
+
+    fn slowest_ms(&self, dir: usize, now: Now) -> i64 {
+        self.slowest.get(&dir).filter(|(_, ended_ms)| now.mono_ms - ended_ms < RECENT_MS).map_or(0, |(ms, _)| *ms)
+    }
+
+    fn end_part(&mut self, part: &ReadPart, now: Now) {
+        self.running.remove(&(part.dir, part.began_ms, part.operation));
+        let ms = now.mono_ms - part.began_ms;
+        if ms > self.slowest_ms(part.dir, now) / 2 {
+            self.slowest.insert(part.dir, (ms, now.mono_ms));
+        }
     }
 }
 
@@ -206,7 +224,7 @@ impl Replicas {
     }
 
     pub(super) fn on_cold_reads(&mut self, part: ReadPart, reads: Vec<ColdRead>, world: &World<'_>) {
-        self.reads.running.remove(&(part.dir, part.began_ms, part.operation));
+        self.reads.end_part(&part, world.now);
         let finish = |(key, read)| Some((key, self.finish_read(key, read, world)?));
         let results: ReadResults = part.keys.into_iter().zip(reads).filter_map(finish).collect();
         // The next steps find the indexes that this one has loaded.

@@ -122,12 +122,16 @@ impl Replicas {
         }
     }
 
-    /// A fetch has reached its deadline. One that waits for a disk is answered only if it has something else to return.
+    /// A fetch has reached its deadline. One that waits for a disk is answered only if that disk is stalled, and if it has something
+    /// else to return.
     pub(super) fn on_fetch_due(&mut self, id: u64, world: &World<'_>) {
         let is_cold = self.fetches.is_cold(id);
         let Some(wait) = self.fetches.take(id) else { return };
         let plan = self.plan_fetch(&wait, world);
-        if is_cold && !self.has_news_in_memory(&wait, &plan) {
+        let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
+        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.all[&part.key].dir, world.now);
+        let is_progressing = || cold().next().is_some() && !cold().any(is_stalled);
+        if is_cold && (is_progressing() || !self.has_news_in_memory(&wait, &plan)) {
             return self.fetches.postpone(id, wait, world.now.mono_ms + RECHECK_MS);
         }
         self.fetches.untrack(id, &wait);

@@ -154,7 +154,7 @@ fn wide_fetch(topic: Uuid) -> FetchRequest<'static> {
 fn a_request_with_too_many_elements_gets_an_error_that_names_the_limit() {
     let (mut cluster, topic) = small_node();
     let results = cluster.describe_topics(&vec!["t"; 500_000]);
-    let why = "the request lists more than 400132 elements (zwirn.request.max.elements)";
+    let why = "the request lists more than 200132 elements (zwirn.request.max.elements)";
     assert_eq!(results, [(ErrorCode::InvalidRequest, why.to_owned())]);
     assert_eq!(cluster.limited_clients(), [("127.0.0.1".to_owned(), why.to_owned())]);
     assert_eq!(cluster.produce(1, topic, "the connection still works"), (ErrorCode::None, 0));
@@ -544,6 +544,25 @@ fn a_request_whose_envelope_would_be_too_large_is_not_forwarded() {
         cluster.send_frame(broker, conn, frame);
         cluster.run(1_000);
         assert_eq!(creation_result(&cluster.answers[&conn][0]), code);
+    }
+}
+
+#[test]
+fn a_forwarded_request_whose_response_cannot_be_encoded_fails_alone() {
+    let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    let config = AlterableConfig { name: "k".repeat(32_767).into(), config_operation: 2, ..Default::default() };
+    let configs = vec![AlterableConfig { value: Some("v".into()), ..config }];
+    let resources =
+        vec![AlterConfigsResource { resource_type: 2, resource_name: "t".into(), configs, ..Default::default() }];
+    cluster.create_topic(1, "t", 1, 1);
+    let request = IncrementalAlterConfigsRequest { resources, ..Default::default() };
+    for broker in cluster.ids() {
+        let conn = cluster.send(broker, ApiKey::IncrementalAlterConfigs, 1, &request);
+        cluster.run(1_000);
+        let response = cluster.answers.get_mut(&conn).and_then(VecDeque::pop_front).expect("an answer");
+        let (_, response) = decode_response::<IncrementalAlterConfigsRequest<'_>>(&response, 1).unwrap();
+        assert_eq!(ErrorCode::from_i16(response.responses[0].error_code), ErrorCode::UnknownServerError);
     }
 }
 
