@@ -1,31 +1,45 @@
 //! Files that users hand to tools, in the encodings that people save them in.
 
+use std::collections::btree_map::{BTreeMap, Entry};
 use std::fs;
 use std::io::{self, BufRead, Write};
 use std::os::unix::fs::OpenOptionsExt;
-use std::path::Path;
+use std::path::{Path, PathBuf};
+use std::sync::{Mutex, PoisonError};
 
 use metadata::config::decode_node_properties;
 use text::{Encoding, decode_properties, decode_spreadsheet, decode_text};
 
+/// A pipe can be read only once, but a tool may need its content in several places.
+fn read(path: &Path) -> io::Result<Vec<u8>> {
+    static PIPES: Mutex<BTreeMap<PathBuf, Vec<u8>>> = Mutex::new(BTreeMap::new());
+    if path.is_file() {
+        return fs::read(path);
+    }
+    match PIPES.lock().unwrap_or_else(PoisonError::into_inner).entry(path.to_owned()) {
+        Entry::Occupied(entry) => Ok(entry.get().clone()),
+        Entry::Vacant(entry) => Ok(entry.insert(fs::read(path)?).clone()),
+    }
+}
+
 /// Reads JSON, JAAS, PEM and other text.
 pub fn read_text(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode_text(&std::fs::read(path)?))
+    Ok(decode_text(&read(path.as_ref())?))
 }
 
 /// Reads CSV.
 pub fn read_spreadsheet(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode_spreadsheet(&std::fs::read(path)?))
+    Ok(decode_spreadsheet(&read(path.as_ref())?))
 }
 
 /// Reads the properties of a client.
 pub fn read_properties(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode_properties(&std::fs::read(path)?))
+    Ok(decode_properties(&read(path.as_ref())?))
 }
 
 /// Reads a node's `server.properties`.
 pub fn read_node_properties(path: impl AsRef<Path>) -> io::Result<String> {
-    Ok(decode_node_properties(&std::fs::read(path)?, &|dir| Path::new(dir).exists()))
+    Ok(decode_node_properties(&read(path.as_ref())?, &|dir| Path::new(dir).exists()))
 }
 
 /// Returns the lines of a stream without their line ends. Lines keep their bytes unless a byte-order mark announces UTF-16.

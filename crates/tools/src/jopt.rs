@@ -87,8 +87,6 @@ pub struct Parsed {
     found: BTreeMap<&'static str, Vec<String>>,
     /// The tool was called as `zwirn NAME`, and not by the name of Kafka's script.
     pub is_native: bool,
-    /// The text of `--from-file`, which may be a pipe and can be read only once.
-    pub file_text: std::cell::OnceCell<String>,
 }
 
 impl Usage {

@@ -3,7 +3,7 @@
 //! The order is: the command line, `--profile`, the environment, a running `zwirn dev`, and localhost:9092. A login that the
 //! command line does not name as a file is sent only to the addresses that it belongs to.
 
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 
 use crate::client::Address;
 use crate::props::Props;
@@ -79,8 +79,7 @@ impl Environment<'_> {
     ) -> Result<Endpoint, String> {
         let named = profile.map(|name| self.profile(name)).transpose()?;
         if let Some(path) = &given.config {
-            // A pipe can be read only once, and the tool needs its content.
-            let of_file = || Path::new(path).is_file().then(|| servers_of(&Props::load(path).ok()?)).flatten();
+            let of_file = || servers_of(&Props::load(path).ok()?);
             let servers = match given.servers.clone().or(named.and_then(|login| login.servers)).or_else(of_file) {
                 Some(servers) => Some(servers),
                 None => self.default_endpoint()?.servers,

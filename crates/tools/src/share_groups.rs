@@ -324,10 +324,15 @@ fn reset_offsets(
         Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {}
         Err(error) => return Err(Failure::Refused(error.to_string())),
     }
-    let partitions = match parsed.all("topic") {
+    let partitions: Vec<TopicPartition> = match parsed.all("topic") {
         [] => client.share_offsets(group).map_err(Failure::plain)?.into_keys().collect(),
         topics => reset::named_partitions(topics, client)?,
     };
+    if parsed.is_native && partitions.is_empty() && !parsed.has("from-file") {
+        return Err(Failure::Refused(format!(
+            "The share group '{group}' has no offsets, so --all-topics selects nothing."
+        )));
+    }
     let mut plan = reset::plan(parsed, group, &partitions, start_offsets, client, terminal)?;
     partition_order(&mut plan, |((topic, partition), _)| (topic, *partition));
     if parsed.has("execute") && !plan.is_empty() {

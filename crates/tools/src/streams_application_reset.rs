@@ -306,6 +306,19 @@ fn delete_internal_topics(
                 .to_owned(),
         ));
     }
+    if parsed.is_native && named.is_empty() {
+        // The topics of the application `count-v2` also have the names of internal topics of `count`.
+        let mut others = client.list_groups(&[], &[])?;
+        others.retain(|other| other.group_id.len() > group.len());
+        topics.retain(|topic| {
+            let Some(owner) = others.iter().find(|it| internal_topics::has_internal_name(topic, &it.group_id)) else {
+                return true;
+            };
+            let owner = &owner.group_id;
+            terminal.row(format_args!("Keeping {topic}, which may belong to {owner}. --internal-topics deletes it."));
+            false
+        });
+    }
     let (origin, topics) = if named.is_empty() { ("inferred", topics) } else { ("specified", named) };
     terminal.row(format_args!("Deleting {origin} internal topics [{}]", topics.join(", ")));
     let errors = if parsed.has("dry-run") { Vec::new() } else { internal_topics::delete(&topics, client) };

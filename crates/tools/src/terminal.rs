@@ -10,8 +10,8 @@ use std::time::{SystemTime, UNIX_EPOCH};
 use chronicle::is_unsafe_in_terminal;
 use time::UtcDateTime;
 
-/// The two output streams of a tool. Tests pass buffers. Write errors are ignored unless the tool would otherwise run
-/// forever, because a closed pipe must not turn a completed command into a failure.
+/// The two output streams of a tool. Tests pass buffers. A tool ignores write errors unless it would otherwise run
+/// forever. [`crate::Tool::run`] reports them afterwards.
 pub struct Terminal<'a> {
     pub out: &'a mut dyn Write,
     pub err: &'a mut dyn Write,

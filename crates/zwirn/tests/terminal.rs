@@ -27,10 +27,14 @@ impl User {
 
     /// Returns the exit code and both streams.
     fn run_words(&self, words: &[&str], input: &str) -> (i32, String) {
+        self.run_into(words, input, Stdio::piped())
+    }
+
+    fn run_into(&self, words: &[&str], input: &str, out: Stdio) -> (i32, String) {
         let mut command = Command::new(env!("CARGO_BIN_EXE_zwirn"));
         command.args(words).current_dir(&self.home).env_remove("ZWIRN_BOOTSTRAP_SERVER");
         command.env("XDG_CONFIG_HOME", &self.home).env("ZWIRN_PROFILE", "test");
-        let mut child = command.stdin(Stdio::piped()).stdout(Stdio::piped()).stderr(Stdio::piped()).spawn().unwrap();
+        let mut child = command.stdin(Stdio::piped()).stdout(out).stderr(Stdio::piped()).spawn().unwrap();
         // A command that refuses its arguments does not read its input.
         let _ = child.stdin.take().unwrap().write_all(input.as_bytes());
         let output = child.wait_with_output().unwrap();
@@ -188,4 +192,46 @@ fn a_reset_of_several_groups_changes_nothing_if_one_cannot_be_planned() {
     );
     user.expect("lag a", "", 0, "is 2.");
     user.expect("lag b", "", 0, "is 2.");
+}
+
+#[test]
+#[cfg(target_os = "linux")]
+fn output_that_cannot_be_written_is_a_failure_and_is_not_committed() {
+    let user = User::new("full-output", "group.initial.rebalance.delay.ms=0\n");
+    user.expect("produce t", "a\nb\nc\n", 0, "");
+    user.expect("consumer-groups --group g --reset-offsets --topic t --to-earliest --execute", "", 0, "");
+    for line in ["console-consumer --topic t --group g", "topics --list"] {
+        let full = std::fs::File::create("/dev/full").unwrap();
+        let (code, said) = user.run_into(&line.split(' ').collect::<Vec<_>>(), "", full.into());
+        assert!(code == 1 && said.contains("cannot be written"), "{line}: {said}");
+    }
+    user.expect("lag g", "", 0, "is 3.");
+}
+
+#[test]
+fn a_piped_config_names_its_cluster() {
+    let (user, other) = (User::new("piped-config", ""), User::new("piped-config-other", ""));
+    other.expect("produce elsewhere", "a\n", 0, "");
+    let config = format!("bootstrap.servers={}\n", other.node.address());
+    user.expect("topics --list --command-config /dev/stdin", &config, 0, "elsewhere");
+}
+
+#[test]
+fn a_streams_reset_keeps_the_topics_of_an_application_with_a_longer_id() {
+    let user = User::new("streams-reset", "");
+    user.expect("produce count-a-changelog", "a\n", 0, "");
+    user.expect("produce count-v2-a-changelog", "a\n", 0, "");
+    user.expect(
+        "consumer-groups --group count-v2 --reset-offsets --topic count-a-changelog --to-latest --execute",
+        "",
+        0,
+        "",
+    );
+    user.expect("streams-application-reset --application-id count", "", 0, "internal topics [count-a-changelog]");
+    user.expect(
+        "share-groups --group typo --reset-offsets --all-topics --to-latest --execute",
+        "",
+        1,
+        "selects nothing",
+    );
 }

@@ -163,6 +163,15 @@ impl Client {
 
     /// Returns `min.insync.replicas` of those topics whose configuration the user may describe.
     pub fn min_isr(&mut self, topics: &[String]) -> Result<BTreeMap<String, usize>, ClientError> {
+        self.min_isr_at(Target::Any, topics)
+    }
+
+    /// A topic without the setting has the default of the broker that answers.
+    pub(super) fn min_isr_at(
+        &mut self,
+        target: Target,
+        topics: &[String],
+    ) -> Result<BTreeMap<String, usize>, ClientError> {
         let mut out = BTreeMap::new();
         for topics in topics.chunks(TOPICS_AT_ONCE) {
             let resource = |topic: &String| DescribeConfigsResource {
@@ -175,7 +184,7 @@ impl Client {
                 resources: topics.iter().map(resource).collect(),
                 ..Default::default()
             };
-            let answer = self.call("describeConfigs", Target::Any, build, |_| ErrorCode::None)?;
+            let answer = self.call("describeConfigs", target, build, |_| ErrorCode::None)?;
             for result in &answer.get()?.results {
                 let value =
                     result.configs.iter().find(|config| config.name == MIN_ISR).and_then(|c| c.value.as_deref());

@@ -8,7 +8,7 @@ use protocol::wire::UnknownTags;
 
 use super::recordings::{MissingRecording, PATIENCE};
 use super::visibility::Visibility;
-use super::{Client, ClientError, ClusterNode};
+use super::{Client, ClientError, ClusterNode, Target};
 
 /// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
 const IN_TOUCH_MS: i64 = 5_000;
@@ -58,6 +58,8 @@ impl Client {
             offline_replicas.extend(offline.map(|broker| (topic.clone(), *partition, *broker)));
         }
         let (damaged_replicas, silent) = self.damaged_replicas(&brokers);
+        let others = live_brokers.iter().filter(|id| **id != node && !silent.contains(id));
+        gaps.extend(others.filter_map(|id| self.raise_min_isr(*id, &mut partitions).err()));
         for id in silent.into_iter().filter(|id| *id != node && partitions.iter().any(|hosted| hosted.isr.contains(id)))
         {
             gaps.push(format!("broker {id} would have to take over, and does not say whether its replicas are intact; run `zwirn why --broker {id}`"));
@@ -74,6 +76,22 @@ impl Client {
             damaged_replicas,
             gaps,
         })
+    }
+
+    /// Any broker in an ISR may become the leader, and then its own default for `min.insync.replicas` applies.
+    fn raise_min_isr(&self, broker: i32, partitions: &mut [HostedPartition]) -> Result<(), String> {
+        let mut shared: Vec<_> = partitions.iter_mut().filter(|hosted| hosted.isr.contains(&broker)).collect();
+        let mut topics: Vec<String> = shared.iter().map(|hosted| hosted.topic.clone()).collect();
+        topics.dedup();
+        let mut client = self.with_short_timeouts();
+        client.settings.api_timeout = PATIENCE;
+        let min_isr = client.min_isr_at(Target::Broker(broker), &topics).map_err(|error| {
+            format!("broker {broker} would have to take over, and does not report its min.insync.replicas: {error}")
+        })?;
+        for hosted in &mut shared {
+            hosted.min_isr = hosted.min_isr.max(min_isr.get(&hosted.topic).copied().unwrap_or(0));
+        }
+        Ok(())
     }
 
     /// Returns the quorum's voters, and those of them that have caught up.

@@ -130,9 +130,6 @@ impl Run {
                 Ok(Some(end)) => return end,
                 Err(error) => return End::Failed(error.exception()),
             }
-            if terminal.out.flush().is_err() {
-                return End::NobodyListens;
-            }
             let total = self.count.saturating_add(self.consumer.lag()).min(max.unwrap_or(u64::MAX));
             if total > 0 {
                 progress.update(self.count, total, || format!("Read {} of {total} records", self.count));
@@ -163,8 +160,8 @@ impl Run {
         let left = self.options.timeout.map_or(POLL, |timeout| timeout.saturating_sub(self.last_record.elapsed()));
         let (options, count, last) = (&self.options, &mut self.count, &mut self.last_record);
         let mut end = None;
-        let mut buffer = Vec::new();
-        self.consumer.poll(POLL.min(left).max(Duration::from_millis(1)), |message: &Message<'_>| {
+        let (mut buffer, before) = (Vec::new(), self.consumer.positions());
+        let polled = self.consumer.poll(POLL.min(left).max(Duration::from_millis(1)), |message: &Message<'_>| {
             *count += 1;
             *last = Instant::now();
             if let Err(exception) = options.formatter.write(message, &mut buffer) {
@@ -176,11 +173,15 @@ impl Run {
                 terminal.error(exception);
             }
             options.max_messages.is_none_or(|max| *count < max)
-        })?;
-        if terminal.out.write_all(&buffer).is_err() {
-            end = Some(End::NobodyListens);
+        });
+        if terminal.out.write_all(&buffer).and_then(|()| terminal.out.flush()).is_err() {
+            // The group must not commit what may not have been written.
+            for key in self.consumer.assigned() {
+                self.consumer.assign(&key.0, key.1, before.get(&key).copied());
+            }
+            return Ok(Some(End::NobodyListens));
         }
-        Ok(end)
+        polled.map(|()| end)
     }
 
     /// Discovers the partitions to read: at startup, while they are missing, and then periodically.

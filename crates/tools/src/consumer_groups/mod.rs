@@ -224,6 +224,9 @@ fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
     if parsed.has("reset-offsets") {
         reset::check(parsed, terminal)?;
     }
+    if parsed.is_native {
+        parsed.exclude("topic", &["all-topics"])?;
+    }
     parsed.exclude("group", &["all-groups", "list"])?;
     parsed.exclude("topic", &["list", "describe"])
 }

@@ -45,9 +45,6 @@ pub fn check(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), Stop> {
         let text = "Option [reset-offsets] takes one of these options: [group], [all-groups]";
         return Err(Stop::Usage(text.to_owned()));
     }
-    if parsed.is_native && !parsed.has("from-file") {
-        parsed.exclude("topic", &["all-topics"])?;
-    }
     one_scenario(parsed)?;
     for name in ["to-offset", "shift-by"] {
         parsed.number::<i64>(name)?;
@@ -311,12 +308,12 @@ pub fn plan(
     }
     if let Some(text) = parsed.get("to-datetime").map_err(of_stop)? {
         let failed = |why| Failure::Failed(format!("java.text.ParseException: {why}"), None);
-        return at_time(partitions, dates::parse_moment(text).map_err(failed)?, client, terminal);
+        return at_time(parsed, partitions, dates::parse_moment(text).map_err(failed)?, client, terminal);
     }
     if let Some(text) = parsed.get("by-duration").map_err(of_stop)? {
         let by = metadata::config::parse_duration_ms(text)
             .ok_or_else(|| Failure::Failed("Text cannot be parsed to a Duration".to_owned(), None))?;
-        return at_time(partitions, wall_ms().saturating_sub(by), client, terminal);
+        return at_time(parsed, partitions, wall_ms().saturating_sub(by), client, terminal);
     }
     if let Some(path) = parsed.get("from-file").map_err(of_stop)? {
         return plan_from_file((path, parsed), group, partitions, client, terminal);
@@ -349,8 +346,7 @@ fn plan_from_file(
         return Ok(vec![]);
     };
     let named: Vec<TopicPartition> = wanted.iter().map(|(key, _)| key.clone()).collect();
-    let is_limited =
-        parsed.is_native && (parsed.has("topic") || parsed.has("input-topic")) && !parsed.has("all-topics");
+    let is_limited = parsed.is_native && (parsed.has("topic") || parsed.has("input-topic"));
     if let Some((topic, partition)) = named.iter().find(|key| is_limited && partitions.binary_search(key).is_err()) {
         return Err(Failure::Usage(format!(
             "{path} has a row for {topic}-{partition}, which the other options do not select."
@@ -372,6 +368,7 @@ pub fn offsets(partitions: &[TopicPartition], timestamp: i64, client: &mut Clien
 
 /// Finds the first offset at or after `timestamp`. A partition without one is reset to its end.
 fn at_time(
+    parsed: &Parsed,
     partitions: &[TopicPartition],
     timestamp: i64,
     client: &mut Client,
@@ -381,9 +378,10 @@ fn at_time(
     let (mut plan, mut later): (Plan, Plan) = found.into_iter().partition(|(_, offset)| *offset >= 0);
     partition_order(&mut later, |((topic, partition), _)| (topic, *partition));
     for ((topic, partition), _) in &later {
-        terminal.paragraph(format_args!(
-            "Warn: Partition {partition} from topic {topic} is empty. Falling back to latest known offset."
-        ));
+        let text =
+            format!("Warn: Partition {partition} from topic {topic} is empty. Falling back to latest known offset.");
+        // An export must stay a plan that `--from-file` reads.
+        if parsed.is_native && parsed.has("export") { terminal.error(text) } else { terminal.paragraph(text) }
     }
     let later: Vec<TopicPartition> = later.into_iter().map(|(key, _)| key).collect();
     plan.extend(offsets(&later, LATEST, client)?);
@@ -423,14 +421,11 @@ fn from_file(path: &str, parsed: &Parsed) -> Result<BTreeMap<String, Plan>, Fail
         let exception = format!("java.lang.RuntimeException: {text}");
         Failure::Failed(text, Some(exception))
     };
-    let text =
-        parsed.file_text.get().cloned().map_or_else(|| crate::files::read_spreadsheet(path), Ok).map_err(|error| {
-            match error.kind() {
-                std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
-                _ => failed(format!("java.io.IOException: {path}: {error}")),
-            }
-        })?;
-    plan_file::parse(parsed.file_text.get_or_init(|| text), parsed.all("group"), parsed.is_native).map_err(failed)
+    let text = crate::files::read_spreadsheet(path).map_err(|error| match error.kind() {
+        std::io::ErrorKind::NotFound => failed(format!("java.io.IOException: Unable to read file {path}")),
+        _ => failed(format!("java.io.IOException: {path}: {error}")),
+    })?;
+    plan_file::parse(&text, parsed.all("group"), parsed.is_native).map_err(failed)
 }
 
 fn print(plans: &[(String, Plan)], terminal: &mut Terminal<'_>) {

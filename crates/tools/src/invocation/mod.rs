@@ -9,6 +9,8 @@ mod names;
 
 pub use names::complete_names;
 
+use std::io::{self, Write};
+
 use advice::{AdviceWriter, shell_option};
 
 use crate::Tool;
@@ -56,21 +58,51 @@ impl Tool {
             return 0;
         }
         let options = line.options_for_advice();
+        let mut checked = CheckedOutput { inner: terminal.out, error: None };
         let (mut out, mut err) = (
-            AdviceWriter { inner: terminal.out, options: &options },
+            AdviceWriter { inner: &mut checked, options: &options },
             AdviceWriter { inner: terminal.err, options: &options },
         );
         let terminal = &mut Terminal { out: &mut out, err: &mut err };
         let completed = line.complete(environment, &mut |warning| terminal.error(printable(warning)));
-        match completed.map(|args| (self.main)(&args, terminal)) {
+        let mut result = completed.map(|args| (self.main)(&args, terminal));
+        let _ = terminal.out.flush();
+        if let (Ok(0), Some(error)) = (&result, checked.error) {
+            result = Err(format!("The command has run, but its output cannot be written: {error}."));
+        }
+        match result {
             Ok(TOLERATED_FAILURE) => 1,
             Ok(code) => code,
             Err(message) => {
-                terminal.error(printable(message));
+                let _ = writeln!(err, "{}", printable(message));
                 // For the commands that answer a question, 1 means "no" and 2 means "unknown".
                 if self.script.is_empty() { 2 } else { 1 }
             }
         }
+    }
+}
+
+/// Remembers a failed write. A closed pipe does not count, because its reader has all that it wants.
+struct CheckedOutput<'a> {
+    inner: &'a mut dyn Write,
+    error: Option<String>,
+}
+
+impl CheckedOutput<'_> {
+    fn note(&mut self, error: &io::Error) {
+        if !matches!(error.kind(), io::ErrorKind::BrokenPipe | io::ErrorKind::Interrupted) {
+            self.error = Some(error.to_string());
+        }
+    }
+}
+
+impl Write for CheckedOutput<'_> {
+    fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
+        self.inner.write(bytes).inspect_err(|error| self.note(error))
+    }
+
+    fn flush(&mut self) -> io::Result<()> {
+        self.inner.flush().inspect_err(|error| self.note(error))
     }
 }
 
