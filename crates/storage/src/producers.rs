@@ -5,11 +5,11 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
-use protocol::codec::{decode_all, encode_all};
+use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
-use protocol::messages::producer_snapshot::{ProducerEntry as SnapshotEntry, ProducerSnapshot};
+use protocol::messages::producer_snapshot::ProducerSnapshot;
 use protocol::records::{BatchHeader, ControlRecordType, crc32c, sequence_after};
-use protocol::wire::{Reader, Writer};
+use protocol::wire::Reader;
 
 use crate::disk::Disk;
 use crate::segment::file_name;
@@ -355,31 +355,24 @@ impl ProducerStates {
 
     /// The path and content of `<end offset>.snapshot`, which holds only the last batch of each producer.
     pub fn snapshot(&self, dir: &Path) -> (PathBuf, Vec<u8>) {
-        let producer_entries = self
-            .entries
-            .iter()
-            .map(|(id, e)| {
-                let last = e.batches.back();
-                SnapshotEntry {
-                    producer_id: *id,
-                    epoch: e.epoch,
-                    last_sequence: last.map_or(NO_SEQUENCE, |b| b.last_sequence),
-                    last_offset: last.map_or(-1, |b| b.last_offset),
-                    offset_delta: last.map_or(0, |b| b.offset_delta),
-                    timestamp: e.last_timestamp,
-                    coordinator_epoch: e.coordinator_epoch,
-                    current_txn_first_offset: e.current_txn_first_offset.unwrap_or(-1),
-                }
-            })
-            .collect();
-        let body =
-            encode_all(&ProducerSnapshot { crc: 0, producer_entries }, SNAPSHOT_VERSION).expect("numbers always fit");
-        let crc = crc32c(body.get(4..).unwrap_or_default());
-        let mut w = Writer::new();
-        w.i16(SNAPSHOT_VERSION);
-        w.u32(crc);
-        w.raw(body.get(4..).unwrap_or_default());
-        let bytes = w.finish_inline().expect("numbers always fit");
+        // One request can roll many partitions, so this fills a single buffer instead of building a `ProducerSnapshot`.
+        let mut bytes = Vec::with_capacity(self.snapshot_len() as usize);
+        bytes.extend_from_slice(&SNAPSHOT_VERSION.to_be_bytes());
+        bytes.extend_from_slice(&[0; 4]);
+        bytes.extend_from_slice(&(self.entries.len() as i32).to_be_bytes());
+        for (id, entry) in &self.entries {
+            let last = entry.batches.back();
+            bytes.extend_from_slice(&id.to_be_bytes());
+            bytes.extend_from_slice(&entry.epoch.to_be_bytes());
+            bytes.extend_from_slice(&last.map_or(NO_SEQUENCE, |batch| batch.last_sequence).to_be_bytes());
+            bytes.extend_from_slice(&last.map_or(-1, |batch| batch.last_offset).to_be_bytes());
+            bytes.extend_from_slice(&last.map_or(0, |batch| batch.offset_delta).to_be_bytes());
+            bytes.extend_from_slice(&entry.last_timestamp.to_be_bytes());
+            bytes.extend_from_slice(&entry.coordinator_epoch.to_be_bytes());
+            bytes.extend_from_slice(&entry.current_txn_first_offset.unwrap_or(-1).to_be_bytes());
+        }
+        let crc = crc32c(&bytes[6..]);
+        bytes[2..6].copy_from_slice(&crc.to_be_bytes());
         (dir.join(file_name(self.end_offset, "snapshot")), bytes)
     }
 

@@ -33,7 +33,7 @@ pub(crate) struct HeldSnapshot {
 pub(crate) struct SkippedSnapshots {
     /// The size of the segments that they have sealed.
     sealed_bytes: u64,
-    /// One snapshot must replace all of them, because retention and the cleaner may remove their batches.
+    /// The next poll writes one snapshot for all of them, because retention and the cleaner may remove their batches.
     needs_substitute: bool,
     /// The offset of the last such snapshot.
     substitute: Option<i64>,
@@ -58,7 +58,7 @@ impl Log {
     }
 
     // DIFFERS: Kafka writes a producer snapshot at every roll. Here a roll skips one that exceeds both 16 KiB and the segments since
-    // the last one, and a single snapshot at the log end replaces the skipped ones at a later checkpoint.
+    // the last one, and a single snapshot at the log end replaces the skipped ones at the next checkpoint.
     pub(crate) fn is_roll_snapshot_due(&mut self) -> bool {
         let log_bytes = self.skipped_snapshots.sealed_bytes + u64::from(self.active().size);
         is_worth_writing(&self.producers, log_bytes)
@@ -74,19 +74,17 @@ impl Log {
 
     /// Writes the snapshots that are due.
     pub(crate) fn poll_snapshots(&mut self, now: Now) -> Result<(), StorageError> {
+        // Snapshots must not pile up behind a write that has failed.
+        if self.skipped_snapshots.needs_substitute && !self.has_blocked_writes() {
+            self.write_substitute_snapshot()?;
+        }
         if self.held_snapshot.as_ref().is_some_and(|held| held.due_ms <= now.mono_ms) {
             self.write_held_snapshot()?;
         }
         self.maybe_take_interim_snapshot(now)
     }
 
-    /// Writes one snapshot for the rolls that have skipped theirs, unless `budget` is used up. Its bytes come off `budget`.
-    pub fn write_substitute_snapshot(&mut self, budget: &mut u64) -> Result<(), StorageError> {
-        // Snapshots must not pile up behind a write that has failed.
-        if !self.skipped_snapshots.needs_substitute || *budget == 0 || self.has_blocked_writes() {
-            return Ok(());
-        }
-        *budget = budget.saturating_sub(self.producers.snapshot_len());
+    fn write_substitute_snapshot(&mut self) -> Result<(), StorageError> {
         self.write_aborts().map_err(|e| self.failed(e))?;
         self.producers.end_offset = self.next_offset;
         self.write_snapshot(&self.producers)?;

@@ -11,7 +11,7 @@ use crate::limits::ClientKey;
 const SLICE_NANOS: u64 = 4_000_000;
 const PAUSE_MS: i64 = 2;
 /// A longer time says more about the machine than about the request.
-const COUNTED_MS_MAX: i64 = 100;
+const COUNTED_MS_MAX: i64 = 500;
 /// No turn lies further in the future, however many clients send long requests. A past turn is forgotten after as long.
 const LEAD_MS_MAX: i64 = 1_000;
 
@@ -56,7 +56,7 @@ impl Turns {
         let is_long = may_assign && nanos >= SLICE_NANOS;
         if is_long {
             self.demotions.retain(|_, until_ms| now_ms < *until_ms);
-            self.demotions.insert((client, key), now_ms + 2 * LEAD_MS_MAX);
+            self.demotions.insert((client, key), now_ms + (nanos / 1_000_000) as i64 + 2 * LEAD_MS_MAX);
         }
         is_long
     }
@@ -69,10 +69,11 @@ impl Turns {
         }
         let busiest = std::mem::take(&mut self.slice).into_iter().max_by_key(|(_, nanos)| *nanos);
         let (took_ms, is_long) = (((nanos / 1_000_000) as i64).min(COUNTED_MS_MAX), nanos >= SLICE_NANOS);
-        self.paused_until_ms = now_ms + took_ms + PAUSE_MS;
+        let ended_ms = now_ms + (nanos / 1_000_000) as i64;
+        self.paused_until_ms = ended_ms + PAUSE_MS;
         // Long requests queue behind each other, and together get half of the time.
         let turn_ms = match is_long {
-            true => (self.last_turn_ms.max(now_ms) + 2 * took_ms + PAUSE_MS).min(now_ms + LEAD_MS_MAX),
+            true => ((self.last_turn_ms + took_ms).max(ended_ms) + took_ms + PAUSE_MS).min(ended_ms + LEAD_MS_MAX),
             false => self.paused_until_ms + 1,
         };
         self.last_turn_ms = self.last_turn_ms.max(turn_ms);
@@ -95,7 +96,14 @@ mod tests {
             turns.count(client(number), 100_000_000, number * 102);
         }
         turns.count(client(-1), 5_000_000, 102_000);
-        assert!((102_500..=102_000 + LEAD_MS_MAX).contains(&turns.wait_until_ms(client(-1))));
-        assert!(turns.turns.len() < 25 && turns.is_idle(102_000 + LEAD_MS_MAX));
+        assert!((102_500..=102_005 + LEAD_MS_MAX).contains(&turns.wait_until_ms(client(-1))));
+        assert!(turns.turns.len() < 25 && turns.is_idle(102_005 + LEAD_MS_MAX));
+    }
+
+    #[test]
+    fn a_very_long_heartbeat_delays_the_next_one_beyond_its_end() {
+        let (mut turns, client, key) = (Turns::default(), ClientKey::default(), ApiKey::ConsumerGroupHeartbeat);
+        assert!(turns.demote_if_long(client, key, 3_000_000_000, 1_000) && turns.count(client, 3_000_000_000, 1_000));
+        assert!(turns.wait_until_ms(client) > 4_500 && turns.is_demoted(client, key, 4_500));
     }
 }

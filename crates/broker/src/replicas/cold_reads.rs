@@ -86,8 +86,10 @@ pub(super) struct ColdReads {
 }
 
 impl ColdReads {
-    pub fn is_stalled(&self, dir: usize, now: Now) -> bool {
-        let limit_ms = (3 * self.slowest_ms(dir, now)).clamp(STALLED_READ_MS, STALLED_READ_MS_MAX);
+    /// A follower waits no longer for a slow disk, because writes to its other partitions wait for it.
+    pub fn is_stalled(&self, dir: usize, is_consumer: bool, now: Now) -> bool {
+        let usual_ms = if is_consumer { 3 * self.slowest_ms(dir, now) } else { 0 };
+        let limit_ms = usual_ms.clamp(STALLED_READ_MS, STALLED_READ_MS_MAX);
         self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - limit_ms, u64::MAX)).next().is_some()
     }
 

@@ -129,8 +129,8 @@ impl Replicas {
         let Some(wait) = self.fetches.take(id) else { return };
         let plan = self.plan_fetch(&wait, world);
         let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
-        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.all[&part.key].dir, world.now);
-        let is_progressing = || cold().next().is_some() && !cold().any(is_stalled);
+        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.all[&part.key].dir, true, world.now);
+        let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
         if is_cold && (is_progressing() || !self.has_news_in_memory(&wait, &plan)) {
             return self.fetches.postpone(id, wait, world.now.mono_ms + RECHECK_MS);
         }
@@ -203,7 +203,7 @@ impl Replicas {
         let mut has_news = None;
         for part in plan.partitions.iter().filter(|part| part.action == Action::Cold) {
             let replica = &self.all[&part.key];
-            if self.reads.is_stalled(replica.dir, world.now)
+            if self.reads.is_stalled(replica.dir, wait.requester.is_some(), world.now)
                 && *has_news.get_or_insert_with(|| self.has_news_in_memory(wait, plan))
             {
                 continue;

@@ -8,9 +8,6 @@ use storage::StorageError;
 
 use super::{FlushOf, Replicas, World};
 
-/// One checkpoint encodes this many bytes of the producer snapshots that rolls have skipped, which takes about 20 ms.
-const SUBSTITUTE_SNAPSHOT_BYTES: u64 = 2 << 20;
-
 /// Recovery verifies what was not flushed. At each checkpoint the log with the most such bytes is flushed, if it has
 /// this many.
 const UNFLUSHED_BYTES_MIN: u64 = 16 << 20;
@@ -170,10 +167,7 @@ impl Replicas {
             self.checkpoint.run_by(due_ms, world.now);
         }
         let (mut failed, mut entries) = (Vec::new(), Vec::new());
-        let mut budget = SUBSTITUTE_SNAPSHOT_BYTES;
         for replica in self.all.values_mut() {
-            let logs = [replica.partition.log_mut()].into_iter().chain(replica.future.as_mut().map(|it| &mut it.log));
-            failed.extend(logs.filter_map(|log| log.write_substitute_snapshot(&mut budget).err()));
             entries.extend(replica.partition.log_mut().take_quarantined());
             entries.extend(replica.future.iter_mut().flat_map(|future| future.log.take_quarantined()));
             failed.extend(replica.partition.tick(world.now).err());

@@ -3,7 +3,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::ConsumerProtocolAssignment;
 use protocol::messages::consumer_protocol_assignment::TopicPartition;
@@ -20,7 +19,7 @@ use crate::classic::{ClassicGroup, GroupState, MEMBERS_BYTES_MAX, Member};
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
 use crate::context::Context;
-use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_subscription};
+use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version, read_assignment, read_subscription};
 use crate::kind::GroupKind;
 
 /// An upgrade reads this many subscribed topics and assigned partitions at most, which clients choose freely in a classic group.
@@ -200,7 +199,7 @@ fn read_member(
     spend(budget, subscription.topics.len())?;
     let assigned = match member.assignment.is_empty() {
         true => Partitions::new(),
-        false => read_assignment(&member.assignment, cluster, budget)?,
+        false => assigned_partitions(&member.assignment, cluster, budget)?,
     };
     let classic = ClassicMemberInfo {
         session_timeout_ms: i32::try_from(member.session_timeout_ms).unwrap_or(i32::MAX),
@@ -219,14 +218,12 @@ fn read_member(
 }
 
 /// Fails if the assignment is malformed or has user data, which an upgrade would lose.
-fn read_assignment(bytes: &[u8], cluster: &dyn ClusterView, budget: &mut usize) -> Result<Partitions, &'static str> {
-    let version = i16::from_be_bytes(*bytes.first_chunk::<2>().ok_or(MALFORMED)?);
-    let newest = *<ConsumerProtocolAssignment<'_> as protocol::codec::Message>::VERSIONS.end();
-    if version < 0 {
-        return Err(MALFORMED);
-    }
-    let bytes = bytes.get(2..).unwrap_or_default();
-    let assignment: ConsumerProtocolAssignment<'_> = decode_all(bytes, version.min(newest)).map_err(|_| MALFORMED)?;
+fn assigned_partitions(
+    bytes: &[u8],
+    cluster: &dyn ClusterView,
+    budget: &mut usize,
+) -> Result<Partitions, &'static str> {
+    let assignment = read_assignment(bytes).ok_or(MALFORMED)?;
     if assignment.user_data.as_ref().is_some_and(|data| !data.is_empty()) {
         return Err(CUSTOM);
     }

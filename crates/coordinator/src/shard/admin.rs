@@ -5,7 +5,7 @@ use protocol::messages::{consumer_group_describe_response, describe_groups_respo
 
 use super::{GroupShard, write_deletion};
 use crate::cluster::ClusterView;
-use crate::context::Response;
+use crate::context::{OnCommit, Response};
 use crate::group::Group;
 use crate::machine::Token;
 use crate::offsets::OffsetStore;
@@ -93,6 +93,7 @@ impl GroupShard {
 
     /// Handles one group of a DeleteGroups request. The group must be empty.
     pub fn delete(&mut self, id: &str, cluster: &dyn ClusterView, token: Token) {
+        let is_under_way = matches!(self.cx.writes_of(id).next_back(), Some((_, OnCommit::DeleteGroup { .. })));
         let code = match self.groups.get_mut(id) {
             None => ErrorCode::GroupIdNotFound,
             Some(group) if !group.is_empty() => ErrorCode::NonEmptyGroup,
@@ -100,6 +101,7 @@ impl GroupShard {
                 let progress = group.delete(cluster, &mut self.cx);
                 return self.advance(id, progress, Some(token));
             }
+            Some(_) if is_under_way => ErrorCode::None,
             Some(group) => {
                 let response = Some((token, Response::Deleted(ErrorCode::None)));
                 return write_deletion(id, group, &self.offsets, response, &mut self.cx);

@@ -265,6 +265,8 @@ impl Shard for GroupShard {
 
     fn take_footprints(&mut self) -> Vec<Footprint> {
         let GroupShard { groups, offsets, cx, measurements, .. } = self;
+        // The runtime calls this after each request.
+        cx.sender = Sender::NOBODY;
         let of_members = cx.changed.take().into_iter().map(|(id, bytes)| {
             let is_empty = groups.get(&id).is_none_or(|group| group.is_empty());
             (id, if is_empty { ChangedGroups::LARGE } else { bytes })

@@ -2,13 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use protocol::codec::{Decode, Message};
-use protocol::messages::ConsumerProtocolAssignment;
-use protocol::wire::Reader;
-
 use super::GroupShard;
 use crate::cluster::ClusterView;
-use crate::embedded_protocol::{CONSUMER_PROTOCOL, protocol_version};
+use crate::embedded_protocol::{CONSUMER_PROTOCOL, read_assignment};
 use crate::events::{ClientInfo, Position};
 use crate::group::Group;
 
@@ -55,9 +51,4 @@ impl GroupShard {
         *work += read + out.len() + self.measurements.bytes_of(id) / 1_000;
         out
     }
-}
-
-fn read_assignment(bytes: &[u8]) -> Option<ConsumerProtocolAssignment<'_>> {
-    let version = protocol_version(bytes).clamp(0, *<ConsumerProtocolAssignment<'_> as Message>::VERSIONS.end());
-    ConsumerProtocolAssignment::decode(&mut Reader::new(bytes.get(2..)?), version).ok()
 }

@@ -36,7 +36,7 @@ fn rolls_by_timestamp_write_no_more_snapshots_than_records() {
     let restarted = open(&disk.copy(), &LogConfig::default(), Evidence::Unknown);
     assert!(restarted.producers.agrees_with(&log.producers, i64::MIN));
     for week in 51..55 {
-        log.write_substitute_snapshot(&mut 1).expect("memory");
+        log.poll(NOW).expect("memory");
         assert_eq!(snapshots(&disk).len(), 2, "each substitute replaces the previous one");
         append_weekly(&mut log, week..week + 1);
     }
@@ -48,7 +48,6 @@ fn producers_outlive_their_segments_although_the_rolls_have_skipped_their_snapsh
     let mut log = create(&disk, LogConfig::default());
     add_producers(&mut log, 1_000);
     append_weekly(&mut log, 1..5);
-    log.write_substitute_snapshot(&mut 1).expect("memory");
     log.set_log_start(log.end_offset() - 1, NOW).and_then(|()| log.poll(NOW)).expect("memory");
     assert_eq!(open(&disk.copy(), &LogConfig::default(), Evidence::SameBoot).producers.entries().len(), 1_000);
 }
