@@ -98,9 +98,10 @@ pub const MUTATIONS: &[Mutation] = &[
         .in_runs(|plan| !plan.has_records)
         .reported_by(&[Checker::Quorum])
         .ignoring(&[Checker::Liveness]),
+    // A lost partition change lets the next controller give the same leader epoch to another broker.
     Mutation::new("ack-before-flush", 400, |m| m.raft.ack_before_flush = Fault::ON)
         .reported_by(&[Checker::Quorum])
-        .ignoring(&[Checker::Liveness]),
+        .ignoring(&[Checker::Liveness, Checker::Leaders]),
     Mutation::new("commit-without-majority", 40, |m| m.raft.commit_without_majority = Fault::ON)
         .reported_by(&[Checker::Quorum]),
     Mutation::new("read-open-transactions", 10, |m| m.replication.read_open_transactions = Fault::ON)
