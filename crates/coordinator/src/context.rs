@@ -116,6 +116,8 @@ pub(crate) struct Context {
     writes_by_group: BTreeSet<(u64, Ticket)>,
     /// The sender and the bytes of the large ones among `writes`.
     large_writes: BTreeMap<Ticket, (u64, usize)>,
+    /// The sum of `large_writes` for each sender that has any.
+    bytes_by_sender: BTreeMap<u64, usize>,
     /// Responses that wait for a write which they do not own.
     deferred: BTreeMap<Ticket, Vec<(Token, Response)>>,
     ticket_next: u64,
@@ -137,6 +139,7 @@ impl Context {
             writes: BTreeMap::new(),
             writes_by_group: BTreeSet::new(),
             large_writes: BTreeMap::new(),
+            bytes_by_sender: BTreeMap::new(),
             deferred: BTreeMap::new(),
             ticket_next: 0,
         }
@@ -202,6 +205,7 @@ impl Context {
         let ticket = self.await_write(action);
         if bytes >= COUNTED_WRITE_BYTES {
             self.large_writes.insert(ticket, (self.sender.key, bytes));
+            *self.bytes_by_sender.entry(self.sender.key).or_default() += bytes;
         }
         ticket
     }
@@ -238,7 +242,7 @@ impl Context {
     }
 
     pub fn uncommitted_bytes_of(&self, sender: u64) -> usize {
-        self.large_writes.values().filter(|(key, _)| *key == sender).map(|(_, bytes)| bytes).sum()
+        self.bytes_by_sender.get(&sender).copied().unwrap_or(0)
     }
 
     pub fn uncommitted_write(&mut self, ticket: Ticket) -> Option<&mut OnCommit> {
@@ -249,7 +253,12 @@ impl Context {
     pub fn take_write(&mut self, ticket: Ticket) -> Option<OnCommit> {
         let action = self.writes.remove(&ticket)?;
         self.writes_by_group.remove(&(Footprint::key_of(action.group()), ticket));
-        self.large_writes.remove(&ticket);
+        if let Some((sender, bytes)) = self.large_writes.remove(&ticket) {
+            match self.uncommitted_bytes_of(sender) - bytes {
+                0 => self.bytes_by_sender.remove(&sender),
+                left => self.bytes_by_sender.insert(sender, left),
+            };
+        }
         Some(action)
     }
 

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::{Assignor, GroupConfig, GroupShard, MigrationPolicy, OFFSETS_TOPIC, PlantedGroupFaults};
-use coordinator::{Footprint, ID_BYTES_MAX, RegexQuery, Response, Token, partition_of};
+use coordinator::{Footprint, ID_BYTES_MAX, RegexQuery, Response, Sender, Token, partition_of};
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
@@ -141,14 +141,17 @@ impl Coordinators {
         let sender = self.note_group_call(group, partition, world);
         // A refusal of these two would begin another rebalance or delay one. Each follows a JoinGroup.
         let may_retry = !matches!(reply.key, ApiKey::SyncGroup | ApiKey::LeaveGroup);
-        let uncommitted: usize = self.serving_groups().map(|shard| shard.uncommitted_bytes_of(sender.key)).sum();
-        if may_retry && uncommitted > UNCOMMITTED_BYTES_MAX {
+        if may_retry && self.must_wait(sender) {
             return Err(ErrorCode::CoordinatorLoadInProgress);
         }
         let waiting = Waiting { reply, body: body.to_vec(), delete: None, change: None };
         let (shard, token) = self.groups.runtime.call(partition, waiting).map_err(|(_, code)| code)?;
         shard.set_sender(sender);
         Ok((shard, token))
+    }
+
+    fn must_wait(&self, sender: Sender) -> bool {
+        self.serving_groups().map(|shard| shard.uncommitted_bytes_of(sender.key)).sum::<usize>() > UNCOMMITTED_BYTES_MAX
     }
 
     /// Works like [`Coordinators::group_call`], but rejects an empty group id. Only offset requests may use one.
@@ -202,22 +205,24 @@ impl Coordinators {
         let id = self.groups.delete_next;
         self.groups.delete_next += 1;
         let mut results = Vec::with_capacity(names.len());
-        let mut left = 0;
+        let (sender, mut left) = (self.sender(world), 0);
         for (index, name) in names.into_iter().enumerate() {
             let partition = self.group_partition(&name, world);
-            let change = self
-                .groups
-                .runtime
-                .peek(partition)
-                .and_then(|shard| OffsetChange::of_group_deletion(&name, shard, &by));
-            let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)), change };
-            let code = match self.groups.runtime.call(partition, waiting) {
-                Ok((shard, token)) => {
-                    shard.delete(&name, world, token);
-                    left += 1;
-                    ErrorCode::None
+            let code = if self.must_wait(sender) {
+                ErrorCode::CoordinatorLoadInProgress
+            } else {
+                let shard = self.groups.runtime.peek(partition);
+                let change = shard.and_then(|shard| OffsetChange::of_group_deletion(&name, shard, &by));
+                let waiting = Waiting { reply, body: Vec::new(), delete: Some((id, index)), change };
+                match self.groups.runtime.call(partition, waiting) {
+                    Ok((shard, token)) => {
+                        shard.set_sender(sender);
+                        shard.delete(&name, world, token);
+                        left += 1;
+                        ErrorCode::None
+                    }
+                    Err((_, code)) => code,
                 }
-                Err((_, code)) => code,
             };
             results.push(DeletableGroupResult { group_id: name.into(), error_code: code.into(), ..Default::default() });
         }

@@ -97,6 +97,11 @@ impl Coordinators {
     pub(super) fn note_group_call(&mut self, group: &str, partition: i32, world: &World<'_>) -> Sender {
         self.memory.note_call(StateKind::Group, group);
         self.memory.unmeasured = Some(partition);
+        self.sender(world)
+    }
+
+    /// The client whose request is being handled.
+    pub(super) fn sender(&self, world: &World<'_>) -> Sender {
         let (client, limit) = (self.memory.caller, MemoryBudget::of(world.config).coordinators());
         Sender { key: client.number(), may_assign: self.has_memory_for(client, Growth::Replaces, limit) }
     }

@@ -88,9 +88,9 @@ impl OffsetChange {
         change
     }
 
-    /// Returns `None` if the request cannot succeed.
+    /// Returns `None` if the request cannot succeed, or if it waits for an earlier one that has the offsets.
     pub(super) fn of_group_deletion(group: &str, shard: &GroupShard, by: &str) -> Option<Box<Self>> {
-        let summary = shard.summary(group).filter(|summary| summary.members == 0)?;
+        let summary = shard.summary(group).filter(|summary| summary.members == 0 && !shard.is_deleting(group))?;
         let mut change = Self::new(group, by.to_owned());
         (change.is_share, change.deletes_group) = (summary.kind == coordinator::SHARE, true);
         for (topic, partition, old) in summary.offsets() {

@@ -75,8 +75,8 @@ pub(super) struct ColdReads {
     next: u64,
     operations: BTreeMap<u64, Operation>,
     by_owner: BTreeSet<(ReadOwner, u64)>,
-    /// The directory, the start time and the operation of each running part.
-    running: BTreeSet<(usize, i64, u64)>,
+    /// The directory, the start time and the operation of each running part, and whether it reads for a follower.
+    running: BTreeMap<(usize, i64, u64), bool>,
     /// By directory: the duration and the end of the slowest recent part.
     slowest: BTreeMap<usize, (i64, i64)>,
     /// By directory. An operation's waiting steps count as one of its parts.
@@ -86,11 +86,13 @@ pub(super) struct ColdReads {
 }
 
 impl ColdReads {
-    /// A follower waits no longer for a slow disk, because writes to its other partitions wait for it.
+    /// A follower waits no longer for a slow disk, because writes to its other partitions wait for it. Only followers' reads count
+    /// for it, or a consumer's long reads would keep it from catching up.
     pub fn is_stalled(&self, dir: usize, is_consumer: bool, now: Now) -> bool {
         let usual_ms = if is_consumer { 3 * self.slowest_ms(dir, now) } else { 0 };
         let limit_ms = usual_ms.clamp(STALLED_READ_MS, STALLED_READ_MS_MAX);
-        self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - limit_ms, u64::MAX)).next().is_some()
+        let mut overdue = self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - limit_ms, u64::MAX));
+        overdue.any(|(_, is_for_follower)| is_consumer || *is_for_follower)
     }
 
     fn slowest_ms(&self, dir: usize, now: Now) -> i64 {
@@ -193,7 +195,8 @@ impl Replicas {
         now: Now,
     ) {
         let (keys, reads) = reads.into_iter().unzip();
-        self.reads.running.insert((dir, now.mono_ms, operation));
+        let is_fetch = matches!(self.reads.operations[&operation].then, Continuation::Fetch(_));
+        self.reads.running.insert((dir, now.mono_ms, operation), is_fetch && turn.is_none());
         let part = ReadPart { operation, dir, began_ms: now.mono_ms, keys, turn };
         self.outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
     }

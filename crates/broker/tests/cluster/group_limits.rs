@@ -112,3 +112,22 @@ fn a_client_retries_while_its_large_writes_are_not_committed() {
     cluster.reconnect_from(1);
     assert_eq!(cluster.consumer_heartbeat(&joining("small")).0, ErrorCode::None);
 }
+
+#[test]
+fn deletions_of_groups_count_as_uncommitted_writes() {
+    let (mut cluster, _) = small_node();
+    let mut names: Vec<String> = (0..300).map(|number| format!("{number:<1000}")).collect();
+    assert!(names.iter().all(|name| cluster.commit_with(name, 0) == ErrorCode::None));
+    for is_first in [true, false] {
+        let groups_names = names.drain(..).map(Into::into).collect();
+        let request = DeleteGroupsRequest { groups_names, ..Default::default() };
+        let response = cluster.ask(1, ApiKey::DeleteGroups, 2, &request);
+        for result in decode_response::<DeleteGroupsRequest<'_>>(&response, 2).unwrap().1.results {
+            match ErrorCode::from_i16(result.error_code) {
+                ErrorCode::CoordinatorLoadInProgress => names.push(result.group_id.into()),
+                code => assert_eq!(code, ErrorCode::None),
+            }
+        }
+        assert_eq!(names.is_empty(), !is_first);
+    }
+}

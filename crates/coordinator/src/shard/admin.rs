@@ -91,9 +91,14 @@ impl GroupShard {
         Some(group.describe(cluster, &self.cx.config))
     }
 
+    /// Whether the group's latest write deletes it and is not committed yet.
+    pub fn is_deleting(&self, id: &str) -> bool {
+        matches!(self.cx.writes_of(id).next_back(), Some((_, OnCommit::DeleteGroup { .. })))
+    }
+
     /// Handles one group of a DeleteGroups request. The group must be empty.
     pub fn delete(&mut self, id: &str, cluster: &dyn ClusterView, token: Token) {
-        let is_under_way = matches!(self.cx.writes_of(id).next_back(), Some((_, OnCommit::DeleteGroup { .. })));
+        let is_under_way = self.is_deleting(id);
         let code = match self.groups.get_mut(id) {
             None => ErrorCode::GroupIdNotFound,
             Some(group) if !group.is_empty() => ErrorCode::NonEmptyGroup,
