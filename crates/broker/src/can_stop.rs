@@ -1,15 +1,21 @@
 //! Decides for the `/can-stop` endpoint whether this node may be stopped now. The partition state comes from the image.
 //! Only the quorum leader knows which voters have caught up, so the node asks it. It also asks the brokers that would take over
-//! for a sign of life, because a frozen broker stays in the ISR for seconds.
+//! for a sign of life, because a frozen broker stays in the ISR for seconds, and for their `min.insync.replicas` if it comes from their files.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
+use metadata::config::DynamicConfigs;
 use metadata::controller::DamagedPeers;
+use metadata::image::ConfigResource;
+use protocol::codec::decode_all;
+use protocol::messages::describe_configs_request::DescribeConfigsResource;
+use protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsResponse};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::links::Outgoing;
 use crate::settings;
 use crate::world::World;
 
@@ -21,6 +27,7 @@ pub(crate) const BROKER_TIMEOUT_MS: i64 = 2_000;
 const RESPONSE_TIMEOUT_MS: i64 = 4_000;
 /// A voter counts as caught up only if it has fetched within this time. Voters fetch twice a second.
 const FETCH_AGE_MAX_MS: i64 = 5_000;
+const MIN_ISR: &str = "min.insync.replicas";
 
 #[derive(Debug, Default)]
 pub(crate) struct StopCheck {
@@ -28,6 +35,8 @@ pub(crate) struct StopCheck {
     quorum: Option<(Vec<i32>, Vec<i32>)>,
     /// Whether each broker that was asked has answered. `None` means that its request is under way.
     brokers: BTreeMap<i32, Option<bool>>,
+    /// The brokers that were asked for their `min.insync.replicas`, and their answers.
+    min_isrs: BTreeMap<i32, Option<usize>>,
     /// When the latest requests were sent, and when the latest response arrived.
     asked_ms: Option<i64>,
     answered_ms: i64,
@@ -35,8 +44,8 @@ pub(crate) struct StopCheck {
 
 pub(crate) enum Progress {
     Done(Verdict),
-    /// The node has to send the request to the quorum's leader, and ApiVersions to the brokers.
-    Ask(DescribeQuorumRequest<'static>, Vec<i32>),
+    /// The node has to send the first request to the quorum's leader, and the others to their brokers.
+    Ask(DescribeQuorumRequest<'static>, Vec<(i32, Outgoing)>),
     Pending,
 }
 
@@ -57,19 +66,39 @@ impl StopCheck {
                 Progress::Done(Verdict { node, is_unknown: true, lines: vec![line], ..Verdict::default() })
             }
             _ => {
-                let brokers = successors(world).into_iter().map(|id| (id, None)).collect();
-                *self = StopCheck { brokers, asked_ms: Some(now_ms), ..StopCheck::default() };
+                *self = StopCheck { asked_ms: Some(now_ms), ..StopCheck::default() };
                 let partitions = vec![request::PartitionData::default()];
                 let topic =
                     request::TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
                 let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
-                Progress::Ask(request, self.brokers.keys().copied().collect())
+                Progress::Ask(request, successors(world).into_iter().map(|id| (id, self.ask(id, world))).collect())
             }
         }
     }
 
-    pub fn on_broker_result(&mut self, broker: i32, has_answered: bool, now: Now) {
-        self.brokers.insert(broker, Some(has_answered));
+    fn ask(&mut self, broker: i32, world: &World<'_>) -> Outgoing {
+        self.brokers.insert(broker, None);
+        if dynamic_min_isr(broker, world).is_some() {
+            return Outgoing::within((0, 0), ApiVersionsRequest::default());
+        }
+        self.min_isrs.insert(broker, None);
+        let resource = DescribeConfigsResource {
+            resource_type: ConfigResource::BROKER,
+            resource_name: broker.to_string().into(),
+            configuration_keys: Some(vec![MIN_ISR.into()]),
+            ..Default::default()
+        };
+        Outgoing::new(DescribeConfigsRequest { resources: vec![resource], ..Default::default() })
+    }
+
+    /// `response` is the version and the body, if the broker has answered.
+    pub fn on_broker_result(&mut self, broker: i32, response: Option<(i16, &[u8])>, now: Now) {
+        self.brokers.insert(broker, Some(response.is_some()));
+        if let (Some(min_isr), Some((version, body))) = (self.min_isrs.get_mut(&broker), response) {
+            let response = decode_all::<DescribeConfigsResponse<'_>>(body, version).unwrap_or_default();
+            let config = response.results.iter().flat_map(|result| &result.configs).find(|it| it.name == MIN_ISR);
+            *min_isr = config.and_then(|config| config.value.as_deref()?.parse().ok());
+        }
         self.answered_ms = now.mono_ms;
     }
 
@@ -99,6 +128,8 @@ impl StopCheck {
     ) -> ClusterState {
         let node = world.config.node_id;
         let (mut partitions, mut offline_replicas) = (Vec::new(), BTreeSet::new());
+        // These brokers' defaults apply to a partition if they become its leader.
+        let mut defaults = BTreeMap::new();
         for topic in world.image.topics.values() {
             let mine = topic.partitions.iter().filter(|(_, partition)| partition.replicas.contains(&node));
             let mut mine = mine.peekable();
@@ -106,6 +137,13 @@ impl StopCheck {
                 continue;
             }
             let min_isr = settings::topic_config(world.image, world.config, &topic.name).min_insync_replicas;
+            let has_own = world.image.topic_configs(&topic.name).is_some_and(|own| own.contains_key(MIN_ISR));
+            let mut min_isr_among = |isr: &[i32]| {
+                let others = isr.iter().filter(|id| !has_own && **id != node);
+                let others =
+                    others.filter_map(|id| *defaults.entry(*id).or_insert_with(|| self.min_isr_of(*id, world)));
+                others.fold(usize::try_from(min_isr).unwrap_or(1), usize::max)
+            };
             for (number, partition) in mine.clone() {
                 let is_offline = |id: &&i32| {
                     world.image.brokers.get(id).is_some_and(|b| !b.has_online(partition.directory_of(b.id)))
@@ -118,13 +156,13 @@ impl StopCheck {
                 partition: *number,
                 replicas: partition.replicas.clone(),
                 isr: partition.isr.clone(),
-                min_isr: usize::try_from(min_isr).unwrap_or(1),
+                min_isr: min_isr_among(&partition.isr),
             }));
         }
         let named = |((topic, number), broker): &((Uuid, i32), i32)| {
             Some((world.image.topics.get(topic)?.name.clone(), *number, *broker))
         };
-        let silent = successors(world).into_iter().filter(|id| self.brokers.get(id) != Some(&Some(true)));
+        let gap = |id| self.gap(id, defaults.get(&id) == Some(&None));
         ClusterState {
             damaged_replicas: damaged.0.iter().filter_map(named).collect(),
             node,
@@ -140,9 +178,28 @@ impl StopCheck {
                 .map(|broker| broker.id)
                 .collect(),
             offline_replicas,
-            gaps: silent.map(|id| format!("broker {id} would have to take over, and does not answer")).collect(),
+            gaps: successors(world).into_iter().filter_map(gap).collect(),
         }
     }
+
+    fn min_isr_of(&self, broker: i32, world: &World<'_>) -> Option<usize> {
+        dynamic_min_isr(broker, world).or_else(|| *self.min_isrs.get(&broker)?)
+    }
+
+    fn gap(&self, broker: i32, lacks_min_isr: bool) -> Option<String> {
+        let why = match self.brokers.get(&broker) {
+            Some(Some(true)) if !lacks_min_isr => return None,
+            Some(Some(true)) => {
+                "does not report its min.insync.replicas; the nodes need DescribeConfigs on the cluster"
+            }
+            _ => "does not answer",
+        };
+        Some(format!("broker {broker} would have to take over, and {why}"))
+    }
+}
+
+fn dynamic_min_isr(broker: i32, world: &World<'_>) -> Option<usize> {
+    DynamicConfigs::of(world.image, broker).get(MIN_ISR)?.trim().parse().ok()
 }
 
 /// Returns the other brokers in the ISRs of this node's partitions.

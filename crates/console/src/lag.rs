@@ -116,7 +116,9 @@ pub fn measure(session: &mut Session, groups: &[Group]) -> Result<Vec<GroupLag>>
             let (log, records) = (logs.get(key).cloned(), position.lag(logs.get(key)));
             if let (Ok(records @ 1..), Some(log)) = (records, &log) {
                 // The stored start offset of a share group may still point at a finished record, so it is not used here.
-                behind.push((-records, key, log.end.saturating_sub(records).max(log.start)..log.end));
+                let unread = log.end.saturating_sub(records).max(log.start)..log.end;
+                // The age of deleted records is unknown.
+                behind.extend((!unread.is_empty()).then_some((-records, key, unread)));
             }
             lag.is_partial |= records.is_err();
             lag.partitions.insert(key.clone(), PartitionLag { log, records, ms: (records == Ok(0)).then_some(0) });

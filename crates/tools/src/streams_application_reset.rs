@@ -110,6 +110,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, Exception> {
         terminal.row("----Dry run displays the actions which will be performed when running Streams Reset Tool----");
     }
     let are_all_found = reset_offsets(parsed, group, &topics, client, terminal)?;
+    if parsed.is_native && !are_all_found {
+        return Err(Exception("The internal topics are kept, because not all offsets were reset.".to_owned()));
+    }
     delete_internal_topics(parsed, group, topics, client, terminal)?;
     Ok(u8::from(!are_all_found))
 }
@@ -308,6 +311,10 @@ fn delete_internal_topics(
     }
     if parsed.is_native && named.is_empty() {
         // The topics of the application `count-v2` also have the names of internal topics of `count`.
+        if client.may_have_offline_groups()? {
+            let why = "A group coordinator is offline, so the topics of other applications are unknown.";
+            return Err(Exception(format!("{why} Name the topics to delete with --internal-topics.")));
+        }
         let mut others = client.list_groups(&[], &[])?;
         others.retain(|other| other.group_id.len() > group.len());
         topics.retain(|topic| {

@@ -206,6 +206,10 @@ fn output_that_cannot_be_written_is_a_failure_and_is_not_committed() {
         assert!(code == 1 && said.contains("cannot be written"), "{line}: {said}");
     }
     user.expect("lag g", "", 0, "is 3.");
+    user.expect("console-consumer --topic t --partition 0 --timeout-ms 100", "", 0, "TimeoutException");
+    user.expect("console-share-consumer --topic t --group g", "", 1, "terminating consumer");
+    user.expect("console-share-consumer --topic t --group jobs --timeout-ms 500", "", 0, "Processed a total of 0");
+    user.expect("consumer-groups --group jobs --delete", "", 1, "is a share group");
 }
 
 #[test]

@@ -1,7 +1,6 @@
 //! The node's reports about itself: status, metrics, log levels, and whether it may stop.
 
 use chronicle::stop::Verdict;
-use protocol::messages::ApiVersionsRequest;
 use protocol::time::Now;
 
 use super::Node;
@@ -174,8 +173,7 @@ impl Node {
             Progress::Done(verdict) => return Some(verdict),
             Progress::Ask(request, brokers) => {
                 self.send_to_controller(ControllerRequest::DescribeQuorum, Outgoing::new(request), now);
-                for id in brokers {
-                    let request = Outgoing::within((0, 0), ApiVersionsRequest::default());
+                for (id, request) in brokers {
                     self.ask_broker(id, Purpose::StopCheck, request, (Pending::StopCheck(id), BROKER_TIMEOUT_MS), now);
                 }
             }

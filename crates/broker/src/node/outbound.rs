@@ -242,7 +242,7 @@ impl Node {
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
             Pending::Health(target) => self.health.on_answer(target, (version, body), now),
             Pending::RepairFetch(id) => self.replicas.on_repair_fetched(id, Some((version, body)), &world!(self, now)),
-            Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, true, now),
+            Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, Some((version, body)), now),
             Pending::Digest => self.replicas.on_peer_digest(Some((version, body)), &world!(self, now)),
             Pending::DeadLetters(id) => {
                 self.shares.on_dead_letters_produced(id, Some((version, body)), &world!(self, now))
@@ -262,7 +262,7 @@ impl Node {
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
             Pending::Health(target) => self.health.on_failure(target, failure, now),
             Pending::RepairFetch(id) => self.replicas.on_repair_fetched(id, None, &world!(self, now)),
-            Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, false, now),
+            Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, None, now),
             Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),
             Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),

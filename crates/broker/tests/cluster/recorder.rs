@@ -177,35 +177,53 @@ fn recorded_events_survive_a_restart_without_duplicates() {
     assert_eq!(starts, 3);
 }
 
+fn stop_verdict(cluster: &mut Cluster) -> chronicle::stop::Verdict {
+    for _ in 0..100 {
+        let now = cluster.now;
+        if let Some(verdict) = cluster.node(1).expect("it runs").can_stop(now) {
+            return verdict;
+        }
+        cluster.run(50);
+    }
+    panic!("no answer");
+}
+
+#[test]
+fn a_node_may_not_stop_if_its_successor_has_a_stricter_file() {
+    let mut cluster = Cluster::new(3);
+    cluster.kill(2);
+    let text = properties(2, 3, &["/data"]) + "min.insync.replicas=3\n";
+    cluster.members.get_mut(&2).unwrap().config =
+        NodeConfig::from_text(&text, "test.properties", &[]).unwrap().0.into();
+    cluster.start(2);
+    cluster.run_until_ready();
+    let id = cluster.create_topic(1, "t", 1, 3);
+    cluster.create_topic_with(1, "own", 1, 3, &[("min.insync.replicas", "2")]);
+    cluster.run_until("all are in sync", |c| c.partition(id, 0).isr.len() == 3);
+    cluster.run(2_000);
+    let verdict = stop_verdict(&mut cluster);
+    assert_eq!(verdict.under_min_isr, [("t".to_owned(), 0)], "{:?}", verdict.lines);
+}
+
 #[test]
 fn a_node_says_whether_it_may_stop() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
     let id = cluster.create_topic_with(1, "t", 1, 3, &[("min.insync.replicas", "2")]);
     cluster.run_until("all are in sync", |c| c.partition(id, 0).isr.len() == 3);
-    let ask = |cluster: &mut Cluster| {
-        for _ in 0..100 {
-            let now = cluster.now;
-            if let Some(verdict) = cluster.node(1).expect("it runs").can_stop(now) {
-                return verdict;
-            }
-            cluster.run(50);
-        }
-        panic!("no answer");
-    };
     cluster.run(2_000);
-    let verdict = ask(&mut cluster);
+    let verdict = stop_verdict(&mut cluster);
     assert!(verdict.may_stop, "{:?}", verdict.lines);
     cluster.run(500);
     let frozen = if cluster.node(1).unwrap().quorum_status().leader == Some(2) { 3 } else { 2 };
     cluster.paused.insert(frozen);
-    assert!(!ask(&mut cluster).may_stop, "a frozen broker cannot take over");
+    assert!(!stop_verdict(&mut cluster).may_stop, "a frozen broker cannot take over");
     cluster.resume(frozen);
     cluster.run(10_000);
     cluster.kill(2);
     cluster.run_until("the ISR is small", |c| c.partition(id, 0).isr.len() == 2);
     cluster.run(7_000);
-    let verdict = ask(&mut cluster);
+    let verdict = stop_verdict(&mut cluster);
     assert_eq!(verdict.under_min_isr, [("t".to_owned(), 0)]);
     assert_eq!(verdict.quorum, Some((1, 2)), "{:?}", verdict.lines);
 }

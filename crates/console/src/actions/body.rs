@@ -28,6 +28,14 @@ impl<'a> Body<'a> {
         self.0.get(name).filter(|value| !value.is_null())
     }
 
+    /// Refuses `null` for a field whose absence selects everything, because a script sends it when its lookup has failed.
+    pub fn refuse_null(self, name: &str) -> Result<()> {
+        match self.0.get(name) {
+            Some(Value::Null) => Err(format!("{name} is null; leave it out to select all partitions").into()),
+            _ => Ok(()),
+        }
+    }
+
     pub fn at_most_one_of(self, names: &[&str]) -> Result<()> {
         match names.iter().filter(|name| self.get(name).is_some()).collect::<Vec<_>>()[..] {
             [first, second, ..] => Err(format!("{first} and {second} contradict each other; give only one").into()),

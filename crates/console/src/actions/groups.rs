@@ -60,7 +60,7 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
     let (topic, target) = (body.text("topic")?.ok_or("topic is missing")?, reset_target(body)?);
     let listed = match &target {
         ResetTarget::Offsets(offsets) => Some(offsets.keys().copied().collect()),
-        _ => body.ids("partitions")?,
+        _ => body.refuse_null("partitions").and_then(|()| body.ids("partitions"))?,
     };
     let partitions = action.partitions(topic, listed)?;
     let group = find_empty(action, name)?;

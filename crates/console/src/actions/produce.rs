@@ -51,7 +51,11 @@ pub fn produce(action: &mut Action<'_>, topic: &str, json: &Value) -> Result<Str
             let (number, offset) = source.ok_or("copy needs a partition and an offset")?;
             action.partitions(topic, Some(vec![number]))?;
             partition.get_or_insert(number);
-            read(action.session, topic, number, offset, &mut lease)?
+            let (record, is_committed) = read(action.session, topic, number, offset, &mut lease)?;
+            if !is_committed {
+                action.warn("The record's transaction is not committed, but every consumer will read the copy.");
+            }
+            record
         }
     };
     let partitions = action.partitions(topic, partition.map(|number| vec![number]))?;
@@ -105,18 +109,26 @@ fn from_hex(text: &str) -> Option<Vec<u8>> {
     digits.chunks(2).map(|pair| Some((pair[0] * 16 + pair.get(1)?) as u8)).collect()
 }
 
-fn read(session: &mut Session, topic: &str, partition: i32, offset: i64, lease: &mut Lease) -> Result<NewRecord> {
+fn read(
+    session: &mut Session,
+    topic: &str,
+    partition: i32,
+    offset: i64,
+    lease: &mut Lease,
+) -> Result<(NewRecord, bool)> {
     let mut found = None;
     if offset < offsets_at(&mut session.client, topic, &[partition], tools::client::consumer::LATEST)?[&partition] {
         let (mut reader, _) = session.read(topic);
-        let read = reader.read_batch(partition, offset..offset + 1, |record| {
+        let mut fetch = reader.fetch(partition, offset, 1).map_err(ApiError::from)?;
+        let read = fetch.revisit(&[offset].into(), |record, outcome| {
             let size = |bytes: Option<&[u8]>| bytes.map_or(0, <[u8]>::len);
             let headers = record.headers.clone().map(|(name, value)| HEADER_OVERHEAD_BYTES + name.len() + size(value));
             let total = size(record.key) + size(record.value) + headers.sum::<usize>();
             lease.grow(COPIES * total)?;
             let own = |bytes: Option<&[u8]>| bytes.map(<[u8]>::to_vec);
             let headers = record.headers.clone().map(|(name, value)| (name.to_vec(), own(value))).collect();
-            found = Some(NewRecord { key: own(record.key), value: own(record.value), headers });
+            let copy = NewRecord { key: own(record.key), value: own(record.value), headers };
+            found = Some((copy, outcome.is_none_or(|outcome| outcome == "committed")));
             Ok(total)
         });
         read.map_err(ApiError::from)?;

@@ -92,6 +92,7 @@ pub fn elect(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<Strin
         action.require_confirmation(topic, "an unclean election may lose records")?;
         action.warn("The new leader may lack acknowledged records.");
     }
+    body.refuse_null("partitions")?;
     let partitions = action.partitions(topic, body.ids("partitions")?)?;
     for number in &partitions {
         let Some(partition) = action.session.client.metadata.partition(topic, *number).cloned() else { continue };

@@ -177,10 +177,7 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
 pub fn delete_records(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<String> {
     let body = Body::of(body, &["partitions", "offsets"])?;
     body.at_most_one_of(&["partitions", "offsets"])?;
-    // A script whose lookup has failed must not empty the topic.
-    if let Some(name) = ["partitions", "offsets"].iter().find(|name| body.has(name) && body.get(name).is_none()) {
-        return Err(format!("{name} is null; leave it out to delete all records").into());
-    }
+    ["partitions", "offsets"].iter().try_for_each(|name| body.refuse_null(name))?;
     let wanted: Option<BTreeMap<i32, i64>> = body.by_partition("offsets", "offsets", natural)?;
     let listed = body.ids("partitions")?.or(wanted.as_ref().map(|wanted| wanted.keys().copied().collect()));
     action.require_confirmation(topic, "this deletes the topic's records")?;

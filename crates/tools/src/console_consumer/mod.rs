@@ -17,6 +17,7 @@ use std::time::{Duration, Instant};
 use crate::client::consumer::{Consumer, Message};
 use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::progress::Progress;
 use crate::terminal::Terminal;
 use crate::verifiable_producer::stop_flag;
@@ -73,7 +74,9 @@ fn cannot_start(error: &ClientError, class: &str, terminal: &mut Terminal<'_>) -
 
 enum End {
     Done,
-    /// The timeout expired, or the cluster returned an error.
+    /// No record arrived within `--timeout-ms`.
+    Idle,
+    /// The cluster returned an error.
     Failed(String),
     /// Standard output was closed.
     NobodyListens,
@@ -84,12 +87,15 @@ enum End {
 impl End {
     /// Prints the last lines of a run that has read `count` records, and returns the exit code.
     fn report(self, count: u64, systest_events: bool, class: &str, terminal: &mut Terminal<'_>) -> u8 {
+        let code = if matches!(self, End::Failed(_)) { TOLERATED_FAILURE } else { 0 };
+        let mut terminate = |exception: &str| {
+            terminal.log("ERROR", "Error processing message, terminating consumer process: ", class);
+            terminal.error(exception);
+        };
         match self {
             End::Done => {}
-            End::Failed(exception) => {
-                terminal.log("ERROR", "Error processing message, terminating consumer process: ", class);
-                terminal.error(exception);
-            }
+            End::Idle => terminate(TIMEOUT),
+            End::Failed(exception) => terminate(&exception),
             End::NobodyListens => terminal.error("Unable to write to standard out, closing consumer."),
             End::BadRecord(exception) => {
                 terminal.error(format_args!("Processed a total of {count} messages"));
@@ -102,7 +108,7 @@ impl End {
         if systest_events {
             terminal.line("shutdown_complete");
         }
-        0
+        code
     }
 }
 
@@ -135,7 +141,7 @@ impl Run {
                 progress.update(self.count, total, || format!("Read {} of {total} records", self.count));
             }
             if self.options.timeout.is_some_and(|timeout| self.last_record.elapsed() > timeout) {
-                return End::Failed(TIMEOUT.to_owned());
+                return End::Idle;
             }
         }
         End::Done

@@ -258,6 +258,16 @@ fn run(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Res
     } else {
         parsed.all("group").to_vec()
     };
+    if parsed.is_native && !parsed.has("all-groups") && (parsed.has("delete") || parsed.has("reset-offsets")) {
+        // DeleteGroups deletes a group of any type, and a reset would take a share group for a new group.
+        if let Some(group) = groups.iter().find(|group| client.describe_share_group(group).is_ok()) {
+            group_error(
+                &format!("'{group}' is a share group, so nothing was changed. Use zwirn share-groups."),
+                terminal,
+            );
+            return Err(Failure::Partial);
+        }
+    }
     if parsed.has("describe") {
         Ok(describe::run(parsed, &groups, client, terminal)?)
     } else if parsed.has("delete") {

@@ -11,6 +11,7 @@ use super::{CONFIG, DRY_RUN, MIN_FREE, Mover, PARALLEL, YES, cordon};
 use crate::argparse::{Program, append, flag};
 use crate::bootstrap;
 use crate::client::visibility::Visibility;
+use crate::quarantine::retirement_warning;
 use crate::terminal::Terminal;
 use crate::why::named;
 
@@ -116,7 +117,12 @@ impl Drain {
                 let voters =
                     mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| voter.id).collect());
                 let voters: Option<Vec<i32>> = voters.ok();
-                self.leaving.iter().for_each(|id| mover.terminal.line(conclusion(layout, *id, voters.as_deref())));
+                for &id in &self.leaving {
+                    let warning =
+                        layout.is_alive(id).then(|| retirement_warning(mover.client.with_short_timeouts(), id));
+                    warning.flatten().into_iter().for_each(|warning| mover.terminal.error(warning));
+                    mover.terminal.line(conclusion(layout, id, voters.as_deref()));
+                }
             }
             if is_idle || mover.is_dry_run {
                 return Ok(());

@@ -19,6 +19,7 @@ use storage::quarantine::Reason;
 
 use crate::argparse::{Command, Option_, Parsed, Program, append, flag, required, selector, value};
 use crate::bootstrap::{self, connect};
+use crate::client::Client;
 use crate::progress::Progress;
 use crate::terminal::Terminal;
 use output::count;
@@ -110,6 +111,20 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
 }
 
+/// Returns a warning if a broker may have the only copy of some records in its quarantine.
+pub(crate) fn retirement_warning(client: Client, broker: i32) -> Option<String> {
+    let command = format!("`zwirn quarantine list --broker {broker}`");
+    match Brokers::new(client).list(None, Some(broker)) {
+        Ok(listing) if !listing.entries.is_empty() => Some(format!(
+            "The quarantine of broker {broker} has records, which a drain does not move. Check {command} before you wipe its disks."
+        )),
+        Ok(listing) if !listing.is_incomplete => None,
+        _ => Some(format!(
+            "The quarantine of broker {broker} cannot be read. Check {command} before you wipe its disks."
+        )),
+    }
+}
+
 fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     let brokers = Brokers::new(connect(parsed)?);
     let listing = brokers.list(parsed.get("topic"), parsed.number("broker")?)?;
@@ -120,7 +135,11 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         _ if entries.is_empty() => {
             let is_unknown = |topic: &&str| brokers.client().topic_names().is_ok_and(|all| !all.contains_key(*topic));
             if let Some(topic) = parsed.get("topic").filter(is_unknown) {
-                terminal.error(format_args!("The topic {topic} does not exist."));
+                let why = format!("The topic {topic} does not exist.");
+                if parsed.command != "list" {
+                    return Err(why);
+                }
+                terminal.error(why);
             }
             terminal.line("No quarantine entries were found.");
         }
