@@ -115,8 +115,23 @@ fn commits(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Positio
     Some(groups.collect())
 }
 
-/// The coordinator waits for the partitions' leaders, so a frozen one makes this request time out.
+/// A coordinator describes a limited number of partitions at a time, so the remaining groups need further requests.
 fn share_offsets(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Positions> {
+    let (mut all, mut names) = (BTreeMap::new(), names.to_vec());
+    while !names.is_empty() {
+        let some = some_share_offsets(client, node, &names)?;
+        let count = names.len();
+        names.retain(|name| !some.contains_key(name.as_ref()));
+        all.extend(some);
+        if names.len() == count {
+            break;
+        }
+    }
+    Some(all)
+}
+
+/// The coordinator waits for the partitions' leaders, so a frozen one makes this request time out.
+fn some_share_offsets(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Positions> {
     let wanted = names.iter().cloned();
     let wanted =
         wanted.map(|group_id| DescribeShareGroupOffsetsRequestGroup { group_id, topics: None, ..Default::default() });

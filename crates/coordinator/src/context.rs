@@ -15,7 +15,7 @@ use crate::footprint::{ChangedGroups, Footprint};
 use crate::machine::{Output, Producer, Ticket, Token, VerificationGuard};
 use crate::offsets::OffsetChange;
 use crate::records::Record;
-use crate::share::{ShareHeartbeat, StateOperation};
+use crate::share::{ShareHeartbeat, ShareLoad, StateOperation};
 
 #[derive(Clone, Debug, PartialEq)]
 pub enum Response {
@@ -84,11 +84,13 @@ pub struct Sender {
     pub key: u64,
     /// Whether it has memory for a new target assignment. If not, its group keeps the old one.
     pub may_assign: bool,
+    /// Whether it may begin another operation at the share coordinators.
+    pub may_operate: bool,
 }
 
 impl Sender {
     /// Timers have no client.
-    pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true };
+    pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true, may_operate: true };
 }
 
 /// A smaller write does not count for its sender.
@@ -104,6 +106,7 @@ pub(crate) struct Context {
     pub new_topics_version: i64,
     pub changed: ChangedGroups,
     pub sender: Sender,
+    pub share_load: ShareLoad,
     /// The regular expressions that a worker has to match.
     pub regex_queries: Vec<RegexQuery>,
     /// The groups' timers as (time, group id).
@@ -131,6 +134,7 @@ impl Context {
             new_topics_version: -1,
             changed: ChangedGroups::default(),
             sender: Sender::NOBODY,
+            share_load: ShareLoad::default(),
             regex_queries: Vec::new(),
             timers: BTreeSet::new(),
             outputs: Vec::new(),

@@ -42,7 +42,9 @@ pub use machine::{Output, Producer, Shard, Ticket, Token, VerificationGuard};
 pub use offsets::{CommittedOffset, OffsetTopic};
 pub use records::{Record, ReplayError};
 pub use shard::{GroupListing, GroupShard};
-pub use share::{SHARE, ShareHeartbeat, StateOperation, refuse_invalid_share_heartbeat};
+pub use share::{
+    LoadGuard, SHARE, SHARE_LOAD_MAX, ShareHeartbeat, ShareLoad, StateOperation, refuse_invalid_share_heartbeat,
+};
 pub use streams::{CreateInternalTopics, STREAMS, StreamsHeartbeat, StreamsSettings};
 
 /// The internal topic that holds groups and their offsets.

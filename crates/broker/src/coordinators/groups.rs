@@ -205,9 +205,10 @@ impl Coordinators {
         let id = self.groups.delete_next;
         self.groups.delete_next += 1;
         let mut results = Vec::with_capacity(names.len());
-        let (sender, mut left) = (self.sender(world), 0);
+        let (mut sender, mut left) = (self.sender(world), 0);
         for (index, name) in names.into_iter().enumerate() {
             let partition = self.group_partition(&name, world);
+            sender.may_operate = sender.may_operate && self.has_share_room(sender.key);
             let code = if self.must_wait(sender) {
                 ErrorCode::CoordinatorLoadInProgress
             } else {

@@ -103,7 +103,8 @@ impl Coordinators {
     /// The client whose request is being handled.
     pub(super) fn sender(&self, world: &World<'_>) -> Sender {
         let (client, limit) = (self.memory.caller, MemoryBudget::of(world.config).coordinators());
-        Sender { key: client.number(), may_assign: self.has_memory_for(client, Growth::Replaces, limit) }
+        let (key, may_assign) = (client.number(), self.has_memory_for(client, Growth::Replaces, limit));
+        Sender { key, may_assign, may_operate: self.has_share_room(key) }
     }
 
     pub fn memory_bytes(&self) -> usize {

@@ -135,15 +135,24 @@ pub(crate) fn describe_offsets(
     coordinators: &mut Coordinators,
 ) -> Handled {
     let request: DescribeShareGroupOffsetsRequest<'_> = call.decode(body)?;
-    let (mut groups, mut places) = (Vec::new(), Vec::new());
+    let (mut groups, mut places, mut load) = (Vec::new(), Vec::new(), Vec::new());
+    let (client, mut has_room) = (call.cx.client_key().number(), true);
     // DIFFERS: DescribeShareGroupOffsets lists all topics of a group once, even if the request asks for them again. Kafka repeats them.
     let mut listed = std::collections::BTreeSet::new();
     for asked in request.groups.iter().filter(|asked| asked.topics.is_some() || listed.insert(&asked.group_id)) {
-        let admitted = admit(call, Operation::Describe, &asked.group_id, replicas);
+        has_room = has_room && coordinators.has_share_room(client);
+        let admitted = admit(call, Operation::Describe, &asked.group_id, replicas).and(if has_room {
+            Ok(())
+        } else {
+            Err(ErrorCode::CoordinatorLoadInProgress)
+        });
         let (topics, code) = match admitted.and_then(|()| topics_to_describe(call, asked, coordinators)) {
             Ok(topics) => (topics, ErrorCode::None),
             Err(code) => (Vec::new(), code),
         };
+        if let partitions @ 1.. = topics.iter().map(|topic| topic.partitions.len()).sum() {
+            load.push(coordinators.add_description_load(client, partitions));
+        }
         for (topic_at, topic) in topics.iter().enumerate().filter(|_| !asked.group_id.is_empty()) {
             let partitions = topic.partitions.iter().enumerate();
             let known =
@@ -154,7 +163,7 @@ pub(crate) fn describe_offsets(
         groups.push(DescribeShareGroupOffsetsResponseGroup { group_id, topics, error_code, ..Default::default() });
     }
     let response = DescribeShareGroupOffsetsResponse { groups, ..Default::default() };
-    coordinators.describe_share_offsets(call.cx.reply, response, &places);
+    coordinators.describe_share_offsets(call.cx.reply, response, &places, load);
     Ok(Reply::Later)
 }
 

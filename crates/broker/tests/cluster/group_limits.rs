@@ -131,3 +131,38 @@ fn deletions_of_groups_count_as_uncommitted_writes() {
         assert_eq!(names.is_empty(), !is_first);
     }
 }
+
+#[test]
+fn a_client_works_on_a_limited_number_of_share_partitions_at_a_time() {
+    use protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic as Altered;
+    use protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup as Described;
+
+    let (mut cluster, _) = share_fetch::queue(1, 0, &[]);
+    let mut names: Vec<String> = (0..1_300).map(|number| format!("g{number}")).collect();
+    for name in &names {
+        let topics =
+            vec![Altered { topic_name: "t".into(), partitions: vec![Default::default()], ..Default::default() }];
+        let request = AlterShareGroupOffsetsRequest { group_id: name.into(), topics, ..Default::default() };
+        assert!((0..100).any(|_| {
+            let response = cluster.ask(1, ApiKey::AlterShareGroupOffsets, 0, &request);
+            let is_done = decode_response::<AlterShareGroupOffsetsRequest<'_>>(&response, 0).unwrap().1.error_code == 0;
+            cluster.run(if is_done { 0 } else { 100 });
+            is_done
+        }));
+    }
+    let is_refused = |code: i16| code == ErrorCode::CoordinatorLoadInProgress as i16;
+    let groups = names.iter().map(|name| Described { group_id: name.into(), topics: None, ..Default::default() });
+    let request = DescribeShareGroupOffsetsRequest { groups: groups.collect(), ..Default::default() };
+    let response = cluster.ask(1, ApiKey::DescribeShareGroupOffsets, 0, &request);
+    let groups = decode_response::<DescribeShareGroupOffsetsRequest<'_>>(&response, 0).unwrap().1.groups;
+    assert_eq!(groups.iter().filter(|group| is_refused(group.error_code)).count(), 50);
+    for left in [50, 0] {
+        let request =
+            DeleteGroupsRequest { groups_names: names.drain(..).map(Into::into).collect(), ..Default::default() };
+        let response = cluster.ask(1, ApiKey::DeleteGroups, 2, &request);
+        let results = decode_response::<DeleteGroupsRequest<'_>>(&response, 2).unwrap().1.results;
+        assert!(results.iter().all(|result| result.error_code == 0 || is_refused(result.error_code)));
+        names.extend(results.into_iter().filter(|result| result.error_code != 0).map(|result| result.group_id.into()));
+        assert_eq!(names.len(), left);
+    }
+}

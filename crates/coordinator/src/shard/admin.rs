@@ -102,6 +102,7 @@ impl GroupShard {
         let code = match self.groups.get_mut(id) {
             None => ErrorCode::GroupIdNotFound,
             Some(group) if !group.is_empty() => ErrorCode::NonEmptyGroup,
+            Some(Group::Share(_)) if !self.cx.sender.may_operate => ErrorCode::CoordinatorLoadInProgress,
             Some(Group::Share(group)) => {
                 let progress = group.delete(cluster, &mut self.cx);
                 return self.advance(id, progress, Some(token));

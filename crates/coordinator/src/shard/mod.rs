@@ -87,6 +87,11 @@ impl GroupShard {
         self.cx.uncommitted_bytes_of(sender)
     }
 
+    /// The partitions of a client's operations at the share coordinators.
+    pub fn share_load_of(&self, sender: u64) -> usize {
+        self.cx.share_load.of(sender)
+    }
+
     pub fn take_regex_queries(&mut self) -> Vec<RegexQuery> {
         std::mem::take(&mut self.cx.regex_queries)
     }
@@ -289,6 +294,7 @@ impl Shard for GroupShard {
             return;
         }
         self.cx.sender = Sender::NOBODY;
+        self.cx.share_load.prune();
         let mut spent = 0;
         while spent < TICK_BYTES
             && let Some(id) = self.cx.take_due_timer(now)

@@ -35,6 +35,12 @@ impl GroupShard {
     }
 
     fn empty_share_group(&mut self, id: &str, creates: bool) -> Result<(&mut ShareGroup, &mut Context), Refusal> {
+        if !self.cx.sender.may_operate {
+            return refuse(
+                ErrorCode::CoordinatorLoadInProgress,
+                "This client's earlier requests about share groups are under way.",
+            );
+        }
         let (group, cx) = self.share_group(id, creates)?;
         if group.is_empty() { Ok((group, cx)) } else { refuse(ErrorCode::NonEmptyGroup, "The group is not empty.") }
     }

@@ -80,8 +80,9 @@ impl ShareGroup {
             self.maybe_assign(settings.assignment_interval_ms, cluster, now);
         }
         let has_changed = self.reconcile(id, self.epoch != epoch_before, cluster);
-        let operation = if assigns { self.initialize_subscribed(cluster, cx) } else { None };
-        let is_current = self.assignment_epoch == self.epoch && (is_checked || assigns);
+        let initializes = assigns && cx.sender.may_operate;
+        let operation = if initializes { self.initialize_subscribed(cluster, cx) } else { None };
+        let is_current = self.assignment_epoch == self.epoch && (is_checked || initializes);
         self.checked_topics_version = is_current.then_some(cx.topics_version);
         let member = self.members.get_mut(id).expect("the member was known or has joined");
         member.session_end_ms = now.mono_ms + settings.session_timeout_ms;

@@ -9,6 +9,7 @@
 mod assignor;
 mod group;
 mod heartbeat;
+mod load;
 mod operations;
 mod records;
 
@@ -22,6 +23,7 @@ use protocol::wire::Uuid;
 pub(crate) use self::assignor::{Subscriber, assign};
 pub(crate) use self::group::ShareGroup;
 pub use self::heartbeat::{ShareHeartbeat, refuse_invalid_share_heartbeat};
+pub use self::load::{LoadGuard, SHARE_LOAD_MAX, ShareLoad};
 pub(crate) use self::operations::Progress;
 pub use self::operations::StateOperation;
 pub(crate) use self::records::{Change, parse_record};

@@ -15,6 +15,7 @@ use protocol::messages::*;
 use protocol::wire::Uuid;
 
 use super::group::{ShareGroup, StatePartitions};
+use super::load::LoadGuard;
 use super::records::Change;
 use crate::cluster::ClusterView;
 use crate::context::{Context, Response};
@@ -35,6 +36,7 @@ pub struct StateOperation {
     pub replaces_state: bool,
     pub(crate) id: Uuid,
     purpose: Purpose,
+    load: LoadGuard,
 }
 
 /// The responses hold the results so far. An item without an error waits for the operation.
@@ -225,6 +227,7 @@ impl ShareGroup {
             topics.into_iter().filter_map(|topic| Some((topic, cluster.topic_name(topic)?.to_owned()))).collect();
         StateOperation {
             group: self.id.clone(),
+            load: cx.share_load.add(cx.sender.key, requests.len()),
             requests,
             topic_names,
             failures: BTreeMap::new(),

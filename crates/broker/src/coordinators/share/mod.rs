@@ -81,6 +81,12 @@ impl Coordinators {
         self.share.persister.on_leaders_changed(delta, world);
     }
 
+    /// Whether a client may make this broker send further requests to the share coordinators.
+    pub fn has_share_room(&self, client: u64) -> bool {
+        let operations: usize = self.serving_groups().map(|shard| shard.share_load_of(client)).sum();
+        operations + self.share.descriptions.load.of(client) < coordinator::SHARE_LOAD_MAX
+    }
+
     pub fn share_status(&self) -> ShareCoordinatorStatus {
         let mut status =
             ShareCoordinatorStatus { write_latency: self.share.write_latency.recent(), ..self.share.status.clone() };

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest, StateSummary, error_message};
+use coordinator::{LoadGuard, ShareLoad};
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
@@ -34,6 +35,7 @@ struct Description {
     left: usize,
     /// The places whose lag needs a partition's end offset, by leader. Each has its delivery-complete count.
     lags: BTreeMap<i32, BTreeMap<PartitionKey, Vec<(Place, i32)>>>,
+    _load: Vec<LoadGuard>,
 }
 
 impl Description {
@@ -64,15 +66,22 @@ impl Description {
 pub(super) struct Descriptions {
     id_next: u64,
     pending: BTreeMap<u64, Description>,
+    pub load: ShareLoad,
 }
 
 impl Coordinators {
+    /// Counts one group of a description for its client.
+    pub fn add_description_load(&mut self, client: u64, partitions: usize) -> LoadGuard {
+        self.share.descriptions.load.add(client, partitions)
+    }
+
     /// Fills in the response's `places` and sends it as an [`Outcome`](crate::coordinators::Outcome).
     pub fn describe_share_offsets(
         &mut self,
         reply: ReplyTo,
         response: DescribeShareGroupOffsetsResponse<'static>,
         places: &[Place],
+        load: Vec<LoadGuard>,
     ) {
         if places.is_empty() {
             return self.respond(reply, &response);
@@ -86,7 +95,7 @@ impl Coordinators {
             let key = SharePartitionKey { group: names[place.0].clone(), topic: topic.topic_id, partition };
             self.call_persister(key, StateRequest::ReadSummary, Caller::Description(id, place), None);
         }
-        let description = Description { reply, response, left: places.len(), lags: BTreeMap::new() };
+        let description = Description { reply, response, left: places.len(), lags: BTreeMap::new(), _load: load };
         self.share.descriptions.pending.insert(id, description);
     }
 
@@ -152,6 +161,9 @@ impl Coordinators {
             && let Some(Description { reply, response, .. }) = pending.remove(&id)
         {
             self.respond(reply, &response);
+        }
+        if self.share.descriptions.pending.is_empty() {
+            self.share.descriptions.load = ShareLoad::default();
         }
     }
 }

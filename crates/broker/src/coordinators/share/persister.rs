@@ -62,8 +62,8 @@ struct SentRequest {
 pub(super) struct Persister {
     calls: BTreeMap<SharePartitionKey, VecDeque<Call>>,
     ready: Vec<SharePartitionKey>,
-    /// The keys whose coordinator has too many requests to answer.
-    blocked: Vec<SharePartitionKey>,
+    /// The keys whose coordinator has too many requests to answer, by that broker.
+    blocked: BTreeMap<i32, Vec<SharePartitionKey>>,
     backoffs: BTreeSet<(i64, SharePartitionKey)>,
     sent: BTreeMap<u64, SentRequest>,
     request_next: u64,
@@ -101,6 +101,10 @@ impl Persister {
         self.calls.get_mut(key).and_then(VecDeque::front_mut).expect("a scheduled key has a call")
     }
 
+    fn is_busy(&self, broker: i32) -> bool {
+        self.sent.values().filter(|sent| sent.broker == broker).nth(REQUESTS_IN_FLIGHT_MAX - 1).is_some()
+    }
+
     pub fn next_deadline(&self) -> i64 {
         if self.ready.is_empty() { self.backoffs.first().map_or(i64::MAX, |(due_ms, _)| *due_ms) } else { 0 }
     }
@@ -113,7 +117,7 @@ impl Persister {
         if !delta.everything && !delta.partitions.iter().any(|(changed, _)| changed == topic) {
             return;
         }
-        self.ready.append(&mut self.blocked);
+        self.ready.extend(std::mem::take(&mut self.blocked).into_values().flatten());
         self.ready.extend(std::mem::take(&mut self.backoffs).into_iter().map(|(_, key)| key));
         for SentRequest { broker, keys, .. } in self.sent.values_mut() {
             self.ready.extend(keys.extract_if(.., |key| coordinator_of(key, world) != Some(*broker)));
@@ -124,10 +128,11 @@ impl Persister {
     pub fn check(&self) {
         let sent = self.sent.values().flat_map(|request| &request.keys);
         let backoffs = self.backoffs.iter().map(|(_, key)| key);
-        let mut scheduled: Vec<_> = self.ready.iter().chain(&self.blocked).chain(backoffs).chain(sent).collect();
+        let mut scheduled: Vec<_> =
+            self.ready.iter().chain(self.blocked.values().flatten()).chain(backoffs).chain(sent).collect();
         scheduled.sort();
         assert!(scheduled.into_iter().eq(self.calls.keys()), "each key with calls is scheduled once");
-        assert!(self.blocked.is_empty() || !self.sent.is_empty(), "a blocked key waits for a response");
+        assert!(self.blocked.keys().all(|broker| self.is_busy(*broker)), "a blocked key waits for a response");
     }
 }
 
@@ -167,6 +172,7 @@ impl Coordinators {
             self.outcomes.push(Outcome::CreateInternalTopic(SHARE_STATE_TOPIC));
         }
         let mut requests: BTreeMap<(i32, Arc<str>, i16), SentRequest> = BTreeMap::new();
+        let mut busy = BTreeMap::new();
         for key in std::mem::take(&mut persister.ready) {
             if let Caller::Operation(id) = self.share.persister.first_call(&key).callers[0]
                 && !self.is_operation_wanted(id, world)
@@ -175,8 +181,8 @@ impl Coordinators {
                 continue;
             }
             let (persister, broker) = (&mut self.share.persister, coordinator_of(&key, world));
-            if persister.sent.values().filter(|sent| Some(sent.broker) == broker).count() >= REQUESTS_IN_FLIGHT_MAX {
-                persister.blocked.push(key);
+            if let Some(broker) = broker.filter(|id| *busy.entry(*id).or_insert_with(|| persister.is_busy(*id))) {
+                persister.blocked.entry(broker).or_default().push(key);
                 continue;
             }
             let call = persister.first_call(&key);
@@ -210,7 +216,9 @@ impl Coordinators {
     ) {
         let persister = &mut self.share.persister;
         let Some(sent) = persister.sent.remove(&id) else { return };
-        persister.ready.append(&mut persister.blocked);
+        if !persister.is_busy(sent.broker) {
+            persister.ready.extend(persister.blocked.remove(&sent.broker).into_iter().flatten());
+        }
         let items = match response {
             Ok((version, body)) => parse_response(sent.api, version, body).or(Err(ErrorCode::UnknownServerError)),
             Err(Failure::UnsupportedVersion) => Err(ErrorCode::UnsupportedVersion),
