@@ -5,6 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::stop::{ClusterState, HostedPartition, Verdict, judge};
+use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use metadata::config::DynamicConfigs;
 use metadata::controller::DamagedPeers;
 use metadata::image::ConfigResource;
@@ -25,14 +26,17 @@ const FRESH_MS: i64 = 250;
 pub(crate) const BROKER_TIMEOUT_MS: i64 = 2_000;
 /// After this long without a response, the check reports that no controller is available.
 const RESPONSE_TIMEOUT_MS: i64 = 4_000;
-/// A voter counts as caught up only if it has fetched within this time. Voters fetch twice a second.
-const FETCH_AGE_MAX_MS: i64 = 5_000;
+/// A check begins anew if nobody has polled it for this long.
+const ABANDONED_MS: i64 = 1_000;
 const MIN_ISR: &str = "min.insync.replicas";
 
 #[derive(Debug, Default)]
 pub(crate) struct StopCheck {
     /// The voters and the ones that have caught up, once the quorum's leader has answered.
     quorum: Option<(Vec<i32>, Vec<i32>)>,
+    watch: VoterWatch,
+    /// When the watch needs the next description.
+    next_description_ms: Option<i64>,
     /// Whether each broker that was asked has answered. `None` means that its request is under way.
     brokers: BTreeMap<i32, Option<bool>>,
     /// The brokers that were asked for their `min.insync.replicas`, and their answers.
@@ -52,6 +56,13 @@ pub(crate) enum Progress {
 impl StopCheck {
     pub fn poll(&mut self, damaged: &DamagedPeers, world: &World<'_>) -> Progress {
         let (node, now_ms) = (world.config.node_id, world.now.mono_ms);
+        if let Some(due_ms) = self.next_description_ms.take_if(|due_ms| *due_ms <= now_ms) {
+            if now_ms - due_ms < ABANDONED_MS {
+                self.asked_ms = Some(now_ms);
+                return Progress::Ask(describe_quorum(), Vec::new());
+            }
+            self.asked_ms = None;
+        }
         if self.brokers.values().any(Option::is_none) {
             return Progress::Pending;
         }
@@ -67,11 +78,10 @@ impl StopCheck {
             }
             _ => {
                 *self = StopCheck { asked_ms: Some(now_ms), ..StopCheck::default() };
-                let partitions = vec![request::PartitionData::default()];
-                let topic =
-                    request::TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
-                let request = DescribeQuorumRequest { topics: vec![topic], ..Default::default() };
-                Progress::Ask(request, successors(world).into_iter().map(|id| (id, self.ask(id, world))).collect())
+                Progress::Ask(
+                    describe_quorum(),
+                    successors(world).into_iter().map(|id| (id, self.ask(id, world))).collect(),
+                )
             }
         }
     }
@@ -102,22 +112,24 @@ impl StopCheck {
         self.answered_ms = now.mono_ms;
     }
 
-    pub fn on_quorum_described(&mut self, response: &DescribeQuorumResponse<'_>, now: Now) {
+    pub fn on_quorum_described(&mut self, response: &DescribeQuorumResponse<'_>, world: &World<'_>) {
         let partition = response.topics.first().and_then(|topic| topic.partitions.first());
         // The brokers' responses are too old once the check has timed out.
         let Some(partition) = partition.filter(|partition| partition.error_code == 0 && self.asked_ms.is_some()) else {
             return;
         };
-        let voters = &partition.current_voters;
-        let latest_ms = voters.iter().map(|voter| voter.last_fetch_timestamp).max().unwrap_or(0);
-        let caught_up = voters.iter().filter(|voter| {
-            let follows = voter.log_end_offset >= partition.high_watermark;
-            voter.replica_id == partition.leader_id
-                || (follows && latest_ms - voter.last_fetch_timestamp <= FETCH_AGE_MAX_MS)
+        let voters = partition.current_voters.iter().map(|voter| VoterState {
+            id: voter.replica_id,
+            log_end_offset: voter.log_end_offset,
+            last_fetch_ms: voter.last_fetch_timestamp,
         });
-        let caught_up = caught_up.map(|voter| voter.replica_id).collect();
-        self.quorum = Some((voters.iter().map(|voter| voter.replica_id).collect(), caught_up));
-        self.answered_ms = now.mono_ms;
+        let (voters, now_ms) = (Vec::from_iter(voters), world.now.mono_ms);
+        let leader = (partition.leader_id, partition.high_watermark);
+        match self.watch.observe(world.config.node_id, leader, &voters, now_ms) {
+            Some(caught_up) => self.quorum = Some((voters.iter().map(|voter| voter.id).collect(), caught_up)),
+            None => self.next_description_ms = Some(now_ms + voter_watch::INTERVAL_MS),
+        }
+        self.answered_ms = now_ms;
     }
 
     fn facts(
@@ -196,6 +208,12 @@ impl StopCheck {
         };
         Some(format!("broker {broker} would have to take over, and {why}"))
     }
+}
+
+fn describe_quorum() -> DescribeQuorumRequest<'static> {
+    let partitions = vec![request::PartitionData::default()];
+    let topic = request::TopicData { topic_name: raft::METADATA_TOPIC.into(), partitions, ..Default::default() };
+    DescribeQuorumRequest { topics: vec![topic], ..Default::default() }
 }
 
 fn dynamic_min_isr(broker: i32, world: &World<'_>) -> Option<usize> {

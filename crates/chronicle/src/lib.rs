@@ -32,6 +32,7 @@ mod story;
 mod streams;
 mod text;
 mod throttles;
+pub mod voter_watch;
 
 pub use codec::NAMES_MAX;
 pub use codec::{decode, encode};

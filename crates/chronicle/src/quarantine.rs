@@ -31,7 +31,11 @@ pub enum Request {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Response {
-    Entries(Vec<EntryInfo>),
+    Entries {
+        entries: Vec<EntryInfo>,
+        /// A log directory is offline, cannot be listed or may not be mounted.
+        lacks_directory: bool,
+    },
     Bytes(Vec<u8>),
     Purged,
     Error(ErrorCode, String),
@@ -97,10 +101,11 @@ impl Response {
     pub fn encode(&self) -> Vec<u8> {
         let mut w = Writer::new();
         match self {
-            Response::Entries(entries) => {
+            Response::Entries { entries, lacks_directory } => {
                 w.i8(0);
                 w.length(true, Some(entries.len()));
                 entries.iter().for_each(|entry| w.bytes(true, &entry.encode()));
+                w.i8(i8::from(*lacks_directory));
             }
             Response::Bytes(bytes) => {
                 w.i8(1);
@@ -120,7 +125,10 @@ impl Response {
     pub fn decode(bytes: &[u8]) -> Option<Response> {
         let mut r = Reader::new(bytes);
         Some(match r.i8().ok()? {
-            0 => Response::Entries(r.array(true, 1, |r| EntryInfo::decode(&r.bytes(true)?)).ok()?),
+            0 => Response::Entries {
+                entries: r.array(true, 1, |r| EntryInfo::decode(&r.bytes(true)?)).ok()?,
+                lacks_directory: r.i8().is_ok_and(|flag| flag != 0),
+            },
             1 => Response::Bytes(r.bytes(true).ok()?.into_owned()),
             2 => Response::Purged,
             -1 => Response::Error(ErrorCode::from_i16(r.i16().ok()?), r.string(true).ok()?.into_owned()),

@@ -77,7 +77,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         return PROGRAM.refuse(args, &message, terminal);
     }
     match run(&parsed, terminal) {
-        Ok(()) => 0,
+        Ok(0) => 0,
+        Ok(_) => crate::invocation::TOLERATED_FAILURE,
         Err(message) => {
             terminal.error(message);
             1
@@ -222,7 +223,8 @@ fn producer(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(Producer, O
     Ok((Producer::new(settings, producer_config(&props)?), transactions))
 }
 
-fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+/// Returns the number of records that have failed.
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u64, String> {
     let topic = parsed.get("topic").unwrap_or_default().to_owned();
     let count: u64 = parsed.number("num-records")?.unwrap_or(0);
     let throughput: f64 = parsed.number("throughput")?.unwrap_or(-1.0);
@@ -280,7 +282,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if parsed.has("print-metrics") {
         all.metrics(&topic, terminal);
     }
-    Ok(())
+    Ok(all.failed)
 }
 
 /// Generates the record values.

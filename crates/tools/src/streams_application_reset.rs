@@ -109,6 +109,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, Exception> {
     if parsed.has("dry-run") {
         terminal.row("----Dry run displays the actions which will be performed when running Streams Reset Tool----");
     }
+    if parsed.is_native {
+        internal_topics_of(parsed, group, topics.clone())?;
+    }
     let are_all_found = reset_offsets(parsed, group, &topics, client, terminal)?;
     if parsed.is_native && !are_all_found {
         return Err(Exception("The internal topics are kept, because not all offsets were reset.".to_owned()));
@@ -291,17 +294,11 @@ fn input_offsets(
     Ok(plan)
 }
 
-fn delete_internal_topics(
-    parsed: &Parsed,
-    group: &str,
-    mut topics: Vec<String>,
-    client: &mut Client,
-    terminal: &mut Terminal<'_>,
-) -> Result<(), Exception> {
+/// Fails if `--internal-topics` names any other topic.
+fn internal_topics_of(parsed: &Parsed, group: &str, mut topics: Vec<String>) -> Result<Vec<String>, Exception> {
     let users = [listed(parsed, "input-topics"), listed(parsed, "intermediate-topics")].concat();
     topics.retain(|topic| internal_topics::has_internal_name(topic, group) && !users.contains(topic));
-    let named = listed(parsed, "internal-topics");
-    if !named.iter().all(|topic| topics.contains(topic)) {
+    if !listed(parsed, "internal-topics").iter().all(|topic| topics.contains(topic)) {
         return Err(Exception(
             "java.lang.IllegalArgumentException: Invalid topic specified in the --internal-topics option. Ensure that the \
              topics specified are all internal topics. Do a dry run without the --internal-topics option to see the list of \
@@ -309,6 +306,17 @@ fn delete_internal_topics(
                 .to_owned(),
         ));
     }
+    Ok(topics)
+}
+
+fn delete_internal_topics(
+    parsed: &Parsed,
+    group: &str,
+    topics: Vec<String>,
+    client: &mut Client,
+    terminal: &mut Terminal<'_>,
+) -> Result<(), Exception> {
+    let (mut topics, named) = (internal_topics_of(parsed, group, topics)?, listed(parsed, "internal-topics"));
     if parsed.is_native && named.is_empty() {
         // The topics of the application `count-v2` also have the names of internal topics of `count`.
         if client.may_have_offline_groups()? {

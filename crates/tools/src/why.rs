@@ -264,12 +264,14 @@ fn state(topic: &TopicDescription, partition: Option<i32>, silent: &[i32]) -> Ve
         let mut names: Vec<String> = numbers.iter().take(NAMED_MAX).map(|number| format!("{name}-{number}")).collect();
         names.extend((numbers.len() > NAMED_MAX).then(|| format!("and {} more", numbers.len() - NAMED_MAX)));
         let (is, has) = if numbers.len() == 1 { ("is", "has") } else { ("are", "have") };
+        let usual =
+            if leader < 0 { "the ISR has all replicas, but none is available" } else { "all replicas are in sync" };
         let leader = if leader < 0 { format!("{has} no leader") } else { format!("{is} led by broker {leader}") };
         let late: Vec<String> = late.iter().map(ToString::to_string).collect();
         let late = (!late.is_empty()).then(|| format!("out of sync: {}", late.join(", ")));
         let doubt = doubted.map(|id| format!("broker {id} does not answer, so the state of its replica is unknown"));
         let notes: Vec<String> = late.into_iter().chain(doubt).collect();
-        let sync = if notes.is_empty() { "all replicas are in sync".to_owned() } else { notes.join("; ") };
+        let sync = if notes.is_empty() { usual.to_owned() } else { notes.join("; ") };
         format!("Now {} {leader}; {sync}.", names.join(", "))
     });
     let mut out: Vec<String> = lines.collect();

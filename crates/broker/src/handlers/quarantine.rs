@@ -32,7 +32,8 @@ fn serve(call: &Call<'_>, request: &[u8], replicas: &mut Replicas) -> Result<Rep
         None => Err((ErrorCode::InvalidRequest, "the request is malformed or too new".to_owned())),
         Some(Request::List { topic, from_id }) => {
             let entries = list(call, topic.as_deref(), from_id, replicas)?;
-            Ok(respond(call.cx.reply, &Response::Entries(entries)))
+            let lacks_directory = replicas.quarantine_lacks_directory(call.world.config);
+            Ok(respond(call.cx.reply, &Response::Entries { entries, lacks_directory }))
         }
         Some(Request::Read { id, position, len }) => {
             authorize_entry(call, id, Operation::Read, replicas)?;

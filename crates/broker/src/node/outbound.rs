@@ -292,7 +292,7 @@ impl Node {
                 decode_all(body, version).map(|r| self.replicas.on_directories_assigned(&assignments, &r, world))
             }
             ControllerRequest::DescribeQuorum => {
-                decode_all(body, version).map(|r| self.stop_check.on_quorum_described(&r, now))
+                decode_all(body, version).map(|r| self.stop_check.on_quorum_described(&r, world))
             }
             ControllerRequest::MetadataBarrier => {
                 let response = decode_all(body, version);

@@ -36,6 +36,8 @@ pub(super) struct Ledger {
     reclaim_ms: BTreeMap<usize, i64>,
     /// A worker moves a log's kept segments here. It reads them in full, so only one runs at a time.
     is_moving_segments: bool,
+    /// A directory could not be listed at the start.
+    has_unlisted_directory: bool,
     /// The topics that have a stray log here. An adoption can bring them back, so their entries stay. A zero stands for a log
     /// whose topic is unknown, and keeps all entries.
     pub stray_topics: BTreeSet<Uuid>,
@@ -95,6 +97,7 @@ impl Replicas {
             let path = &self.log_dirs[dir].path;
             let entries = quarantine::list(&*self.disk, path).unwrap_or_else(|error| {
                 tracing::warn!(dir = %path.display(), %error, "the quarantine cannot be listed; its files stay untouched");
+                self.quarantine.has_unlisted_directory = true;
                 Vec::new()
             });
             for entry in entries {
@@ -103,6 +106,12 @@ impl Replicas {
             }
         }
         self.find_strays(world);
+    }
+
+    /// Whether a disk may have entries that the ledger lacks.
+    pub fn quarantine_lacks_directory(&self, config: &metadata::config::NodeConfig) -> bool {
+        let confirmed = self.online_dirs(config).filter(|dir| self.log_dirs[*dir].unconfirmed_mark().is_none());
+        self.quarantine.has_unlisted_directory || confirmed.count() < config.log_dirs.len()
     }
 
     /// A stray log may lie in another directory than the entries of its topic. While a directory cannot be listed, any topic may

@@ -19,7 +19,7 @@ pub fn level_record(level: i16) -> Vec<u8> {
 }
 
 /// Writes the bootstrap file as `storage format --release-version` does.
-fn bootstrap(level: i16) -> impl Fn(&MemDisk) {
+pub fn bootstrap(level: i16) -> impl Fn(&MemDisk) {
     move |disk| {
         let mut batch = BatchBuilder::new(BatchSpec::default());
         batch.append(0, None, Some(&level_record(level)), &[]);

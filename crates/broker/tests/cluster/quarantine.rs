@@ -63,8 +63,8 @@ fn list(cluster: &mut Cluster) -> Vec<EntryInfo> {
     loop {
         let from_id = entries.last().map_or(0, |entry| entry.id + 1);
         match ask(cluster, &Request::List { topic: None, from_id }) {
-            Ok(Response::Entries(page)) if page.is_empty() => return entries,
-            Ok(Response::Entries(page)) => entries.extend(page),
+            Ok(Response::Entries { entries: page, .. }) if page.is_empty() => return entries,
+            Ok(Response::Entries { entries: page, .. }) => entries.extend(page),
             other => panic!("{other:?}"),
         }
     }

@@ -189,8 +189,21 @@ fn stop_verdict(cluster: &mut Cluster) -> chronicle::stop::Verdict {
 }
 
 #[test]
-fn a_node_may_not_stop_if_its_successor_has_a_stricter_file() {
+fn a_voter_may_not_stop_just_after_another_has_stopped() {
     let mut cluster = Cluster::new(3);
+    cluster.run_until_ready();
+    cluster.run(2_000);
+    assert!(stop_verdict(&mut cluster).may_stop);
+    cluster.run(500);
+    let stopped = if cluster.node(1).unwrap().quorum_status().leader == Some(2) { 3 } else { 2 };
+    cluster.kill(stopped);
+    assert_eq!(stop_verdict(&mut cluster).quorum, Some((1, 2)));
+}
+
+#[test]
+fn a_node_may_not_stop_if_its_successor_has_a_stricter_file() {
+    // With eligible leader replicas, the cluster would have one value for all brokers.
+    let mut cluster = Cluster::formatted(3, &["/data"], &levels::bootstrap(21));
     cluster.kill(2);
     let text = properties(2, 3, &["/data"]) + "min.insync.replicas=3\n";
     cluster.members.get_mut(&2).unwrap().config =

@@ -19,6 +19,7 @@ use super::{Answer, Client, ClientError, Target};
 
 pub const LATEST: i64 = list_offsets_timestamp::LATEST;
 pub const EARLIEST: i64 = list_offsets_timestamp::EARLIEST;
+const POSITION_WAIT: Duration = Duration::from_secs(2);
 
 pub type TopicPartition = (String, i32);
 
@@ -153,10 +154,10 @@ impl Consumer {
         let mut by_leader: BTreeMap<i32, Vec<(TopicPartition, i64)>> = BTreeMap::new();
         let mut leaderless = BTreeSet::new();
         for (key, offset) in &self.positions {
-            let Some(offset) = offset else { continue };
-            match self.client.metadata.leader(&key.0, key.1) {
-                Some(leader) => by_leader.entry(leader).or_default().push((key.clone(), *offset)),
-                None => {
+            match (self.client.metadata.leader(&key.0, key.1), offset) {
+                (Some(leader), Some(offset)) => by_leader.entry(leader).or_default().push((key.clone(), *offset)),
+                (Some(_), None) => {}
+                (None, _) => {
                     leaderless.insert(key.0.clone());
                 }
             }
@@ -349,16 +350,27 @@ impl Consumer {
         read
     }
 
-    /// Looks up the offsets of partitions that have no position.
+    /// Returns the assigned partitions that exist and have no leader.
+    pub fn offline(&self) -> impl Iterator<Item = &TopicPartition> {
+        self.positions.keys().filter(|key| self.is_offline(key))
+    }
+
+    fn is_offline(&self, (topic, partition): &TopicPartition) -> bool {
+        let metadata = &self.client.metadata;
+        metadata.partition(topic, *partition).is_some() && metadata.leader(topic, *partition).is_none()
+    }
+
+    /// Looks up the offsets of partitions that have no position. It does not wait long for a leader, because the caller has to
+    /// send heartbeats.
     fn find_positions(&mut self) -> Result<(), ClientError> {
-        let missing: Vec<TopicPartition> =
-            self.positions.iter().filter(|(_, offset)| offset.is_none()).map(|(key, _)| key.clone()).collect();
+        let missing = self.positions.iter().filter(|(key, offset)| offset.is_none() && !self.is_offline(key));
+        let missing: Vec<TopicPartition> = missing.map(|(key, _)| key.clone()).collect();
         if missing.is_empty() {
             return Ok(());
         }
         let timestamp = if self.config.reset == Reset::Earliest { EARLIEST } else { LATEST };
         let wanted: Vec<(TopicPartition, i64)> = missing.into_iter().map(|key| (key, timestamp)).collect();
-        for (key, result) in self.client.offsets(&wanted, self.config.read_committed) {
+        for (key, result) in self.client.offsets_within(&wanted, self.config.read_committed, POSITION_WAIT) {
             match result {
                 Ok(found) => {
                     self.positions.insert(key, Some(found.offset));
@@ -452,7 +464,16 @@ impl Client {
         wanted: &[(TopicPartition, i64)],
         read_committed: bool,
     ) -> BTreeMap<TopicPartition, Result<FoundOffset, ClientError>> {
-        let deadline = Instant::now() + self.settings.api_timeout;
+        self.offsets_within(wanted, read_committed, self.settings.api_timeout)
+    }
+
+    fn offsets_within(
+        &mut self,
+        wanted: &[(TopicPartition, i64)],
+        read_committed: bool,
+        wait: Duration,
+    ) -> BTreeMap<TopicPartition, Result<FoundOffset, ClientError>> {
+        let deadline = Instant::now() + wait;
         let mut out = BTreeMap::new();
         let mut left: Vec<(TopicPartition, i64)> = wanted.to_vec();
         let keys = wanted.iter().map(|(key, _)| key);

@@ -1,8 +1,10 @@
 //! Reads the cluster state that decides whether a node can be stopped, and notes what the user cannot see of it.
 
 use std::collections::BTreeSet;
+use std::time::{Duration, Instant};
 
 use chronicle::stop::{ClusterState, HostedPartition};
+use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use chronicle::{EventKind, Query, TAG};
 use protocol::wire::UnknownTags;
 
@@ -10,8 +12,6 @@ use super::recordings::{MissingRecording, PATIENCE};
 use super::visibility::Visibility;
 use super::{Client, ClientError, ClusterNode, Target};
 
-/// A voter that fetched within this time counts as reachable. Voters fetch twice a second.
-const IN_TOUCH_MS: i64 = 5_000;
 const NO_CONTROLLER: &str = "no controller answers, so stop no node now; zwirn why explains what is wrong";
 
 impl Client {
@@ -20,7 +20,7 @@ impl Client {
         let brokers = self.describe_cluster(true)?.nodes;
         let is_broker = brokers.iter().any(|other| other.id == node);
         let live_brokers: Vec<i32> = brokers.iter().filter(|broker| !broker.fenced).map(|broker| broker.id).collect();
-        let (voters, voters_caught_up) = self.voters_in_touch()?;
+        let (voters, voters_caught_up) = self.voters_in_touch(node)?;
         let names: Vec<String> = self.topic_names()?.into_keys().collect();
         let mut partitions = Vec::new();
         for topic in self.describe_by_metadata(&names)? {
@@ -95,22 +95,28 @@ impl Client {
     }
 
     /// Returns the quorum's voters, and those of them that have caught up.
-    fn voters_in_touch(&mut self) -> Result<(Vec<i32>, Vec<i32>), ClientError> {
-        let api_timeout = self.settings.api_timeout;
-        self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
-        let quorum = self.describe_quorum();
-        self.settings.api_timeout = api_timeout;
-        let quorum = quorum.map_err(|error| match error {
-            ClientError::Timeout(_) => ClientError::Timeout(NO_CONTROLLER.to_owned()),
-            other => other,
-        })?;
-        let voters: Vec<i32> = quorum.voters.iter().map(|voter| voter.id).collect();
-        let latest_ms = quorum.voters.iter().map(|voter| voter.last_fetch_ms).max().unwrap_or(0);
-        let in_touch = quorum.voters.iter().filter(|voter| {
-            let follows = voter.log_end_offset >= quorum.high_watermark;
-            voter.id == quorum.leader || (follows && latest_ms - voter.last_fetch_ms <= IN_TOUCH_MS)
-        });
-        Ok((voters, in_touch.map(|voter| voter.id).collect()))
+    fn voters_in_touch(&mut self, node: i32) -> Result<(Vec<i32>, Vec<i32>), ClientError> {
+        let (mut watch, began, api_timeout) = (VoterWatch::default(), Instant::now(), self.settings.api_timeout);
+        while began.elapsed() < 4 * PATIENCE {
+            self.settings.api_timeout = api_timeout.min(2 * PATIENCE);
+            let quorum = self.describe_quorum();
+            self.settings.api_timeout = api_timeout;
+            let quorum = match quorum {
+                Err(ClientError::Timeout(_)) => break,
+                other => other?,
+            };
+            let voters = quorum.voters.iter().map(|voter| VoterState {
+                id: voter.id,
+                log_end_offset: voter.log_end_offset,
+                last_fetch_ms: voter.last_fetch_ms,
+            });
+            let (voters, now_ms) = (Vec::from_iter(voters), began.elapsed().as_millis() as i64);
+            if let Some(caught_up) = watch.observe(node, (quorum.leader, quorum.high_watermark), &voters, now_ms) {
+                return Ok((voters.iter().map(|voter| voter.id).collect(), caught_up));
+            }
+            std::thread::sleep(Duration::from_millis(voter_watch::INTERVAL_MS as u64));
+        }
+        Err(ClientError::Timeout(NO_CONTROLLER.to_owned()))
     }
 
     /// Returns a sentence if the broker has, or may have, a replica of another topic than the visible ones.

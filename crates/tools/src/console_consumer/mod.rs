@@ -141,10 +141,24 @@ impl Run {
                 progress.update(self.count, total, || format!("Read {} of {total} records", self.count));
             }
             if self.options.timeout.is_some_and(|timeout| self.last_record.elapsed() > timeout) {
-                return End::Idle;
+                return self.timed_out();
             }
         }
         End::Done
+    }
+
+    /// The timeout is a failure if records may be waiting behind a missing broker.
+    fn timed_out(&self) -> End {
+        let client = &self.consumer.client;
+        let offline: Vec<String> = self.consumer.offline().map(|(topic, index)| format!("{topic}-{index}")).collect();
+        if !offline.is_empty() {
+            client.warn(&format!("These partitions have no leader, so they were not read: {}", offline.join(", ")));
+        }
+        if offline.is_empty() && !client.metadata.brokers.is_empty() {
+            End::Idle
+        } else {
+            End::Failed(TIMEOUT.to_owned())
+        }
     }
 
     /// Advances the membership and returns whether there may be partitions to fetch.

@@ -118,9 +118,11 @@ impl Drain {
                     mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| voter.id).collect());
                 let voters: Option<Vec<i32>> = voters.ok();
                 for &id in &self.leaving {
-                    let warning =
-                        layout.is_alive(id).then(|| retirement_warning(mover.client.with_short_timeouts(), id));
-                    warning.flatten().into_iter().for_each(|warning| mover.terminal.error(warning));
+                    if let Some(warning) =
+                        retirement_warning(mover.client.with_short_timeouts(), id, layout.is_alive(id))
+                    {
+                        mover.terminal.error(warning);
+                    }
                     mover.terminal.line(conclusion(layout, id, voters.as_deref()));
                 }
             }

@@ -112,13 +112,16 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 }
 
 /// Returns a warning if a broker may have the only copy of some records in its quarantine.
-pub(crate) fn retirement_warning(client: Client, broker: i32) -> Option<String> {
+pub(crate) fn retirement_warning(client: Client, broker: i32, is_alive: bool) -> Option<String> {
     let command = format!("`zwirn quarantine list --broker {broker}`");
-    match Brokers::new(client).list(None, Some(broker)) {
-        Ok(listing) if !listing.entries.is_empty() => Some(format!(
+    match is_alive.then(|| Brokers::new(client).list(None, Some(broker))) {
+        None => {
+            Some(format!("Broker {broker} is down, so its quarantine is unknown. A drain does not move those records."))
+        }
+        Some(Ok(listing)) if !listing.entries.is_empty() => Some(format!(
             "The quarantine of broker {broker} has records, which a drain does not move. Check {command} before you wipe its disks."
         )),
-        Ok(listing) if !listing.is_incomplete => None,
+        Some(Ok(listing)) if !listing.is_incomplete => None,
         _ => Some(format!(
             "The quarantine of broker {broker} cannot be read. Check {command} before you wipe its disks."
         )),
@@ -141,7 +144,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
                 }
                 terminal.error(why);
             }
-            terminal.line("No quarantine entries were found.");
+            if !listing.is_incomplete {
+                terminal.line("No quarantine entries were found.");
+            }
         }
         "list" => output::table(&entries, terminal),
         "show" => show(parsed, &brokers, &entries, terminal)?,
@@ -149,8 +154,14 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         "replay" => replay::run(parsed, &brokers, &entries, terminal)?,
         _ => purge(&brokers, &entries, terminal)?,
     }
+    if listing.is_incomplete && entries.is_empty() {
+        return Err("no entries were found, but not every broker and directory could be read".to_owned());
+    }
     if listing.is_incomplete && !parsed.has("entry") && !["list", "show"].contains(&parsed.command) {
-        return Err(format!("the {} covers only the brokers that answered; --broker selects one", parsed.command));
+        return Err(format!(
+            "the {} covers only the brokers that answered, and their readable directories; --broker or --entry narrows it",
+            parsed.command
+        ));
     }
     Ok(())
 }

@@ -27,7 +27,7 @@ pub struct Listing {
     pub entries: Vec<EntryInfo>,
     /// One sentence for each broker whose ledger is missing.
     pub warnings: Vec<String>,
-    /// A broker that may have entries did not answer.
+    /// A broker that may have entries did not answer, or cannot read a directory.
     pub is_incomplete: bool,
 }
 
@@ -53,19 +53,22 @@ fn malformed() -> ClientError {
     ClientError::Malformed("the broker's response does not match the request".to_owned())
 }
 
-fn ledger(mut client: Client, broker: i32, topic: Option<&str>) -> Result<Vec<EntryInfo>, ClientError> {
+/// Returns the broker's entries, and whether those of a directory are missing.
+fn ledger(mut client: Client, broker: i32, topic: Option<&str>) -> Result<(Vec<EntryInfo>, bool), ClientError> {
     let mut entries: Vec<EntryInfo> = Vec::new();
     loop {
         let from_id = entries.last().map_or(0, |entry| entry.id.saturating_add(1));
         let request = Request::List { topic: topic.map(str::to_owned), from_id };
-        let Response::Entries(page) = ask(&mut client, broker, &request)? else { return Err(malformed()) };
+        let Response::Entries { entries: page, lacks_directory } = ask(&mut client, broker, &request)? else {
+            return Err(malformed());
+        };
         if page.iter().any(|entry| entry.id < from_id || entry.broker != broker) {
             return Err(malformed());
         }
         let is_last = page.len() < PAGE_ENTRIES;
         entries.extend(page);
         if is_last {
-            return Ok(entries);
+            return Ok((entries, lacks_directory));
         }
     }
 }
@@ -97,7 +100,13 @@ impl Brokers {
             });
             for (id, ledger) in ids.iter().zip(ledgers) {
                 match ledger {
-                    Ok(entries) => listing.entries.extend(entries),
+                    Ok((entries, lacks_directory)) => {
+                        listing.entries.extend(entries);
+                        listing.is_incomplete |= lacks_directory;
+                        listing.warnings.extend(lacks_directory.then(|| format!(
+                            "Broker {id} may have more entries: a log directory is offline, unreadable or has a zwirn-unconfirmed-disk file."
+                        )));
+                    }
                     Err(ClientError::Server { code: ErrorCode::TopicAuthorizationFailed, message }) => {
                         return Err(message);
                     }
