@@ -94,6 +94,8 @@ pub fn sources(root: &Path) -> Result<Vec<Source>, String> {
             out.push(Source { path: path.to_owned(), text });
         }
     }
+    // Git lists new files first, and generated pages must not change when those are committed.
+    out.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(out)
 }
 
