@@ -64,12 +64,19 @@ fn joins_with_long_id(epoch: i32, member: &str, instance: Option<&str>) -> bool 
 /// Returns the partition that holds a group or a transactional id. Like Kafka, it uses `Utils.abs` of Java's
 /// `String.hashCode`.
 pub fn partition_of(group: &str, partitions: i32) -> i32 {
-    let hash = java_hash(group);
+    partition_of_hash(java_hash(group), partitions)
+}
+
+fn partition_of_hash(hash: i32, partitions: i32) -> i32 {
     let positive = if hash == i32::MIN { 0 } else { hash.abs() };
     positive % partitions.max(1)
 }
 
 /// Java's `String.hashCode`.
 fn java_hash(text: &str) -> i32 {
-    text.encode_utf16().fold(0, |hash: i32, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
+    extend_hash(0, text)
+}
+
+fn extend_hash(hash: i32, text: &str) -> i32 {
+    text.encode_utf16().fold(hash, |hash, unit| hash.wrapping_mul(31).wrapping_add(i32::from(unit)))
 }

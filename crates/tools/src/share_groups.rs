@@ -6,6 +6,7 @@ use protocol::error::ErrorCode;
 
 use crate::client::consumer::TopicPartition;
 use crate::client::groups::{GroupDescription, GroupListing};
+use crate::client::share_groups::require_all;
 use crate::client::{Client, ClientError};
 use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_missing};
 use crate::consumer_groups::{
@@ -246,8 +247,10 @@ fn describe_offsets(
     client: &mut Client,
     terminal: &mut Terminal<'_>,
 ) -> Result<(), ClientError> {
-    let offsets = client.share_offsets(group)?;
+    let (offsets, failed) = client.share_offsets_and_failures(group)?;
+    let result = if parsed.is_native { require_all(&failed) } else { Ok(()) };
     if offsets.is_empty() {
+        result?;
         terminal.paragraph(format_args!("Share group '{group}' has no offset information."));
         return Ok(());
     }
@@ -258,7 +261,7 @@ fn describe_offsets(
     }));
     let widths = vec![width(&rows, 0, 15), width(&rows, 1, 15), 10, 13, 13];
     print(parsed, rows, widths, 3..4, terminal);
-    Ok(())
+    result
 }
 
 /// DeleteGroups deletes a group of any type, so the tool checks the type first.

@@ -194,6 +194,10 @@ fn identify<'a>(
     if !rights.may(Operation::Read, ResourceType::Group, group) {
         return Err(ErrorCode::GroupAuthorizationFailed);
     }
+    // The key of each partition repeats the id.
+    if group.len() > coordinator::ID_BYTES_MAX {
+        return Err(ErrorCode::InvalidGroupId);
+    }
     let member = member.filter(|id| is_valid_member_id(id));
     Ok((group, member.ok_or(ErrorCode::InvalidRequest)?))
 }

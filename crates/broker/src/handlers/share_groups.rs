@@ -136,11 +136,11 @@ pub(crate) fn describe_offsets(
 ) -> Handled {
     let request: DescribeShareGroupOffsetsRequest<'_> = call.decode(body)?;
     let (mut groups, mut places, mut load) = (Vec::new(), Vec::new(), Vec::new());
-    let (client, mut has_room) = (call.cx.client_key().number(), true);
+    let client = call.cx.client_key().number();
+    let mut has_room = coordinators.has_share_room(client);
     // DIFFERS: DescribeShareGroupOffsets lists all topics of a group once, even if the request asks for them again. Kafka repeats them.
     let mut listed = std::collections::BTreeSet::new();
     for asked in request.groups.iter().filter(|asked| asked.topics.is_some() || listed.insert(&asked.group_id)) {
-        has_room = has_room && coordinators.has_share_room(client);
         let admitted = admit(call, Operation::Describe, &asked.group_id, replicas).and(if has_room {
             Ok(())
         } else {
@@ -152,6 +152,7 @@ pub(crate) fn describe_offsets(
         };
         if let partitions @ 1.. = topics.iter().map(|topic| topic.partitions.len()).sum() {
             load.push(coordinators.add_description_load(client, partitions));
+            has_room = coordinators.has_share_room(client);
         }
         for (topic_at, topic) in topics.iter().enumerate().filter(|_| !asked.group_id.is_empty()) {
             let partitions = topic.partitions.iter().enumerate();
@@ -195,6 +196,9 @@ fn topics_to_describe(
         });
         return Ok(visible.collect());
     };
+    if asked.group_id.len() > coordinator::ID_BYTES_MAX {
+        return Err(ErrorCode::InvalidGroupId);
+    }
     let topics = named.iter().map(|topic| {
         let name = topic.topic_name.as_ref();
         let (rank, id, code) = match image.topic_ids.get(name) {

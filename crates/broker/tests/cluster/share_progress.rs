@@ -243,3 +243,26 @@ fn many_consumers_together_keep_to_their_quota_until_it_is_removed() {
     cluster.alter_quotas(1, &[("user", None)], "consumer_byte_rate", 0.0);
     assert_eq!(count + work(&mut cluster, 20), 100);
 }
+
+#[test]
+fn an_offset_that_cannot_be_read_is_an_error_and_not_missing() {
+    use describe_share_group_offsets_request::*;
+
+    let (mut cluster, _) = queue(3, 0, &[]);
+    let image = cluster.node(1).expect("it runs").image();
+    let leader = image.partition(image.topic_ids["__share_group_state"], 0).expect("it exists").leader;
+    let asked = leader % 3 + 1;
+    // Without a quorum, nobody takes over.
+    cluster.kill(leader);
+    cluster.kill(asked % 3 + 1);
+    let topic =
+        DescribeShareGroupOffsetsRequestTopic { topic_name: "t".into(), partitions: vec![0], ..Default::default() };
+    let group =
+        DescribeShareGroupOffsetsRequestGroup { group_id: "g".into(), topics: Some(vec![topic]), ..Default::default() };
+    let request = DescribeShareGroupOffsetsRequest { groups: vec![group], ..Default::default() };
+    let conn = cluster.send(asked, ApiKey::DescribeShareGroupOffsets, 0, &request);
+    cluster.run(20_000);
+    let bytes = cluster.answers.get_mut(&conn).and_then(VecDeque::pop_front).expect("it is answered");
+    let (_, response) = decode_response::<DescribeShareGroupOffsetsRequest<'_>>(&bytes, 0).expect("decodes");
+    assert_eq!(response.groups[0].topics[0].partitions[0].error_code, ErrorCode::CoordinatorNotAvailable as i16);
+}

@@ -331,7 +331,8 @@ fn validate_altered(
     cluster: &dyn ClusterView,
     offsets: &mut BTreeMap<Partition, i64>,
 ) -> (bool, AlterShareGroupOffsetsResponseTopic<'static>) {
-    let (is_allowed, known) = (may_read(&topic.topic_name), cluster.topic_id(&topic.topic_name));
+    let is_allowed = may_read(&topic.topic_name);
+    let known = cluster.topic_id(&topic.topic_name).filter(|_| is_allowed);
     let (topic_id, count) = known.map_or((Uuid::ZERO, 0), |id| (id, cluster.partition_count(id).unwrap_or(0)));
     let partitions = topic.partitions.iter().map(|partition| {
         let partition_index = partition.partition_index;
@@ -349,5 +350,5 @@ fn validate_altered(
     });
     let (topic_name, partitions) = (topic.topic_name.to_string().into(), partitions.collect());
     let response = AlterShareGroupOffsetsResponseTopic { topic_name, topic_id, partitions, ..Default::default() };
-    (is_allowed && known.is_some(), response)
+    (known.is_some(), response)
 }

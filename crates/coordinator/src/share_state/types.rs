@@ -30,6 +30,18 @@ impl SharePartitionKey {
     }
 }
 
+/// Finds keys' partitions of `__share_group_state`. It hashes a group's id once for all its consecutive keys.
+#[derive(Default)]
+pub struct KeyRouter(Option<(Arc<str>, i32)>);
+
+impl KeyRouter {
+    pub fn partition_of(&mut self, key: &SharePartitionKey, partitions: i32) -> i32 {
+        self.0.take_if(|(group, _)| *group != key.group);
+        let (_, hash) = self.0.get_or_insert_with(|| (key.group.clone(), crate::java_hash(&key.group)));
+        crate::partition_of_hash(crate::extend_hash(*hash, &format!(":{}:{}", key.topic, key.partition)), partitions)
+    }
+}
+
 /// A range of offsets whose records have the same state and delivery count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateBatch {

@@ -198,3 +198,23 @@ fn the_simple_assignor_leaves_nobody_out_and_is_balanced_and_sticky() {
         assert!(assigned.iter().zip(&again).all(|(before, after)| before[&topic].is_subset(&after[&topic])));
     }
 }
+
+#[test]
+fn a_denied_reset_does_not_show_that_the_topic_exists() {
+    let (mut h, _) = Harness::with_share_topic(1);
+    let topics = vec![AlterShareGroupOffsetsRequestTopic { topic_name: "t".into(), ..Default::default() }];
+    let alter = AlterShareGroupOffsetsRequest { group_id: "g".into(), topics, ..Default::default() };
+    h.shard.alter_share_offsets(&alter, &|_| false, &h.cluster, Token(0));
+    let Response::AlterShareOffsets(response) = h.settled() else { panic!("the request is answered") };
+    assert_eq!(response.responses[0].topic_id, protocol::wire::Uuid::ZERO);
+}
+
+#[test]
+fn the_router_agrees_with_find_coordinator() {
+    let mut router = crate::share_state::KeyRouter::default();
+    for (partition, group) in (0..).zip(["a", "a", "zwölf 🧵", "a"]) {
+        let topic = protocol::wire::Uuid::from_random([7; 16]);
+        let key = crate::share_state::SharePartitionKey { group: group.into(), topic, partition };
+        assert_eq!(router.partition_of(&key, 9_973), crate::partition_of(&key.coordinator_key(), 9_973));
+    }
+}

@@ -36,6 +36,12 @@ fn offsets_request<'a>(groups: &[&'a str]) -> DescribeShareGroupOffsetsRequest<'
     DescribeShareGroupOffsetsRequest { groups: groups.iter().map(all_topics).collect(), ..Default::default() }
 }
 
+pub fn require_all(failed: &[TopicPartition]) -> Result<(), ClientError> {
+    let Some((topic, partition)) = failed.first() else { return Ok(()) };
+    let message = format!("The group's offset in {topic}-{partition} cannot be read now.");
+    Err(ClientError::Server { code: ErrorCode::CoordinatorNotAvailable, message })
+}
+
 impl Client {
     pub fn describe_share_group(&mut self, group: &str) -> Result<GroupDescription, ClientError> {
         let build = |_: i16| ShareGroupDescribeRequest { group_ids: vec![group.into()], ..Default::default() };
@@ -67,12 +73,13 @@ impl Client {
         })
     }
 
-    /// Returns the partitions of a share group for which the coordinator reports no error.
+    /// Fails if the coordinator reports an error for any partition, because a reset would take it for one without an offset.
     pub fn share_offsets(&mut self, group: &str) -> Result<ShareOffsets, ClientError> {
-        Ok(self.share_offsets_and_failures(group)?.0)
+        let (offsets, failed) = self.share_offsets_and_failures(group)?;
+        require_all(&failed).map(|()| offsets)
     }
 
-    /// Like `share_offsets`, and also returns the partitions with an error.
+    /// Returns the offsets, and the partitions with an error.
     pub fn share_offsets_and_failures(
         &mut self,
         group: &str,

@@ -99,10 +99,21 @@ impl Coordinators {
         self.share.descriptions.pending.insert(id, description);
     }
 
-    /// Without a summary the partition keeps the start offset −1 and gets no error, as in Kafka.
-    pub(super) fn on_summary(&mut self, id: u64, place: Place, summary: Option<&StateSummary>, world: &World<'_>) {
+    // DIFFERS: DescribeShareGroupOffsets reports an error for a partition whose share coordinator is unavailable. Kafka answers with
+    // the start offset −1, as if the group had none.
+    pub(super) fn on_summary(
+        &mut self,
+        id: u64,
+        place: Place,
+        summary: Result<&StateSummary, ErrorCode>,
+        world: &World<'_>,
+    ) {
         let description = self.share.descriptions.pending.get_mut(&id).expect("a description waits for its calls");
-        if let Some(summary) = summary {
+        if let Some(code) = summary.err().filter(|code| code.is_retriable()) {
+            let partition = description.at(place);
+            (partition.error_code, partition.error_message) = (code.into(), error_message(code).map(Into::into));
+        }
+        if let Ok(summary) = summary {
             let topic = description.response.groups[place.0].topics[place.1].topic_id;
             let partition = description.at(place);
             (partition.start_offset, partition.leader_epoch) = (summary.start_offset, summary.leader_epoch);

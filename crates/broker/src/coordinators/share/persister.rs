@@ -10,7 +10,6 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::sync::Arc;
 
-use coordinator::partition_of;
 use coordinator::share_state::*;
 use metadata::MetadataDelta;
 use protocol::api::ApiKey;
@@ -70,9 +69,9 @@ pub(super) struct Persister {
 }
 
 /// Returns the broker that leads a key's partition of `__share_group_state`.
-fn coordinator_of(key: &SharePartitionKey, world: &World<'_>) -> Option<i32> {
+fn coordinator_of(key: &SharePartitionKey, router: &mut KeyRouter, world: &World<'_>) -> Option<i32> {
     let topic = world.image.topic(SHARE_STATE_TOPIC)?;
-    let partition = topic.partitions.get(&partition_of(&key.coordinator_key(), topic.partition_count()))?;
+    let partition = topic.partitions.get(&router.partition_of(key, topic.partition_count()))?;
     partition.has_leader().then_some(partition.leader)
 }
 
@@ -119,8 +118,9 @@ impl Persister {
         }
         self.ready.extend(std::mem::take(&mut self.blocked).into_values().flatten());
         self.ready.extend(std::mem::take(&mut self.backoffs).into_iter().map(|(_, key)| key));
+        let router = &mut KeyRouter::default();
         for SentRequest { broker, keys, .. } in self.sent.values_mut() {
-            self.ready.extend(keys.extract_if(.., |key| coordinator_of(key, world) != Some(*broker)));
+            self.ready.extend(keys.extract_if(.., |key| coordinator_of(key, router, world) != Some(*broker)));
         }
         self.sent.retain(|_, request| !request.keys.is_empty());
     }
@@ -172,7 +172,7 @@ impl Coordinators {
             self.outcomes.push(Outcome::CreateInternalTopic(SHARE_STATE_TOPIC));
         }
         let mut requests: BTreeMap<(i32, Arc<str>, i16), SentRequest> = BTreeMap::new();
-        let mut busy = BTreeMap::new();
+        let (mut busy, router) = (BTreeMap::new(), &mut KeyRouter::default());
         for key in std::mem::take(&mut persister.ready) {
             if let Caller::Operation(id) = self.share.persister.first_call(&key).callers[0]
                 && !self.is_operation_wanted(id, world)
@@ -180,7 +180,7 @@ impl Coordinators {
                 self.end_call(key, Err(ErrorCode::NotCoordinator), world);
                 continue;
             }
-            let (persister, broker) = (&mut self.share.persister, coordinator_of(&key, world));
+            let (persister, broker) = (&mut self.share.persister, coordinator_of(&key, router, world));
             if let Some(broker) = broker.filter(|id| *busy.entry(*id).or_insert_with(|| persister.is_busy(*id))) {
                 persister.blocked.entry(broker).or_default().push(key);
                 continue;
@@ -279,9 +279,11 @@ impl Coordinators {
                 }
                 (Caller::OldOffset(_), _) => {}
                 (Caller::Description(id, place), Ok(StateResponse::Summary(summary))) => {
-                    self.on_summary(id, place, Some(summary), world)
+                    self.on_summary(id, place, Ok(summary), world)
                 }
-                (Caller::Description(id, place), _) => self.on_summary(id, place, None, world),
+                (Caller::Description(id, place), _) => {
+                    self.on_summary(id, place, Err(error.expect("a read returns the summary or an error")), world)
+                }
             }
         }
     }

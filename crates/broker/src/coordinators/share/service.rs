@@ -4,7 +4,6 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use coordinator::partition_of;
 use coordinator::share_state::*;
 use metadata::config::NodeConfig;
 use protocol::api::ApiKey;
@@ -129,9 +128,10 @@ impl Coordinators {
         let partitions = world.image.topic(SHARE_STATE_TOPIC).map_or(0, |topic| topic.partition_count());
         let results = Vec::with_capacity(items.len());
         let mut pending = PendingRequest { reply, results, left: 0, since_ms: world.now.mono_ms };
+        let mut router = KeyRouter::default();
         for (index, (topic, partition, request)) in items.into_iter().enumerate() {
             let key = SharePartitionKey { group: group.clone(), topic, partition };
-            let shard = partition_of(&key.coordinator_key(), partitions);
+            let shard = router.partition_of(&key, partitions);
             if !service.has_memory_for(shard, &key, &request, world) {
                 pending.results.push((topic, partition, Err(ErrorCode::ThrottlingQuotaExceeded.into())));
                 continue;
