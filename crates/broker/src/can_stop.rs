@@ -26,8 +26,6 @@ const FRESH_MS: i64 = 250;
 pub(crate) const BROKER_TIMEOUT_MS: i64 = 2_000;
 /// After this long without a response, the check reports that no controller is available.
 const RESPONSE_TIMEOUT_MS: i64 = 4_000;
-/// A check begins anew if nobody has polled it for this long.
-const ABANDONED_MS: i64 = 1_000;
 const MIN_ISR: &str = "min.insync.replicas";
 
 #[derive(Debug, Default)]
@@ -56,19 +54,19 @@ pub(crate) enum Progress {
 impl StopCheck {
     pub fn poll(&mut self, damaged: &DamagedPeers, world: &World<'_>) -> Progress {
         let (node, now_ms) = (world.config.node_id, world.now.mono_ms);
-        if let Some(due_ms) = self.next_description_ms.take_if(|due_ms| *due_ms <= now_ms) {
-            if now_ms - due_ms < ABANDONED_MS {
-                self.asked_ms = Some(now_ms);
-                return Progress::Ask(describe_quorum(), Vec::new());
-            }
-            self.asked_ms = None;
+        if self.next_description_ms.take_if(|due_ms| *due_ms <= now_ms).is_some() {
+            self.asked_ms = Some(now_ms);
+            return Progress::Ask(describe_quorum(), Vec::new());
         }
         if self.brokers.values().any(Option::is_none) {
             return Progress::Pending;
         }
         match (&self.quorum, self.asked_ms) {
             (Some(quorum), _) if now_ms - self.answered_ms <= FRESH_MS => {
-                Progress::Done(judge(&self.facts(quorum, damaged, world)))
+                let verdict = judge(&self.facts(quorum, damaged, world));
+                // The next question may follow the stop of another node, so it gets a new check.
+                *self = StopCheck::default();
+                Progress::Done(verdict)
             }
             (None, Some(asked_ms)) if now_ms - asked_ms < RESPONSE_TIMEOUT_MS => Progress::Pending,
             (None, Some(_)) => {

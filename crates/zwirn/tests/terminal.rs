@@ -195,6 +195,25 @@ fn a_reset_of_several_groups_changes_nothing_if_one_cannot_be_planned() {
 }
 
 #[test]
+fn a_slow_reader_gets_every_record_before_the_timeout() {
+    use std::io::Read;
+
+    let user = User::new("slow-reader", "");
+    user.expect("produce t", &"0123456789\n".repeat(200_000), 0, "");
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let read = std::thread::spawn(move || {
+        let mut bytes = vec![0];
+        reader.read_exact(&mut bytes).unwrap();
+        std::thread::sleep(std::time::Duration::from_secs(6));
+        reader.read_to_end(&mut bytes).unwrap();
+        bytes.len()
+    });
+    let line = "console-consumer --topic t --partition 0 --offset earliest --timeout-ms 5000 --max-messages 200000";
+    let (code, said) = user.run_into(&line.split(' ').collect::<Vec<_>>(), "", writer.into());
+    assert_eq!((code, read.join().unwrap()), (0, 2_200_000), "{said}");
+}
+
+#[test]
 #[cfg(target_os = "linux")]
 fn output_that_cannot_be_written_is_a_failure_and_is_not_committed() {
     let user = User::new("full-output", "group.initial.rebalance.delay.ms=0\n");

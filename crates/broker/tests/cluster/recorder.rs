@@ -194,7 +194,6 @@ fn a_voter_may_not_stop_just_after_another_has_stopped() {
     cluster.run_until_ready();
     cluster.run(2_000);
     assert!(stop_verdict(&mut cluster).may_stop);
-    cluster.run(500);
     let stopped = if cluster.node(1).unwrap().quorum_status().leader == Some(2) { 3 } else { 2 };
     cluster.kill(stopped);
     assert_eq!(stop_verdict(&mut cluster).quorum, Some((1, 2)));

@@ -189,6 +189,8 @@ impl Consumer {
         self.turn = self.turn.wrapping_add(1);
         let mut stale = BTreeSet::new();
         let mut asked = Vec::new();
+        // An error waits until all responses are read, so that the connections stay usable.
+        let mut go_on = Ok(true);
         for (leader, partitions) in &mut by_leader {
             let turn = self.turn % partitions.len();
             partitions.rotate_left(turn);
@@ -198,11 +200,10 @@ impl Consumer {
                     self.client.drop_connection(*leader);
                     stale.extend(partitions.iter().map(|(key, _)| key.0.clone()));
                 }
-                Err(error) => return Err(error),
+                Err(error) => go_on = go_on.and(Err(error)),
             }
         }
         let deadline = Instant::now() + self.client.settings.request_timeout + wait;
-        let mut go_on = true;
         for (leader, version) in asked {
             let answer = self
                 .client
@@ -210,15 +211,16 @@ impl Consumer {
                 .and_then(|connection| connection.receive(deadline))
                 .and_then(|frame| Answer::<FetchRequest<'_>>::new(frame, version));
             match answer {
-                Ok(answer) if go_on => go_on = self.on_answer(&answer, take, &mut stale)?,
+                Ok(answer) if matches!(go_on, Ok(true)) => go_on = self.on_answer(&answer, take, &mut stale),
                 Ok(_) => {}
                 Err(ClientError::Network(_)) => {
                     self.client.drop_connection(leader);
                     stale.extend(by_leader[&leader].iter().map(|(key, _)| key.0.clone()));
                 }
-                Err(error) => return Err(error),
+                Err(error) => go_on = go_on.and(Err(error)),
             }
         }
+        go_on?;
         if !stale.is_empty() {
             self.refresh(stale);
             std::thread::sleep(wait.min(self.client.settings.retry_backoff));

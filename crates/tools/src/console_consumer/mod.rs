@@ -10,11 +10,12 @@ pub mod formatter;
 mod options;
 pub mod share;
 
+use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::consumer::{Consumer, Message};
+use crate::client::consumer::{Consumer, Message, TopicPartition};
 use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
 use crate::invocation::TOLERATED_FAILURE;
@@ -56,8 +57,17 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         TopicSelection::Partition(..) => None,
         _ => Some(Member::new(options.member.clone())),
     };
-    let mut run =
-        Run { options, consumer, member, count: 0, last_record: Instant::now(), refreshed: None, warned: false };
+    let mut run = Run {
+        options,
+        consumer,
+        member,
+        was_ready: false,
+        own_positions: BTreeMap::new(),
+        count: 0,
+        last_record: Instant::now(),
+        refreshed: None,
+        warned: false,
+    };
     let end = run.read(&stop, terminal);
     let _ = terminal.out.flush();
     if let Some(member) = &mut run.member {
@@ -117,6 +127,10 @@ struct Run {
     consumer: Consumer,
     /// `None`: reads partitions directly.
     member: Option<Member>,
+    /// The member was ready to fetch after its last turn.
+    was_ready: bool,
+    /// Without `--group`, nobody else reads for the group. The member continues here if a slow reader has made its session expire.
+    own_positions: BTreeMap<TopicPartition, i64>,
     count: u64,
     last_record: Instant,
     refreshed: Option<Instant>,
@@ -164,7 +178,19 @@ impl Run {
     /// Advances the membership and returns whether there may be partitions to fetch.
     fn turn(&mut self) -> Result<bool, ClientError> {
         let Some(member) = &mut self.member else { return Ok(true) };
-        match member.turn(&mut self.consumer) {
+        if self.was_ready && !self.options.group_given {
+            self.own_positions = self.consumer.positions();
+        }
+        let result = member.turn(&mut self.consumer);
+        let is_ready = matches!(result, Ok(true));
+        if !std::mem::replace(&mut self.was_ready, is_ready) && is_ready {
+            for ((topic, partition), offset) in &self.own_positions {
+                if self.consumer.is_assigned(topic, *partition) {
+                    self.consumer.assign(topic, *partition, Some(*offset));
+                }
+            }
+        }
+        match result {
             // Without group support on the broker, the partitions are read directly.
             Err(ClientError::Unsupported(_)) if !self.options.group_given => {
                 self.member = None;
@@ -178,12 +204,11 @@ impl Run {
     /// Fetches once and returns the reason to stop, if there is one.
     fn poll(&mut self, terminal: &mut Terminal<'_>) -> Result<Option<End>, ClientError> {
         let left = self.options.timeout.map_or(POLL, |timeout| timeout.saturating_sub(self.last_record.elapsed()));
-        let (options, count, last) = (&self.options, &mut self.count, &mut self.last_record);
+        let (options, count_before, count) = (&self.options, self.count, &mut self.count);
         let mut end = None;
         let (mut buffer, before) = (Vec::new(), self.consumer.positions());
         let polled = self.consumer.poll(POLL.min(left).max(Duration::from_millis(1)), |message: &Message<'_>| {
             *count += 1;
-            *last = Instant::now();
             if let Err(exception) = options.formatter.write(message, &mut buffer) {
                 if !options.skip_errors {
                     end = Some(End::BadRecord(exception));
@@ -200,6 +225,10 @@ impl Run {
                 self.consumer.assign(&key.0, key.1, before.get(&key).copied());
             }
             return Ok(Some(End::NobodyListens));
+        }
+        // The write may have waited for a slow reader, which is not idle time.
+        if self.count > count_before {
+            self.last_record = Instant::now();
         }
         polled.map(|()| end)
     }

@@ -144,9 +144,8 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
                 }
                 terminal.error(why);
             }
-            if !listing.is_incomplete {
-                terminal.line("No quarantine entries were found.");
-            }
+            let scope = if listing.is_incomplete { ", but not every broker and directory could be read" } else { "" };
+            terminal.line(format_args!("No quarantine entries were found{scope}."));
         }
         "list" => output::table(&entries, terminal),
         "show" => show(parsed, &brokers, &entries, terminal)?,
@@ -154,10 +153,8 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         "replay" => replay::run(parsed, &brokers, &entries, terminal)?,
         _ => purge(&brokers, &entries, terminal)?,
     }
-    if listing.is_incomplete && entries.is_empty() {
-        return Err("no entries were found, but not every broker and directory could be read".to_owned());
-    }
-    if listing.is_incomplete && !parsed.has("entry") && !["list", "show"].contains(&parsed.command) {
+    let is_entry_found = parsed.has("entry") && !entries.is_empty();
+    if listing.is_incomplete && !is_entry_found && !["list", "show"].contains(&parsed.command) {
         return Err(format!(
             "the {} covers only the brokers that answered, and their readable directories; --broker or --entry narrows it",
             parsed.command
