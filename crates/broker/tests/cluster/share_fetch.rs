@@ -444,13 +444,16 @@ fn groups_without_partitions_and_waiting_fetches_count_as_memory() {
     let conn = cluster.connect(1, 0);
     open(&mut cluster, conn, ("g", "m"), (Uuid([7; 16]), 1_000), 0);
     cluster.run(5_000);
-    assert!(used(&mut cluster) >= 1_000 * 200);
+    let before = used(&mut cluster);
+    assert!(before >= 1_000 * 200);
     for number in 0..600 {
-        open(&mut cluster, conn, (&format!("{number:032000}"), "m"), (topic, 0), 0);
+        open(&mut cluster, conn, (&format!("{number:01024}"), "m"), (topic, 0), 0);
     }
+    assert!(used(&mut cluster) >= before + 600 * 1_024);
+    open(&mut cluster, conn, (&"g".repeat(1_025), "m"), (topic, 0), 0);
     let last = cluster.answers.get_mut(&conn).and_then(|answers| answers.pop_back()).expect("it is answered");
     let (_, response) = decode_response::<ShareFetchRequest<'_>>(&last, 2).expect("decodes");
-    assert_eq!(response.error_code, ErrorCode::ShareSessionLimitReached as i16);
+    assert_eq!(response.error_code, ErrorCode::InvalidGroupId as i16);
 }
 
 #[test]

@@ -10,12 +10,11 @@ pub mod formatter;
 mod options;
 pub mod share;
 
-use std::collections::BTreeMap;
 use std::collections::BTreeSet;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::{Duration, Instant};
 
-use crate::client::consumer::{Consumer, Message, TopicPartition};
+use crate::client::consumer::{Consumer, Message};
 use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
 use crate::invocation::TOLERATED_FAILURE;
@@ -57,17 +56,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         TopicSelection::Partition(..) => None,
         _ => Some(Member::new(options.member.clone())),
     };
-    let mut run = Run {
-        options,
-        consumer,
-        member,
-        was_ready: false,
-        own_positions: BTreeMap::new(),
-        count: 0,
-        last_record: Instant::now(),
-        refreshed: None,
-        warned: false,
-    };
+    let mut run =
+        Run { options, consumer, member, count: 0, last_record: Instant::now(), refreshed: None, warned: false };
     let end = run.read(&stop, terminal);
     let _ = terminal.out.flush();
     if let Some(member) = &mut run.member {
@@ -127,10 +117,6 @@ struct Run {
     consumer: Consumer,
     /// `None`: reads partitions directly.
     member: Option<Member>,
-    /// The member was ready to fetch after its last turn.
-    was_ready: bool,
-    /// Without `--group`, nobody else reads for the group. The member continues here if a slow reader has made its session expire.
-    own_positions: BTreeMap<TopicPartition, i64>,
     count: u64,
     last_record: Instant,
     refreshed: Option<Instant>,
@@ -178,19 +164,7 @@ impl Run {
     /// Advances the membership and returns whether there may be partitions to fetch.
     fn turn(&mut self) -> Result<bool, ClientError> {
         let Some(member) = &mut self.member else { return Ok(true) };
-        if self.was_ready && !self.options.group_given {
-            self.own_positions = self.consumer.positions();
-        }
-        let result = member.turn(&mut self.consumer);
-        let is_ready = matches!(result, Ok(true));
-        if !std::mem::replace(&mut self.was_ready, is_ready) && is_ready {
-            for ((topic, partition), offset) in &self.own_positions {
-                if self.consumer.is_assigned(topic, *partition) {
-                    self.consumer.assign(topic, *partition, Some(*offset));
-                }
-            }
-        }
-        match result {
+        match member.turn(&mut self.consumer) {
             // Without group support on the broker, the partitions are read directly.
             Err(ClientError::Unsupported(_)) if !self.options.group_given => {
                 self.member = None;
