@@ -450,10 +450,18 @@ fn groups_without_partitions_and_waiting_fetches_count_as_memory() {
         open(&mut cluster, conn, (&format!("{number:01024}"), "m"), (topic, 0), 0);
     }
     assert!(used(&mut cluster) >= before + 600 * 1_024);
-    open(&mut cluster, conn, (&"g".repeat(1_025), "m"), (topic, 0), 0);
-    let last = cluster.answers.get_mut(&conn).and_then(|answers| answers.pop_back()).expect("it is answered");
-    let (_, response) = decode_response::<ShareFetchRequest<'_>>(&last, 2).expect("decodes");
-    assert_eq!(response.error_code, ErrorCode::InvalidGroupId as i16);
+    // Sessions with partitions fill most of the share, and those without any use up the rest.
+    for number in 0..90 {
+        open(&mut cluster, conn, (&format!("wide-{number}"), "m"), (Uuid([7; 16]), 1_000), 0);
+    }
+    let mut last_code = |groups: Vec<String>| {
+        groups.iter().for_each(|group| open(&mut cluster, conn, (group, "m"), (topic, 0), 0));
+        let last = cluster.answers.get_mut(&conn).and_then(|answers| answers.pop_back()).expect("it is answered");
+        decode_response::<ShareFetchRequest<'_>>(&last, 2).expect("decodes").1.error_code
+    };
+    let groups = (600..1_200).map(|number| format!("{number:01024}")).collect();
+    assert_eq!(last_code(groups), ErrorCode::ShareSessionLimitReached as i16);
+    assert_eq!(last_code(vec!["g".repeat(1_025)]), ErrorCode::InvalidGroupId as i16);
 }
 
 #[test]
