@@ -46,9 +46,9 @@ fn stalled_frames_give_way_to_a_request_that_needs_their_memory() {
 
 #[test]
 fn visitors_who_do_not_read_use_up_the_budget_but_not_its_reserve() {
-    let node = Node::start("page-memory", 1024, "");
-    node.tool(PRODUCE, &[vec![b'a'; 16 << 20], b"\nsmall\n".to_vec()].concat());
-    // The node closes a stalled visitor after 10 s, so a slow machine needs more of them to fill the budget.
+    let node = Node::start("page-memory", 1024, "zwirn.memory.max.bytes=419430400\n");
+    node.tool(PRODUCE, &[vec![b'a'; 15 << 20], b"\nsmall\n".to_vec()].concat());
+    // The node closes a stalled visitor after 10 s. One visitor leaves too little for the next, so the test does not race with that.
     let mut visitors = Vec::new();
     let mut refused = loop {
         match node.begin_get("/api/v1/topics/t/records/0/0") {
@@ -57,7 +57,7 @@ fn visitors_who_do_not_read_use_up_the_budget_but_not_its_reserve() {
             (status, _) => panic!("visitor {} got status {status}", visitors.len()),
         }
     };
-    assert!(std::io::read_to_string(&mut refused).unwrap().contains("memory budget of 128 MiB"));
+    assert!(std::io::read_to_string(&mut refused).unwrap().contains("memory budget of 50 MiB"));
     assert_eq!(node.get("/api/v1/topics/t/records/0/1").0, 200);
 }
 
