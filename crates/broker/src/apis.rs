@@ -208,7 +208,7 @@ static APIS: &[Api] = {
         Api::local(ApiKey::DeleteShareGroupState, B, ACT),
         Api::local(ApiKey::ReadShareGroupStateSummary, B, ACT),
         Api::local(ApiKey::StreamsGroupHeartbeat, B, Named).prompt().numbers(NUMBERS),
-        Api::local(ApiKey::StreamsGroupDescribe, B, Named),
+        Api::local(ApiKey::StreamsGroupDescribe, B, Named).sliced(),
         Api::local(ApiKey::DescribeShareGroupOffsets, B, Named),
         Api::local(ApiKey::AlterShareGroupOffsets, B, Named),
         Api::local(ApiKey::DeleteShareGroupOffsets, B, Named),

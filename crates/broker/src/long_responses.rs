@@ -42,7 +42,10 @@ impl LongResponse {
     }
 
     pub fn add(&mut self, slice: ListSlice) -> Result<(), DecodeError> {
-        let ListSlice { head, items, last_items, end, answered } = slice;
+        let ListSlice { head, mut items, mut last_items, end, answered } = slice;
+        // The budget counts their lengths.
+        items.shrink_to_fit();
+        last_items.shrink_to_fit();
         if self.pieces.is_empty() {
             self.bytes = head.len() + end.len();
             self.pieces.push_back(head);

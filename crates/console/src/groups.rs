@@ -161,7 +161,7 @@ pub fn find(
             1 => client.describe_share_group(group).map(|found| (found, GroupType::Share)),
             _ => client
                 .describe_streams_group(group)
-                .map(|found| (streams_groups::as_consumers(&found), GroupType::Streams(found))),
+                .and_then(|found| Ok((streams_groups::as_consumers(client, &found)?, GroupType::Streams(found)))),
         };
         match found {
             Ok((described, _)) if described.state == "Dead" => {}
@@ -222,9 +222,7 @@ fn add_uncommitted(
     group.topics.extend(assigned.clone().map(|(topic, _)| topic.clone()));
     if let GroupType::Streams(streams) = kind {
         let parts = streams.subtopologies.iter().filter(|_| !streams.members.is_empty());
-        group
-            .topics
-            .extend(parts.flat_map(|part| part.source_topics.iter().chain(&part.repartition_source_topics)).cloned());
+        group.topics.extend(parts.flat_map(|part| part.inputs()).map(str::to_owned));
     }
     let names: Vec<&str> = group.topics.iter().map(String::as_str).collect();
     client.refresh("describeTopics", Topics::Named(&names), false)?;

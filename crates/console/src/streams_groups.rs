@@ -5,30 +5,33 @@ use std::collections::{BTreeMap, BTreeSet};
 use serde_json::{Value, json};
 use tools::client::groups::{GroupDescription, GroupMember};
 use tools::client::streams_groups::{StreamsGroupDescription, StreamsMember, TaskId};
-use tools::client::{Client, Topics};
+use tools::client::{Client, ClientError, Topics};
 
 use crate::api::Result;
 
 const TASKS_MAX: usize = 2_000;
 
 /// Returns the group as one of consumers, in which a member owns the input partitions of its active tasks.
-pub fn as_consumers(group: &StreamsGroupDescription) -> GroupDescription {
-    let member = |member: &StreamsMember| GroupMember {
+pub fn as_consumers(
+    client: &mut Client,
+    group: &StreamsGroupDescription,
+) -> std::result::Result<GroupDescription, ClientError> {
+    let member = |(member, assignment): (&StreamsMember, _)| GroupMember {
         member_id: member.member_id.clone(),
         instance_id: member.instance_id.clone(),
         client_id: member.client_id.clone(),
         host: member.host.clone(),
-        assignment: group.partitions_of(&member.assignment.active),
+        assignment,
         ..Default::default()
     };
-    GroupDescription {
+    Ok(GroupDescription {
         group_id: group.group_id.clone(),
         state: group.state.clone(),
         assignor: group.assignor.clone().unwrap_or_default(),
         coordinator: group.coordinator,
-        members: group.members.iter().map(member).collect(),
+        members: group.members.iter().zip(client.streams_inputs(group)?).map(member).collect(),
         ..Default::default()
-    }
+    })
 }
 
 /// The members that have a task, by role.

@@ -36,6 +36,34 @@ pub enum Response {
     ShareOperation(Box<StateOperation>),
 }
 
+impl Response {
+    /// Estimates the memory of a response that can be much larger than its request.
+    fn assignment_bytes(&self) -> usize {
+        const ENTRY_BYTES: usize = 80;
+        macro_rules! bytes_of {
+            ($lists:expr, $name:ident) => {
+                $lists.map(|list| ENTRY_BYTES + list.$name.len() + 4 * list.partitions.len()).sum::<usize>()
+            };
+            ($assignment:expr) => {
+                $assignment.iter().flat_map(|a| &a.topic_partitions).map(|t| ENTRY_BYTES + 4 * t.partitions.len()).sum()
+            };
+        }
+        match self {
+            Response::Sync(response) => response.assignment.len(),
+            Response::ConsumerHeartbeat(response) => bytes_of!(response.assignment),
+            Response::ShareHeartbeat(heartbeat) => bytes_of!(heartbeat.response.assignment),
+            Response::StreamsHeartbeat(response) => {
+                let endpoints = response.partitions_by_user_endpoint.iter().flatten();
+                let topics = endpoints.clone().flat_map(|e| e.active_partitions.iter().chain(&e.standby_partitions));
+                let tasks = [&response.active_tasks, &response.standby_tasks].into_iter().flatten().flatten();
+                let hosts: usize = endpoints.map(|endpoint| ENTRY_BYTES + endpoint.user_endpoint.host.len()).sum();
+                hosts + bytes_of!(topics, topic) + bytes_of!(tasks, subtopology_id)
+            }
+            _ => 0,
+        }
+    }
+}
+
 /// The action to run when a write is committed.
 pub(crate) enum OnCommit {
     /// The group has changed in memory already.
@@ -93,8 +121,8 @@ impl Sender {
     pub(crate) const NOBODY: Sender = Sender { key: 0, may_assign: true, may_operate: true };
 }
 
-/// A smaller write does not count for its sender.
-const COUNTED_WRITE_BYTES: usize = 4 << 10;
+/// A smaller write or response does not count for its sender.
+const COUNTED_BYTES: usize = 4 << 10;
 
 /// Invariants: `writes` holds exactly the writes that are neither committed nor refused; every key of `deferred` is in
 /// `writes`.
@@ -117,9 +145,9 @@ pub(crate) struct Context {
     writes: BTreeMap<Ticket, OnCommit>,
     /// The keys of `writes` by the hash of their group's id.
     writes_by_group: BTreeSet<(u64, Ticket)>,
-    /// The sender and the bytes of the large ones among `writes`.
-    large_writes: BTreeMap<Ticket, (u64, usize)>,
-    /// The sum of `large_writes` for each sender that has any.
+    /// The senders and the bytes of the large ones among `writes` and among the responses that wait for them.
+    charges: BTreeMap<Ticket, Vec<(u64, usize)>>,
+    /// The sum of `charges` for each sender that has any.
     bytes_by_sender: BTreeMap<u64, usize>,
     /// Responses that wait for a write which they do not own.
     deferred: BTreeMap<Ticket, Vec<(Token, Response)>>,
@@ -142,7 +170,7 @@ impl Context {
             rng: fastrand::Rng::with_seed(seed),
             writes: BTreeMap::new(),
             writes_by_group: BTreeSet::new(),
-            large_writes: BTreeMap::new(),
+            charges: BTreeMap::new(),
             bytes_by_sender: BTreeMap::new(),
             deferred: BTreeMap::new(),
             ticket_next: 0,
@@ -207,11 +235,16 @@ impl Context {
             self.changed.note(group, bytes);
         }
         let ticket = self.await_write(action);
-        if bytes >= COUNTED_WRITE_BYTES {
-            self.large_writes.insert(ticket, (self.sender.key, bytes));
+        self.charge(ticket, bytes);
+        ticket
+    }
+
+    /// Counts the bytes for the sender until the write has ended.
+    fn charge(&mut self, ticket: Ticket, bytes: usize) {
+        if bytes >= COUNTED_BYTES {
+            self.charges.entry(ticket).or_default().push((self.sender.key, bytes));
             *self.bytes_by_sender.entry(self.sender.key).or_default() += bytes;
         }
-        ticket
     }
 
     pub fn write(&mut self, records: Vec<Record>, action: OnCommit) {
@@ -257,7 +290,7 @@ impl Context {
     pub fn take_write(&mut self, ticket: Ticket) -> Option<OnCommit> {
         let action = self.writes.remove(&ticket)?;
         self.writes_by_group.remove(&(Footprint::key_of(action.group()), ticket));
-        if let Some((sender, bytes)) = self.large_writes.remove(&ticket) {
+        for (sender, bytes) in self.charges.remove(&ticket).unwrap_or_default() {
             match self.uncommitted_bytes_of(sender) - bytes {
                 0 => self.bytes_by_sender.remove(&sender),
                 left => self.bytes_by_sender.insert(sender, left),
@@ -277,7 +310,10 @@ impl Context {
             |action: &OnCommit| !matches!(action, OnCommit::Offsets { .. } | OnCommit::PendingOffsets { .. });
         let last = self.writes_of(group_id).rfind(|(_, action)| is_change(action)).map(|(ticket, _)| ticket);
         match last {
-            Some(last) => self.deferred.entry(last).or_default().push((token, response)),
+            Some(last) => {
+                self.charge(last, response.assignment_bytes());
+                self.deferred.entry(last).or_default().push((token, response));
+            }
             None => self.respond(token, response),
         }
     }

@@ -24,7 +24,7 @@ use crate::planted::PlantedRuntimeFaults;
 use crate::replicas::Replicas;
 use crate::world::World;
 
-/// A small request can write a large record. A client must retry while this much of its writes is not replicated.
+/// A small request can write a large record or get a large assignment. A client must retry while this much of them waits for replication.
 const UNCOMMITTED_BYTES_MAX: usize = 8 << 20;
 
 pub(crate) struct Waiting {

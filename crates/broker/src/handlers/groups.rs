@@ -472,6 +472,7 @@ pub(crate) fn consumer_group_describe(
         let topics: BTreeSet<&str> =
             assignments.flat_map(|a| &a.topic_partitions).map(|topic| topic.topic_name.as_ref()).collect();
         if !topics.iter().all(|topic| rights.may(Operation::Describe, ResourceType::Topic, topic)) {
+            results.end_slice();
             let why = "the group consumes topics that the client may not describe";
             described = failed(ErrorCode::TopicAuthorizationFailed, Some(why.to_owned()));
         }

@@ -21,6 +21,13 @@ pub(super) struct Results {
     pub hidden_work: usize,
 }
 
+impl Results {
+    /// Ends the slice after an item whose result was built and then withheld, so that its size is not known.
+    pub fn end_slice(&mut self) {
+        self.hidden_work = SLICE_BYTES;
+    }
+}
+
 impl Call<'_> {
     /// `empty` is the response without results. Its list must be its first field after the throttle time. `items` must be the
     /// request's first list.

@@ -124,6 +124,9 @@ pub(crate) fn describe(call: &Call<'_>, body: &[u8], replicas: &Replicas, coordi
             error_message: message.map(Into::into),
             ..Default::default()
         });
+        if group.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
+            results.end_slice();
+        }
         group.write(&mut results.in_order, call.version());
     }))
 }

@@ -66,7 +66,7 @@ pub(crate) fn heartbeat(
     if let Err(code) = admit_member(call, &request.group_id, replicas) {
         return Ok(call.refuse(&request, code));
     }
-    if let Err((code, message)) = check_topics(call, &request) {
+    if let Err((code, message)) = check_topics(call, &request, coordinators) {
         let (error_code, error_message) = (code.into(), message.map(Into::into));
         return Ok(call.respond(&StreamsGroupHeartbeatResponse { error_code, error_message, ..Default::default() }));
     }
@@ -94,6 +94,7 @@ pub(crate) fn heartbeat(
 fn check_topics(
     call: &Call<'_>,
     request: &StreamsGroupHeartbeatRequest<'_>,
+    coordinators: &mut Coordinators,
 ) -> Result<(), (ErrorCode, Option<String>)> {
     let Some(topology) = &request.topology else { return Ok(()) };
     let mut distinct = BTreeSet::new();
@@ -106,7 +107,12 @@ fn check_topics(
         return invalid(format!("Topic names {names} are not valid topic names."));
     }
     let rights = call.rights();
-    let may_see = topics.iter().all(|name| rights.may(Operation::Describe, ResourceType::Topic, name));
+    // DIFFERS: a member that joins with an older topology must be allowed to describe the topics of the group's topology too,
+    // because the responses name them. Kafka checks only the topology in the request.
+    let shard = coordinators.group_shard(&request.group_id, &call.world);
+    let stored = shard.map(|shard| shard.streams_topics(&request.group_id)).unwrap_or_default();
+    let mut named = topics.iter().chain(stored.iter().filter(|name| !distinct.contains(*name)));
+    let may_see = named.all(|name| rights.may(Operation::Describe, ResourceType::Topic, name));
     if may_see { Ok(()) } else { Err((ErrorCode::TopicAuthorizationFailed, None)) }
 }
 
@@ -140,39 +146,35 @@ pub(crate) fn describe(
 ) -> Handled {
     let request: StreamsGroupDescribeRequest<'_> = call.decode(body)?;
     gateway.note_group_description(call.cx);
-    if let Err(code) = has_streams_groups(call, replicas) {
-        return Ok(call.refuse(&request, code));
-    }
-    let (rights, world) = (call.rights(), call.world);
+    let (is_known, rights, world) = (has_streams_groups(call, replicas), call.rights(), call.world);
     let failed = |name: &str, code: ErrorCode, message: Option<String>| DescribedGroup {
         group_id: name.to_owned().into(),
         error_code: code.into(),
         error_message: message.map(Into::into),
         ..Default::default()
     };
-    // DIFFERS: StreamsGroupDescribe describes a group once even if the request names it several times, so that a small
-    // request cannot ask for thousands of copies of a large topology. Kafka repeats the group.
-    let mut distinct = BTreeSet::new();
-    let mut names: Vec<&str> = request.group_ids.iter().map(|id| &**id).filter(|id| distinct.insert(*id)).collect();
-    let denied = rights.take_denied(Operation::Describe, ResourceType::Group, &mut names, |name| name);
-    let mut groups: Vec<_> =
-        denied.iter().map(|name| failed(name, ErrorCode::GroupAuthorizationFailed, None)).collect();
-    for name in names {
-        let found = match coordinators.group_shard(name, &world) {
-            _ if name.is_empty() => Err((ErrorCode::InvalidGroupId, None)),
+    let may_see = |group: &DescribedGroup<'_>| {
+        let subtopologies = group.topology.iter().flat_map(|topology| topology.subtopologies.iter().flatten());
+        topics_of!(subtopologies).all(|topic| rights.may(Operation::Describe, ResourceType::Topic, topic))
+    };
+    Ok(call.respond_with_list(&request.group_ids, &StreamsGroupDescribeResponse::default(), |name, results| {
+        // As in Kafka, the denied groups come first.
+        if is_known.is_ok() && !rights.may(Operation::Describe, ResourceType::Group, name) {
+            let denied = failed(name, ErrorCode::GroupAuthorizationFailed, None);
+            return denied.write(&mut results.in_order, call.version());
+        }
+        let found = match is_known.and_then(|()| coordinators.group_shard(name, &world)) {
+            _ if name.is_empty() && is_known.is_ok() => Err((ErrorCode::InvalidGroupId, None)),
             Err(code) => Err((code, None)),
             Ok(shard) => shard.describe_streams(name, &world).ok_or_else(|| {
                 let problem = if shard.has_group(name) { "is not a streams group" } else { "not found" };
                 (ErrorCode::GroupIdNotFound, Some(format!("Group {name} {problem}.")))
             }),
         };
-        let may_see = |group: &DescribedGroup<'_>| {
-            let subtopologies = group.topology.iter().flat_map(|topology| topology.subtopologies.iter().flatten());
-            topics_of!(subtopologies).all(|topic| rights.may(Operation::Describe, ResourceType::Topic, topic))
-        };
-        groups.push(match found {
+        let group = match found {
             Err((code, message)) => failed(name, code, message),
             Ok(group) if !may_see(&group) => {
+                results.end_slice();
                 let message = "The described group uses topics that the client is not authorized to describe.";
                 failed(name, ErrorCode::TopicAuthorizationFailed, Some(message.to_owned()))
             }
@@ -185,9 +187,9 @@ pub(crate) fn describe(
                 }
                 group
             }
-        });
-    }
-    Ok(call.respond(&StreamsGroupDescribeResponse { groups, ..Default::default() }))
+        };
+        group.write(&mut results.last, call.version());
+    }))
 }
 
 // DIFFERS: Zwirn stores no topology descriptions (KIP-1331) and answers like Kafka without a plug-in. Kafka can load a

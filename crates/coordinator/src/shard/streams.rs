@@ -1,5 +1,7 @@
 //! Routes the requests and records of streams groups. A streams group can replace an empty classic group, and no other.
 
+use std::collections::BTreeSet;
+
 use protocol::error::ErrorCode;
 use protocol::messages::StreamsGroupHeartbeatResponse;
 use protocol::messages::streams_group_describe_response::DescribedGroup;
@@ -87,6 +89,12 @@ impl GroupShard {
     pub fn describe_streams(&self, id: &str, cluster: &dyn ClusterView) -> Option<DescribedGroup<'static>> {
         let Group::Streams(group) = self.groups.get(id)? else { return None };
         Some(group.describe(cluster))
+    }
+
+    /// Returns the topics that the responses to a streams group's heartbeats can name.
+    pub fn streams_topics(&self, id: &str) -> BTreeSet<&str> {
+        let Some(Group::Streams(group)) = self.groups.get(id) else { return BTreeSet::new() };
+        group.topology.as_ref().map(|topology| topology.required_topics()).unwrap_or_default()
     }
 
     /// Returns the streams groups whose topics keep them from starting, each with the reason.

@@ -17,6 +17,9 @@ use crate::cluster::ClusterView;
 // computes the assignment, and fails when its records exceed the message size of `__consumer_offsets`.
 pub(super) const TASKS_MAX: usize = 100_000;
 const INPUT_PARTITIONS_MAX: i64 = 1_000_000;
+// DIFFERS: a topology that reads more than 10,000 partitions a second time gets STREAMS_INVALID_TOPOLOGY, because responses list
+// them for each reader. Kafka accepts it, although Kafka Streams reads every topic in one subtopology.
+const REPEATED_PARTITIONS_MAX: i64 = 10_000;
 /// A status names this many topics.
 const NAMED_TOPICS_MAX: usize = 3;
 
@@ -84,6 +87,12 @@ pub(super) fn configure(topology: &Topology, cluster: &dyn ClusterView) -> Resul
         return invalid(format!(
             "The topology has {tasks} tasks that read {partitions} partitions. The limits are {TASKS_MAX} tasks and \
              {INPUT_PARTITIONS_MAX} partitions."
+        ));
+    }
+    let repeated = partitions - topology.readers.keys().map(|topic| i64::from(counts.get(topic))).sum::<i64>();
+    if repeated > REPEATED_PARTITIONS_MAX {
+        return invalid(format!(
+            "The topology reads {repeated} partitions a second time. The limit is {REPEATED_PARTITIONS_MAX}."
         ));
     }
     Ok(layout)

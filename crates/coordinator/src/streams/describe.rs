@@ -9,7 +9,7 @@ use protocol::wire::Str;
 use super::assignor;
 use super::group::{StreamsGroup, StreamsMember};
 use super::tasks::{Role, TaskOffsets, Tasks, task_ids, task_lists};
-use super::topology::{Topology, inputs};
+use super::topology::Topology;
 use crate::cluster::ClusterView;
 use crate::events::ClientInfo;
 use crate::kind::GroupKind;
@@ -65,15 +65,10 @@ impl StreamsGroup {
 
     /// Calls `visit` with each topic that an active task reads, the task's partitions and its owner.
     pub fn for_each_input(&self, cluster: &dyn ClusterView, mut visit: impl FnMut(&str, &[i32], &ClientInfo)) {
-        let subtopologies = self.topology.as_ref().map(Topology::by_id).unwrap_or_default();
+        let counts = self.topology.as_ref().map(|topology| topology.input_counts(cluster)).unwrap_or_default();
         for member in self.members.values() {
             for list in task_lists(&member.current.assigned, Role::Active) {
-                for topic in subtopologies.get(list.subtopology).into_iter().flat_map(|subtopology| inputs(subtopology))
-                {
-                    let count = cluster.topic_id(topic).and_then(|id| cluster.partition_count(id)).unwrap_or(0);
-                    let existing = list.partitions.partition_point(|partition| *partition < count);
-                    visit(topic, &list.partitions[..existing], &member.info.client);
-                }
+                list.inputs(&counts).for_each(|(topic, partitions)| visit(topic, partitions, &member.info.client));
             }
         }
     }

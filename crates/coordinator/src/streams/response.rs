@@ -1,8 +1,6 @@
 //! Builds the response to a heartbeat: the member's tasks, the group's statuses and the endpoints for interactive
 //! queries.
 
-use std::collections::BTreeSet;
-
 use protocol::messages::StreamsGroupHeartbeatResponse;
 use protocol::messages::streams_group_heartbeat_response::{
     self as response, Endpoint, EndpointToPartitions, Status, TopicPartition,
@@ -14,7 +12,6 @@ use super::heartbeat::StreamsHeartbeat;
 use super::reconcile::OwnedTasks;
 use super::settings::StreamsSettings;
 use super::tasks::{Role, Tasks, task_ids, task_lists};
-use super::topology::inputs;
 use crate::cluster::ClusterView;
 use crate::context::Context;
 use crate::events::ShardEvent;
@@ -145,24 +142,18 @@ impl StreamsGroup {
     // DIFFERS: a member with `application.server` learns that a source topic is missing or wrongly partitioned. Kafka
     // fails to list the endpoints of such a group and answers UNKNOWN_SERVER_ERROR.
     fn endpoints(&self, cluster: &dyn ClusterView) -> Vec<EndpointToPartitions<'static>> {
-        let subtopologies = self.topology.as_ref().map(|topology| topology.by_id()).unwrap_or_default();
+        if self.members.values().all(|member| member.info.endpoint.is_none()) {
+            return Vec::new();
+        }
+        let counts = self.topology.as_ref().map(|topology| topology.input_counts(cluster)).unwrap_or_default();
         let partitions = |tasks: &Tasks, roles: &[Role]| {
             let mut listed = Vec::new();
             for list in roles.iter().flat_map(|role| task_lists(tasks, *role)) {
-                let topics =
-                    subtopologies.get(list.subtopology).into_iter().flat_map(|subtopology| inputs(subtopology));
-                for topic in topics.collect::<BTreeSet<_>>() {
-                    // The topics of a subtopology may have different partition counts.
-                    let count = cluster.topic_id(topic).and_then(|id| cluster.partition_count(id)).unwrap_or(0);
-                    let partitions: Vec<i32> = list.partitions.iter().copied().take_while(|p| *p < count).collect();
-                    if !partitions.is_empty() {
-                        listed.push(TopicPartition {
-                            topic: topic.to_owned().into(),
-                            partitions,
-                            ..Default::default()
-                        });
-                    }
-                }
+                listed.extend(list.inputs(&counts).map(|(topic, partitions)| TopicPartition {
+                    topic: topic.to_owned().into(),
+                    partitions: partitions.to_vec(),
+                    ..Default::default()
+                }));
             }
             listed
         };

@@ -44,6 +44,15 @@ pub(crate) struct TaskList<'a> {
     pub epochs: Vec<i32>,
 }
 
+impl TaskList<'_> {
+    /// Returns the partitions that these tasks read of each topic in `counts`, which `Topology::input_counts` returns.
+    pub fn inputs<'t>(&self, counts: &BTreeMap<&str, Vec<(&'t str, i32)>>) -> impl Iterator<Item = (&'t str, &[i32])> {
+        let topics = counts.get(self.subtopology).into_iter().flatten();
+        let read = topics.filter(|(_, count)| self.partitions[0] < *count);
+        read.map(|&(topic, count)| (topic, &self.partitions[..self.partitions.partition_point(|p| *p < count)]))
+    }
+}
+
 pub(crate) fn task_lists(tasks: &Tasks, role: Role) -> Vec<TaskList<'_>> {
     let mut lists: Vec<TaskList<'_>> = Vec::new();
     for (task, holding) in tasks.iter().filter(|(_, holding)| holding.role == role) {

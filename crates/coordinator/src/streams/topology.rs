@@ -6,6 +6,7 @@ use std::sync::Arc;
 use protocol::messages::streams_group_topology_value::{Subtopology, TopicInfo};
 use protocol::messages::{StreamsGroupTopologyValue, streams_group_heartbeat_request};
 
+use crate::cluster::ClusterView;
 use crate::java_hash;
 
 #[derive(Clone, Debug, PartialEq)]
@@ -103,6 +104,16 @@ impl Topology {
 
     pub fn by_id(&self) -> BTreeMap<&str, &Subtopology<'static>> {
         self.subtopologies.iter().map(|subtopology| (subtopology.subtopology_id.as_ref(), subtopology)).collect()
+    }
+
+    /// Returns each subtopology's input topics in alphabetical order, with their partition counts, which may differ.
+    pub fn input_counts(&self, cluster: &dyn ClusterView) -> BTreeMap<&str, Vec<(&str, i32)>> {
+        let count = |topic| cluster.topic_id(topic).and_then(|id| cluster.partition_count(id)).unwrap_or(0);
+        let counts = self.subtopologies.iter().map(|subtopology| {
+            let topics = inputs(subtopology).collect::<BTreeSet<_>>().into_iter();
+            (subtopology.subtopology_id.as_ref(), topics.map(|topic| (topic, count(topic))).collect())
+        });
+        counts.collect()
     }
 
     /// The order of the subtopologies does not matter.

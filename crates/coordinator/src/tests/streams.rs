@@ -3,7 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::messages::streams_group_heartbeat_request::{Subtopology, TaskIds, TaskOffset, TopicInfo, Topology};
+use protocol::messages::streams_group_heartbeat_request::{
+    Endpoint, Subtopology, TaskIds, TaskOffset, TopicInfo, Topology,
+};
 
 use super::*;
 
@@ -250,6 +252,26 @@ fn a_member_cannot_join_between_the_tombstones_of_its_group_and_their_commit() {
 }
 
 #[test]
+fn endpoints_that_wait_for_a_commit_count_for_their_sender() {
+    let mut b = streams_harness(0);
+    let user_endpoint = Some(Endpoint { host: "h".repeat(10_000).into(), ..Default::default() });
+    let mut thread = Thread::new("a", "a");
+    thread.receive(&b.ask_streams(&Request { user_endpoint: user_endpoint.clone(), ..thread.request() }));
+    b.send_streams(&Thread::new("b", "b").request());
+    let before = b.shard.uncommitted_bytes_of(0);
+    for _ in 0..10 {
+        b.send_streams(&Request {
+            endpoint_information_epoch: -1,
+            user_endpoint: user_endpoint.clone(),
+            ..thread.request()
+        });
+    }
+    assert!(b.shard.uncommitted_bytes_of(0) - before > 100_000);
+    b.settle();
+    assert_eq!(b.shard.uncommitted_bytes_of(0), 0);
+}
+
+#[test]
 fn huge_topologies_are_refused_or_configured_in_one_pass() {
     let join = |subtopologies| Request {
         topology: Some(Topology { subtopologies, ..Default::default() }),
@@ -259,6 +281,8 @@ fn huge_topologies_are_refused_or_configured_in_one_pass() {
     b.cluster.put(4, "wide", 1_000);
     let response = b.ask_streams(&join((0..101).map(|id| subtopology(id, "wide")).collect()));
     assert_eq!(response.error_code, ErrorCode::StreamsInvalidTopology as i16);
+    let response = b.ask_streams(&join((0..12).map(|id| subtopology(id, "wide")).collect()));
+    assert!(response.error_message.is_some_and(|why| why.contains("reads 11000 partitions a second time")));
     assert!(b.log.is_empty() && b.shard.list().is_empty());
 
     // Each subtopology writes to the one before it, so repeated passes would take quadratic time.

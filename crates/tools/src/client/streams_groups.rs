@@ -1,5 +1,7 @@
 //! The admin calls for streams groups.
 
+use std::collections::{BTreeMap, BTreeSet};
+
 use protocol::enums::member_epoch;
 use protocol::error::ErrorCode;
 use protocol::messages::streams_group_describe_response::{
@@ -10,7 +12,7 @@ use protocol::wire::Str;
 
 use super::consumer::TopicPartition;
 use super::groups::{CoordinatorKind, incomplete, outcome};
-use super::{Client, ClientError};
+use super::{Client, ClientError, Topics};
 
 /// A subtopology id and a partition.
 pub type TaskId = (String, i32);
@@ -64,16 +66,36 @@ pub struct StreamsTasks {
     pub warmup: Vec<TaskId>,
 }
 
-impl StreamsGroupDescription {
-    /// Returns the partitions of the source topics and repartition topics that these tasks read.
-    pub fn partitions_of(&self, tasks: &[TaskId]) -> Vec<TopicPartition> {
-        let mut partitions = Vec::new();
-        for (id, partition) in tasks {
-            let subtopology = self.subtopologies.iter().filter(|subtopology| subtopology.id == *id);
-            let topics = subtopology.flat_map(|s| s.source_topics.iter().chain(&s.repartition_source_topics));
-            partitions.extend(topics.map(|topic| (topic.clone(), *partition)));
+impl StreamsSubtopology {
+    /// Returns the source topics and the repartition topics that it reads.
+    pub fn inputs(&self) -> impl Iterator<Item = &str> {
+        self.source_topics.iter().chain(&self.repartition_source_topics).map(String::as_str)
+    }
+}
+
+impl Client {
+    /// Returns, for each member, the partitions that its active tasks read.
+    // DIFFERS: if the topics of a subtopology have different partition counts, Zwirn's streams-groups tool shows the
+    // partitions that exist. Kafka's asks for the others too and fails after its timeout.
+    pub fn streams_inputs(&mut self, group: &StreamsGroupDescription) -> Result<Vec<Vec<TopicPartition>>, ClientError> {
+        let mut owners: BTreeMap<&str, BTreeSet<(i32, usize)>> = BTreeMap::new();
+        for (at, member) in group.members.iter().enumerate() {
+            for (id, partition) in &member.assignment.active {
+                owners.entry(id).or_default().insert((*partition, at));
+            }
         }
-        partitions
+        let running = || group.subtopologies.iter().filter_map(|part| Some((part, owners.get(part.id.as_str())?)));
+        let topics: BTreeSet<&str> = running().flat_map(|(part, _)| part.inputs()).collect();
+        self.refresh("describeTopics", Topics::Named(&Vec::from_iter(topics)), false)?;
+        let mut inputs = vec![Vec::new(); group.members.len()];
+        for (subtopology, owners) in running() {
+            for topic in subtopology.inputs().collect::<BTreeSet<_>>() {
+                let existing =
+                    owners.iter().take_while(|(partition, _)| self.metadata.partition(topic, *partition).is_some());
+                existing.for_each(|&(partition, at)| inputs[at].push((topic.to_owned(), partition)));
+            }
+        }
+        Ok(inputs)
     }
 }
 

@@ -227,11 +227,11 @@ impl GroupState {
         let not_found =
             |error| if is_other_type(&error) { ClientError::server(ErrorCode::GroupIdNotFound, None) } else { error };
         let group = client.describe_streams_group(name).map_err(not_found)?;
-        for member in &group.members {
-            self.assign(&member.client_id, group.partitions_of(&member.assignment.active));
+        for (member, inputs) in group.members.iter().zip(client.streams_inputs(&group)?) {
+            self.assign(&member.client_id, inputs);
         }
         for subtopology in &group.subtopologies {
-            self.topics.extend(subtopology.source_topics.iter().chain(&subtopology.repartition_source_topics).cloned());
+            self.topics.extend(subtopology.inputs().map(str::to_owned));
         }
         self.summarize("streams", group.state, group.members.len());
         Ok(())

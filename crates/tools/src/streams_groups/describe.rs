@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::streams_groups::{StreamsGroupDescription, StreamsTasks, TopologyDescription, TopologyNode};
-use crate::client::{Client, ClientError, Topics};
+use crate::client::{Client, ClientError};
 use crate::consumer_groups::describe::or_missing;
 use crate::consumer_groups::group_error;
 use crate::java::partition_order;
@@ -119,16 +119,9 @@ fn offsets(
     client: &mut Client,
     terminal: &mut Terminal<'_>,
 ) -> Result<(), ClientError> {
-    let mut partitions: Vec<TopicPartition> =
-        group.members.iter().flat_map(|member| group.partitions_of(&member.assignment.active)).collect();
+    let mut partitions = client.streams_inputs(group)?.concat();
     partitions.sort();
     partitions.dedup();
-    // DIFFERS: if the topics of a subtopology have different partition counts, Zwirn's streams-groups tool shows the
-    // partitions that exist. Kafka's asks for the others too and fails after its timeout.
-    let mut topics: Vec<&str> = partitions.iter().map(|(topic, _)| topic.as_str()).collect();
-    topics.dedup();
-    client.refresh("listOffsets", Topics::Named(&topics), false)?;
-    partitions.retain(|(topic, partition)| client.metadata.partition(topic, *partition).is_some());
     partition_order(&mut partitions, |(topic, partition)| (topic, *partition));
     let mut offsets_at = |timestamp: i64| -> Result<BTreeMap<TopicPartition, i64>, ClientError> {
         let wanted: Vec<(TopicPartition, i64)> = partitions.iter().map(|key| (key.clone(), timestamp)).collect();
