@@ -62,6 +62,8 @@ pub struct ClassicMember {
     next_attempt: Instant,
     next_heartbeat: Instant,
     next_commit: Instant,
+    /// A heartbeat between two turns has failed.
+    has_unhandled_error: bool,
 }
 
 impl ClassicMember {
@@ -83,6 +85,7 @@ impl ClassicMember {
             next_attempt: now,
             next_heartbeat: now,
             next_commit: now,
+            has_unhandled_error: false,
         }
     }
 
@@ -352,6 +355,30 @@ impl ClassicMember {
         if self.config.auto_commit.is_some() && now >= self.next_commit {
             self.auto_commit(consumer);
         }
+        if std::mem::take(&mut self.has_unhandled_error) {
+            self.next_heartbeat = now;
+        }
+        self.maybe_heartbeat(consumer)
+    }
+
+    /// Sends a heartbeat if one is due, and neither commits nor joins. The next turn meets an error again.
+    pub fn keep_session(&mut self, consumer: &mut Consumer) {
+        if self.state == State::Stable
+            && let Err(error) = self.maybe_heartbeat(consumer)
+        {
+            self.has_unhandled_error = true;
+            if error.code() != Some(ErrorCode::RebalanceInProgress) {
+                self.connection = None;
+            }
+        }
+    }
+
+    pub fn lacks_coordinator(&self) -> bool {
+        self.state != State::Stable && self.connection.is_none()
+    }
+
+    fn maybe_heartbeat(&mut self, consumer: &mut Consumer) -> Result<(), ClientError> {
+        let now = Instant::now();
         if now < self.next_heartbeat {
             return Ok(());
         }

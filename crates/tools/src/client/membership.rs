@@ -1,12 +1,16 @@
 //! A consumer group member that uses the protocol selected by `group.protocol`.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::mpsc::{self, RecvTimeoutError};
+use std::time::{Duration, Instant};
 
 use super::ClientError;
 use super::consumer::{Consumer, TopicPartition};
 use super::groups::Committer;
 use super::member::{ClassicMember, MemberConfig};
 use super::new_member::NewMember;
+
+const HEARTBEAT_CHECK: Duration = Duration::from_millis(100);
 
 pub enum Member {
     Classic(Box<ClassicMember>),
@@ -49,6 +53,41 @@ impl Member {
         match self {
             Member::Classic(member) => member.turn(consumer),
             Member::New(member) => member.turn(consumer),
+        }
+    }
+
+    /// Runs `work`, and sends heartbeats from another thread if it takes long. As in Kafka, they end after `poll_interval_max`.
+    pub fn keep_session_during<T>(
+        &mut self,
+        consumer: &mut Consumer,
+        poll_interval_max: Duration,
+        work: impl FnOnce() -> T,
+    ) -> T {
+        let (began, (working, done)) = (Instant::now(), mpsc::channel::<()>());
+        std::thread::scope(|scope| {
+            scope.spawn(move || {
+                while done.recv_timeout(HEARTBEAT_CHECK) == Err(RecvTimeoutError::Timeout) {
+                    if began.elapsed() > poll_interval_max {
+                        let text = "The output has blocked for longer than max.poll.interval.ms. The member stops its \
+                                    heartbeats, so the group may deliver its latest records again.";
+                        return consumer.client.warn(text);
+                    }
+                    match self {
+                        Member::Classic(member) => member.keep_session(consumer),
+                        Member::New(member) => member.keep_session(consumer),
+                    }
+                }
+            });
+            let _working = working;
+            work()
+        })
+    }
+
+    /// Returns whether the member cannot join because no coordinator answers.
+    pub fn lacks_coordinator(&self) -> bool {
+        match self {
+            Member::Classic(member) => member.lacks_coordinator(),
+            Member::New(member) => member.lacks_coordinator(),
         }
     }
 

@@ -94,6 +94,17 @@ impl NewMember {
         Ok(!self.owned.is_empty())
     }
 
+    /// Sends a heartbeat if one is due, and neither commits nor changes the partitions. The next turn meets an error again.
+    pub fn keep_session(&mut self, consumer: &mut Consumer) {
+        if self.epoch > JOINING && Instant::now() >= self.next_heartbeat && self.heartbeat(consumer).is_err() {
+            self.coordinator = None;
+        }
+    }
+
+    pub fn lacks_coordinator(&self) -> bool {
+        self.epoch == JOINING && self.coordinator.is_none()
+    }
+
     fn on_error(&mut self, error: ClientError, consumer: &mut Consumer) -> Result<(), ClientError> {
         self.next_heartbeat = Instant::now() + BACKOFF;
         match error.code() {

@@ -8,6 +8,7 @@
 
 pub mod formatter;
 mod options;
+mod output;
 pub mod share;
 
 use std::collections::BTreeSet;
@@ -24,6 +25,7 @@ use crate::verifiable_producer::stop_flag;
 pub(crate) use options::USAGE;
 pub use options::member_config;
 use options::{Options, TopicSelection};
+use output::Output;
 
 const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 
@@ -31,6 +33,7 @@ const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 const NEW_PROTOCOL: &str = "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol=consumer to \
                             try it out. See https://kafka.apache.org/documentation/#consumer_rebalance_protocol";
 const TIMEOUT: &str = "org.apache.kafka.common.errors.TimeoutException";
+const NO_COORDINATOR: &str = "The group's coordinator is not available, so the consumer could not join.";
 
 /// How long one fetch waits for records; bounds how late Ctrl-C is noticed.
 const POLL: Duration = Duration::from_millis(250);
@@ -154,7 +157,11 @@ impl Run {
         if !offline.is_empty() {
             client.warn(&format!("These partitions have no leader, so they were not read: {}", offline.join(", ")));
         }
-        if offline.is_empty() && !client.metadata.brokers.is_empty() {
+        let lacks_coordinator = self.member.as_ref().is_some_and(Member::lacks_coordinator);
+        if lacks_coordinator {
+            client.warn(NO_COORDINATOR);
+        }
+        if offline.is_empty() && !lacks_coordinator && !client.metadata.brokers.is_empty() {
             End::Idle
         } else {
             End::Failed(TIMEOUT.to_owned())
@@ -180,10 +187,10 @@ impl Run {
         let left = self.options.timeout.map_or(POLL, |timeout| timeout.saturating_sub(self.last_record.elapsed()));
         let (options, count_before, count) = (&self.options, self.count, &mut self.count);
         let mut end = None;
-        let (mut buffer, before) = (Vec::new(), self.consumer.positions());
+        let mut output = Output::default();
         let polled = self.consumer.poll(POLL.min(left).max(Duration::from_millis(1)), |message: &Message<'_>| {
             *count += 1;
-            if let Err(exception) = options.formatter.write(message, &mut buffer) {
+            if let Err(exception) = options.formatter.write(message, output.add(message)) {
                 if !options.skip_errors {
                     end = Some(End::BadRecord(exception));
                     return false;
@@ -193,18 +200,22 @@ impl Run {
             }
             options.max_messages.is_none_or(|max| *count < max)
         });
-        if terminal.out.write_all(&buffer).and_then(|()| terminal.out.flush()).is_err() {
-            // The group must not commit what may not have been written.
-            for key in self.consumer.assigned() {
-                self.consumer.assign(&key.0, key.1, before.get(&key).copied());
-            }
-            return Ok(Some(End::NobodyListens));
+        if self.count == count_before {
+            return polled.map(|()| None);
         }
+        let poll_interval_max = Duration::from_millis(options.member.rebalance_timeout_ms.max(0) as u64);
+        let mut write = || output.write(terminal.out);
+        let written = match &mut self.member {
+            Some(member) => member.keep_session_during(&mut self.consumer, poll_interval_max, write),
+            None => write(),
+        };
+        self.count -= output.rewind(&mut self.consumer);
         // The write may have waited for a slow reader, which is not idle time.
-        if self.count > count_before {
-            self.last_record = Instant::now();
+        self.last_record = Instant::now();
+        match written {
+            Ok(()) => polled.map(|()| end.filter(|_| output.is_written())),
+            Err(_) => Ok(Some(End::NobodyListens)),
         }
-        polled.map(|()| end)
     }
 
     /// Discovers the partitions to read: at startup, while they are missing, and then periodically.

@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::formatter::Formatter;
 use super::options::{consumer_props, formatter_props};
-use super::{End, POLL};
+use super::{End, NO_COORDINATOR, POLL, TIMEOUT};
 use crate::client::share::{AcknowledgeResult, AcknowledgeType, ShareConsumer};
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
@@ -151,7 +151,11 @@ fn read(options: &Options, consumer: &mut ShareConsumer, count: &mut u64, termin
         if *count > before {
             last_record = Instant::now();
         } else if options.timeout.is_some_and(|timeout| last_record.elapsed() > timeout) {
-            return End::Idle;
+            if !consumer.lacks_coordinator() {
+                return End::Idle;
+            }
+            terminal.log("WARN", NO_COORDINATOR, CLASS);
+            return End::Failed(TIMEOUT.to_owned());
         }
     }
     End::Done

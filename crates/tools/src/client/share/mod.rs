@@ -175,6 +175,11 @@ impl ShareConsumer {
         })
     }
 
+    /// Returns whether the consumer cannot join because no coordinator answers.
+    pub fn lacks_coordinator(&self) -> bool {
+        self.member.lacks_coordinator()
+    }
+
     /// Forgets the acknowledgements that have not been sent, so that closing releases their records.
     pub fn discard_acknowledgements(&mut self) {
         self.sessions.values_mut().for_each(|session| session.pending.clear());
