@@ -324,7 +324,13 @@ fn reset_offsets(
     match client.describe_share_group(group) {
         Ok(described) if matches!(described.state.as_str(), "Empty" | "Dead") => {}
         Ok(_) => return Err(Failure::Refused(format!("Share group '{group}' is not empty."))),
-        Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {}
+        Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => {
+            // The broker refuses the reset of another kind of group, so a dry run must not promise one.
+            let mut listed = parsed.is_native.then(|| client.list_groups(&[], &[])).into_iter().flatten().flatten();
+            if listed.any(|listed| listed.group_id == group) {
+                return Err(Failure::Refused(format!("The group '{group}' is not a share group.")));
+            }
+        }
         Err(error) => return Err(Failure::Refused(error.to_string())),
     }
     let partitions: Vec<TopicPartition> = match parsed.all("topic") {

@@ -102,6 +102,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, Exception> {
     let props = path.map(Props::load).transpose().map_err(Exception)?.unwrap_or_default();
     let settings = Settings::admin(parsed.get("bootstrap-server")?.unwrap_or("localhost:9092"), &props)?;
     let client = &mut Client::new(settings);
+    if parsed.is_native && client.describe_share_group(group).is_ok() {
+        return Err(Exception(format!("'{group}' is a share group, so nothing was changed. Use zwirn share-groups.")));
+    }
     ensure_stopped(parsed, group, client, terminal)?;
     let mut topics: Vec<String> =
         client.topic_names()?.into_iter().filter(|(_, is_kafkas)| !is_kafkas).map(|(name, _)| name).collect();

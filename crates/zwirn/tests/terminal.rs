@@ -195,22 +195,34 @@ fn a_reset_of_several_groups_changes_nothing_if_one_cannot_be_planned() {
 }
 
 #[test]
-fn a_slow_reader_gets_every_record_before_the_timeout() {
-    use std::io::Read;
-
-    let user = User::new("slow-reader", "");
-    user.expect("produce t", &"0123456789\n".repeat(200_000), 0, "");
-    let (mut reader, writer) = std::io::pipe().unwrap();
-    let read = std::thread::spawn(move || {
-        let mut bytes = vec![0];
-        reader.read_exact(&mut bytes).unwrap();
-        std::thread::sleep(std::time::Duration::from_secs(6));
-        reader.read_to_end(&mut bytes).unwrap();
-        bytes.len()
+fn a_reader_that_pauses_for_longer_than_the_session_gets_every_record_once() {
+    let settings = "group.consumer.min.session.timeout.ms=10000\ngroup.consumer.session.timeout.ms=10000\n\
+                    group.consumer.min.heartbeat.interval.ms=500\ngroup.consumer.heartbeat.interval.ms=500\n";
+    let user = User::new("slow-reader", settings);
+    let lines: String = (0..50_000).map(|number| format!("{number}\n")).collect();
+    user.expect("produce t", &lines, 0, "");
+    let check = |options: &str| {
+        let (mut reader, writer) = std::io::pipe().unwrap();
+        let read = std::thread::spawn(move || {
+            let mut bytes = vec![0];
+            reader.read_exact(&mut bytes).unwrap();
+            std::thread::sleep(std::time::Duration::from_secs(16));
+            reader.read_to_end(&mut bytes).unwrap();
+            bytes
+        });
+        let line = format!("console-consumer --topic t --from-beginning --max-messages 50000 {options}");
+        let (code, said) = user.run_into(&line.split(' ').collect::<Vec<_>>(), "", writer.into());
+        assert!(code == 0 && read.join().unwrap() == lines.as_bytes(), "{options}: {said}");
+    };
+    std::thread::scope(|scope| {
+        scope.spawn(|| check("--partition 0 --timeout-ms 15000"));
+        scope.spawn(|| {
+            check("--group a --command-property session.timeout.ms=10000 --command-property heartbeat.interval.ms=500")
+        });
+        check("--group b --command-property group.protocol=consumer");
     });
-    let line = "console-consumer --topic t --partition 0 --offset earliest --timeout-ms 5000 --max-messages 200000";
-    let (code, said) = user.run_into(&line.split(' ').collect::<Vec<_>>(), "", writer.into());
-    assert_eq!((code, read.join().unwrap()), (0, 2_200_000), "{said}");
+    user.expect("lag a", "", 0, "is 0.");
+    user.expect("lag b", "", 0, "is 0.");
 }
 
 #[test]
@@ -229,6 +241,26 @@ fn output_that_cannot_be_written_is_a_failure_and_is_not_committed() {
     user.expect("console-share-consumer --topic t --group g", "", 1, "terminating consumer");
     user.expect("console-share-consumer --topic t --group jobs --timeout-ms 500", "", 0, "Processed a total of 0");
     user.expect("consumer-groups --group jobs --delete", "", 1, "is a share group");
+    user.expect("streams-application-reset --application-id jobs --dry-run", "", 1, "is a share group");
+    user.expect(
+        "share-groups --group g --reset-offsets --topic t --to-latest --dry-run",
+        "",
+        1,
+        "is not a share group",
+    );
+    user.expect("quarantine export --topic t --partition 7", "", 1, "has no partition 7");
+}
+
+#[test]
+fn a_timeout_without_a_coordinator_is_a_failure() {
+    let user = User::new("no-coordinator", "offsets.topic.replication.factor=3\n");
+    user.expect("produce t", "a\n", 0, "");
+    for tool in
+        ["console-consumer", "console-consumer --command-property group.protocol=consumer", "console-share-consumer"]
+    {
+        let line = format!("{tool} --topic t --timeout-ms 300 --command-property default.api.timeout.ms=1000");
+        user.expect(&line, "", 1, "TimeoutException");
+    }
 }
 
 #[test]

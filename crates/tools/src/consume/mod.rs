@@ -42,7 +42,7 @@ const PROGRAM: Program = Program {
             "",
             "Start at a time: an age (90s, 15m, 2h, 7d), 2026-11-23T05:02 in UTC or with a zone, or epoch ms.",
         ),
-        value("last", "", "Start with the newest N records of the topic, in the order of their timestamps."),
+        value("last", "", "Start with the newest N of the partitions' last records, in the order of their timestamps."),
         flag("until-end", "-e", "Exit after the records that existed at the start."),
         value("max-records", "-n", "Exit after this many records."),
         value(

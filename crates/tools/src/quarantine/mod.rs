@@ -136,9 +136,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     match parsed.command {
         "list" if parsed.has("json") => entries.iter().for_each(|entry| terminal.line(output::json(entry))),
         _ if entries.is_empty() => {
-            let is_unknown = |topic: &&str| brokers.client().topic_names().is_ok_and(|all| !all.contains_key(*topic));
-            if let Some(topic) = parsed.get("topic").filter(is_unknown) {
-                let why = format!("The topic {topic} does not exist.");
+            if let Some(why) = missing_selection(parsed, &mut brokers.client())? {
                 if parsed.command != "list" {
                     return Err(why);
                 }
@@ -161,6 +159,18 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         ));
     }
     Ok(())
+}
+
+/// Returns a sentence if the selected topic or partition is known not to exist.
+fn missing_selection(parsed: &Parsed, client: &mut Client) -> Result<Option<String>, String> {
+    let partition: Option<i32> = parsed.number("partition")?;
+    let Some(topic) = parsed.get("topic").filter(|_| client.topic_names().is_ok()) else { return Ok(None) };
+    Ok(match client.metadata.topics.get(topic) {
+        None => Some(format!("The topic {topic} does not exist.")),
+        Some(known) => partition
+            .filter(|partition| !known.partitions.contains_key(partition))
+            .map(|partition| format!("The topic {topic} has no partition {partition}.")),
+    })
 }
 
 /// Applies the selecting options, and sorts each partition's entries in the order in which their records were written.

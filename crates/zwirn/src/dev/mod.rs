@@ -39,6 +39,7 @@ control it:
 ";
 
 const BROKERS_MAX: i32 = 9;
+const DEFAULT_PORT: u16 = 9092;
 pub const PORT_STEP: u16 = 100;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -58,7 +59,7 @@ pub struct Args {
     action: Action,
     /// The default is the size of the directory's cluster, or three for a new one.
     brokers: Option<i32>,
-    port: u16,
+    port: Option<u16>,
     dir: Option<PathBuf>,
     ephemeral: bool,
     secure: bool,
@@ -77,7 +78,7 @@ pub fn run(args: &[String]) -> ExitCode {
         }
     };
     let place = ClusterDir::of(args.dir.clone(), args.ephemeral);
-    let result = match args.action {
+    let result = check_port(&args).and_then(|()| match args.action {
         Action::Run => supervisor::run(&args, place),
         Action::Status => status::show(&place.existing()),
         Action::Kill(id) => control::ask(&place.existing(), &format!("kill {id}")),
@@ -86,13 +87,27 @@ pub fn run(args: &[String]) -> ExitCode {
         Action::Restart(id) => restart(&place.existing(), id),
         Action::Stop => control::ask(&place.existing(), "stop"),
         Action::Purge => place.existing().purge(),
-    };
+    });
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(message) => {
             complain!("zwirn dev: {message}");
             ExitCode::FAILURE
         }
+    }
+}
+
+/// The directory selects the cluster. A command with another cluster's port was probably not meant for it.
+fn check_port(args: &Args) -> Result<(), String> {
+    let Some(port) = args.port.filter(|_| args.action != Action::Run) else { return Ok(()) };
+    let place = ClusterDir::of(args.dir.clone(), args.ephemeral).existing();
+    match place.known() {
+        Ok(Some(known)) if known.port != port => Err(format!(
+            "the cluster in {} has port {}, not {port}; --dir selects another cluster",
+            place.dir.display(),
+            known.port
+        )),
+        _ => Ok(()),
     }
 }
 
@@ -114,7 +129,7 @@ pub fn running_cluster() -> Option<Endpoint> {
 }
 
 fn parse(args: &[String]) -> Result<Args, String> {
-    let mut out = Args { action: Action::Run, brokers: None, port: 9092, dir: None, ephemeral: false, secure: false };
+    let mut out = Args { action: Action::Run, brokers: None, port: None, dir: None, ephemeral: false, secure: false };
     let mut words = Vec::new();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -133,7 +148,7 @@ fn parse(args: &[String]) -> Result<Args, String> {
                 let text = value()?;
                 let highest = u16::MAX - PORT_STEP * BROKERS_MAX as u16;
                 let port = text.parse().ok().filter(|port| (1..=highest).contains(port));
-                out.port = port.ok_or(format!("--port {text}: give a number from 1 to {highest}"))?;
+                out.port = Some(port.ok_or(format!("--port {text}: give a number from 1 to {highest}"))?);
             }
             "--dir" => out.dir = Some(PathBuf::from(value()?)),
             "--ephemeral" => out.ephemeral = true,

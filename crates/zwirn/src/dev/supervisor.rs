@@ -54,7 +54,7 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
     if place.ephemeral && !super::control::is_running(&place) && place.known()?.is_some() {
         place.remove()?;
     }
-    let known = place.claim(args.brokers, args.port, args.secure)?;
+    let known = place.claim(args.brokers, args.port.unwrap_or(super::DEFAULT_PORT), args.secure)?;
     let socket = ControlSocket::open(&place)?;
     let nodes = specs(&known);
     check_ports(&nodes)?;
