@@ -20,11 +20,12 @@ const COSTLY: [&str; 5] =
     ["AlterConfigs ", "IncrementalAlterConfigs ", "CreateAcls ", "AlterUserScramCredentials ", "AlterReplicaLogDirs "];
 const COSTLY_FACTOR: u64 = 6;
 /// These responses are built in slices, so a costly element delays nobody.
-const SLICED: [&str; 9] = [
+const SLICED: [&str; 10] = [
     "DescribeConfigs ",
     "DescribeGroups ",
     "ConsumerGroupDescribe ",
     "ShareGroupDescribe ",
+    "StreamsGroupDescribe ",
     "DescribeProducers ",
     "DescribeTransactions ",
     "OffsetFetch v8 groups ",

@@ -4,6 +4,8 @@
 use testing::LimitedNode;
 
 const ELEMENTS: [usize; 2] = [400, 4_000];
+/// These repeat the description of a large group. More copies would reach the limit of a response, which hides how the work grows.
+const GROUP_COPIES: [usize; 2] = [40, 400];
 
 /// Prints one line for each request: its elements and its description. `only` selects those whose description contains it.
 pub fn run(only: &str) {
@@ -11,8 +13,9 @@ pub fn run(only: &str) {
         let mut node = LimitedNode::start(has_rights);
         // Long names cost the same at both sizes, and take callgrind long.
         let all = LimitedNode::requests(has_rights).into_iter().map(|extreme| (extreme.to_string(), extreme));
-        for (_, extreme) in all.filter(|(name, _)| name.contains(only) && !name.ends_with("LongNames")) {
-            for elements in ELEMENTS {
+        for (name, extreme) in all.filter(|(name, _)| name.contains(only) && !name.ends_with("LongNames")) {
+            let repeats_group = name.contains("GroupDescribe ") && name.ends_with("groupIds Repeated");
+            for elements in if repeats_group { GROUP_COPIES } else { ELEMENTS } {
                 let frame = node.frame(&extreme, elements);
                 counted(&mut node, frame);
                 println!("{elements} {extreme}{}", if has_rights { "" } else { " without rights" });
