@@ -101,7 +101,8 @@ fn dispatch(command: &str, args: &[String], called: &str) -> Option<ExitCode> {
         _ => {}
     }
     let tool = toolbox::find(command)?;
-    let (mut out, mut err) = (std::io::stdout().lock(), std::io::stderr().lock());
+    // A tool's other threads print warnings, so standard error stays unlocked.
+    let (mut out, mut err) = (std::io::stdout().lock(), std::io::stderr());
     let terminal = &mut Terminal { out: &mut out, err: &mut err };
     let code = match command == tool.name {
         true => with_environment(|environment| tool.run(args, environment, terminal)),
