@@ -58,7 +58,9 @@ pub fn coordinated_groups(client: &mut Client, node: i32) -> Option<Vec<Group>> 
         (&["consumer"], consumer_topics),
         (&["streams"], streams_topics),
     ] {
-        let is_wanted = |group: &&mut Group| group.state != "Empty" && kinds.contains(&&*group.kind.to_lowercase());
+        // A streams group keeps its topology without members.
+        let has_topics = |group: &Group| group.state != "Empty" || kinds == ["streams"];
+        let is_wanted = |group: &&mut Group| has_topics(group) && kinds.contains(&&*group.kind.to_lowercase());
         let ask = |names: &[Str<'_>]| ask(client, node, names);
         in_batches(groups.iter_mut().filter(is_wanted), ask, |group, topics| {
             group.lacks_topics = topics.is_none();

@@ -221,8 +221,7 @@ fn add_uncommitted(
     let assigned = described.members.iter().flat_map(|member| member.assignment.iter().chain(&member.target));
     group.topics.extend(assigned.clone().map(|(topic, _)| topic.clone()));
     if let GroupType::Streams(streams) = kind {
-        let parts = streams.subtopologies.iter().filter(|_| !streams.members.is_empty());
-        group.topics.extend(parts.flat_map(|part| part.inputs()).map(str::to_owned));
+        group.topics.extend(streams.subtopologies.iter().flat_map(|part| part.inputs()).map(str::to_owned));
     }
     let names: Vec<&str> = group.topics.iter().map(String::as_str).collect();
     client.refresh("describeTopics", Topics::Named(&names), false)?;
