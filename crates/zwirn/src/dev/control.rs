@@ -18,6 +18,13 @@ pub fn is_running(place: &ClusterDir) -> bool {
     UnixStream::connect(place.socket()).is_ok()
 }
 
+pub fn refuse_if_running(place: &ClusterDir) -> Result<(), String> {
+    if !is_running(place) {
+        return Ok(());
+    }
+    Err(format!("a cluster is already running in {}; zwirn dev status{} shows it", place.dir.display(), place.option()))
+}
+
 /// Sends a command and returns the lines of the reply.
 pub fn query(place: &ClusterDir, command: &str) -> Result<Vec<String>, String> {
     let none = || {
@@ -62,13 +69,7 @@ pub struct ControlRequest {
 
 impl ControlSocket {
     pub fn open(place: &ClusterDir) -> Result<ControlSocket, String> {
-        if is_running(place) {
-            return Err(format!(
-                "a cluster is already running in {}; zwirn dev status{} shows it",
-                place.dir.display(),
-                place.option()
-            ));
-        }
+        refuse_if_running(place)?;
         // A killed supervisor leaves its socket file behind.
         let path = place.socket();
         let _ = std::fs::remove_file(&path);

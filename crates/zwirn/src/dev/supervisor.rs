@@ -51,7 +51,9 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
             "{dir} holds a cluster, which --ephemeral would remove; zwirn dev purge{option} does that"
         ));
     }
-    if place.ephemeral && !super::control::is_running(&place) && place.known()?.is_some() {
+    // The claim below would record another port.
+    super::control::refuse_if_running(&place)?;
+    if place.ephemeral && place.known()?.is_some() {
         place.remove()?;
     }
     let known = place.claim(args.brokers, args.port.unwrap_or(super::DEFAULT_PORT), args.secure)?;
