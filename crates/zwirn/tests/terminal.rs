@@ -219,6 +219,8 @@ fn a_reader_that_pauses_for_longer_than_the_session_gets_every_record_once() {
         scope.spawn(|| {
             check("--group a --command-property session.timeout.ms=10000 --command-property heartbeat.interval.ms=500")
         });
+        // The heartbeat thread prints a warning. The session outlasts the pause, so no record repeats.
+        scope.spawn(|| check("--group c --command-property max.poll.interval.ms=5000"));
         check("--group b --command-property group.protocol=consumer");
     });
     user.expect("lag a", "", 0, "is 0.");
@@ -239,7 +241,8 @@ fn output_that_cannot_be_written_is_a_failure_and_is_not_committed() {
     user.expect("lag g", "", 0, "is 3.");
     user.expect("console-consumer --topic t --partition 0 --timeout-ms 100", "", 0, "TimeoutException");
     user.expect("console-share-consumer --topic t --group g", "", 1, "terminating consumer");
-    user.expect("console-share-consumer --topic t --group jobs --timeout-ms 500", "", 0, "Processed a total of 0");
+    // One broker cannot create the topic of the share coordinator.
+    user.expect("console-share-consumer --topic t --group jobs --timeout-ms 500", "", 1, "had no partitions");
     user.expect("consumer-groups --group jobs --delete", "", 1, "is a share group");
     user.expect("streams-application-reset --application-id jobs --dry-run", "", 1, "is a share group");
     user.expect(
@@ -259,7 +262,7 @@ fn a_timeout_without_a_coordinator_is_a_failure() {
         ["console-consumer", "console-consumer --command-property group.protocol=consumer", "console-share-consumer"]
     {
         let line = format!("{tool} --topic t --timeout-ms 300 --command-property default.api.timeout.ms=1000");
-        user.expect(&line, "", 1, "TimeoutException");
+        user.expect(&line, "", 1, "had no partitions");
     }
 }
 

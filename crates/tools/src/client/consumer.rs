@@ -110,6 +110,10 @@ impl Consumer {
         self.positions.clear();
     }
 
+    pub fn position(&self, key: &TopicPartition) -> Option<i64> {
+        *self.positions.get(key)?
+    }
+
     /// The next offsets of the partitions that have one.
     pub fn positions(&self) -> BTreeMap<TopicPartition, i64> {
         self.positions.iter().filter_map(|(key, offset)| Some((key.clone(), (*offset)?))).collect()

@@ -373,8 +373,8 @@ impl ClassicMember {
         }
     }
 
-    pub fn lacks_coordinator(&self) -> bool {
-        self.state != State::Stable && self.connection.is_none()
+    pub fn is_joining(&self) -> bool {
+        self.state != State::Stable
     }
 
     fn maybe_heartbeat(&mut self, consumer: &mut Consumer) -> Result<(), ClientError> {

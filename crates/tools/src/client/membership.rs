@@ -83,11 +83,11 @@ impl Member {
         })
     }
 
-    /// Returns whether the member cannot join because no coordinator answers.
-    pub fn lacks_coordinator(&self) -> bool {
+    /// Returns whether the member waits for its coordinator or for a rebalance.
+    pub fn is_joining(&self) -> bool {
         match self {
-            Member::Classic(member) => member.lacks_coordinator(),
-            Member::New(member) => member.lacks_coordinator(),
+            Member::Classic(member) => member.is_joining(),
+            Member::New(member) => member.is_joining(),
         }
     }
 

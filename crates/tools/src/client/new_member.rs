@@ -101,8 +101,8 @@ impl NewMember {
         }
     }
 
-    pub fn lacks_coordinator(&self) -> bool {
-        self.epoch == JOINING && self.coordinator.is_none()
+    pub fn is_joining(&self) -> bool {
+        self.epoch == JOINING
     }
 
     fn on_error(&mut self, error: ClientError, consumer: &mut Consumer) -> Result<(), ClientError> {

@@ -20,7 +20,7 @@ use crate::client::membership::Member;
 use crate::client::{Client, ClientError, Topics};
 use crate::invocation::TOLERATED_FAILURE;
 use crate::progress::Progress;
-use crate::terminal::Terminal;
+use crate::terminal::{Terminal, printable};
 use crate::verifiable_producer::stop_flag;
 pub(crate) use options::USAGE;
 pub use options::member_config;
@@ -33,7 +33,6 @@ const CLASS: &str = "org.apache.kafka.tools.consumer.ConsoleConsumer";
 const NEW_PROTOCOL: &str = "The consumer rebalance protocol (KIP-848) is production-ready! Set group.protocol=consumer to \
                             try it out. See https://kafka.apache.org/documentation/#consumer_rebalance_protocol";
 const TIMEOUT: &str = "org.apache.kafka.common.errors.TimeoutException";
-const NO_COORDINATOR: &str = "The group's coordinator is not available, so the consumer could not join.";
 
 /// How long one fetch waits for records; bounds how late Ctrl-C is noticed.
 const POLL: Duration = Duration::from_millis(250);
@@ -59,8 +58,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         TopicSelection::Partition(..) => None,
         _ => Some(Member::new(options.member.clone())),
     };
-    let mut run =
-        Run { options, consumer, member, count: 0, last_record: Instant::now(), refreshed: None, warned: false };
+    let (output, last_record) = (Output::default(), Instant::now());
+    let mut run = Run { options, consumer, member, output, count: 0, last_record, refreshed: None, warned: false };
     let end = run.read(&stop, terminal);
     let _ = terminal.out.flush();
     if let Some(member) = &mut run.member {
@@ -73,6 +72,11 @@ fn cannot_start(error: &ClientError, class: &str, terminal: &mut Terminal<'_>) -
     terminal.log("ERROR", "Unknown error when running consumer: ", class);
     terminal.error(error.exception());
     1
+}
+
+fn no_partitions(group: &str) -> String {
+    let group = printable(group);
+    format!("The consumer had no partitions when the time ran out, so records may be waiting. The group is {group}.")
 }
 
 enum End {
@@ -120,6 +124,7 @@ struct Run {
     consumer: Consumer,
     /// `None`: reads partitions directly.
     member: Option<Member>,
+    output: Output,
     count: u64,
     last_record: Instant,
     refreshed: Option<Instant>,
@@ -144,24 +149,24 @@ impl Run {
                 progress.update(self.count, total, || format!("Read {} of {total} records", self.count));
             }
             if self.options.timeout.is_some_and(|timeout| self.last_record.elapsed() > timeout) {
-                return self.timed_out();
+                return self.timed_out(terminal);
             }
         }
         End::Done
     }
 
-    /// The timeout is a failure if records may be waiting behind a missing broker.
-    fn timed_out(&self) -> End {
+    /// The timeout is a failure if records may be waiting behind a missing broker or a rebalance.
+    fn timed_out(&self, terminal: &mut Terminal<'_>) -> End {
         let client = &self.consumer.client;
         let offline: Vec<String> = self.consumer.offline().map(|(topic, index)| format!("{topic}-{index}")).collect();
         if !offline.is_empty() {
             client.warn(&format!("These partitions have no leader, so they were not read: {}", offline.join(", ")));
         }
-        let lacks_coordinator = self.member.as_ref().is_some_and(Member::lacks_coordinator);
-        if lacks_coordinator {
-            client.warn(NO_COORDINATOR);
+        let idle = self.member.as_ref().filter(|_| self.options.is_native && self.consumer.assigned().is_empty());
+        if idle.is_some() {
+            terminal.error(no_partitions(&self.options.member.group));
         }
-        if offline.is_empty() && !lacks_coordinator && !client.metadata.brokers.is_empty() {
+        if offline.is_empty() && !idle.is_some_and(Member::is_joining) && !client.metadata.brokers.is_empty() {
             End::Idle
         } else {
             End::Failed(TIMEOUT.to_owned())
@@ -182,40 +187,48 @@ impl Run {
         }
     }
 
-    /// Fetches once and returns the reason to stop, if there is one.
+    /// Writes some records, and returns the reason to stop, if there is one.
     fn poll(&mut self, terminal: &mut Terminal<'_>) -> Result<Option<End>, ClientError> {
+        self.output.drop_stale(&self.consumer);
+        let fetched = if self.output.is_empty() { self.fetch(terminal) } else { Ok(()) };
+        if self.output.is_empty() {
+            return fetched.map(|()| None);
+        }
+        let poll_interval_max = Duration::from_millis(self.options.member.rebalance_timeout_ms.max(0) as u64);
+        let mut write = || self.output.write(terminal.out);
+        let (pieces, written) = match &mut self.member {
+            Some(member) => member.keep_session_during(&mut self.consumer, poll_interval_max, write),
+            None => write(),
+        };
+        // The write may have waited for a slow reader, which is not idle time.
+        self.last_record = Instant::now();
+        let mut end = written.is_err().then_some(End::NobodyListens);
+        for piece in pieces {
+            self.consumer.assign(&piece.partition.0, piece.partition.1, Some(piece.offsets.end));
+            self.count += piece.records;
+            end = end.or(piece.bad_record.map(End::BadRecord));
+        }
+        fetched.map(|()| end)
+    }
+
+    fn fetch(&mut self, terminal: &mut Terminal<'_>) -> Result<(), ClientError> {
         let left = self.options.timeout.map_or(POLL, |timeout| timeout.saturating_sub(self.last_record.elapsed()));
-        let (options, count_before, count) = (&self.options, self.count, &mut self.count);
-        let mut end = None;
-        let mut output = Output::default();
+        let (options, output, mut count) = (&self.options, &mut self.output, self.count);
         let polled = self.consumer.poll(POLL.min(left).max(Duration::from_millis(1)), |message: &Message<'_>| {
-            *count += 1;
-            if let Err(exception) = options.formatter.write(message, output.add(message)) {
+            count += 1;
+            let piece = output.add(message);
+            if let Err(exception) = options.formatter.write(message, &mut piece.text) {
                 if !options.skip_errors {
-                    end = Some(End::BadRecord(exception));
+                    piece.bad_record = Some(exception);
                     return false;
                 }
                 terminal.log("ERROR", "Error processing message, skipping this message: ", CLASS);
                 terminal.error(exception);
             }
-            options.max_messages.is_none_or(|max| *count < max)
+            options.max_messages.is_none_or(|max| count < max)
         });
-        if self.count == count_before {
-            return polled.map(|()| None);
-        }
-        let poll_interval_max = Duration::from_millis(options.member.rebalance_timeout_ms.max(0) as u64);
-        let mut write = || output.write(terminal.out);
-        let written = match &mut self.member {
-            Some(member) => member.keep_session_during(&mut self.consumer, poll_interval_max, write),
-            None => write(),
-        };
-        self.count -= output.rewind(&mut self.consumer);
-        // The write may have waited for a slow reader, which is not idle time.
-        self.last_record = Instant::now();
-        match written {
-            Ok(()) => polled.map(|()| end.filter(|_| output.is_written())),
-            Err(_) => Ok(Some(End::NobodyListens)),
-        }
+        output.rewind(&mut self.consumer);
+        polled
     }
 
     /// Discovers the partitions to read: at startup, while they are missing, and then periodically.

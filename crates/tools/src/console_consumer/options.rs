@@ -74,6 +74,7 @@ pub struct Options {
     pub timeout: Option<Duration>,
     pub skip_errors: bool,
     pub systest_events: bool,
+    pub is_native: bool,
     /// The group membership settings, which are unused with `--partition`.
     pub member: MemberConfig,
     /// Whether the user named the group. Otherwise its id is generated.
@@ -117,6 +118,7 @@ impl Options {
         let formatter =
             Formatter::new(parsed.get("formatter")?, &formatter_props(parsed, terminal)?).map_err(Stop::Usage)?;
         Ok(Options {
+            is_native: parsed.is_native,
             wanted,
             fetch: FetchConfig { read_committed, reset, ..Default::default() },
             formatter,

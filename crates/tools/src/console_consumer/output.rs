@@ -1,75 +1,81 @@
 //! The formatted records of one fetch. They are written in pieces, so that a slow reader delays no commit or rebalance for long.
+//! The consumer's positions stay at the first unwritten records, because the group commits them.
 
-use std::io::Write;
+use std::collections::VecDeque;
+use std::io::{self, Write};
+use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use crate::client::consumer::{Consumer, Message, TopicPartition};
 
 /// Kafka's consumer also hands out this many records between two commits, by default.
 const PIECE_RECORDS: u64 = 500;
-/// No piece begins after this time. The rest is fetched again.
+/// The remaining pieces wait for the member's next turn after this time.
 const WRITE_TIME: Duration = Duration::from_secs(1);
 
 /// Consecutive records of one partition.
-struct Piece {
-    partition: TopicPartition,
-    first_offset: i64,
-    records: u64,
-    /// Where its text begins.
-    start: usize,
+#[derive(Default)]
+pub struct Piece {
+    pub partition: TopicPartition,
+    /// The consumer's positions before and after the piece.
+    pub offsets: Range<i64>,
+    pub records: u64,
+    pub text: Vec<u8>,
+    /// The exception of its last record, which ends the run.
+    pub bad_record: Option<String>,
 }
 
 #[derive(Default)]
 pub struct Output {
-    text: Vec<u8>,
-    pieces: Vec<Piece>,
-    written_pieces: usize,
+    pieces: VecDeque<Piece>,
 }
 
 impl Output {
-    /// Counts the record, and returns the buffer for its text.
-    pub fn add(&mut self, message: &Message<'_>) -> &mut Vec<u8> {
-        let (topic, partition) = (message.topic, message.partition);
-        match self.pieces.last_mut() {
-            Some(last)
-                if last.records < PIECE_RECORDS && last.partition.1 == partition && last.partition.0 == topic =>
-            {
-                last.records += 1;
+    pub fn is_empty(&self) -> bool {
+        self.pieces.is_empty()
+    }
+
+    /// Counts the record, and returns the piece that takes its text.
+    pub fn add(&mut self, message: &Message<'_>) -> &mut Piece {
+        let (topic, partition, offset) = (message.topic, message.partition, message.record.offset);
+        let has_room =
+            |last: &Piece| last.records < PIECE_RECORDS && (&*last.partition.0, last.partition.1) == (topic, partition);
+        if !self.pieces.back().is_some_and(has_room) {
+            let partition = (topic.to_owned(), partition);
+            self.pieces.push_back(Piece { partition, offsets: offset..offset, ..Piece::default() });
+        }
+        let piece = self.pieces.back_mut().expect("there is a piece");
+        piece.records += 1;
+        piece
+    }
+
+    /// Moves the consumer back to the start of the fetch that has just ended.
+    pub fn rewind(&mut self, consumer: &mut Consumer) {
+        for Piece { partition, offsets, .. } in self.pieces.iter_mut().rev() {
+            offsets.end = consumer.position(partition).unwrap_or(offsets.start);
+            consumer.assign(&partition.0, partition.1, Some(offsets.start));
+        }
+    }
+
+    /// Drops the pieces of partitions that a rebalance has revoked, or has given back at another offset.
+    pub fn drop_stale(&mut self, consumer: &Consumer) {
+        let mut current: Option<(TopicPartition, bool)> = None;
+        self.pieces.retain(|piece| {
+            current.take_if(|(partition, _)| *partition != piece.partition);
+            let is_next = || consumer.position(&piece.partition) == Some(piece.offsets.start);
+            current.get_or_insert_with(|| (piece.partition.clone(), is_next())).1
+        });
+    }
+
+    /// Returns the pieces that it has written completely.
+    pub fn write(&mut self, out: &mut dyn Write) -> (Vec<Piece>, io::Result<()>) {
+        let (began, mut written) = (Instant::now(), Vec::new());
+        while let Some(piece) = self.pieces.front().filter(|_| written.is_empty() || began.elapsed() < WRITE_TIME) {
+            if let Err(error) = out.write_all(&piece.text).and_then(|()| out.flush()) {
+                return (written, Err(error));
             }
-            _ => self.pieces.push(Piece {
-                partition: (topic.to_owned(), partition),
-                first_offset: message.record.offset,
-                records: 1,
-                start: self.text.len(),
-            }),
+            written.extend(self.pieces.pop_front());
         }
-        &mut self.text
-    }
-
-    pub fn is_written(&self) -> bool {
-        self.written_pieces == self.pieces.len()
-    }
-
-    pub fn write(&mut self, out: &mut dyn Write) -> std::io::Result<()> {
-        let began = Instant::now();
-        while let Some(piece) = self.pieces.get(self.written_pieces) {
-            let end = self.pieces.get(self.written_pieces + 1).map_or(self.text.len(), |next| next.start);
-            out.write_all(&self.text[piece.start..end])?;
-            out.flush()?;
-            self.written_pieces += 1;
-            if began.elapsed() > WRITE_TIME {
-                break;
-            }
-        }
-        Ok(())
-    }
-
-    /// Moves the consumer back to the records that are not written, so that it does not commit them. Returns their number.
-    pub fn rewind(&self, consumer: &mut Consumer) -> u64 {
-        let unwritten = &self.pieces[self.written_pieces..];
-        for Piece { partition: (topic, partition), first_offset, .. } in unwritten.iter().rev() {
-            consumer.assign(topic, *partition, Some(*first_offset));
-        }
-        unwritten.iter().map(|piece| piece.records).sum()
+        (written, Ok(()))
     }
 }

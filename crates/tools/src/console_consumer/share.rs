@@ -5,7 +5,7 @@ use std::time::{Duration, Instant};
 
 use super::formatter::Formatter;
 use super::options::{consumer_props, formatter_props};
-use super::{End, NO_COORDINATOR, POLL, TIMEOUT};
+use super::{End, POLL, TIMEOUT, no_partitions};
 use crate::client::share::{AcknowledgeResult, AcknowledgeType, ShareConsumer};
 use crate::jopt::{Parsed, Stop, Usage, flag, value};
 use crate::props::Props;
@@ -58,6 +58,7 @@ struct Options {
     max_messages: Option<u64>,
     timeout: Option<Duration>,
     systest_events: bool,
+    is_native: bool,
 }
 
 impl Options {
@@ -92,6 +93,7 @@ impl Options {
             max_messages: at_least_zero("max-messages")?,
             timeout: at_least_zero("timeout-ms")?.map(Duration::from_millis),
             systest_events: parsed.has("enable-systest-events"),
+            is_native: parsed.is_native,
             props,
         })
     }
@@ -151,10 +153,10 @@ fn read(options: &Options, consumer: &mut ShareConsumer, count: &mut u64, termin
         if *count > before {
             last_record = Instant::now();
         } else if options.timeout.is_some_and(|timeout| last_record.elapsed() > timeout) {
-            if !consumer.lacks_coordinator() {
+            if consumer.has_partitions() || !options.is_native {
                 return End::Idle;
             }
-            terminal.log("WARN", NO_COORDINATOR, CLASS);
+            terminal.error(no_partitions(&options.group));
             return End::Failed(TIMEOUT.to_owned());
         }
     }

@@ -71,10 +71,6 @@ impl ShareMember {
         Ok(())
     }
 
-    pub fn lacks_coordinator(&self) -> bool {
-        self.epoch == member_epoch::JOIN && self.coordinator.is_none()
-    }
-
     fn heartbeat(&mut self, client: &mut Client) -> Result<(), ClientError> {
         let answer = self.send(self.epoch, client)?;
         let response = answer.get()?;

@@ -175,9 +175,8 @@ impl ShareConsumer {
         })
     }
 
-    /// Returns whether the consumer cannot join because no coordinator answers.
-    pub fn lacks_coordinator(&self) -> bool {
-        self.member.lacks_coordinator()
+    pub fn has_partitions(&self) -> bool {
+        !self.member.assignment.is_empty()
     }
 
     /// Forgets the acknowledgements that have not been sent, so that closing releases their records.
