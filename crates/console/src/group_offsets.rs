@@ -10,7 +10,7 @@ use protocol::messages::{
     OffsetFetchRequest, StreamsGroupDescribeRequest,
 };
 use protocol::wire::Str;
-use tools::client::groups::decode_assignment;
+use tools::client::groups::assigned_topics;
 use tools::client::{Client, Target};
 
 use crate::lag::{Position, Positions};
@@ -162,8 +162,11 @@ fn classic_topics(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<
         answer.get().ok()?.groups.into_iter().filter(|g| g.error_code == 0 && !g.group_state.ends_with("Rebalance"));
     let topics = groups.map(|group| {
         let members = group.members.iter().filter(|_| group.protocol_type == "consumer");
-        let partitions = members.flat_map(|member| decode_assignment(&member.member_assignment));
-        (group.group_id.to_string(), Vec::from_iter(partitions.map(|(topic, _)| topic).collect::<BTreeSet<_>>()))
+        let topics = members.flat_map(|member| assigned_topics(&member.member_assignment));
+        (
+            group.group_id.to_string(),
+            Vec::from_iter(topics.map(|topic| topic.topic.to_string()).collect::<BTreeSet<_>>()),
+        )
     });
     Some(topics.collect())
 }

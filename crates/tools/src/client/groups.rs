@@ -9,6 +9,7 @@ use protocol::codec::{Request, decode_all};
 use protocol::enums::{coordinator_type, member_type};
 use protocol::error::ErrorCode;
 use protocol::messages::DescribeClusterRequest;
+use protocol::messages::consumer_protocol_assignment::TopicPartition as AssignedTopic;
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
 use protocol::messages::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
 use protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
@@ -28,6 +29,8 @@ pub struct GroupListing {
     pub state: String,
     pub kind: String,
 }
+
+const TOPIC_NAME_BYTES_MAX: usize = 249;
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct GroupDescription {
@@ -313,6 +316,12 @@ impl Client {
         let response = answer.get()?;
         let found = response.groups.first().ok_or_else(|| incomplete("DescribeGroups"))?;
         outcome(found.error_code, found.error_message.as_deref())?;
+        if let Some(meter) = &self.settings.meter {
+            // The members write their assignments, in which four bytes become a copy of a name.
+            let topics = found.members.iter().flat_map(|member| assigned_topics(&member.member_assignment));
+            let bytes = topics.map(|topic| topic.partitions.len() * (size_of::<TopicPartition>() + topic.topic.len()));
+            meter.admit(ApiKey::DescribeGroups, bytes.sum()).map_err(ClientError::OverBudget)?;
+        }
         Ok(GroupDescription {
             group_id: group.to_owned(),
             state: found.group_state.to_string(),
@@ -532,14 +541,22 @@ fn committed_of(response: &OffsetFetchResponse<'_>) -> Result<BTreeMap<TopicPart
 
 /// Decodes a member's assignment: a two-byte version, then the message. Undecodable bytes yield no partitions, since a
 /// group may use any format.
-pub fn decode_assignment(bytes: &[u8]) -> Vec<TopicPartition> {
-    let Some((version, body)) = versioned(bytes) else { return vec![] };
+pub fn assigned_topics(bytes: &[u8]) -> Vec<AssignedTopic<'_>> {
     let newest = *<ConsumerProtocolAssignment<'_> as protocol::codec::Message>::VERSIONS.end();
-    let Ok(assignment) = decode_all::<ConsumerProtocolAssignment<'_>>(body, version.min(newest)) else {
-        return vec![];
-    };
-    let topics = assignment.assigned_partitions.iter();
-    topics.flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic.to_string(), *partition))).collect()
+    let decoded =
+        versioned(bytes).map(|(version, body)| decode_all::<ConsumerProtocolAssignment<'_>>(body, version.min(newest)));
+    let mut topics = decoded.and_then(Result::ok).unwrap_or_default().assigned_partitions;
+    topics.retain(|topic| !topic.partitions.is_empty() && topic.topic.len() <= TOPIC_NAME_BYTES_MAX);
+    topics
+}
+
+/// Like [`assigned_topics`], but with a copy of the topic's name for each partition.
+pub fn decode_assignment(bytes: &[u8]) -> Vec<TopicPartition> {
+    let topics = assigned_topics(bytes);
+    topics
+        .iter()
+        .flat_map(|topic| topic.partitions.iter().map(|partition| (topic.topic.to_string(), *partition)))
+        .collect()
 }
 
 pub fn versioned(bytes: &[u8]) -> Option<(i16, &[u8])> {

@@ -523,6 +523,9 @@ mod tests {
         };
         let bytes = encode_versioned(&message).unwrap();
         assert_eq!(decode_assignment(&bytes), [("a".to_owned(), 0), ("a".to_owned(), 2)]);
+        let assigned_partitions = vec![TopicPartition { topic: "a".repeat(250).into(), partitions: vec![0] }];
+        let illegal = ConsumerProtocolAssignment { assigned_partitions, ..Default::default() };
+        assert!(decode_assignment(&encode_versioned(&illegal).unwrap()).is_empty());
         assert!(decode_assignment(&bytes[..5]).is_empty() && decode_topics(&[0xff, 0xff, 0]).is_empty());
     }
 }
