@@ -14,10 +14,6 @@ impl<T> Default for ClientQueues<T> {
 }
 
 impl<T> ClientQueues<T> {
-    pub fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub fn iter(&self) -> impl Iterator<Item = (ClientKey, &VecDeque<T>)> {
         self.0.iter().map(|(client, queue)| (*client, queue))
     }

@@ -99,6 +99,11 @@ impl MemoryBudget {
     pub(crate) fn response_bytes_max(self) -> usize {
         self.responses().min(RESPONSE_BYTES_MAX)
     }
+
+    /// The largest group that is described. The node copies and encodes a group in one turn.
+    pub(crate) fn described_bytes_max(self) -> usize {
+        (self.0 / 16).min(64 << 20)
+    }
 }
 
 /// The use of a share of the [`MemoryBudget`], in bytes.

@@ -1,7 +1,7 @@
 //! Responses that list a result for each item of their request, and take too long to build in one turn. In each turn the node passes
 //! the next items to the request's handler, which adds one slice.
 
-use std::collections::VecDeque;
+use std::collections::{BTreeMap, VecDeque};
 
 use protocol::request_size::RequestList;
 use protocol::wire::DecodeError;
@@ -12,6 +12,10 @@ use crate::limits::{ClientKey, MemoryLedger};
 
 /// One turn copies this much of a finished response into its frame.
 const COPY_BYTES: usize = 8 << 20;
+/// A slice has at least one item. If that makes it larger than this, its client pauses.
+const LARGE_SLICE_BYTES: usize = 1 << 20;
+/// The pause, which includes the slice, is several times as long as the slice.
+const PAUSE_BYTES_PER_MS: usize = 32 << 10;
 /// The handler gets about this many bytes of items for a slice.
 const ITEMS_BYTES: usize = 16 << 10;
 
@@ -24,6 +28,8 @@ pub(crate) struct LongResponse {
     pieces: VecDeque<Vec<u8>>,
     last_pieces: Vec<Vec<u8>>,
     bytes: usize,
+    /// The work of the latest slice, until it is counted.
+    last_work: usize,
     /// This is set once all items are answered.
     frame: Option<Vec<u8>>,
 }
@@ -37,12 +43,14 @@ impl LongResponse {
             pieces: VecDeque::new(),
             last_pieces: Vec::new(),
             bytes: 0,
+            last_work: 0,
             frame: None,
         }
     }
 
     pub fn add(&mut self, slice: ListSlice) -> Result<(), DecodeError> {
-        let ListSlice { head, mut items, mut last_items, end, answered } = slice;
+        let ListSlice { head, mut items, mut last_items, end, answered, work } = slice;
+        self.last_work = work;
         // The budget counts their lengths.
         items.shrink_to_fit();
         last_items.shrink_to_fit();
@@ -83,15 +91,29 @@ impl LongResponse {
 pub(crate) struct LongResponses {
     waiting: ClientQueues<LongResponse>,
     memory: MemoryLedger,
+    paused_until_ms: BTreeMap<ClientKey, i64>,
 }
 
 impl LongResponses {
     pub fn next_deadline(&self) -> i64 {
-        if self.waiting.is_empty() { i64::MAX } else { i64::MIN }
+        self.waiting.iter().map(|(client, _)| self.turn_ms(client)).min().unwrap_or(i64::MAX)
     }
 
-    pub fn take_next(&mut self) -> Option<LongResponse> {
-        let client = self.waiting.first()?;
+    fn turn_ms(&self, client: ClientKey) -> i64 {
+        self.paused_until_ms.get(&client).copied().unwrap_or(i64::MIN)
+    }
+
+    /// Counts the slice that the response has got at `now_ms`.
+    pub fn count_work(&mut self, response: &mut LongResponse, now_ms: i64) {
+        let work = std::mem::take(&mut response.last_work);
+        if work > LARGE_SLICE_BYTES {
+            self.paused_until_ms.retain(|_, until_ms| now_ms < *until_ms);
+            self.paused_until_ms.insert(response.cx.client_key(), now_ms + (work / PAUSE_BYTES_PER_MS) as i64);
+        }
+    }
+
+    pub fn take_next(&mut self, now_ms: i64) -> Option<LongResponse> {
+        let (client, _) = self.waiting.iter().find(|(client, _)| self.turn_ms(*client) <= now_ms)?;
         self.waiting.end_turn(client);
         self.take(client, |_| Some(0))
     }

@@ -38,7 +38,7 @@ pub enum Response {
 
 impl Response {
     /// Estimates the memory of a response that can be much larger than its request.
-    fn assignment_bytes(&self) -> usize {
+    pub(crate) fn assignment_bytes(&self) -> usize {
         const ENTRY_BYTES: usize = 80;
         macro_rules! bytes_of {
             ($lists:expr, $name:ident) => {

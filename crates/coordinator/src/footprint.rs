@@ -45,29 +45,41 @@ impl ChangedGroups {
     }
 }
 
-/// Each group's last size, and the bytes of its changes since then.
+/// A group's last size, and the bytes of its changes since then.
 #[derive(Default)]
-pub(crate) struct Measurements(BTreeMap<u64, (usize, usize)>);
+struct Measurement {
+    bytes: usize,
+    /// The part of `bytes` that is not offsets.
+    member_bytes: usize,
+    unmeasured: usize,
+}
+
+#[derive(Default)]
+pub(crate) struct Measurements(BTreeMap<u64, Measurement>);
 
 impl Measurements {
     pub fn bytes_of(&self, id: &str) -> usize {
-        self.0.get(&Footprint::key_of(id)).map_or(0, |(bytes, _)| *bytes)
+        self.0.get(&Footprint::key_of(id)).map_or(0, |last| last.bytes)
     }
 
-    /// Returns the group's new footprint if it was measured and differs.
-    pub fn update(&mut self, id: &str, changed: usize, measure: impl FnOnce() -> usize) -> Option<Footprint> {
+    pub fn member_bytes_of(&self, id: &str) -> usize {
+        self.0.get(&Footprint::key_of(id)).map_or(0, |last| last.member_bytes)
+    }
+
+    /// Returns the group's new footprint if it was measured and differs. `measure` returns the bytes of its members and of its offsets.
+    pub fn update(&mut self, id: &str, changed: usize, measure: impl FnOnce() -> (usize, usize)) -> Option<Footprint> {
         let key = Footprint::key_of(id);
-        let (before, unmeasured) = self.0.entry(key).or_default();
-        *unmeasured = unmeasured.saturating_add(changed);
-        if *unmeasured < *before / CHANGED_FRACTION {
+        let last = self.0.entry(key).or_default();
+        last.unmeasured = last.unmeasured.saturating_add(changed);
+        if last.unmeasured < last.bytes / CHANGED_FRACTION {
             return None;
         }
-        let (before, bytes) = (*before, measure());
+        let (before, (member_bytes, offset_bytes)) = (last.bytes, measure());
+        let bytes = member_bytes + offset_bytes;
+        *last = Measurement { bytes, member_bytes, unmeasured: 0 };
         if bytes == 0 {
-            self.0.remove(&key)
-        } else {
-            self.0.insert(key, (bytes, 0))
-        };
+            self.0.remove(&key);
+        }
         (bytes != before).then_some(Footprint { key, bytes })
     }
 }

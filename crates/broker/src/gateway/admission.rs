@@ -31,6 +31,8 @@ const NODE_BYTES_FACTOR: usize = 2;
 /// The memory that an element takes while its request waits, and the time that it takes in the turns that follow its handler.
 const ELEMENT_BYTES: usize = 256;
 const ELEMENT_NANOS: u64 = 300;
+/// The time to encode, free and send a byte of a response with many small entries.
+const RESPONSE_BYTE_NANOS: u64 = 3;
 /// A request that takes less memory is never delayed and not counted.
 const UNCOUNTED_BYTES: usize = 32 << 10;
 /// A request that waits for memory is offered again after this time.
@@ -105,6 +107,8 @@ pub(super) struct Admission {
     turns: Turns,
     /// The API and the elements of the last request that was admitted, unless it came from a node.
     latest: Option<(ApiKey, usize)>,
+    /// The time that its response will take after its handler has returned.
+    later_nanos: u64,
     /// The requests that were not admitted, so that they are measured only once, and since when they wait.
     pub(super) delayed: BTreeMap<ConnId, (RequestCost, i64)>,
     responses: TurnResponses,
@@ -236,10 +240,15 @@ impl Gateway {
         Ok(())
     }
 
+    /// Adds to the running request's time for a response of about this size, which is encoded after the measurement.
+    pub fn count_later_encoding(&mut self, bytes: usize) {
+        self.admission.later_nanos = self.admission.latest.map_or(0, |_| bytes as u64 * RESPONSE_BYTE_NANOS);
+    }
+
     /// Counts the time of the request that was admitted last.
     pub(super) fn count_time(&mut self, conn: ConnId, nanos: u64, now: Now) {
         let Some((key, elements)) = self.admission.latest.take() else { return };
-        let nanos = nanos.max(elements as u64 * ELEMENT_NANOS);
+        let nanos = nanos.max(elements as u64 * ELEMENT_NANOS) + std::mem::take(&mut self.admission.later_nanos);
         if nanos < NEGLIGIBLE_NANOS {
             return;
         }

@@ -40,6 +40,8 @@ pub(crate) struct ListSlice {
     pub end: Vec<u8>,
     /// The number of results.
     pub answered: usize,
+    /// The bytes that the node has copied or encoded for the slice.
+    pub work: usize,
 }
 
 impl ListSlice {

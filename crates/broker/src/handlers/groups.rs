@@ -18,11 +18,13 @@ use protocol::messages::*;
 use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
+use super::lists::Results;
 use super::{Call, Handled, share_groups};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
 use crate::coordinators::{ClientClusterView, Coordinators, OffsetChange};
 use crate::gateway::{Context, Gateway, Reply};
+use crate::limits::MemoryBudget;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::topics::{coordinator_topic, leader_hint};
@@ -432,6 +434,24 @@ fn has_consumer_groups(call: &Call<'_>, replicas: &Replicas) -> Result<(), Error
     if is_enabled && level >= group_version::CONSUMER_GROUPS { Ok(()) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
+/// Returns the shard of a group that is about to be described, and counts that work even if the result is withheld.
+// DIFFERS: a group whose members take more than 1/16 of the memory budget, or 64 MiB, is not described. Kafka describes any group.
+pub(super) fn shard_to_describe<'a>(
+    call: &Call<'_>,
+    group: &str,
+    coordinators: &'a mut Coordinators,
+    results: &mut Results,
+) -> Result<&'a GroupShard, (ErrorCode, Option<String>)> {
+    let shard = coordinators.group_shard(group, &call.world).map_err(|code| (code, None))?;
+    let (bytes, bytes_max) = (shard.member_bytes(group), MemoryBudget::of(call.world.config).described_bytes_max());
+    if bytes > bytes_max {
+        let why = format!("The group's members take over {} MiB, which is too much to describe.", bytes_max >> 20);
+        return Err((ErrorCode::InvalidRequest, Some(why)));
+    }
+    results.hidden_work += bytes;
+    Ok(shard)
+}
+
 pub(crate) fn consumer_group_describe(
     call: &Call<'_>,
     body: &[u8],
@@ -452,11 +472,12 @@ pub(crate) fn consumer_group_describe(
             ..Default::default()
         };
         let is_denied = are_known.is_ok() && !rights.may(Operation::Describe, ResourceType::Group, name);
-        let found = are_known.and_then(|()| coordinators.group_shard(name, &world));
+        let admitted = if is_denied { Err(ErrorCode::GroupAuthorizationFailed) } else { are_known };
+        let found =
+            admitted.map_err(|code| (code, None)).and_then(|()| shard_to_describe(call, name, coordinators, results));
         let mut described = match found {
-            _ if is_denied => failed(ErrorCode::GroupAuthorizationFailed, None),
-            _ if name.is_empty() && are_known.is_ok() => failed(ErrorCode::InvalidGroupId, None),
-            Err(code) => failed(code, None),
+            _ if name.is_empty() && admitted.is_ok() => failed(ErrorCode::InvalidGroupId, None),
+            Err((code, message)) => failed(code, message),
             Ok(shard) => shard.describe_consumer(name, &world).unwrap_or_else(|| {
                 let message = match shard.has_group(name) {
                     true => format!("Group {name} is not a consumer group."),
@@ -472,7 +493,6 @@ pub(crate) fn consumer_group_describe(
         let topics: BTreeSet<&str> =
             assignments.flat_map(|a| &a.topic_partitions).map(|topic| topic.topic_name.as_ref()).collect();
         if !topics.iter().all(|topic| rights.may(Operation::Describe, ResourceType::Topic, topic)) {
-            results.end_slice();
             let why = "the group consumes topics that the client may not describe";
             described = failed(ErrorCode::TopicAuthorizationFailed, Some(why.to_owned()));
         }
@@ -494,12 +514,11 @@ pub(crate) fn describe_groups(
     let request: DescribeGroupsRequest<'_> = call.decode(body)?;
     gateway.note_group_description(call.cx);
     let version = call.version();
-    let world = call.world;
     let rights = call.rights();
     Ok(call.respond_with_list(&request.groups, &DescribeGroupsResponse::default(), |name, results| {
         let found = match rights.may(Operation::Describe, ResourceType::Group, name) {
-            true => coordinators.group_shard(name, &world),
-            false => Err(ErrorCode::GroupAuthorizationFailed),
+            true => shard_to_describe(call, name, coordinators, results),
+            false => Err((ErrorCode::GroupAuthorizationFailed, None)),
         };
         let mut described = match found {
             Ok(shard) => {
@@ -515,8 +534,11 @@ pub(crate) fn describe_groups(
                 }
                 described
             }
-            Err(code) => describe_groups_response::DescribedGroup {
+            Err((code, message)) => describe_groups_response::DescribedGroup {
                 error_code: code.into(),
+                error_message: message
+                    .filter(|_| version >= DescribeGroupsRequest::GROUP_ID_NOT_FOUND_SINCE)
+                    .map(Into::into),
                 group_id: name.clone().into_owned().into(),
                 ..Default::default()
             },

@@ -22,9 +22,8 @@ pub(super) struct Results {
 }
 
 impl Results {
-    /// Ends the slice after an item whose result was built and then withheld, so that its size is not known.
-    pub fn end_slice(&mut self) {
-        self.hidden_work = SLICE_BYTES;
+    fn work(&self) -> usize {
+        self.in_order.len() + self.last.len() + self.hidden_work
     }
 }
 
@@ -49,7 +48,7 @@ impl Call<'_> {
         let (mut start, mut results) = (Writer::new(), Results::default());
         start.raw(head);
         start.length(is_flexible, Some(self.cx.slice_of.unwrap_or(items.len())));
-        while results.in_order.len() + results.last.len() + results.hidden_work < SLICE_BYTES
+        while results.work() < SLICE_BYTES
             && let Some(item) = items.get(answered)
         {
             answer(item, &mut results);
@@ -57,12 +56,13 @@ impl Call<'_> {
             answered += 1;
         }
         let is_whole = answered == items.len() && self.cx.slice_of.is_none();
+        let work = results.work();
         match [start, results.in_order, results.last].map(Writer::finish_inline) {
             [Ok(head), Ok(items), Ok(last_items)] if is_whole => {
                 Reply::frame(ListSlice::with_length([&head, &items, &last_items, end].concat()))
             }
             [Ok(head), Ok(items), Ok(last_items)] => {
-                Reply::Slice(Box::new(ListSlice { head, items, last_items, end: end.to_vec(), answered }))
+                Reply::Slice(Box::new(ListSlice { head, items, last_items, end: end.to_vec(), answered, work }))
             }
             [Err(error), ..] | [_, Err(error), _] | [.., Err(error)] => to.encoded(Err(error)),
         }

@@ -15,6 +15,8 @@ use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
 
 use super::groups::client_info;
+use super::groups::shard_to_describe;
+use super::lists::Results;
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::coordinators::{Coordinators, OffsetChange, parse_state_request, parse_unload_request};
@@ -99,12 +101,12 @@ pub(crate) fn heartbeat(
 pub(crate) fn describe(call: &Call<'_>, body: &[u8], replicas: &Replicas, coordinators: &mut Coordinators) -> Handled {
     let request: ShareGroupDescribeRequest<'_> = call.decode(body)?;
     let rights = call.rights();
-    let mut describe = |name: &str| {
+    let mut describe = |name: &str, results: &mut Results| {
         admit(call, Operation::Describe, name, replicas).map_err(|code| (code, None))?;
         if name.is_empty() {
             return Err((ErrorCode::InvalidGroupId, None));
         }
-        let shard = coordinators.group_shard(name, &call.world).map_err(|code| (code, None))?;
+        let shard = shard_to_describe(call, name, coordinators, results)?;
         let mut group =
             shard.describe_share(name, &call.world).map_err(|why| (ErrorCode::GroupIdNotFound, Some(why)))?;
         let mut topics = group.members.iter().flat_map(|member| &member.assignment.topic_partitions);
@@ -118,15 +120,12 @@ pub(crate) fn describe(call: &Call<'_>, body: &[u8], replicas: &Replicas, coordi
         Ok(group)
     };
     Ok(call.respond_with_list(&request.group_ids, &ShareGroupDescribeResponse::default(), |name, results| {
-        let group = describe(name).unwrap_or_else(|(code, message)| DescribedGroup {
+        let group = describe(name, results).unwrap_or_else(|(code, message)| DescribedGroup {
             group_id: name.to_string().into(),
             error_code: code.into(),
             error_message: message.map(Into::into),
             ..Default::default()
         });
-        if group.error_code == ErrorCode::TopicAuthorizationFailed as i16 {
-            results.end_slice();
-        }
         group.write(&mut results.in_order, call.version());
     }))
 }

@@ -10,7 +10,7 @@ use protocol::messages::streams_group_describe_response::DescribedGroup;
 use protocol::messages::*;
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
-use super::groups::client_info;
+use super::groups::{client_info, shard_to_describe};
 use super::{Call, Handled};
 use crate::auto_topic_creation::StreamsTopicCreation;
 use crate::coordinators::Coordinators;
@@ -81,9 +81,9 @@ pub(crate) fn heartbeat(
     };
     let heartbeat =
         StreamsHeartbeat { request: &request, version: call.version(), size: body.len(), client, create_topics };
-    if shard.streams_heartbeat(heartbeat, &world, token, world.now) {
-        coordinators.streams_rebalances += 1;
-    }
+    let (is_rebalance, response_bytes) = shard.streams_heartbeat(heartbeat, &world, token, world.now);
+    coordinators.streams_rebalances += u64::from(is_rebalance);
+    gateway.count_later_encoding(response_bytes);
     if request.member_epoch == member_epoch::LEAVE {
         gateway.note_departure(call.cx, &request.group_id, &request.member_id, None, world.now);
     }
@@ -163,9 +163,12 @@ pub(crate) fn describe(
             let denied = failed(name, ErrorCode::GroupAuthorizationFailed, None);
             return denied.write(&mut results.in_order, call.version());
         }
-        let found = match is_known.and_then(|()| coordinators.group_shard(name, &world)) {
+        let found = match is_known
+            .map_err(|code| (code, None))
+            .and_then(|()| shard_to_describe(call, name, coordinators, results))
+        {
             _ if name.is_empty() && is_known.is_ok() => Err((ErrorCode::InvalidGroupId, None)),
-            Err(code) => Err((code, None)),
+            Err(refusal) => Err(refusal),
             Ok(shard) => shard.describe_streams(name, &world).ok_or_else(|| {
                 let problem = if shard.has_group(name) { "is not a streams group" } else { "not found" };
                 (ErrorCode::GroupIdNotFound, Some(format!("Group {name} {problem}.")))
@@ -174,7 +177,6 @@ pub(crate) fn describe(
         let group = match found {
             Err((code, message)) => failed(name, code, message),
             Ok(group) if !may_see(&group) => {
-                results.end_slice();
                 let message = "The described group uses topics that the client is not authorized to describe.";
                 failed(name, ErrorCode::TopicAuthorizationFailed, Some(message.to_owned()))
             }

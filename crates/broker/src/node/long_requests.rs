@@ -46,13 +46,14 @@ impl Node {
         }
         let mut response = LongResponse::new(cx, body, list);
         first.map_or(Ok(()), |slice| response.add(slice))?;
+        self.long_responses.count_work(&mut response, now.mono_ms);
         self.requeue(response, now);
         Ok(Reply::Later)
     }
 
     /// Advances one long response by one step.
     pub(super) fn drive_long_responses(&mut self, now: Now) {
-        let Some(mut response) = self.long_responses.take_next() else { return };
+        let Some(mut response) = self.long_responses.take_next(now.mono_ms) else { return };
         let to = response.cx.reply;
         if to.to.conn().is_some_and(|conn| !self.gateway.is_open(conn)) {
             return self.reply(to, Reply::Nothing);
@@ -65,6 +66,7 @@ impl Node {
             if let Err(error) = added {
                 return self.finish(to, Err(error));
             }
+            self.long_responses.count_work(&mut response, now.mono_ms);
         }
         match response.assemble() {
             Some(frame) => self.reply(to, Reply::frame(frame)),

@@ -196,6 +196,6 @@ mod tests {
         assert_eq!((0..99).filter(|operation| queue.cancel(*operation)).count(), 97);
         queue.end_step(running[1].turn);
         assert_eq!(queue.begin_step().map(|step| step.operation), Some(99));
-        assert!(queue.reads.is_empty() && queue.canceled == 0);
+        assert!(queue.reads.first().is_none() && queue.canceled == 0);
     }
 }

@@ -114,6 +114,31 @@ fn a_client_retries_while_its_large_writes_are_not_committed() {
 }
 
 #[test]
+fn a_client_pauses_after_describing_a_large_group_and_a_huge_one_is_refused() {
+    let (mut cluster, _) = small_node();
+    let join = |cluster: &mut Cluster, member: usize| {
+        let subscribed_topic_names = Some((0..100).map(|number| format!("{member}-{number:<30000}").into()).collect());
+        let member_id = member.to_string().into();
+        let request = ConsumerGroupHeartbeatRequest { subscribed_topic_names, member_id, ..joining("g") };
+        assert_eq!(cluster.consumer_heartbeat(&request).0, ErrorCode::None);
+        cluster.run(100);
+    };
+    let describing = |times| ConsumerGroupDescribeRequest { group_ids: vec!["g".into(); times], ..Default::default() };
+    join(&mut cluster, 0);
+    let conn = cluster.send(1, ApiKey::ConsumerGroupDescribe, 1, &describing(2));
+    cluster.run(50);
+    assert!(!cluster.has_answer(conn));
+    cluster.run(1_000);
+    assert!(cluster.has_answer(conn));
+
+    cluster.reconnect_from(1);
+    (1..6).for_each(|member| join(&mut cluster, member));
+    let response = cluster.ask(1, ApiKey::ConsumerGroupDescribe, 1, &describing(1));
+    let (_, response) = decode_response::<ConsumerGroupDescribeRequest<'_>>(&response, 1).unwrap();
+    assert!(response.groups[0].error_message.as_ref().is_some_and(|why| why.contains("over 16 MiB")));
+}
+
+#[test]
 fn deletions_of_groups_count_as_uncommitted_writes() {
     let (mut cluster, _) = small_node();
     let mut names: Vec<String> = (0..300).map(|number| format!("{number:<1000}")).collect();

@@ -50,7 +50,7 @@ impl Cluster {
         self.settle();
     }
 
-    fn has_answer(&self, conn: ConnId) -> bool {
+    pub(super) fn has_answer(&self, conn: ConnId) -> bool {
         self.answers.get(&conn).is_some_and(|answers| !answers.is_empty())
     }
 

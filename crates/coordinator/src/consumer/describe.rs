@@ -9,6 +9,7 @@ use protocol::wire::Uuid;
 use super::group::{ConsumerGroup, ConsumerMember};
 use crate::cluster::ClusterView;
 use crate::config::GroupConfig;
+use crate::events::ClientInfo;
 
 impl ConsumerGroup {
     pub fn describe(&self, cluster: &dyn ClusterView, config: &GroupConfig) -> DescribedGroup<'static> {
@@ -28,6 +29,20 @@ impl ConsumerGroup {
             ..Default::default()
         }
     }
+
+    /// Calls `visit` with each topic that a member reads, the member's partitions of it and the member's client.
+    pub fn for_each_input(&self, cluster: &dyn ClusterView, mut visit: impl FnMut(&str, &[i32], &ClientInfo)) {
+        for member in self.members.values() {
+            for topic in current_assignment(member, cluster).topic_partitions {
+                visit(&topic.topic_name, &topic.partitions, &member.info.client);
+            }
+        }
+    }
+}
+
+fn current_assignment(member: &ConsumerMember, cluster: &dyn ClusterView) -> Assignment<'static> {
+    let owned = member.current.assigned.iter().chain(&member.current.revoking);
+    assignment(owned.map(|(topic, partitions)| (*topic, partitions.keys().copied())), cluster)
 }
 
 fn describe_member(
@@ -37,7 +52,6 @@ fn describe_member(
     cluster: &dyn ClusterView,
 ) -> Member<'static> {
     let (info, current) = (&member.info, &member.current);
-    let owned = current.assigned.iter().chain(&current.revoking);
     Member {
         member_id: id.to_owned().into(),
         instance_id: info.instance.clone().map(Into::into),
@@ -47,7 +61,7 @@ fn describe_member(
         client_host: info.client.client_host.clone().into(),
         subscribed_topic_names: info.topics.iter().map(|topic| topic.clone().into()).collect(),
         subscribed_topic_regex: Some(info.regex.clone().into()),
-        assignment: assignment(owned.map(|(topic, partitions)| (*topic, partitions.keys().copied())), cluster),
+        assignment: current_assignment(member, cluster),
         target_assignment: target,
         member_type: if info.classic.is_some() { member_type::CLASSIC } else { member_type::CONSUMER },
         ..Default::default()

@@ -278,7 +278,7 @@ impl Shard for GroupShard {
         });
         let changes = of_members.chain(offsets.changed.take());
         let measure = |id: &str| {
-            groups.get(id).map_or(0, |group| GROUP_BYTES + 4 * id.len() + group.bytes()) + offsets.bytes_of(id)
+            (groups.get(id).map_or(0, |group| GROUP_BYTES + 4 * id.len() + group.bytes()), offsets.bytes_of(id))
         };
         changes.filter_map(|(id, bytes)| measurements.update(&id, bytes, || measure(&id))).collect()
     }

@@ -12,6 +12,11 @@ use crate::group::Group;
 const ASSIGNED_MAX: usize = 10_000;
 
 impl GroupShard {
+    /// Returns the memory of a group without its offsets. A description takes work and memory in proportion to it.
+    pub fn member_bytes(&self, id: &str) -> usize {
+        self.measurements.member_bytes_of(id)
+    }
+
     /// Returns the partitions that have a committed offset or an assigned member. It adds the entries that it has read to `work`.
     pub fn positions(
         &self,
@@ -29,15 +34,13 @@ impl GroupShard {
                 out.entry((topic.to_owned(), *partition)).or_default().owner = Some(owner);
             }
         };
-        for member in self.describe_consumer(id, cluster).iter().flat_map(|group| &group.members) {
-            for topic in &member.assignment.topic_partitions {
-                assign(&topic.topic_name, &topic.partitions, &member.client_id, &member.client_host);
-            }
-        }
-        if let Some(Group::Streams(group)) = self.groups.get(id) {
-            group.for_each_input(cluster, |topic, partitions, owner| {
-                assign(topic, partitions, &owner.client_id, &owner.client_host);
-            });
+        let of_owner = |topic: &str, partitions: &[i32], owner: &ClientInfo| {
+            assign(topic, partitions, &owner.client_id, &owner.client_host);
+        };
+        match self.groups.get(id) {
+            Some(Group::Consumer(group)) => group.for_each_input(cluster, of_owner),
+            Some(Group::Streams(group)) => group.for_each_input(cluster, of_owner),
+            _ => {}
         }
         let classic = self.describe(id);
         for member in classic.members.iter().filter(|_| classic.protocol_type == CONSUMER_PROTOCOL) {

@@ -18,14 +18,14 @@ use crate::records::Record;
 use crate::streams::{self, Change, StreamsGroup, StreamsHeartbeat};
 
 impl GroupShard {
-    /// Returns whether a member that joins or stays has bumped the group epoch.
+    /// Returns whether a member that joins or stays has bumped the group epoch, and about how many bytes the response has.
     pub fn streams_heartbeat(
         &mut self,
         mut heartbeat: StreamsHeartbeat<'_>,
         cluster: &dyn ClusterView,
         token: Token,
         now: Now,
-    ) -> bool {
+    ) -> (bool, usize) {
         let request = heartbeat.request;
         let epoch_before = self.streams_epoch(&request.group_id);
         let mut records = Vec::new();
@@ -42,8 +42,10 @@ impl GroupShard {
             error_message: (!message.is_empty()).then(|| streams::bounded(message).into()),
             ..Default::default()
         });
-        self.cx.respond_when_committed(&request.group_id, token, Response::StreamsHeartbeat(Box::new(response)));
-        request.member_epoch >= 0 && self.streams_epoch(&request.group_id) != epoch_before
+        let response = Response::StreamsHeartbeat(Box::new(response));
+        let bytes = response.assignment_bytes();
+        self.cx.respond_when_committed(&request.group_id, token, response);
+        (request.member_epoch >= 0 && self.streams_epoch(&request.group_id) != epoch_before, bytes)
     }
 
     fn streams_epoch(&self, id: &str) -> Option<i32> {

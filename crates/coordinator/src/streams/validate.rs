@@ -20,6 +20,8 @@ use crate::events::ClientInfo;
 // of tasks or task offsets 100,000 entries. Kafka limits only the size of the request and of the records that it writes.
 const HEARTBEAT_BYTES_MAX: usize = 8 << 20;
 const SUBTOPOLOGY_ID_BYTES_MAX: usize = 255;
+// DIFFERS: the host of an endpoint has at most 255 bytes, because every member gets all hosts. Kafka allows 32,767.
+const HOST_BYTES_MAX: usize = 255;
 const TAGS_BYTES_MAX: usize = 64 << 10;
 
 fn invalid<T>(message: impl Into<String>) -> Result<T, Refusal> {
@@ -103,6 +105,9 @@ fn validate_sizes(request: &StreamsGroupHeartbeatRequest<'_>, size: usize) -> Re
         .chain(offsets.into_iter().flatten().map(|offset| &offset.subtopology_id));
     if ids.any(|id| id.len() > SUBTOPOLOGY_ID_BYTES_MAX) {
         return invalid(format!("A subtopology id is longer than {SUBTOPOLOGY_ID_BYTES_MAX} bytes."));
+    }
+    if request.user_endpoint.as_ref().is_some_and(|endpoint| endpoint.host.len() > HOST_BYTES_MAX) {
+        return invalid(format!("The endpoint's host is longer than {HOST_BYTES_MAX} bytes."));
     }
     let tags = request.client_tags.iter().flatten().map(|tag| tag.key.len() + tag.value.len());
     if tags.sum::<usize>() > TAGS_BYTES_MAX {

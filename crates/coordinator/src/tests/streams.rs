@@ -254,7 +254,10 @@ fn a_member_cannot_join_between_the_tombstones_of_its_group_and_their_commit() {
 #[test]
 fn endpoints_that_wait_for_a_commit_count_for_their_sender() {
     let mut b = streams_harness(0);
-    let user_endpoint = Some(Endpoint { host: "h".repeat(10_000).into(), ..Default::default() });
+    let user_endpoint = Some(Endpoint { host: "h".repeat(255).into(), ..Default::default() });
+    for id in 0..30 {
+        b.ask_streams(&Request { user_endpoint: user_endpoint.clone(), ..Thread::new(&id.to_string(), "p").request() });
+    }
     let mut thread = Thread::new("a", "a");
     thread.receive(&b.ask_streams(&Request { user_endpoint: user_endpoint.clone(), ..thread.request() }));
     b.send_streams(&Thread::new("b", "b").request());
