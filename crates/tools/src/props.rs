@@ -47,6 +47,15 @@ impl Props {
             .transpose()
     }
 
+    /// Reads a client's setting. Kafka's clients refuse other words than true and false.
+    pub fn strict_bool(&self, key: &str) -> Result<Option<bool>, String> {
+        let Some(text) = self.get(key) else { return Ok(None) };
+        let wrong =
+            |_| format!("Invalid value {text} for configuration {key}: Expected value to be either true or false");
+        text.to_ascii_lowercase().parse().map(Some).map_err(wrong)
+    }
+
+    /// Reads a setting of a formatter or a reader, for which every other word than true means false.
     pub fn bool(&self, key: &str, default: bool) -> bool {
         self.get(key).map_or(default, |text| text.trim().eq_ignore_ascii_case("true"))
     }

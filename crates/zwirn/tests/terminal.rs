@@ -267,6 +267,56 @@ fn a_timeout_without_a_coordinator_is_a_failure() {
 }
 
 #[test]
+fn the_console_tools_apply_or_refuse_their_properties() {
+    let user = User::new("console-properties", "");
+    user.expect("produce t", "a\nb\n", 0, "");
+    let consume = |property: &str| format!("console-consumer --topic t --max-messages 2 --command-property {property}");
+    user.expect(&consume("auto.offset.reset=by_duration:PT1H"), "", 0, "a\nb\n");
+    user.expect(&consume("auto.offset.reset=Earliest"), "", 1, "Invalid value Earliest");
+    user.expect(&consume("enable.auto.commit=yes"), "", 1, "Invalid value yes");
+    let conflict = "console-producer --topic t --command-property enable.idempotence=true --command-property acks=1";
+    user.expect(conflict, "c\n", 1, "needs acks=all");
+    let misspelt =
+        "console-consumer --topic u --partition 0 --timeout-ms 300 --command-property allow.auto.create.topics=false";
+    user.expect(misspelt, "", 0, "TimeoutException");
+    assert!(user.run_words(&["topics", "--list"], "").1.lines().all(|topic| topic != "u"));
+}
+
+#[test]
+fn a_console_consumer_without_a_group_keeps_its_position_in_a_rebalance_but_not_in_a_new_topic() {
+    use std::io::BufRead;
+
+    let user = User::new("own-positions", "auto.create.topics.enable=false\n");
+    user.expect("topics --create --topic t", "", 0, "");
+    user.expect("produce t", "a\nb\n", 0, "");
+    let (reader, writer) = std::io::pipe().unwrap();
+    let line = "console-consumer --topic t --from-beginning --max-messages 7 --timeout-ms 120000 \
+                --command-property heartbeat.interval.ms=100";
+    std::thread::scope(|scope| {
+        scope.spawn(|| user.run_into(&line.split(' ').collect::<Vec<_>>(), "", writer.into()));
+        let mut lines = std::io::BufReader::new(reader).lines().map(Result::unwrap);
+        let mut next = |count: usize| lines.by_ref().take(count).collect::<String>();
+        assert_eq!(next(2), "ab");
+        let listed = user.run_words(&["consumer-groups", "--list"], "").1;
+        // A second member begins a rebalance. It subscribes to another topic, so the first one keeps its partition.
+        user.expect("topics --create --topic u", "", 0, "");
+        user.expect("produce u", "u\n", 0, "");
+        user.expect(
+            &format!("console-consumer --topic u --from-beginning --max-messages 1 --group {}", listed.trim()),
+            "",
+            0,
+            "u\n",
+        );
+        user.expect("produce t", "c\n", 0, "");
+        assert_eq!(next(1), "c");
+        user.expect("topics --delete --topic t", "", 0, "");
+        user.expect("topics --create --topic t", "", 0, "");
+        user.expect("produce t", "d\ne\nf\ng\n", 0, "");
+        assert_eq!(next(4), "defg");
+    });
+}
+
+#[test]
 fn a_piped_config_names_its_cluster() {
     let (user, other) = (User::new("piped-config", ""), User::new("piped-config-other", ""));
     other.expect("produce elsewhere", "a\n", 0, "");

@@ -16,6 +16,7 @@ use protocol::wire::Uuid;
 use super::metadata::Topics;
 use super::read_epochs::ReadEpochs;
 use super::{Answer, Client, ClientError, Target};
+use crate::terminal::wall_ms;
 
 pub const LATEST: i64 = list_offsets_timestamp::LATEST;
 pub const EARLIEST: i64 = list_offsets_timestamp::EARLIEST;
@@ -28,6 +29,10 @@ pub type TopicPartition = (String, i32);
 pub enum Reset {
     Earliest,
     Latest,
+    /// The first record that is at most this old.
+    ByDuration {
+        ms: i64,
+    },
     None,
 }
 
@@ -74,6 +79,10 @@ pub struct Consumer {
     config: FetchConfig,
     /// The next offset of each partition, or `None` until it has been looked up.
     positions: BTreeMap<TopicPartition, Option<i64>>,
+    /// The positions that the latest [`Consumer::unassign_all`] has ended.
+    revoked: BTreeMap<TopicPartition, i64>,
+    /// The ids of the topics to which the positions refer.
+    topic_ids: BTreeMap<String, Uuid>,
     /// The high watermarks in the latest responses.
     ends: BTreeMap<TopicPartition, i64>,
     epochs: BTreeMap<TopicPartition, ReadEpochs>,
@@ -88,6 +97,8 @@ impl Consumer {
             client,
             config,
             positions: BTreeMap::new(),
+            revoked: BTreeMap::new(),
+            topic_ids: BTreeMap::new(),
             ends: BTreeMap::new(),
             epochs: BTreeMap::new(),
             truncations: Vec::new(),
@@ -107,7 +118,12 @@ impl Consumer {
 
     /// Stops reading all partitions.
     pub fn unassign_all(&mut self) {
+        self.revoked.extend(self.positions());
         self.positions.clear();
+    }
+
+    pub fn take_revoked(&mut self) -> BTreeMap<TopicPartition, i64> {
+        std::mem::take(&mut self.revoked)
     }
 
     pub fn position(&self, key: &TopicPartition) -> Option<i64> {
@@ -154,6 +170,7 @@ impl Consumer {
 
     /// Fetches once from every leader and hands each record to `take` until it returns false.
     pub fn poll(&mut self, wait: Duration, mut take: impl FnMut(&Message<'_>) -> bool) -> Result<(), ClientError> {
+        self.restart_replaced_topics();
         self.find_positions()?;
         let mut by_leader: BTreeMap<i32, Vec<(TopicPartition, i64)>> = BTreeMap::new();
         let mut leaderless = BTreeSet::new();
@@ -176,6 +193,24 @@ impl Consumer {
             self.refresh(leaderless);
         }
         Ok(())
+    }
+
+    // DIFFERS: the tools' consumers read a topic that was deleted and created again from its start. Kafka's continue at the old
+    // offsets if those exist, and so skip records.
+    fn restart_replaced_topics(&mut self) {
+        let mut ids = BTreeMap::new();
+        for ((topic, _), position) in &mut self.positions {
+            let before = self.topic_ids.get(topic).copied();
+            let now = self.client.metadata.topics.get(topic).map(|known| known.id).filter(|id| *id != Uuid::ZERO);
+            if before.zip(now).is_some_and(|(before, now)| before != now) {
+                self.client.warn(&format!("The topic {topic} was created again, so it is read from its start."));
+                *position = Some(0);
+            }
+            if let Some(id) = now.or(before).filter(|_| !ids.contains_key(topic)) {
+                ids.insert(topic.clone(), id);
+            }
+        }
+        self.topic_ids = ids;
     }
 
     fn refresh(&mut self, topics: BTreeSet<String>) {
@@ -374,9 +409,22 @@ impl Consumer {
         if missing.is_empty() {
             return Ok(());
         }
-        let timestamp = if self.config.reset == Reset::Earliest { EARLIEST } else { LATEST };
-        let wanted: Vec<(TopicPartition, i64)> = missing.into_iter().map(|key| (key, timestamp)).collect();
-        for (key, result) in self.client.offsets_within(&wanted, self.config.read_committed, POSITION_WAIT) {
+        let mut look_up = |timestamp: i64| {
+            let wanted: Vec<(TopicPartition, i64)> = missing.iter().map(|key| (key.clone(), timestamp)).collect();
+            self.client.offsets_within(&wanted, self.config.read_committed, POSITION_WAIT)
+        };
+        let mut results = look_up(if self.config.reset == Reset::Earliest { EARLIEST } else { LATEST });
+        // A partition without such a record begins at its end, which is asked first so that no record arrives in between.
+        if let Reset::ByDuration { ms } = self.config.reset {
+            let (ends, mut by_time) = (results, look_up(wall_ms().saturating_sub(ms).max(0)));
+            results = (ends.into_iter())
+                .filter_map(|(key, end)| {
+                    let first = by_time.remove(&key)?;
+                    Some((key, first.and_then(|first| if first.offset < 0 { end } else { Ok(first) })))
+                })
+                .collect();
+        }
+        for (key, result) in results {
             match result {
                 Ok(found) => {
                     self.positions.insert(key, Some(found.offset));

@@ -28,6 +28,8 @@ const ANSWER: Duration = Duration::from_secs(10);
 #[derive(Clone, Debug)]
 pub struct MemberConfig {
     pub group: String,
+    /// The group's id is generated, so nobody else reads the member's partitions during a rebalance.
+    pub is_only_member: bool,
     pub instance_id: Option<String>,
     pub session_timeout_ms: i32,
     pub rebalance_timeout_ms: i32,
@@ -342,7 +344,7 @@ impl ClassicMember {
             }
         }
         let assigned = decode_assignment(&response.assignment);
-        take_over(&self.config.group, &assigned, consumer)?;
+        take_over(&self.config, &assigned, consumer)?;
         self.state = State::Stable;
         let now = Instant::now();
         self.next_heartbeat = now + self.config.heartbeat;
@@ -455,16 +457,25 @@ impl ClassicMember {
 }
 
 /// Assigns the partitions at the group's committed offsets.
-pub fn take_over(group: &str, assigned: &[TopicPartition], consumer: &mut Consumer) -> Result<(), ClientError> {
+// DIFFERS: a console consumer without a group continues at its own positions after a rebalance. Kafka's applies auto.offset.reset
+// again, and so skips or repeats records.
+pub fn take_over(
+    config: &MemberConfig,
+    assigned: &[TopicPartition],
+    consumer: &mut Consumer,
+) -> Result<(), ClientError> {
     if assigned.is_empty() {
+        consumer.take_revoked();
         return Ok(());
     }
     let names: BTreeSet<&str> = assigned.iter().map(|key| key.0.as_str()).collect();
     let names: Vec<&str> = names.into_iter().collect();
     consumer.client.refresh("metadata", Topics::Named(&names), false)?;
-    let committed = consumer.client.committed(group, Some(assigned))?;
+    let committed = consumer.client.committed(&config.group, Some(assigned))?;
+    let own = consumer.take_revoked();
     for key in assigned {
-        let offset = committed.get(key).map(|found| found.offset);
+        let own = own.get(key).copied().filter(|_| config.is_only_member);
+        let offset = own.or(committed.get(key).map(|found| found.offset));
         if offset.is_none() && consumer.reset() == Reset::None {
             let message = format!("Undefined offset with no reset policy for partitions: [{}-{}]", key.0, key.1);
             return Err(ClientError::Server { code: ErrorCode::OffsetOutOfRange, message });

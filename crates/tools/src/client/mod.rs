@@ -408,7 +408,11 @@ impl Client {
             if error.is_http_response() {
                 return self.warn(&format!("Node {id} ({}) is not a broker: {HTTP_RESPONSE}.", shown(address)));
             }
-            let message = format!("Connection to node {id} ({}) failed authentication due to: {error}", shown(address));
+            let has_login = settings.security.tls.is_some()
+                || settings.security.login.is_some()
+                || settings.security.external.is_some();
+            let what = if has_login || !error.is_transient() { "failed authentication due to" } else { "failed" };
+            let message = format!("Connection to node {id} ({}) {what}: {error}", shown(address));
             match error.is_transient() {
                 true => self.warn(&message),
                 false => self.log("ERROR", &message, NETWORK_CLIENT),

@@ -215,7 +215,7 @@ impl NewMember {
         }
         let added: Vec<TopicPartition> = wanted.difference(&self.owned).cloned().collect();
         if !added.is_empty() {
-            take_over(&self.config.group, &added, consumer)?;
+            take_over(&self.config, &added, consumer)?;
         }
         self.owned = wanted;
         self.target = None;

@@ -246,7 +246,7 @@ impl Run {
             TopicSelection::Partition(topic, ..) | TopicSelection::Topic(topic) => {
                 let watched = self.member.iter().flat_map(Member::watched).filter(|other| other != topic);
                 let names: Vec<&str> = [topic.as_str()].into_iter().chain(watched).collect();
-                self.consumer.client.refresh_once(Topics::Named(&names), true)
+                self.consumer.client.refresh_once(Topics::Named(&names), self.options.creates_topic)
             }
             TopicSelection::Matching(_) => self.consumer.client.refresh_once(Topics::All, false),
         };
@@ -267,7 +267,11 @@ impl Run {
         for (name, topic) in &self.consumer.client.metadata.topics {
             match &self.options.wanted {
                 TopicSelection::Partition(wanted, ..) | TopicSelection::Topic(wanted) if wanted != name => continue,
-                TopicSelection::Matching(regex) if !regex.is_match(name) || topic.internal => continue,
+                TopicSelection::Matching(regex)
+                    if !regex.is_match(name) || (topic.internal && self.options.excludes_internal) =>
+                {
+                    continue;
+                }
                 _ => {}
             }
             use protocol::error::ErrorCode;

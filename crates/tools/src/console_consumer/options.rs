@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use metadata::config::OffsetReset;
 use regex_lite::Regex;
 
 use super::formatter::Formatter;
@@ -69,6 +70,8 @@ pub enum TopicSelection {
 pub struct Options {
     pub wanted: TopicSelection,
     pub fetch: FetchConfig,
+    pub creates_topic: bool,
+    pub excludes_internal: bool,
     pub formatter: Formatter,
     pub max_messages: Option<u64>,
     pub timeout: Option<Duration>,
@@ -120,7 +123,9 @@ impl Options {
         Ok(Options {
             is_native: parsed.is_native,
             wanted,
-            fetch: FetchConfig { read_committed, reset, ..Default::default() },
+            fetch: FetchConfig { read_committed, reset, ..fetch_config(&props).map_err(Stop::Message)? },
+            creates_topic: flag_of(&props, "allow.auto.create.topics", true)?,
+            excludes_internal: flag_of(&props, "exclude.internal.topics", true)?,
             formatter,
             max_messages: max.and_then(|max| u64::try_from(max).ok()),
             timeout: timeout.and_then(|ms| u64::try_from(ms).ok()).map(Duration::from_millis),
@@ -156,6 +161,24 @@ impl Options {
     }
 }
 
+fn flag_of(props: &Props, key: &str, default: bool) -> Result<bool, Stop> {
+    Ok(props.strict_bool(key).map_err(Stop::Message)?.unwrap_or(default))
+}
+
+fn fetch_config(props: &Props) -> Result<FetchConfig, String> {
+    let default = FetchConfig::default();
+    let int =
+        |key: &str| Ok::<_, String>(props.number::<u32>(key, "INT")?.map(|n| i32::try_from(n).unwrap_or(i32::MAX)));
+    Ok(FetchConfig {
+        max_wait: props.number("fetch.max.wait.ms", "INT")?.map_or(default.max_wait, Duration::from_millis),
+        min_bytes: int("fetch.min.bytes")?.unwrap_or(default.min_bytes),
+        max_bytes: int("fetch.max.bytes")?.unwrap_or(default.max_bytes),
+        partition_max_bytes: int("max.partition.fetch.bytes")?.unwrap_or(default.partition_max_bytes),
+        check_crcs: props.strict_bool("check.crcs")?.unwrap_or(default.check_crcs),
+        ..default
+    })
+}
+
 /// Uses Kafka's defaults. A generated group does not commit, since its offsets would never be read.
 pub fn member_config(group: Option<&str>, props: &Props) -> Result<MemberConfig, Stop> {
     let int = |key: &str, default: i32| {
@@ -165,13 +188,14 @@ pub fn member_config(group: Option<&str>, props: &Props) -> Result<MemberConfig,
         let given = props.number::<u64>(key, "INT").map_err(Stop::Message)?;
         Ok::<_, Stop>(Duration::from_millis(given.unwrap_or(default)))
     };
-    let commits = props.bool("enable.auto.commit", group.is_some());
+    let commits = flag_of(props, "enable.auto.commit", group.is_some())?;
     let interval = ms("auto.commit.interval.ms", 5_000)?;
     Ok(MemberConfig {
         group: match group {
             Some(group) => group.to_owned(),
             None => format!("console-consumer-{}", rng().u32(0..100_000)),
         },
+        is_only_member: group.is_none(),
         instance_id: props.get("group.instance.id").map(str::to_owned),
         session_timeout_ms: int("session.timeout.ms", 45_000)?,
         rebalance_timeout_ms: int("max.poll.interval.ms", 300_000)?,
@@ -229,10 +253,18 @@ fn start(parsed: &Parsed, props: &Props) -> Result<(Reset, Option<i64>), Stop> {
             "Can't simultaneously specify --from-beginning and 'auto.offset.reset={other}', please remove one option"
         )));
     }
-    let reset = match (beginning, configured) {
-        (true, _) | (_, Some("earliest")) => Reset::Earliest,
-        (_, Some("none")) => Reset::None,
-        _ => Reset::Latest,
+    let reset = match (configured, configured.and_then(OffsetReset::parse)) {
+        (None, _) if beginning => Reset::Earliest,
+        (None, _) | (_, Some(OffsetReset::Latest)) => Reset::Latest,
+        (_, Some(OffsetReset::Earliest)) => Reset::Earliest,
+        (_, Some(OffsetReset::ByDuration { ms })) => Reset::ByDuration { ms },
+        (Some("none"), _) => Reset::None,
+        (Some(other), None) => {
+            return Err(Stop::Message(format!(
+                "Invalid value {other} for configuration auto.offset.reset: The value must be either 'earliest', 'latest', \
+                 'none' or of the format 'by_duration:<PnDTnHnMn.nS>'."
+            )));
+        }
     };
     let Some(text) = parsed.get("offset")? else { return Ok((reset, None)) };
     match text.to_ascii_lowercase().as_str() {

@@ -167,7 +167,17 @@ pub fn producer_config(props: &Props) -> Result<Config, String> {
     })?;
     // As in Kafka's producer, idempotence is on unless another setting conflicts with it.
     let possible = config.acks == -1 && config.retries > 0 && config.in_flight_max <= 5;
-    config.idempotence = props.bool("enable.idempotence", true) && possible;
+    let wanted = props.strict_bool("enable.idempotence")?;
+    if wanted == Some(true) && !possible {
+        let needs = "acks=all, retries above 0 and at most 5 max.in.flight.requests.per.connection";
+        return Err(format!("enable.idempotence=true needs {needs}."));
+    }
+    config.idempotence = possible && wanted != Some(false);
+    if let Some(class) = props.get("partitioner.class").filter(|class| !class.is_empty()) {
+        return Err(format!(
+            "Invalid value {class} for configuration partitioner.class: Zwirn cannot load Java classes"
+        ));
+    }
     config.in_flight_max = config.in_flight_max.max(1);
     ms("transaction.timeout.ms", &mut config.transaction_timeout)?;
     config.transactional_id = props.get("transactional.id").map(str::to_owned);

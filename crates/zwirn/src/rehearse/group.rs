@@ -66,6 +66,7 @@ impl Group {
 fn read(settings: Settings, topic: String, stop: &AtomicBool, count: &AtomicU64) -> ReadReport {
     let member = MemberConfig {
         group: GROUP.to_owned(),
+        is_only_member: false,
         instance_id: None,
         session_timeout_ms: SESSION_MS,
         rebalance_timeout_ms: SESSION_MS,

@@ -79,8 +79,8 @@ impl ShareConfig {
             max_bytes: int("fetch.max.bytes", 50 << 20, 0)?,
             max_records: int("max.poll.records", 500, 1)?,
             is_record_limit,
-            check_crcs: props.bool("check.crcs", true),
-            creates_topic: props.bool("allow.auto.create.topics", true),
+            check_crcs: props.strict_bool("check.crcs")?.unwrap_or(true),
+            creates_topic: props.strict_bool("allow.auto.create.topics")?.unwrap_or(true),
         })
     }
 }
