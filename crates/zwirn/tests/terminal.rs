@@ -317,6 +317,27 @@ fn a_console_consumer_without_a_group_keeps_its_position_in_a_rebalance_but_not_
 }
 
 #[test]
+fn a_console_consumer_commits_no_old_position_for_a_new_topic() {
+    let user = User::new("stale-commit", "auto.create.topics.enable=false\n");
+    let fill = || {
+        user.expect("topics --create --topic t", "", 0, "");
+        user.expect("produce t", &format!("{:1000}\n", 0).repeat(400), 0, "");
+    };
+    fill();
+    let (mut reader, writer) = std::io::pipe().unwrap();
+    let line = "console-consumer --topic t --group g --from-beginning --max-messages 400";
+    std::thread::scope(|scope| {
+        scope.spawn(|| user.run_into(&line.split(' ').collect::<Vec<_>>(), "", writer.into()));
+        // The consumer's only write blocks until the topic is replaced.
+        reader.read_exact(&mut [0]).unwrap();
+        user.expect("topics --delete --topic t", "", 0, "");
+        fill();
+        reader.read_to_end(&mut Vec::new()).unwrap();
+    });
+    user.expect(&format!("{line} --timeout-ms 60000"), "", 0, "Processed a total of 400");
+}
+
+#[test]
 fn a_piped_config_names_its_cluster() {
     let (user, other) = (User::new("piped-config", ""), User::new("piped-config-other", ""));
     other.expect("produce elsewhere", "a\n", 0, "");

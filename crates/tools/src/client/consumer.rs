@@ -81,8 +81,8 @@ pub struct Consumer {
     positions: BTreeMap<TopicPartition, Option<i64>>,
     /// The positions that the latest [`Consumer::unassign_all`] has ended.
     revoked: BTreeMap<TopicPartition, i64>,
-    /// The ids of the topics to which the positions refer.
-    topic_ids: BTreeMap<String, Uuid>,
+    /// The ids that each topic has had while it was read. A lagging broker can still report an earlier one.
+    topic_ids: BTreeMap<String, Vec<Uuid>>,
     /// The high watermarks in the latest responses.
     ends: BTreeMap<TopicPartition, i64>,
     epochs: BTreeMap<TopicPartition, ReadEpochs>,
@@ -197,20 +197,36 @@ impl Consumer {
 
     // DIFFERS: the tools' consumers read a topic that was deleted and created again from its start. Kafka's continue at the old
     // offsets if those exist, and so skip records.
-    fn restart_replaced_topics(&mut self) {
-        let mut ids = BTreeMap::new();
-        for ((topic, _), position) in &mut self.positions {
-            let before = self.topic_ids.get(topic).copied();
-            let now = self.client.metadata.topics.get(topic).map(|known| known.id).filter(|id| *id != Uuid::ZERO);
-            if before.zip(now).is_some_and(|(before, now)| before != now) {
-                self.client.warn(&format!("The topic {topic} was created again, so it is read from its start."));
-                *position = Some(0);
-            }
-            if let Some(id) = now.or(before).filter(|_| !ids.contains_key(topic)) {
-                ids.insert(topic.clone(), id);
+    pub(super) fn restart_replaced_topics(&mut self) {
+        for (topic, _) in self.positions.keys() {
+            if !self.topic_ids.contains_key(topic) {
+                self.topic_ids.insert(topic.clone(), Vec::new());
             }
         }
-        self.topic_ids = ids;
+        for (topic, ids) in &mut self.topic_ids {
+            let id = self.client.metadata.topics.get(topic).map(|known| known.id);
+            let Some(id) = id.filter(|id| *id != Uuid::ZERO && !ids.contains(id)) else { continue };
+            ids.push(id);
+            if ids.len() > 1 {
+                self.client.warn(&format!("The topic {topic} was created again, so it is read from its start."));
+                self.positions.iter_mut().filter(|(key, _)| key.0 == *topic).for_each(|(_, position)| *position = None);
+                self.revoked.retain(|key, _| key.0 != *topic);
+            }
+        }
+    }
+
+    pub(super) fn is_replaced(&self, topic: &str) -> bool {
+        self.topic_ids.get(topic).is_some_and(|ids| ids.len() > 1)
+    }
+
+    /// Returns the positions without those in a topic that was created again. A commit names its topics, so it would apply to the new one.
+    pub(super) fn positions_to_commit(&mut self) -> BTreeMap<TopicPartition, i64> {
+        let topics: BTreeSet<String> = self.positions().into_keys().map(|key| key.0).collect();
+        if !topics.is_empty() {
+            self.refresh(topics);
+            self.restart_replaced_topics();
+        }
+        self.positions()
     }
 
     fn refresh(&mut self, topics: BTreeSet<String>) {
@@ -409,8 +425,10 @@ impl Consumer {
         if missing.is_empty() {
             return Ok(());
         }
+        let are_replaced: Vec<bool> = missing.iter().map(|key| self.is_replaced(&key.0)).collect();
         let mut look_up = |timestamp: i64| {
-            let wanted: Vec<(TopicPartition, i64)> = missing.iter().map(|key| (key.clone(), timestamp)).collect();
+            let timestamps = are_replaced.iter().map(|is_replaced| if *is_replaced { EARLIEST } else { timestamp });
+            let wanted: Vec<(TopicPartition, i64)> = missing.iter().cloned().zip(timestamps).collect();
             self.client.offsets_within(&wanted, self.config.read_committed, POSITION_WAIT)
         };
         let mut results = look_up(if self.config.reset == Reset::Earliest { EARLIEST } else { LATEST });

@@ -472,11 +472,12 @@ pub fn take_over(
     let names: Vec<&str> = names.into_iter().collect();
     consumer.client.refresh("metadata", Topics::Named(&names), false)?;
     let committed = consumer.client.committed(&config.group, Some(assigned))?;
+    consumer.restart_replaced_topics();
     let own = consumer.take_revoked();
     for key in assigned {
         let own = own.get(key).copied().filter(|_| config.is_only_member);
         let offset = own.or(committed.get(key).map(|found| found.offset));
-        if offset.is_none() && consumer.reset() == Reset::None {
+        if offset.is_none() && consumer.reset() == Reset::None && !consumer.is_replaced(&key.0) {
             let message = format!("Undefined offset with no reset policy for partitions: [{}-{}]", key.0, key.1);
             return Err(ClientError::Server { code: ErrorCode::OffsetOutOfRange, message });
         }
@@ -488,7 +489,7 @@ pub fn take_over(
 /// Commits the current positions. A failure is only a warning, as in Kafka: the next commit retries, and at worst
 /// records are read again after a crash.
 pub fn commit_read(group: &str, by: &Committer<'_>, consumer: &mut Consumer) {
-    let offsets = consumer.positions();
+    let offsets = consumer.positions_to_commit();
     if offsets.is_empty() {
         return;
     }
