@@ -15,7 +15,7 @@ const COPY_BYTES: usize = 8 << 20;
 /// A slice has at least one item. If that makes it larger than this, its client pauses.
 const LARGE_SLICE_BYTES: usize = 1 << 20;
 /// The pause, which includes the slice, is several times as long as the slice.
-const PAUSE_BYTES_PER_MS: usize = 32 << 10;
+const PAUSE_BYTES_PER_MS: usize = 64 << 10;
 /// The handler gets about this many bytes of items for a slice.
 const ITEMS_BYTES: usize = 16 << 10;
 

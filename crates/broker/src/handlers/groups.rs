@@ -445,7 +445,11 @@ pub(super) fn shard_to_describe<'a>(
     let shard = coordinators.group_shard(group, &call.world).map_err(|code| (code, None))?;
     let (bytes, bytes_max) = (shard.member_bytes(group), MemoryBudget::of(call.world.config).described_bytes_max());
     if bytes > bytes_max {
-        let why = format!("The group's members take over {} MiB, which is too much to describe.", bytes_max >> 20);
+        let why = format!(
+            "The members of group {} take over {} MiB, which is too much to describe.",
+            security::abbreviate(group),
+            bytes_max >> 20
+        );
         return Err((ErrorCode::InvalidRequest, Some(why)));
     }
     results.hidden_work += bytes;

@@ -44,6 +44,8 @@ impl GroupShard {
         }
         let classic = self.describe(id);
         for member in classic.members.iter().filter(|_| classic.protocol_type == CONSUMER_PROTOCOL) {
+            // An empty topic takes six bytes, and is decoded even if the assignment then turns out to be malformed.
+            *work += member.member_assignment.len() / 6;
             for topic in read_assignment(&member.member_assignment).iter().flat_map(|all| &all.assigned_partitions) {
                 assign(&topic.topic, &topic.partitions, &member.client_id, &member.client_host);
             }

@@ -145,7 +145,9 @@ impl StreamsGroup {
         if self.members.values().all(|member| member.info.endpoint.is_none()) {
             return Vec::new();
         }
-        let counts = self.topology.as_ref().map(|topology| topology.input_counts(cluster)).unwrap_or_default();
+        // Only a ready topology has passed the limits on its input partitions.
+        let ready = self.topology.as_ref().filter(|_| self.layout().is_some());
+        let counts = ready.map(|topology| topology.input_counts(cluster)).unwrap_or_default();
         let partitions = |tasks: &Tasks, roles: &[Role]| {
             let mut listed = Vec::new();
             for list in roles.iter().flat_map(|role| task_lists(tasks, *role)) {

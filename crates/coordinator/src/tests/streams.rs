@@ -255,23 +255,34 @@ fn a_member_cannot_join_between_the_tombstones_of_its_group_and_their_commit() {
 fn endpoints_that_wait_for_a_commit_count_for_their_sender() {
     let mut b = streams_harness(0);
     let user_endpoint = Some(Endpoint { host: "h".repeat(255).into(), ..Default::default() });
-    for id in 0..30 {
-        b.ask_streams(&Request { user_endpoint: user_endpoint.clone(), ..Thread::new(&id.to_string(), "p").request() });
+    let join =
+        |id: usize| Request { user_endpoint: user_endpoint.clone(), ..Thread::new(&id.to_string(), "p").request() };
+    (0..30).for_each(|id| drop(b.ask_streams(&join(id))));
+    for id in 30..40 {
+        b.send_streams(&join(id));
     }
-    let mut thread = Thread::new("a", "a");
-    thread.receive(&b.ask_streams(&Request { user_endpoint: user_endpoint.clone(), ..thread.request() }));
-    b.send_streams(&Thread::new("b", "b").request());
-    let before = b.shard.uncommitted_bytes_of(0);
-    for _ in 0..10 {
-        b.send_streams(&Request {
-            endpoint_information_epoch: -1,
-            user_endpoint: user_endpoint.clone(),
-            ..thread.request()
-        });
-    }
-    assert!(b.shard.uncommitted_bytes_of(0) - before > 100_000);
+    // Each response lists over 30 hosts, and the records are much smaller.
+    assert!(b.shard.uncommitted_bytes_of(0) > 10 * 30 * 255);
     b.settle();
     assert_eq!(b.shard.uncommitted_bytes_of(0), 0);
+}
+
+#[test]
+fn endpoints_have_no_partitions_while_the_topology_is_not_ready() {
+    let mut b = streams_harness(0);
+    let mut thread = Thread::new("a", "a");
+    let mut listed = |b: &mut Harness| {
+        let user_endpoint = Some(Endpoint { host: "h".into(), ..Default::default() });
+        let response = b.ask_streams(&Request { endpoint_information_epoch: -1, user_endpoint, ..thread.request() });
+        thread.epoch = response.member_epoch;
+        response.partitions_by_user_endpoint.expect("endpoints")[0].active_partitions.len()
+    };
+    assert_eq!(listed(&mut b), 2);
+    // The member keeps its tasks until the next assignment.
+    b.cluster.streams.assignment_interval_ms = 60_000;
+    b.cluster.put(2, "log", 7);
+    b.fail_over();
+    assert_eq!(listed(&mut b), 0);
 }
 
 #[test]

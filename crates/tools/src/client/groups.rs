@@ -308,6 +308,13 @@ impl Client {
         })
     }
 
+    /// Tells the meter of a copy of the topic's name for each partition. A group's members decide how many there are.
+    pub(super) fn admit_copies(&self, topic: &str, partitions: usize) -> Result<(), ClientError> {
+        let Some(meter) = &self.settings.meter else { return Ok(()) };
+        let bytes = partitions * (size_of::<TopicPartition>() + topic.len());
+        meter.admit(ApiKey::DescribeGroups, bytes).map_err(ClientError::OverBudget)
+    }
+
     fn describe_classic_group(&mut self, group: &str) -> Result<GroupDescription, ClientError> {
         let build = |_: i16| DescribeGroupsRequest { groups: vec![group.into()], ..Default::default() };
         let (answer, coordinator) = self.group_call("describeConsumerGroups", group, build, |response| {
@@ -316,11 +323,8 @@ impl Client {
         let response = answer.get()?;
         let found = response.groups.first().ok_or_else(|| incomplete("DescribeGroups"))?;
         outcome(found.error_code, found.error_message.as_deref())?;
-        if let Some(meter) = &self.settings.meter {
-            // The members write their assignments, in which four bytes become a copy of a name.
-            let topics = found.members.iter().flat_map(|member| assigned_topics(&member.member_assignment));
-            let bytes = topics.map(|topic| topic.partitions.len() * (size_of::<TopicPartition>() + topic.topic.len()));
-            meter.admit(ApiKey::DescribeGroups, bytes.sum()).map_err(ClientError::OverBudget)?;
+        for topic in found.members.iter().flat_map(|member| assigned_topics(&member.member_assignment)) {
+            self.admit_copies(&topic.topic, topic.partitions.len())?;
         }
         Ok(GroupDescription {
             group_id: group.to_owned(),

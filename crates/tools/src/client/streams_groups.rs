@@ -92,6 +92,7 @@ impl Client {
             for topic in subtopology.inputs().collect::<BTreeSet<_>>() {
                 let existing =
                     owners.iter().take_while(|(partition, _)| self.metadata.partition(topic, *partition).is_some());
+                self.admit_copies(topic, existing.clone().count())?;
                 existing.for_each(|&(partition, at)| inputs[at].push((topic.to_owned(), partition)));
             }
         }
