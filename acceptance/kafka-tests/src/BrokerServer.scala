@@ -50,6 +50,8 @@ class BrokerServer(val sharedServer: SharedServer) extends KafkaBroker {
 
   override def startup(): Unit = {
     config.dynamicConfig.initialize(None)
+    // That has dropped the changed keys of an earlier run.
+    known = (new Properties, new Properties)
     node.metadata.onImage = followConfigs
     node.start("broker")
     node.lendTo(sharedServer)
