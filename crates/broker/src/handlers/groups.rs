@@ -452,7 +452,10 @@ pub(super) fn shard_to_describe<'a>(
         );
         return Err((ErrorCode::InvalidRequest, Some(why)));
     }
-    results.hidden_work += bytes;
+    // A classic group's description is never withheld, and has all that was copied for it.
+    if !shard.is_classic_group(group) {
+        results.hidden_work += bytes;
+    }
     Ok(shard)
 }
 
