@@ -14,7 +14,7 @@ use crate::limits::{ClientKey, MemoryLedger};
 const COPY_BYTES: usize = 8 << 20;
 /// A slice has at least one item. If that makes it larger than this, its client pauses.
 const LARGE_SLICE_BYTES: usize = 1 << 20;
-/// The pause, which includes the slice, is several times as long as the slice.
+/// The pause begins with the slice, and lasts a millisecond for this much of its work.
 const PAUSE_BYTES_PER_MS: usize = 64 << 10;
 /// The handler gets about this many bytes of items for a slice.
 const ITEMS_BYTES: usize = 16 << 10;
@@ -28,8 +28,6 @@ pub(crate) struct LongResponse {
     pieces: VecDeque<Vec<u8>>,
     last_pieces: Vec<Vec<u8>>,
     bytes: usize,
-    /// The work of the latest slice, until it is counted.
-    last_work: usize,
     /// This is set once all items are answered.
     frame: Option<Vec<u8>>,
 }
@@ -43,14 +41,12 @@ impl LongResponse {
             pieces: VecDeque::new(),
             last_pieces: Vec::new(),
             bytes: 0,
-            last_work: 0,
             frame: None,
         }
     }
 
-    pub fn add(&mut self, slice: ListSlice) -> Result<(), DecodeError> {
-        let ListSlice { head, mut items, mut last_items, end, answered, work } = slice;
-        self.last_work = work;
+    fn add(&mut self, slice: ListSlice) -> Result<(), DecodeError> {
+        let ListSlice { head, mut items, mut last_items, end, answered, .. } = slice;
         // The budget counts their lengths.
         items.shrink_to_fit();
         last_items.shrink_to_fit();
@@ -103,13 +99,15 @@ impl LongResponses {
         self.paused_until_ms.get(&client).copied().unwrap_or(i64::MIN)
     }
 
-    /// Counts the slice that the response has got at `now_ms`.
-    pub fn count_work(&mut self, response: &mut LongResponse, now_ms: i64) {
-        let work = std::mem::take(&mut response.last_work);
+    /// Adds a slice that began at `now_ms`, and pauses the response's client after a large one.
+    pub fn add_slice(&mut self, response: &mut LongResponse, slice: ListSlice, now_ms: i64) -> Result<(), DecodeError> {
+        let work = slice.work;
+        response.add(slice)?;
         if work > LARGE_SLICE_BYTES {
             self.paused_until_ms.retain(|_, until_ms| now_ms < *until_ms);
             self.paused_until_ms.insert(response.cx.client_key(), now_ms + (work / PAUSE_BYTES_PER_MS) as i64);
         }
+        Ok(())
     }
 
     pub fn take_next(&mut self, now_ms: i64) -> Option<LongResponse> {

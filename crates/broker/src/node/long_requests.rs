@@ -45,8 +45,7 @@ impl Node {
             return self.refuse_at_limit(cx, body, Limit::Elements(elements_max), now);
         }
         let mut response = LongResponse::new(cx, body, list);
-        first.map_or(Ok(()), |slice| response.add(slice))?;
-        self.long_responses.count_work(&mut response, now.mono_ms);
+        first.map_or(Ok(()), |slice| self.long_responses.add_slice(&mut response, slice, now.mono_ms))?;
         self.requeue(response, now);
         Ok(Reply::Later)
     }
@@ -60,13 +59,12 @@ impl Node {
         }
         if let Some(body) = response.next_body() {
             let added = match body.and_then(|body| self.dispatch(&response.cx, Payload::from(&body), 0, now)) {
-                Ok(Reply::Slice(slice)) => response.add(*slice),
+                Ok(Reply::Slice(slice)) => self.long_responses.add_slice(&mut response, *slice, now.mono_ms),
                 handled => return self.finish(to, handled),
             };
             if let Err(error) = added {
                 return self.finish(to, Err(error));
             }
-            self.long_responses.count_work(&mut response, now.mono_ms);
         }
         match response.assemble() {
             Some(frame) => self.reply(to, Reply::frame(frame)),

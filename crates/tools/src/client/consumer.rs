@@ -79,7 +79,7 @@ pub struct Consumer {
     config: FetchConfig,
     /// The next offset of each partition, or `None` until it has been looked up.
     positions: BTreeMap<TopicPartition, Option<i64>>,
-    /// The positions that the latest [`Consumer::unassign_all`] has ended.
+    /// The positions that [`Consumer::unassign_all`] has ended since the last assignment.
     revoked: BTreeMap<TopicPartition, i64>,
     /// The ids that each topic has had while it was read. A lagging broker can still report an earlier one.
     topic_ids: BTreeMap<String, Vec<Uuid>>,
