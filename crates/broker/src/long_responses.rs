@@ -7,7 +7,8 @@ use protocol::request_size::RequestList;
 use protocol::wire::DecodeError;
 
 use crate::client_queues::ClientQueues;
-use crate::gateway::{Context, ListSlice};
+use crate::effect::ConnId;
+use crate::gateway::{Context, ListSlice, ReplyTo, UNCOUNTED_BYTES};
 use crate::limits::{ClientKey, MemoryLedger};
 
 /// One turn copies this much of a finished response into its frame.
@@ -65,6 +66,11 @@ impl LongResponse {
         Ok(())
     }
 
+    /// A larger request than [`UNCOUNTED_BYTES`] counts in the share for waiting requests.
+    fn memory_bytes(&self) -> usize {
+        size_of::<LongResponse>() + self.body.len().min(UNCOUNTED_BYTES) + self.bytes
+    }
+
     /// Returns the request's body with only the items for the next slice, unless all are answered.
     pub fn next_body(&mut self) -> Option<Result<Vec<u8>, DecodeError>> {
         self.frame.is_none().then(|| self.list.next_body(&self.body, ITEMS_BYTES))
@@ -99,13 +105,14 @@ impl LongResponses {
         self.paused_until_ms.get(&client).copied().unwrap_or(i64::MIN)
     }
 
-    /// Adds a slice that began at `now_ms`, and pauses the response's client after a large one.
+    /// Adds a slice that began at `now_ms`, and pauses the response's client after a large one. A new request's first slice
+    /// waits for no pause, so it must not prolong one either.
     pub fn add_slice(&mut self, response: &mut LongResponse, slice: ListSlice, now_ms: i64) -> Result<(), DecodeError> {
         let work = slice.work;
         response.add(slice)?;
         if work > LARGE_SLICE_BYTES {
             self.paused_until_ms.retain(|_, until_ms| now_ms < *until_ms);
-            self.paused_until_ms.insert(response.cx.client_key(), now_ms + (work / PAUSE_BYTES_PER_MS) as i64);
+            self.paused_until_ms.entry(response.cx.client_key()).or_insert(now_ms + (work / PAUSE_BYTES_PER_MS) as i64);
         }
         Ok(())
     }
@@ -120,7 +127,7 @@ impl LongResponses {
     /// refused.
     pub fn put(&mut self, response: LongResponse, bytes_max: usize) -> Option<LongResponse> {
         let client = response.cx.client_key();
-        self.memory.add(client, response.bytes);
+        self.memory.add(client, response.memory_bytes());
         self.waiting.update(client, |queue| queue.push_back(response));
         if self.memory.total() <= bytes_max {
             return None;
@@ -129,13 +136,27 @@ impl LongResponses {
         self.take(largest, |queue| (0..queue.len()).max_by_key(|at| queue[*at].bytes))
     }
 
+    /// Drops the responses of a closed connection, and returns their requests.
+    pub fn forget_connection(&mut self, conn: ConnId) -> Vec<ReplyTo> {
+        let mut dropped = Vec::new();
+        self.waiting.retain(|response| {
+            let is_dropped = response.cx.reply.to.conn() == Some(conn);
+            if is_dropped {
+                self.memory.remove(response.cx.client_key(), response.memory_bytes());
+                dropped.push(response.cx.reply);
+            }
+            !is_dropped
+        });
+        dropped
+    }
+
     fn take(
         &mut self,
         client: ClientKey,
         choose: fn(&VecDeque<LongResponse>) -> Option<usize>,
     ) -> Option<LongResponse> {
         let response = self.waiting.update(client, |queue| queue.remove(choose(queue)?))?;
-        self.memory.remove(client, response.bytes);
+        self.memory.remove(client, response.memory_bytes());
         Some(response)
     }
 }

@@ -34,7 +34,7 @@ const ELEMENT_NANOS: u64 = 300;
 /// The time to encode, free and send a byte of a response with many small entries.
 const RESPONSE_BYTE_NANOS: u64 = 3;
 /// A request that takes less memory is never delayed and not counted.
-const UNCOUNTED_BYTES: usize = 32 << 10;
+pub(crate) const UNCOUNTED_BYTES: usize = 32 << 10;
 /// A request that waits for memory is offered again after this time.
 const RETRY_MS: i64 = 20;
 /// A prompt API's request with more elements takes turns with the other long requests.

@@ -47,6 +47,7 @@ use token_logins::TokenLogins;
 
 pub use admission::ConnectionRights;
 pub(crate) use admission::RequestCost;
+pub(crate) use admission::UNCOUNTED_BYTES;
 pub(crate) use client::Client;
 pub use connections::IN_FLIGHT_MAX;
 pub(crate) use held_requests::{HeldRequest, HeldRequests};

@@ -3,8 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use coordinator::ID_BYTES_MAX;
-use coordinator::{CONSUMER, ClientInfo, GroupShard, OffsetTopic, partition_of};
+use coordinator::{CLASSIC, CONSUMER, ClientInfo, GroupShard, ID_BYTES_MAX, OffsetTopic, partition_of};
 use protocol::codec::{Message, encode_all};
 use protocol::enums::{coordinator_type, group_version, member_type};
 use protocol::error::ErrorCode;
@@ -434,16 +433,18 @@ fn has_consumer_groups(call: &Call<'_>, replicas: &Replicas) -> Result<(), Error
     if is_enabled && level >= group_version::CONSUMER_GROUPS { Ok(()) } else { Err(ErrorCode::UnsupportedVersion) }
 }
 
-/// Returns the shard of a group that is about to be described, and counts that work even if the result is withheld.
+/// Returns the shard of a group that is about to be described, and counts that work even if the result is withheld. `kind` is the
+/// type of group that the API describes.
 // DIFFERS: a group whose members take more than 1/16 of the memory budget, or 64 MiB, is not described. Kafka describes any group.
 pub(super) fn shard_to_describe<'a>(
     call: &Call<'_>,
-    group: &str,
+    (kind, group): (&str, &str),
     coordinators: &'a mut Coordinators,
     results: &mut Results,
 ) -> Result<&'a GroupShard, (ErrorCode, Option<String>)> {
     let shard = coordinators.group_shard(group, &call.world).map_err(|code| (code, None))?;
-    let (bytes, bytes_max) = (shard.member_bytes(group), MemoryBudget::of(call.world.config).described_bytes_max());
+    let (bytes, bytes_max) =
+        (shard.member_bytes(kind, group), MemoryBudget::of(call.world.config).described_bytes_max());
     if bytes > bytes_max {
         let why = format!(
             "The members of group {} take over {} MiB, which is too much to describe.",
@@ -453,7 +454,7 @@ pub(super) fn shard_to_describe<'a>(
         return Err((ErrorCode::InvalidRequest, Some(why)));
     }
     // A classic group's description is never withheld, and has all that was copied for it.
-    if !shard.is_classic_group(group) {
+    if kind != CLASSIC {
         results.hidden_work += bytes;
     }
     Ok(shard)
@@ -480,8 +481,9 @@ pub(crate) fn consumer_group_describe(
         };
         let is_denied = are_known.is_ok() && !rights.may(Operation::Describe, ResourceType::Group, name);
         let admitted = if is_denied { Err(ErrorCode::GroupAuthorizationFailed) } else { are_known };
-        let found =
-            admitted.map_err(|code| (code, None)).and_then(|()| shard_to_describe(call, name, coordinators, results));
+        let found = admitted
+            .map_err(|code| (code, None))
+            .and_then(|()| shard_to_describe(call, (CONSUMER, name), coordinators, results));
         let mut described = match found {
             _ if name.is_empty() && admitted.is_ok() => failed(ErrorCode::InvalidGroupId, None),
             Err((code, message)) => failed(code, message),
@@ -524,7 +526,7 @@ pub(crate) fn describe_groups(
     let rights = call.rights();
     Ok(call.respond_with_list(&request.groups, &DescribeGroupsResponse::default(), |name, results| {
         let found = match rights.may(Operation::Describe, ResourceType::Group, name) {
-            true => shard_to_describe(call, name, coordinators, results),
+            true => shard_to_describe(call, (CLASSIC, name), coordinators, results),
             false => Err((ErrorCode::GroupAuthorizationFailed, None)),
         };
         let mut described = match found {

@@ -1,5 +1,6 @@
 //! The APIs of share groups and of the share coordinator (KIP-932), apart from fetching and acknowledging.
 
+use coordinator::SHARE;
 use coordinator::share_state::{SharePartitionKey, error_message};
 use metadata::MetadataImage;
 use protocol::enums::member_epoch;
@@ -106,7 +107,7 @@ pub(crate) fn describe(call: &Call<'_>, body: &[u8], replicas: &Replicas, coordi
         if name.is_empty() {
             return Err((ErrorCode::InvalidGroupId, None));
         }
-        let shard = shard_to_describe(call, name, coordinators, results)?;
+        let shard = shard_to_describe(call, (SHARE, name), coordinators, results)?;
         let mut group =
             shard.describe_share(name, &call.world).map_err(|why| (ErrorCode::GroupIdNotFound, Some(why)))?;
         let mut topics = group.members.iter().flat_map(|member| &member.assignment.topic_partitions);

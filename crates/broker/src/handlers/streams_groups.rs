@@ -165,7 +165,7 @@ pub(crate) fn describe(
         }
         let found = match is_known
             .map_err(|code| (code, None))
-            .and_then(|()| shard_to_describe(call, name, coordinators, results))
+            .and_then(|()| shard_to_describe(call, (STREAMS, name), coordinators, results))
         {
             _ if name.is_empty() && is_known.is_ok() => Err((ErrorCode::InvalidGroupId, None)),
             Err(refusal) => Err(refusal),

@@ -66,7 +66,7 @@ use crate::controller::ActiveController;
 use crate::coordinators::Coordinators;
 use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
 use crate::forwarding::Forwarder;
-use crate::gateway::{ConnectionRights, Gateway, Inspection};
+use crate::gateway::{ConnectionRights, Gateway, Inspection, Reply};
 use crate::health::Health;
 use crate::limits::Limit;
 use crate::links::{Contact, Links, Purpose};
@@ -243,6 +243,9 @@ impl Node {
         self.quorum.forget_connection(conn);
         self.replicas.forget_connection(conn);
         self.coordinators.forget_connection(conn);
+        for request in self.long_responses.forget_connection(conn) {
+            self.reply(request, Reply::Nothing);
+        }
     }
 
     /// Whether the node fetches from a partition's leader over this link.

@@ -131,6 +131,18 @@ fn a_client_pauses_after_describing_a_large_group_and_a_huge_one_is_refused() {
     cluster.run(1_000);
     assert!(cluster.has_answer(conn));
 
+    // A client that abandons such requests leaves nothing that its next one would wait for.
+    for _ in 0..100 {
+        cluster.reconnect_from(1);
+        let (conn, now) = (cluster.send(1, ApiKey::ConsumerGroupDescribe, 1, &describing(2)), cluster.now);
+        cluster.run(1);
+        cluster.node(1).unwrap().closed(conn, now);
+    }
+    cluster.reconnect_from(1);
+    let conn = cluster.send(1, ApiKey::ConsumerGroupDescribe, 1, &describing(2));
+    cluster.run(1_000);
+    assert!(cluster.has_answer(conn));
+
     cluster.reconnect_from(1);
     (1..6).for_each(|member| join(&mut cluster, member));
     let response = cluster.ask(1, ApiKey::ConsumerGroupDescribe, 1, &describing(1));

@@ -12,9 +12,11 @@ use crate::group::Group;
 const ASSIGNED_MAX: usize = 10_000;
 
 impl GroupShard {
-    /// Returns the memory of a group without its offsets. A description takes work and memory in proportion to it.
-    pub fn member_bytes(&self, id: &str) -> usize {
-        self.measurements.member_bytes_of(id)
+    /// Returns the memory of a group without its offsets, or 0 if it is not of this type. A description takes work and memory in
+    /// proportion to it.
+    pub fn member_bytes(&self, kind: &str, id: &str) -> usize {
+        let group = self.groups.get(id).filter(|group| group.type_name() == kind);
+        group.map_or(0, |_| self.measurements.member_bytes_of(id))
     }
 
     /// Returns the partitions that have a committed offset or an assigned member. It adds the entries that it has read to `work`.
