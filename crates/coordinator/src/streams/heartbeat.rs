@@ -99,7 +99,16 @@ impl StreamsGroup {
         let Some(topology) = new_topology.or(self.topology.as_ref()) else { return };
         let metadata_hash = metadata_hash(&topology.required_topics(), cluster);
         if known.is_none_or(|known| known.metadata_hash != metadata_hash) {
+            let was_not_ready = known.is_some_and(|known| known.outcome.is_err());
             self.configured = Some(ConfiguredTopology { metadata_hash, outcome: configure(topology, cluster) });
+            // The endpoints had no partitions meanwhile, and a member that has kept its tasks causes no new epoch.
+            let mut with_endpoints = self.members.values().filter(|member| member.info.endpoint.is_some());
+            if was_not_ready
+                && self.layout().is_some()
+                && with_endpoints.any(|member| !member.current.assigned.is_empty())
+            {
+                self.endpoint_epoch = self.endpoint_epoch.wrapping_add(1);
+            }
         }
         self.checked_topics_version = cx.topics_version;
     }

@@ -271,10 +271,11 @@ fn endpoints_that_wait_for_a_commit_count_for_their_sender() {
 fn endpoints_have_no_partitions_while_the_topology_is_not_ready() {
     let mut b = streams_harness(0);
     let mut thread = Thread::new("a", "a");
+    let mut endpoint_information_epoch = -1;
     let mut listed = |b: &mut Harness| {
         let user_endpoint = Some(Endpoint { host: "h".into(), ..Default::default() });
-        let response = b.ask_streams(&Request { endpoint_information_epoch: -1, user_endpoint, ..thread.request() });
-        thread.epoch = response.member_epoch;
+        let response = b.ask_streams(&Request { endpoint_information_epoch, user_endpoint, ..thread.request() });
+        (thread.epoch, endpoint_information_epoch) = (response.member_epoch, response.endpoint_information_epoch);
         response.partitions_by_user_endpoint.expect("endpoints")[0].active_partitions.len()
     };
     assert_eq!(listed(&mut b), 2);
@@ -283,6 +284,9 @@ fn endpoints_have_no_partitions_while_the_topology_is_not_ready() {
     b.cluster.put(2, "log", 7);
     b.fail_over();
     assert_eq!(listed(&mut b), 0);
+    b.cluster.put(2, "log", 6);
+    b.shard.on_topics_changed(false, &b.cluster);
+    assert_eq!(listed(&mut b), 2);
 }
 
 #[test]
