@@ -57,6 +57,7 @@ fn all_groups(session: &mut Session, survey: &Survey, topic: Option<&str>) -> Re
     }
     let mut missing: Vec<i32> = session.client.metadata.brokers.keys().copied().collect();
     let answering: Vec<i32> = missing.iter().copied().filter(|node| !survey.silent.contains(node)).collect();
+    session.memory.tolerate_unknown_groups();
     let by_node = session.ask_each(&answering, NODE_TIMEOUT, coordinated_groups);
     missing.retain(|node| !by_node.contains_key(node));
     let mut groups: Vec<Group> = by_node.into_values().flatten().collect();
@@ -68,18 +69,18 @@ fn all_groups(session: &mut Session, survey: &Survey, topic: Option<&str>) -> Re
     if survey.gaps().any(|gaps| gaps.has_hidden_groups) {
         unknown.push("This user may not describe every group, so some are missing.".to_owned());
     }
-    for group in &mut groups {
-        group.lacks_topics |= survey.may_hide_topics_of(group);
-    }
     if let Some(topic) = topic {
-        if groups.iter().any(|group| group.lacks_offsets && !group.topics.contains(topic)) {
-            unknown.push("The offsets of some groups are unknown, so they may read this topic too.".to_owned());
+        if groups.iter().any(|group| (group.lacks_offsets || group.lacks_topics) && !group.topics.contains(topic)) {
+            unknown
+                .push("The offsets or members of some groups are unknown, so they may read this topic too.".to_owned());
         }
         groups.retain(|group| group.topics.contains(topic));
         for group in &mut groups {
             group.positions.retain(|(name, _), _| name == topic);
             (group.topics, group.lacks_topics) = ([topic.to_owned()].into(), false);
         }
+    } else {
+        groups.iter_mut().for_each(|group| group.lacks_topics |= survey.may_hide_topics_of(group));
     }
     groups.sort_by(|a, b| a.name.cmp(&b.name));
     groups.dedup_by(|a, b| a.name == b.name);

@@ -1,5 +1,6 @@
 //! The page's memory budget. Whatever a visitor can make the page hold needs a [`Lease`] first, and no request waits for one.
 
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use protocol::api::ApiKey;
@@ -14,6 +15,13 @@ pub const OBJECT_BYTES: usize = 1 << 10;
 pub const THREAD_BYTES: usize = 96 << 10;
 /// A response of the cluster counts this many times its size, for its decoded form and the query's copies.
 const RESPONSE_FACTOR: usize = 8;
+const GROUP_DETAILS: [ApiKey; 5] = [
+    ApiKey::OffsetFetch,
+    ApiKey::DescribeShareGroupOffsets,
+    ApiKey::DescribeGroups,
+    ApiKey::ConsumerGroupDescribe,
+    ApiKey::StreamsGroupDescribe,
+];
 
 pub struct MemoryBudget {
     limit: usize,
@@ -135,12 +143,20 @@ pub struct SessionMemory {
     responses: Mutex<Lease>,
     /// The last fetch, which replaces the one before it.
     fetch: Mutex<Lease>,
+    /// The running query shows a group's offsets and topics as unknown if it does not get them.
+    tolerates_unknown_groups: AtomicBool,
 }
 
 impl SessionMemory {
     pub fn new(account: Arc<Account>) -> Arc<SessionMemory> {
         let [responses, fetch] = [(); 2].map(|()| Mutex::new(account.empty_lease()));
-        Arc::new(SessionMemory { account, responses, fetch })
+        Arc::new(SessionMemory { account, responses, fetch, tolerates_unknown_groups: AtomicBool::new(false) })
+    }
+
+    /// For the rest of the query, the details of groups may take half of the budget, and their refusal does not fail the query.
+    /// One client's large groups then cannot take the list of groups from everybody.
+    pub fn tolerate_unknown_groups(&self) {
+        self.tolerates_unknown_groups.store(true, Ordering::Relaxed);
     }
 
     /// Only this many bytes of the last fetch are left in memory.
@@ -158,6 +174,7 @@ impl SessionMemory {
     pub fn end_query(&self) -> Option<ApiError> {
         lock(&self.responses).shrink_to(0);
         self.keep_fetched(0);
+        self.tolerates_unknown_groups.store(false, Ordering::Relaxed);
         lock(&self.account.failure).take()
     }
 }
@@ -175,7 +192,12 @@ impl ResponseMeter for SessionMemory {
             // The batches are copied out of the frame.
             return lock(&self.fetch).grow(2 * bytes).map_err(|shortage| shortage.0);
         }
-        lock(&self.responses).grow(RESPONSE_FACTOR * bytes).map_err(|shortage| self.fail_query(shortage))
+        let (mut responses, bytes) = (lock(&self.responses), RESPONSE_FACTOR * bytes);
+        let is_optional = GROUP_DETAILS.contains(&api) && self.tolerates_unknown_groups.load(Ordering::Relaxed);
+        if is_optional && responses.bytes() + bytes > self.account.limit() / 2 {
+            return Err("the details of groups may take half of the page's memory budget".to_owned());
+        }
+        responses.grow(bytes).map_err(|shortage| self.fail_query(shortage))
     }
 
     fn reserve(&self, bytes: usize) -> Result<Reservation, String> {

@@ -8,7 +8,7 @@ use crate::client::consumer::TopicPartition;
 use crate::client::groups::{GroupDescription, GroupListing};
 use crate::client::share_groups::require_all;
 use crate::client::{Client, ClientError};
-use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_missing};
+use crate::consumer_groups::describe::{assignment_text, coordinator_text, or_missing, unless_too_large};
 use crate::consumer_groups::{
     Failure, available, check_preview_options, delete_groups, group_error, names_of, reset, run_command,
 };
@@ -204,8 +204,11 @@ fn describe(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -
         true => share_groups(client, &[]).map_err(Failure::nested)?.into_iter().map(|group| group.group_id).collect(),
         false => parsed.all("group").iter().cloned().collect(),
     };
-    let groups: Vec<GroupDescription> =
-        names.iter().map(|name| client.describe_share_group(name)).collect::<Result<_, _>>()?;
+    let mut groups: Vec<GroupDescription> = Vec::new();
+    for name in &names {
+        groups.extend(unless_too_large(client.describe_share_group(name), terminal)?);
+    }
+    let is_complete = groups.len() == names.len();
     for mut group in groups {
         let id = &group.group_id;
         if !parsed.has("members") && !parsed.has("state") {
@@ -238,7 +241,7 @@ fn describe(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -
             print(parsed, rows, widths, 5..6, terminal);
         }
     }
-    Ok(())
+    Failure::partial_unless(is_complete)
 }
 
 fn describe_offsets(

@@ -276,6 +276,10 @@ fn the_console_tools_apply_or_refuse_their_properties() {
     user.expect(&consume("enable.auto.commit=yes"), "", 1, "Invalid value yes");
     let conflict = "console-producer --topic t --command-property enable.idempotence=true --command-property acks=1";
     user.expect(conflict, "c\n", 1, "needs acks=all");
+    user.expect("topics --create --topic wide --partitions 8", "", 0, "");
+    let spread = "console-producer --topic wide --batch-size 1 --reader-property parse.key=true --command-property partitioner.ignore.keys=true";
+    user.expect(spread, &"k\tv\n".repeat(40), 0, "");
+    assert!(!user.run_words(&["get-offsets", "--topic", "wide"], "").1.contains(":40"));
     let misspelt =
         "console-consumer --topic u --partition 0 --timeout-ms 300 --command-property allow.auto.create.topics=false";
     user.expect(misspelt, "", 0, "TimeoutException");
@@ -335,6 +339,29 @@ fn a_console_consumer_commits_no_old_position_for_a_new_topic() {
         reader.read_to_end(&mut Vec::new()).unwrap();
     });
     user.expect(&format!("{line} --timeout-ms 60000"), "", 0, "Processed a total of 400");
+}
+
+#[test]
+fn a_group_that_is_too_large_to_describe_hides_no_other() {
+    let user = User::new("large-groups", "zwirn.memory.max.bytes=268435456\n");
+    user.expect("produce t", "a\nb\n", 0, "");
+    user.expect("console-consumer --topic t --group small --from-beginning --max-messages 1", "", 0, "");
+    // The node refuses to describe the first group, and the second exceeds the page's budget.
+    for (group, bytes) in [(b'a', 17 << 20), (b'b', 5 << 20)] {
+        let subscription = [&u32::to_be_bytes(bytes)[..], &vec![0; bytes as usize]].concat();
+        let request =
+            |api: u8, body: &[&[u8]]| [&[0, api, 0, 0, 0, 0, 0, 1, 0, 0, 0, 1, group][..], &body.concat()].concat();
+        let join = request(11, &[b"\0\x09\0\0\0\0\0\x08consumer\0\0\0\x01\0\x05range", &subscription]);
+        // The generation begins at byte 6, and the leader's id, a dash and a UUID, at byte 17.
+        let mut start = [0; 17 + 2 + 37];
+        user.node.call(&join).unwrap().read_exact(&mut start).unwrap();
+        user.node.call(&request(14, &[&start[6..10], &start[17..], &[0; 4]])).unwrap();
+    }
+    for text in ["group a take over 16 MiB", "\nsmall "] {
+        user.expect("consumer-groups --describe --all-groups", "", 1, text);
+    }
+    let (status, list) = user.node.get("/api/v1/groups");
+    assert!(status == 200 && list.contains(r#""lag":1,"#) && list.contains(r#""is_partial":true"#), "{list}");
 }
 
 #[test]

@@ -125,6 +125,9 @@ fn broker(broker: &protocol::messages::metadata_response::MetadataResponseBroker
     Some((broker.node_id, Broker { address, rack: broker.rack.as_deref().map(str::to_owned) }))
 }
 
+/// A broker limits the elements of a request, and groups can name any number of topics.
+const TOPICS_AT_ONCE: usize = 5_000;
+
 /// Which topics to ask for.
 #[derive(Clone, Copy, Debug)]
 pub enum Topics<'a> {
@@ -156,6 +159,11 @@ fn request(topics: Topics<'_>, create: bool, version: i16) -> MetadataRequest<'_
 impl Client {
     /// Fetches metadata, with retries, and updates the cache. Topic errors are stored with their topics.
     pub fn refresh(&mut self, name: &str, topics: Topics<'_>, create: bool) -> Result<(), ClientError> {
+        if let Topics::Named(names) = topics
+            && names.len() > TOPICS_AT_ONCE
+        {
+            return names.chunks(TOPICS_AT_ONCE).try_for_each(|names| self.refresh(name, Topics::Named(names), create));
+        }
         let answer = self.call(name, Target::Any, |version| request(topics, create, version), |_| ErrorCode::None)?;
         self.metadata.update(&answer.get()?);
         Ok(())

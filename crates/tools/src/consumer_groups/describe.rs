@@ -1,7 +1,10 @@
 //! `--describe`: offsets and lag, members, or the state of groups. Every line is preceded by its newline, as in Kafka.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::error::ErrorCode;
+
+use super::{Failure, group_error};
 use crate::client::consumer::{LATEST, TopicPartition};
 use crate::client::groups::{Committed, GroupDescription, GroupMember};
 use crate::client::{Client, ClientError, Topics};
@@ -15,13 +18,13 @@ pub fn run(
     groups: &[String],
     client: &mut Client,
     terminal: &mut Terminal<'_>,
-) -> Result<(), ClientError> {
-    let mut described = BTreeMap::new();
-    for group in groups {
-        described.insert(group.clone(), client.describe_group(group)?);
+) -> Result<(), Failure> {
+    let (names, mut described) = (BTreeSet::from_iter(groups), Vec::new());
+    for name in &names {
+        described.extend(unless_too_large(client.describe_group(name), terminal)?);
     }
     let verbose = parsed.has("verbose");
-    for group in described.values() {
+    for group in &described {
         if parsed.has("members") {
             note(group, terminal);
             members(group, verbose, terminal);
@@ -36,7 +39,21 @@ pub fn run(
             }
         }
     }
-    Ok(())
+    Failure::partial_unless(described.len() == names.len())
+}
+
+/// Prints the refusal of a group that is too large to describe, so that the command can go on with the other groups.
+pub fn unless_too_large<T>(
+    result: Result<T, ClientError>,
+    terminal: &mut Terminal<'_>,
+) -> Result<Option<T>, ClientError> {
+    match result {
+        Err(error) if error.code() == Some(ErrorCode::InvalidRequest) => {
+            group_error(&printable(error), terminal);
+            Ok(None)
+        }
+        result => result.map(Some),
+    }
 }
 
 /// Prints a note on the group's state. Returns false if the group does not exist.
@@ -66,8 +83,9 @@ fn offsets(group: &GroupDescription, verbose: bool, client: &mut Client) -> Resu
         keys.sort();
         wanted.extend(keys.into_iter().map(|key| (key, Some(member))));
     }
-    let unread: Vec<_> = committed.keys().filter(|key| !wanted.iter().any(|(other, _)| other == *key)).collect();
-    let unread: Vec<_> = unread.into_iter().map(|key| (key.clone(), None)).collect();
+    let assigned: BTreeSet<&TopicPartition> = wanted.iter().map(|(key, _)| key).collect();
+    let unread: Vec<_> =
+        committed.keys().filter(|key| !assigned.contains(key)).map(|key| (key.clone(), None)).collect();
     wanted.extend(unread);
     let ends = ends(&wanted, client)?;
     let mut header = vec![

@@ -269,7 +269,7 @@ fn run(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Res
         }
     }
     if parsed.has("describe") {
-        Ok(describe::run(parsed, &groups, client, terminal)?)
+        describe::run(parsed, &groups, client, terminal)
     } else if parsed.has("delete") {
         delete_groups("consumer", groups, terminal, |group| {
             client.delete_group(group).map_err(|error| error.exception())

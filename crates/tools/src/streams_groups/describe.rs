@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
 use crate::client::streams_groups::{StreamsGroupDescription, StreamsTasks, TopologyDescription, TopologyNode};
 use crate::client::{Client, ClientError};
-use crate::consumer_groups::describe::or_missing;
+use crate::consumer_groups::describe::{or_missing, unless_too_large};
 use crate::consumer_groups::group_error;
 use crate::java::partition_order;
 use crate::jopt::Parsed;
@@ -24,7 +24,10 @@ pub fn run(
             code |= topology(group, client.streams_topology_description(group)?, terminal);
             continue;
         }
-        let group = client.describe_streams_group(group)?;
+        let Some(group) = unless_too_large(client.describe_streams_group(group), terminal)? else {
+            code = 1;
+            continue;
+        };
         if parsed.has("state") {
             state(&group, verbose, client, terminal);
         } else if group.members.is_empty() {
