@@ -90,12 +90,19 @@ fn lose_records(operator: &Operator<'_>, cluster: &mut Cluster, http: &str) -> R
     operator.produce("h:0\tk0\tkept\n")?;
     cluster.stop(4, SOON)?;
     operator.produce("h:1\tk1\tfirst\nh:2\tk2\tsecond\n")?;
+    operator
+        .run("topics --create --topic __consumer_offsets --replica-assignment 1 --config cleanup.policy=compact")?;
+    let consume = "console-consumer --topic orders --group g --from-beginning --timeout-ms 30000 --max-messages";
+    operator.run_with(consume, &["3"], "")?.has("second")?;
     cluster.stop(3, SOON)?;
     cluster.stop(2, SOON)?;
     cluster.start_node(4)?;
     cluster.wait_for_brokers(2)?;
     operator.run("leader-election --election-type unclean --topic orders --partition 0")?;
     operator.produce("h:3\tk3\tnew history\n")?;
+    // The epoch in the group's commit tells the next consumer where the new log branches off.
+    let output = operator.run_with(consume, &["1"], "")?.has("new history")?;
+    expect(output.stderr.contains("offsets 1 to 2"), || output.complaint("stderr should name the lost records"))?;
     cluster.start_node_with(2, &["--http-listen", http])?;
     cluster.start_node(3)?;
     cluster.wait_for_isr("orders", 3, SOON).map(drop)

@@ -202,6 +202,9 @@ fn config(parsed: &Parsed, mut props: Props) -> Result<Config, String> {
     if let Some(codec) = parsed.get("compression") {
         props.set("compression.type", codec);
     }
+    if parsed.has("partition") {
+        props.set("partitioner.class", "");
+    }
     // The topic's limit decides on the size of a record.
     let request_bytes_max = LINE_BYTES_MAX.to_string();
     for (key, default) in TIMEOUTS_MS.into_iter().chain([("max.request.size", request_bytes_max.as_str())]) {

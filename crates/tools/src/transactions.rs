@@ -4,8 +4,9 @@ use std::collections::BTreeMap;
 
 use crate::argparse::{Command, Parsed, Program, required, value};
 use crate::client::consumer::TopicPartition;
-use crate::client::transactions::{AbortSpec, ProducerState, TransactionFilter};
+use crate::client::transactions::{AbortSpec, ProducerState, TRANSACTION_TOPIC, TransactionFilter};
 use crate::client::{Client, ClientError, Topics};
+use crate::invocation::TOLERATED_FAILURE;
 use crate::quorum::{connect, table};
 use crate::terminal::{Terminal, printable, wall_ms};
 
@@ -107,7 +108,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         }
     }
     match run(&parsed, terminal) {
-        Ok(()) => 0,
+        Ok(code) => code,
         Err(message) => {
             terminal.error(printable(message));
             1
@@ -120,10 +121,10 @@ fn failed(what: impl std::fmt::Display) -> impl Fn(ClientError) -> String {
     move |error| format!("{what}: {error}. Enable debug logging for additional detail.")
 }
 
-fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
+fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let mut client = connect(parsed)?;
-    match parsed.command {
-        "list" => list(parsed, &mut client, terminal),
+    let result = match parsed.command {
+        "list" => return list(parsed, &mut client, terminal),
         "describe" => describe(parsed.get("transactional-id").unwrap_or_default(), &mut client, terminal),
         "describe-producers" => describe_producers(parsed, &mut client, terminal),
         "abort" => abort(parsed, &mut client),
@@ -132,14 +133,15 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             let id = parsed.get("transactionalId").unwrap_or_default();
             client.fence_producer(id).map_err(failed(format_args!("Failed to force terminate transactionalId `{id}`")))
         }
-    }
+    };
+    result.map(|()| 0)
 }
 
 fn print(headers: &[&str], rows: &[Vec<String>], terminal: &mut Terminal<'_>) {
     let _ = terminal.out.write_all(table(headers, rows).as_bytes());
 }
 
-fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), String> {
+fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let filter = TransactionFilter {
         producer_ids: vec![],
         duration_ms: parsed.number("duration-filter")?.unwrap_or(-1),
@@ -151,7 +153,18 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
         .map(|t| vec![t.transactional_id, t.coordinator.to_string(), t.producer_id.to_string(), t.state])
         .collect();
     print(&["TransactionalId", "Coordinator", "ProducerId", "TransactionState"], &rows, terminal);
-    Ok(())
+    let Err(why) = require_coordinators(client) else { return Ok(0) };
+    terminal.error(why);
+    Ok(TOLERATED_FAILURE)
+}
+
+// DIFFERS: Kafka's transactions tool leaves out the transactions of an offline coordinator without a word, and `find-hanging` takes
+// them for hanging ones. Zwirn's warns in `list` and fails in `find-hanging`.
+fn require_coordinators(client: &mut Client) -> Result<(), String> {
+    match client.offline_coordinators(TRANSACTION_TOPIC).map_err(failed("Failed to list transactions"))? {
+        0 => Ok(()),
+        _ => Err(format!("Some transactions are unknown, because a partition of {TRANSACTION_TOPIC} has no leader.")),
+    }
 }
 
 fn describe(id: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), String> {
@@ -367,6 +380,7 @@ fn hanging(
     let what = format!("Failed to list transactions for {} producers", producer_ids.len());
     let filter = TransactionFilter { producer_ids, ..Default::default() };
     let listings = client.list_transactions(&filter).map_err(failed(what))?;
+    require_coordinators(client)?;
     let mut known: BTreeMap<i64, Vec<TopicPartition>> = BTreeMap::new();
     for listing in &listings {
         match client.describe_transaction(&listing.transactional_id) {

@@ -13,6 +13,7 @@ use protocol::messages::{FetchRequest, ListOffsetsRequest};
 use protocol::records::{Batches, ControlRecordType, Record, Scratch, TimestampType};
 use protocol::wire::Uuid;
 
+use super::groups::Committed;
 use super::metadata::Topics;
 use super::read_epochs::ReadEpochs;
 use super::{Answer, Client, ClientError, Target};
@@ -45,8 +46,6 @@ pub struct FetchConfig {
     pub partition_max_bytes: i32,
     pub reset: Reset,
     pub check_crcs: bool,
-    /// The leader is asked whether its log still has the last batch that was read; see [`Consumer::take_truncations`].
-    pub detects_truncation: bool,
 }
 
 impl Default for FetchConfig {
@@ -59,7 +58,6 @@ impl Default for FetchConfig {
             partition_max_bytes: 1 << 20,
             reset: Reset::Latest,
             check_crcs: true,
-            detects_truncation: false,
         }
     }
 }
@@ -79,12 +77,13 @@ pub struct Consumer {
     config: FetchConfig,
     /// The next offset of each partition, or `None` until it has been looked up.
     positions: BTreeMap<TopicPartition, Option<i64>>,
-    /// The positions that [`Consumer::unassign_all`] has ended since the last assignment.
+    /// The last positions of the partitions that are no longer assigned.
     revoked: BTreeMap<TopicPartition, i64>,
     /// The ids that each topic has had while it was read. A lagging broker can still report an earlier one.
     topic_ids: BTreeMap<String, Vec<Uuid>>,
     /// The high watermarks in the latest responses.
     ends: BTreeMap<TopicPartition, i64>,
+    /// Each fetch asks the leader whether its log still has the epoch of the position.
     epochs: BTreeMap<TopicPartition, ReadEpochs>,
     truncations: Vec<(TopicPartition, Range<i64>)>,
     /// Rotates the partition that comes first in a fetch, so that a busy one cannot starve the others.
@@ -111,9 +110,17 @@ impl Consumer {
         self.positions.insert((topic.to_owned(), partition), offset);
     }
 
+    /// Assigns a partition at a group's commit, which another member may have read from another branch of the log.
+    pub fn assign_committed(&mut self, key: &TopicPartition, committed: Committed) {
+        self.positions.insert(key.clone(), Some(committed.offset));
+        self.epochs.insert(key.clone(), ReadEpochs::known_at(committed.offset, committed.leader_epoch));
+    }
+
     /// Stops reading a partition.
     pub fn unassign(&mut self, key: &TopicPartition) {
-        self.positions.remove(key);
+        if let Some((key, Some(position))) = self.positions.remove_entry(key) {
+            self.revoked.insert(key, position);
+        }
     }
 
     /// Stops reading all partitions.
@@ -122,8 +129,8 @@ impl Consumer {
         self.positions.clear();
     }
 
-    pub fn take_revoked(&mut self) -> BTreeMap<TopicPartition, i64> {
-        std::mem::take(&mut self.revoked)
+    pub fn take_revoked(&mut self, key: &TopicPartition) -> Option<i64> {
+        self.revoked.remove(key)
     }
 
     pub fn position(&self, key: &TopicPartition) -> Option<i64> {
@@ -148,11 +155,7 @@ impl Consumer {
 
     /// Notes the end of a partition from which nothing was read yet, so that a truncation below it is noticed too.
     pub fn note_end(&mut self, key: TopicPartition, found: FoundOffset) {
-        self.epochs.entry(key).or_insert_with(|| {
-            let mut epochs = ReadEpochs::starting_at(found.offset);
-            epochs.add(found.leader_epoch, found.offset);
-            epochs
-        });
+        self.epochs.entry(key).or_insert_with(|| ReadEpochs::known_at(found.offset, found.leader_epoch));
     }
 
     /// Returns the offsets that were read and that a leader has lost since. Their partitions continue at the first of them.
@@ -211,6 +214,7 @@ impl Consumer {
                 self.client.warn(&format!("The topic {topic} was created again, so it is read from its start."));
                 self.positions.iter_mut().filter(|(key, _)| key.0 == *topic).for_each(|(_, position)| *position = None);
                 self.revoked.retain(|key, _| key.0 != *topic);
+                self.epochs.retain(|key, _| key.0 != *topic);
             }
         }
     }
@@ -220,13 +224,26 @@ impl Consumer {
     }
 
     /// Returns the positions without those in a topic that was created again. A commit names its topics, so it would apply to the new one.
-    pub(super) fn positions_to_commit(&mut self) -> BTreeMap<TopicPartition, i64> {
+    pub(super) fn positions_to_commit(&mut self) -> BTreeMap<TopicPartition, Committed> {
         let topics: BTreeSet<String> = self.positions().into_keys().map(|key| key.0).collect();
         if !topics.is_empty() {
             self.refresh(topics);
             self.restart_replaced_topics();
         }
-        self.positions()
+        self.with_epochs(self.positions())
+    }
+
+    /// Adds the leader epochs with which the next reader of these offsets notices a truncation.
+    pub(super) fn with_epochs(&self, offsets: BTreeMap<TopicPartition, i64>) -> BTreeMap<TopicPartition, Committed> {
+        let with_epoch = |(key, offset)| {
+            let leader_epoch = self.epoch_at(&key, offset).unwrap_or(-1);
+            (key, Committed { offset, leader_epoch })
+        };
+        offsets.into_iter().map(with_epoch).collect()
+    }
+
+    fn epoch_at(&self, key: &TopicPartition, position: i64) -> Option<i32> {
+        self.epochs.get(key)?.epoch_at(position)
     }
 
     fn refresh(&mut self, topics: BTreeSet<String>) {
@@ -291,12 +308,12 @@ impl Consumer {
             let id = self.client.metadata.topics.get(&key.0).map_or(Uuid::ZERO, |topic| topic.id);
             let by_id = version >= FetchTopic::TOPIC_ID_SINCE;
             let (name, id) = if by_id { ("", id) } else { (key.0.as_str(), Uuid::ZERO) };
-            let last = self.epochs.get(key).filter(|_| version >= FetchPartition::LAST_FETCHED_EPOCH_SINCE);
+            let last = self.epoch_at(key, *offset).filter(|_| version >= FetchPartition::LAST_FETCHED_EPOCH_SINCE);
             let partition = FetchPartition {
                 partition: key.1,
                 current_leader_epoch: if version >= FetchPartition::CURRENT_LEADER_EPOCH_SINCE { epoch } else { -1 },
                 fetch_offset: *offset,
-                last_fetched_epoch: last.and_then(|epochs| epochs.latest_at(*offset)).unwrap_or(-1),
+                last_fetched_epoch: last.unwrap_or(-1),
                 partition_max_bytes: self.config.partition_max_bytes,
                 ..Default::default()
             };
@@ -367,6 +384,8 @@ impl Consumer {
         let Some(Some(position)) = self.positions.get(&key).copied() else { return Ok(true) };
         match ErrorCode::from_i16(data.error_code) {
             ErrorCode::None => {}
+            // A leader also answers this for an epoch that it does not know, such as one committed in another cluster.
+            ErrorCode::OffsetOutOfRange if self.epochs.remove(&key).is_some() => return Ok(true),
             ErrorCode::OffsetOutOfRange if self.config.reset != Reset::None => {
                 self.positions.insert(key, None);
                 return Ok(true);
@@ -392,16 +411,15 @@ impl Consumer {
             return Ok(true);
         }
         let read = read_partition(topic, data, &self.config, &mut next, take);
-        if self.config.detects_truncation && next > position {
-            let earlier = self.epochs.remove(&key).filter(|epochs| epochs.latest_at(position).is_some());
-            let mut epochs = earlier.unwrap_or_else(|| ReadEpochs::starting_at(position));
+        if next > position {
+            let epochs = self.epochs.entry(key.clone()).or_insert_with(|| ReadEpochs::starting_at(position));
+            epochs.continue_at(position);
             let batches = Batches::new(data.records.as_ref().map_or(&[] as &[u8], |records| records.bytes()));
             for header in
                 batches.map_while(Result::ok).map(|batch| batch.header).take_while(|header| header.base_offset < next)
             {
                 epochs.add(header.partition_leader_epoch, header.next_offset().min(next));
             }
-            self.epochs.insert(key.clone(), epochs);
         }
         self.positions.insert(key, Some(next));
         read
@@ -445,6 +463,7 @@ impl Consumer {
         for (key, result) in results {
             match result {
                 Ok(found) => {
+                    self.epochs.insert(key.clone(), ReadEpochs::known_at(found.offset, found.leader_epoch));
                     self.positions.insert(key, Some(found.offset));
                 }
                 Err(error) if error.is_transient() => {}

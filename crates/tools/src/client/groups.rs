@@ -62,6 +62,12 @@ pub struct Committed {
     pub leader_epoch: i32,
 }
 
+impl From<i64> for Committed {
+    fn from(offset: i64) -> Committed {
+        Committed { offset, leader_epoch: -1 }
+    }
+}
+
 /// The identity in an offset commit. The default is anonymous, for a group without members.
 #[derive(Clone, Debug)]
 pub struct Committer<'a> {
@@ -193,16 +199,16 @@ impl Client {
         }
     }
 
-    /// Counts the partitions of the offsets topic that have no leader. No broker lists their groups.
-    pub fn offline_coordinators(&mut self) -> Result<usize, ClientError> {
-        self.refresh("describeTopics", Topics::Named(&[OFFSETS_TOPIC]), false)?;
-        let partitions = self.metadata.topics.get(OFFSETS_TOPIC).into_iter().flat_map(|topic| topic.partitions.keys());
-        Ok(partitions.filter(|partition| self.metadata.leader(OFFSETS_TOPIC, **partition).is_none()).count())
+    /// Counts the partitions of a coordinator's topic that have no leader. No broker lists their groups or transactions.
+    pub fn offline_coordinators(&mut self, topic: &str) -> Result<usize, ClientError> {
+        self.refresh("describeTopics", Topics::Named(&[topic]), false)?;
+        let partitions = self.metadata.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.keys());
+        Ok(partitions.filter(|partition| self.metadata.leader(topic, **partition).is_none()).count())
     }
 
     /// Whether a coordinator is offline, or may be. Only Zwirn tells a user who may not describe the offsets topic.
     pub fn may_have_offline_groups(&mut self) -> Result<bool, ClientError> {
-        let offline = self.offline_coordinators()?;
+        let offline = self.offline_coordinators(OFFSETS_TOPIC)?;
         if self
             .metadata
             .topics
@@ -392,9 +398,9 @@ impl Client {
         &mut self,
         group: &str,
         by: &Committer<'_>,
-        offsets: &BTreeMap<TopicPartition, i64>,
+        offsets: &BTreeMap<TopicPartition, impl Copy + Into<Committed>>,
     ) -> Result<PerPartition, ClientError> {
-        let topics = by_topic(offsets.iter().map(|(key, offset)| (key, (key.1, *offset))));
+        let topics = by_topic(offsets.iter().map(|(key, offset)| (key, (key.1, (*offset).into()))));
         let build = |_: i16| OffsetCommitRequest {
             group_id: group.into(),
             generation_id_or_member_epoch: by.generation,
@@ -406,10 +412,10 @@ impl Client {
                     name: name.as_str().into(),
                     partitions: partitions
                         .iter()
-                        .map(|(partition, offset)| OffsetCommitRequestPartition {
+                        .map(|(partition, committed): &(i32, Committed)| OffsetCommitRequestPartition {
                             partition_index: *partition,
-                            committed_offset: *offset,
-                            committed_leader_epoch: -1,
+                            committed_offset: committed.offset,
+                            committed_leader_epoch: committed.leader_epoch,
                             committed_metadata: Some("".into()),
                             ..Default::default()
                         })

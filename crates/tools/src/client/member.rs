@@ -465,7 +465,6 @@ pub fn take_over(
     consumer: &mut Consumer,
 ) -> Result<(), ClientError> {
     if assigned.is_empty() {
-        consumer.take_revoked();
         return Ok(());
     }
     let names: BTreeSet<&str> = assigned.iter().map(|key| key.0.as_str()).collect();
@@ -473,15 +472,15 @@ pub fn take_over(
     consumer.client.refresh("metadata", Topics::Named(&names), false)?;
     let committed = consumer.client.committed(&config.group, Some(assigned))?;
     consumer.restart_replaced_topics();
-    let own = consumer.take_revoked();
     for key in assigned {
-        let own = own.get(key).copied().filter(|_| config.is_only_member);
-        let offset = own.or(committed.get(key).map(|found| found.offset));
-        if offset.is_none() && consumer.reset() == Reset::None && !consumer.is_replaced(&key.0) {
-            let message = format!("Undefined offset with no reset policy for partitions: [{}-{}]", key.0, key.1);
-            return Err(ClientError::Server { code: ErrorCode::OffsetOutOfRange, message });
+        match (consumer.take_revoked(key).filter(|_| config.is_only_member), committed.get(key)) {
+            (None, Some(committed)) => consumer.assign_committed(key, *committed),
+            (None, None) if consumer.reset() == Reset::None && !consumer.is_replaced(&key.0) => {
+                let message = format!("Undefined offset with no reset policy for partitions: [{}-{}]", key.0, key.1);
+                return Err(ClientError::Server { code: ErrorCode::OffsetOutOfRange, message });
+            }
+            (own, _) => consumer.assign(&key.0, key.1, own),
         }
-        consumer.assign(&key.0, key.1, offset);
     }
     Ok(())
 }

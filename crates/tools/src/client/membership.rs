@@ -102,10 +102,11 @@ impl Member {
     pub fn commit(
         &self,
         group: &str,
-        offsets: &BTreeMap<TopicPartition, i64>,
+        offsets: BTreeMap<TopicPartition, i64>,
         consumer: &mut Consumer,
     ) -> Result<(), ClientError> {
-        consumer.client.commit(group, &self.committer(), offsets)?.into_values().collect()
+        let offsets = consumer.with_epochs(offsets);
+        consumer.client.commit(group, &self.committer(), &offsets)?.into_values().collect()
     }
 
     /// Leaves the group, so that the other members need not wait for the session timeout.

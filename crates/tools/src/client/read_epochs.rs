@@ -14,13 +14,30 @@ impl ReadEpochs {
         ReadEpochs { start, ends: BTreeMap::new() }
     }
 
-    /// Returns the latest epoch, if the consumer has read it up to `position`.
-    pub fn latest_at(&self, position: i64) -> Option<i32> {
-        self.ends.last_key_value().filter(|(_, end)| **end == position).map(|(epoch, _)| *epoch)
+    /// The consumer has read nothing yet, and the log had this epoch at `offset`.
+    pub fn known_at(offset: i64, epoch: i32) -> ReadEpochs {
+        let mut epochs = ReadEpochs::starting_at(offset);
+        epochs.add(epoch, offset);
+        epochs
     }
 
+    /// Returns the epoch in which the consumer has reached `position`, if it has.
+    pub fn epoch_at(&self, position: i64) -> Option<i32> {
+        self.ends.iter().find(|(_, end)| (self.start..=**end).contains(&position)).map(|(epoch, _)| *epoch)
+    }
+
+    /// Forgets what was read beyond `position`, or everything if the consumer has never been there.
+    pub fn continue_at(&mut self, position: i64) {
+        match self.epoch_at(position) {
+            Some(epoch) => self.add(epoch, position),
+            None => *self = ReadEpochs::starting_at(position),
+        }
+    }
+
+    /// The epoch becomes the latest one.
     pub fn add(&mut self, epoch: i32, end: i64) {
         if epoch >= 0 {
+            self.ends.retain(|own, _| *own < epoch);
             self.ends.insert(epoch, end);
         }
     }
@@ -46,11 +63,21 @@ mod tests {
         let mut read = ReadEpochs::starting_at(0);
         read.add(0, 2);
         read.add(1, 5);
-        assert_eq!((read.truncate(0, 7), read.latest_at(2)), (2, Some(0)));
-        assert_eq!((read.truncate(0, 1), read.latest_at(1)), (1, Some(0)));
+        assert_eq!((read.truncate(0, 7), read.epoch_at(2)), (2, Some(0)));
+        assert_eq!((read.truncate(0, 1), read.epoch_at(1)), (1, Some(0)));
         // The epoch of the first leader had no records, so its successor lacks it.
-        let mut idle = ReadEpochs::starting_at(9);
-        idle.add(4, 9);
-        assert_eq!((idle.truncate(3, 9), idle.latest_at(9)), (9, Some(3)));
+        let mut idle = ReadEpochs::known_at(9, 4);
+        assert_eq!((idle.truncate(3, 9), idle.epoch_at(9)), (9, Some(3)));
+    }
+
+    #[test]
+    fn a_consumer_that_goes_back_forgets_the_later_epochs() {
+        let mut read = ReadEpochs::known_at(10, 1);
+        read.add(1, 20);
+        read.add(2, 30);
+        assert_eq!([9, 20, 21, 31].map(|position| read.epoch_at(position)), [None, Some(1), Some(2), None]);
+        read.continue_at(15);
+        read.add(3, 25);
+        assert_eq!([15, 16, 26].map(|position| read.epoch_at(position)), [Some(1), Some(3), None]);
     }
 }

@@ -55,7 +55,7 @@ impl GroupReader {
     }
 
     pub fn commit(&mut self, offsets: &[(TopicPartition, i64)]) -> Result<(), ClientError> {
-        self.member.commit(&self.group, &offsets.iter().cloned().collect(), &mut self.consumer)
+        self.member.commit(&self.group, offsets.iter().cloned().collect(), &mut self.consumer)
     }
 
     /// Like `leave`, and gives up on each request after `timeout`.

@@ -12,6 +12,7 @@ use super::groups::CoordinatorKind;
 use super::metadata::Topics;
 use super::{Client, ClientError, Target};
 
+pub const TRANSACTION_TOPIC: &str = "__transaction_state";
 /// The transaction timeout sent when fencing a producer. Kafka's admin client sends its own timeout here.
 const FENCING_TIMEOUT_MS: i32 = 60_000;
 

@@ -228,6 +228,12 @@ impl Run {
             options.max_messages.is_none_or(|max| count < max)
         });
         output.rewind(&mut self.consumer);
+        for ((topic, partition), lost) in self.consumer.take_truncations() {
+            let (first, last) = (lost.start, lost.end - 1);
+            self.consumer
+                .client
+                .warn(&format!("{topic}-{partition} has lost its records at the offsets {first} to {last}."));
+        }
         polled
     }
 

@@ -178,6 +178,7 @@ pub fn producer_config(props: &Props) -> Result<Config, String> {
             "Invalid value {class} for configuration partitioner.class: Zwirn cannot load Java classes"
         ));
     }
+    config.ignores_keys = props.strict_bool("partitioner.ignore.keys")?.unwrap_or(false);
     config.in_flight_max = config.in_flight_max.max(1);
     ms("transaction.timeout.ms", &mut config.transaction_timeout)?;
     config.transactional_id = props.get("transactional.id").map(str::to_owned);

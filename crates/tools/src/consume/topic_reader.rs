@@ -61,12 +61,8 @@ impl<'a> TopicReader<'a> {
         if command.props.get("request.timeout.ms").is_none() {
             client.settings.request_timeout = STALL_TIMEOUT;
         }
-        let config = FetchConfig {
-            read_committed: command.read_committed,
-            reset: Reset::None,
-            detects_truncation: true,
-            ..FetchConfig::default()
-        };
+        let config =
+            FetchConfig { read_committed: command.read_committed, reset: Reset::None, ..FetchConfig::default() };
         let consumer = Consumer::new(client, config);
         let mut reader = TopicReader {
             consumer,

@@ -15,6 +15,7 @@ use super::{ask, registered_brokers, resume};
 use crate::argparse::Parsed;
 use crate::bootstrap::connect;
 use crate::client::consumer::LATEST;
+use crate::client::transactions::TRANSACTION_TOPIC;
 use crate::client::{Client, ClientError, Resource, Target, Topics};
 use crate::progress::size;
 use crate::quorum::table;
@@ -39,7 +40,6 @@ struct InternalTopic {
     min_isr_key: Option<&'static str>,
 }
 
-const TRANSACTION_TOPIC: &str = "__transaction_state";
 const INTERNAL_TOPICS: [InternalTopic; 3] = [
     InternalTopic {
         name: "__consumer_offsets",

@@ -159,7 +159,7 @@ fn list(client: &mut Client, visibility: &Visibility) -> Result<(BTreeSet<String
     let reads_topics = |protocol: &str| matches!(protocol, "" | "consumer" | "share" | "streams");
     let groups = client.list_groups(&[], &[])?.into_iter().filter(|group| reads_topics(&group.protocol_type));
     let names = groups.map(|group| group.group_id).collect();
-    let offline = client.offline_coordinators()?;
+    let offline = client.offline_coordinators(OFFSETS_TOPIC)?;
     let mut omissions = Vec::new();
     if offline > 0 {
         omissions

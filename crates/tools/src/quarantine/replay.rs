@@ -217,7 +217,13 @@ fn config(parsed: &Parsed) -> Result<Config, String> {
     let config = producer_config(&props)?;
     // A broker has accepted each record once, so only the target topic limits its size. The operator purges the entries
     // on the strength of the report, so it counts only records that all in-sync replicas have.
-    Ok(Config { acks: -1, transactional_id: None, request_bytes_max: config.buffer_bytes_max, ..config })
+    Ok(Config {
+        acks: -1,
+        ignores_keys: false,
+        transactional_id: None,
+        request_bytes_max: config.buffer_bytes_max,
+        ..config
+    })
 }
 
 impl Replay<'_> {

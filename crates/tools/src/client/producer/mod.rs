@@ -45,6 +45,8 @@ pub struct Config {
     pub block_max: Duration,
     pub in_flight_max: usize,
     pub idempotence: bool,
+    /// Records with a key are spread like those without one.
+    pub ignores_keys: bool,
     /// A failed batch makes the later ones of its partition fail too, so the partition has no gap. It needs `idempotence`.
     pub stops_at_failure: bool,
     /// Makes every record part of a transaction.
@@ -70,6 +72,7 @@ impl Default for Config {
             block_max: Duration::from_secs(60),
             in_flight_max: 5,
             idempotence: true,
+            ignores_keys: false,
             stops_at_failure: false,
             transactional_id: None,
             transaction_timeout: Duration::from_secs(60),
@@ -193,7 +196,10 @@ impl Producer {
                 code: ErrorCode::UnknownTopicOrPartition,
                 message: format!("Topic {} has no partition {partition}: it has {count}", record.topic),
             }),
-            None => Ok(self.partitioner.choose(record.topic, record.key, record_size(record), count)),
+            None => {
+                let key = record.key.filter(|_| !self.config.ignores_keys);
+                Ok(self.partitioner.choose(record.topic, key, record_size(record), count))
+            }
         }
     }
 
