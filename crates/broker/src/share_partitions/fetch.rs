@@ -24,6 +24,8 @@ const LOAD_WAIT_MS: i64 = 500;
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
 /// A failure of the stored state or of a read ends a fetch's wait after this time, so that its client does not spin.
 const ERROR_DELAY_MS: i64 = 500;
+/// A fetch checks this often whether the leader of a partition with records is sure of its role again.
+const DOUBT_CHECK_MS: i64 = 50;
 
 pub(crate) struct FetchParams<'a> {
     /// The changes of the session's partitions.
@@ -87,6 +89,8 @@ struct Survey {
     loading_since_ms: Option<i64>,
     /// The client has to find another leader for one of them.
     has_moved: bool,
+    /// One of them has records, but may have another leader by now.
+    is_in_doubt: bool,
 }
 
 /// The result of an attempt to acquire records.
@@ -247,6 +251,9 @@ impl SharePartitions {
                 Ok(Supply::Loading) => {
                     survey.loading_since_ms = survey.loading_since_ms.max(Some(self.partitions[&key].start_since.1));
                 }
+                // DIFFERS: a Kafka leader that was replaced while it was cut off or frozen delivers records that its successor's
+                // consumers have accepted. Zwirn's delivers nothing while it may have a successor.
+                Ok(Supply::Records(_)) if replicas.may_have_successor(part.key, world) => survey.is_in_doubt = true,
                 Ok(Supply::Records(offset)) => {
                     survey.ready.push((self.partitions[&key].turn, index));
                     let missing = fetch.min_bytes.saturating_sub(survey.bytes);
@@ -280,6 +287,7 @@ impl SharePartitions {
         // A partition that has loaded may end the wait for other reasons.
         let needs_only_bytes = !is_over && survey.loading_since_ms.is_none();
         fetch.missing_bytes = if needs_only_bytes { fetch.min_bytes.saturating_sub(survey.bytes) } else { 0 };
+        let check_ms = if survey.is_in_doubt { now_ms + DOUBT_CHECK_MS } else { i64::MAX };
         let is_due = !survey.ready.is_empty() && (is_over || survey.bytes >= fetch.min_bytes);
         let attempt = match is_due && throttled_until_ms.is_none() {
             true => self.acquire(id, fetch, survey, deadline_ms + TURN_WAIT_MAX_MS, replicas, world),
@@ -291,7 +299,7 @@ impl SharePartitions {
             Attempt::Reading if now_ms < deadline_ms => deadline_ms,
             Attempt::Reading if now_ms < deadline_ms + DISK_WAIT_MS => deadline_ms + DISK_WAIT_MS,
             _ if is_over => return None,
-            _ => deadline_ms.min(throttled_until_ms.unwrap_or(i64::MAX)),
+            _ => deadline_ms.min(throttled_until_ms.unwrap_or(check_ms)),
         };
         for part in fetch.partitions.iter().filter(|part| !part.has_failed()) {
             self.partitions.entry((part.key, fetch.session.group)).and_modify(|cached| _ = cached.waiters.insert(id));

@@ -338,6 +338,29 @@ fn a_new_leader_delivers_only_what_was_not_accepted() {
 }
 
 #[test]
+fn a_leader_that_may_have_a_successor_delivers_nothing() {
+    let (mut cluster, topic) = queue(3, 6, &[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
+    let followers: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != consumer.broker).collect();
+    cluster.paused.extend(&followers);
+    cluster.run(800);
+    cluster.send_share_fetch(&mut consumer, 1, &[], 20_000);
+    cluster.run(100);
+    assert_eq!(cluster.take_share_fetch(&consumer), None);
+    followers.iter().for_each(|id| cluster.resume(*id));
+    cluster.run(3_000);
+    assert_eq!(cluster.take_share_fetch(&consumer).expect("the followers fetch again").acquired, [(1, 1, 1)]);
+
+    cluster.paused.insert(consumer.broker);
+    cluster.run(15_000);
+    cluster.resume(consumer.broker);
+    cluster.send_share_fetch(&mut consumer, 1, &[], 1_000);
+    cluster.run(3_000);
+    assert!(cluster.take_share_fetch(&consumer).is_none_or(|fetched| fetched.acquired.is_empty()));
+}
+
+#[test]
 fn old_segments_are_read_by_workers_and_damaged_batches_are_withheld() {
     let (mut cluster, topic) = queue(1, 10, &[("internal.segment.bytes", "300")]);
     cluster.members[&1].disk.flip_bits(Path::new("/data/t-0/00000000000000000004.log"), 2 * 70 + 68, 1);
