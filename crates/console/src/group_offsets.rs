@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::api::ApiKey;
 use protocol::messages::describe_share_group_offsets_request::DescribeShareGroupOffsetsRequestGroup;
 use protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use protocol::messages::{
@@ -97,12 +98,21 @@ fn in_batches<'a, T>(
     }
 }
 
+/// A response names each topic once, but the page keeps up to four copies of the name for each partition. The meter counts eight
+/// times the bytes.
+fn admit_names(client: &Client, bytes: usize) -> Option<()> {
+    client.settings.meter.as_ref().map_or(Some(()), |meter| meter.admit(ApiKey::OffsetFetch, bytes / 2).ok())
+}
+
 fn commits(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Positions> {
     let wanted =
         names.iter().cloned().map(|group_id| OffsetFetchRequestGroup { group_id, topics: None, ..Default::default() });
     let build = |_: i16| OffsetFetchRequest { groups: wanted.clone().collect(), ..Default::default() };
     let answer = client.once(Target::Broker(node), build).ok()?;
-    let groups = answer.get().ok()?.groups.into_iter().filter(|group| group.error_code == 0).map(|group| {
+    let groups = answer.get().ok()?.groups;
+    let topics = groups.iter().flat_map(|group| &group.topics);
+    admit_names(client, topics.map(|topic| topic.name.len() * topic.partitions.len()).sum())?;
+    let groups = groups.into_iter().filter(|group| group.error_code == 0).map(|group| {
         let partitions = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)));
         let positions = partitions.map(|(topic, p)| {
             let position = match (p.error_code, p.committed_offset) {
@@ -139,7 +149,10 @@ fn some_share_offsets(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGr
         wanted.map(|group_id| DescribeShareGroupOffsetsRequestGroup { group_id, topics: None, ..Default::default() });
     let build = |_: i16| DescribeShareGroupOffsetsRequest { groups: wanted.clone().collect(), ..Default::default() };
     let answer = client.once(Target::Broker(node), build).ok()?;
-    let groups = answer.get().ok()?.groups.into_iter().filter(|group| group.error_code == 0).map(|group| {
+    let groups = answer.get().ok()?.groups;
+    let topics = groups.iter().flat_map(|group| &group.topics);
+    admit_names(client, topics.map(|topic| topic.topic_name.len() * topic.partitions.len()).sum())?;
+    let groups = groups.into_iter().filter(|group| group.error_code == 0).map(|group| {
         let partitions = group.topics.iter().flat_map(|topic| topic.partitions.iter().map(move |p| (topic, p)));
         let positions = partitions.map(|(topic, p)| {
             let position = match (p.error_code, p.start_offset) {
