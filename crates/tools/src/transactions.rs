@@ -161,10 +161,18 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
 // DIFFERS: Kafka's transactions tool leaves out the transactions of an offline coordinator without a word, and `find-hanging` takes
 // them for hanging ones. Zwirn's warns in `list` and fails in `find-hanging`.
 fn require_coordinators(client: &mut Client) -> Result<(), String> {
-    match client.offline_coordinators(TRANSACTION_TOPIC).map_err(failed("Failed to list transactions"))? {
-        0 => Ok(()),
-        _ => Err(format!("Some transactions are unknown, because a partition of {TRANSACTION_TOPIC} has no leader.")),
+    let failed = failed("Failed to list transactions");
+    if client.offline_coordinators(TRANSACTION_TOPIC).map_err(&failed)? > 0 {
+        return Err(format!(
+            "Some transactions are unknown, because a partition of {TRANSACTION_TOPIC} has no leader."
+        ));
     }
+    if client.metadata.is_denied(TRANSACTION_TOPIC) && client.has_fenced_broker().map_err(failed)? {
+        return Err(format!(
+            "Some transactions may be unknown, because a broker is down and this user may not describe {TRANSACTION_TOPIC}."
+        ));
+    }
+    Ok(())
 }
 
 fn describe(id: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), String> {
@@ -289,6 +297,9 @@ fn find_hanging(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_
     }
     let minutes: i64 = parsed.number("max-transaction-timeout")?.unwrap_or(15);
     let partitions = searched(parsed, topic, broker, client)?;
+    if let Some(id) = broker.filter(|_| partitions.is_empty()) {
+        terminal.error(format_args!("Nothing was searched, because this user sees no such replica on broker {id}."));
+    }
     let mut open: Vec<(TopicPartition, ProducerState)> = Vec::new();
     for some in partitions.chunks(BATCH_MAX) {
         let on = broker.map_or_else(|| "Optional.empty".to_owned(), |id| format!("Optional[{id}]"));

@@ -360,6 +360,7 @@ fn a_group_that_is_too_large_to_describe_hides_no_other() {
     for text in ["group a take over 16 MiB", "\nsmall "] {
         user.expect("consumer-groups --describe --all-groups", "", 1, text);
     }
+    user.expect("consumer-groups --reset-offsets --all-groups --topic t --to-earliest --dry-run", "", 1, "\nsmall ");
     let (status, list) = user.node.get("/api/v1/groups");
     assert!(status == 200 && list.contains(r#""lag":1,"#) && list.contains(r#""is_partial":true"#), "{list}");
 }

@@ -113,7 +113,9 @@ impl Consumer {
     /// Assigns a partition at a group's commit, which another member may have read from another branch of the log.
     pub fn assign_committed(&mut self, key: &TopicPartition, committed: Committed) {
         self.positions.insert(key.clone(), Some(committed.offset));
-        self.epochs.insert(key.clone(), ReadEpochs::known_at(committed.offset, committed.leader_epoch));
+        if self.epoch_at(key, committed.offset) != Some(committed.leader_epoch) {
+            self.epochs.insert(key.clone(), ReadEpochs::known_at(committed.offset, committed.leader_epoch));
+        }
     }
 
     /// Stops reading a partition.
@@ -242,7 +244,8 @@ impl Consumer {
         offsets.into_iter().map(with_epoch).collect()
     }
 
-    fn epoch_at(&self, key: &TopicPartition, position: i64) -> Option<i32> {
+    /// Returns the leader epoch in which the consumer has reached this position.
+    pub fn epoch_at(&self, key: &TopicPartition, position: i64) -> Option<i32> {
         self.epochs.get(key)?.epoch_at(position)
     }
 

@@ -209,12 +209,7 @@ impl Client {
     /// Whether a coordinator is offline, or may be. Only Zwirn tells a user who may not describe the offsets topic.
     pub fn may_have_offline_groups(&mut self) -> Result<bool, ClientError> {
         let offline = self.offline_coordinators(OFFSETS_TOPIC)?;
-        if self
-            .metadata
-            .topics
-            .get(OFFSETS_TOPIC)
-            .is_none_or(|topic| topic.error != ErrorCode::TopicAuthorizationFailed)
-        {
+        if !self.metadata.is_denied(OFFSETS_TOPIC) {
             return Ok(offline > 0);
         }
         let unknown_tags = UnknownTags::one(load::TAG, &[load::WITH_GAPS]);
@@ -222,7 +217,7 @@ impl Client {
         let answer = self.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
         match answer.get()?.unknown_tags.get(load::TAG).and_then(|bytes| load::LoadReport::decode(bytes).ok()?.gaps) {
             Some(gaps) => Ok(gaps.has_offline_groups),
-            None => Ok(self.describe_cluster(true)?.nodes.iter().any(|node| node.fenced)),
+            None => self.has_fenced_broker(),
         }
     }
 

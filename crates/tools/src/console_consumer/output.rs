@@ -19,6 +19,8 @@ pub struct Piece {
     pub partition: TopicPartition,
     /// The consumer's positions before and after the piece.
     pub offsets: Range<i64>,
+    /// The leader epoch at its end.
+    epoch: Option<i32>,
     pub records: u64,
     pub text: Vec<u8>,
     /// The exception of its last record, which ends the run.
@@ -51,18 +53,22 @@ impl Output {
 
     /// Moves the consumer back to the start of the fetch that has just ended.
     pub fn rewind(&mut self, consumer: &mut Consumer) {
-        for Piece { partition, offsets, .. } in self.pieces.iter_mut().rev() {
+        for Piece { partition, offsets, epoch, .. } in self.pieces.iter_mut().rev() {
             offsets.end = consumer.position(partition).unwrap_or(offsets.start);
+            *epoch = consumer.epoch_at(partition, offsets.end);
             consumer.assign(&partition.0, partition.1, Some(offsets.start));
         }
     }
 
-    /// Drops the pieces of partitions that a rebalance has revoked, or has given back at another offset.
+    /// Drops the pieces of partitions that a rebalance has revoked, or has given back at another offset or epoch.
     pub fn drop_stale(&mut self, consumer: &Consumer) {
         let mut current: Option<(TopicPartition, bool)> = None;
         self.pieces.retain(|piece| {
             current.take_if(|(partition, _)| *partition != piece.partition);
-            let is_next = || consumer.position(&piece.partition) == Some(piece.offsets.start);
+            let is_next = || {
+                consumer.position(&piece.partition) == Some(piece.offsets.start)
+                    && consumer.epoch_at(&piece.partition, piece.offsets.end) == piece.epoch
+            };
             current.get_or_insert_with(|| (piece.partition.clone(), is_next())).1
         });
     }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use protocol::error::ErrorCode;
 
+use super::describe::unless_too_large;
 use super::plan_file::{self, Plan};
 use super::{Failure, group_error, partitions_of};
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
@@ -73,8 +74,12 @@ pub fn run(
         if plans.iter().any(|(known, _)| known == group) {
             continue;
         }
-        let state = match client.describe_group(group) {
-            Ok(described) => described.state,
+        let state = match unless_too_large(client.describe_group(group), terminal) {
+            Ok(Some(described)) => described.state,
+            Ok(None) => {
+                is_complete = false;
+                continue;
+            }
             Err(error) if error.code() == Some(ErrorCode::GroupIdNotFound) => "Dead".to_owned(),
             Err(error) => return Err(Failure::nested(error)),
         };
