@@ -81,6 +81,8 @@ pub(crate) struct PeerHealth {
     pub out_of_touch: BTreeSet<i32>,
     /// This broker has just stalled, and has had no time to learn what the others did meanwhile.
     pub has_stalled: bool,
+    /// The peers report new leaders for these partitions, which this broker's metadata do not show yet.
+    pub lost_leaderships: BTreeSet<PartitionKey>,
 }
 
 impl PeerHealth {
@@ -255,11 +257,15 @@ impl Health {
             || self.observations.iter().filter(|o| mode == EvacuationMode::Act && o.symptom == Symptom::Silent);
         // A broker whose port refuses connections has stopped, so it cannot have taken over.
         let may_run = |o: &&Observation| !self.monitors.is_refused(Target::Broker(o.broker, o.epoch));
+        // A node without peers has missed nothing in a stall.
+        let has_peers = self.monitors.len() > 0
+            || world.image.brokers.values().any(|broker| broker.is_active() && broker.id != world.config.node_id);
         let peers = PeerHealth {
             evacuated: self.evacuations.iter().filter(|e| e.is_held(now)).map(|e| (e.broker, e.scope)).collect(),
             silent: silent().map(|o| o.broker).collect(),
             out_of_touch: silent().filter(|_| is_unheard).filter(may_run).map(|o| o.broker).collect(),
-            has_stalled: self.monitors.has_just_stalled(now),
+            has_stalled: has_peers && self.monitors.has_just_stalled(now),
+            lost_leaderships: self.leaderships.own(now).collect(),
         };
         (peers != self.peers).then(|| {
             self.peers.clone_from(&peers);

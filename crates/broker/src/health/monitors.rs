@@ -73,9 +73,8 @@ impl Monitors {
         now.mono_ms - self.stalled_ms.unwrap_or(0)
     }
 
-    /// A node without peers has missed nothing.
     pub fn has_just_stalled(&self, now: Now) -> bool {
-        !self.all.is_empty() && self.stalled_ms.is_some_and(|at_ms| now.mono_ms - at_ms < CATCH_UP_MS)
+        self.stalled_ms.is_some_and(|at_ms| now.mono_ms - at_ms < CATCH_UP_MS)
     }
 
     /// This node runs `late_ms` after it was due.

@@ -33,22 +33,23 @@ fn is_evacuated(peers: &PeerHealth, id: i32, state: &image::Partition) -> bool {
 }
 
 impl Replicas {
-    /// Whether another broker may lead one of this broker's partitions of a topic by now.
+    /// Whether another broker may lead one of this broker's partitions of a topic by now. A successor stops fetching before
+    /// it takes over, so an overdue fetch shows that sooner than the probes do.
     pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {
+        let is_overdue =
+            |id: &i32| self.fetch_ends_ms.get(id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
         let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
         let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
-        self.peers.may_be_replaced() || led.any(|partition| self.has_overdue_follower(partition, world.now))
+        self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
     }
 
-    /// Whether another broker may lead this partition by now.
+    /// Whether another broker may lead this partition by now. An overdue follower does not count, because it can stay in the ISR
+    /// of an idle partition for ever.
     pub fn may_have_successor(&self, key: PartitionKey, world: &World<'_>) -> bool {
-        let state = world.image.partition(key.0, key.1).filter(|state| state.replicas.len() > 1);
-        state.is_some_and(|state| self.peers.may_be_replaced() || self.has_overdue_follower(state, world.now))
-    }
-
-    /// A successor stops fetching before it takes over, so an overdue fetch shows that sooner than the probes do.
-    fn has_overdue_follower(&self, state: &image::Partition, now: Now) -> bool {
-        state.isr.iter().filter_map(|id| self.fetch_ends_ms.get(id)).any(|ms| now.mono_ms - ms > FETCH_OVERDUE_MS)
+        let PeerHealth { has_stalled, out_of_touch, lost_leaderships, .. } = &self.peers;
+        let may_lead = |id: &i32| *id != world.config.node_id && (*has_stalled || out_of_touch.contains(id));
+        let replicas = || world.image.partition(key.0, key.1).into_iter().flat_map(|state| &state.replicas);
+        lost_leaderships.contains(&key) || (self.peers.may_be_replaced() && replicas().any(may_lead))
     }
 
     pub fn set_peer_health(&mut self, peers: PeerHealth) {

@@ -338,26 +338,23 @@ fn a_new_leader_delivers_only_what_was_not_accepted() {
 }
 
 #[test]
-fn a_leader_that_may_have_a_successor_delivers_nothing() {
+fn a_leader_delivers_nothing_right_after_a_stall_but_needs_no_follower() {
     let (mut cluster, topic) = queue(3, 6, &[]);
     let mut consumer = cluster.share_consumer("a", topic);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
-    let followers: Vec<i32> = cluster.ids().into_iter().filter(|id| *id != consumer.broker).collect();
-    cluster.paused.extend(&followers);
-    cluster.run(800);
+    let all = cluster.ids();
+    cluster.paused.extend(&all);
+    cluster.run(1_000);
+    all.iter().for_each(|id| cluster.resume(*id));
     cluster.send_share_fetch(&mut consumer, 1, &[], 20_000);
-    cluster.run(100);
+    cluster.run(1_000);
     assert_eq!(cluster.take_share_fetch(&consumer), None);
-    followers.iter().for_each(|id| cluster.resume(*id));
-    cluster.run(3_000);
-    assert_eq!(cluster.take_share_fetch(&consumer).expect("the followers fetch again").acquired, [(1, 1, 1)]);
+    cluster.run(2_000);
+    assert_eq!(cluster.take_share_fetch(&consumer).expect("no successor has appeared").acquired, [(1, 1, 1)]);
 
-    cluster.paused.insert(consumer.broker);
-    cluster.run(15_000);
-    cluster.resume(consumer.broker);
-    cluster.send_share_fetch(&mut consumer, 1, &[], 1_000);
-    cluster.run(3_000);
-    assert!(cluster.take_share_fetch(&consumer).is_none_or(|fetched| fetched.acquired.is_empty()));
+    cluster.isolate_brokers();
+    cluster.run(2_000);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(2, 2, 1)]);
 }
 
 #[test]
