@@ -47,11 +47,13 @@ impl Group {
     }
 }
 
-pub fn coordinated_groups(client: &mut Client, node: i32) -> Option<Vec<Group>> {
+/// Returns the node's groups whose names contain `part`.
+pub fn coordinated_groups(client: &mut Client, node: i32, part: &str) -> Option<Vec<Group>> {
     let answer = client.once(Target::Broker(node), |_| ListGroupsRequest::default()).ok()?;
     let listed = answer.get().ok().filter(|listing| listing.error_code == 0)?.groups;
+    let listed = listed.iter().filter(|group| group.group_id.contains(part));
     let mut groups: Vec<Group> =
-        listed.iter().map(|group| Group::new(&group.group_id, &group.group_state, &group.group_type, node)).collect();
+        listed.map(|group| Group::new(&group.group_id, &group.group_state, &group.group_type, node)).collect();
     load_offsets(client, node, &mut groups);
     // The offsets of a share group already name every assigned partition.
     for (kinds, ask) in [

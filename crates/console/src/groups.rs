@@ -50,15 +50,15 @@ struct Listing {
     unknown: Vec<String>,
 }
 
-/// With a topic, only its groups and offsets remain.
-fn all_groups(session: &mut Session, survey: &Survey, topic: Option<&str>) -> Result<Listing> {
+/// Returns the groups whose names contain `part`. With a topic, only its groups and offsets remain.
+fn all_groups(session: &mut Session, survey: &Survey, topic: Option<&str>, part: &str) -> Result<Listing> {
     if let Some(topic) = topic {
         require_topic(&mut session.client, topic)?;
     }
     let mut missing: Vec<i32> = session.client.metadata.brokers.keys().copied().collect();
     let answering: Vec<i32> = missing.iter().copied().filter(|node| !survey.silent.contains(node)).collect();
     session.memory.tolerate_unknown_groups();
-    let by_node = session.ask_each(&answering, NODE_TIMEOUT, coordinated_groups);
+    let by_node = session.ask_each(&answering, NODE_TIMEOUT, |client, node| coordinated_groups(client, node, part));
     missing.retain(|node| !by_node.contains_key(node));
     let mut groups: Vec<Group> = by_node.into_values().flatten().collect();
     let mut unknown: Vec<String> =
@@ -105,10 +105,16 @@ fn summary(group: &Group, lag: &GroupLag, trends: &BTreeMap<String, Vec<i64>>) -
 /// Lists the groups, those with the largest lag first. An unknown lag comes before none.
 pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
     let (topic, survey) = (request.text("topic"), Survey::with(session, WITH_LAGS | WITH_GAPS)?);
-    let Listing { mut groups, missing, unknown } = all_groups(session, &survey, topic)?;
-    groups.retain(|group| group.name.contains(request.text("q").unwrap_or_default()));
+    let part = request.text("q").unwrap_or_default();
+    let Listing { groups, missing, mut unknown } = all_groups(session, &survey, topic, part)?;
     let mut rows: Vec<(&Group, GroupLag)> = groups.iter().zip(lag::measure(session, &groups)?).collect();
     rows.sort_by_cached_key(|(_, lag)| Reverse((lag.records().unwrap_or(0), lag.is_partial, lag.records())));
+    let omitted = rows.iter().skip(GROUPS_MAX).filter(|(_, lag)| lag.is_partial).count();
+    if omitted > 0 {
+        unknown.push(format!(
+            "The list omits groups whose lag is unknown and may be larger: {omitted}. A search by name finds them."
+        ));
+    }
     let trends = lag::trends(&survey, topic);
     let rows: Vec<Value> = rows.iter().take(GROUPS_MAX).map(|(group, lag)| summary(group, lag, &trends)).collect();
     Ok(json!({
@@ -124,7 +130,7 @@ pub fn list(session: &mut Session, request: &Request) -> Result<Value> {
 /// that record.
 pub fn readers(session: &mut Session, topic: &str, request: &Request) -> Result<Value> {
     let survey = Survey::take(session)?;
-    let Listing { groups, missing, unknown } = all_groups(session, &survey, Some(topic))?;
+    let Listing { groups, missing, unknown } = all_groups(session, &survey, Some(topic), "")?;
     let key = request.number("partition").map(|partition| (topic.to_owned(), partition));
     let shared: Vec<&str> = groups.iter().filter(|group| group.is_share()).map(|group| group.name.as_str()).collect();
     let offset: Option<i64> = request.number("offset");

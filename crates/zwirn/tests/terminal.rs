@@ -363,6 +363,7 @@ fn a_group_that_is_too_large_to_describe_hides_no_other() {
     user.expect("consumer-groups --reset-offsets --all-groups --topic t --to-earliest --dry-run", "", 1, "\nsmall ");
     let (status, list) = user.node.get("/api/v1/groups");
     assert!(status == 200 && list.contains(r#""lag":1,"#) && list.contains(r#""is_partial":true"#), "{list}");
+    assert!(user.node.get("/api/v1/groups?q=small").1.contains(r#""is_partial":false"#));
 }
 
 #[test]
