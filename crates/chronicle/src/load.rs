@@ -39,6 +39,8 @@ pub struct Gaps {
     pub has_hidden_groups: bool,
     /// A partition of `__consumer_offsets` has no leader, so no broker lists its groups.
     pub has_offline_groups: bool,
+    /// A partition of `__transaction_state` has no leader.
+    pub has_offline_transactions: bool,
     pub groups_with_hidden_topics: BTreeSet<String>,
 }
 
@@ -119,7 +121,7 @@ impl LoadReport {
             write_list(w, &lag.samples, |w, sample| w.varlong(*sample));
         });
         write_list(&mut w, self.gaps.as_slice(), |w, gaps| {
-            [gaps.has_hidden_topics, gaps.has_hidden_groups, gaps.has_offline_groups]
+            [gaps.has_hidden_topics, gaps.has_hidden_groups, gaps.has_offline_groups, gaps.has_offline_transactions]
                 .into_iter()
                 .for_each(|is| w.bool(is));
             write_list(w, &Vec::from_iter(&gaps.groups_with_hidden_topics), |w, group| w.string(true, group));
@@ -136,9 +138,13 @@ impl LoadReport {
         let r = &mut Reader::new(bytes);
         let text = |r: &mut Reader<'_>| r.string(true).map(|text| text.to_string());
         let gaps = |r: &mut Reader<'_>| {
-            let (has_hidden_topics, has_hidden_groups, has_offline_groups) = (r.bool()?, r.bool()?, r.bool()?);
-            let groups_with_hidden_topics = read_list(r, text)?.into_iter().collect();
-            Ok(Gaps { has_hidden_topics, has_hidden_groups, has_offline_groups, groups_with_hidden_topics })
+            Ok(Gaps {
+                has_hidden_topics: r.bool()?,
+                has_hidden_groups: r.bool()?,
+                has_offline_groups: r.bool()?,
+                has_offline_transactions: r.bool()?,
+                groups_with_hidden_topics: read_list(r, text)?.into_iter().collect(),
+            })
         };
         Ok(LoadReport {
             page: text(r)?,

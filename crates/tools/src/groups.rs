@@ -1,6 +1,6 @@
 //! `kafka-groups`: lists groups of every type.
 
-use crate::client::groups::{GroupListing, OFFSETS_TOPIC};
+use crate::client::groups::{CoordinatorKind, GroupListing, OFFSETS_TOPIC};
 use crate::client::{Client, ClientError, Settings};
 use crate::java::hash_order;
 use crate::jopt::{Opt, Parsed, Stop, Usage, flag, native, value};
@@ -71,7 +71,8 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
 /// Warns if the command is about all groups, and no broker lists some of them.
 // DIFFERS: Kafka's group tools leave out the groups of an offline coordinator without a word. Zwirn's warn.
 pub fn has_unlisted_groups(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> bool {
-    let may_lack = (parsed.has("list") || parsed.has("all-groups")) && client.may_have_offline_groups().unwrap_or(true);
+    let may_lack = (parsed.has("list") || parsed.has("all-groups"))
+        && client.may_have_offline_coordinators(CoordinatorKind::Group).unwrap_or(true);
     if may_lack {
         terminal.error(format_args!(
             "Groups may be missing, because not every partition of {OFFSETS_TOPIC} is known to have a leader."

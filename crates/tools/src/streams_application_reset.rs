@@ -7,6 +7,7 @@ use metadata::config::parse_duration_ms;
 use protocol::error::ErrorCode;
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
+use crate::client::groups::CoordinatorKind;
 use crate::client::{Client, ClientError, Settings};
 use crate::consumer_groups::plan_file::{self, Plan};
 use crate::consumer_groups::{Failure, reset};
@@ -322,7 +323,7 @@ fn delete_internal_topics(
     let (mut topics, named) = (internal_topics_of(parsed, group, topics)?, listed(parsed, "internal-topics"));
     if parsed.is_native && named.is_empty() {
         // The topics of the application `count-v2` also have the names of internal topics of `count`.
-        if client.may_have_offline_groups()? {
+        if client.may_have_offline_coordinators(CoordinatorKind::Group)? {
             let why = "A group coordinator is offline, so the topics of other applications are unknown.";
             return Err(Exception(format!("{why} Name the topics to delete with --internal-topics.")));
         }

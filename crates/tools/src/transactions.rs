@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::argparse::{Command, Parsed, Program, required, value};
 use crate::client::consumer::TopicPartition;
+use crate::client::groups::CoordinatorKind;
 use crate::client::transactions::{AbortSpec, ProducerState, TRANSACTION_TOPIC, TransactionFilter};
 use crate::client::{Client, ClientError, Topics};
 use crate::invocation::TOLERATED_FAILURE;
@@ -161,18 +162,13 @@ fn list(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> Re
 // DIFFERS: Kafka's transactions tool leaves out the transactions of an offline coordinator without a word, and `find-hanging` takes
 // them for hanging ones. Zwirn's warns in `list` and fails in `find-hanging`.
 fn require_coordinators(client: &mut Client) -> Result<(), String> {
-    let failed = failed("Failed to list transactions");
-    if client.offline_coordinators(TRANSACTION_TOPIC).map_err(&failed)? > 0 {
-        return Err(format!(
-            "Some transactions are unknown, because a partition of {TRANSACTION_TOPIC} has no leader."
-        ));
+    let may_lack = client.may_have_offline_coordinators(CoordinatorKind::Transaction);
+    match may_lack.map_err(failed("Failed to list transactions"))? {
+        true => Err(format!(
+            "Transactions may be missing, because not every partition of {TRANSACTION_TOPIC} is known to have a leader."
+        )),
+        false => Ok(()),
     }
-    if client.metadata.is_denied(TRANSACTION_TOPIC) && client.has_fenced_broker().map_err(failed)? {
-        return Err(format!(
-            "Some transactions may be unknown, because a broker is down and this user may not describe {TRANSACTION_TOPIC}."
-        ));
-    }
-    Ok(())
 }
 
 fn describe(id: &str, client: &mut Client, terminal: &mut Terminal<'_>) -> Result<(), String> {

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 
 use chronicle::load::{DirLoad, Gaps, LagHistory, LoadReport, TAG, TopicLoad, WITH_GAPS, WITH_LAGS, WITH_TOPICS};
 use coordinator::OFFSETS_TOPIC;
+use coordinator::transactions::TRANSACTIONS_TOPIC;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::wire::{UnknownTags, Uuid};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
@@ -81,12 +82,12 @@ fn gaps(call: &Call<'_>, coordinators: &Coordinators) -> Gaps {
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
     let names = image.topics.values().map(|topic| topic.name.as_str());
     let hidden: BTreeSet<&str> = names.filter(|name| !may_describe(ResourceType::Topic, name)).collect();
-    let offsets_topic = image.topic(OFFSETS_TOPIC);
+    let is_offline =
+        |name: &str| image.topic(name).is_some_and(|topic| topic.partitions.values().any(|p| p.leader < 0));
     let mut gaps = Gaps {
         has_hidden_topics: !hidden.is_empty(),
-        has_offline_groups: offsets_topic.is_some_and(|topic| {
-            (0..topic.partition_count()).any(|number| image.partition(topic.id, number).is_some_and(|p| p.leader < 0))
-        }),
+        has_offline_groups: is_offline(OFFSETS_TOPIC),
+        has_offline_transactions: is_offline(TRANSACTIONS_TOPIC),
         ..Default::default()
     };
     let lists_all = may_describe(ResourceType::Cluster, CLUSTER_NAME);

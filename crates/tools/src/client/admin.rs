@@ -352,10 +352,6 @@ impl Client {
         cluster(&answer)
     }
 
-    pub fn has_fenced_broker(&mut self) -> Result<bool, ClientError> {
-        Ok(self.describe_cluster(true)?.nodes.iter().any(|node| node.fenced))
-    }
-
     /// Like `describe_cluster`, without retries.
     pub(super) fn describe_cluster_once(&mut self) -> Result<Cluster, ClientError> {
         let answer = self.once(Target::Any, describe_cluster_request(self.settings.controllers, false))?;

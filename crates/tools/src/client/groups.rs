@@ -18,6 +18,7 @@ use protocol::wire::UnknownTags;
 
 use super::consumer::TopicPartition;
 use super::metadata::{Broker, Topics};
+use super::transactions::TRANSACTION_TOPIC;
 use super::{Address, Answer, Client, ClientError, Target};
 
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
@@ -206,18 +207,20 @@ impl Client {
         Ok(partitions.filter(|partition| self.metadata.leader(topic, **partition).is_none()).count())
     }
 
-    /// Whether a coordinator is offline, or may be. Only Zwirn tells a user who may not describe the offsets topic.
-    pub fn may_have_offline_groups(&mut self) -> Result<bool, ClientError> {
-        let offline = self.offline_coordinators(OFFSETS_TOPIC)?;
-        if !self.metadata.is_denied(OFFSETS_TOPIC) {
+    /// Whether a coordinator is offline, or may be. Only Zwirn tells a user who may not describe the coordinators' topic.
+    pub fn may_have_offline_coordinators(&mut self, kind: CoordinatorKind) -> Result<bool, ClientError> {
+        let topic = if kind == CoordinatorKind::Group { OFFSETS_TOPIC } else { TRANSACTION_TOPIC };
+        let offline = self.offline_coordinators(topic)?;
+        if self.metadata.topics.get(topic).is_none_or(|topic| topic.error != ErrorCode::TopicAuthorizationFailed) {
             return Ok(offline > 0);
         }
         let unknown_tags = UnknownTags::one(load::TAG, &[load::WITH_GAPS]);
         let build = |_: i16| DescribeClusterRequest { unknown_tags: unknown_tags.clone(), ..Default::default() };
         let answer = self.call("describeCluster", Target::Any, build, |_| ErrorCode::None)?;
         match answer.get()?.unknown_tags.get(load::TAG).and_then(|bytes| load::LoadReport::decode(bytes).ok()?.gaps) {
-            Some(gaps) => Ok(gaps.has_offline_groups),
-            None => self.has_fenced_broker(),
+            Some(gaps) if kind == CoordinatorKind::Group => Ok(gaps.has_offline_groups),
+            Some(gaps) => Ok(gaps.has_offline_transactions),
+            None => Ok(self.describe_cluster(true)?.nodes.iter().any(|node| node.fenced)),
         }
     }
 

@@ -86,11 +86,6 @@ impl Metadata {
         matches!(error, Some(ErrorCode::UnknownTopicOrPartition | ErrorCode::InvalidTopicException))
     }
 
-    /// Returns whether the last response says that the user may not describe the topic.
-    pub fn is_denied(&self, topic: &str) -> bool {
-        self.topics.get(topic).is_some_and(|topic| topic.error == ErrorCode::TopicAuthorizationFailed)
-    }
-
     /// Returns an error that names the topic or partition if the last response says that it does not exist.
     pub fn missing(&self, topic: &str, partition: i32) -> Option<ClientError> {
         let known = self.topics.get(topic)?;
