@@ -43,13 +43,12 @@ impl Replicas {
         self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
     }
 
-    /// Whether another broker may lead this partition by now. An overdue follower does not count, because it can stay in the ISR
-    /// of an idle partition for ever.
+    /// Whether another broker may lead this partition by now. Silent peers, overdue followers and repeated stalls do not count,
+    /// because they can last for ever without a successor.
     pub fn may_have_successor(&self, key: PartitionKey, world: &World<'_>) -> bool {
-        let PeerHealth { has_stalled, out_of_touch, lost_leaderships, .. } = &self.peers;
-        let may_lead = |id: &i32| *id != world.config.node_id && (*has_stalled || out_of_touch.contains(id));
-        let replicas = || world.image.partition(key.0, key.1).into_iter().flat_map(|state| &state.replicas);
-        lost_leaderships.contains(&key) || (self.peers.may_be_replaced() && replicas().any(may_lead))
+        let is_replicated = || world.image.partition(key.0, key.1).is_some_and(|state| state.replicas.len() > 1);
+        self.peers.lost_leaderships.contains(&key)
+            || (self.peers.has_stalled && !self.peers.stalls_repeatedly && is_replicated())
     }
 
     pub fn set_peer_health(&mut self, peers: PeerHealth) {

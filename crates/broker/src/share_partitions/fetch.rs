@@ -252,7 +252,7 @@ impl SharePartitions {
                     survey.loading_since_ms = survey.loading_since_ms.max(Some(self.partitions[&key].start_since.1));
                 }
                 // DIFFERS: a Kafka leader that was replaced while it was cut off or frozen delivers records that its successor's
-                // consumers have accepted. Zwirn's stops as soon as it has a sign of a successor.
+                // consumers have accepted. Zwirn's pauses after a freeze, and stops once a peer reports its successor.
                 Ok(Supply::Records(_)) if replicas.may_have_successor(part.key, world) => survey.is_in_doubt = true,
                 Ok(Supply::Records(offset)) => {
                     survey.ready.push((self.partitions[&key].turn, index));

@@ -338,23 +338,31 @@ fn a_new_leader_delivers_only_what_was_not_accepted() {
 }
 
 #[test]
-fn a_leader_delivers_nothing_right_after_a_stall_but_needs_no_follower() {
+fn a_leader_pauses_after_a_stall_but_not_for_repeated_stalls_or_silent_followers() {
     let (mut cluster, topic) = queue(3, 6, &[]);
     let mut consumer = cluster.share_consumer("a", topic);
     assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
-    let all = cluster.ids();
-    cluster.paused.extend(&all);
-    cluster.run(1_000);
-    all.iter().for_each(|id| cluster.resume(*id));
+    let stall = |cluster: &mut Cluster| {
+        let all = cluster.ids();
+        cluster.paused.extend(&all);
+        cluster.run(1_000);
+        all.iter().for_each(|id| cluster.resume(*id));
+    };
+    stall(&mut cluster);
     cluster.send_share_fetch(&mut consumer, 1, &[], 20_000);
     cluster.run(1_000);
     assert_eq!(cluster.take_share_fetch(&consumer), None);
     cluster.run(2_000);
     assert_eq!(cluster.take_share_fetch(&consumer).expect("no successor has appeared").acquired, [(1, 1, 1)]);
 
+    stall(&mut cluster);
+    cluster.send_share_fetch(&mut consumer, 1, &[], 20_000);
+    cluster.run(100);
+    assert_eq!(cluster.take_share_fetch(&consumer).expect("the leader does not pause again").acquired, [(2, 2, 1)]);
+
     cluster.isolate_brokers();
     cluster.run(2_000);
-    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(2, 2, 1)]);
+    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(3, 3, 1)]);
 }
 
 #[test]
