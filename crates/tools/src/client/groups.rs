@@ -226,10 +226,7 @@ impl Client {
 
     /// Lists the groups of all brokers. The client applies the filters that a broker does not support.
     pub fn list_groups(&mut self, states: &[String], types: &[String]) -> Result<Vec<GroupListing>, ClientError> {
-        self.refresh("listGroups", Topics::None, false)?;
-        let nodes: Vec<i32> = self.metadata.brokers.keys().copied().collect();
-        let mut out = Vec::new();
-        for node in nodes {
+        let mut out = self.list_on_coordinators("listGroups", OFFSETS_TOPIC, |client, node| {
             let build = |version: i16| ListGroupsRequest {
                 states_filter: if version >= ListGroupsRequest::STATES_FILTER_SINCE {
                     states.iter().map(|s| s.as_str().into()).collect()
@@ -243,17 +240,18 @@ impl Client {
                 },
                 ..Default::default()
             };
-            let answer = self
+            let answer = client
                 .call("listGroups", Target::Broker(node), build, |response| ErrorCode::from_i16(response.error_code))?;
             let response = answer.get()?;
             outcome(response.error_code, None)?;
-            out.extend(response.groups.iter().map(|group| GroupListing {
+            let listed = response.groups.iter().map(|group| GroupListing {
                 group_id: group.group_id.to_string(),
                 protocol_type: group.protocol_type.to_string(),
                 state: group.group_state.to_string(),
                 kind: group.group_type.to_string(),
-            }));
-        }
+            });
+            Ok(listed.collect())
+        })?;
         let allowed = |filter: &[String], value: &str| {
             filter.is_empty() || value.is_empty() || filter.iter().any(|f| f.eq_ignore_ascii_case(value))
         };

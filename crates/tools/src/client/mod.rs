@@ -8,6 +8,7 @@ mod admin;
 mod admin_more;
 mod connection;
 pub mod consumer;
+mod coordinator_lists;
 mod error;
 pub mod groups;
 pub mod member;
@@ -180,12 +181,24 @@ pub struct Client {
     /// When each warning was last printed, so that retries do not repeat it every second.
     warned: Mutex<BTreeMap<String, Instant>>,
     has_explained: AtomicBool,
+    /// The number of attempts that [`Client::call`] has repeated.
+    retries: u64,
 }
 
 impl Client {
     pub fn new(settings: Settings) -> Client {
         let (metadata, connections, warned, has_explained) = Default::default();
-        Client { settings, metadata, connections, next: 0, suspect: None, active: None, warned, has_explained }
+        Client {
+            settings,
+            metadata,
+            connections,
+            next: 0,
+            suspect: None,
+            active: None,
+            warned,
+            has_explained,
+            retries: 0,
+        }
     }
 
     pub fn connect(bootstrap: &str) -> Result<Client, ClientError> {
@@ -230,6 +243,7 @@ impl Client {
                 }
                 Err(error) => return Err(error),
             }
+            self.retries += 1;
         }
     }
 

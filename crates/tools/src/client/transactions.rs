@@ -88,17 +88,14 @@ fn failed(code: ErrorCode, message: String) -> ClientError {
 impl Client {
     /// The transactions of every coordinator, in the order of the brokers.
     pub fn list_transactions(&mut self, filter: &TransactionFilter) -> Result<Vec<TransactionListing>, ClientError> {
-        self.refresh("listTransactions", Topics::None, false)?;
-        let nodes: Vec<i32> = self.metadata.brokers.keys().copied().collect();
-        let mut out = Vec::new();
-        for node in nodes {
+        self.list_on_coordinators("listTransactions", TRANSACTION_TOPIC, |client, node| {
             let build = |_: i16| ListTransactionsRequest {
                 producer_id_filters: filter.producer_ids.clone(),
                 duration_filter: filter.duration_ms,
                 transactional_id_pattern: filter.pattern.as_deref().map(Into::into),
                 ..Default::default()
             };
-            let answer = self.call("listTransactions", Target::Broker(node), build, |response| {
+            let answer = client.call("listTransactions", Target::Broker(node), build, |response| {
                 ErrorCode::from_i16(response.error_code)
             })?;
             let response = answer.get()?;
@@ -111,14 +108,14 @@ impl Client {
                     ));
                 }
             }
-            out.extend(response.transaction_states.iter().map(|state| TransactionListing {
+            let listed = response.transaction_states.iter().map(|state| TransactionListing {
                 transactional_id: state.transactional_id.to_string(),
                 coordinator: node,
                 producer_id: state.producer_id,
                 state: state.transaction_state.to_string(),
-            }));
-        }
-        Ok(out)
+            });
+            Ok(listed.collect())
+        })
     }
 
     pub fn describe_transaction(&mut self, id: &str) -> Result<TransactionDescription, ClientError> {
