@@ -154,7 +154,7 @@ impl SessionMemory {
     }
 
     /// For the rest of the query, the details of groups may take half of the budget, and their refusal does not fail the query.
-    /// One client's large groups then cannot take the list of groups from everybody.
+    /// The groups' names still have to fit.
     pub fn tolerate_unknown_groups(&self) {
         self.tolerates_unknown_groups.store(true, Ordering::Relaxed);
     }
