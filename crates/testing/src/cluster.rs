@@ -26,6 +26,8 @@ pub struct Member {
     pub node: Option<Node>,
     pub disk: MemDisk,
     pub config: Arc<NodeConfig>,
+    /// The node may have had an event since its last turn.
+    needs_turn: bool,
 }
 
 type Tamper = Box<dyn FnMut(i32, &mut Vec<u8>)>;
@@ -110,13 +112,14 @@ impl Cluster {
     }
 
     pub fn add(&mut self, id: i32, disk: MemDisk, config: NodeConfig) {
-        self.members.insert(id, Member { node: None, disk, config: Arc::new(config) });
+        self.members.insert(id, Member { node: None, disk, config: Arc::new(config), needs_turn: true });
     }
 
     pub fn try_start(&mut self, id: i32) -> Result<(), StartError> {
         let (now, seed) = (self.now, id as u64 + self.now.mono_ms as u64);
         let member = self.members.get_mut(&id).expect("a member");
         member.node = Some(Node::start(member.config.clone(), Arc::new(member.disk.clone()), seed, now)?);
+        member.needs_turn = true;
         Ok(())
     }
 
@@ -190,7 +193,9 @@ impl Cluster {
     }
 
     pub fn node(&mut self, id: i32) -> Option<&mut Node> {
-        self.members.get_mut(&id)?.node.as_mut()
+        let member = self.members.get_mut(&id)?;
+        member.needs_turn = true;
+        member.node.as_mut()
     }
 
     /// The ids of the running members.
@@ -225,7 +230,8 @@ impl Cluster {
             if self.now.mono_ms >= end {
                 return;
             }
-            let deadlines = self.members.values().filter_map(|m| m.node.as_ref()).map(Node::next_deadline);
+            let running = self.members.iter().filter(|(id, _)| !self.paused.contains(id));
+            let deadlines = running.filter_map(|(_, m)| m.node.as_ref()).map(Node::next_deadline);
             let next = deadlines.min().unwrap_or(i64::MAX).max(self.now.mono_ms + 1).min(end);
             self.now.wall_ms += next - self.now.mono_ms;
             self.now.mono_ms = next;
@@ -236,7 +242,6 @@ impl Cluster {
     pub fn settle(&mut self) {
         for round in 0.. {
             assert!(round < ROUNDS_MAX, "the nodes never become idle");
-            let now = self.now;
             let mut busy = false;
             while let Some(event) = self.queue.pop_front() {
                 if self.paused.contains(&event.member()) {
@@ -247,15 +252,7 @@ impl Cluster {
                 self.deliver(event);
             }
             for id in self.ids() {
-                let is_paused = self.paused.contains(&id);
-                let is_prompt = self.hung_dirs.is_empty();
-                let Some(node) = self.node(id).filter(|_| !is_paused) else { continue };
-                // Like the server, this writes the appends of the requests before the turn.
-                while is_prompt && let Some((work_id, work)) = node.next_write(now) {
-                    node.done(work_id, Output::Write(work.run()), now);
-                }
-                node.turn(now);
-                let effects = node.take_effects();
+                let effects = self.turn(id);
                 busy |= !effects.is_empty();
                 for effect in effects {
                     self.execute(id, effect);
@@ -267,6 +264,22 @@ impl Cluster {
                 return;
             }
         }
+    }
+
+    /// Like the server, this turns a node only after an event or at its deadline, and writes the requests' appends before that.
+    fn turn(&mut self, id: i32) -> Vec<Effect> {
+        let (now, member) = (self.now, self.members.get_mut(&id).filter(|_| !self.paused.contains(&id)));
+        let Some(Member { node: Some(node), needs_turn, .. }) = member else { return Vec::new() };
+        while self.hung_dirs.is_empty()
+            && let Some((work_id, work)) = node.next_write(now)
+        {
+            node.done(work_id, Output::Write(work.run()), now);
+            *needs_turn = true;
+        }
+        if std::mem::take(needs_turn) || node.next_deadline() <= now.mono_ms {
+            node.turn(now);
+        }
+        node.take_effects()
     }
 
     /// Offers a connection's unread requests to the node, and returns whether it took any.

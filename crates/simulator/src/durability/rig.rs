@@ -118,8 +118,7 @@ impl Rig {
         let mut fork = Rig::empty(&self.voters, self.is_dynamic, &self.settings);
         fork.cluster.now = self.cluster.now;
         for (id, member) in &self.cluster.members {
-            let member = testing::Member { node: None, disk: member.disk.fork(), config: member.config.clone() };
-            fork.cluster.members.insert(*id, member);
+            fork.cluster.add(*id, member.disk.fork(), (*member.config).clone());
         }
         fork
     }
