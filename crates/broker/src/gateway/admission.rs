@@ -202,7 +202,7 @@ impl Gateway {
         Ok(None)
     }
 
-    fn has_cluster_action(&self, conn: ConnId, world: &World<'_>) -> bool {
+    pub(super) fn has_cluster_action(&self, conn: ConnId, world: &World<'_>) -> bool {
         let Some(connection) = self.connections.get(conn).filter(|_| self.is_authenticated(conn)) else { return false };
         world.config.authorizer.as_ref().is_none_or(|authorizer| {
             let caller = Caller { principal: connection.principal.clone(), address: connection.peer };

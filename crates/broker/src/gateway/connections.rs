@@ -74,6 +74,8 @@ pub(super) struct Connection {
     pub is_follower: bool,
     /// Whether it has sent a request that only nodes may send.
     pub is_node: bool,
+    /// Whether it began as the links of Zwirn's nodes do. Any client can do that.
+    pub claims_to_be_link: bool,
     /// The beginning of the client id in its first requests.
     pub client_id: String,
     pub committer: super::committers::Committer,
@@ -160,6 +162,7 @@ impl Connections {
             software: None,
             is_follower: false,
             is_node: false,
+            claims_to_be_link: false,
             client_id: String::new(),
             committer: Default::default(),
             was_slow: false,

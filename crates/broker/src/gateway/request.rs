@@ -16,6 +16,7 @@ use super::connections::Connection;
 use super::{Client, Destination, Gateway, QuotaClient, ReplyTo};
 use crate::apis::{self, is_forwarded};
 use crate::effect::{ConnId, ListenerKind};
+use crate::links::greeting_node;
 use crate::world::World;
 
 /// A request's context: everything that a handler needs besides the body.
@@ -162,7 +163,10 @@ impl Gateway {
         if is_bootstrapping {
             self.observe_bootstrap(conn, &head, frame, world);
         }
-        let client = self.quota_client(frame, principal.as_deref());
+        if head.key == ApiKey::ApiVersions && greeting_node(frame).is_some() {
+            self.connections.get_mut(conn).into_iter().for_each(|connection| connection.claims_to_be_link = true);
+        }
+        let client = self.quota_client(frame, principal.as_deref()).filter(|_| !self.exempt_node(conn, world));
         let mut throttle_ms = 0;
         if let Some(client) = client.as_ref().filter(|_| kind == ListenerKind::Broker) {
             throttle_ms = self.throttle_request(conn, client, world.now);

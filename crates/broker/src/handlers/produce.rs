@@ -386,9 +386,9 @@ fn accepts_all(targets: &[Target], pieces: &[PartitionRecords], replicas: &Repli
     pieces.iter().all(|p| targets.get(p.topic).is_some_and(|t| replicas.accepts_appends((t.id, p.partition))))
 }
 
-/// Returns the producer's throttle time from the byte and request quotas.
+/// Returns the producer's throttle time from the byte and request quotas. This node's own dead letters are not charged.
 fn throttle_produce(call: &Call<'_>, frame_bytes: usize, gateway: &mut Gateway) -> i32 {
-    let Some(client) = &call.cx.client else { return 0 };
+    let (Some(client), Some(_)) = (&call.cx.client, &call.cx.principal) else { return 0 };
     let for_bytes = gateway.throttle_bytes(Kind::Produce, call.cx.reply.to, client, frame_bytes as u64, call.world.now);
     for_bytes.max(call.cx.throttle_ms)
 }

@@ -24,6 +24,7 @@ use super::{Context, Destination, Gateway};
 use crate::effect::{ConnId, Effect};
 use crate::rate::{Rate, Window};
 use crate::topics::is_valid_topic_name;
+use crate::world::World;
 pub(super) use limits::shortened;
 use limits::{Limits, Scope};
 
@@ -289,6 +290,17 @@ impl Gateway {
     pub(super) fn quota_client(&self, frame: &[u8], principal: Option<&Principal>) -> Option<Arc<QuotaClient>> {
         let user = || principal.map_or_else(|| Principal::anonymous().name, |principal| principal.name.clone());
         self.quotas.is_on().then(|| Arc::new(QuotaClient { user: user(), id: shortened(client_id(frame)) }))
+    }
+
+    /// Returns whether the connection comes from a node, and if so ends the charging of its time.
+    // DIFFERS: Kafka charges a broker's dead letters to the client quotas of the brokers' user. Zwirn's nodes have no quotas, because a
+    // throttle would lose the dead letters of all groups.
+    pub(super) fn exempt_node(&mut self, conn: ConnId, world: &World<'_>) -> bool {
+        let is_node = self.connections.get(conn).is_some_and(|connection| {
+            connection.is_node || (connection.claims_to_be_link && self.has_cluster_action(conn, world))
+        });
+        self.connections.get_mut(conn).filter(|_| is_node).into_iter().for_each(|connection| connection.client = None);
+        is_node
     }
 
     /// Returns the throttle time from the request quota and mutes the connection for that long.
