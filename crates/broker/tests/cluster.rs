@@ -85,6 +85,8 @@ mod settings;
 mod share_dead_letters;
 #[path = "cluster/share_fetch.rs"]
 mod share_fetch;
+#[path = "cluster/share_leases.rs"]
+mod share_leases;
 #[path = "cluster/share_progress.rs"]
 mod share_progress;
 #[path = "cluster/suspect_leader.rs"]

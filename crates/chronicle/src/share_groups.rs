@@ -96,7 +96,10 @@ pub(crate) fn sentence(entry: &MergedEvent) -> Option<String> {
         EventKind::ShareStateFailed { group, topic, partition, error, is_read, repeats } => {
             let (verb, effect) = match is_read {
                 true => ("read", "The group gets no records of that partition meanwhile."),
-                false => ("write", "Records whose acknowledgement failed are delivered again."),
+                false => (
+                    "write",
+                    "Records whose acknowledgement failed are delivered again. A replicated partition delivers none until a write succeeds.",
+                ),
             };
             let hint = match error.as_str() {
                 "FENCED_LEADER_EPOCH" => "Another broker leads the partition now.",

@@ -81,10 +81,6 @@ pub(crate) struct PeerHealth {
     pub out_of_touch: BTreeSet<i32>,
     /// This broker has just stalled, and has had no time to learn what the others did meanwhile.
     pub has_stalled: bool,
-    /// That stall came soon after another one, as on an overloaded broker.
-    pub stalls_repeatedly: bool,
-    /// The peers report new leaders for these partitions, which this broker's metadata do not show yet.
-    pub lost_leaderships: BTreeSet<PartitionKey>,
 }
 
 impl PeerHealth {
@@ -267,8 +263,6 @@ impl Health {
             silent: silent().map(|o| o.broker).collect(),
             out_of_touch: silent().filter(|_| is_unheard).filter(may_run).map(|o| o.broker).collect(),
             has_stalled: has_peers && self.monitors.has_just_stalled(now),
-            stalls_repeatedly: self.monitors.stalls_repeatedly(),
-            lost_leaderships: self.leaderships.own(now).collect(),
         };
         (peers != self.peers).then(|| {
             self.peers.clone_from(&peers);

@@ -19,8 +19,6 @@ const JITTER_FACTOR: i64 = 3;
 pub(super) const STALL_MS: i64 = 500;
 /// Within this time after a stall, a node has either caught up with the metadata or found that it is cut off.
 const CATCH_UP_MS: i64 = 2_000;
-/// A stall that begins within this time after the end of another one is a repeated stall.
-const REPEATED_STALL_MS: i64 = 10_000;
 /// The interval of the probes to a peer that has not shown that it takes part.
 const RETRY_MS: i64 = 2_000;
 /// A peer's complaint about this node counts after this time. A complaint about a past stall ends sooner.
@@ -63,7 +61,6 @@ pub(super) struct Monitors {
     lateness: Jitter,
     /// The end of this node's last stall.
     stalled_ms: Option<i64>,
-    is_stall_repeated: bool,
 }
 
 impl Monitors {
@@ -80,10 +77,6 @@ impl Monitors {
         self.stalled_ms.is_some_and(|at_ms| now.mono_ms - at_ms < CATCH_UP_MS)
     }
 
-    pub fn stalls_repeatedly(&self) -> bool {
-        self.is_stall_repeated
-    }
-
     /// This node runs `late_ms` after it was due.
     pub fn on_tick(&mut self, late_ms: i64, now: Now) {
         // A delay beyond the limit is a fault. It says nothing about the usual delays.
@@ -91,8 +84,6 @@ impl Monitors {
             self.lateness.record(late_ms, now);
         }
         if late_ms >= STALL_MS {
-            self.is_stall_repeated =
-                self.stalled_ms.is_some_and(|at_ms| now.mono_ms - late_ms - at_ms < REPEATED_STALL_MS);
             self.stalled_ms = Some(now.mono_ms);
             for monitor in self.all.values_mut() {
                 monitor.unanswered_since_ms = monitor.unanswered_since_ms.map(|_| now.mono_ms);

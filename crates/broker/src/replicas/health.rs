@@ -43,14 +43,6 @@ impl Replicas {
         self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
     }
 
-    /// Whether another broker may lead this partition by now. Silent peers, overdue followers and repeated stalls do not count,
-    /// because they can last for ever without a successor.
-    pub fn may_have_successor(&self, key: PartitionKey, world: &World<'_>) -> bool {
-        let is_replicated = || world.image.partition(key.0, key.1).is_some_and(|state| state.replicas.len() > 1);
-        self.peers.lost_leaderships.contains(&key)
-            || (self.peers.has_stalled && !self.peers.stalls_repeatedly && is_replicated())
-    }
-
     pub fn set_peer_health(&mut self, peers: PeerHealth) {
         if peers.evacuated != self.peers.evacuated {
             // An idle partition gets no fetch that would let its follower join.

@@ -11,6 +11,7 @@ use replication::{Isolation, Partition, PartitionKey, TimestampQuery};
 use storage::ReadAnswer;
 
 use super::dead_letters::DeadLetterQueue;
+use super::lease::Lease;
 use super::reading::LogReader;
 use super::{CacheKey, GroupSettings, OperationKind, Outcome, RequestId, SharePartitions, Timer};
 use crate::limits::ClientKey;
@@ -39,6 +40,7 @@ pub(super) struct CachedPartition {
     /// The epoch with which the state was read, and is written.
     load_epoch: i32,
     stage: Stage,
+    pub lease: Lease,
     /// The high watermark at the first fetch, if the leader knew it.
     latest_at_load: Option<i64>,
     /// The id of the latest turn in which it was the first partition of a response, or 0.
@@ -123,6 +125,7 @@ impl SharePartitions {
             leader_epoch,
             load_epoch: leader_epoch,
             stage: Stage::Reading,
+            lease: Lease::default(),
             latest_at_load: offset_of(partition, TimestampQuery::Latest),
             turn: 0,
             extra_ranges: 0,
@@ -144,7 +147,9 @@ impl SharePartitions {
     pub(super) fn unload(&mut self, key: CacheKey) {
         let Some(cached) = self.partitions.remove(&key) else { return };
         self.timers.remove(&(cached.timer_ms, Timer::Partition(key)));
-        self.dead_letter_memory.remove(key, &cached.dead_letters);
+        if cached.dead_letters.is_waiting() {
+            self.dead_letter_budget.stop_waiting(key);
+        }
         self.forget_failures(key.1, &cached.failures);
         self.runnable.extend(cached.waiters);
         self.unloaded.push(cached.generation);
@@ -229,7 +234,8 @@ impl SharePartitions {
     }
 
     pub fn on_state_written(&mut self, id: u64, result: Result<(), ErrorCode>, world: &World<'_>) {
-        let Some(OperationKind::WriteState(write, waiting)) = self.operations.get(&id).map(|operation| operation.kind)
+        let Some(OperationKind::WriteState(write, waiting, renewal)) =
+            self.operations.get(&id).map(|operation| operation.kind)
         else {
             return;
         };
@@ -247,6 +253,15 @@ impl SharePartitions {
                 // The persister has retried this error for a while, so the next attempt needs no pause.
                 if answer == Err(ErrorCode::CoordinatorNotAvailable) {
                     state.maybe_store_start();
+                }
+                let lease = &mut self.partitions.get_mut(&key).expect("it has a state").lease;
+                match answer {
+                    Ok(()) => lease.on_committed(renewal, world.now.mono_ms),
+                    // The waiting fetches would repeat the write at once.
+                    Err(code @ ErrorCode::UnknownServerError) if lease.is_awaited() => {
+                        self.fail_waiters(key, code, world)
+                    }
+                    Err(_) => {}
                 }
                 self.take_outputs(key, None, world);
                 self.due.insert(key);
@@ -301,11 +316,12 @@ impl SharePartitions {
         if cached.start_since.0 != start {
             cached.start_since = (start, world.now.mono_ms);
         }
+        let renewal = cached.lease.begin_write(world.now.mono_ms);
         for output in outputs {
             match output {
                 Output::Write(number, write) => {
                     let waiting = waiting.filter(|(awaited, _)| *awaited == number).map(|(_, request)| request);
-                    let id = self.begin_operation(key, OperationKind::WriteState(number, waiting));
+                    let id = self.begin_operation(key, OperationKind::WriteState(number, waiting, renewal));
                     self.outcomes.push(Outcome::WriteState { id, key: self.state_key(key), write });
                 }
                 Output::LockExpired(offsets, member) => self.report_expiry(key, offsets, &member),

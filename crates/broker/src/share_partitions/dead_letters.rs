@@ -6,7 +6,7 @@
 //! DIFFERS: Kafka gives up on a dead letter after five attempts, and at once after most errors, such as NOT_ENOUGH_REPLICAS.
 //! Zwirn retries every error that can pass for two minutes, and `zwirn why` names the offsets that it gave up on.
 
-use std::collections::{BTreeMap, VecDeque};
+use std::collections::BTreeMap;
 
 use coordinator::share_partition::{FailedRecords, OffsetRange};
 use protocol::codec::decode_all;
@@ -35,16 +35,17 @@ pub(crate) const PRODUCE_TIMEOUT_MS: i32 = 20_000;
 /// Once reads have failed for this long, the dead letters of unreadable originals get only headers.
 const READ_PATIENCE_MS: i64 = 60_000;
 const READ_BYTES: u32 = 1 << 20;
-/// No read begins while the reads and produce requests of all share partitions may hold this much memory.
-const MEMORY_BYTES_MAX: usize = 64 << 20;
 
 #[derive(Default)]
 enum Step {
     #[default]
     Idle,
-    /// The share partition is among [`DeadLetterMemory::waiting`].
+    /// The share partition waits for memory.
     Waiting,
-    Reading,
+    /// A worker reads the originals, for which this many bytes are reserved.
+    Reading {
+        bytes: usize,
+    },
     /// A worker encodes the first of the dead letters that begin at these offsets.
     Encoding {
         starts: Vec<i64>,
@@ -60,33 +61,6 @@ enum Step {
     Backoff {
         until_ms: i64,
     },
-}
-
-/// The memory that the dead letters of all share partitions use.
-///
-/// Invariant: `reserved_bytes` is the sum of the queues' reservations.
-#[derive(Default)]
-pub(super) struct DeadLetterMemory {
-    pub reserved_bytes: usize,
-    waiting: VecDeque<CacheKey>,
-}
-
-impl DeadLetterMemory {
-    pub fn has_work(&self) -> bool {
-        !self.waiting.is_empty() && self.reserved_bytes < MEMORY_BYTES_MAX
-    }
-
-    /// Replaces a queue's reservation.
-    fn reserve(&mut self, queue: &mut DeadLetterQueue, bytes: usize) {
-        self.reserved_bytes = self.reserved_bytes - std::mem::replace(&mut queue.reserved_bytes, bytes) + bytes;
-    }
-
-    pub fn remove(&mut self, key: CacheKey, queue: &DeadLetterQueue) {
-        self.reserved_bytes -= queue.reserved_bytes;
-        if matches!(queue.step, Step::Waiting) {
-            self.waiting.retain(|waiting| *waiting != key);
-        }
-    }
 }
 
 /// The leader has refused a batch for its content. The limits apply only to that batch's offsets.
@@ -113,12 +87,17 @@ pub(super) struct DeadLetterQueue {
     refusal: Option<Refusal>,
     /// No read of originals has succeeded since this time.
     unreadable_since_ms: Option<i64>,
-    pub reserved_bytes: usize,
+    /// The size of the largest read that has exceeded its reservation, as after a topic's limit was lowered.
+    largest_read_bytes: usize,
 }
 
 impl DeadLetterQueue {
     pub fn is_empty(&self) -> bool {
         self.letters.is_empty() && !matches!(self.step, Step::Producing { .. })
+    }
+
+    pub fn is_waiting(&self) -> bool {
+        matches!(self.step, Step::Waiting)
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -172,23 +151,26 @@ impl SharePartitions {
         }
         if matches!(queue.step, Step::Idle) && !queue.letters.is_empty() {
             queue.step = Step::Waiting;
-            self.dead_letter_memory.waiting.push_back(key);
+            self.dead_letter_budget.wait(key);
         }
     }
 
-    /// Begins the writes that there is memory for, oldest first.
+    /// Begins the reads that there is memory for, and the next encoding.
     pub(super) fn admit_dead_letters(&mut self, replicas: &mut Replicas, world: &World<'_>) {
-        while self.dead_letter_memory.has_work()
-            && let Some(key) = self.dead_letter_memory.waiting.pop_front()
-        {
+        while let Some(key) = self.dead_letter_budget.admit() {
             self.read_originals(key, replicas, world);
         }
+        while let Some((id, work)) = self.dead_letter_budget.begin_encoding() {
+            match self.is_wanted(&self.operations[&id]) {
+                true => self.outcomes.push(Outcome::Encode { id, work }),
+                false => _ = self.finish_operation(id),
+            }
+        }
     }
 
-    /// Ends a queue's step and frees its memory.
+    /// Ends a queue's step.
     fn finish_step(&mut self, key: CacheKey) -> Option<(Step, &mut DeadLetterQueue)> {
         let queue = &mut self.partitions.get_mut(&key)?.dead_letters;
-        self.dead_letter_memory.reserve(queue, 0);
         self.due.insert(key);
         Some((std::mem::take(&mut queue.step), queue))
     }
@@ -220,11 +202,12 @@ impl SharePartitions {
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
         let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
-        self.dead_letter_memory.reserve(queue, target.bytes_max.max(batch_bytes_max.max(READ_BYTES) as usize));
-        queue.step = Step::Reading;
+        let bytes = (batch_bytes_max.max(READ_BYTES) as usize).max(target.bytes_max).max(queue.largest_read_bytes);
+        queue.step = Step::Reading { bytes };
         // The read holds memory that all groups share, so it must not wait behind a client's fetches. All dead letters share one turn.
         let read = (OperationKind::ReadDeadLetters(offset), ReadQuery::Prepared(Box::new(read)));
-        self.begin_read(key, read, ClientKey::default(), replicas, world);
+        let id = self.begin_read(key, read, ClientKey::default(), replicas, world);
+        self.dead_letter_budget.reserve(id, bytes);
     }
 
     /// `offset` is where the read began.
@@ -234,7 +217,7 @@ impl SharePartitions {
         result: Result<ReadAnswer, ErrorCode>,
         world: &World<'_>,
     ) {
-        let Some((_, queue)) = self.finish_step(key) else { return };
+        let Some((Step::Reading { bytes }, queue)) = self.finish_step(key) else { return };
         if queue.letters.keys().next() != Some(&offset) {
             // An earlier dead letter has arrived meanwhile.
             return;
@@ -244,6 +227,11 @@ impl SharePartitions {
         let log = if let Ok(ReadAnswer::Records(records)) = result { records.plan.loaded } else { None };
         let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
         let originals = match log.filter(|log| !log.is_empty()) {
+            Some(log) if log.len() > bytes => {
+                // The read is repeated with a reservation of that size.
+                queue.largest_read_bytes = log.len();
+                return;
+            }
             Some(log) => Originals::Batches(log),
             None => {
                 queue.unreadable_since_ms = Some(since_ms).filter(|_| may_pass);
@@ -276,13 +264,13 @@ impl SharePartitions {
             count_max: refusal.map_or(i32::MAX, |refusal| refusal.count_max),
         };
         let log_bytes = if let Originals::Batches(log) = &originals { log.len() } else { 0 };
-        self.dead_letter_memory.reserve(queue, log_bytes + target.bytes_max);
-        let letters = queue.letters.clone();
+        let (client, bytes, letters) = (cached.client, log_bytes + target.bytes_max, queue.letters.clone());
         queue.step =
             Step::Encoding { starts: letters.keys().copied().collect(), target, may_have_copies: format.copies };
         let id = self.begin_operation(key, OperationKind::EncodeDeadLetters);
         let work = Box::new(move || dead_letter_records::encode(&letters, &originals, &format));
-        self.outcomes.push(Outcome::Encode { id, work });
+        self.dead_letter_budget.reserve(id, bytes);
+        self.dead_letter_budget.add_encoding(client, id, work);
     }
 
     pub fn on_dead_letters_encoded(&mut self, id: u64, EncodedDeadLetters { bytes, count, end }: EncodedDeadLetters) {
@@ -299,9 +287,8 @@ impl SharePartitions {
         if count == 0 {
             return self.archive(key, &letters);
         }
-        self.dead_letter_memory.reserve(queue, bytes.len());
         queue.step = Step::Producing { letters, count, may_have_copies };
-        let (topic_id, index) = target.partition;
+        let ((topic_id, index), size) = (target.partition, bytes.len());
         let data = PartitionProduceData { index, records: Some(Records::Inline(bytes.into())), ..Default::default() };
         let name = group.settings.dead_letter_topic.clone().into();
         let topic = TopicProduceData { name, topic_id, partition_data: vec![data], ..Default::default() };
@@ -309,6 +296,7 @@ impl SharePartitions {
             ProduceRequest { acks: -1, timeout_ms: PRODUCE_TIMEOUT_MS, topic_data: vec![topic], ..Default::default() };
         self.group_metrics(key.1).dead_letter_requests += 1;
         let id = self.begin_operation(key, OperationKind::ProduceDeadLetters);
+        self.dead_letter_budget.reserve(id, size);
         self.outcomes.push(Outcome::Produce { id, broker: target.leader, request });
     }
 

@@ -24,8 +24,6 @@ const LOAD_WAIT_MS: i64 = 500;
 const UNKNOWN_PARTITIONS_MAX: usize = 1_000;
 /// A failure of the stored state or of a read ends a fetch's wait after this time, so that its client does not spin.
 const ERROR_DELAY_MS: i64 = 500;
-/// A fetch checks this often whether the leader of a partition with records is sure of its role again.
-const DOUBT_CHECK_MS: i64 = 50;
 
 pub(crate) struct FetchParams<'a> {
     /// The changes of the session's partitions.
@@ -89,8 +87,6 @@ struct Survey {
     loading_since_ms: Option<i64>,
     /// The client has to find another leader for one of them.
     has_moved: bool,
-    /// One of them has records, but may have another leader by now.
-    is_in_doubt: bool,
 }
 
 /// The result of an attempt to acquire records.
@@ -102,6 +98,12 @@ enum Attempt {
     /// Only a worker's read can provide records.
     Reading,
     Nothing,
+}
+
+/// A group whose workers connect for one fetch has no earlier turns. A hash of the request's id varies the order of its partitions.
+fn sort_by_turn(ready: &mut [(u64, usize)], id: RequestId) {
+    ready.rotate_left((id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % ready.len());
+    ready.sort_by_key(|(turn, _)| *turn);
 }
 
 impl SharePartitions {
@@ -251,9 +253,6 @@ impl SharePartitions {
                 Ok(Supply::Loading) => {
                     survey.loading_since_ms = survey.loading_since_ms.max(Some(self.partitions[&key].start_since.1));
                 }
-                // DIFFERS: a Kafka leader that was replaced while it was cut off or frozen delivers records that its successor's
-                // consumers have accepted. Zwirn's pauses after a freeze, and stops once a peer reports its successor.
-                Ok(Supply::Records(_)) if replicas.may_have_successor(part.key, world) => survey.is_in_doubt = true,
                 Ok(Supply::Records(offset)) => {
                     survey.ready.push((self.partitions[&key].turn, index));
                     let missing = fetch.min_bytes.saturating_sub(survey.bytes);
@@ -287,7 +286,6 @@ impl SharePartitions {
         // A partition that has loaded may end the wait for other reasons.
         let needs_only_bytes = !is_over && survey.loading_since_ms.is_none();
         fetch.missing_bytes = if needs_only_bytes { fetch.min_bytes.saturating_sub(survey.bytes) } else { 0 };
-        let check_ms = if survey.is_in_doubt { now_ms + DOUBT_CHECK_MS } else { i64::MAX };
         let is_due = !survey.ready.is_empty() && (is_over || survey.bytes >= fetch.min_bytes);
         let attempt = match is_due && throttled_until_ms.is_none() {
             true => self.acquire(id, fetch, survey, deadline_ms + TURN_WAIT_MAX_MS, replicas, world),
@@ -299,7 +297,7 @@ impl SharePartitions {
             Attempt::Reading if now_ms < deadline_ms => deadline_ms,
             Attempt::Reading if now_ms < deadline_ms + DISK_WAIT_MS => deadline_ms + DISK_WAIT_MS,
             _ if is_over => return None,
-            _ => deadline_ms.min(throttled_until_ms.unwrap_or(check_ms)),
+            _ => deadline_ms.min(throttled_until_ms.unwrap_or(i64::MAX)),
         };
         for part in fetch.partitions.iter().filter(|part| !part.has_failed()) {
             self.partitions.entry((part.key, fetch.session.group)).and_modify(|cached| _ = cached.waiters.insert(id));
@@ -324,21 +322,30 @@ impl SharePartitions {
         if let Some(attempt) = await_turn(loading_since_ms.map(|since_ms| since_ms + LOAD_WAIT_MS)) {
             return attempt;
         }
-        // A group whose workers connect for one fetch has no earlier turns. A hash varies the order of its partitions.
-        let first = (id.wrapping_mul(0x9e37_79b9_7f4a_7c15) >> 32) as usize % ready.len();
-        ready.rotate_left(first);
-        ready.sort_by_key(|(turn, _)| *turn);
+        sort_by_turn(&mut ready, id);
         let max_bytes = fetch.max_bytes.min(self.responses.room(0, world));
         let (mut limits, mut bytes_left, mut attempt) = (fetch.limits, max_bytes, Attempt::Nothing);
         // The allowance looks at every session.
         self.visits += self.session_count / 8;
-        let (mut read_ahead_left, mut allowance) = (max_bytes, Allowance::of(&fetch.session));
+        let (mut read_ahead_left, mut allowance, mut renewed_end) = (max_bytes, Allowance::of(&fetch.session), 0);
         for (position, (_, index)) in ready.iter().enumerate() {
             if limits.max_records <= 0 {
                 break;
             }
+            let key_at = |index: usize| (fetch.partitions[index].key, fetch.session.group);
+            let (key, is_first) = (key_at(*index), limits.max_records == fetch.limits.max_records);
+            if is_first && position >= renewed_end {
+                let keys = ready[position..].iter().map(|(_, index)| key_at(*index));
+                let (count, until_ms) = self.renew_leases(keys, limits.max_records, replicas, world);
+                renewed_end = position + count;
+                if let Some(attempt) = await_turn(until_ms) {
+                    return attempt;
+                }
+            }
+            if !self.holds_lease(key, replicas, world) {
+                continue;
+            }
             let part = &mut fetch.partitions[*index];
-            let (key, is_first) = ((part.key, fetch.session.group), limits.max_records == fetch.limits.max_records);
             let budget = ByteBudget {
                 bytes: bytes_left / u32::try_from(ready.len() - position).unwrap_or(u32::MAX),
                 first_batch: if is_first { u32::MAX } else { bytes_left },
@@ -353,21 +360,12 @@ impl SharePartitions {
                     limits.max_records -= delivery.acquired.iter().map(|range| range.offsets.len()).sum::<i64>();
                     bytes_left = bytes_left.saturating_sub(delivery.records.len);
                     (part.result, attempt) = (Some(Ok(Some(delivery))), Attempt::Done);
-                    self.session_mut(&fetch.session).into_iter().for_each(|it| _ = it.acquired_from.insert(key.0));
-                    if is_first {
-                        let turn = self.next_id();
-                        self.partitions.entry(key).and_modify(|cached| cached.turn = turn);
-                    }
+                    self.note_acquisition(key, &fetch.session, is_first);
                 }
-                Ok(ReadProgress::Reading) if is_first => {
-                    let until_ms = self.partitions[&key].reader.awaited_until_ms(world.now.mono_ms);
-                    if let Some(attempt) =
-                        await_turn(until_ms).filter(|_| !self.planted.pass_over_cold_partitions.is_on())
-                    {
-                        return attempt;
-                    }
-                    attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading };
-                }
+                Ok(ReadProgress::Reading) if is_first => match await_turn(self.read_awaited_until_ms(key, world)) {
+                    Some(wait) => return wait,
+                    None => attempt = if matches!(attempt, Attempt::Done) { attempt } else { Attempt::Reading },
+                },
                 Ok(ReadProgress::Nothing) if self.range_count(key) >= limits.ranges_max => {
                     allowance.report("left records out of a share fetch", self, world)
                 }
@@ -377,6 +375,20 @@ impl SharePartitions {
         }
         self.responses.add((max_bytes - bytes_left) as usize, world.now);
         attempt
+    }
+
+    fn read_awaited_until_ms(&self, key: CacheKey, world: &World<'_>) -> Option<i64> {
+        let until_ms = self.partitions[&key].reader.awaited_until_ms(world.now.mono_ms);
+        until_ms.filter(|_| !self.planted.pass_over_cold_partitions.is_on())
+    }
+
+    /// The first partition of a response has had its turn.
+    fn note_acquisition(&mut self, key: CacheKey, session: &SessionRef, is_first: bool) {
+        self.session_mut(session).into_iter().for_each(|it| _ = it.acquired_from.insert(key.0));
+        if is_first {
+            let turn = self.next_id();
+            self.partitions.entry(key).and_modify(|cached| cached.turn = turn);
+        }
     }
 
     /// Returns the partitions that the response lists.

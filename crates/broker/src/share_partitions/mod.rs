@@ -5,10 +5,12 @@
 //! ones, oldest first. The node passes the reads and writes of the stored state to the share coordinator's client.
 
 mod cache;
+mod dead_letter_budget;
 mod dead_letter_records;
 mod dead_letter_topic;
 mod dead_letters;
 mod fetch;
+mod lease;
 mod memory;
 mod outcome;
 mod reading;
@@ -32,7 +34,8 @@ use crate::replicas::{ReadOwner, ReadQuery, ReadResults, Reader, Replicas};
 use crate::status::ShareStatus;
 use crate::world::World;
 use cache::CachedPartition;
-use dead_letters::DeadLetterMemory;
+use dead_letter_budget::DeadLetterBudget;
+use lease::Renewal;
 use reading::WindowMemory;
 use requests::Request;
 use sessions::{Connection, Group};
@@ -72,7 +75,7 @@ struct Operation {
 enum OperationKind {
     ReadState,
     /// The request, if any, waits for this write with the acknowledgements at that index.
-    WriteState(WriteId, Option<(RequestId, usize)>),
+    WriteState(WriteId, Option<(RequestId, usize)>, Renewal),
     SearchStart,
     ReadRecords(Isolation),
     /// A worker reads the original records from this offset on.
@@ -114,7 +117,7 @@ pub(crate) struct SharePartitions {
     /// The sum of the groups' [`Group::failure_bytes`].
     failure_bytes: usize,
     window_memory: WindowMemory,
-    dead_letter_memory: DeadLetterMemory,
+    dead_letter_budget: DeadLetterBudget,
     outcomes: Vec<Outcome>,
     /// The counters. [`SharePartitions::status`] adds the gauges.
     metrics: ShareStatus,
@@ -139,7 +142,7 @@ impl SharePartitions {
 
     fn has_work(&self) -> bool {
         !(self.due.is_empty() && self.runnable.is_empty() && self.changed.is_empty() && self.round.is_empty())
-            || self.dead_letter_memory.has_work()
+            || self.dead_letter_budget.has_work()
     }
 
     pub fn begin_turn(&mut self) {
@@ -208,10 +211,10 @@ impl SharePartitions {
     pub fn end_service(&mut self) {
         self.visits = 0;
         self.round.retain(|(_, cause)| cause.is_none());
-        for id in self.operations.keys().copied().collect::<Vec<_>>() {
-            if let Some(Operation { kind: OperationKind::WriteState(_, Some(waiting)), .. }) =
-                self.operations.remove(&id)
-            {
+        let writes =
+            self.operations.extract_if(.., |_, operation| matches!(operation.kind, OperationKind::WriteState(..)));
+        for (_, operation) in writes.collect::<Vec<_>>() {
+            if let OperationKind::WriteState(_, Some(waiting), _) = operation.kind {
                 self.finish_write(waiting, Err(ErrorCode::NotLeaderOrFollower));
             }
         }
@@ -246,7 +249,7 @@ impl SharePartitions {
         id
     }
 
-    /// Has a worker read in the client's turn. [`SharePartitions::on_read`] takes the result.
+    /// Has a worker read in the client's turn, and returns the operation's id. [`SharePartitions::on_read`] takes the result.
     fn begin_read(
         &mut self,
         key: CacheKey,
@@ -254,16 +257,22 @@ impl SharePartitions {
         client: ClientKey,
         replicas: &mut Replicas,
         world: &World<'_>,
-    ) {
+    ) -> u64 {
         let (id, owner) =
             (self.begin_operation(key, kind), ReadOwner::SharePartition(self.partitions[&key].generation));
         replicas.read_in_turn((key.0, query), Reader::SharePartition(id), (client, owner), world.now);
+        id
     }
 
     /// Returns `None` if the operation's share partition was unloaded meanwhile.
     fn finish_operation(&mut self, id: u64) -> Option<(CacheKey, OperationKind)> {
-        let Operation { key, generation, kind } = self.operations.remove(&id)?;
-        self.partitions.get(&key).filter(|cached| cached.generation == generation).map(|_| (key, kind))
+        let operation = self.operations.remove(&id)?;
+        self.dead_letter_budget.release(id);
+        self.is_wanted(&operation).then_some((operation.key, operation.kind))
+    }
+
+    fn is_wanted(&self, operation: &Operation) -> bool {
+        self.partitions.get(&operation.key).is_some_and(|cached| cached.generation == operation.generation)
     }
 
     pub fn check(&self) {
@@ -280,8 +289,7 @@ impl SharePartitions {
         assert_eq!(self.groups.len(), self.group_ids.len());
         assert!(self.groups.values().all(|group| !group.sessions.is_empty() || !group.partitions.is_empty()));
         assert!(self.is_active || (self.groups.is_empty() && self.requests.is_empty() && self.timers.is_empty()));
-        let reserved = self.partitions.values().map(|cached| cached.dead_letters.reserved_bytes);
-        assert_eq!(reserved.sum::<usize>(), self.dead_letter_memory.reserved_bytes);
+        self.dead_letter_budget.check(|id| self.operations.contains_key(id));
         for cached in self.partitions.values() {
             assert!(cached.waiters.iter().all(|id| self.requests.contains_key(id)), "only pending fetches wait");
             cached.state().into_iter().for_each(|state| state.check());

@@ -82,7 +82,7 @@ fn a_fetch_gets_its_other_partitions_while_a_cold_read_hangs() {
 fn a_lagging_follower_does_not_wait_behind_the_reads_of_clients() {
     let mut cluster = Cluster::new(3);
     cluster.run_until_ready();
-    let (busy, topic) = (cluster.create_topic_on(1, "busy"), cluster.create_topic(1, "t", 3, 3));
+    let (busy, topic) = (cluster.create_topic_on(&[1], "busy"), cluster.create_topic(1, "t", 3, 3));
     cluster.run(500);
     let index = (0..3).find(|index| cluster.partition(topic, *index).leader == 1).expect("each broker leads one");
     cluster.produce(1, busy, "old");

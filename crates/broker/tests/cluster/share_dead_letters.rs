@@ -166,7 +166,7 @@ fn a_dead_letter_keeps_its_value_up_to_the_last_byte_of_the_limit() {
 fn a_refusal_costs_only_the_value_of_the_refused_record() {
     let (mut cluster, topic) = queue(3, 0, &[("max.message.bytes", "100000")]);
     let other = cluster.leader(topic) % 3 + 1;
-    cluster.create_topic_on(other, "dlq.t");
+    cluster.create_topic_on(&[other], "dlq.t");
     cluster.set_configs(TOPIC, "dlq.t", &[ENABLED]);
     cluster.set_configs(GROUP, "g", &[NAME, COPY]);
     assert_eq!(cluster.alter_broker(other, &other.to_string(), "message.max.bytes", Some("10000")).0, ErrorCode::None);
@@ -331,4 +331,31 @@ fn dead_letters_wait_for_memory_and_then_go_on() {
     cluster.release_disks();
     cluster.run(100);
     assert_eq!(cluster.dead_letter_sizes().len(), 2);
+}
+
+#[test]
+fn a_default_produce_quota_delays_no_dead_letter() {
+    let (mut cluster, topic) = queue(3, 0, &[]);
+    cluster.create_topic_on(&[cluster.leader(topic) % 3 + 1], "dlq.t");
+    cluster.set_configs(TOPIC, "dlq.t", &[ENABLED]);
+    cluster.set_configs(GROUP, "g", &[NAME, COPY]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    (0..2).for_each(|_| _ = cluster.produce(consumer.broker, topic, &"x".repeat(50_000)));
+    assert_eq!(cluster.share_fetch(&mut consumer, 2, &[]).acquired, [(0, 1, 1)]);
+    cluster.alter_quotas(1, &[("user", None)], "producer_byte_rate", 100.0);
+    cluster.run(100);
+    (0..2).for_each(|offset| _ = cluster.share_fetch(&mut consumer, 1, &[(offset, offset, REJECT)]));
+    assert_eq!(cluster.dead_letter_sizes(), [Some(50_000); 2]);
+}
+
+#[test]
+fn a_batch_above_its_topics_lowered_limit_gets_its_dead_letter() {
+    let (mut cluster, topic) = queue(1, 0, &[("max.message.bytes", "3000000")]);
+    cluster.copy_dead_letters(&[]);
+    cluster.produce(1, topic, &"x".repeat(2_000_000));
+    cluster.alter_config(1, (TOPIC, "t"), "max.message.bytes", Some("1000"));
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 1, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
+    assert_eq!(cluster.dead_letter_offsets(), ["0"]);
 }

@@ -83,10 +83,12 @@ impl Cluster {
         assert_eq!(self.produce_with(self.leader(topic), topic, Some(&value), &value), (ErrorCode::None, offset));
     }
 
-    /// Creates a topic whose only replica is on this broker.
-    pub(super) fn create_topic_on(&mut self, broker: i32, name: &'static str) -> Uuid {
-        let assignments =
-            vec![create_topics_request::CreatableReplicaAssignment { broker_ids: vec![broker], ..Default::default() }];
+    /// Creates a topic with one partition on these brokers.
+    pub(super) fn create_topic_on(&mut self, brokers: &[i32], name: &'static str) -> Uuid {
+        let assignments = vec![create_topics_request::CreatableReplicaAssignment {
+            broker_ids: brokers.to_vec(),
+            ..Default::default()
+        }];
         let topic = CreatableTopic {
             name: name.into(),
             num_partitions: -1,
@@ -95,7 +97,7 @@ impl Cluster {
             ..Default::default()
         };
         let request = CreateTopicsRequest { topics: vec![topic], timeout_ms: 9_000, ..Default::default() };
-        let bytes = self.ask(broker, ApiKey::CreateTopics, 7, &request);
+        let bytes = self.ask(brokers[0], ApiKey::CreateTopics, 7, &request);
         self.run(100);
         decode_response::<CreateTopicsRequest<'_>>(&bytes, 7).expect("decodes").1.topics[0].topic_id
     }
@@ -335,34 +337,6 @@ fn a_new_leader_delivers_only_what_was_not_accepted() {
         }
         assert_eq!(cluster.share_fetch(&mut second, 9, &[]).acquired, [(0, 0, 1), (3, 3, 1), (4, 4, 2), (5, 5, 1)]);
     }
-}
-
-#[test]
-fn a_leader_pauses_after_a_stall_but_not_for_repeated_stalls_or_silent_followers() {
-    let (mut cluster, topic) = queue(3, 6, &[]);
-    let mut consumer = cluster.share_consumer("a", topic);
-    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(0, 0, 1)]);
-    let stall = |cluster: &mut Cluster| {
-        let all = cluster.ids();
-        cluster.paused.extend(&all);
-        cluster.run(1_000);
-        all.iter().for_each(|id| cluster.resume(*id));
-    };
-    stall(&mut cluster);
-    cluster.send_share_fetch(&mut consumer, 1, &[], 20_000);
-    cluster.run(1_000);
-    assert_eq!(cluster.take_share_fetch(&consumer), None);
-    cluster.run(2_000);
-    assert_eq!(cluster.take_share_fetch(&consumer).expect("no successor has appeared").acquired, [(1, 1, 1)]);
-
-    stall(&mut cluster);
-    cluster.send_share_fetch(&mut consumer, 1, &[], 20_000);
-    cluster.run(100);
-    assert_eq!(cluster.take_share_fetch(&consumer).expect("the leader does not pause again").acquired, [(2, 2, 1)]);
-
-    cluster.isolate_brokers();
-    cluster.run(2_000);
-    assert_eq!(cluster.share_fetch(&mut consumer, 1, &[]).acquired, [(3, 3, 1)]);
 }
 
 #[test]

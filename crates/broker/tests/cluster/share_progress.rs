@@ -132,7 +132,7 @@ fn the_first_fetch_fixes_the_start_offset_although_its_consumer_leaves_during_th
     let state_topic = cluster.node(1).expect("it runs").image().topic_ids["__share_group_state"];
     let coordinator = cluster.leader(state_topic);
     cluster.delete_topic(1, "t");
-    let topic = cluster.create_topic_on(coordinator % 3 + 1, "t");
+    let topic = cluster.create_topic_on(&[coordinator % 3 + 1], "t");
     (0..2).for_each(|offset| cluster.append(topic, offset));
     cluster.set_share_offset(-1);
     let mut first = cluster.share_consumer("a", topic);
@@ -198,7 +198,7 @@ fn a_reset_fails_while_a_leader_does_not_confirm_it() {
         .map(|(name, index)| image.partition(image.topic_ids[name], index).expect("it exists").leader);
     let leader = (1..=3).find(|id| !busy.contains(id)).expect("two roles leave one of three brokers");
     cluster.delete_topic(1, "t");
-    cluster.create_topic_on(leader, "t");
+    cluster.create_topic_on(&[leader], "t");
     cluster.set_share_offset(0);
     cluster.paused.insert(leader);
     let partitions = vec![Default::default()];

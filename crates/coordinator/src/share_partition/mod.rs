@@ -45,6 +45,8 @@ pub struct PlantedSharePartitionFaults {
     pub skip_dead_letters: Fault,
     /// A fetch never waits for a partition whose records a worker has to read while another one has records.
     pub pass_over_cold_partitions: Fault,
+    /// A leader delivers records without a lease.
+    pub ignore_leases: Fault,
 }
 
 /// The states that the share coordinator stores, with their codes.
@@ -178,7 +180,14 @@ impl SharePartition {
     // DIFFERS: Kafka stores the result of `share.auto.offset.reset` with the first acknowledgement. With `latest`, a group therefore
     // skips the records that a quiet partition gets while its consumers restart or its leader moves. Zwirn stores it at the first fetch.
     pub fn maybe_store_start(&mut self) {
-        if !self.is_start_stored && self.writes.is_empty() {
+        if !self.is_start_stored {
+            self.ensure_write();
+        }
+    }
+
+    /// Begins a write that changes no record, unless a write is pending.
+    pub fn ensure_write(&mut self) {
+        if self.writes.is_empty() {
             self.write(Vec::new(), false);
         }
     }
