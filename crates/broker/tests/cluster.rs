@@ -432,8 +432,13 @@ fn a_consumer_over_its_quota_gets_its_records_and_is_then_muted() {
     let (code, values) = cluster.fetch(1, topic, 2);
     assert_eq!((code, values.len()), (ErrorCode::None, 2));
     assert!(!cluster.may_read(1));
+    let other = cluster.connect(1, 0);
+    let frame = encode_request(ApiKey::Fetch, 17, 1, None, &fetch_request(topic, 0)).expect("encodes");
+    cluster.send_frame(1, other, frame[4..].to_vec());
     cluster.run(12_000);
     assert!(cluster.may_read(1));
+    let (_, response) = decode_response::<FetchRequest<'_>>(&cluster.answers[&other][0], 17).expect("decodes");
+    assert!(response.responses.is_empty() && response.throttle_time_ms > 0, "a new connection waits too");
 }
 
 #[test]

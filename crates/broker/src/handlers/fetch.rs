@@ -44,6 +44,9 @@ pub(crate) fn handle(
     if !is_follower && !has_all_replicas(call, &request, replicas) && hold(call, body, &request, replicas, holds) {
         return Ok(Reply::Later);
     }
+    if !is_follower && let Some(reply) = throttle_new_connection(call, &request, gateway) {
+        return Ok(reply);
+    }
     if request.session_epoch <= 0
         && let Some(waiting) = replicas.take_fetch_in(SessionId(request.session_id))
     {
@@ -56,9 +59,7 @@ pub(crate) fn handle(
         Ok(source) => source,
         Err(code) => return Ok(call.respond(&FetchResponse { error_code: code.into(), ..Default::default() })),
     };
-    if let FetchSource::Own(session) = &source
-        && (request.session_epoch, is_follower) == (0, false)
-    {
+    if let (FetchSource::Own(session), 0, false) = (&source, request.session_epoch, is_follower) {
         report_lost_session(call, session, replicas, gateway);
     }
     if let Reader::Follower { id, broker_epoch } = reader {
@@ -83,6 +84,13 @@ pub(crate) fn handle(
     };
     let ready = replicas.begin_fetch(wait, &call.world);
     Ok(ready.map_or(Reply::Later, |fetch| respond(fetch, &call.world, replicas, gateway)))
+}
+
+/// Returns an empty response if the client is over its quota. A session from another connection ends.
+fn throttle_new_connection(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &mut Gateway) -> Option<Reply> {
+    let throttle_time_ms = Some(gateway.throttle_first_fetch(call.cx, call.world.now)).filter(|ms| *ms > 0)?;
+    let code = if request.session_epoch > 0 { ErrorCode::FetchSessionIdNotFound } else { ErrorCode::None };
+    Some(call.respond(&FetchResponse { throttle_time_ms, error_code: code.into(), ..Default::default() }))
 }
 
 fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gateway) -> i32 {

@@ -187,6 +187,9 @@ fn a_quota_delays_the_next_records_but_no_acknowledgement() {
     cluster.run(i64::from(fetched.throttle_ms) - 1_000);
     assert_eq!(cluster.take_share_fetch(&consumer), None);
     assert_eq!(cluster.await_share_fetch(&consumer).acquired, [(1, 1, 1)]);
+    cluster.disconnect(&consumer);
+    let mut reconnected = cluster.share_consumer("a", topic);
+    assert_eq!(cluster.share_fetch(&mut reconnected, 1, &[]).acquired, []);
 }
 
 #[test]

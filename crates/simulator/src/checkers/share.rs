@@ -2,7 +2,7 @@
 //!
 //! - A record is delivered until it is accepted or becomes a dead letter, and not more often than the limit.
 //! - It is not delivered after an acknowledgement has completed it. Only a leader that was already replaced may do so,
-//!   until its lease ends.
+//!   because acquisitions are not stored.
 //! - Under one leader it has one holder at a time, and only that holder can acknowledge it.
 //! - A dead letter was rejected or out of deliveries, and has the value of its record. An offset that compaction has removed
 //!   gets none.
@@ -14,9 +14,6 @@ use coordinator::share_partition::AcknowledgeType;
 
 use crate::client::TOPIC;
 use crate::share::{DELIVERY_LIMIT, LOCK_MS};
-
-/// The longest time for which a replaced leader keeps its lease.
-const LEASE_MAX_MS: i64 = 5_000;
 
 /// A partition and an offset.
 pub type RecordKey = (i32, i64);
@@ -119,7 +116,7 @@ impl ShareGroup {
         let record = self.records.entry(key).or_default();
         if let Some((at_ms, epoch)) = record.completed
             && at_ms < exchange.sent_ms
-            && (epoch <= lowest || at_ms + LEASE_MAX_MS < exchange.sent_ms)
+            && epoch <= lowest
         {
             self.violations.push(format!("record {key:?} was completed at {at_ms} ms and is delivered again"));
         }

@@ -297,7 +297,7 @@ impl Gateway {
     // throttle would lose the dead letters of all groups.
     pub(super) fn exempt_node(&mut self, conn: ConnId, world: &World<'_>) -> bool {
         let is_node = self.connections.get(conn).is_some_and(|connection| {
-            connection.is_node || (connection.claims_to_be_link && self.has_cluster_action(conn, world))
+            (connection.is_node || connection.claims_to_be_link) && self.has_cluster_action(conn, world)
         });
         self.connections.get_mut(conn).filter(|_| is_node).into_iter().for_each(|connection| connection.client = None);
         is_node
@@ -320,6 +320,14 @@ impl Gateway {
         let wait_ms = self.quotas.record(kind, client, bytes as f64, now);
         self.report_delay(kind, client, wait_ms);
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
+    }
+
+    /// Mutes a connection at its first fetch if the client is over its quota, so that connecting again does not end a throttle.
+    /// Returns the throttle time.
+    pub fn throttle_first_fetch(&mut self, cx: &Context, now: Now) -> i32 {
+        let (Some(client), Some(conn)) = (&cx.client, cx.reply.to.conn()) else { return 0 };
+        let is_first = self.connections.get_mut(conn).is_some_and(|it| !std::mem::replace(&mut it.has_fetched, true));
+        if is_first { self.throttle_bytes(Kind::Fetch, cx.reply.to, client, 0, now) } else { 0 }
     }
 
     /// Records the bytes of a ShareFetch response, and returns the throttle time that the caller has to enforce.
