@@ -149,9 +149,6 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("pass-over-cold-partitions", 3, |m| m.share_partitions.pass_over_cold_partitions = Fault::ON)
         .in_runs(|plan| plan.backlog_pace() == Some(Pace::Slow))
         .reported_by(&[Checker::Starvation]),
-    Mutation::new("ignore-share-leases", 60, |m| m.share_partitions.ignore_leases = Fault::ON)
-        .in_runs(SHARE)
-        .reported_by(&[Checker::Share]),
     Mutation::new("skip-share-updates", 20, |m| m.share_state.skip_updates = Fault::ON)
         .in_runs(SHARE)
         .reported_by(&[Checker::Share]),

@@ -334,16 +334,16 @@ impl SharePartitions {
             }
             let key_at = |index: usize| (fetch.partitions[index].key, fetch.session.group);
             let (key, is_first) = (key_at(*index), limits.max_records == fetch.limits.max_records);
+            let mut until_ms = None;
             if is_first && position >= renewed_end {
                 let keys = ready[position..].iter().map(|(_, index)| key_at(*index));
-                let (count, until_ms) = self.renew_leases(keys, limits.max_records, replicas, world);
-                renewed_end = position + count;
-                if let Some(attempt) = await_turn(until_ms) {
-                    return attempt;
-                }
+                (renewed_end, until_ms) = self.renew_leases(keys, limits.max_records, replicas, world);
+                renewed_end += position;
             }
-            if !self.holds_lease(key, replicas, world) {
-                continue;
+            match await_turn(until_ms.max(self.lease_awaited_until_ms(key).filter(|_| is_first))) {
+                Some(wait) => return wait,
+                None if self.holds_lease(key, replicas, world) => {}
+                None => continue,
             }
             let part = &mut fetch.partitions[*index];
             let budget = ByteBudget {

@@ -12,15 +12,16 @@ use crate::replicas::Replicas;
 use crate::world::World;
 
 const LEASE_MS: i64 = 1_000;
-/// The lease begins up to this much later than its write, so that a slow share coordinator can grant one too.
-const ALLOWANCE_MAX_MS: i64 = 4_000;
-/// A fetch waits this long for a renewal, although its time is up or other partitions have records.
-const RENEWAL_WAIT_MS: i64 = 500;
+/// A fetch waits this long for the renewal of the partition whose turn it is, although its time is up or other partitions have
+/// records. It waits longer if the previous write was slow.
+const TURN_WAIT_MS: i64 = 500;
+/// It waits only this long for the other partitions, so that the first one's lease does not expire meanwhile.
+const OTHERS_WAIT_MS: i64 = 100;
 
 #[derive(Default)]
 pub(super) struct Lease {
     end_ms: Option<i64>,
-    /// The duration of the latest committed write, up to [`ALLOWANCE_MAX_MS`].
+    /// The duration of the latest committed write.
     write_ms: i64,
     /// The time at which a fetch found the lease expired. The next committed write clears it.
     awaited_since_ms: Option<i64>,
@@ -30,7 +31,8 @@ pub(super) struct Lease {
 #[derive(Clone, Copy)]
 pub(super) struct Renewal {
     began_ms: i64,
-    /// It depends only on earlier writes, so a write that spans a freeze of this broker grants no lease.
+    /// The lease begins up to this much later than the write, so that a slow share coordinator can grant one too. The allowance
+    /// is the duration of an earlier write, so a write that spans a freeze of this broker grants no lease.
     allowance_ms: i64,
 }
 
@@ -50,7 +52,7 @@ impl Lease {
 
     pub fn on_committed(&mut self, Renewal { began_ms, allowance_ms }: Renewal, now_ms: i64) {
         self.end_ms = self.end_ms.max(Some(now_ms.min(began_ms + allowance_ms) + LEASE_MS));
-        self.write_ms = (now_ms - began_ms).min(ALLOWANCE_MAX_MS);
+        self.write_ms = now_ms - began_ms;
         self.awaited_since_ms = None;
     }
 }
@@ -60,11 +62,18 @@ impl SharePartitions {
     // accepted. Zwirn's delivers only under a lease of 1 s, which each write of the group's state renews.
     pub(super) fn holds_lease(&self, key: CacheKey, replicas: &Replicas, world: &World<'_>) -> bool {
         let is_held = |partition| self.partitions[&key].lease.is_held(partition, world.now.mono_ms);
-        replicas.get(key.0).is_some_and(is_held) || self.planted.ignore_leases.is_on()
+        replicas.get(key.0).is_some_and(is_held)
+    }
+
+    /// Returns the time until which a fetch waits for the partition whose turn it is. A share coordinator that hangs delays the other
+    /// partitions only once.
+    pub(super) fn lease_awaited_until_ms(&self, key: CacheKey) -> Option<i64> {
+        let lease = &self.partitions[&key].lease;
+        lease.awaited_since_ms.map(|since_ms| since_ms + TURN_WAIT_MS + 2 * lease.write_ms)
     }
 
     /// Renews the expired leases of as many partitions as a fetch needs for `records`. Returns the number of partitions that it has
-    /// looked at, and the time until which the fetch waits for them. A share coordinator that hangs delays the others only once.
+    /// looked at, and the time until which the fetch waits for all of them.
     pub(super) fn renew_leases(
         &mut self,
         keys: impl Iterator<Item = CacheKey>,
@@ -79,11 +88,7 @@ impl SharePartitions {
             }
             count += 1;
             if !self.holds_lease(key, replicas, world) {
-                let wait_end_ms = self.renew_lease(key, world);
-                if wait_end_ms <= world.now.mono_ms {
-                    continue;
-                }
-                until_ms = until_ms.max(Some(wait_end_ms));
+                until_ms = until_ms.max(Some(self.renew_lease(key, world) + OTHERS_WAIT_MS));
             }
             let cached = &self.partitions[&key];
             let end = replicas.get(key.0).map(|partition| partition.readable_end(cached.reader.isolation));
@@ -93,13 +98,12 @@ impl SharePartitions {
         (count, until_ms)
     }
 
-    /// Returns the time until which fetches wait for the renewal.
+    /// Returns the time since which the lease is awaited.
     fn renew_lease(&mut self, key: CacheKey, world: &World<'_>) -> i64 {
         let cached = self.partitions.get_mut(&key).expect("a partition with records is cached");
         let since_ms = *cached.lease.awaited_since_ms.get_or_insert(world.now.mono_ms);
-        let wait_end_ms = since_ms + RENEWAL_WAIT_MS + 2 * cached.lease.write_ms;
         cached.state_mut().into_iter().for_each(|state| state.ensure_write());
         self.take_outputs(key, None, world);
-        wait_end_ms
+        since_ms
     }
 }

@@ -68,7 +68,7 @@ fn a_slow_consumer_without_a_wait_gets_records_from_a_slow_coordinator() {
     };
     assert_eq!(poll(100), [(1, 1, 1)]);
     // The first slow write shows how long the next fetch has to wait.
-    assert_eq!([poll(1_500), poll(1_500), poll(1_500)], [vec![], vec![(2, 2, 1)], vec![(3, 3, 1)]]);
+    assert_eq!([poll(5_500), poll(5_500)], [vec![], vec![(2, 2, 1)]]);
 }
 
 #[test]

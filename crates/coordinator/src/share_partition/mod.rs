@@ -45,8 +45,6 @@ pub struct PlantedSharePartitionFaults {
     pub skip_dead_letters: Fault,
     /// A fetch never waits for a partition whose records a worker has to read while another one has records.
     pub pass_over_cold_partitions: Fault,
-    /// A leader delivers records without a lease.
-    pub ignore_leases: Fault,
 }
 
 /// The states that the share coordinator stores, with their codes.

@@ -99,6 +99,10 @@ impl ShareStateShard {
         token: Token,
         now: Now,
     ) {
+        if self.writes.is_stuck {
+            // A broker's requests share a connection, so one that waits in vain would hold up those for healthy shards.
+            return self.writes.respond(token, Err(ErrorCode::CoordinatorNotAvailable.into()));
+        }
         self.lower_replayed_fence(key, request, cluster);
         let result = self.validate(key, request, cluster).map(|()| self.apply(key, request, now));
         self.writes.respond_when_committed(token, result, now.mono_ms + self.config.write_timeout_ms);

@@ -173,6 +173,18 @@ fn no_response_reveals_an_uncommitted_record() {
 }
 
 #[test]
+fn a_shard_that_cannot_commit_refuses_at_once_until_it_can() {
+    let mut h = Harness::new();
+    h.call(0, initialize(1, 0)).expect("it is valid");
+    h.send(0, StateRequest::Write(write(0, 1, &[])));
+    h.advance(CONFIG.write_timeout_ms);
+    h.send(0, StateRequest::Write(write(0, 2, &[])));
+    assert_eq!(h.drain().last(), Some(&Err(ErrorCode::CoordinatorNotAvailable)));
+    h.commit();
+    assert_eq!(h.read(0, 0).0, 1);
+}
+
+#[test]
 fn a_read_fences_the_previous_leader_at_every_later_coordinator() {
     let mut h = Harness::new();
     h.call(0, initialize(1, 0)).unwrap();

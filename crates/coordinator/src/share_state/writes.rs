@@ -30,6 +30,8 @@ pub(super) struct Writes {
     /// All tickets below this one are committed.
     committed_end: u64,
     held: VecDeque<HeldResponse>,
+    /// A response has timed out, and no record was committed since.
+    pub is_stuck: bool,
 }
 
 impl Writes {
@@ -71,7 +73,7 @@ impl Writes {
     }
 
     pub fn on_committed(&mut self, ticket: Ticket) {
-        self.committed_end = ticket.0 + 1;
+        (self.committed_end, self.is_stuck) = (ticket.0 + 1, false);
         while let Some(held) = self.held.pop_front_if(|held| held.ticket <= ticket) {
             self.respond(held.token, held.result);
         }
@@ -84,6 +86,7 @@ impl Writes {
     /// Tells the senders whose records are not committed in time to retry. The records may still be committed.
     pub fn time_out(&mut self, now_ms: i64) {
         while let Some(held) = self.held.pop_front_if(|held| held.deadline_ms <= now_ms) {
+            self.is_stuck = true;
             self.respond(held.token, Err(ErrorCode::CoordinatorNotAvailable.into()));
         }
     }
