@@ -25,7 +25,7 @@ use crate::{EpochEntry, Log, times};
 /// A range up to this size is copied into the response, which is cheaper than a system call of its own.
 pub const COPY_BYTES_MAX: u32 = 16 << 10;
 /// One work returns about this many bytes in memory, where the page cache cannot be relied on to keep them.
-const KEPT_BYTES_MAX: usize = 8 << 20;
+pub(crate) const KEPT_BYTES_MAX: usize = 8 << 20;
 /// One read decompresses this much to find the offsets of thinned batches, which takes about as long as the read itself. Each record
 /// counts [`RECORD_BYTES`] more, so that a read returns a few thousand runs at most.
 const THINNED_BYTES_MAX: usize = 1 << 20;
@@ -112,6 +112,7 @@ pub struct ColdRead {
     query: Query,
     with_headers: bool,
     with_runs: bool,
+    kept_batch_bytes_max: usize,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
     damage: Option<(i64, i64)>,
     /// The answer depends on records that a repair may restore: a transaction's marker, or those that a search by timestamp has passed.
@@ -129,6 +130,11 @@ impl ColdRead {
     /// Makes a read of records return the headers of their batches too, and `with_runs` the remaining offsets of thinned ones.
     pub fn with_headers(self, with_runs: bool) -> ColdRead {
         ColdRead { with_headers: true, with_runs, ..self }
+    }
+
+    /// Makes a read of records return only the place of a first batch that is larger than this.
+    pub fn with_batches_up_to(self, bytes: usize) -> ColdRead {
+        ColdRead { kept_batch_bytes_max: bytes, ..self }
     }
 
     /// The memory of the indexes that [`Log::finish_read`] may keep.
@@ -196,7 +202,8 @@ impl ColdRead {
                         }
                         is_accepted
                     };
-                    let (plan, damaged_at) = segment.load(query, next_base(base), KEPT_BYTES_MAX, &mut accept)?;
+                    let (plan, damaged_at) =
+                        segment.load(query, next_base(base), self.kept_batch_bytes_max, &mut accept)?;
                     let damaged_at = damaged_at.or(raised_at);
                     self.damage = damaged_at.map(|offset| (base, offset));
                     let Some(mut plan) = plan else { if damaged_at.is_some() { break } else { continue } };
@@ -268,6 +275,7 @@ impl Log {
             query,
             with_headers: false,
             with_runs: false,
+            kept_batch_bytes_max: usize::MAX,
             damage: None,
             awaits_repair: false,
             epochs: Vec::new(),

@@ -8,7 +8,7 @@ use std::collections::BTreeSet;
 use std::io;
 use std::ops::Range;
 
-use protocol::records::{Batch, BatchHeader, HEADER_LEN};
+use protocol::records::{Batch, BatchChecksum, BatchHeader, HEADER_LEN};
 
 use crate::disk::FileRef;
 
@@ -16,6 +16,8 @@ pub(crate) use resync::Step;
 
 /// The read-ahead starts small, because most scans look at a few headers, and doubles with each read.
 const READ_BYTES: Range<usize> = 8 << 10..256 << 10;
+/// A larger batch is verified in pieces, because every thread of every disk may be reading one.
+pub(crate) const WHOLE_BATCH_BYTES_MAX: usize = 2 << 20;
 /// A disk fails in units of this size or less.
 pub(crate) const BLOCK_BYTES: u64 = 4096;
 /// A failing read can take seconds, so a scan gives up after this many.
@@ -191,7 +193,27 @@ impl Scanner {
     }
 
     pub fn has_valid_checksum(&mut self, at: u64, header: &BatchHeader) -> io::Result<bool> {
-        Ok(Batch::parse(self.bytes_at(at, header.size())?).is_ok_and(|batch| batch.verify_crc().is_ok()))
+        self.verify(at, header, |_| {})
+    }
+
+    /// Returns whether a batch has a valid checksum. `each` gets the bytes that the checksum was computed from.
+    pub(crate) fn verify(&mut self, at: u64, header: &BatchHeader, mut each: impl FnMut(&[u8])) -> io::Result<bool> {
+        if header.size() <= WHOLE_BATCH_BYTES_MAX || header.is_old() {
+            let bytes = self.bytes_at(at, header.size())?;
+            each(bytes);
+            return Ok(Batch::parse(bytes).is_ok_and(|batch| batch.verify_crc().is_ok()));
+        }
+        let mut checksum = BatchChecksum::default();
+        for done in (0..header.size()).step_by(READ_BYTES.end) {
+            let len = READ_BYTES.end.min(header.size() - done);
+            let piece = self.bytes_at(at + done as u64, len)?;
+            if piece.len() < len {
+                return Ok(false);
+            }
+            checksum.add(piece);
+            each(piece);
+        }
+        Ok(checksum.matches(header))
     }
 
     /// Calls `each` for the batches from a position on, whose offsets must rise from `expected`.

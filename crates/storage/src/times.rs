@@ -9,10 +9,10 @@ use protocol::records::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX, RecordError,
 
 use crate::index::Stamp;
 use crate::log::TimestampOffset;
-use crate::scan::Step;
+use crate::scan::{Step, WHOLE_BATCH_BYTES_MAX};
 use crate::segment::Segment;
 
-/// Only one thread at a time decompresses a larger batch, because clients can keep all disks' threads searching.
+/// Only one thread at a time decompresses a larger batch or reads a large one, because clients can keep all disks' threads searching.
 const ORDINARY_BATCH_BYTES: usize = 8 << 20;
 static LARGE_BATCH: Mutex<()> = Mutex::new(());
 
@@ -107,6 +107,7 @@ fn record_in(
     header: &BatchHeader,
     is_match: impl Fn((i64, i64)) -> bool,
 ) -> io::Result<Option<TimestampOffset>> {
+    let turn = (header.size() > WHOLE_BATCH_BYTES_MAX).then(|| LARGE_BATCH.lock());
     let mut bytes = vec![0; header.size()];
     let n = segment.file()?.read_at(&mut bytes, u64::from(at))?;
     let Some(batch) = bytes.get(..n).and_then(|b| Batch::parse(b).ok()) else { return Ok(None) };
@@ -116,7 +117,7 @@ fn record_in(
         Ok(records.flatten().map(|record| (record.timestamp, record.offset)).find(|record| is_match(*record)))
     };
     let found = find(ORDINARY_BATCH_BYTES).or_else(|_: RecordError| {
-        let _turn = LARGE_BATCH.lock();
+        let _turn = turn.is_none().then(|| LARGE_BATCH.lock());
         find(DECOMPRESSED_BYTES_MAX)
     });
     let leader_epoch = Some(header.partition_leader_epoch).filter(|e| *e >= 0);

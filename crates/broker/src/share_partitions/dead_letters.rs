@@ -14,7 +14,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::wire::Records;
-use storage::{ReadAnswer, RecordQuery};
+use storage::{LoadedRecords, ReadAnswer, RecordQuery};
 
 use super::dead_letter_records::{self, DeadLetters, Format, Originals};
 use super::dead_letter_topic::{Obstacle, Target};
@@ -42,10 +42,7 @@ enum Step {
     Idle,
     /// The share partition waits for memory.
     Waiting,
-    /// A worker reads the originals, for which this many bytes are reserved.
-    Reading {
-        bytes: usize,
-    },
+    Reading,
     /// A worker encodes the first of the dead letters that begin at these offsets.
     Encoding {
         starts: Vec<i64>,
@@ -87,8 +84,8 @@ pub(super) struct DeadLetterQueue {
     refusal: Option<Refusal>,
     /// No read of originals has succeeded since this time.
     unreadable_since_ms: Option<i64>,
-    /// The size of the largest read that has exceeded its reservation, as after a topic's limit was lowered.
-    largest_read_bytes: usize,
+    /// The size of the latest batch that has exceeded its reservation, as after a topic's limit was lowered.
+    large_batch_bytes: usize,
 }
 
 impl DeadLetterQueue {
@@ -202,10 +199,11 @@ impl SharePartitions {
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
         let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
-        let bytes = (batch_bytes_max.max(READ_BYTES) as usize).max(target.bytes_max).max(queue.largest_read_bytes);
-        queue.step = Step::Reading { bytes };
+        let bytes = (batch_bytes_max.max(READ_BYTES) as usize).max(target.bytes_max).max(queue.large_batch_bytes);
+        queue.step = Step::Reading;
         // The read holds memory that all groups share, so it must not wait behind a client's fetches. All dead letters share one turn.
-        let read = (OperationKind::ReadDeadLetters(offset), ReadQuery::Prepared(Box::new(read)));
+        let read =
+            (OperationKind::ReadDeadLetters(offset), ReadQuery::Prepared(Box::new(read.with_batches_up_to(bytes))));
         let id = self.begin_read(key, read, ClientKey::default(), replicas, world);
         self.dead_letter_budget.reserve(id, bytes);
     }
@@ -217,21 +215,26 @@ impl SharePartitions {
         result: Result<ReadAnswer, ErrorCode>,
         world: &World<'_>,
     ) {
-        let Some((Step::Reading { bytes }, queue)) = self.finish_step(key) else { return };
+        let Some((_, queue)) = self.finish_step(key) else { return };
         if queue.letters.keys().next() != Some(&offset) {
             // An earlier dead letter has arrived meanwhile.
             return;
         }
         // The log may have changed under the read, a repair may restore the records, or another leader has to copy them.
         let may_pass = matches!(result, Ok(_) | Err(ErrorCode::KafkaStorageError | ErrorCode::NotLeaderOrFollower));
-        let log = if let Ok(ReadAnswer::Records(records)) = result { records.plan.loaded } else { None };
-        let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
-        let originals = match log.filter(|log| !log.is_empty()) {
-            Some(log) if log.len() > bytes => {
+        let log = match result {
+            Ok(ReadAnswer::Records(LoadedRecords { plan, .. }))
+                if plan.loaded.is_none() && plan.len as usize > queue.large_batch_bytes =>
+            {
                 // The read is repeated with a reservation of that size.
-                queue.largest_read_bytes = log.len();
+                queue.large_batch_bytes = plan.len as usize;
                 return;
             }
+            Ok(ReadAnswer::Records(records)) => records.plan.loaded,
+            _ => None,
+        };
+        let since_ms = queue.unreadable_since_ms.take().unwrap_or(world.now.mono_ms);
+        let originals = match log.filter(|log| !log.is_empty()) {
             Some(log) => Originals::Batches(log),
             None => {
                 queue.unreadable_since_ms = Some(since_ms).filter(|_| may_pass);

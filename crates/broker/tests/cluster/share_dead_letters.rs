@@ -350,9 +350,9 @@ fn a_default_produce_quota_delays_no_dead_letter() {
 
 #[test]
 fn a_batch_above_its_topics_lowered_limit_gets_its_dead_letter() {
-    let (mut cluster, topic) = queue(1, 0, &[("max.message.bytes", "3000000")]);
+    let (mut cluster, topic) = queue(1, 0, &[("max.message.bytes", "4000000")]);
     cluster.copy_dead_letters(&[]);
-    cluster.produce(1, topic, &"x".repeat(2_000_000));
+    cluster.produce(1, topic, &"x".repeat(3_000_000));
     cluster.alter_config(1, (TOPIC, "t"), "max.message.bytes", Some("1000"));
     let mut consumer = cluster.share_consumer("a", topic);
     cluster.share_fetch(&mut consumer, 1, &[]);

@@ -9,6 +9,7 @@ use protocol::records::{BatchBuilder, BatchSpec, Batches, Scratch, set_base_offs
 use protocol::time::Now;
 
 use super::Scanner;
+use super::{READ_BYTES, WHOLE_BATCH_BYTES_MAX};
 use crate::mem::MemDisk;
 use crate::{
     CleanLimits, CleanStep, ColdRead, Disk, Evidence, Log, LogConfig, OpenMode, OpenOptions, OutOfRange, ReadAnswer,
@@ -154,6 +155,22 @@ fn zeroed_bytes_hide_only_their_batches_from_reads_rebuilt_indexes_the_scrub_and
 fn scanner(disk: &MemDisk) -> Scanner {
     let file = disk.open(Path::new(SEGMENT), OpenMode::Read).expect("it exists");
     Scanner::new(file.clone(), file.len().expect("memory"))
+}
+
+#[test]
+fn a_large_batch_is_verified_in_pieces() {
+    let large = batch(0, &vec![7; WHOLE_BATCH_BYTES_MAX]);
+    let (disk, mut log) = open(&[large.clone(), batch(2, b"small")], false);
+    assert!(read(&mut log, 0).is_some_and(|bytes| bytes == large));
+    let header = scanner(&disk).header_at(0).expect("memory").expect("it is valid");
+    for at in [21, READ_BYTES.end, large.len() - 1] {
+        for is_valid in [false, true] {
+            disk.flip_bits(Path::new(SEGMENT), at, 1);
+            let mut scanner = scanner(&disk);
+            assert_eq!(scanner.has_valid_checksum(0, &header).expect("memory"), is_valid, "{at}");
+            assert!(scanner.buffer.capacity() <= 2 * READ_BYTES.end);
+        }
+    }
 }
 
 #[test]

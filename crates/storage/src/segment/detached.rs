@@ -7,8 +7,9 @@ use protocol::records::BatchHeader;
 use protocol::time::Now;
 
 use super::{Segment, TailBatch};
-use crate::cold::{COPY_BYTES_MAX, RecordQuery};
+use crate::cold::{COPY_BYTES_MAX, KEPT_BYTES_MAX, RecordQuery};
 use crate::log::ReadPlan;
+use crate::scan::WHOLE_BATCH_BYTES_MAX;
 use crate::writes::WriteQueue;
 
 /// A batch stays in the page cache for at least this long after its write. Later, a cached page may be one that read-ahead has loaded
@@ -75,26 +76,26 @@ impl Segment {
     }
 
     /// Reads and verifies whole batches. Returns them, if there are any, and an offset near the damage that has ended them.
-    /// `accept` gets each batch with its position, and can end the read before it.
+    /// `accept` gets each batch with its position, and can end the read before it. It gets no bytes of a large batch.
     // DIFFERS: Kafka sends a segment's bytes unchecked, so consumers and followers get a damaged batch. Here older records
     // are verified before they are sent.
     pub(crate) fn load(
         &mut self,
         query: &RecordQuery,
         next_base: i64,
-        kept_bytes_max: usize,
+        kept_batch_bytes_max: usize,
         accept: &mut impl FnMut(u64, &BatchHeader, &[u8]) -> bool,
     ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
         let mut loaded = (None, None);
         if let Ok(first) = self.locate(query.offset)? {
-            loaded = self.load_from(first, query, next_base, kept_bytes_max, accept)?;
+            loaded = self.load_from(first, query, next_base, kept_batch_bytes_max, accept)?;
             if !matches!(loaded, (None, Some(_))) {
                 return Ok(loaded);
             }
         }
         // A damaged header may have claimed the offset, or its length may have led to the segment's end.
         match self.locate_verified(query.offset, next_base)? {
-            Ok(first) => self.load_from(first, query, next_base, kept_bytes_max, accept),
+            Ok(first) => self.load_from(first, query, next_base, kept_batch_bytes_max, accept),
             Err(at) => Ok((None, (at < self.size).then_some(query.offset).or(loaded.1))),
         }
     }
@@ -104,12 +105,12 @@ impl Segment {
         TailBatch { base_offset, at: from, .. }: TailBatch,
         query: &RecordQuery,
         next_base: i64,
-        kept_bytes_max: usize,
+        kept_batch_bytes_max: usize,
         accept: &mut impl FnMut(u64, &BatchHeader, &[u8]) -> bool,
     ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
         let (file, mut scanner) = (self.file()?, self.scanner()?);
         let is_kept = query.with_bytes || file.raw_fd().is_none() || !file.knows_memory();
-        let bytes_max = if is_kept { kept_bytes_max.min(query.bytes_max as usize) } else { query.bytes_max as usize };
+        let bytes_max = if is_kept { KEPT_BYTES_MAX.min(query.bytes_max as usize) } else { query.bytes_max as usize };
         let (from, size) = (u64::from(from), u64::from(self.size));
         let (mut at, mut expected, mut kept, mut damage) = (from, base_offset, Vec::new(), None);
         // The first batch is checked in any case, because its own offset may be the damage.
@@ -127,20 +128,21 @@ impl Segment {
             let is_gap = header.base_offset > expected && !header.is_old();
             let goes_back =
                 is_gap && scanner.header_at(end)?.is_some_and(|next| next.base_offset < header.next_offset());
-            if goes_back || !scanner.has_valid_checksum(at, &header)? {
+            let keeps = (is_kept && header.size() <= kept_batch_bytes_max) || end - from <= u64::from(COPY_BYTES_MAX);
+            kept.reserve(if keeps { header.size() } else { 0 });
+            let keep = |piece: &[u8]| kept.extend_from_slice(if keeps { piece } else { &[] });
+            if goes_back || !scanner.verify(at, &header, keep)? {
                 damage = Some(expected);
                 break;
             }
-            let bytes = scanner.bytes_at(at, header.size())?;
+            let bytes = if header.size() <= WHOLE_BATCH_BYTES_MAX { scanner.bytes_at(at, header.size())? } else { &[] };
             if header.base_offset >= query.upto || !accept(at, &header, bytes) {
                 break;
-            }
-            if is_kept || end - from <= u64::from(COPY_BYTES_MAX) {
-                kept.extend_from_slice(bytes);
             }
             (at, expected) = (end, header.next_offset());
         }
         let len = (at - from) as u32;
+        kept.truncate(len as usize);
         let loaded = (kept.len() == len as usize).then_some(kept);
         let file = loaded.is_none().then_some(file);
         Ok(((len > 0).then_some(ReadPlan { file, at: from, len, base_offset, loaded }), damage))
