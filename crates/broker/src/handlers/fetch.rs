@@ -12,7 +12,7 @@ use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 use super::fetch_response::{failed, respond};
 use super::{Call, Handled};
 use crate::effect::Effect;
-use crate::gateway::{Gateway, Reply};
+use crate::gateway::{Gateway, Kind, Reply};
 use crate::replicas::{FetchSource, FetchWait, REPAIR_REPLICA_ID, Replicas};
 use crate::request_holds::{PartitionRef, RequestHolds};
 
@@ -88,9 +88,11 @@ pub(crate) fn handle(
 
 /// Returns an empty response if the client is over its quota. A session from another connection ends.
 fn throttle_new_connection(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &mut Gateway) -> Option<Reply> {
-    let throttle_time_ms = Some(gateway.throttle_first_fetch(call.cx, call.world.now)).filter(|ms| *ms > 0)?;
+    let client = gateway.client_of_first_fetch(call.cx)?;
+    let throttle_time_ms = gateway.throttle_bytes(Kind::Fetch, call.cx.reply.to, client, 0, call.world.now);
     let code = if request.session_epoch > 0 { ErrorCode::FetchSessionIdNotFound } else { ErrorCode::None };
-    Some(call.respond(&FetchResponse { throttle_time_ms, error_code: code.into(), ..Default::default() }))
+    let response = FetchResponse { throttle_time_ms, error_code: code.into(), ..Default::default() };
+    (throttle_time_ms > 0).then(|| call.respond(&response))
 }
 
 fn consumer_bytes_max(call: &Call<'_>, request: &FetchRequest<'_>, gateway: &Gateway) -> i32 {

@@ -504,7 +504,8 @@ fn split(
     let (mut topic_numbers, mut piece_numbers) = (Numbering::default(), Numbering::default());
     // The response omits a topic without partitions.
     for data in request.topic_data.iter().filter(|data| !data.partition_data.is_empty()) {
-        let topic = topic_numbers.of((data.name.as_ref(), data.topic_id));
+        // The id comes first, because glibc's memcmp is slow for the dangling pointers of empty names.
+        let topic = topic_numbers.of((data.topic_id, data.name.as_ref()));
         if topic == targets.len() {
             targets.push(target(call, data, by_id, rights, replicas));
         }

@@ -19,14 +19,14 @@ use security::acl::{Operation, ResourceType};
 use super::share_groups::{is_enabled, is_valid_member_id};
 use super::{Call, Handled};
 use crate::authorization::Rights;
-use crate::effect::{ConnId, ListenerKind};
+use crate::effect::ListenerKind;
 use crate::gateway::{Gateway, Reply, client_id};
 use crate::limits::{Limit, MemoryBudget};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::share_partitions::{
-    CLOSE_EPOCH, Delivery, FetchParams, OPEN_EPOCH, PartitionAcknowledgements, ResponseRoute, SessionRef,
-    SharePartitions, ShareRequest, ShareResponse,
+    CLOSE_EPOCH, Delivery, FetchParams, OPEN_EPOCH, PartitionAcknowledgements, ResponseRoute, SharePartitions,
+    ShareRequest, ShareResponse,
 };
 use crate::topics::{LeaderHint, leader_hint};
 use crate::world::World;
@@ -90,7 +90,9 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
     let fits = epoch < 0 || has_memory(call, (group, member), &request, (shares, replicas), gateway);
     let session = match epoch {
         _ if !fits => Err(ErrorCode::ShareSessionLimitReached),
-        OPEN_EPOCH => open_session(call, (conn, frame), (group, member), shares, gateway),
+        OPEN_EPOCH => {
+            shares.open_session(group, member_of(call, frame, member), (conn, call.cx.client_key()), &call.world)
+        }
         _ => shares.continue_session(group, member, epoch),
     };
     let max_wait_ms = i64::from(request.max_wait_ms.max(0));
@@ -124,24 +126,15 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
     });
     let (route, closes_session) = (route(call, gateway), epoch == CLOSE_EPOCH);
     shares.submit(ShareRequest { route, session, closes_session, acknowledgements }, fetch, &call.world);
+    if let Some(client) = gateway.client_of_first_fetch(call.cx) {
+        shares.throttle(conn, call.world.now.mono_ms + gateway.charge_share_fetch(client, 0, call.world.now));
+    }
     Ok(Reply::Later)
 }
 
-/// The session inherits its client's throttle, so that connecting again does not end it.
-fn open_session(
-    call: &Call<'_>,
-    (conn, frame): (ConnId, &[u8]),
-    (group, member): (&str, &str),
-    shares: &mut SharePartitions,
-    gateway: &mut Gateway,
-) -> Result<SessionRef, ErrorCode> {
-    let (client, host) = (client_id(frame).chars().take(CLIENT_ID_CHARS_MAX).collect(), call.cx.peer.to_string());
-    let member = Member { id: member.to_owned(), client, host };
-    let session = shares.open_session(group, member, (conn, call.cx.client_key()), &call.world)?;
-    if let Some(client) = &call.cx.client {
-        shares.throttle(conn, call.world.now.mono_ms + gateway.charge_share_fetch(client, 0, call.world.now));
-    }
-    Ok(session)
+fn member_of(call: &Call<'_>, frame: &[u8], id: &str) -> Member {
+    let client = client_id(frame).chars().take(CLIENT_ID_CHARS_MAX).collect();
+    Member { id: id.to_owned(), client, host: call.cx.peer.to_string() }
 }
 
 fn acquire_limits(request: &ShareFetchRequest<'_>) -> AcquireLimits {

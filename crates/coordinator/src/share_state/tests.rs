@@ -291,6 +291,7 @@ fn the_same_requests_write_the_same_bytes_as_kafka() {
     for request in [initialize(2, -1), StateRequest::Read { leader_epoch: 0 }, StateRequest::Write(update)] {
         h.shard.handle(&key, &request, &h.cluster, Token(0), h.now);
     }
+    h.commit();
     h.advance(551_475);
     h.shard.handle(&key, &StateRequest::Delete, &h.cluster, Token(0), h.now);
     h.commit();

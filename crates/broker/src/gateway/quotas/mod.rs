@@ -322,12 +322,10 @@ impl Gateway {
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
     }
 
-    /// Mutes a connection at its first fetch if the client is over its quota, so that connecting again does not end a throttle.
-    /// Returns the throttle time.
-    pub fn throttle_first_fetch(&mut self, cx: &Context, now: Now) -> i32 {
-        let (Some(client), Some(conn)) = (&cx.client, cx.reply.to.conn()) else { return 0 };
-        let is_first = self.connections.get_mut(conn).is_some_and(|it| !std::mem::replace(&mut it.has_fetched, true));
-        if is_first { self.throttle_bytes(Kind::Fetch, cx.reply.to, client, 0, now) } else { 0 }
+    /// Returns the client if this is its connection's first fetch under a quota. Connecting again must not end a throttle.
+    pub fn client_of_first_fetch<'a>(&mut self, cx: &'a Context) -> Option<&'a QuotaClient> {
+        let client = cx.client.as_deref()?;
+        (!std::mem::replace(&mut self.connections.get_mut(cx.reply.to.conn()?)?.has_fetched, true)).then_some(client)
     }
 
     /// Records the bytes of a ShareFetch response, and returns the throttle time that the caller has to enforce.
