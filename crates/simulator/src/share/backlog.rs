@@ -53,12 +53,13 @@ pub struct BacklogWorker {
     steps: Vec<Step>,
     coordinator: CoordinatorFinder,
     session_epoch: i32,
+    max_records: i32,
     pause_ms: i64,
     next_at_ms: i64,
 }
 
 impl BacklogWorker {
-    pub fn new(pace: Pace) -> Self {
+    pub fn new(pace: Pace, seed: u64) -> Self {
         let mut steps = vec![Step::CreateTopic, Step::CreateGroup];
         for (partition, (count, bytes)) in (0..).zip(CONTENTS) {
             steps.extend((0..count).map(|_| Step::Produce { partition, bytes }));
@@ -67,8 +68,10 @@ impl BacklogWorker {
         steps.reverse();
         // A leader keeps what it has read ahead for 5 s.
         let pause_ms = if pace == Pace::Slow { 5_500 } else { 1_200 };
+        // A small fetch waits for one partition's lease at a time, which gives a cold read time to end. A large one renews them all at once.
+        let max_records = if pace == Pace::Slow && seed % 8 < 4 { 100 } else { 4 };
         let coordinator = CoordinatorFinder::new(BACKLOG, coordinators::GROUP);
-        BacklogWorker { steps, coordinator, session_epoch: 0, pause_ms, next_at_ms: 0 }
+        BacklogWorker { steps, coordinator, session_epoch: 0, max_records, pause_ms, next_at_ms: 0 }
     }
 
     pub fn is_done(&self) -> bool {
@@ -94,7 +97,7 @@ impl BacklogWorker {
             Step::Produce { partition, bytes } => {
                 (leader, ApiKey::Produce, produce_frame((topic_id, *partition), *bytes, now))
             }
-            Step::Fetch => (leader, ApiKey::ShareFetch, fetch_frame(topic_id, self.session_epoch)),
+            Step::Fetch => (leader, ApiKey::ShareFetch, fetch_frame(topic_id, self.session_epoch, self.max_records)),
             Step::Acknowledge(partitions) => {
                 let request = ShareAcknowledgeRequest {
                     group_id: Some(BACKLOG.into()),
@@ -225,7 +228,7 @@ fn produce_frame((topic_id, index): (Uuid, i32), bytes: usize, now: Now) -> Vec<
     frame_of(BACKLOG, ApiKey::Produce, PRODUCE_VERSION, &request)
 }
 
-fn fetch_frame(topic_id: Uuid, share_session_epoch: i32) -> Vec<u8> {
+fn fetch_frame(topic_id: Uuid, share_session_epoch: i32, max_records: i32) -> Vec<u8> {
     let partitions =
         (0..CONTENTS.len() as i32).map(|partition_index| FetchPartition { partition_index, ..Default::default() });
     let request = ShareFetchRequest {
@@ -235,7 +238,7 @@ fn fetch_frame(topic_id: Uuid, share_session_epoch: i32) -> Vec<u8> {
         max_wait_ms: 500,
         min_bytes: 1,
         max_bytes: FETCH_BYTES_MAX,
-        max_records: 4,
+        max_records,
         batch_size: 4,
         topics: vec![FetchTopic { topic_id, partitions: partitions.collect(), ..Default::default() }],
         ..Default::default()

@@ -163,7 +163,7 @@ pub fn add_clients(world: &mut World, seed: u64, pace: Option<Pace>) {
 pub fn work_on_backlog(world: &mut World, seed: u64, pace: Pace) {
     let (index, until_ms) = (world.clients.len(), world.now.mono_ms + BACKLOG_MS);
     world.add_client(Client::new(
-        Role::Share(Box::new(ShareClient::Backlog(BacklogWorker::new(pace)))),
+        Role::Share(Box::new(ShareClient::Backlog(BacklogWorker::new(pace, seed)))),
         NODES,
         seed + 89,
     ));
