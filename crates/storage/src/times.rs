@@ -12,8 +12,11 @@ use crate::log::TimestampOffset;
 use crate::scan::{Step, WHOLE_BATCH_BYTES_MAX};
 use crate::segment::Segment;
 
-/// Only one thread at a time decompresses a larger batch or reads a large one, because clients can keep all disks' threads searching.
+/// Clients can keep all disks' threads searching, so each thread decompresses only this much without waiting for the others.
+const SMALL_BATCH_BYTES: usize = 512 << 10;
+/// One thread at a time decompresses up to this size, and another one reads or decompresses a larger batch.
 const ORDINARY_BATCH_BYTES: usize = 8 << 20;
+static ORDINARY_BATCH: Mutex<()> = Mutex::new(());
 static LARGE_BATCH: Mutex<()> = Mutex::new(());
 
 /// The result of a search by timestamp.
@@ -107,7 +110,7 @@ fn record_in(
     header: &BatchHeader,
     is_match: impl Fn((i64, i64)) -> bool,
 ) -> io::Result<Option<TimestampOffset>> {
-    let turn = (header.size() > WHOLE_BATCH_BYTES_MAX).then(|| LARGE_BATCH.lock());
+    let large_turn = (header.size() > WHOLE_BATCH_BYTES_MAX).then(|| LARGE_BATCH.lock());
     let mut bytes = vec![0; header.size()];
     let n = segment.file()?.read_at(&mut bytes, u64::from(at))?;
     let Some(batch) = bytes.get(..n).and_then(|b| Batch::parse(b).ok()) else { return Ok(None) };
@@ -116,10 +119,16 @@ fn record_in(
         let records = batch.records_up_to(bytes_max, &mut scratch)?;
         Ok(records.flatten().map(|record| (record.timestamp, record.offset)).find(|record| is_match(*record)))
     };
-    let found = find(ORDINARY_BATCH_BYTES).or_else(|_: RecordError| {
-        let _turn = turn.is_none().then(|| LARGE_BATCH.lock());
-        find(DECOMPRESSED_BYTES_MAX)
-    });
+    let find_in_turn = |lock: &Mutex<()>, bytes_max| {
+        let _turn = lock.lock();
+        find(bytes_max)
+    };
+    let found: Result<_, RecordError> = match large_turn {
+        Some(_) => find(DECOMPRESSED_BYTES_MAX),
+        None => find(SMALL_BATCH_BYTES)
+            .or_else(|_| find_in_turn(&ORDINARY_BATCH, ORDINARY_BATCH_BYTES))
+            .or_else(|_| find_in_turn(&LARGE_BATCH, DECOMPRESSED_BYTES_MAX)),
+    };
     let leader_epoch = Some(header.partition_leader_epoch).filter(|e| *e >= 0);
     Ok(found.ok().flatten().map(|(timestamp, offset)| TimestampOffset { timestamp, offset, leader_epoch }))
 }

@@ -64,8 +64,8 @@ pub(super) struct Connection {
     pub broker: Option<i32>,
     /// The sender of the last request. It is set only while quotas exist.
     pub client: Option<Arc<QuotaClient>>,
-    /// Whether it has sent a consumer's fetch while quotas existed.
-    pub has_fetched: bool,
+    /// Whether a consumer has sent a Fetch and a ShareFetch on it while quotas existed.
+    pub has_fetched: [bool; 2],
     /// Whether the client is librdkafka or is built on it.
     pub is_librdkafka: bool,
     /// When the producer counts as stuck unless its transaction ends first. See `stuck_producers`.
@@ -164,7 +164,7 @@ impl Connections {
             software: None,
             is_follower: false,
             is_node: false,
-            has_fetched: false,
+            has_fetched: [false; 2],
             claims_to_be_link: false,
             client_id: String::new(),
             committer: Default::default(),

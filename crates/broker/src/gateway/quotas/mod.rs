@@ -322,10 +322,12 @@ impl Gateway {
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
     }
 
-    /// Returns the client if this is its connection's first fetch under a quota. Connecting again must not end a throttle.
+    /// Returns the client if this is its connection's first fetch of this API under a quota. Connecting again must not end a throttle.
     pub fn client_of_first_fetch<'a>(&mut self, cx: &'a Context) -> Option<&'a QuotaClient> {
         let client = cx.client.as_deref()?;
-        (!std::mem::replace(&mut self.connections.get_mut(cx.reply.to.conn()?)?.has_fetched, true)).then_some(client)
+        let connection = self.connections.get_mut(cx.reply.to.conn()?)?;
+        let has_fetched = &mut connection.has_fetched[usize::from(cx.reply.key == ApiKey::ShareFetch)];
+        (!std::mem::replace(has_fetched, true)).then_some(client)
     }
 
     /// Records the bytes of a ShareFetch response, and returns the throttle time that the caller has to enforce.
