@@ -3,21 +3,14 @@
 use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
-use std::sync::Mutex;
 
-use protocol::records::{Batch, BatchHeader, DECOMPRESSED_BYTES_MAX, RecordError, Scratch};
+use protocol::records::BatchHeader;
 
 use crate::index::Stamp;
 use crate::log::TimestampOffset;
-use crate::scan::{Step, WHOLE_BATCH_BYTES_MAX};
+use crate::scan::Step;
+use crate::search_buffers::find_record;
 use crate::segment::Segment;
-
-/// Clients can keep all disks' threads searching, so each thread decompresses only this much without waiting for the others.
-const SMALL_BATCH_BYTES: usize = 512 << 10;
-/// One thread at a time decompresses up to this size, and another one reads or decompresses a larger batch.
-const ORDINARY_BATCH_BYTES: usize = 8 << 20;
-static ORDINARY_BATCH: Mutex<()> = Mutex::new(());
-static LARGE_BATCH: Mutex<()> = Mutex::new(());
 
 /// The result of a search by timestamp.
 pub enum TimeSearch {
@@ -110,25 +103,7 @@ fn record_in(
     header: &BatchHeader,
     is_match: impl Fn((i64, i64)) -> bool,
 ) -> io::Result<Option<TimestampOffset>> {
-    let large_turn = (header.size() > WHOLE_BATCH_BYTES_MAX).then(|| LARGE_BATCH.lock());
-    let mut bytes = vec![0; header.size()];
-    let n = segment.file()?.read_at(&mut bytes, u64::from(at))?;
-    let Some(batch) = bytes.get(..n).and_then(|b| Batch::parse(b).ok()) else { return Ok(None) };
-    let find = |bytes_max: usize| {
-        let mut scratch = Scratch::default();
-        let records = batch.records_up_to(bytes_max, &mut scratch)?;
-        Ok(records.flatten().map(|record| (record.timestamp, record.offset)).find(|record| is_match(*record)))
-    };
-    let find_in_turn = |lock: &Mutex<()>, bytes_max| {
-        let _turn = lock.lock();
-        find(bytes_max)
-    };
-    let found: Result<_, RecordError> = match large_turn {
-        Some(_) => find(DECOMPRESSED_BYTES_MAX),
-        None => find(SMALL_BATCH_BYTES)
-            .or_else(|_| find_in_turn(&ORDINARY_BATCH, ORDINARY_BATCH_BYTES))
-            .or_else(|_| find_in_turn(&LARGE_BATCH, DECOMPRESSED_BYTES_MAX)),
-    };
+    let found = find_record(&segment.file()?, u64::from(at), header, is_match)?;
     let leader_epoch = Some(header.partition_leader_epoch).filter(|e| *e >= 0);
-    Ok(found.ok().flatten().map(|(timestamp, offset)| TimestampOffset { timestamp, offset, leader_epoch }))
+    Ok(found.map(|(timestamp, offset)| TimestampOffset { timestamp, offset, leader_epoch }))
 }

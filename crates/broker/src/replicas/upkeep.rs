@@ -143,6 +143,7 @@ impl Replicas {
             self.flush_largest_tails(world.now);
             self.finish_deletions(world);
             self.count_indexes();
+            storage::free_search_buffers();
             self.reopen_replicas(world);
         }
         if self.retention.is_due(world.now) {

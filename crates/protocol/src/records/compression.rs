@@ -59,15 +59,22 @@ pub struct Scratch {
     zstd: ZstdContext,
     /// The work that the validation of produced batches may still do, in decompressed bytes.
     allowance: usize,
+    keeps_large_buffer: bool,
 }
 
 impl Default for Scratch {
     fn default() -> Self {
-        Scratch { buf: Vec::new(), block: Vec::new(), zstd: ZstdContext::default(), allowance: usize::MAX }
+        let (buf, block, zstd) = Default::default();
+        Scratch { buf, block, zstd, allowance: usize::MAX, keeps_large_buffer: false }
     }
 }
 
 impl Scratch {
+    /// Returns one that reuses its buffer whatever its size. The owner frees the memory by dropping it.
+    pub fn for_large_batches() -> Scratch {
+        Scratch { keeps_large_buffer: true, ..Scratch::default() }
+    }
+
     /// Limits the work on the produced batches that follow. A batch that needs more fails, and leaves an allowance of 0.
     pub fn set_allowance(&mut self, bytes: usize) {
         self.allowance = bytes;
@@ -158,7 +165,7 @@ pub(super) fn unpack<'s>(
     max: usize,
     scratch: &'s mut Scratch,
 ) -> Result<&'s [u8], RecordError> {
-    if scratch.buf.capacity() > SCRATCH_KEPT_MAX {
+    if scratch.buf.capacity() > SCRATCH_KEPT_MAX && !scratch.keeps_large_buffer {
         scratch.buf = Vec::new();
     }
     let out = &mut scratch.buf;
