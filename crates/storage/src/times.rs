@@ -46,7 +46,7 @@ pub fn find_timestamp(
                     return Ok(TimeSearch::Damaged { segment: segment.base_offset, offset: here.offset });
                 }
                 // A batch that compaction has emptied keeps the timestamp of its former records.
-                Step::Intact(header) if header.max_timestamp >= timestamp => {
+                Step::Intact(header) if header.max_timestamp >= timestamp && header.last_offset() >= log_start => {
                     let is_match = |record: (i64, i64)| record.0 >= timestamp && record.1 >= log_start;
                     if let Some(found) = record_in(segment, here.at as u32, &header, is_match)? {
                         return Ok(TimeSearch::Complete(Some(found)));

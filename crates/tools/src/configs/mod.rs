@@ -44,7 +44,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
             1
         }
         Err(Failure::Thrown(exception)) => {
-            let args = args.iter().map(|arg| without_secrets(arg)).collect::<Vec<_>>().join(" ");
+            let typed = args.iter().filter(|arg| **arg != crate::jopt::NATIVE_MARKER);
+            let args = typed.map(|arg| without_secrets(arg)).collect::<Vec<_>>().join(" ");
             terminal.error(format_args!("Error while executing config command with args '{args}'"));
             terminal.error(format_args!("java.util.concurrent.ExecutionException: {exception}"));
             terminal.error(format_args!("Caused by: {exception}"));
