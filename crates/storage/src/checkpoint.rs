@@ -68,9 +68,24 @@ pub fn read_offsets(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(String, i32
     read_lines(disk, path)?.into_iter().map(parse).collect()
 }
 
-pub fn format_offsets(entries: &[(String, i32, i64)]) -> Vec<u8> {
-    let lines = entries.iter().map(|(topic, partition, offset)| format!("{topic} {partition} {offset}"));
-    format_lines(lines).into_bytes()
+/// The lines of an offset checkpoint, in any order.
+#[derive(Default)]
+pub struct OffsetLines {
+    text: String,
+    count: usize,
+}
+
+impl OffsetLines {
+    pub fn push(&mut self, (topic, partition): (&str, i32), offset: i64) {
+        let mut digits = itoa::Buffer::new();
+        self.text.extend([topic, " ", digits.format(partition), " "]);
+        self.text.extend([digits.format(offset), "\n"]);
+        self.count += 1;
+    }
+
+    pub fn to_file(&self) -> Vec<u8> {
+        [format!("{VERSION}\n{}\n", self.count).as_bytes(), self.text.as_bytes()].concat()
+    }
 }
 
 /// Whether an operation failed for lack of free space or file descriptors. That is not a disk

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::checkpoint;
+use crate::checkpoint::{self, OffsetLines};
 use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::disposal::SideFiles;
 use crate::recovery::{Evidence, OpenOptions};
@@ -177,7 +177,7 @@ pub fn future_dir(topic: &str, partition: i32, id: Uuid) -> String {
 }
 
 pub(crate) fn hex(id: Uuid) -> String {
-    id.0.iter().map(|b| format!("{b:02x}")).collect()
+    format!("{:032x}", u128::from_be_bytes(id.0))
 }
 
 /// The names of the partition directories in `dir` that contain segments, regardless of their
@@ -228,16 +228,16 @@ pub struct LogDir {
 /// Offsets by topic and partition.
 pub type Offsets = BTreeMap<(String, i32), i64>;
 
-/// The contents of a log directory's checkpoints.
+/// The contents of a log directory's checkpoints. They are read as maps, and written as [`OffsetLines`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct Checkpoints {
-    pub high_watermarks: Offsets,
-    pub log_starts: Offsets,
-    pub recovery_points: Offsets,
+pub struct Checkpoints<T = Offsets> {
+    pub high_watermarks: T,
+    pub log_starts: T,
+    pub recovery_points: T,
     /// The offsets up to which logs are compacted.
-    pub cleaned: Offsets,
+    pub cleaned: T,
     /// See [`crate::Log::epochs_checksum`]. Apache Kafka ignores this file.
-    pub epochs_checksums: Offsets,
+    pub epochs_checksums: T,
 }
 
 impl Checkpoints {
@@ -460,11 +460,8 @@ impl LogDir {
     }
 
     /// The paths and contents of the checkpoint files for these offsets.
-    pub fn checkpoints(&self, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
-        let file = |name: &str, offsets: &Offsets| {
-            let entries: Vec<_> = offsets.iter().map(|((topic, p), offset)| (topic.clone(), *p, *offset)).collect();
-            (self.path.join(name), checkpoint::format_offsets(&entries))
-        };
+    pub fn checkpoints(&self, offsets: &Checkpoints<OffsetLines>) -> Vec<(PathBuf, Vec<u8>)> {
+        let file = |name: &str, lines: &OffsetLines| (self.path.join(name), lines.to_file());
         vec![
             file(HIGH_WATERMARKS, &offsets.high_watermarks),
             file(LOG_STARTS, &offsets.log_starts),

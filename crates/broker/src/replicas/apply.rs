@@ -149,7 +149,7 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<bool, StorageError> {
-        let topic_config = self.config_of_new(topic, world);
+        let topic_config = self.config_of(topic, world);
         let log_config = self.log_config(key, &topic_config, world);
         let (claimed, copy) = self.claim(key, topic, state, world)?;
         let Some(UnclaimedLog { mut log, dir, high_watermark, .. }) = claimed else {
@@ -178,8 +178,8 @@ impl Replicas {
         Ok(true)
     }
 
-    /// Caches the last configuration, because partitions that arrive together usually have the same.
-    fn config_of_new(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
+    /// Caches the last configuration, because partitions that arrive or change together usually have the same.
+    fn config_of(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
         let (last, own) = (&mut self.new.config, world.image.topic_configs(topic));
         if last.as_ref().is_none_or(|(of_last, _)| of_last.as_ref() != own) {
             *last = Some((own.cloned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
@@ -285,7 +285,6 @@ impl Replicas {
             return;
         }
         if all {
-            self.new.config = None;
             self.throttles.update(world.image, world.config);
             self.cleaner.on_config(world.config);
         }
@@ -295,12 +294,17 @@ impl Replicas {
             .filter(|(_, r)| all || named.contains(r.partition.topic.as_str()))
             .map(|(key, _)| *key)
             .collect();
+        self.configure_replicas(keys, world);
+    }
+
+    pub(super) fn configure_replicas(&mut self, keys: impl IntoIterator<Item = PartitionKey>, world: &World<'_>) {
+        self.new.config = None;
         keys.into_iter().for_each(|key| self.configure_replica(key, world));
     }
 
-    pub(super) fn configure_replica(&mut self, key: PartitionKey, world: &World<'_>) {
+    fn configure_replica(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(topic) = self.get(key).map(|p| p.topic.clone()) else { return };
-        let config = settings::topic_config(world.image, world.config, &topic);
+        let config = self.config_of(&topic, world);
         let log_config = self.log_config(key, &config, world);
         let partition_settings = self.partition_settings(&config, world);
         let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
@@ -311,7 +315,7 @@ impl Replicas {
         }
         replica.partition.log_mut().update_config(log_config);
         replica.partition.log_mut().review_compacted_end();
-        replica.topic_config = Arc::new(config);
+        replica.topic_config = config;
         replica.throttled = throttled;
         self.touched.push(key);
     }

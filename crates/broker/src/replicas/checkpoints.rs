@@ -6,7 +6,7 @@ use std::path::PathBuf;
 
 use protocol::time::Now;
 use replication::PartitionKey;
-use storage::checkpoint::{has_too_many_files, is_full};
+use storage::checkpoint::{OffsetLines, has_too_many_files, is_full};
 use storage::{Checkpoints, FlushWork, Log};
 
 use super::{FlushOf, Replicas, World};
@@ -24,25 +24,24 @@ impl Replicas {
         claimed.chain(found.map(|(name, found)| ((name.0.as_str(), name.1), &found.log, found.high_watermark)))
     }
 
-    fn checkpoints(&self, index: usize) -> Checkpoints {
-        let mut out = Checkpoints::default();
-        for ((topic, partition), log, high_watermark) in self.logs_in(index) {
-            let name = (topic.to_owned(), partition);
-            out.high_watermarks.insert(name.clone(), high_watermark.min(log.end_offset()));
-            out.recovery_points.insert(name.clone(), log.recovery_point());
-            out.cleaned.extend(log.cleaned_upto().map(|offset| (name.clone(), offset)));
-            out.epochs_checksums.extend(log.epochs_checksum().map(|checksum| (name.clone(), checksum)));
-            out.log_starts.extend(log.start_checkpoint().map(|offset| (name, offset)));
+    fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> i64) -> Vec<(PathBuf, Vec<u8>)> {
+        let mut out = Checkpoints::<OffsetLines>::default();
+        for (name, log, high_watermark) in self.logs_in(index) {
+            out.high_watermarks.push(name, high_watermark.min(log.end_offset()));
+            out.recovery_points.push(name, recovery_point(log));
+            log.cleaned_upto().into_iter().for_each(|offset| out.cleaned.push(name, offset));
+            log.epochs_checksum().into_iter().for_each(|checksum| out.epochs_checksums.push(name, checksum));
+            log.start_checkpoint().into_iter().for_each(|offset| out.log_starts.push(name, offset));
         }
-        for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
-            out.recovery_points.insert(name.clone(), log.recovery_point.max(0));
-            out.log_starts.extend(log.log_start.map(|offset| (name.clone(), offset)));
+        for ((topic, partition), log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
+            out.recovery_points.push((topic, *partition), log.recovery_point.max(0));
+            log.log_start.into_iter().for_each(|offset| out.log_starts.push((topic, *partition), offset));
         }
-        out
+        self.log_dirs[index].checkpoints(&out)
     }
 
-    /// Covers everything in [`Replicas::checkpoints`], and costs an idle broker far less.
-    fn checkpoints_hash(&self, index: usize) -> u64 {
+    /// Covers everything in [`Replicas::offset_files`], and costs an idle broker far less.
+    fn offsets_hash(&self, index: usize) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (name, log, high_watermark) in self.logs_in(index) {
             let (start, epochs) = (log.start_checkpoint(), log.epochs_checksum());
@@ -52,21 +51,22 @@ impl Replicas {
         for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
             (name, log.recovery_point, log.log_start).hash(&mut hasher);
         }
-        (self.retention_in(index), self.rollback.applied).hash(&mut hasher);
         hasher.finish()
     }
 
-    /// Returns the directory's checkpoint files whose content has changed.
-    fn changed_checkpoints(&mut self, index: usize, offsets: &Checkpoints) -> Vec<(PathBuf, Vec<u8>)> {
-        let mut changed = Vec::new();
-        for (path, content) in self.log_dirs[index].checkpoints(offsets).into_iter().chain(self.retention_files(index))
-        {
-            if self.written.get(&path) != Some(&content) {
-                self.written.insert(path.clone(), content.clone());
-                changed.push((path, content));
-            }
-        }
-        changed
+    /// Covers everything in [`Replicas::retention_files`].
+    fn retention_hash(&self, index: usize) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.retention_in(index).map(|topics| topics.for_each(|topic| topic.hash(&mut hasher))).hash(&mut hasher);
+        self.rollback.applied.hash(&mut hasher);
+        hasher.finish()
+    }
+
+    /// Returns the files whose content has changed.
+    fn changed_files(&mut self, mut files: Vec<(PathBuf, Vec<u8>)>) -> Vec<(PathBuf, Vec<u8>)> {
+        files.retain(|(path, content)| self.written.get(path) != Some(content));
+        self.written.extend(files.iter().cloned());
+        files
     }
 
     /// A start within the first segment survives a kill only once it is in the checkpoint.
@@ -83,11 +83,15 @@ impl Replicas {
             if !self.is_online(index) || self.checkpointing.contains(&index) || lacks_log {
                 continue;
             }
-            let hash = self.checkpoints_hash(index);
-            if self.checkpoint_hashes.insert(index, hash) == Some(hash) {
-                continue;
+            let (offsets, retention) = (self.offsets_hash(index), self.retention_hash(index));
+            let (before, mut files) = (self.checkpoint_hashes.insert(index, (offsets, retention)), Vec::new());
+            if before.is_none_or(|(before, _)| before != offsets) {
+                files = self.offset_files(index, Log::recovery_point);
             }
-            let changed = self.changed_checkpoints(index, &self.checkpoints(index));
+            if before.is_none_or(|(_, before)| before != retention) {
+                files.extend(self.retention_files(index));
+            }
+            let changed = self.changed_files(files);
             if !changed.is_empty() {
                 self.checkpointing.insert(index);
                 let work = FlushWork::checkpoint(self.disk.clone(), &self.log_dirs[index], changed);
@@ -113,11 +117,9 @@ impl Replicas {
 
     /// Builds the checkpoints that are valid once the directory's logs are closed.
     pub(super) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
-        let mut offsets = self.checkpoints(index);
-        offsets.recovery_points.extend(
-            self.logs_in(index).map(|((topic, partition), log, _)| ((topic.to_owned(), partition), log.written_end())),
-        );
-        let changed = self.changed_checkpoints(index, &offsets);
+        let mut files = self.offset_files(index, Log::written_end);
+        files.extend(self.retention_files(index));
+        let changed = self.changed_files(files);
         FlushWork::checkpoint(self.disk.clone(), &self.log_dirs[index], changed)
     }
 }

@@ -287,8 +287,8 @@ pub(crate) struct Replicas {
     written: BTreeMap<PathBuf, Vec<u8>>,
     /// Directories whose checkpoints are being written.
     checkpointing: BTreeSet<usize>,
-    /// The hash of the offsets in each directory's checkpoints.
-    checkpoint_hashes: BTreeMap<usize, u64>,
+    /// The hashes of the offsets and of the retention settings in each directory's checkpoints.
+    checkpoint_hashes: BTreeMap<usize, (u64, u64)>,
     /// The metadata has been published, and this broker serves its partitions.
     is_published: bool,
     /// The metadata has been published. Unlike `is_published`, this stays set during shutdown.

@@ -31,7 +31,7 @@ pub(crate) struct NewReplicas {
     strays_without_id: BTreeMap<(String, i32), PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
-    /// The own settings of the most recent new replica's topic, and the configuration that results from them.
+    /// The own settings of the topic that was configured last, and the configuration that results from them.
     pub config: Option<(Option<BTreeMap<String, String>>, Arc<TopicConfig>)>,
 }
 

@@ -301,7 +301,7 @@ impl Replicas {
         self.rollback.held.insert(topic, now);
         self.checkpoint.hurry(world.now);
         let keys: Vec<_> = self.all.range((topic, 0)..=(topic, i32::MAX)).map(|(key, _)| *key).collect();
-        keys.into_iter().for_each(|key| self.configure_replica(key, world));
+        self.configure_replicas(keys, world);
     }
 
     /// Names the topics whose retention is paused.
@@ -315,20 +315,21 @@ impl Replicas {
     }
 
     /// The topics of a directory with their settings, for its checkpoints. The stored ones stay until they are reviewed.
-    pub(super) fn retention_in(&self, dir: usize) -> Option<BTreeMap<Uuid, (Retention, LineKind)>> {
+    /// A topic can be listed several times, and its last entry counts.
+    pub(super) fn retention_in(&self, dir: usize) -> Option<impl Iterator<Item = (Uuid, (Retention, LineKind))>> {
         let kind = |topic| if self.rollback.held.contains_key(&topic) { LineKind::Held } else { LineKind::Applied };
-        let replicas = self.all.iter().filter(|(_, replica)| replica.dir == dir);
+        let replicas = self.all.iter().filter(move |(_, replica)| replica.dir == dir);
         let topics =
-            replicas.map(|((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), kind(*topic))));
+            replicas.map(move |((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), kind(*topic))));
         let offline = self.restrictions.offline().filter_map(|(topic, _)| self.rollback.held.get_key_value(&topic));
         let topics = offline.map(|(topic, held)| (*topic, (*held, LineKind::Held))).chain(topics);
         let missing = self.rollback.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
-        (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing).collect())
+        (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing))
     }
 
     /// The directory's [`RETENTION_FILE`], and its [`PAUSE_FILE`] if it has ever needed one.
     pub(super) fn retention_files(&self, dir: usize) -> Vec<(PathBuf, Vec<u8>)> {
-        let Some(topics) = self.retention_in(dir) else { return Vec::new() };
+        let Some(topics) = self.retention_in(dir).map(BTreeMap::from_iter) else { return Vec::new() };
         let is_paused = topics.values().any(|(_, kind)| *kind != LineKind::Applied);
         let mut text = String::new();
         for (topic, (retention, kind)) in topics {

@@ -78,7 +78,7 @@ impl Replicas {
         if world.image.partition(key.0, key.1).is_none() {
             self.remove_replica(key, Deletion::TopicDeleted, world);
         }
-        self.configure_replica(key, world);
+        self.configure_replicas([key], world);
         self.apply_partitions(world.image.partition_key(&name.0, name.1), world);
         self.make_logs(world);
     }
