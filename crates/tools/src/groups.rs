@@ -71,8 +71,12 @@ fn check(parsed: &Parsed) -> Result<(), Stop> {
 /// Warns if the command is about all groups, and no broker lists some of them.
 // DIFFERS: Kafka's group tools leave out the groups of an offline coordinator without a word. Zwirn's warn.
 pub fn has_unlisted_groups(parsed: &Parsed, client: &mut Client, terminal: &mut Terminal<'_>) -> bool {
-    let may_lack = (parsed.has("list") || parsed.has("all-groups"))
-        && client.may_have_offline_coordinators(CoordinatorKind::Group).unwrap_or(true);
+    (parsed.has("list") || parsed.has("all-groups")) && warn_of_offline_coordinators(client, terminal)
+}
+
+/// Returns whether it has warned.
+pub fn warn_of_offline_coordinators(client: &mut Client, terminal: &mut Terminal<'_>) -> bool {
+    let may_lack = client.may_have_offline_coordinators(CoordinatorKind::Group).unwrap_or(true);
     if may_lack {
         terminal.error(format_args!(
             "Groups may be missing, because not every partition of {OFFSETS_TOPIC} is known to have a leader."

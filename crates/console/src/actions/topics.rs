@@ -170,6 +170,9 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     action.record_change("partitions", partitions.len(), ());
     action.record_change("records", if bounds.len() < partitions.len() { json!(UNKNOWN) } else { json!(records) }, ());
     action.warn("The records, the settings and the groups' offsets in this topic cannot be restored.");
+    if metadata::INTERNAL_TOPICS.contains(&topic) {
+        action.warn("The brokers keep groups or transactions in this topic, so all applications lose that state.");
+    }
     Ok(format!("This deletes the topic {topic}."))
 }
 

@@ -220,26 +220,12 @@ impl Client {
         Ok(of_kind.map(|r| r.resource_name.to_string()).collect())
     }
 
-    /// Lists the groups of all brokers. The list is empty if they lack ListGroups.
+    /// Returns the ids of all groups. The list is empty if they lack ListGroups.
     pub fn group_ids(&mut self) -> Result<Vec<String>, ClientError> {
         if !self.supports(ApiKey::ListGroups)? {
             return Ok(vec![]);
         }
-        let mut out = Vec::new();
-        for id in self.learn_nodes()? {
-            let answer = self.call(
-                "listGroups",
-                Target::Broker(id),
-                |_: i16| ListGroupsRequest::default(),
-                |response| ErrorCode::from_i16(response.error_code),
-            )?;
-            let response = answer.get()?;
-            outcome(response.error_code, None)?;
-            out.extend(response.groups.iter().map(|group| group.group_id.to_string()));
-        }
-        out.sort_unstable();
-        out.dedup();
-        Ok(out)
+        Ok(self.list_groups(&[], &[])?.into_iter().map(|group| group.group_id).collect())
     }
 
     /// Returns the feature levels that `node` reports, or any node if it is `None`.

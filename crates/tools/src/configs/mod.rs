@@ -158,19 +158,25 @@ fn describe(
         return Err(crate::client::not_of_controllers().into());
     }
     let plural = entities.kinds[0].as_str();
+    let mut warn_of_unlisted = |client: &mut Client| {
+        if kind == Resource::GROUP {
+            crate::groups::warn_of_offline_coordinators(client, terminal);
+        }
+    };
     let names = match entities.names.first() {
         Some(name) => {
             if let Some(why) = metadata::controller::topic_name_error(name).filter(|_| kind == Resource::TOPIC) {
                 return Err(Failure::Message(why));
             }
             if !all && !exists(kind, name, client)? {
+                warn_of_unlisted(client);
                 let kind = singular(plural);
                 terminal.row(format_args!("The {kind} '{name}' doesn't exist and doesn't have dynamic config."));
                 return Ok(());
             }
             vec![name.clone()]
         }
-        None => every(kind, client)?,
+        None => every(kind, client).inspect(|_| warn_of_unlisted(client))?,
     };
     for name in names {
         match name.as_str() {
