@@ -17,6 +17,9 @@ const COPY_BYTES: usize = 8 << 20;
 const LARGE_SLICE_BYTES: usize = 1 << 20;
 /// The pause begins with the slice, and lasts a millisecond for this much of its work.
 const PAUSE_BYTES_PER_MS: usize = 64 << 10;
+/// After this much time on slices, they all pause. An ordinary request needs several turns, and each would wait for a slice.
+const RUN_MS: i64 = 4;
+const RUN_PAUSE_MS: i64 = 2;
 /// The handler gets about this many bytes of items for a slice.
 const ITEMS_BYTES: usize = 16 << 10;
 
@@ -94,6 +97,9 @@ pub(crate) struct LongResponses {
     waiting: ClientQueues<LongResponse>,
     memory: MemoryLedger,
     paused_until_ms: BTreeMap<ClientKey, i64>,
+    /// When the first slice since the last pause of all clients began, and when that pause ends.
+    run_since_ms: Option<i64>,
+    next_run_ms: i64,
 }
 
 impl LongResponses {
@@ -102,7 +108,7 @@ impl LongResponses {
     }
 
     fn turn_ms(&self, client: ClientKey) -> i64 {
-        self.paused_until_ms.get(&client).copied().unwrap_or(i64::MIN)
+        self.paused_until_ms.get(&client).copied().unwrap_or(i64::MIN).max(self.next_run_ms)
     }
 
     /// Adds a slice that began at `now_ms`, and pauses the response's client after a large one. A new request's first slice
@@ -118,7 +124,11 @@ impl LongResponses {
     }
 
     pub fn take_next(&mut self, now_ms: i64) -> Option<LongResponse> {
+        if self.run_since_ms.take_if(|since_ms| now_ms - *since_ms >= RUN_MS).is_some() {
+            self.next_run_ms = now_ms + RUN_PAUSE_MS;
+        }
         let (client, _) = self.waiting.iter().find(|(client, _)| self.turn_ms(*client) <= now_ms)?;
+        self.run_since_ms.get_or_insert(now_ms);
         self.waiting.end_turn(client);
         self.take(client, |_| Some(0))
     }

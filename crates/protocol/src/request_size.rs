@@ -203,6 +203,7 @@ impl Walk {
         Ok(names)
     }
 
+    #[inline(always)]
     fn field(&mut self, field: &'static Field, r: &mut Reader<'_>) -> Result<usize, DecodeError> {
         if field.is_array {
             let len = r.array_len(self.flexible, 1, 0)?.unwrap_or(0);
@@ -221,6 +222,7 @@ impl Walk {
         if is_null { Ok(0) } else { self.value(field.kind, r) }
     }
 
+    #[inline(always)]
     fn value(&mut self, kind: Kind, r: &mut Reader<'_>) -> Result<usize, DecodeError> {
         let len = match kind {
             Kind::Bool | Kind::Int8 => 1,

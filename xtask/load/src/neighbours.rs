@@ -72,14 +72,14 @@ fn produce(address: &str, longest: &AtomicU64, is_over: &AtomicBool) -> Result<(
     Ok(())
 }
 
-/// Each request is sent with multiples of `elements`. `only` selects those whose description contains it, and prints each of them.
+/// Each request is sent with multiples of `elements`. `only` selects those whose description contains one of its comma-separated
+/// parts, and prints each of them.
 pub fn run(nodes: &Nodes, elements: usize, only: &str) -> Result<(), Failure> {
     let address = &nodes.all.first().ok_or("no nodes")?.address.to_string();
     let topic = prepare(address).map_err(|error| error.to_string())?;
     let mut all = extremes::all();
-    all.retain(|extreme| {
-        extreme.key.on_broker() && !extreme.key.is_cluster_action() && extreme.to_string().contains(only)
-    });
+    let is_selected = |extreme: &Extreme| only.split(',').any(|part| extreme.to_string().contains(part));
+    all.retain(|extreme| extreme.key.on_broker() && !extreme.key.is_cluster_action() && is_selected(extreme));
     // The node may refuse a request by closing its connection.
     let send = |frame: &[u8]| drop(connect(address).and_then(|mut stream| call(&mut stream, frame)));
     let keeps_topic = |extreme: &&Extreme| extreme.key != ApiKey::DeleteTopics;

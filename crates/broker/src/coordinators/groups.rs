@@ -206,10 +206,15 @@ impl Coordinators {
         self.groups.delete_next += 1;
         let mut results = Vec::with_capacity(names.len());
         let (mut sender, mut left) = (self.sender(world), 0);
+        let (mut must_wait, mut has_changed) = (false, true);
         for (index, name) in names.into_iter().enumerate() {
             let partition = self.group_partition(&name, world);
-            sender.may_operate = sender.may_operate && self.has_share_room(sender.key);
-            let code = if self.must_wait(sender) {
+            // Both checks visit all shards.
+            if std::mem::take(&mut has_changed) {
+                sender.may_operate = sender.may_operate && self.has_share_room(sender.key);
+                must_wait = self.must_wait(sender);
+            }
+            let code = if must_wait {
                 ErrorCode::CoordinatorLoadInProgress
             } else {
                 let shard = self.groups.runtime.peek(partition);
@@ -218,6 +223,7 @@ impl Coordinators {
                 match self.groups.runtime.call(partition, waiting) {
                     Ok((shard, token)) => {
                         shard.set_sender(sender);
+                        has_changed = shard.has_group(&name);
                         shard.delete(&name, world, token);
                         left += 1;
                         ErrorCode::None

@@ -169,15 +169,15 @@ fn fetch_all(
 ) -> Vec<OffsetFetchResponseTopics<'static>> {
     let version = call.version();
     let Ok(shard) = coordinators.group_shard(group, &call.world) else { return Vec::new() };
-    let offsets = shard.offsets_of(group).into_iter().map(|(topic, partition, offset)| {
-        let is_unstable = require_stable && shard.is_unstable(group, &topic, partition);
-        (topic, offset.topic_id, if is_unstable { unstable(partition) } else { found(partition, Some(&offset)) })
+    let offsets = shard.offsets_of(group).map(|(topic, partition, offset)| {
+        let is_unstable = require_stable && shard.is_unstable(group, topic, partition);
+        (topic, offset.topic_id, if is_unstable { unstable(partition) } else { found(partition, Some(offset)) })
     });
     let mut offsets: Vec<_> = offsets.collect();
     call.rights().take_denied(Operation::Describe, ResourceType::Topic, &mut offsets, |(topic, ..)| topic);
-    let mut topics: Vec<(String, OffsetFetchResponseTopics<'static>)> = Vec::new();
+    let mut topics: Vec<(&str, OffsetFetchResponseTopics<'static>)> = Vec::new();
     for (name, topic_id, part) in offsets {
-        let id = call.world.image.topic_ids.get(&name).copied();
+        let id = call.world.image.topic_ids.get(name).copied();
         let is_of = |id: Uuid| topic_id.is_zero() || topic_id == id;
         if !id.map_or(version < OffsetFetchRequestTopics::TOPIC_ID_SINCE, is_of) {
             continue;
@@ -187,7 +187,7 @@ fn fetch_all(
             continue;
         }
         let topic = OffsetFetchResponseTopics {
-            name: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE { "".into() } else { name.clone().into() },
+            name: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE { "".into() } else { name.to_owned().into() },
             topic_id: if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE {
                 id.unwrap_or_default()
             } else {

@@ -109,6 +109,9 @@ impl Peers {
     }
 }
 
+/// A longer request names so many things that it probably concerns all brokers.
+const DECODED_BYTES_MAX: usize = 64 << 10;
+
 /// The leaders that the response would name.
 fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeSet<i32> {
     let of_topic = |topic: &Topic| topic.partitions.values().map(|p| p.leader).collect::<Vec<_>>();
@@ -118,6 +121,7 @@ fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeS
         names.into_iter().filter_map(|name| image.topic(name)).flat_map(of_topic).collect()
     };
     match cx.reply.key {
+        _ if body.len() > DECODED_BYTES_MAX => all(),
         ApiKey::Metadata => match cx.decode::<MetadataRequest<'_>>(body).map(|request| request.topics) {
             Ok(Some(topics)) => {
                 let by_id = topics.iter().filter_map(|topic| image.topics.get(&topic.topic_id));

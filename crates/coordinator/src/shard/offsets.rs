@@ -50,9 +50,8 @@ impl GroupShard {
     }
 
     /// Returns all offsets of a group, ordered by topic and partition.
-    pub fn offsets_of(&self, group: &str) -> Vec<(String, i32, CommittedOffset)> {
-        let offsets = self.offsets.of_group(group);
-        offsets.map(|(topic, partition, offset)| (topic.to_owned(), partition, offset.clone())).collect()
+    pub fn offsets_of(&self, group: &str) -> impl Iterator<Item = (&str, i32, &CommittedOffset)> + use<'_> {
+        self.offsets.of_group(group)
     }
 
     /// Returns the topic and partition of every offset of every group.

@@ -498,7 +498,7 @@ fn commits_of_old_clients_expire_after_the_requested_retention() {
     b.advance(600_000);
     assert!(b.shard.offset("g", "t", 0).is_some());
     b.advance(600_000);
-    assert_eq!((b.shard.offset("g", "t", 0), b.shard.offsets_of("g").len()), (None, 1));
+    assert_eq!((b.shard.offset("g", "t", 0), b.shard.offsets_of("g").count()), (None, 1));
     b.advance(b.config.retention_ms);
     assert!(!b.shard.has_group("g"));
 }

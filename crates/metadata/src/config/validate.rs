@@ -25,7 +25,8 @@ pub fn validate_topic_configs(
         validate_topic_config(name, value)?;
     }
     let lag_ms = |name| Resolver::new(Some(overrides), dynamic, node).topic_value(name).parse::<i64>();
-    if let (Ok(min), Ok(max)) = (lag_ms("min.compaction.lag.ms"), lag_ms("max.compaction.lag.ms"))
+    if let Ok(min @ 1..) = lag_ms("min.compaction.lag.ms")
+        && let Ok(max) = lag_ms("max.compaction.lag.ms")
         && min > max
     {
         return Err(format!(

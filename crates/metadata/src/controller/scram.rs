@@ -12,7 +12,7 @@ use security::scram::{ITERATIONS_MAX, ITERATIONS_MIN, Mechanism, NAME_WARNING, i
 use super::{ApiError, Controller, ControllerResult, Record, outcome, own};
 
 /// The keys of each credential are hashed while the other requests wait.
-const CHANGES_MAX: usize = 5_000;
+const CHANGES_MAX: usize = 2_000;
 
 impl Controller {
     pub fn alter_user_scram_credentials(
