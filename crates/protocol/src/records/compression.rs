@@ -135,8 +135,6 @@ pub(super) enum Strictness {
 
 /// A larger buffer is freed before the next use, so that one huge batch does not hold its memory forever.
 const SCRATCH_KEPT_MAX: usize = 4 << 20;
-/// See [`reserve`].
-const DOUBLING_BYTES_MAX: usize = 8 << 20;
 
 /// Java's gzip and snappy decoders recurse for each empty stream, and thousands of them overflow the stack.
 pub(super) const EMPTY_STREAMS_MAX: usize = 100;
@@ -186,25 +184,8 @@ pub(super) fn check_limit(len: usize, max: usize) -> Result<(), RecordError> {
     if len > max { Err(RecordError::ExpandsBeyond(max)) } else { Ok(()) }
 }
 
-/// Lets `out` take `len` more bytes. A large buffer grows to its limit at once: untouched pages take no memory, whereas the
-/// allocator would keep each outgrown buffer for a while.
-#[inline]
-pub(super) fn reserve(out: &mut Vec<u8>, len: usize, max: usize) {
-    if out.len() + len > out.capacity().max(DOUBLING_BYTES_MAX) {
-        out.reserve(max.min(DECOMPRESSED_BYTES_MAX).saturating_sub(out.len()) + len);
-    }
-}
-
-pub(super) fn read_bounded(mut reader: impl Read, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
-    let mut read_up_to = |end: usize, out: &mut Vec<u8>| {
-        reader.by_ref().take(end.saturating_sub(out.len()) as u64).read_to_end(out).map_err(broken)
-    };
-    let end = max.saturating_add(1);
-    read_up_to(end.min(DOUBLING_BYTES_MAX), out)?;
-    if (DOUBLING_BYTES_MAX..end).contains(&out.len()) {
-        out.reserve_exact(end.min(DECOMPRESSED_BYTES_MAX + 1).saturating_sub(out.len()));
-        read_up_to(end, out)?;
-    }
+pub(super) fn read_bounded(reader: impl Read, max: usize, out: &mut Vec<u8>) -> Result<(), RecordError> {
+    reader.take(max.saturating_sub(out.len()) as u64 + 1).read_to_end(out).map_err(broken)?;
     check_limit(out.len(), max)
 }
 
@@ -252,7 +233,6 @@ fn unsnap_block(block: &[u8], max: usize, out: &mut Vec<u8>) -> Result<(), Recor
         return Err(RecordError::Decompression(format!("snappy block announces {len} bytes")));
     }
     check_limit(at + len, max)?;
-    reserve(out, len, max);
     out.resize(at + len, 0);
     let target = out.get_mut(at..).unwrap_or_default();
     snap::raw::Decoder::new().decompress(block, target).map_err(broken)?;
@@ -331,25 +311,4 @@ pub(super) fn compress(
         }
     }
     Ok(())
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn a_large_buffer_grows_to_its_limit_at_once() {
-        let bytes: Vec<u8> = b"0123456".repeat(DOUBLING_BYTES_MAX / 6);
-        for codec in [Compression::Gzip, Compression::Snappy, Compression::Lz4, Compression::Zstd] {
-            let (mut packed, mut scratch) = (Vec::new(), Scratch::default());
-            compress(codec, None, &bytes, &mut packed).unwrap();
-            for max in [DOUBLING_BYTES_MAX, bytes.len() - 1] {
-                assert_eq!(decompress(codec, &packed, max, &mut scratch).err(), Some(RecordError::ExpandsBeyond(max)));
-            }
-            for max in [bytes.len(), DECOMPRESSED_BYTES_MAX] {
-                assert!(decompress(codec, &packed, max, &mut scratch).unwrap() == bytes);
-                assert!(scratch.buf.capacity() >= max, "{codec:?}");
-            }
-        }
-    }
 }

@@ -4,7 +4,7 @@ use flate2::bufread::GzDecoder;
 use zlib_rs::{Inflate, InflateFlush, Status};
 
 use super::RecordError;
-use super::compression::{EMPTY_STREAMS_MAX, Strictness, broken, check_limit, read_bounded, reserve};
+use super::compression::{EMPTY_STREAMS_MAX, Strictness, broken, check_limit, read_bounded};
 
 /// A member begins with two magic bytes and the number of the deflate method.
 const MAGIC: [u8; 3] = [0x1f, 0x8b, 8];
@@ -53,7 +53,6 @@ fn strict_member(rest: &mut &[u8], max: usize, out: &mut Vec<u8>) -> Result<usiz
     }
     let (start, mut len, mut state) = (out.len(), 0, Inflate::new(false, WINDOW_BITS));
     loop {
-        reserve(out, GROWTH, max);
         out.resize(start + len + GROWTH, 0);
         let input = rest.get(state.total_in() as usize..).unwrap_or_default();
         let status = state.decompress(input, out.get_mut(start + len..).unwrap_or_default(), InflateFlush::NoFlush);

@@ -3,7 +3,7 @@
 use xxhash_rust::xxh32::xxh32;
 
 use super::RecordError;
-use super::compression::{Strictness, broken, check_limit, reserve};
+use super::compression::{Strictness, broken, check_limit};
 
 const MAGIC: u32 = 0x184d_2204;
 /// Kafka's Java clients need version 1 and independent blocks, without a dictionary or the reserved bit.
@@ -53,7 +53,6 @@ pub(super) fn decode(
         let data = if word & RAW_BLOCK == 0 { frame.expand(data, block)? } else { data };
         had_empty_block = data.is_empty();
         check_limit(out.len() + data.len(), max)?;
-        reserve(out, data.len(), max);
         out.extend_from_slice(data);
     }
     Ok(())
