@@ -51,6 +51,8 @@ fn computing() -> Vec<Stage> {
             for (workload, seeds) in [("streams", "6"), ("replacement", "8"), ("share", "8")] {
                 simulate(root, &["--workload", workload, "--seeds", seeds])?;
             }
+            // A follower of the quorum has to truncate while a sync is pending.
+            simulate(root, &["--seed", "119442"])?;
             simulate(root, &["--causes"])?;
             Ok(Outcome::Note(format!("{SIMULATOR_SEEDS} seeds")))
         }),

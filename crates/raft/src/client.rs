@@ -384,6 +384,10 @@ impl Quorum {
             self.on_other_history(&format!("differs from offset {to} on"));
             return Ok(PeerAction::BackOff);
         }
+        // The truncation would run the directory's backlog while it holds the node. The leader repeats its answer.
+        if self.memory.has_pending_sync() {
+            return Ok(PeerAction::BackOff);
+        }
         self.log.truncate_to(to, now)?;
         self.history.truncate_new(to);
         tracing::info!(to, leader_end = %end, "metadata log truncated to agree with the leader's");

@@ -98,6 +98,10 @@ impl Memory {
         self.disk.remove_side_file(&self.dir.join(COMMITTED_FILE)).and_then(|()| self.disk.sync_dir(&self.dir))
     }
 
+    pub fn has_pending_sync(&self) -> bool {
+        self.disk.has_pending_sync(&self.dir)
+    }
+
     /// Writes the committed offset at most once a second. A worker writes and syncs the file.
     pub fn save(&mut self, durable_end: i64, epoch_at: impl Fn(i64) -> i32, now_ms: i64, is_last_chance: bool) {
         let offset = self.changed_end.min(durable_end);

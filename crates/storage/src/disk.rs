@@ -136,6 +136,10 @@ pub trait Disk: Send + Sync {
     fn sync_file_later(&self, path: &Path) -> io::Result<()> {
         unless_missing(self.open(path, OpenMode::Read).and_then(|file| file.sync()))
     }
+    /// Whether an operation on this path might first have to wait for a sync that was left to a worker.
+    fn has_pending_sync(&self, _path: &Path) -> bool {
+        false
+    }
 
     fn read(&self, path: &Path) -> io::Result<Vec<u8>> {
         self.read_head(path, usize::MAX)

@@ -192,6 +192,12 @@ impl Lane {
         }
     }
 
+    pub fn has_pending_sync(&self) -> bool {
+        let state = self.state();
+        let mut all = state.waiting.iter().chain(state.running.as_deref());
+        all.any(|change| matches!(change, Change::SyncFile(_) | Change::SyncDir(_)))
+    }
+
     /// Returns whether the caller is the one that has to start a worker.
     pub fn claim(&self) -> bool {
         !self.is_claimed.swap(true, Ordering::AcqRel)

@@ -167,6 +167,10 @@ impl Disk for Backlog {
         self.disk.run_on_threads(threads, work)
     }
 
+    fn has_pending_sync(&self, path: &Path) -> bool {
+        self.lane(path).has_pending_sync()
+    }
+
     fn rename_later(&self, from: &Path, to: &Path, permit: Permit) -> io::Result<()> {
         self.put(Change::Rename { from: from.to_owned(), to: to.to_owned(), permit });
         Ok(())
