@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use protocol::error::ErrorCode;
 use serde_json::Value;
 use tools::client::consumer::TopicPartition;
-use tools::client::{ClientError, Election};
+use tools::client::{Cancellation, ClientError, Election};
 
 use super::body::{Body, ids};
 use super::{Action, ActionError, Result, check_results, counted};
@@ -48,8 +48,8 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
     let topics: Vec<String> = moves.keys().take(1).map(|(topic, _)| topic.clone()).collect();
     let min_isr = action.session.client.min_isr(&topics).unwrap_or_default();
     for (key @ (topic, partition), target) in moves {
-        let current = action.session.client.metadata.partition(topic, *partition).map(|p| p.replicas.clone());
-        let current = current.unwrap_or_default();
+        let state = action.session.client.metadata.partition(topic, *partition);
+        let (current, isr) = state.map(|p| (p.replicas.clone(), p.isr.clone())).unwrap_or_default();
         let mut original = current.clone();
         match running.get(key) {
             Some(running) => original.retain(|id| !running.adding.contains(id)),
@@ -67,8 +67,14 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 _ => {}
             }
         }
-        if target.is_some() && running.contains_key(key) {
-            action.warn("This replaces a running reassignment.");
+        match running.get(key) {
+            Some(_) if target.is_some() => action.warn("This replaces a running reassignment."),
+            Some(running) => {
+                let cancellation = Cancellation { replicas: &current, isr: &isr, adding: &running.adding };
+                let warning = cancellation.warning(&format!("{topic}-{partition}"), min_isr.get(topic).copied());
+                warning.into_iter().for_each(|warning| action.warn(warning));
+            }
+            None => {}
         }
         if new.iter().any(|id| !original.contains(id)) && min_isr.get(topic).is_some_and(|min| original.len() < *min) {
             action.warn(

@@ -120,8 +120,12 @@ pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<S
         let old = old.as_deref();
         let new = value.map(str::to_owned).or_else(|| settings.inherited(&mut action.session.client, key));
         action.record_change(*key, old, new.as_deref());
-        if deletes_more(key, old.unwrap_or_default(), &new.unwrap_or_default()) {
+        let new = new.unwrap_or_default();
+        if deletes_more(key, old.unwrap_or_default(), &new) {
             action.warn(format!("With this {key}, the brokers may delete records that the topic has now."));
+        }
+        if *key == "unclean.leader.election.enable" && !new.trim().eq_ignore_ascii_case("false") {
+            action.warn("A replica that lacks acknowledged records may become the leader, at once if there is none.");
         }
     }
     Ok(format!("This changes {} of {topic}.", counted(wanted.len(), "setting")))
@@ -151,7 +155,9 @@ fn alter_configs(action: &mut Action<'_>, topic: &str, wanted: &[(&str, Option<&
 fn deletes_more(key: &str, old: &str, new: &str) -> bool {
     let limit = |text: &str| text.trim().parse::<i64>().ok().map(|limit| if limit < 0 { i64::MAX } else { limit });
     match key {
-        "retention.ms" | "retention.bytes" => limit(new).zip(limit(old)).is_none_or(|(new, old)| new < old),
+        "retention.ms" | "retention.bytes" | "delete.retention.ms" | "min.compaction.lag.ms" => {
+            limit(new).zip(limit(old)).is_none_or(|(new, old)| new < old)
+        }
         "cleanup.policy" => {
             new == UNKNOWN || ["delete", "compact"].iter().any(|policy| new.contains(policy) && !old.contains(policy))
         }

@@ -127,22 +127,20 @@ impl Controller {
         }
         let stays = |r: &&i32| !partition.adding.contains(r);
         let replicas: Vec<i32> = partition.replicas.iter().filter(stays).copied().collect();
-        let mut isr: Vec<i32> = partition.isr.iter().filter(stays).copied().collect();
+        let isr: Vec<i32> = partition.isr.iter().filter(stays).copied().collect();
         let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
-        let Some(first) = replicas.first() else {
+        if replicas.is_empty() {
             return invalid("the reassignment cannot be cancelled because all replicas are being added".to_owned());
-        };
+        }
         let key = (topic.id, number);
         // Without ELR, the last member stays in the ISR even if it has lost records.
+        // DIFFERS: with `unclean.leader.election.enable`, Kafka cancels a reassignment whose only in-sync replicas are new, and deletes
+        // them even while they serve. Zwirn refuses. If they are down, an unclean election follows and makes the cancellation possible.
         if isr.is_empty() || self.recovery.is_isr_suspect(key, partition) {
-            if !self.unclean_election_is_enabled(&topic.name) || partition.has_forgotten_leadership() {
-                return invalid(format!(
-                    "Unable to revert partition assignment for {}:{number} because it would require an unclean \
-                     leader election.",
-                    topic.name
-                ));
-            }
-            isr.extend(isr.is_empty().then_some(*first));
+            return invalid(format!(
+                "Unable to revert partition assignment for {}:{number} because it would require an unclean leader election.",
+                topic.name
+            ));
         }
         // DIFFERS: a Kafka controller does not know of damage, and lets the cancellation delete the last intact copy.
         if let Some(intact) = partition.adding.iter().find(|r| self.may_have_only_copy(key, partition, **r, &replicas))

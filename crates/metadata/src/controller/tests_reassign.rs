@@ -120,6 +120,19 @@ fn a_reassignment_can_be_cancelled_or_replaced() {
 }
 
 #[test]
+fn a_cancellation_keeps_the_only_in_sync_replica_even_if_elections_may_be_unclean() {
+    let mut cluster = Cluster::of_five();
+    cluster.create("t", 1, 1, &[("unclean.leader.election.enable", "true")]);
+    let original = cluster.partition("t").leader;
+    let new = [original % 5 + 1, (original + 1) % 5 + 1];
+    assert_eq!(cluster.reassign("t", Some(&new)), ErrorCode::None);
+    assert_eq!(cluster.alter_isr("t", &[original, new[0]]), ErrorCode::None);
+    cluster.kill(original);
+    assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
+    assert_eq!(cluster.partition("t").isr, [new[0]]);
+}
+
+#[test]
 fn a_cancellation_restores_the_original_replicas_after_any_change_of_plan() {
     for isr in [&[1][..], &[1, 3]] {
         for second in [&[2][..], &[4], &[1, 2], &[3, 4]] {

@@ -59,6 +59,7 @@ pub use connection::{
 use error::not_enabled;
 pub use error::{ClientError, exception_class, not_of_controllers};
 pub use metadata::{Broker, Metadata, Partition, Topic, Topics};
+pub use reassign::Cancellation;
 pub use recordings::{MissingRecording, Recordings};
 pub use security::Security;
 pub use voters::{NewVoter, VoterListener};

@@ -94,3 +94,44 @@ impl Client {
         Ok(out)
     }
 }
+
+/// A running reassignment whose cancellation would remove the replicas in `adding`.
+pub struct Cancellation<'a> {
+    pub replicas: &'a [i32],
+    pub isr: &'a [i32],
+    pub adding: &'a [i32],
+}
+
+impl Cancellation<'_> {
+    /// Says what the partition `name` would lose. `min_isr` is `None` if the user may not see that setting.
+    pub fn warning(&self, name: &str, min_isr: Option<usize>) -> Option<String> {
+        let remaining = |ids: &[i32]| ids.iter().filter(|id| !self.adding.contains(id)).count();
+        let (in_sync, replicas) = (remaining(self.isr), remaining(self.replicas));
+        if in_sync == 0 {
+            return Some(format!("No original replica of {name} is in sync, so its move cannot be cancelled yet."));
+        }
+        let effect = match min_isr {
+            _ if in_sync == self.isr.len() || in_sync == replicas => return None,
+            Some(min_isr) if in_sync >= min_isr => "",
+            Some(_) => ", so writes with acks=all will fail",
+            None => ", so writes with acks=all may fail",
+        };
+        Some(format!("The cancellation shrinks the ISR of {name} from {} to {in_sync}{effect}.", self.isr.len()))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_cancellation_that_leaves_too_few_in_sync_replicas_has_a_warning() {
+        let warning = |isr: &[i32], min_isr| {
+            Cancellation { replicas: &[2, 3, 4, 1], isr, adding: &[3, 4] }.warning("t-0", min_isr).unwrap_or_default()
+        };
+        assert!(warning(&[2, 3], Some(2)).ends_with("from 2 to 1, so writes with acks=all will fail."));
+        assert!(warning(&[2, 3], None).ends_with("may fail.") && warning(&[2, 3], Some(1)).ends_with("to 1."));
+        assert!(warning(&[3], Some(1)).contains("cannot be cancelled"));
+        assert_eq!([warning(&[1, 2, 3], Some(3)), warning(&[2], Some(2))], ["", ""]);
+    }
+}

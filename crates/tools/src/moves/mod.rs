@@ -11,7 +11,7 @@ pub mod rebalance;
 mod report;
 mod survey;
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io::{IsTerminal, stdin};
 use std::time::{Duration, Instant};
 
@@ -19,7 +19,7 @@ use metadata::planner::{FREE_PERCENT_MIN, Layout, PartitionState, Plan};
 
 use crate::argparse::{Option_, Parsed, flag, value};
 use crate::bootstrap;
-use crate::client::{Client, Election};
+use crate::client::{Cancellation, Client, Election};
 use crate::progress::{Speed, is_watched, size};
 use crate::terminal::Terminal;
 use owner::{Job, Ownership};
@@ -133,6 +133,7 @@ impl<'a, 't> Mover<'a, 't> {
             names if names.is_empty() => self.terminal.line("No such move is running."),
             names => self.terminal.line(format_args!("Running: {names}.")),
         }
+        self.warn_of_cancellations(&running(&survey));
         if !self.confirm("Cancel?")? {
             return Ok(false);
         }
@@ -159,6 +160,18 @@ impl<'a, 't> Mover<'a, 't> {
         }
         Err("New moves keep starting. Stop the program that starts them, or turn off zwirn.replacement.delay.ms, and cancel again."
             .to_owned())
+    }
+
+    fn warn_of_cancellations(&mut self, selected: &[PartitionState]) {
+        let topics: BTreeSet<String> = selected.iter().map(|p| p.topic.clone()).collect();
+        let min_isr = self.client.min_isr(&Vec::from_iter(topics)).unwrap_or_default();
+        for p in selected {
+            let replicas = [&p.replicas[..], &p.removing].concat();
+            let cancellation = Cancellation { replicas: &replicas, isr: &p.isr, adding: &p.adding };
+            if let Some(warning) = cancellation.warning(&p.name(), min_isr.get(&p.topic).copied()) {
+                self.terminal.error(warning);
+            }
+        }
     }
 
     /// Returns the number of reassignments that were still running.
