@@ -11,7 +11,7 @@ use protocol::messages::{
     OffsetFetchRequest, StreamsGroupDescribeRequest,
 };
 use protocol::wire::Str;
-use tools::client::groups::assigned_topics;
+use tools::client::groups::{assigned_topics, lacks_assignments};
 use tools::client::{Client, Target};
 
 use crate::lag::{Position, Positions};
@@ -172,9 +172,8 @@ fn some_share_offsets(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGr
 fn classic_topics(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Vec<String>> {
     let build = |_: i16| DescribeGroupsRequest { groups: names.to_vec(), ..Default::default() };
     let answer = client.once(Target::Broker(node), build).ok()?;
-    // A group that is rebalancing reports no assignments.
     let groups =
-        answer.get().ok()?.groups.into_iter().filter(|g| g.error_code == 0 && !g.group_state.ends_with("Rebalance"));
+        answer.get().ok()?.groups.into_iter().filter(|g| g.error_code == 0 && !lacks_assignments(&g.group_state));
     let topics = groups.map(|group| {
         let members = group.members.iter().filter(|_| group.protocol_type == "consumer");
         let topics = members.flat_map(|member| assigned_topics(&member.member_assignment));
@@ -189,7 +188,8 @@ fn classic_topics(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<
 fn consumer_topics(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<Vec<String>> {
     let build = |_: i16| ConsumerGroupDescribeRequest { group_ids: names.to_vec(), ..Default::default() };
     let answer = client.once(Target::Broker(node), build).ok()?;
-    let topics = answer.get().ok()?.groups.into_iter().filter(|group| group.error_code == 0).map(|group| {
+    let groups = answer.get().ok()?.groups.into_iter();
+    let topics = groups.filter(|group| group.error_code == 0 && !lacks_assignments(&group.group_state)).map(|group| {
         let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
         let topics = assignments.flat_map(|assignment| &assignment.topic_partitions);
         (group.group_id.to_string(), topics.map(|topic| topic.topic_name.to_string()).collect())

@@ -8,7 +8,7 @@ use chronicle::load::{LAG_PERIOD_MS, WITH_GAPS, WITH_LAGS};
 use protocol::error::ErrorCode;
 use serde_json::{Value, json};
 use tools::client::consumer::TopicPartition;
-use tools::client::groups::GroupDescription;
+use tools::client::groups::{GroupDescription, lacks_assignments};
 use tools::client::streams_groups::StreamsGroupDescription;
 use tools::client::{Client, ClientError, Topics};
 
@@ -188,8 +188,7 @@ pub fn describe(session: &mut Session, name: &str) -> Result<Value> {
     let survey = Survey::with(session, WITH_LAGS | WITH_GAPS)?;
     let [group] = &mut groups;
     let has_hidden_topics = survey.may_hide_topics_of(group);
-    // A classic group reports no assignments while it rebalances.
-    group.lacks_topics = has_hidden_topics || group.state.ends_with("Rebalance");
+    group.lacks_topics = has_hidden_topics || lacks_assignments(&group.state);
     add_uncommitted(&mut session.client, group, &described, &kind)?;
     let (lag, [group]) = (lag::measure(session, &groups)?.pop().unwrap_or_default(), &groups);
     let mut json = summary(group, &lag, &lag::trends(&survey, None));

@@ -23,6 +23,11 @@ use super::{Address, Answer, Client, ClientError, Target};
 
 pub const OFFSETS_TOPIC: &str = "__consumer_offsets";
 
+/// Whether a group in this state may have members whose topics no description shows yet.
+pub fn lacks_assignments(state: &str) -> bool {
+    state.ends_with("Rebalance") || state == "Assigning"
+}
+
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct GroupListing {
     pub group_id: String,

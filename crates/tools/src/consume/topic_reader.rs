@@ -316,6 +316,12 @@ impl<'a> TopicReader<'a> {
             }
             if !next.contains_key(&partition) {
                 let ranges = self.plan(&[partition], start, output)?;
+                if !ranges.is_empty() && start != self.command.start && start != Start::Beginning {
+                    output.has_gaps = true;
+                    output.warn(format!(
+                        "The earlier end of {topic}-{partition} is unknown, so the output omits records whose timestamps precede this command."
+                    ));
+                }
                 next.extend(ranges.into_iter().map(|(partition, range)| (partition, range.start.min(range.end))));
             }
             if next.contains_key(&partition) && self.unavailable.remove(&partition) {

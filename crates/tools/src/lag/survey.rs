@@ -6,7 +6,7 @@ use std::time::Duration;
 use protocol::error::ErrorCode;
 
 use crate::client::consumer::{EARLIEST, LATEST, TopicPartition};
-use crate::client::groups::{GroupDescription, OFFSETS_TOPIC};
+use crate::client::groups::{GroupDescription, OFFSETS_TOPIC, lacks_assignments};
 use crate::client::visibility::Visibility;
 use crate::client::{Client, ClientError, Topics};
 use crate::props::Props;
@@ -238,8 +238,14 @@ impl GroupState {
     }
 
     fn add_members(&mut self, kind: &'static str, group: GroupDescription) {
+        if lacks_assignments(&group.state) {
+            self.summary.gap = Some("the group is rebalancing, and may read further topics".to_owned());
+        }
         self.summarize(kind, group.state, group.members.len());
-        group.members.into_iter().for_each(|member| self.assign(&member.client_id, member.assignment));
+        for member in group.members {
+            self.topics.extend(member.target.into_iter().map(|(topic, _)| topic));
+            self.assign(&member.client_id, member.assignment);
+        }
     }
 
     fn summarize(&mut self, kind: &'static str, state: String, members: usize) {
