@@ -3,7 +3,7 @@
 use std::collections::BTreeSet;
 
 use protocol::error::ErrorCode;
-use security::acl::{AclFilter, ResourceType, WILDCARD};
+use security::acl::{AclFilter, PatternType, ResourceType, WILDCARD};
 
 use super::{Client, ClientError, Topics};
 use crate::random::random_uuid;
@@ -27,10 +27,17 @@ impl Visibility {
             }
             acls => acls?,
         };
-        // A broker checks the permission before the topic's existence. A random name stands for the topics that no ACL names.
+        // A broker checks the permission before the topic's existence. A random name stands for the topics that no ACL names, and
+        // a random suffix for those that only a prefix covers.
         let other = random_uuid().to_string();
-        let names = acls.iter().map(|acl| acl.resource_name.as_str()).filter(|name| *name != WILDCARD);
-        let names: Vec<&str> = names.chain([other.as_str()]).collect::<BTreeSet<_>>().into_iter().collect();
+        let mut names = BTreeSet::from([other.clone()]);
+        for acl in acls.iter().filter(|acl| acl.resource_name != WILDCARD) {
+            names.insert(acl.resource_name.clone());
+            names.extend(
+                (acl.pattern_type == PatternType::Prefixed as i8).then(|| format!("{}{other}", acl.resource_name)),
+            );
+        }
+        let names: Vec<&str> = names.iter().map(String::as_str).collect();
         client.refresh("describeTopics", Topics::Named(&names), false)?;
         let is_hidden = client.metadata.topics.values().any(|topic| topic.error == ErrorCode::TopicAuthorizationFailed);
         Ok(Visibility { has_all_groups: true, has_all_topics: !is_hidden })
