@@ -9,6 +9,7 @@ use tools::client::{Cancellation, ClientError, Election};
 
 use super::body::{Body, ids};
 use super::{Action, ActionError, Result, check_results, counted};
+use crate::load::Survey;
 
 /// `partitions` gives the replicas of single partitions, and `null` cancels a reassignment. `brokers` applies to all
 /// partitions, whose leaders rotate through the list.
@@ -39,6 +40,8 @@ pub fn reassign(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<St
 
 fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Option<Vec<i32>>>) -> Result<()> {
     let running = action.session.client.reassignments()?;
+    // The controller fences a broker only seconds after it has fallen silent.
+    let silent = Survey::take(action.session)?.silent;
     let nodes = action.session.client.describe_cluster(true)?.nodes;
     let node = |id: &i32| nodes.iter().find(|node| node.id == *id);
     let in_fullest_rack = |replicas: &[i32]| {
@@ -66,6 +69,15 @@ fn describe_moves(action: &mut Action<'_>, moves: &BTreeMap<TopicPartition, Opti
                 Some(node) if node.fenced => action.warn(format!("Broker {id} is down, so it cannot copy a replica.")),
                 _ => {}
             }
+        }
+        let mut remaining = isr.iter().filter(|id| new.contains(id)).peekable();
+        if running.contains_key(key) && remaining.peek().is_some() && remaining.all(|id| silent.contains(id)) {
+            action.warn(format!(
+                "The in-sync replicas that {topic}-{partition} keeps do not answer, so this may delete its only reachable copy."
+            ));
+        }
+        for id in new.iter().filter(|id| silent.contains(id)) {
+            action.warn(format!("Broker {id} does not answer."));
         }
         match running.get(key) {
             Some(_) if target.is_some() => action.warn("This replaces a running reassignment."),
