@@ -146,10 +146,15 @@ fn describe_offsets(what: &EventKind) -> Option<String> {
     text += doubt(*is_confirmed);
     if let Some((partition, old, _)) = rows(partitions, before, after).find(|(_, old, _)| *old >= 0) {
         text += &format!(
-            " `zwirn {} --group {} --reset-offsets --topic {}:{partition} --to-offset {old} --execute` undoes that{}.",
+            " `zwirn {} --group {} --reset-offsets --topic {}:{partition} --to-offset {old} --execute` {}{}.",
             if *is_share { "share-groups" } else { "consumer-groups" },
             shell_word(group),
             shell_word(topic),
+            if *is_share {
+                "restores the start offset and repeats the finished records above it"
+            } else {
+                "undoes that"
+            },
             if moves.len() > 1 { " for one partition" } else { "" }
         );
     }

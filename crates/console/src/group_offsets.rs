@@ -11,7 +11,7 @@ use protocol::messages::{
     OffsetFetchRequest, StreamsGroupDescribeRequest,
 };
 use protocol::wire::Str;
-use tools::client::groups::{assigned_topics, lacks_assignments};
+use tools::client::groups::{assigned_topics, lacks_assignments, subscribed_topics};
 use tools::client::{Client, Target};
 
 use crate::lag::{Position, Positions};
@@ -176,11 +176,10 @@ fn classic_topics(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup<
         answer.get().ok()?.groups.into_iter().filter(|g| g.error_code == 0 && !lacks_assignments(&g.group_state));
     let topics = groups.map(|group| {
         let members = group.members.iter().filter(|_| group.protocol_type == "consumer");
-        let topics = members.flat_map(|member| assigned_topics(&member.member_assignment));
-        (
-            group.group_id.to_string(),
-            Vec::from_iter(topics.map(|topic| topic.topic.to_string()).collect::<BTreeSet<_>>()),
-        )
+        let assigned = members.clone().flat_map(|member| assigned_topics(&member.member_assignment));
+        let subscribed = members.flat_map(|member| subscribed_topics(&member.member_metadata));
+        let topics: BTreeSet<String> = assigned.map(|topic| topic.topic.to_string()).chain(subscribed).collect();
+        (group.group_id.to_string(), Vec::from_iter(topics))
     });
     Some(topics.collect())
 }
@@ -191,8 +190,10 @@ fn consumer_topics(client: &mut Client, node: i32, names: &[Str<'_>]) -> ByGroup
     let groups = answer.get().ok()?.groups.into_iter();
     let topics = groups.filter(|group| group.error_code == 0 && !lacks_assignments(&group.group_state)).map(|group| {
         let assignments = group.members.iter().flat_map(|member| [&member.assignment, &member.target_assignment]);
-        let topics = assignments.flat_map(|assignment| &assignment.topic_partitions);
-        (group.group_id.to_string(), topics.map(|topic| topic.topic_name.to_string()).collect())
+        let assigned = assignments.flat_map(|assignment| &assignment.topic_partitions).map(|topic| &topic.topic_name);
+        let subscribed = group.members.iter().flat_map(|member| &member.subscribed_topic_names);
+        let topics: BTreeSet<&Str<'_>> = assigned.chain(subscribed).collect();
+        (group.group_id.to_string(), topics.into_iter().map(Str::to_string).collect())
     });
     Some(topics.collect())
 }

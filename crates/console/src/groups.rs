@@ -226,6 +226,7 @@ fn add_uncommitted(
 ) -> Result<()> {
     let assigned = described.members.iter().flat_map(|member| member.assignment.iter().chain(&member.target));
     group.topics.extend(assigned.clone().map(|(topic, _)| topic.clone()));
+    group.topics.extend(described.members.iter().flat_map(|member| member.subscription.clone()));
     if let GroupType::Streams(streams) = kind {
         group.topics.extend(streams.subtopologies.iter().flat_map(|part| part.inputs()).map(str::to_owned));
     }

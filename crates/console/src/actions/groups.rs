@@ -65,16 +65,13 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
     let partitions = action.partitions(topic, listed)?;
     let group = find_empty(action, name)?;
     let offsets = resolve(action, topic, &partitions, &target)?;
+    let ends = offsets_at(&mut action.session.client, topic, &partitions, LATEST)?;
     for (partition, new) in &offsets {
-        let old = match &group {
-            Some(group) if group.lacks_offsets => UNKNOWN.into(),
-            group => old_offset(group.as_ref().and_then(|group| group.positions.get(&(topic.to_owned(), *partition)))),
+        let position = match &group {
+            Some(group) if group.lacks_offsets => Some(Position::Unavailable),
+            group => group.as_ref().and_then(|group| group.positions.get(&(topic.to_owned(), *partition)).copied()),
         };
-        match old.as_i64() {
-            Some(old) if old > *new => action.warn("The group will process some records again."),
-            Some(old) if old < *new => action.warn("The group will skip records that it has not processed."),
-            _ => {}
-        }
+        let old = describe_reset(action, position, *new, ends[partition]);
         action.record_change(format!("{topic}-{partition}"), old, *new);
     }
     if group.is_none() {
@@ -90,6 +87,29 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
     action.pin(json!({ "topic": topic, "offsets": by_partition(&offsets) }));
     (action.report["topic"], action.report["offsets"]) = (topic.into(), by_partition(&offsets));
     Ok(format!("This sets the offsets of the group {name} in {} of {topic}.", counted(offsets.len(), "partition")))
+}
+
+/// Warns of repeated and skipped records, and returns the old offset.
+fn describe_reset(action: &mut Action<'_>, position: Option<Position>, new: i64, end: i64) -> Value {
+    // A share group's stored start offset can lie before records that it has finished.
+    let (position, may_repeat) = match position {
+        Some(Position::Shared { start_offset, lag: Some(0) }) => {
+            (Some(Position::Committed(end.max(start_offset))), false)
+        }
+        Some(Position::Shared { start_offset, lag }) => (position, new < end && lag != Some(end - start_offset)),
+        position => (position, false),
+    };
+    let old = position.and_then(Position::offset);
+    if old.is_some_and(|old| old > new) {
+        action.warn("The group will process some records again.");
+    } else if may_repeat {
+        action
+            .warn("The group may process some records again, because it has finished records above its start offset.");
+    }
+    if old.is_some_and(|old| old < new) {
+        action.warn("The group will skip records that it has not processed.");
+    }
+    old_offset(position.as_ref())
 }
 
 fn resolve(

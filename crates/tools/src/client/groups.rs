@@ -14,7 +14,7 @@ use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, Of
 use protocol::messages::offset_delete_request::{OffsetDeleteRequestPartition, OffsetDeleteRequestTopic};
 use protocol::messages::offset_fetch_request::OffsetFetchRequestGroup;
 use protocol::messages::*;
-use protocol::wire::UnknownTags;
+use protocol::wire::{Str, UnknownTags};
 
 use super::consumer::TopicPartition;
 use super::metadata::{Broker, Topics};
@@ -58,6 +58,8 @@ pub struct GroupMember {
     pub epoch: Option<i32>,
     pub assignment: Vec<TopicPartition>,
     pub target: Vec<TopicPartition>,
+    /// A topic can be subscribed long before it is assigned.
+    pub subscription: Vec<String>,
     /// Whether the member uses the consumer protocol, in a group that may also have classic members.
     pub upgraded: Option<bool>,
 }
@@ -309,6 +311,7 @@ impl Client {
                     epoch: Some(member.member_epoch),
                     assignment: partitions(&member.assignment),
                     target: partitions(&member.target_assignment),
+                    subscription: member.subscribed_topic_names.iter().map(Str::to_string).collect(),
                     upgraded: (member.member_type >= 0).then_some(member.member_type == member_type::CONSUMER),
                 })
                 .collect(),
@@ -349,6 +352,11 @@ impl Client {
                     client_id: member.client_id.to_string(),
                     host: member.client_host.to_string(),
                     assignment: decode_assignment(&member.member_assignment),
+                    subscription: if found.protocol_type == "consumer" {
+                        subscribed_topics(&member.member_metadata)
+                    } else {
+                        Vec::new()
+                    },
                     ..Default::default()
                 })
                 .collect(),
@@ -548,6 +556,15 @@ fn committed_of(response: &OffsetFetchResponse<'_>) -> Result<BTreeMap<TopicPart
         }
     }
     Ok(out)
+}
+
+/// Decodes a classic member's metadata. Undecodable bytes yield no topics.
+pub fn subscribed_topics(bytes: &[u8]) -> Vec<String> {
+    let newest = *<ConsumerProtocolSubscription<'_> as protocol::codec::Message>::VERSIONS.end();
+    let decoded = versioned(bytes)
+        .and_then(|(version, body)| decode_all::<ConsumerProtocolSubscription<'_>>(body, version.min(newest)).ok());
+    let topics = decoded.into_iter().flat_map(|subscription| subscription.topics);
+    topics.filter(|topic| topic.len() <= TOPIC_NAME_BYTES_MAX).map(|topic| topic.into_owned()).collect()
 }
 
 /// Decodes a member's assignment: a two-byte version, then the message. Undecodable bytes yield no partitions, since a

@@ -5,7 +5,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
-use protocol::codec::{Message, Request, decode_all, encode_all};
+use protocol::codec::{Message, Request, encode_all};
 use protocol::error::ErrorCode;
 use protocol::messages::join_group_request::JoinGroupRequestProtocol;
 use protocol::messages::leave_group_request::MemberIdentity;
@@ -13,7 +13,7 @@ use protocol::messages::sync_group_request::SyncGroupRequestAssignment;
 use protocol::messages::*;
 
 use super::consumer::{Consumer, Reset, TopicPartition};
-use super::groups::{Committer, CoordinatorKind, decode_assignment, versioned};
+use super::groups::{Committer, CoordinatorKind, decode_assignment, subscribed_topics};
 use super::metadata::Topics;
 use super::range::{Subscriber, assign};
 use super::{Answer, ClientError, Connection};
@@ -305,7 +305,7 @@ impl ClassicMember {
             .map(|member| Subscriber {
                 member_id: member.member_id.to_string(),
                 instance_id: member.group_instance_id.as_deref().map(str::to_owned),
-                topics: decode_topics(&member.metadata),
+                topics: subscribed_topics(&member.metadata),
             })
             .collect();
         let topics: BTreeSet<&str> = members.iter().flat_map(|m| m.topics.iter().map(String::as_str)).collect();
@@ -512,13 +512,6 @@ fn encode_versioned<M: Message>(message: &M) -> Result<Vec<u8>, ClientError> {
     Ok([&version.to_be_bytes()[..], &body].concat())
 }
 
-fn decode_topics(bytes: &[u8]) -> Vec<String> {
-    let Some((version, body)) = versioned(bytes) else { return vec![] };
-    let newest = *<ConsumerProtocolSubscription<'_> as Message>::VERSIONS.end();
-    let decoded = decode_all::<ConsumerProtocolSubscription<'_>>(body, version.min(newest));
-    decoded.map_or(vec![], |subscription| subscription.topics.iter().map(|topic| topic.to_string()).collect())
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -526,7 +519,7 @@ mod tests {
     #[test]
     fn subscriptions_and_assignments_survive_the_wire() {
         let subscription = ConsumerProtocolSubscription { topics: vec!["a".into(), "b".into()], ..Default::default() };
-        assert_eq!(decode_topics(&encode_versioned(&subscription).unwrap()), ["a", "b"]);
+        assert_eq!(subscribed_topics(&encode_versioned(&subscription).unwrap()), ["a", "b"]);
         use consumer_protocol_assignment::TopicPartition;
         let message = ConsumerProtocolAssignment {
             assigned_partitions: vec![TopicPartition { topic: "a".into(), partitions: vec![0, 2] }],
@@ -537,6 +530,6 @@ mod tests {
         let assigned_partitions = vec![TopicPartition { topic: "a".repeat(250).into(), partitions: vec![0] }];
         let illegal = ConsumerProtocolAssignment { assigned_partitions, ..Default::default() };
         assert!(decode_assignment(&encode_versioned(&illegal).unwrap()).is_empty());
-        assert!(decode_assignment(&bytes[..5]).is_empty() && decode_topics(&[0xff, 0xff, 0]).is_empty());
+        assert!(decode_assignment(&bytes[..5]).is_empty() && subscribed_topics(&[0xff, 0xff, 0]).is_empty());
     }
 }

@@ -58,6 +58,7 @@ impl Client {
                 client_id: member.client_id.to_string(),
                 host: member.client_host.to_string(),
                 epoch: Some(member.member_epoch),
+                subscription: member.subscribed_topic_names.iter().map(|name| name.to_string()).collect(),
                 assignment: topics.flat_map(|t| t.partitions.iter().map(|p| (t.topic_name.to_string(), *p))).collect(),
                 ..Default::default()
             }

@@ -63,6 +63,8 @@ impl Lag {
             (None, Ok((_, 0))) => Lag::Known(0),
             (None, _) => Lag::Unknown("no committed offset"),
             (Some(at), Ok((_, end))) if at.offset > end => Lag::Unknown("the offset is beyond the end of the log"),
+            // A share group's stored start offset can lie before records that it has finished.
+            (Some(Position { share_lag: Some(Lag::Known(0)), .. }), _) => Lag::Known(0),
             (Some(at), Ok((start, end))) if at.offset < start => {
                 Lag::Overtaken { deleted: start - at.offset, left: (end - start).max(0) }
             }
@@ -243,7 +245,7 @@ impl GroupState {
         }
         self.summarize(kind, group.state, group.members.len());
         for member in group.members {
-            self.topics.extend(member.target.into_iter().map(|(topic, _)| topic));
+            self.topics.extend(member.target.into_iter().map(|(topic, _)| topic).chain(member.subscription));
             self.assign(&member.client_id, member.assignment);
         }
     }
