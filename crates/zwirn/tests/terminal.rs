@@ -137,6 +137,19 @@ fn lag_is_unknown_if_acls_hide_a_topic() {
 }
 
 #[test]
+fn a_literal_acl_does_not_vouch_for_the_prefix_of_the_same_name() {
+    let authorizer = "authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer";
+    let user = User::new("lag-prefix", &format!("{authorizer}\nallow.everyone.if.no.acl.found=true\n"));
+    user.expect("produce orders", "a\n", 0, "");
+    user.expect("consumer-groups --group g --reset-offsets --topic orders --to-latest --execute", "", 0, "");
+    user.expect("acls --add --allow-principal User:ANONYMOUS --operation All --topic orders", "", 0, "");
+    user.expect("lag g", "", 0, "is 0.");
+    let prefix = "--topic orders --resource-pattern-type prefixed";
+    user.expect(&format!("acls --add --allow-principal User:other --operation All {prefix}"), "", 0, "");
+    user.expect("lag g", "", 2, "ACLs may hide topics from you.");
+}
+
+#[test]
 fn only_the_name_of_the_script_keeps_the_behaviour_of_kafka() {
     let user = User::new("script-names", "");
     user.expect("produce t", "a\n", 0, "");

@@ -6,7 +6,6 @@ use protocol::error::ErrorCode;
 use security::acl::{AclFilter, PatternType, ResourceType, WILDCARD};
 
 use super::{Client, ClientError, Topics};
-use crate::random::random_uuid;
 
 /// Brokers leave hidden topics and groups out of their responses without an error.
 pub struct Visibility {
@@ -27,19 +26,35 @@ impl Visibility {
             }
             acls => acls?,
         };
-        // A broker checks the permission before the topic's existence. A random name stands for the topics that no ACL names, and
-        // a random suffix for those that only a prefix covers.
-        let other = random_uuid().to_string();
-        let mut names = BTreeSet::from([other.clone()]);
-        for acl in acls.iter().filter(|acl| acl.resource_name != WILDCARD) {
-            names.insert(acl.resource_name.clone());
-            names.extend(
-                (acl.pattern_type == PatternType::Prefixed as i8).then(|| format!("{}{other}", acl.resource_name)),
-            );
-        }
-        let names: Vec<&str> = names.iter().map(String::as_str).collect();
+        // A broker checks the permission before the topic's existence. One more name for each prefix, including the empty one,
+        // stands for the topics that no longer pattern covers.
+        let named: BTreeSet<&str> =
+            acls.iter().map(|acl| acl.resource_name.as_str()).filter(|name| *name != WILDCARD).collect();
+        let prefixes = acls.iter().filter(|acl| acl.pattern_type == PatternType::Prefixed as i8);
+        let prefixes: BTreeSet<&str> = prefixes.map(|acl| acl.resource_name.as_str()).chain([""]).collect();
+        let others: Vec<String> = prefixes.into_iter().filter_map(|prefix| unnamed_topic(prefix, &named)).collect();
+        let names: Vec<&str> = named.iter().copied().chain(others.iter().map(String::as_str)).collect();
         client.refresh("describeTopics", Topics::Named(&names), false)?;
         let is_hidden = client.metadata.topics.values().any(|topic| topic.error == ErrorCode::TopicAuthorizationFailed);
         Ok(Visibility { has_all_groups: true, has_all_topics: !is_hidden })
+    }
+}
+
+/// Extends `prefix` by a character with which none of `named` continues.
+fn unnamed_topic(prefix: &str, named: &BTreeSet<&str>) -> Option<String> {
+    let legal = ('a'..='z').chain('A'..='Z').chain('0'..='9').chain(['_', '-', '.']);
+    let is_unnamed = |name: &String| named.range(name.as_str()..).next().is_none_or(|next| !next.starts_with(name));
+    // If all are taken, a name that no topic can have still shows the rights of the prefix.
+    legal.chain(['~']).map(|next| format!("{prefix}{next}")).find(is_unnamed)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn no_longer_pattern_covers_a_probe() {
+        let named = BTreeSet::from(["a", "bb", "orders", "ordersa"]);
+        assert_eq!(["", "orders"].map(|prefix| unnamed_topic(prefix, &named).unwrap()), ["c", "ordersb"]);
     }
 }
