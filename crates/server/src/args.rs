@@ -20,7 +20,7 @@ Usage: zwirn server [-daemon] FILE [--override KEY=VALUE]...
   --log-level LEVEL       error, warn, info (default), debug or trace; ZWIRN_LOG sets it too
   --audit-log FILE        writes the authorizer's decisions to FILE (kafka.authorizer.logger)
   --check                 checks the configuration and exits
-  --check-start           does the same, but only warns of contradictory settings if the node has run before
+  --check-start           also checks the directories, and only warns of contradictory settings if the node has run before
   --version               prints the version and exits";
 
 #[derive(Debug)]

@@ -41,6 +41,7 @@ mod secured;
 mod shared;
 mod signals;
 mod sockets;
+mod start_check;
 mod supervisor;
 mod watchdog;
 mod workers;
@@ -115,16 +116,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
         return Err(config.contradictions.iter().map(ToString::to_string).collect::<Vec<_>>().join("\n  "));
     }
     if args.check {
-        let secured = TlsContexts::open(&config)?;
-        CredentialProviders::open(&config)?;
-        for warning in &warnings {
-            say(&format!("warning: {warning}"));
-        }
-        for warning in secured.check_for_operator(&config)? {
-            say(&format!("warning: {warning}"));
-        }
-        say(&format!("{}: valid for node {}", args.file, config.node_id));
-        return Ok(None);
+        return check(args, &config, &warnings).map(|()| None);
     }
     let log_levels = logging::init(args.log_format, args.log_level.as_deref(), args.audit_log.as_deref())?;
     for warning in &warnings {
@@ -173,6 +165,25 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
         .map_err(|error| format!("cannot start: {error}"))?;
     reactor.supervisor = supervisor;
     Ok(Some(reactor))
+}
+
+fn check(args: &Args, config: &NodeConfig, warnings: &[impl std::fmt::Display]) -> Result<(), String> {
+    let warn = |warning: &dyn std::fmt::Display| say(&format!("warning: {warning}"));
+    let secured = TlsContexts::open(config)?;
+    CredentialProviders::open(config)?;
+    warnings.iter().for_each(|warning| warn(warning));
+    secured.check_for_operator(config)?.iter().for_each(|warning| warn(warning));
+    let endpoints = Endpoints::find(args.http_listen, &config.zwirn_http_listen, &|name| std::env::var(name).ok());
+    match endpoints.and_then(|endpoints| start_check::check_ports(config, &endpoints)) {
+        // `--check` may run on another machine, which resolves other names and lacks the directories.
+        Err(why) if args.is_strict => warn(&why),
+        result => result?,
+    }
+    if !args.is_strict {
+        start_check::check_directories(config)?;
+    }
+    say(&format!("{}: valid for node {}", args.file, config.node_id));
+    Ok(())
 }
 
 /// Formatting writes no segment of the metadata log. The first start of Zwirn or of Apache Kafka does.

@@ -4,6 +4,8 @@ use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+const META_PROPERTIES: &str = "version=1\ncluster.id=bGltaXRlZC1ub2RlLWxpbQ\nnode.id=1\n";
+
 /// Returns an empty directory, and a configuration that keeps its logs there.
 fn node(name: &str) -> (PathBuf, String) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name);
@@ -39,7 +41,24 @@ fn a_contradiction_stops_only_the_check_and_the_first_start() {
     let metadata = dir.join("__cluster_metadata-0");
     fs::create_dir(&metadata).expect("the directory can be created");
     fs::write(metadata.join("00000000000000000000.log"), "").expect("the file can be written");
+    fs::write(dir.join("meta.properties"), META_PROPERTIES).expect("the file can be written");
     assert!(!passes("--check") && passes("--check-start"));
+}
+
+#[test]
+fn the_check_of_a_start_covers_the_directories_and_the_http_address() {
+    let (dir, text) = node("check-start");
+    let refuses = |line: &str, why: &str| {
+        let (passed, output) = check(&dir, format!("{text}{line}\n").as_bytes(), "--check-start");
+        assert!(!passed && output.contains(why), "{line}: {output}");
+    };
+    refuses("", "is not formatted");
+    fs::write(dir.join("meta.properties"), META_PROPERTIES.replace("node.id=1", "node.id=2")).expect("it is written");
+    refuses("", "does not have node.id=1");
+    fs::write(dir.join("meta.properties"), META_PROPERTIES).expect("the file can be written");
+    assert!(check(&dir, text.as_bytes(), "--check-start").0);
+    refuses("zwirn.http.listen=127.0.0.1", "not HOST:PORT");
+    refuses("zwirn.http.listen=:9092", "has the port of the listener");
 }
 
 #[test]

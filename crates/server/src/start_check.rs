@@ -1,0 +1,42 @@
+//! Finds, without binding or writing anything, the reasons beyond the file itself for which a start would fail.
+
+use metadata::config::NodeConfig;
+use storage::MetaProperties;
+use storage::real::RealDisk;
+
+use crate::endpoints::Endpoints;
+
+/// Fails if an HTTP address has the port of one of the node's listeners.
+pub fn check_ports(config: &NodeConfig, endpoints: &Endpoints) -> Result<(), String> {
+    for address in endpoints.addresses.iter().filter(|address| address.port() != 0) {
+        // A host name may resolve to the same address.
+        let is_apart = |host: &str| {
+            host.parse().is_ok_and(|ip: std::net::IpAddr| ip != address.ip() && !ip.is_unspecified())
+                && !address.ip().is_unspecified()
+        };
+        let mut same_port = config.listeners.iter().filter(|listener| listener.port == address.port());
+        if let Some(listener) = same_port.find(|listener| !listener.host.as_deref().is_some_and(is_apart)) {
+            return Err(format!("the HTTP address {address} has the port of the listener {}", listener.name));
+        }
+    }
+    Ok(())
+}
+
+/// Fails if the metadata directory is not formatted, or if a directory belongs to another node or cluster. The start takes any
+/// other unusable directory offline.
+pub fn check_directories(config: &NodeConfig) -> Result<(), String> {
+    let dir = &config.metadata_log_dir;
+    let own = MetaProperties::read(&RealDisk, dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let own = own
+        .ok_or_else(|| format!("{} is not formatted; check the path, or run `zwirn storage format`", dir.display()))?;
+    for dir in config.log_dirs.iter().filter(|_| config.roles.broker).chain([dir]) {
+        let Ok(Some(meta)) = MetaProperties::read(&RealDisk, dir) else { continue };
+        if meta.node_id != Some(config.node_id) {
+            return Err(format!("the meta.properties of {} does not have node.id={}", dir.display(), config.node_id));
+        }
+        if meta.cluster_id != own.cluster_id {
+            return Err(format!("{} belongs to another cluster than the metadata directory", dir.display()));
+        }
+    }
+    Ok(())
+}
