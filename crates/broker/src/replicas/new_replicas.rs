@@ -139,7 +139,10 @@ impl Replicas {
         let preferred = self.futures.take_preferred(topic, partition).filter(|index| self.is_online(*index));
         let assigned = state.directory_of(world.config.node_id);
         let known = assigned.and_then(|id| self.online_dirs(world.config).find(|index| self.log_dirs[*index].id == id));
-        if let Some(index) = preferred.or(known) {
+        // A mount would hide the only copy. A tool that prefers a directory cannot see that.
+        let is_sole = state.replicas.len() <= state.removing.len() + 1;
+        let is_safe = |index: &usize| !is_sole || self.log_dirs[*index].unconfirmed_mark().is_none();
+        if let Some(index) = preferred.filter(is_safe).or(known) {
             return index;
         }
         // All directories may have been cordoned since the controller placed the replica here.
@@ -148,10 +151,8 @@ impl Replicas {
         if open.is_empty() {
             open = self.online_dirs(world.config).collect();
         }
-        // A mount would hide the only copy.
-        let is_confirmed =
-            |index: &usize| self.log_dirs[*index].unconfirmed_mark().is_none() && !self.space.is_full(*index);
-        if state.replicas.len() <= state.removing.len() + 1 && open.iter().any(is_confirmed) {
+        let is_confirmed = |index: &usize| is_safe(index) && !self.space.is_full(*index);
+        if is_sole && open.iter().any(is_confirmed) {
             open.retain(is_confirmed);
         }
         if open.len() > 1 && self.new.counts.is_empty() {

@@ -36,6 +36,8 @@ fn a_sole_replica_waits_for_its_disk_and_new_ones_avoid_the_mount_point() {
     let (mut cluster, topic, id) = with_log_on_second_disk(1);
     cluster.restart_changed(&[id], unmount);
     cluster.run(12_000);
+    // A drain chooses the directories in this way.
+    (0..9).for_each(|index| _ = cluster.alter_dir(id, "new", index, "/more"));
     let new = cluster.create_topic(1, "new", 9, 1);
     (0..9).for_each(|index| _ = cluster.produce_somewhere((new, index), "new"));
     assert_eq!((cluster.leader(topic), cluster.log_dirs(id)["/more"]), (-1, (ErrorCode::None, 0)));
