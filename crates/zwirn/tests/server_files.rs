@@ -58,6 +58,8 @@ fn the_check_of_a_start_covers_the_directories_and_the_http_address() {
     fs::write(dir.join("meta.properties"), META_PROPERTIES).expect("the file can be written");
     assert!(check(&dir, text.as_bytes(), "--check-start").0);
     refuses("zwirn.http.listen=127.0.0.1", "not HOST:PORT");
+    refuses(&format!("metadata.log.dir={0}\nlog.dirs={0}/typo", dir.display()), "there is no other");
+    refuses("zwirn.http.listen=127.0.0.1:9404,:9404", "includes");
     refuses("zwirn.http.listen=:9092", "has the port of the listener");
 }
 
