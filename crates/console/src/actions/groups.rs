@@ -64,8 +64,8 @@ pub fn reset(action: &mut Action<'_>, name: &str, body: &Value) -> Result<String
     };
     let partitions = action.partitions(topic, listed)?;
     let group = find_empty(action, name)?;
-    let offsets = resolve(action, topic, &partitions, &target)?;
     let ends = offsets_at(&mut action.session.client, topic, &partitions, LATEST)?;
+    let offsets = resolve(action, topic, &ends, &target)?;
     for (partition, new) in &offsets {
         let position = match &group {
             Some(group) if group.lacks_offsets => Some(Position::Unavailable),
@@ -115,13 +115,13 @@ fn describe_reset(action: &mut Action<'_>, position: Option<Position>, new: i64,
 fn resolve(
     action: &mut Action<'_>,
     topic: &str,
-    partitions: &[i32],
+    ends: &BTreeMap<i32, i64>,
     target: &ResetTarget,
 ) -> Result<BTreeMap<i32, i64>> {
     let client = &mut action.session.client;
-    let mut offsets = offsets_at(client, topic, partitions, LATEST)?;
+    let (mut offsets, partitions) = (ends.clone(), Vec::from_iter(ends.keys().copied()));
     let found =
-        offsets_at(client, topic, partitions, if let ResetTarget::Time(time) = target { *time } else { EARLIEST })?;
+        offsets_at(client, topic, &partitions, if let ResetTarget::Time(time) = target { *time } else { EARLIEST })?;
     for (partition, end) in &mut offsets {
         let (found, name) = (found[partition], format!("{topic}-{partition}"));
         let wanted = match target {

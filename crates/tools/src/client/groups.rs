@@ -587,7 +587,7 @@ pub fn decode_assignment(bytes: &[u8]) -> Vec<TopicPartition> {
         .collect()
 }
 
-pub fn versioned(bytes: &[u8]) -> Option<(i16, &[u8])> {
+fn versioned(bytes: &[u8]) -> Option<(i16, &[u8])> {
     let version = i16::from_be_bytes(*bytes.first_chunk::<2>()?);
     (version >= 0).then_some((version, &bytes[2..]))
 }
