@@ -93,8 +93,8 @@ usage: cargo xtask <command>
                           measures idle cost, starts, a killed node and a rolling restart at that scale
   bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]
                           measures a producer's latency while ten people search 10 GB on the web page
-  bench sustained [--minutes N] [--only kafka|zwirn] [--write]
-                          runs a constant load for 30 minutes, with retention, compaction and a reader of old records";
+  bench sustained [--minutes N] [--flush] [--only kafka|zwirn] [--write]
+                          runs a constant load for 15 minutes, with retention, compaction and a reader of old records";
 
 fn main() -> ExitCode {
     let root = PathBuf::from(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace").to_owned();

@@ -15,7 +15,7 @@ pub fn ms(time: Duration) -> f64 {
 }
 
 /// How long each of many calls took.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub struct Latencies(Vec<Duration>);
 
 impl Latencies {
@@ -31,11 +31,15 @@ impl Latencies {
         self.0.len()
     }
 
-    pub fn print(mut self, name: &str) {
+    pub fn print(self, name: &str) {
+        self.print_quantiles([(&format!("{name} p50"), 0.5), (&format!("{name} p99"), 0.99)]);
+    }
+
+    pub fn print_quantiles(mut self, quantiles: [(&str, f64); 2]) {
         self.0.sort_unstable();
-        for (shown, at) in [("p50", 0.5), ("p99", 0.99)] {
+        for (name, at) in quantiles {
             let index = ((self.0.len() as f64 * at) as usize).min(self.0.len().saturating_sub(1));
-            less(&format!("{name} {shown}"), "ms", self.0.get(index).map_or(f64::NAN, |time| ms(*time)));
+            less(name, "ms", self.0.get(index).map_or(f64::NAN, |time| ms(*time)));
         }
     }
 }

@@ -2,7 +2,7 @@
 //! so that the brokers are the bottleneck. They act as group members, transactional producers, producers with
 //! concurrent readers, share consumers, or idle connections.
 //!
-//! `load groups|transactions|produce|hold|acls|neighbours|drain|redelivery --nodes ID=HOST:PORT=PID,... [--seconds N]` prints each
+//! `load groups|transactions|produce|replay|hold|acls|neighbours|drain|redelivery --nodes ID=HOST:PORT=PID,... [--seconds N]` prints each
 //! figure as a tab-separated line: name, unit, `less` or `more` for the better direction, and value. `groups` and
 //! `transactions` kill one node at the end.
 
@@ -21,6 +21,7 @@ mod produce;
 mod queues;
 mod reader;
 mod rebalance;
+mod replay;
 mod stream;
 mod target;
 mod transactions;
@@ -31,7 +32,7 @@ use std::time::Duration;
 use nodes::Nodes;
 use protocol::records::Compression;
 
-const WHAT: &str = "groups, transactions, produce, hold, acls, neighbours, drain or redelivery?";
+const WHAT: &str = "groups, transactions, produce, replay, hold, acls, neighbours, drain or redelivery?";
 
 /// The message of an error that ends the run.
 type Failure = String;
@@ -82,6 +83,7 @@ fn run(args: &[String]) -> Result<(), Failure> {
         }
         "hold" => hold::run(&options.nodes, &options.load.topic, options.load.connections, options.groups),
         "produce" => produce::run(&options.nodes, &options.load, options.time),
+        "replay" => replay::run(&options.nodes, &options.load),
         "transactions" => transactions::run(&options.nodes, options.time),
         other => Err(format!("{other}: {WHAT}")),
     }

@@ -124,9 +124,14 @@ pub fn run(nodes: &Nodes, load: &Load, time: Duration) -> Result<(), Failure> {
         start: Instant::now(),
         asked: 0,
     };
+    let mut whole_run = Latencies::default();
     for _ in 0..load.times {
         run.go(time)?;
+        whole_run.merge(run.latencies.clone());
         run.report(&target)?;
+    }
+    if load.times > 1 {
+        whole_run.print_quantiles([("p99.9 of the whole run", 0.999), ("longest wait", 1.0)]);
     }
     target.end()
 }

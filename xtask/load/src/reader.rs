@@ -19,6 +19,7 @@ const FETCH: i16 = 12;
 const MAX_WAIT_MS: i32 = 500;
 const BYTES_MAX: i32 = 50 << 20;
 const PARTITION_BYTES_MAX: i32 = 1 << 20;
+pub const OVERTAKEN: &str = "retention has overtaken a reader";
 
 #[derive(Clone, Copy, PartialEq)]
 pub enum Begin {
@@ -67,6 +68,12 @@ impl Reader {
     pub fn measured(&mut self) -> Result<(), Failure> {
         self.may_ask = true;
         self.write()
+    }
+
+    /// Sets the first offset of a partition, before the first event.
+    pub fn seek(&mut self, partition: i32, offset: i64) -> Result<(), Failure> {
+        self.positions.iter_mut().filter(|at| at.partition == partition).for_each(|at| at.offset = offset);
+        self.ask()
     }
 
     pub fn has_caught_up(&self) -> bool {
@@ -140,6 +147,7 @@ fn take(positions: &mut [Position], frame: &[u8]) -> Result<u64, Failure> {
             ErrorCode::None => {}
             // The topic is new, and the leader may not know it yet.
             ErrorCode::NotLeaderOrFollower | ErrorCode::UnknownTopicOrPartition => continue,
+            ErrorCode::OffsetOutOfRange => return Err(OVERTAKEN.to_owned()),
             code => return Err(format!("a fetch was refused: {}", code.name())),
         }
         let position = positions.iter_mut().find(|position| position.partition == part.partition_index);

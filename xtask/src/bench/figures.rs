@@ -36,7 +36,12 @@ impl Figure {
 }
 
 /// Builds the load generators and returns their directory. One build with the broker shares the dependencies.
+/// Generators that lie beside `ZWIRN_BINARY` need no build.
 pub fn programs(root: &Path) -> Result<PathBuf, String> {
+    let beside = std::env::var_os("ZWIRN_BINARY").and_then(|binary| Some(Path::new(&binary).parent()?.to_owned()));
+    if let Some(dir) = beside.filter(|dir| ["load", "floor"].iter().all(|name| dir.join(name).exists())) {
+        return Ok(dir);
+    }
     cargo(root, &["build", "--quiet", "--profile", PROFILE, "-p", "zwirn", "-p", "load", "-p", "floor"])?;
     Ok(target_dir(root).join(PROFILE))
 }

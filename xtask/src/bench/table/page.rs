@@ -75,8 +75,10 @@ times, at the speed that `openssl speed` measures. The figures are CPU seconds o
 const SUSTAINED: &str = "
 ## Sustained load
 
-50 producers write 10 MB/s with acks=all to two topics, one with size retention and one compacted. Ten groups keep up, and
-successive consumers read from the beginning, from the disk. These are the figures of the second and the last minute:
+Producers write 30 MB/s in batches of 50 KB to six partitions, with three replicas, `acks=all`, segments of 256 MiB and size retention.
+Another 4 MB/s go to a compacted topic. Two groups read the end of the log, and a consumer reads it again and again from the
+beginning at 60 MB/s. Apache Kafka first runs the load for 60 to 120 s, until two half minutes agree within 5 % in CPU.
+`--flush` sets `flush.messages=1`. The run ends with a `kill -9` of all three nodes.
 ";
 
 const KILLED: &str = "
@@ -171,19 +173,25 @@ pub fn page(results: &Results, previous: &str) -> String {
 
 /// Formats the results of `bench sustained`.
 fn sustained(results: &Results) -> String {
-    let mut out = String::new();
-    for side in ["kafka", "zwirn"] {
-        let Some((minutes, date, told)) = results.sustained(side) else { continue };
-        for (when, what) in told {
-            let _ = writeln!(out, "- {side}, {when}: {}", what.as_str().unwrap_or_default());
-        }
-        let _ = writeln!(
-            out,
-            "\n`cargo xtask bench sustained --minutes {minutes} --only {side} --write` ran on {date}, on {}.",
-            results.machine("sustained")
-        );
+    let Some((runs, date)) = results.sustained() else { return String::new() };
+    let table =
+        table_of_runs(runs, str::to_owned, &["`", "p50", "p99 ", "p99.9", "longest", "CPU", "most", "un", "from"]);
+    let machine = results.machine("sustained");
+    format!("{SUSTAINED}\n{table}\n`cargo xtask bench sustained --write` ran on {date}.\nThe machine had {machine}.\n")
+}
+
+/// Formats a column for each run. `order` has the prefixes of the rows.
+fn table_of_runs(runs: &Map<String, Value>, head: impl Fn(&str) -> String, order: &[&str]) -> String {
+    let heads: Vec<String> = runs.keys().map(|run| head(run)).collect();
+    let mut out = format!("| | {} |\n|---|{}\n", heads.join(" | "), "--:|".repeat(heads.len()));
+    let names: BTreeSet<&String> = runs.values().filter_map(Value::as_object).flat_map(Map::keys).collect();
+    let mut names = Vec::from_iter(names);
+    names.sort_by_key(|name| order.iter().position(|prefix| name.starts_with(*prefix)));
+    for name in names {
+        let cells: Vec<String> = runs.values().map(|run| number(run[name].as_f64())).collect();
+        let _ = writeln!(out, "| {name} | {} |", cells.join(" | "));
     }
-    if out.is_empty() { out } else { format!("{SUSTAINED}\n{out}") }
+    out
 }
 
 /// Formats the results of `bench cores`.
@@ -222,15 +230,8 @@ fn encryption(results: &Results) -> String {
 /// Formats the results of `bench scale`.
 fn many(results: &Results) -> String {
     let Some((runs, date)) = results.scale() else { return String::new() };
-    let heads: Vec<String> = runs.keys().map(|run| run.trim().replacen(' ', " partitions, ", 1)).collect();
-    let mut out = format!("{MANY}\n| | {} |\n|---|{}\n", heads.join(" | "), "--:|".repeat(heads.len()));
-    let names: BTreeSet<&String> = runs.values().filter_map(Value::as_object).flat_map(Map::keys).collect();
-    let mut names = Vec::from_iter(names);
-    names.sort_by_key(|name| SCALE_ORDER.iter().position(|prefix| name.starts_with(*prefix)));
-    for name in names {
-        let cells: Vec<String> = runs.values().map(|run| number(run[name].as_f64())).collect();
-        let _ = writeln!(out, "| {name} | {} |", cells.join(" | "));
-    }
+    let table = table_of_runs(runs, |run| run.trim().replacen(' ', " partitions, ", 1), SCALE_ORDER);
+    let mut out = format!("{MANY}\n{table}");
     let _ = writeln!(
         out,
         "\n`cargo xtask bench scale --write` ran on {date}.\nThe machine had {}.",

@@ -163,17 +163,18 @@ impl Results {
         Some((TlsCost { plain: cost(0)?, encrypted: cost(1)?, aes: cost(2)? }, self.0["tls"]["date"].as_str()?))
     }
 
-    pub fn set_sustained(&mut self, side: &str, minutes: u64, told: &[(&str, String)]) -> Result<(), String> {
+    pub fn set_sustained(&mut self, column: &str, minutes: u64, figures: &[scale::Figure]) -> Result<(), String> {
         self.open_section("sustained")?;
-        let told: Map<_, _> = told.iter().map(|(when, what)| ((*when).to_owned(), json!(what))).collect();
-        self.0["sustained"][side] = json!({ "minutes": minutes, "date": today()?, "told": told });
+        let rows = figures.iter().map(|f| (format!("{}, {}", f.name, f.unit), rounded(f.value)));
+        let rows = [("`--minutes`".to_owned(), json!(minutes))].into_iter().chain(rows);
+        self.0["sustained"]["runs"][column] = rows.collect::<Map<_, _>>().into();
+        self.0["sustained"]["date"] = json!(today()?);
         Ok(())
     }
 
-    /// Returns the run's length in minutes, its date, and the figures of its second and last minute.
-    pub fn sustained(&self, side: &str) -> Option<(u64, &str, &Map<String, Value>)> {
-        let run = &self.0["sustained"][side];
-        Some((run["minutes"].as_u64()?, run["date"].as_str()?, run["told"].as_object()?))
+    /// Returns the runs, keyed by their columns' titles, and the date of the latest.
+    pub fn sustained(&self) -> Option<(&Map<String, Value>, &str)> {
+        Some((self.0["sustained"]["runs"].as_object()?, self.0["sustained"]["date"].as_str()?))
     }
 
     /// Returns the runs, keyed by partition count and side, and the date of the latest.
