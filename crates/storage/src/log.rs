@@ -461,6 +461,7 @@ impl Log {
     ) -> Result<(), StorageError> {
         let Some(last) = batches.last() else { return Ok(()) };
         let next_offset = last.next_offset();
+        assert!(next_offset > self.next_offset, "{}: an append does not advance the log end", self.dir.display());
         let config = self.config.clone();
         (self.is_blank, self.was_written) = (false, true);
         let segment = self.active();

@@ -190,6 +190,8 @@ impl Log {
     }
 
     pub(crate) fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {
+        let offsets = self.log_start..=self.next_offset;
+        assert!(offsets.contains(&offset), "{}: the new log start {offset} is outside {offsets:?}", self.dir.display());
         self.log_start = offset;
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
