@@ -16,6 +16,8 @@ use crate::{clock, logging};
 
 /// Disks handle a few concurrent operations of one kind well, and more threads would only wait for each other.
 const THREADS_MAX: usize = 4;
+/// Concurrent fsyncs share the file system's journal commits and the device's cache flushes.
+const SYNC_THREADS_MAX: usize = 32;
 /// A write that takes this long marks its disk as slow.
 const SLOW_WRITE: Duration = Duration::from_millis(10);
 /// The event loops write to a slow disk themselves again once its writes have been quick for this long.
@@ -40,6 +42,7 @@ struct PoolState {
 struct Disk {
     root: PathBuf,
     writers: Pool,
+    syncers: Pool,
     flushers: Pool,
     readers: Pool,
     /// The writes that have stalled an event loop's thread and have not returned.
@@ -91,8 +94,9 @@ impl DiskThreads {
     /// Threads start on demand, because most directories never need all of theirs.
     pub fn submit(self: &Arc<Self>, id: WorkId, job: Job) {
         let index = self.index_of(job.path());
-        let (name, pool_of): (&str, fn(&Disk) -> &Pool) = match job {
-            Job::Write(_) => ("writer", |disk| &disk.writers),
+        let (name, threads_max, pool_of): (&str, usize, fn(&Disk) -> &Pool) = match &job {
+            Job::Flush(work) if work.syncs_open_files() => ("syncer", SYNC_THREADS_MAX, |disk| &disk.syncers),
+            Job::Write(_) => ("writer", THREADS_MAX, |disk| &disk.writers),
             Job::Read(_)
             | Job::ColdReads(_)
             | Job::Scrub(_)
@@ -100,13 +104,13 @@ impl DiskThreads {
             | Job::ReadForRepair(_)
             | Job::QuarantineKept(_)
             | Job::Digest(_)
-            | Job::Merge(_) => ("reader", |disk| &disk.readers),
-            _ => ("flusher", |disk| &disk.flushers),
+            | Job::Merge(_) => ("reader", THREADS_MAX, |disk| &disk.readers),
+            _ => ("flusher", THREADS_MAX, |disk| &disk.flushers),
         };
         let pool = pool_of(&self.disks[index]);
         let mut state = pool.state.lock();
         state.jobs.push_back((id, job));
-        if state.jobs.len() <= state.idle || state.threads == THREADS_MAX {
+        if state.jobs.len() <= state.idle || state.threads == threads_max {
             pool.wanted.notify_one();
             return;
         }

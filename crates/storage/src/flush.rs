@@ -96,6 +96,11 @@ impl FlushWork {
         &self.path
     }
 
+    /// Such work spends its time waiting for the disk, and needs little memory or CPU.
+    pub fn syncs_open_files(&self) -> bool {
+        !self.files.is_empty()
+    }
+
     /// A run that failed for lack of file descriptors can be repeated.
     pub fn run(&self) -> io::Result<()> {
         if let Some(backlog) = &self.backlog {
