@@ -45,6 +45,7 @@ mod start_check;
 mod supervisor;
 mod watchdog;
 mod workers;
+mod writeback;
 
 use std::io::{Read, Write};
 use std::path::Path;
@@ -53,7 +54,6 @@ use std::sync::Arc;
 
 use broker::Node;
 use metadata::config::{NodeConfig, ProviderInputs, decode_node_properties, decode_text};
-use storage::real::RealDisk;
 
 pub use crate::args::USAGE;
 use crate::args::{Args, Command};
@@ -156,7 +156,8 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     let dirs: Vec<String> = config.log_dirs.iter().map(|dir| dir.display().to_string()).collect();
     let doing = format!("reads and checks the logs in {}", dirs.join(", "));
     let supervisor = Supervisor::new(std::env::var("NOTIFY_SOCKET").ok().as_deref(), doing);
-    let mut node = Node::start(config.clone(), Arc::new(RealDisk), seed(), now).map_err(|error| error.to_string())?;
+    let disk = Arc::new(writeback::paced_disk(config.zwirn_writeback_bytes));
+    let mut node = Node::start(config.clone(), disk, seed(), now).map_err(|error| error.to_string())?;
     node.set_secret(random().map_err(|error| format!("/dev/urandom: {error}"))?);
     node.set_log_levels(log_levels);
     node.set_http_addresses(http.local_addresses());

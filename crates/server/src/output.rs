@@ -317,7 +317,7 @@ mod tests {
     #[test]
     fn bytes_and_regions_leave_in_order() {
         let dir = std::env::temp_dir().join(format!("zwirn-output-{}", std::process::id()));
-        let real = storage::real::RealDisk;
+        let real = storage::real::RealDisk::default();
         let memory = MemDisk::default();
         let disks: [(&dyn Disk, _, _); 3] =
             [(&real, dir.clone(), false), (&real, dir.clone(), true), (&memory, "/x".into(), false)];

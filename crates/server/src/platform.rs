@@ -144,6 +144,19 @@ fn highest_limit(limit: Rlimit, mut try_set: impl FnMut(Option<u64>) -> bool) ->
     guesses.take_while(|guess| *guess > current).find(|guess| try_set(Some(*guess))).unwrap_or(current)
 }
 
+/// Starts writing a range's dirty pages. The call must not wait for them: it would then consume a write error, which the next
+/// fsync has to report.
+pub fn start_writeback(file: &fs::File, bytes: std::ops::Range<u64>) {
+    #[cfg(target_os = "linux")]
+    if uses_linux_calls() {
+        use std::os::fd::AsRawFd;
+
+        let (at, len) = (bytes.start as i64, (bytes.end - bytes.start) as i64);
+        // SAFETY: the call takes no pointer, and `file` keeps the descriptor open.
+        unsafe { libc::sync_file_range(file.as_raw_fd(), at, len, libc::SYNC_FILE_RANGE_WRITE) };
+    }
+}
+
 pub fn machine_memory() -> Option<u64> {
     // SAFETY: the call has no preconditions. It returns −1 for a value that the system does not know.
     let [pages, page_bytes] = [libc::_SC_PHYS_PAGES, libc::_SC_PAGESIZE].map(|name| unsafe { libc::sysconf(name) });

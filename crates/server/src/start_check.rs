@@ -38,7 +38,7 @@ pub fn check_ports(config: &NodeConfig, endpoints: &Endpoints) -> Result<(), Str
 /// cluster. The start takes any other unusable directory offline.
 pub fn check_directories(config: &NodeConfig) -> Result<(), String> {
     let dir = &config.metadata_log_dir;
-    let own = MetaProperties::read(&RealDisk, dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+    let own = MetaProperties::read(&RealDisk::default(), dir).map_err(|error| format!("{}: {error}", dir.display()))?;
     let own = own
         .ok_or_else(|| format!("{} is not formatted; check the path, or run `zwirn storage format`", dir.display()))?;
     let log_dirs = if config.roles.broker { &config.log_dirs[..] } else { &[] };
@@ -47,7 +47,7 @@ pub fn check_directories(config: &NodeConfig) -> Result<(), String> {
     }
     let mut ids = BTreeMap::new();
     for dir in log_dirs.iter().filter(|other| *other != dir).chain([dir]) {
-        let Ok(Some(meta)) = MetaProperties::read(&RealDisk, dir) else { continue };
+        let Ok(Some(meta)) = MetaProperties::read(&RealDisk::default(), dir) else { continue };
         if meta.node_id != Some(config.node_id) {
             return Err(format!("the meta.properties of {} does not have node.id={}", dir.display(), config.node_id));
         }

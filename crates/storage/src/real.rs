@@ -4,11 +4,12 @@ mod memory;
 mod platform;
 
 use std::fs::{self, File, OpenOptions};
-use std::io::{self, IoSlice, Write};
+use std::io::{self, IoSlice};
+use std::ops::Range;
 use std::os::fd::AsRawFd;
 use std::os::unix::fs::{FileExt, MetadataExt, PermissionsExt};
 use std::path::{Path, PathBuf};
-use std::sync::Arc;
+use std::sync::{Arc, Weak};
 use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::fs::FlockOperation;
@@ -20,13 +21,49 @@ use crate::disposal::Permit;
 /// The kernel reads ahead and evicts pages in pieces of about this size.
 const PROBE_BYTES: usize = 64 << 10;
 
-#[derive(Clone, Copy, Debug, Default)]
-pub struct RealDisk;
+#[derive(Clone, Default)]
+pub struct RealDisk {
+    writeback: Option<Arc<Writeback>>,
+}
+
+struct Writeback {
+    step_bytes: u64,
+    start: Box<dyn Fn(DirtyRange) + Send + Sync>,
+}
+
+/// Whole steps of a file on a local file system, which a write has just completed.
+pub struct DirtyRange {
+    /// A range that waits keeps neither a descriptor nor the blocks of a deleted file.
+    pub file: Weak<File>,
+    pub device: u64,
+    pub bytes: Range<u64>,
+}
 
 struct RealFile {
-    file: File,
+    file: Arc<File>,
     is_local: bool,
     knows_memory: bool,
+    writeback: Option<Arc<Writeback>>,
+}
+
+impl RealDisk {
+    /// Returns a disk whose writers call `start` whenever they reach a multiple of `step_bytes`. That call must not wait.
+    pub fn with_writeback(step_bytes: u64, start: impl Fn(DirtyRange) + Send + Sync + 'static) -> RealDisk {
+        RealDisk { writeback: Some(Arc::new(Writeback { step_bytes, start: Box::new(start) })) }
+    }
+}
+
+impl RealFile {
+    fn on_written(&self, from: u64, end: u64) {
+        let Some(Writeback { step_bytes, start }) = self.writeback.as_deref() else { return };
+        let bytes = from - from % step_bytes..end - end % step_bytes;
+        if !bytes.is_empty()
+            && (self.is_local || platform::is_local(&self.file))
+            && let Ok(meta) = self.file.metadata()
+        {
+            start(DirtyRange { file: Arc::downgrade(&self.file), device: meta.dev(), bytes });
+        }
+    }
 }
 
 impl Disk for RealDisk {
@@ -46,7 +83,7 @@ impl Disk for RealDisk {
         // Only segments are read under the node lock, and these two questions may themselves wait for the file system.
         let is_local = path.extension().is_some_and(|suffix| suffix == "log") && platform::is_local(&file);
         let knows_memory = is_local && platform::is_cached(&file, 0).is_some();
-        Ok(Arc::new(RealFile { file, is_local, knows_memory }))
+        Ok(Arc::new(RealFile { file: Arc::new(file), is_local, knows_memory, writeback: self.writeback.clone() }))
     }
 
     fn read_dir(&self, path: &Path) -> io::Result<Vec<DirEntry>> {
@@ -176,7 +213,7 @@ impl DiskFile for RealFile {
 
     fn write_at(&self, bufs: &mut [IoSlice<'_>], at: u64) -> io::Result<()> {
         if let [one] = bufs {
-            return self.file.write_all_at(one, at);
+            return self.file.write_all_at(one, at).map(|()| self.on_written(at, at + one.len() as u64));
         }
         let mut bufs = bufs;
         let mut at = at;
@@ -185,6 +222,7 @@ impl DiskFile for RealFile {
             match rustix::io::pwritev(&self.file, bufs, at) {
                 Ok(0) => return Err(io::ErrorKind::WriteZero.into()),
                 Ok(n) => {
+                    self.on_written(at, at + n as u64);
                     at += n as u64;
                     IoSlice::advance_slices(&mut bufs, n);
                 }
@@ -204,7 +242,6 @@ impl DiskFile for RealFile {
     }
 
     fn sync(&self) -> io::Result<()> {
-        (&self.file).flush()?;
         platform::sync_data(&self.file)
     }
 

@@ -46,8 +46,8 @@ pub(crate) fn golden(name: &str) -> (MemDisk, Vec<(String, Vec<u8>)>) {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut files = Vec::new();
-    for entry in crate::real::RealDisk.read_dir(&dir).expect("golden directory") {
-        let bytes = crate::real::RealDisk.read(&dir.join(&entry.name)).expect("golden file");
+    for entry in crate::real::RealDisk::default().read_dir(&dir).expect("golden directory") {
+        let bytes = crate::real::RealDisk::default().read(&dir.join(&entry.name)).expect("golden file");
         put(&disk, &entry.name, &bytes);
         files.push((entry.name, bytes));
     }

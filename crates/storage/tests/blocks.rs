@@ -18,7 +18,7 @@ const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_000_000 };
 fn filled(name: &str) -> (Log, PathBuf) {
     let dir = Path::new(env!("CARGO_TARGET_TMPDIR")).join(name).join("t-0");
     let _ = fs::remove_dir_all(&dir);
-    let mut log = Log::create(Arc::new(RealDisk), &dir, None, LogConfig::default(), NOW).expect("a new log");
+    let mut log = Log::create(Arc::new(RealDisk::default()), &dir, None, LogConfig::default(), NOW).expect("a new log");
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(NOW.wall_ms, None, Some(&vec![1; 2 << 20]), &[]);
     log.append_as_leader(&batch.build(), 0, AppendOrigin::Internal, NOW).expect("free space");
@@ -55,7 +55,7 @@ fn a_start_frees_reserved_blocks_and_keeps_the_bytes_and_the_time() {
             epochs_checksum: None,
             now: NOW,
         };
-        Log::open(Arc::new(RealDisk), log.dir(), LogConfig::default(), &options).expect("opens");
+        Log::open(Arc::new(RealDisk::default()), log.dir(), LogConfig::default(), &options).expect("opens");
         assert!(allocated_bytes(&path) < 8 << 20, "{evidence:?}");
         assert!(state() == before, "{evidence:?}");
     }

@@ -15,7 +15,7 @@ const NOW: Now = Now { mono_ms: 0, wall_ms: 1_700_000_000_000 };
 fn appends_go_on_and_a_flush_can_be_repeated() {
     let dir = std::env::temp_dir().join(format!("zwirn-descriptors-{}", std::process::id()));
     let config = LogConfig { index_interval_bytes: 0, ..LogConfig::default() };
-    let mut log = Log::create(Arc::new(RealDisk), &dir, None, config, NOW).expect("a writable directory");
+    let mut log = Log::create(Arc::new(RealDisk::default()), &dir, None, config, NOW).expect("a writable directory");
     let mut append = || {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(NOW.wall_ms, None, Some(b"x"), &[]);

@@ -40,9 +40,11 @@ fn conforms(disk: &dyn Disk, root: &Path) {
 fn all_disks_behave_alike() {
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("disks");
     let _ = std::fs::remove_dir_all(&root);
-    conforms(&RealDisk, &root.join("real"));
+    conforms(&RealDisk::default(), &root.join("real"));
     conforms(&MemDisk::new(), Path::new("/data"));
-    for (name, below) in [("real", Arc::new(RealDisk) as DiskRef), ("memory", Arc::new(MemDisk::new()) as DiskRef)] {
+    for (name, below) in
+        [("real", Arc::new(RealDisk::default()) as DiskRef), ("memory", Arc::new(MemDisk::new()) as DiskRef)]
+    {
         let backlog = Backlog::new(below, &[]);
         conforms(&*backlog, &root.join("backlog").join(name));
         backlog.finish().expect("no change has failed");

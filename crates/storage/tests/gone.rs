@@ -36,7 +36,7 @@ fn kill(disk: &DiskRef, file: &Path) {
 
 #[test]
 fn only_the_witnesses_of_removed_directories_are_deleted() {
-    let disk: DiskRef = Arc::new(RealDisk);
+    let disk: DiskRef = Arc::new(RealDisk::default());
     let root = Path::new(env!("CARGO_TARGET_TMPDIR")).join("gone");
     let _ = disk.remove_dir_all(&root, TEST_PERMIT);
     let dir = |name: &str| root.join(name).join("data");

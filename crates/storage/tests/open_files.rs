@@ -20,7 +20,7 @@ fn open(dir: &Path, config: &LogConfig, evidence: Evidence) -> Log {
         epochs_checksum: None,
         now: NOW,
     };
-    Log::open(Arc::new(RealDisk), dir, config.clone(), &options).expect("opens")
+    Log::open(Arc::new(RealDisk::default()), dir, config.clone(), &options).expect("opens")
 }
 
 /// Counts the files below `dir` that this process has open.

@@ -59,7 +59,7 @@ fn endpoint(listener: &VoterListener) -> String {
 
 fn directory_id(dir: &Path) -> Result<Uuid, String> {
     let shown = dir.display();
-    match MetaProperties::read(&RealDisk, dir) {
+    match MetaProperties::read(&RealDisk::default(), dir) {
         Ok(Some(meta)) => meta.directory_id.ok_or_else(|| format!("No directory id found in {shown}")),
         Ok(None) => Err(format!("Unable to read meta.properties from {shown}")),
         Err(error) => Err(format!("Unable to read meta.properties from {shown}: {error}")),

@@ -235,8 +235,8 @@ fn clean(
         epochs_checksum: None,
         now,
     };
-    let mut log =
-        Log::open(Arc::new(RealDisk), dir, settings.log.clone(), &options).map_err(|e| format!("opening: {e}"))?;
+    let mut log = Log::open(Arc::new(RealDisk::default()), dir, settings.log.clone(), &options)
+        .map_err(|e| format!("opening: {e}"))?;
     log.set_cleaned_upto(checkpoint);
     log.on_high_watermark(high_watermark);
     let stable = log.last_stable_offset(high_watermark);

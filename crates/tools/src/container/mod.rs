@@ -250,7 +250,7 @@ impl NodePlan {
     pub fn format(&self) -> Result<Vec<String>, String> {
         let dirs = self.directories();
         let failed = |error: io::Error| error.to_string();
-        let read = dirs.iter().map(|dir| MetaProperties::read(&RealDisk, dir).map_err(failed));
+        let read = dirs.iter().map(|dir| MetaProperties::read(&RealDisk::default(), dir).map_err(failed));
         let metas: Vec<_> = read.collect::<Result<Vec<_>, _>>()?.into_iter().flatten().collect();
         if let Some(fault) = metas.iter().filter(|meta| meta.version == 0).find_map(format::check::fault_of) {
             return Err(format!("{}: meta.properties: {fault}", dirs[0].display()));
@@ -268,7 +268,8 @@ impl NodePlan {
         }
         // An empty directory beside formatted ones may be the mount point of a disk that is missing.
         for dir in self.config.log_dirs.iter().filter(|dir| !metas.is_empty() && !dir.join(META_PROPERTIES).exists()) {
-            let marked = std::fs::create_dir_all(dir).and_then(|()| LogDir::mark_unconfirmed(&RealDisk, dir));
+            let marked =
+                std::fs::create_dir_all(dir).and_then(|()| LogDir::mark_unconfirmed(&RealDisk::default(), dir));
             marked.map_err(|error| format!("{}: {error}", dir.display()))?;
         }
         format::format_first(&self.config, id, &self.format_options, &self.scram, &mut terminal)?;

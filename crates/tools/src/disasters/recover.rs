@@ -45,7 +45,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if !config.roles.controller {
         return Err(format!("{path}: process.roles does not have the controller role"));
     }
-    let disk: DiskRef = Arc::new(RealDisk);
+    let disk: DiskRef = Arc::new(RealDisk::default());
     let own = LogDir::open(disk.clone(), &config.metadata_log_dir).map_err(|error| error.to_string())?;
     let is_restore = parsed.command == "restore";
     let read = |from: &String| {
@@ -322,5 +322,5 @@ fn install(
     let old = live.exists().then(aside);
     old.iter().try_for_each(|old| fs::rename(&live, old))?;
     fs::rename(&new, &live)?;
-    RealDisk.sync_dir(&own.path).map(|()| old)
+    RealDisk::default().sync_dir(&own.path).map(|()| old)
 }

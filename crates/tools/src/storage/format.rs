@@ -190,13 +190,13 @@ pub fn format(formatting: &Formatting, terminal: &mut Terminal<'_>) -> Result<()
     let mut empty: Vec<String> = Vec::new();
     let mut formatted = None;
     for dir in &formatting.directories {
-        match MetaProperties::read(&RealDisk, dir).map_err(|error| format!("{}: {error}", dir.display()))? {
+        match MetaProperties::read(&RealDisk::default(), dir).map_err(|error| format!("{}: {error}", dir.display()))? {
             Some(meta) => {
                 check_owner(formatting, dir, &meta)?;
                 formatted.get_or_insert(dir);
             }
             // DIFFERS: Kafka formats a directory with logs but no meta.properties, for any cluster id. Zwirn refuses.
-            None => match logs_in(&RealDisk, dir).map_err(|error| format!("{}: {error}", dir.display()))? {
+            None => match logs_in(&RealDisk::default(), dir).map_err(|error| format!("{}: {error}", dir.display()))? {
                 logs if logs.is_empty() => empty.push(dir.display().to_string()),
                 logs => return Err(DirError::MissingMetaProperties(dir.clone(), logs).to_string()),
             },
@@ -240,7 +240,7 @@ fn check_owner(formatting: &Formatting, dir: &Path, meta: &MetaProperties) -> Re
 
 /// Writes meta.properties last, so that its presence implies a completely formatted directory.
 fn write(formatting: &Formatting, dir: &Path) -> std::io::Result<()> {
-    let disk = RealDisk;
+    let disk = RealDisk::default();
     disk.create_dir_all(dir)?;
     let now = wall_ms();
     let records = first_records(&formatting.features, &formatting.scram);

@@ -19,10 +19,10 @@ pub fn run(config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8 {
             continue;
         }
         found.push(shown.clone());
-        let meta = match MetaProperties::read(&RealDisk, &dir) {
+        let meta = match MetaProperties::read(&RealDisk::default(), &dir) {
             Ok(Some(meta)) => meta,
             Ok(None) => {
-                problems.push(match logs_in(&RealDisk, &dir) {
+                problems.push(match logs_in(&RealDisk::default(), &dir) {
                     Ok(logs) if !logs.is_empty() => DirError::MissingMetaProperties(dir, logs).to_string(),
                     _ => format!("{shown} is not formatted."),
                 });

@@ -18,15 +18,15 @@ pub fn run(config: &NodeConfig, cluster_id: Option<&str>, terminal: &mut Termina
     let (mut known, mut lost) = (Vec::new(), Vec::new());
     for dir in directories(config) {
         let failed = |error: std::io::Error| format!("{}: {error}", dir.display());
-        match MetaProperties::read(&RealDisk, &dir).map_err(failed)? {
+        match MetaProperties::read(&RealDisk::default(), &dir).map_err(failed)? {
             Some(meta) => {
                 if meta.directory_id.is_none() {
-                    lost.push((dir.clone(), logs_in(&RealDisk, &dir).map_err(failed)?));
+                    lost.push((dir.clone(), logs_in(&RealDisk::default(), &dir).map_err(failed)?));
                 }
                 known.push(meta);
             }
             None => {
-                let logs = logs_in(&RealDisk, &dir).map_err(failed)?;
+                let logs = logs_in(&RealDisk::default(), &dir).map_err(failed)?;
                 lost.extend((!logs.is_empty()).then(|| (dir.clone(), logs)));
             }
         }
@@ -68,7 +68,7 @@ pub fn run(config: &NodeConfig, cluster_id: Option<&str>, terminal: &mut Termina
             node_id: Some(config.node_id),
             directory_id: Some(id),
         };
-        meta.write(&RealDisk, &dir).map_err(|error| format!("{}: {error}", dir.display()))?;
+        meta.write(&RealDisk::default(), &dir).map_err(|error| format!("{}: {error}", dir.display()))?;
         let origin = if found.is_some() { "as the metadata log has it" } else { "which is new" };
         terminal.line(format_args!(
             "Wrote {}: node {} of cluster {cluster_id}, directory id {id}, {origin}.",
@@ -85,7 +85,7 @@ pub fn run(config: &NodeConfig, cluster_id: Option<&str>, terminal: &mut Termina
 /// until they are reassigned. Zwirn restores the old id from the metadata log at startup.
 pub fn at_start(config: &NodeConfig) -> Option<String> {
     let has_name = |dir: &Path| dir.join(META_PROPERTIES).exists();
-    let is_lost = |dir: &Path| !has_name(dir) && logs_in(&RealDisk, dir).is_ok_and(|logs| !logs.is_empty());
+    let is_lost = |dir: &Path| !has_name(dir) && logs_in(&RealDisk::default(), dir).is_ok_and(|logs| !logs.is_empty());
     if !config.roles.broker || !has_name(&config.metadata_log_dir) || !config.log_dirs.iter().any(|dir| is_lost(dir)) {
         return None;
     }
@@ -125,7 +125,7 @@ mod tests {
         fs::write(dir.0.join("t-fmt-0/00000000000000000000.log"), "").unwrap();
         fs::remove_dir_all(dir.0.join("__consumer_offsets-0")).unwrap();
         let path = dir.0.join(META_PROPERTIES);
-        let before = MetaProperties::read(&RealDisk, &dir.0).unwrap().unwrap();
+        let before = MetaProperties::read(&RealDisk::default(), &dir.0).unwrap().unwrap();
         let text = format!(
             "process.roles=broker,controller\nnode.id=1\ncontroller.quorum.voters=1@h:2\nlog.dirs={}\n\
              listeners=PLAINTEXT://h:1,CONTROLLER://h:2\ncontroller.listener.names=CONTROLLER\n",
@@ -138,10 +138,10 @@ mod tests {
         fs::remove_file(&path).unwrap();
         assert!(restore(None).unwrap_err().contains("--cluster-id"));
         restore(cluster).unwrap();
-        assert_eq!(MetaProperties::read(&RealDisk, &dir.0).unwrap().as_ref(), Some(&before));
+        assert_eq!(MetaProperties::read(&RealDisk::default(), &dir.0).unwrap().as_ref(), Some(&before));
         fs::write(&path, format!("version=1\nnode.id=1\ncluster.id={}\n", cluster.unwrap())).unwrap();
         assert!(restore(Some("another")).unwrap_err().contains("not to another"));
         restore(None).unwrap();
-        assert_eq!(MetaProperties::read(&RealDisk, &dir.0).unwrap(), Some(before));
+        assert_eq!(MetaProperties::read(&RealDisk::default(), &dir.0).unwrap(), Some(before));
     }
 }

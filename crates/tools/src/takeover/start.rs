@@ -77,7 +77,7 @@ pub fn judge_keys(config: &NodeConfig, cluster: &Cluster) -> Vec<Finding> {
 fn is_own(dir: &Path, config: &NodeConfig) -> Result<(), String> {
     let at = |what: String| format!("log.dirs: {}/meta.properties: {what}", dir.display());
     let is_metadata = *dir == config.metadata_log_dir;
-    let meta = match MetaProperties::read(&RealDisk, dir) {
+    let meta = match MetaProperties::read(&RealDisk::default(), dir) {
         Ok(Some(meta)) => meta,
         Err(error) if is_metadata => return Err(format!("log.dirs: {error}")),
         Ok(None) | Err(_) => return Ok(()),
@@ -113,7 +113,7 @@ fn was_kafkas(metadata: &Path) -> bool {
     match fs::read(metadata.join("quorum-state")) {
         Ok(bytes) => !bytes.ends_with(b"\n"),
         // The node has never voted, but it may have fetched the log.
-        Err(_) => RealDisk
+        Err(_) => RealDisk::default()
             .read_dir(metadata)
             .is_ok_and(|entries| entries.iter().any(|entry| entry.name.ends_with(".log") && entry.len > 0)),
     }

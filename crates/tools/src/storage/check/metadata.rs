@@ -143,7 +143,7 @@ impl Cluster {
     }
 
     fn load(&mut self, dir: &Path, was_clean: bool) -> std::io::Result<()> {
-        let entries = RealDisk.read_dir(dir)?;
+        let entries = RealDisk::default().read_dir(dir)?;
         let snapshots: BTreeSet<Id> = entries.iter().filter_map(|entry| snapshot_id(&entry.name)).collect();
         let mut logs: Vec<(i64, String, u64)> = Vec::new();
         for entry in &entries {

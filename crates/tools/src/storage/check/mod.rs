@@ -195,7 +195,7 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
         report.ok("last stop", "in order");
     } else if dir.join(METADATA_DIR).exists()
         && !OFFSET_CHECKPOINTS.iter().any(|name| dir.join(name).exists())
-        && logs_in(&RealDisk, dir).is_ok_and(|logs| logs.iter().all(|log| log == METADATA_DIR))
+        && logs_in(&RealDisk::default(), dir).is_ok_and(|logs| logs.iter().all(|log| log == METADATA_DIR))
     {
         // Only a broker's log manager writes the marker.
         report.ok("last stop", "is not recorded in a directory that holds only the metadata log");
@@ -203,7 +203,7 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
         report.note("last stop", "unclean, or the node never ran; the start verifies the latest segments");
     }
     for name in OFFSET_CHECKPOINTS {
-        match checkpoint::read_offsets(&RealDisk, &dir.join(name)) {
+        match checkpoint::read_offsets(&RealDisk::default(), &dir.join(name)) {
             Ok(entries) if entries.is_empty() => {}
             Ok(entries) => report.ok(name, format!("{} partitions", entries.len())),
             Err(error) => {
@@ -218,7 +218,7 @@ fn directory(dir: &Path, cluster: Option<&Cluster>, report: &mut Report) -> Opti
 
 fn quarantined(dir: &Path, report: &mut Report) {
     // The check of the replicas reports a directory that cannot be listed.
-    let entries = quarantine::list(&RealDisk, dir).unwrap_or_default();
+    let entries = quarantine::list(&RealDisk::default(), dir).unwrap_or_default();
     if entries.is_empty() {
         return;
     }
@@ -236,10 +236,10 @@ fn quarantined(dir: &Path, report: &mut Report) {
 /// Reads meta.properties and checks it as a starting node would.
 fn owner(dir: &Path, report: &mut Report) -> Option<MetaProperties> {
     const NAME: &str = "meta.properties";
-    let meta = match MetaProperties::read(&RealDisk, dir) {
+    let meta = match MetaProperties::read(&RealDisk::default(), dir) {
         Ok(Some(meta)) => meta,
         Ok(None) => {
-            let has_data = logs_in(&RealDisk, dir).is_ok_and(|logs| !logs.is_empty());
+            let has_data = logs_in(&RealDisk::default(), dir).is_ok_and(|logs| !logs.is_empty());
             report.refuse(
                 NAME,
                 match has_data {
@@ -319,7 +319,7 @@ pub fn lock(dir: &Path, report: &mut Report) {
     if !path.exists() {
         return;
     }
-    match RealDisk.lock(&path) {
+    match RealDisk::default().lock(&path) {
         Err(error) if error.kind() == std::io::ErrorKind::WouldBlock => {
             report.refuse(IN_USE, "a running process holds .lock: stop it first, and wait until it has ended");
         }
@@ -335,7 +335,7 @@ fn replicas(
     cluster: Option<&Cluster>,
     report: &mut Report,
 ) {
-    let entries = match RealDisk.read_dir(dir) {
+    let entries = match RealDisk::default().read_dir(dir) {
         Ok(entries) => entries,
         Err(error) => return report.refuse("directory", error.to_string()),
     };
@@ -375,7 +375,7 @@ fn replicas(
     }
     match (cluster, meta) {
         (Some(cluster), Some(meta)) if cluster.has_log => {
-            let had = checkpoint::read_offsets(&RealDisk, &dir.join(HIGH_WATERMARKS)).unwrap_or_default();
+            let had = checkpoint::read_offsets(&RealDisk::default(), &dir.join(HIGH_WATERMARKS)).unwrap_or_default();
             cluster.missing(meta, &found, &had, report);
         }
         _ if found.is_empty() => {}

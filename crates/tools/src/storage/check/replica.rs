@@ -29,7 +29,7 @@ pub fn look(dir: &Path, was_clean: bool) -> Replica {
         None
     });
     let mut replica = Replica { topic_id: id, bytes: 0, report };
-    match RealDisk.read_dir(dir) {
+    match RealDisk::default().read_dir(dir) {
         Ok(mut entries) => {
             for entry in entries.extract_if(.., |entry| entry.is_unreachable && entry.name.ends_with(".log")) {
                 replica.report.refuse(entry.name, UNREACHABLE);
@@ -137,7 +137,7 @@ fn beside(dir: &Path, name: &str, len: u64, log_end: i64, report: &mut Report) {
         report.refuse(name, "is cut off: a consumer could not know which transactions were aborted");
     }
     let Some(end) = base_of(name, ".snapshot") else { return };
-    match ProducerStates::read_snapshot(&RealDisk, dir, end) {
+    match ProducerStates::read_snapshot(&RealDisk::default(), dir, end) {
         None => report.repair(name, "is damaged: producers' states are replayed from the log"),
         // Only a snapshot at the log end, as a clean shutdown writes it, shows the current state.
         Some(states) if end == log_end => {
@@ -173,7 +173,7 @@ fn leftovers(names: &[(String, u64)], report: &mut Report) {
 
 fn epochs(dir: &Path, report: &mut Report) {
     const NAME: &str = "leader-epoch-checkpoint";
-    let lines = match checkpoint::read_lines(&RealDisk, &dir.join(NAME)) {
+    let lines = match checkpoint::read_lines(&RealDisk::default(), &dir.join(NAME)) {
         Ok(lines) => lines,
         Err(error) => return report.repair(NAME, format!("{error}; the start rebuilds it from the batches")),
     };
