@@ -58,7 +58,7 @@ const LOGGERS: &[(&str, &[&str])] = &[
         ],
     ),
     ("kafka.coordinator.transaction.TransactionMarkerChannelManager", &["broker::coordinators::markers"]),
-    ("kafka.log.LogManager", &["storage", "broker::replicas::found_logs"]),
+    ("kafka.log.LogManager", &["storage", "broker::replicas::lifecycle::found_logs"]),
     ("kafka.network.SocketServer", &["server::reactor", "server::listening", "broker::links", "broker::gateway"]),
     (REQUEST_LOGGER, &[REQUEST_LOGGER]),
     ("kafka.server.BrokerServer", &["broker", "server", "kafka.server"]),
@@ -72,7 +72,7 @@ const LOGGERS: &[(&str, &[&str])] = &[
     ("org.apache.kafka.coordinator.group.GroupMetadataManager", &["coordinator"]),
     ("org.apache.kafka.raft.KafkaRaftClient", &["raft", "broker::quorum"]),
     ("org.apache.kafka.server.BrokerLifecycleManager", &["broker::registration"]),
-    ("org.apache.kafka.storage.internals.log.LogCleaner", &["storage::cleaner", "broker::replicas::cleaner"]),
+    ("org.apache.kafka.storage.internals.log.LogCleaner", &["storage::cleaner", "broker::replicas::upkeep::cleaner"]),
     (ROOT, &[]),
 ];
 

@@ -4,51 +4,21 @@
 //! [`Replicas`] receives the cluster state with each call ([`World`]) and returns actions for the node ([`Outcome`]).
 //! It produces the content of responses and does not handle connections.
 
-mod apply;
-mod assignments;
-mod availability;
-mod capacity;
-mod checkpoints;
-mod cleaner;
-mod closing;
-mod cold_reads;
-mod comparison;
 mod conditions;
-mod directories;
-mod disk_space;
-mod fetch_plan;
-mod fetch_sessions;
+mod dirs;
+mod fetch;
 mod following;
-mod found_logs;
-mod future_replicas;
-mod handover;
 mod health;
 mod invariants;
-mod isr;
-mod new_replicas;
-mod offline;
-mod offline_logs;
+mod leading;
+mod lifecycle;
 mod outcome;
 mod pacing;
-mod producer_memory;
 mod purgatory;
-mod quarantine;
-mod range_repair;
-mod read_queue;
-mod reading;
 mod repair;
-mod repair_sources;
-mod replays;
-mod replica_report;
-mod retention;
-mod rollback;
-mod scrub;
-mod share_reads;
+mod table;
 mod throttles;
-mod truncation;
 mod upkeep;
-mod usage;
-mod writes;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -72,34 +42,34 @@ use crate::random::random_uuid;
 use crate::status::{BrokerStatus, IsrChanges, PartitionStatus, Waiting};
 use crate::world::BrokerState;
 use crate::world::World;
-use assignments::Assignments;
-use availability::Restrictions;
-use cleaner::{CleanId, Cleaner};
-use cold_reads::{ColdReads, ReadPart};
-use disk_space::DiskSpace;
-use future_replicas::{FutureReplica, FutureReplicas};
-use handover::Handovers;
-use new_replicas::NewReplicas;
-use offline::Offline;
+use dirs::disk_space::DiskSpace;
+use dirs::write_queue::DirectoryQueue;
+use fetch::cold_reads::{ColdReads, ReadPart};
+use leading::handover::Handovers;
+use lifecycle::assignments::Assignments;
+use lifecycle::dir_failures::Offline;
+use lifecycle::future_replicas::{FutureReplica, FutureReplicas};
+use lifecycle::new_replicas::NewReplicas;
 use pacing::Pacer;
 use purgatory::{FetchWaits, Waits};
-use range_repair::RangeRepairs;
-use repair::Repairs;
-use replays::Replays;
-use replica_report::DamageList;
-use scrub::{Scrub, ScrubStep};
+use repair::ranges::RangeRepairs;
+use repair::rebuilds::Repairs;
+use repair::replays::Replays;
+use repair::replica_report::DamageList;
+use table::availability::Restrictions;
 use throttles::{ThrottleState, Throttles};
 use upkeep::Periodic;
-use writes::DirectoryQueue;
+use upkeep::cleaner::{CleanId, Cleaner};
+use upkeep::scrub::{Scrub, ScrubStep};
 
-pub(crate) use cold_reads::{ReadOwner, ReadResults, Reader};
-pub(crate) use fetch_plan::ReadyFetch;
-pub(crate) use handover::{HoldReason, LEADER_CHECK_MS, Probe};
+pub(crate) use fetch::cold_reads::{ReadOwner, ReadResults, Reader};
+pub(crate) use fetch::fetch_plan::ReadyFetch;
+pub(crate) use fetch::read_queue::ReadQuery;
+pub(crate) use fetch::reading::PartitionRead;
+pub(crate) use leading::handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
 pub(crate) use purgatory::{DeleteWait, FetchSource, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
-pub(crate) use read_queue::ReadQuery;
-pub(crate) use reading::PartitionRead;
-pub(crate) use repair_sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
+pub(crate) use repair::sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
 
 /// A list that has grown beyond this is freed after its use.
 const REUSED_ENTRIES_MAX: usize = 256;
@@ -114,7 +84,7 @@ pub(crate) enum Task {
     Clean(CleanId),
     CreateLogs,
     Scrub(ScrubStep),
-    Compare(comparison::ComparisonTask),
+    Compare(repair::comparison::ComparisonTask),
     /// It overwrites a damaged range.
     Patch,
     Rebuild(PartitionKey),
@@ -217,7 +187,7 @@ impl Replica {
 
 /// Invariant: a follower is in exactly one fetcher, that of its leader, unless `may_fetch` excludes it.
 pub(crate) struct Replicas {
-    pub producer_memory: producer_memory::ProducerMemory,
+    pub producer_memory: leading::producer_memory::ProducerMemory,
     disk: DiskRef,
     /// This is `disk`, with the methods that order changes between directories.
     backlog: Arc<Backlog>,
@@ -233,8 +203,8 @@ pub(crate) struct Replicas {
     offline: Offline,
     restrictions: Restrictions,
     damage_list: DamageList,
-    incomplete: directories::IncompleteLogs,
-    rollback: rollback::RollbackGuard,
+    incomplete: dirs::reports::IncompleteLogs,
+    rollback: upkeep::rollback::RollbackGuard,
     repairs: Repairs,
     range_repairs: RangeRepairs,
     replays: Replays,
@@ -262,17 +232,17 @@ pub(crate) struct Replicas {
     fetches: FetchWaits,
     reads: ColdReads,
     /// The replicas whose logs workers are truncating. They are not in `all` meanwhile.
-    truncating: BTreeMap<PartitionKey, truncation::LentReplica>,
+    truncating: BTreeMap<PartitionKey, following::truncation::LentReplica>,
     /// The truncations that the fetch response at hand calls for.
     diverged: Vec<(PartitionKey, storage::Truncation)>,
     handovers: Handovers,
-    quarantine: quarantine::Ledger,
+    quarantine: repair::quarantine::Ledger,
     /// Partitions whose log, high watermark or role has changed since the waiting requests were last checked.
     /// A key may be listed more than once.
     touched: Vec<PartitionKey>,
     /// Led partitions whose ISR may need to change.
     isr_candidates: BTreeSet<PartitionKey>,
-    isr_refusals: isr::Refusals,
+    isr_refusals: leading::isr::Refusals,
     isr_changes: IsrChanges,
     peers: PeerHealth,
     /// The time at which the wait of each follower's latest fetch ends.
@@ -296,7 +266,7 @@ pub(crate) struct Replicas {
     isr_check: Periodic,
     checkpoint: Periodic,
     retention: Periodic,
-    clock_jump: retention::ClockJump,
+    clock_jump: upkeep::retention::ClockJump,
     /// Expires the state of idle producers.
     expiration: Periodic,
 }
@@ -368,7 +338,7 @@ impl Replicas {
             truncating: BTreeMap::new(),
             diverged: Vec::new(),
             handovers: Handovers::default(),
-            quarantine: quarantine::Ledger::default(),
+            quarantine: repair::quarantine::Ledger::default(),
             touched: Vec::new(),
             isr_candidates: BTreeSet::new(),
             isr_refusals: Default::default(),
@@ -408,7 +378,7 @@ impl Replicas {
 
     pub fn count_producers(&mut self) {
         self.producer_memory =
-            producer_memory::ProducerMemory::count(self.all.values().map(|replica| &replica.partition));
+            leading::producer_memory::ProducerMemory::count(self.all.values().map(|replica| &replica.partition));
     }
 
     pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, &Partition)> {

@@ -10,9 +10,9 @@ use replication::PartitionKey;
 use storage::compare::{Digest, DigestRefusal};
 
 use super::Task;
-use super::cold_reads::Reader;
-use super::fetch_plan::ReadyFetch;
-use super::handover::Probe;
+use super::fetch::cold_reads::Reader;
+use super::fetch::fetch_plan::ReadyFetch;
+use super::leading::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};

@@ -1,0 +1,295 @@
+//! Reads that may wait for the disk. Each directory's workers run their own part, so that only the request or background
+//! task that needs a disk waits for it. Clients' reads wait in a [`ReadQueue`] first.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use protocol::error::ErrorCode;
+use protocol::time::Now;
+use replication::PartitionKey;
+use storage::{ColdRead, OutOfRange, ReadAnswer};
+
+use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, Turn};
+use crate::effect::{ConnId, Job};
+use crate::gateway::Context;
+use crate::limits::{ClientKey, MemoryBudget};
+use crate::replicas::lifecycle::future_replicas::CopyId;
+use crate::replicas::{Outcome, Replicas, Task, World};
+
+/// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
+/// Otherwise a slow disk's reads would always be given up.
+pub(in crate::replicas) const STALLED_READ_MS: i64 = 500;
+const STALLED_READ_MS_MAX: i64 = 10_000;
+const RECENT_MS: i64 = 30_000;
+
+/// The result of each read. A partition that this broker no longer has is missing.
+pub(crate) type ReadResults = BTreeMap<PartitionKey, Result<ReadAnswer, ErrorCode>>;
+
+/// The operation that resumes when all its reads have completed.
+pub(in crate::replicas) enum Continuation {
+    /// The waiting fetch with this id. It takes each directory's results as they come.
+    Fetch(u64),
+    Retention,
+    Copy(CopyId),
+    Other(Reader),
+}
+
+/// A reader outside this component.
+pub(crate) enum Reader {
+    /// A ListOffsets request searches for timestamps.
+    Offsets { cx: Context, body: Vec<u8> },
+    /// A coordinator is loading this partition of an internal topic.
+    Shard(PartitionKey),
+    /// A share partition waits with the operation that has this id.
+    SharePartition(u64),
+}
+
+/// A client's reads are canceled when their owner goes away.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum ReadOwner {
+    Connection(ConnId),
+    /// The waiting fetch with this id.
+    Fetch(u64),
+    /// The cached share partition with this generation.
+    SharePartition(u64),
+}
+
+/// One directory's part of an operation's reads.
+pub(crate) struct ReadPart {
+    operation: u64,
+    dir: usize,
+    began_ms: i64,
+    keys: Vec<PartitionKey>,
+    /// This is set for a step of a client's reads.
+    turn: Option<Turn>,
+}
+
+struct Operation {
+    then: Continuation,
+    owner: Option<ReadOwner>,
+    parts_left: usize,
+    results: ReadResults,
+}
+
+#[derive(Default)]
+pub(in crate::replicas) struct ColdReads {
+    next: u64,
+    operations: BTreeMap<u64, Operation>,
+    by_owner: BTreeSet<(ReadOwner, u64)>,
+    /// The directory, the start time and the operation of each running part, and whether it reads for a follower.
+    running: BTreeMap<(usize, i64, u64), bool>,
+    /// By directory: the duration and the end of the slowest recent part.
+    slowest: BTreeMap<usize, (i64, i64)>,
+    /// By directory. An operation's waiting steps count as one of its parts.
+    queues: BTreeMap<usize, ReadQueue>,
+    /// The memory of sealed segments' indexes at the last count, and what reads have added since.
+    index_bytes: usize,
+}
+
+impl ColdReads {
+    /// A follower waits no longer for a slow disk, because writes to its other partitions wait for it. Only followers' reads count
+    /// for it, or a consumer's long reads would keep it from catching up.
+    pub fn is_stalled(&self, dir: usize, is_consumer: bool, now: Now) -> bool {
+        let usual_ms = if is_consumer { 3 * self.slowest_ms(dir, now) } else { 0 };
+        let limit_ms = usual_ms.clamp(STALLED_READ_MS, STALLED_READ_MS_MAX);
+        let mut overdue = self.running.range((dir, i64::MIN, 0)..=(dir, now.mono_ms - limit_ms, u64::MAX));
+        overdue.any(|(_, is_for_follower)| is_consumer || *is_for_follower)
+    }
+
+    fn slowest_ms(&self, dir: usize, now: Now) -> i64 {
+        self.slowest.get(&dir).filter(|(_, ended_ms)| now.mono_ms - ended_ms < RECENT_MS).map_or(0, |(ms, _)| *ms)
+    }
+
+    fn end_part(&mut self, part: &ReadPart, now: Now) {
+        self.running.remove(&(part.dir, part.began_ms, part.operation));
+        let ms = now.mono_ms - part.began_ms;
+        if ms > self.slowest_ms(part.dir, now) / 2 {
+            self.slowest.insert(part.dir, (ms, now.mono_ms));
+        }
+    }
+}
+
+impl Replicas {
+    /// Reads for the node itself. [`Outcome::Read`] follows when everything has been read.
+    pub fn read_for(&mut self, reads: Vec<(PartitionKey, ColdRead)>, reader: Reader, now: Now) {
+        self.read_first(reads, Continuation::Other(reader), now);
+    }
+
+    /// Reads without waiting for any client's turn, and resumes `then` when all reads have completed. There must be at least one.
+    pub(in crate::replicas) fn read_first(
+        &mut self,
+        reads: Vec<(PartitionKey, ColdRead)>,
+        then: Continuation,
+        now: Now,
+    ) {
+        let (operation, parts) = self.begin_operation(reads, then, None);
+        for (dir, reads) in parts {
+            self.begin_part((dir, operation), reads, None, now);
+        }
+    }
+
+    /// Reads for the waiting fetch with this id. A broker's fetch has no client, and waits for no turn.
+    pub(in crate::replicas) fn read_for_fetch(
+        &mut self,
+        id: u64,
+        queries: ReadQueries,
+        client: Option<ClientKey>,
+        now: Now,
+    ) {
+        if let Some(client) = client {
+            return self.queue_reads(queries, Continuation::Fetch(id), (client, Some(ReadOwner::Fetch(id))), now);
+        }
+        let (operation, parts) = self.begin_operation(queries, Continuation::Fetch(id), None);
+        for (dir, queries) in parts {
+            self.begin_part((dir, operation), self.prepare_reads(queries), None, now);
+        }
+    }
+
+    /// Searches at least one partition by timestamp. [`Outcome::Read`] follows.
+    pub fn search_for(&mut self, queries: Vec<(PartitionKey, Option<i64>)>, cx: &Context, body: &[u8], now: Now) {
+        let then = Continuation::Other(Reader::Offsets { cx: cx.clone(), body: body.to_vec() });
+        let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
+        self.queue_reads(queries, then, (cx.client_key(), cx.reply.to.conn().map(ReadOwner::Connection)), now);
+    }
+
+    /// Reads one partition in a client's turn. [`Outcome::Read`] follows, without a result if the read is canceled.
+    pub fn read_in_turn(
+        &mut self,
+        query: (PartitionKey, ReadQuery),
+        reader: Reader,
+        (client, owner): (ClientKey, ReadOwner),
+        now: Now,
+    ) {
+        self.queue_reads(vec![query], Continuation::Other(reader), (client, Some(owner)), now);
+    }
+
+    fn queue_reads(
+        &mut self,
+        queries: ReadQueries,
+        then: Continuation,
+        (client, owner): (ClientKey, Option<ReadOwner>),
+        now: Now,
+    ) {
+        let (operation, parts) = self.begin_operation(queries, then, owner);
+        for (dir, queries) in parts {
+            self.reads.queues.entry(dir).or_default().add(client, operation, queries);
+            self.begin_steps(dir, now);
+        }
+    }
+
+    /// Returns the operation's id, and its items by directory.
+    fn begin_operation<T>(
+        &mut self,
+        items: Vec<(PartitionKey, T)>,
+        then: Continuation,
+        owner: Option<ReadOwner>,
+    ) -> (u64, BTreeMap<usize, Vec<(PartitionKey, T)>>) {
+        let mut parts: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        for (key, item) in items {
+            parts.entry(self.all[&key].dir).or_default().push((key, item));
+        }
+        let id = self.reads.next;
+        self.reads.next += 1;
+        self.reads.by_owner.extend(owner.map(|owner| (owner, id)));
+        self.reads.operations.insert(id, Operation { then, owner, parts_left: parts.len(), results: BTreeMap::new() });
+        (id, parts)
+    }
+
+    fn prepare_reads(&self, queries: ReadQueries) -> Vec<(PartitionKey, ColdRead)> {
+        queries.into_iter().filter_map(|(key, query)| Some((key, query.into_read(self.get(key)?)?))).collect()
+    }
+
+    fn begin_part(
+        &mut self,
+        (dir, operation): (usize, u64),
+        reads: Vec<(PartitionKey, ColdRead)>,
+        turn: Option<Turn>,
+        now: Now,
+    ) {
+        let (keys, reads) = reads.into_iter().unzip();
+        let is_fetch = matches!(self.reads.operations[&operation].then, Continuation::Fetch(_));
+        self.reads.running.insert((dir, now.mono_ms, operation), is_fetch && turn.is_none());
+        let part = ReadPart { operation, dir, began_ms: now.mono_ms, keys, turn };
+        self.outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
+    }
+
+    fn begin_steps(&mut self, dir: usize, now: Now) {
+        while let Some(ReadStep { turn, operation, queries, has_more }) =
+            self.reads.queues.entry(dir).or_default().begin_step()
+        {
+            self.reads.operations.entry(operation).and_modify(|of| of.parts_left += usize::from(has_more));
+            self.begin_part((dir, operation), self.prepare_reads(queries), Some(turn), now);
+        }
+    }
+
+    /// Drops the owner's reads that have not begun.
+    pub fn cancel_reads(&mut self, owner: ReadOwner) {
+        let owned = self.reads.by_owner.extract_if((owner, 0)..=(owner, u64::MAX), |_| true);
+        for (_, id) in owned.collect::<Vec<_>>() {
+            let mut operation = self.reads.operations.remove(&id).expect("an owner's operations exist");
+            for queue in self.reads.queues.values_mut() {
+                operation.parts_left -= usize::from(queue.cancel(id));
+            }
+            match operation {
+                Operation { parts_left: 1.., .. } => drop(self.reads.operations.insert(id, operation)),
+                Operation { then: Continuation::Other(reader), results, .. } => {
+                    self.outcomes.push(Outcome::Read(reader, results));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub(in crate::replicas) fn on_cold_reads(&mut self, part: ReadPart, reads: Vec<ColdRead>, world: &World<'_>) {
+        self.reads.end_part(&part, world.now);
+        let finish = |(key, read)| Some((key, self.finish_read(key, read, world)?));
+        let results: ReadResults = part.keys.into_iter().zip(reads).filter_map(finish).collect();
+        // The next steps find the indexes that this one has loaded.
+        if let Some(turn) = part.turn {
+            self.reads.queues.entry(part.dir).or_default().end_step(turn);
+            self.begin_steps(part.dir, world.now);
+        }
+        let mut operation = self.reads.operations.remove(&part.operation).expect("it waits for this part");
+        operation.parts_left -= 1;
+        match operation.then {
+            Continuation::Fetch(id) => self.on_fetch_loaded(id, results, operation.parts_left == 0, world),
+            _ => operation.results.extend(results),
+        }
+        if operation.parts_left > 0 {
+            self.reads.operations.insert(part.operation, operation);
+            return;
+        }
+        if let Some(owner) = operation.owner {
+            self.reads.by_owner.remove(&(owner, part.operation));
+        }
+        match operation.then {
+            Continuation::Fetch(_) => {}
+            Continuation::Retention => {
+                let read = operation.results.into_iter().filter(|(_, result)| result.is_ok());
+                self.retain(&read.map(|(key, _)| key).collect::<Vec<_>>(), world);
+            }
+            Continuation::Copy(id) => self.on_copy_read(id, operation.results.into_values().next(), world),
+            Continuation::Other(reader) => self.outcomes.push(Outcome::Read(reader, operation.results)),
+        }
+    }
+
+    pub(in crate::replicas) fn count_indexes(&mut self) {
+        self.reads.index_bytes = self.all.values().map(|replica| replica.partition.log().sealed_index_bytes()).sum();
+    }
+
+    fn finish_read(
+        &mut self,
+        key: PartitionKey,
+        mut read: ColdRead,
+        world: &World<'_>,
+    ) -> Option<Result<ReadAnswer, ErrorCode>> {
+        match self.reads.index_bytes + read.index_bytes() {
+            bytes if bytes <= MemoryBudget::of(world.config).indexes() => self.reads.index_bytes = bytes,
+            _ => read.drop_indexes(),
+        }
+        // The logs of a stopping broker take no more writes, not even of rebuilt indexes.
+        let log = self.all.get_mut(&key).filter(|_| self.is_published)?.partition.log_mut();
+        let result = log.finish_read(read);
+        self.check_damage(key, world);
+        Some(result.map_err(|error: OutOfRange| self.on_read_failure(key, error.into(), world)))
+    }
+}

@@ -1,0 +1,286 @@
+//! Plans a fetch: one walk over its session decides what happens to each partition. The plan then answers whether a
+//! worker must read first, whether the fetch waits, and what [`Replicas::read`] reads.
+
+use metadata::image::Topic;
+use replication::{Isolation, Partition, PartitionKey, ReadRequest, Reader, SessionEntry};
+use security::acl::{Operation, ResourceType};
+use storage::{LoadedRecords, ReadAnswer};
+
+use super::cold_reads::{ReadOwner, ReadResults, STALLED_READ_MS};
+use super::read_queue::{ReadQueries, ReadQuery};
+use crate::authorization::Requester;
+use crate::replicas::purgatory::FetchWait;
+use crate::replicas::{Outcome, Replica, Replicas, World};
+
+/// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
+const RECHECK_MS: i64 = 50;
+
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::replicas) enum Action {
+    /// The records are in memory, or there are none.
+    Read,
+    /// A worker has read the records, or has failed to.
+    Loaded,
+    /// A worker has to read the records first.
+    Cold,
+    /// The follower is out of sync and the replication throttle is exceeded, or its copy is paced. It gets no
+    /// records (KIP-73).
+    Throttle,
+    /// The consumer should read from this replica in its own rack (KIP-392).
+    Redirect(i32),
+    /// The client may not read the topic.
+    Deny,
+    /// This broker has no such replica.
+    Absent,
+}
+
+pub(in crate::replicas) struct PlannedPartition {
+    pub key: PartitionKey,
+    pub entry: SessionEntry,
+    pub action: Action,
+}
+
+pub(in crate::replicas) struct FetchPlan {
+    /// The partitions that may have changed, in the order of the response.
+    pub partitions: Vec<PlannedPartition>,
+    /// The response must report an error, a redirect or the end of the session, whether or not there are records.
+    is_urgent: bool,
+}
+
+/// A fetch that is to be answered now.
+pub(crate) struct ReadyFetch {
+    pub wait: FetchWait,
+    /// This is `None` if the wait ended without checking the partitions, for example at a timeout.
+    pub(in crate::replicas) plan: Option<FetchPlan>,
+}
+
+impl From<FetchWait> for ReadyFetch {
+    fn from(wait: FetchWait) -> ReadyFetch {
+        ReadyFetch { wait, plan: None }
+    }
+}
+
+impl Replicas {
+    /// Returns the fetch if it can be answered at once. Otherwise it waits for records, or for a worker to read them
+    /// into memory.
+    pub fn begin_fetch(&mut self, wait: FetchWait, world: &World<'_>) -> Option<ReadyFetch> {
+        let plan = self.plan_fetch(&wait, world);
+        if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
+            return self.load_or_answer(wait, plan, world);
+        }
+        self.fetches.add(wait);
+        None
+    }
+
+    fn load_or_answer(&mut self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
+        let reads = self.cold_reads(&wait, &plan, world);
+        if reads.is_empty() {
+            return Some(ReadyFetch { wait, plan: Some(plan) });
+        }
+        let client = wait.requester.as_ref().map(Requester::client_key);
+        let id = self.fetches.add_cold(wait, world.now.mono_ms + STALLED_READ_MS);
+        self.read_for_fetch(id, reads, client, world.now);
+        None
+    }
+
+    /// The workers of one directory have read the records of a waiting fetch.
+    pub(in crate::replicas) fn on_fetch_loaded(
+        &mut self,
+        id: u64,
+        results: ReadResults,
+        is_last: bool,
+        world: &World<'_>,
+    ) {
+        let Some(wait) = self.fetches.get_mut(id) else { return };
+        wait.loaded.extend(results.into_iter().filter_map(|(key, result)| match result {
+            Ok(ReadAnswer::Records(records)) => Some((key, Ok(records))),
+            Ok(_) => None,
+            Err(code) => Some((key, Err(code))),
+        }));
+        let Some(mut wait) = is_last.then(|| self.fetches.warmed(id)).flatten() else { return };
+        let plan = self.plan_fetch(&wait, world);
+        // The count was an estimate. An empty response would make the reader ask again at once.
+        let is_ready = self.has_enough(&wait, &plan) && self.has_news_in_memory(&wait, &plan);
+        if wait.deadline_ms <= world.now.mono_ms || is_ready {
+            return self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
+        }
+        // The fetch keeps the positions to count from, and reads again once there is enough.
+        for records in wait.loaded.values_mut().flatten() {
+            (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
+            records.aborted = Vec::new();
+        }
+        self.fetches.add(wait);
+    }
+
+    /// A partition of a waiting fetch has changed.
+    pub(in crate::replicas) fn recheck_fetch(&mut self, id: u64, world: &World<'_>) {
+        if self.fetches.is_cold(id) {
+            return;
+        }
+        let Some(wait) = self.fetches.take(id) else { return };
+        let plan = self.plan_fetch(&wait, world);
+        if self.has_enough(&wait, &plan) {
+            self.fetches.untrack(id, &wait);
+            let ready = self.load_or_answer(wait, plan, world);
+            self.outcomes.extend(ready.map(Outcome::Fetch));
+        } else {
+            self.fetches.put_back(id, wait);
+        }
+    }
+
+    /// A fetch has reached its deadline. One that waits for a disk is answered only if that disk is stalled, and if it has something
+    /// else to return.
+    pub(in crate::replicas) fn on_fetch_due(&mut self, id: u64, world: &World<'_>) {
+        let is_cold = self.fetches.is_cold(id);
+        let Some(wait) = self.fetches.take(id) else { return };
+        let plan = self.plan_fetch(&wait, world);
+        let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
+        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.all[&part.key].dir, true, world.now);
+        let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
+        if is_cold && (is_progressing() || !self.has_news_in_memory(&wait, &plan)) {
+            return self.fetches.postpone(id, wait, world.now.mono_ms + RECHECK_MS);
+        }
+        self.fetches.untrack(id, &wait);
+        let ready = if is_cold {
+            self.cancel_reads(ReadOwner::Fetch(id));
+            Some(ReadyFetch { wait, plan: Some(plan) })
+        } else {
+            self.load_or_answer(wait, plan, world)
+        };
+        self.outcomes.extend(ready.map(Outcome::Fetch));
+    }
+
+    pub(in crate::replicas) fn plan_fetch(&mut self, wait: &FetchWait, world: &World<'_>) -> FetchPlan {
+        let Some(session) = wait.source.session(&mut self.sessions) else {
+            return FetchPlan { partitions: Vec::new(), is_urgent: true };
+        };
+        let (ready, has_missing) = (session.ready(), session.is_empty() || session.missing().next().is_some());
+        let rights = wait.rights(world);
+        let may_read = |topic: &Topic| rights.may(Operation::Read, ResourceType::Topic, &topic.name);
+        let plan = |(key, entry): (PartitionKey, SessionEntry)| {
+            let action = match self.all.get(&key) {
+                _ if !rights.are_all() && !world.image.topics.get(&key.0).is_none_or(may_read) => Action::Deny,
+                None => Action::Absent,
+                Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
+                Some(replica) if self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world) => {
+                    Action::Throttle
+                }
+                Some(replica) => match self.nearer_replica(&replica.partition, &entry, wait, world) {
+                    Some(id) => Action::Redirect(id),
+                    None => read_action(&replica.partition, &entry, wait, world),
+                },
+            };
+            PlannedPartition { key, entry, action }
+        };
+        let mut partitions: Vec<PlannedPartition> = ready.into_iter().map(plan).collect();
+        let has_refusal =
+            partitions.iter().any(|part| matches!(part.action, Action::Redirect(_) | Action::Deny | Action::Absent));
+        if has_refusal {
+            // Kafka lists the partitions that do not exist last.
+            partitions.sort_by_key(|part| world.image.partition(part.key.0, part.key.1).is_none());
+        }
+        FetchPlan { partitions, is_urgent: has_missing || has_refusal }
+    }
+
+    /// Returns an undamaged replica in the consumer's rack, unless this broker is in that rack.
+    fn nearer_replica(
+        &self,
+        partition: &Partition,
+        entry: &SessionEntry,
+        wait: &FetchWait,
+        world: &World<'_>,
+    ) -> Option<i32> {
+        let rack = wait.rack.as_deref()?;
+        let is_near = |id| world.image.brokers.get(&id).is_some_and(|b| !b.fenced && b.rack.as_deref() == Some(rack));
+        let is_damaged = |id| self.damaged_peers().0.contains(&(partition.key, id));
+        if is_near(world.config.node_id) && !is_damaged(world.config.node_id) {
+            return None;
+        }
+        partition.nearest_follower(entry.offset, |id| is_near(id) && !is_damaged(id))
+    }
+
+    fn is_throttled(&self, replica: &Replica, reader: Reader) -> bool {
+        let Reader::Follower { id, .. } = reader else { return false };
+        self.throttles.leader_is_exceeded() && replica.throttled.leading && !replica.partition.state().isr.contains(&id)
+    }
+
+    fn cold_reads(&self, wait: &FetchWait, plan: &FetchPlan, world: &World<'_>) -> ReadQueries {
+        let (mut reads, mut left) = (Vec::new(), u64::from(wait.max_bytes.max(1)));
+        let mut has_news = None;
+        for part in plan.partitions.iter().filter(|part| part.action == Action::Cold) {
+            let replica = &self.all[&part.key];
+            if self.reads.is_stalled(replica.dir, wait.requester.is_some(), world.now)
+                && *has_news.get_or_insert_with(|| self.has_news_in_memory(wait, plan))
+            {
+                continue;
+            }
+            let bytes_max = part.entry.bytes_max.min(u32::try_from(left).unwrap_or(u32::MAX));
+            let request = read_request(&part.entry, wait.isolation, bytes_max, true);
+            reads.push((part.key, ReadQuery::Fetch(request)));
+            left -= self.readable_bytes(part, wait, left).min(u64::from(bytes_max));
+            if left == 0 {
+                break;
+            }
+        }
+        reads
+    }
+
+    /// Rule 25: a fetch ends with enough bytes, or with something else that its reader has to know.
+    fn has_enough(&self, wait: &FetchWait, plan: &FetchPlan) -> bool {
+        if plan.is_urgent || wait.min_bytes == 0 {
+            return true;
+        }
+        let mut bytes = 0u64;
+        plan.partitions.iter().filter(|part| part.action != Action::Throttle).any(|part| {
+            bytes = bytes.saturating_add(self.readable_bytes(part, wait, wait.min_bytes));
+            bytes >= wait.min_bytes
+        })
+    }
+
+    /// Whether the response would have records or an error without waiting for a disk.
+    fn has_news_in_memory(&self, wait: &FetchWait, plan: &FetchPlan) -> bool {
+        let mut in_memory = plan.partitions.iter().filter(|part| matches!(part.action, Action::Read | Action::Loaded));
+        plan.is_urgent || in_memory.any(|part| self.readable_bytes(part, wait, 1) > 0)
+    }
+
+    /// An error counts as enough.
+    fn readable_bytes(&self, part: &PlannedPartition, wait: &FetchWait, enough: u64) -> u64 {
+        let Some(partition) = self.get(part.key) else { return u64::MAX };
+        let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max, false);
+        match wait.loaded.get(&part.key) {
+            Some(Err(_)) => u64::MAX,
+            _ => partition.readable_bytes(&request, wait.reader, loaded_for(partition, &part.entry, wait), enough),
+        }
+    }
+}
+
+/// The records that a worker has read for this partition, unless the log or the reader has moved since.
+fn loaded_for<'a>(partition: &Partition, entry: &SessionEntry, wait: &'a FetchWait) -> Option<&'a LoadedRecords> {
+    let records = wait.loaded.get(&partition.key)?.as_ref().ok()?;
+    (records.offset == entry.offset && partition.log().still_has(records)).then_some(records)
+}
+
+fn read_action(partition: &Partition, entry: &SessionEntry, wait: &FetchWait, world: &World<'_>) -> Action {
+    let has_failed = matches!(wait.loaded.get(&partition.key), Some(Err(_)));
+    if has_failed || loaded_for(partition, entry, wait).is_some_and(|records| records.plan.len > 0) {
+        return Action::Loaded;
+    }
+    let request = read_request(entry, wait.isolation, entry.bytes_max, false);
+    if partition.is_cold(&request, wait.reader, world.now) { Action::Cold } else { Action::Read }
+}
+
+pub(in crate::replicas) fn read_request(
+    entry: &SessionEntry,
+    isolation: Isolation,
+    bytes_max: u32,
+    whole_first: bool,
+) -> ReadRequest {
+    ReadRequest {
+        offset: entry.offset,
+        bytes_max,
+        whole_first,
+        isolation,
+        leader_epoch: entry.leader_epoch,
+        last_fetched_epoch: entry.last_fetched_epoch,
+    }
+}

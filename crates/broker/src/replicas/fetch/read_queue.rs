@@ -1,0 +1,201 @@
+//! Clients' reads that wait for a disk's four readers. Clients take turns, and one reader stays free for followers and for the node's
+//! own work. A read that has not begun can be canceled.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use replication::{Partition, PartitionKey, ReadRequest};
+use storage::ColdRead;
+
+use crate::client_queues::ClientQueues;
+use crate::limits::ClientKey;
+
+/// The steps that run at once in one directory, and those of one client.
+const RUNNING_MAX: usize = 3;
+const CLIENT_RUNNING_MAX: usize = 2;
+/// A search by timestamp can take long, so fewer of the steps are searches. Each client has at most one.
+const SEARCHES_MAX: usize = 2;
+/// The partitions of a search's step while no other client reads in the directory. Otherwise a step has one.
+const STEP_PARTITIONS_MAX: usize = 16;
+
+/// A read copies parts of its log, so it is made only when its step begins.
+pub(crate) enum ReadQuery {
+    Fetch(ReadRequest),
+    /// See [`storage::Log::cold_search`].
+    Search(Option<i64>),
+    Prepared(Box<ColdRead>),
+}
+
+impl ReadQuery {
+    pub(in crate::replicas) fn into_read(self, partition: &Partition) -> Option<ColdRead> {
+        match self {
+            ReadQuery::Fetch(request) => partition.cold_read(&request),
+            ReadQuery::Search(timestamp) => Some(partition.log().cold_search(timestamp)),
+            ReadQuery::Prepared(read) => Some(*read),
+        }
+    }
+}
+
+pub(in crate::replicas) type ReadQueries = Vec<(PartitionKey, ReadQuery)>;
+
+/// A client's use of one reader.
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub(in crate::replicas) struct Turn {
+    client: ClientKey,
+    is_search: bool,
+}
+
+pub(in crate::replicas) struct ReadStep {
+    pub turn: Turn,
+    pub operation: u64,
+    pub queries: ReadQueries,
+    /// The operation has further steps in this directory.
+    pub has_more: bool,
+}
+
+/// The clients' reads in one directory.
+#[derive(Default)]
+pub(in crate::replicas) struct ReadQueue {
+    /// By operation.
+    waiting: BTreeMap<u64, ReadQueries>,
+    /// The waiting operations, and `canceled` others.
+    reads: ClientQueues<u64>,
+    searches: ClientQueues<u64>,
+    canceled: usize,
+    running: Vec<Turn>,
+}
+
+impl ReadQueue {
+    pub fn add(&mut self, client: ClientKey, operation: u64, queries: ReadQueries) {
+        let is_search = matches!(queries.first(), Some((_, ReadQuery::Search(_))));
+        self.queues(is_search).update(client, |queue| queue.push_back(operation));
+        self.waiting.insert(operation, queries);
+    }
+
+    fn queues(&mut self, is_search: bool) -> &mut ClientQueues<u64> {
+        if is_search { &mut self.searches } else { &mut self.reads }
+    }
+
+    /// The kind of work that has fewer readers goes first, and within it the client that has the fewest.
+    fn next_turn(&self) -> Option<Turn> {
+        let searches = self.running.iter().filter(|turn| turn.is_search).count();
+        let readers_of = |turn: &Turn| self.running.iter().filter(|other| other.client == turn.client).count();
+        let may_begin = |turn: &Turn| {
+            readers_of(turn) < CLIENT_RUNNING_MAX
+                && !(turn.is_search && (searches >= SEARCHES_MAX || self.running.contains(turn)))
+        };
+        let first = |is_search: bool| {
+            let queues = if is_search { &self.searches } else { &self.reads };
+            queues.iter().map(|(client, _)| Turn { client, is_search }).filter(may_begin).min_by_key(readers_of)
+        };
+        let prefers_search = 2 * searches < self.running.len();
+        first(prefers_search).or_else(|| first(!prefers_search))
+    }
+
+    pub fn begin_step(&mut self) -> Option<ReadStep> {
+        while self.running.len() < RUNNING_MAX {
+            let turn = self.next_turn()?;
+            let is_alone = self.running.is_empty() && self.searches.iter().chain(self.reads.iter()).count() == 1;
+            let operation = self.queues(turn.is_search).update(turn.client, VecDeque::pop_front)?;
+            let Some(mut rest) = self.waiting.remove(&operation) else {
+                self.canceled -= 1;
+                continue;
+            };
+            let partitions = match turn.is_search {
+                true if is_alone => STEP_PARTITIONS_MAX,
+                true => 1,
+                false => rest.len(),
+            };
+            let (queries, has_more) = (rest.split_off(rest.len().saturating_sub(partitions)), !rest.is_empty());
+            if has_more {
+                self.add(turn.client, operation, rest);
+            }
+            self.queues(turn.is_search).end_turn(turn.client);
+            self.running.push(turn);
+            return Some(ReadStep { turn, operation, queries, has_more });
+        }
+        None
+    }
+
+    pub fn end_step(&mut self, turn: Turn) {
+        let at = self.running.iter().position(|other| *other == turn).expect("the step was running");
+        self.running.remove(at);
+    }
+
+    /// Drops the operation's steps that have not begun, and returns whether there were any.
+    pub fn cancel(&mut self, operation: u64) -> bool {
+        let was_waiting = self.waiting.remove(&operation).is_some();
+        self.canceled += usize::from(was_waiting);
+        // The queues are searched only once the canceled operations are the majority.
+        if self.canceled > self.waiting.len() {
+            self.reads.retain(|operation| self.waiting.contains_key(operation));
+            self.searches.retain(|operation| self.waiting.contains_key(operation));
+            self.canceled = 0;
+        }
+        was_waiting
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use replication::Isolation;
+
+    use super::*;
+
+    fn client(host: u8) -> ClientKey {
+        ClientKey::of(None, [10, 0, 0, host].into())
+    }
+
+    fn search(partitions: usize) -> ReadQueries {
+        (0..partitions).map(|_| (Default::default(), ReadQuery::Search(None))).collect()
+    }
+
+    fn fetch() -> ReadQueries {
+        let isolation = Isolation::HighWatermark;
+        let request = ReadRequest {
+            offset: 0,
+            bytes_max: 1,
+            whole_first: true,
+            isolation,
+            leader_epoch: 0,
+            last_fetched_epoch: 0,
+        };
+        vec![(Default::default(), ReadQuery::Fetch(request))]
+    }
+
+    #[test]
+    fn searches_take_turns_with_one_partition_each_on_two_readers() {
+        let mut queue = ReadQueue::default();
+        for (operation, host) in (0..).zip([1, 1, 1, 2, 3]) {
+            queue.add(client(host), operation, search(30));
+        }
+        let mut running: VecDeque<ReadStep> = std::iter::from_fn(|| queue.begin_step()).collect();
+        assert_eq!(running.len(), SEARCHES_MAX);
+        let mut steps = BTreeMap::<ClientKey, usize>::new();
+        for _ in 0..30 {
+            let step = running.pop_front().expect("two are running");
+            *steps.entry(step.turn.client).or_default() += step.queries.len();
+            queue.end_step(step.turn);
+            running.extend(queue.begin_step());
+        }
+        assert_eq!(steps.into_values().collect::<Vec<_>>(), [10; 3]);
+    }
+
+    #[test]
+    fn a_busy_client_leaves_a_reader_to_others_and_its_canceled_reads_never_begin() {
+        let mut queue = ReadQueue::default();
+        (0..100).for_each(|operation| queue.add(client(1), operation, fetch()));
+        let running: Vec<ReadStep> = std::iter::from_fn(|| queue.begin_step()).collect();
+        assert_eq!(running.len(), CLIENT_RUNNING_MAX);
+        queue.add(client(2), 100, fetch());
+        queue.add(client(3), 101, search(1));
+        let mut next_after = |ended: Option<Turn>| {
+            ended.into_iter().for_each(|turn| queue.end_step(turn));
+            queue.begin_step().map(|step| step.operation)
+        };
+        assert_eq!([None, None, Some(running[0].turn)].map(&mut next_after), [Some(101), None, Some(100)]);
+        assert_eq!((0..99).filter(|operation| queue.cancel(*operation)).count(), 97);
+        queue.end_step(running[1].turn);
+        assert_eq!(queue.begin_step().map(|step| step.operation), Some(99));
+        assert!(queue.reads.first().is_none() && queue.canceled == 0);
+    }
+}

@@ -1,0 +1,4 @@
+//! The follower's side of replication (rules 12 to 15).
+
+pub(super) mod responses;
+pub(super) mod truncation;

@@ -1,0 +1,441 @@
+//! Follower replication: this broker has one fetch in flight to each leader that it follows (rules 12 to 15).
+
+use chronicle::LOG_START_TAG;
+use protocol::codec::decode_all;
+use protocol::enums::list_offsets_timestamp;
+use protocol::error::ErrorCode;
+use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
+use protocol::wire::{Records, UnknownTags};
+use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
+use storage::quarantine::Reason;
+use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Payload, Truncation};
+
+use crate::links::{Failure, Peer, Purpose};
+use crate::replicas::pacing::Chunk;
+use crate::replicas::throttles::RECHECK_MS;
+use crate::replicas::{Outcome, PeerRequest, Replicas, World};
+
+/// Metadata reaches brokers at different times, so a follower retries soon after a metadata mismatch.
+const METADATA_BACKOFF_MS: i64 = 20;
+/// A leader that refuses connections is down or starting. A metadata update will show which.
+const REFUSED_BACKOFF_MS: i64 = 50;
+/// A follower whose disk is behind drops the fetched records and asks again after this time.
+const CONGESTION_BACKOFF_MS: i64 = 50;
+
+/// This field of a partition in a fetch response has the leader's [`storage::Log::compacted_end`].
+pub(in crate::replicas) const COMPACTED_END_TAG: u32 = chronicle::TAG + 15;
+
+fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
+    let bytes = tags.get(COMPACTED_END_TAG)?;
+    bytes.first_chunk().map(|offset| i64::from_be_bytes(*offset))
+}
+
+/// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`].
+pub(in crate::replicas) const EPOCHS_TAG: u32 = chronicle::TAG + 17;
+/// One response can span all epochs of an old, small log. This many take 1 MiB.
+const TAGGED_EPOCHS_MAX: usize = 1 << 16;
+
+pub(in crate::replicas) fn encode_epochs(epochs: &[EpochEntry]) -> Option<Vec<u8>> {
+    let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.into(), entry.start_offset]);
+    (!epochs.is_empty()).then(|| fields.flat_map(i64::to_be_bytes).collect())
+}
+
+fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
+    let bytes = tags.get(EPOCHS_TAG)?;
+    let entry = |[epoch, start]: &[[u8; 8]; 2]| {
+        let epoch = u32::try_from(i64::from_be_bytes(*epoch)).ok()?.try_into().ok()?;
+        Some(EpochEntry { epoch, start_offset: i64::from_be_bytes(*start) })
+    };
+    bytes.as_chunks().0.as_chunks().0.iter().take(TAGGED_EPOCHS_MAX).map(entry).collect()
+}
+
+fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
+    tags.get(LOG_START_TAG).and_then(|bytes| LeaderStart::from_tag(offset, bytes))
+}
+
+impl Replicas {
+    /// Returns the tagged fields that explain a log start. If delete-records alone explains it, only a tool needs them.
+    pub fn log_start_tags(&self, key: PartitionKey, is_for_tool: bool) -> UnknownTags {
+        let start = self.get(key).map(|partition| partition.log()).and_then(|log| {
+            log.start_as_leader().or(is_for_tool.then(|| LeaderStart::requested(log.log_start_offset())))
+        });
+        start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
+    }
+
+    pub(in crate::replicas) fn drive_fetchers(&mut self, world: &World<'_>) {
+        self.fetch_due(world);
+        self.fetchers.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
+    }
+
+    pub(in crate::replicas) fn fetch_due(&mut self, world: &World<'_>) {
+        let due: Vec<i32> =
+            self.fetchers.iter().filter(|(_, f)| f.next_deadline() <= world.now.mono_ms).map(|(id, _)| *id).collect();
+        for leader in due {
+            self.fetch_from(leader, world);
+        }
+    }
+
+    pub(in crate::replicas) fn leader_peer(&self, leader: i32, world: &World<'_>) -> Option<Peer> {
+        let endpoint = world.image.brokers.get(&leader)?.endpoint(&world.config.inter_broker_listener_name)?;
+        let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
+        Some(Peer { purpose: Purpose::Replication, listener, host, port: endpoint.port })
+    }
+
+    fn fetch_from(&mut self, leader: i32, world: &World<'_>) {
+        let peer = self.leader_peer(leader, world);
+        let broker_epoch = world.broker_epoch();
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        let Some(peer) = peer else {
+            return fetcher.on_failure(world.now.mono_ms + REFUSED_BACKOFF_MS);
+        };
+        let limits = Limits {
+            min_bytes: world.config.replica_fetch_min_bytes,
+            max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
+            partition_max_bytes: world.config.replica_fetch_max_bytes,
+            response_max_bytes: world.config.replica_fetch_response_max_bytes,
+        };
+        let replicas = &self.all;
+        if self.throttles.follower_is_exceeded(world.now) {
+            let waits = |key: PartitionKey| replicas.get(&key).is_some_and(|replica| replica.throttled.waits);
+            fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
+        }
+        if self.pacer.holds(leader, world.now.mono_ms) {
+            fetcher.extend_backoff(&|key| self.pacer.is_paused(key), world.now, world.now.mono_ms + RECHECK_MS);
+        }
+        let is_unwritten = |key| replicas.get(&key).is_some_and(|r| r.partition.log().has_unwritten_records());
+        if fetcher.waits_for_writes(&is_unwritten, world.now) {
+            return;
+        }
+        let mut position = |key: PartitionKey| {
+            let partition = &replicas.get(&key)?.partition;
+            if partition.log().ackable_end() < partition.log().end_offset() {
+                return None;
+            }
+            let (offset, log_start, last_epoch) = partition.fetch_position();
+            Some(FetchPosition { offset, log_start, last_epoch, leader_epoch: partition.leader_epoch() })
+        };
+        if let Some(request) = fetcher.wake_up_request(broker_epoch) {
+            self.outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request }));
+        } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
+            self.outcomes.push(Outcome::Send(PeerRequest::Fetch { leader, peer, request }));
+        }
+    }
+
+    pub fn on_fetch_failure(&mut self, leader: i32, failure: Failure, world: &World<'_>) {
+        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
+        let wait_ms = match failure {
+            Failure::Refused | Failure::Disconnected => REFUSED_BACKOFF_MS,
+            Failure::TimedOut | Failure::UnsupportedVersion => world.config.replica_fetch_backoff_ms,
+        };
+        tracing::debug!(leader, ?failure, "fetch failed");
+        fetcher.on_failure(world.now.mono_ms + wait_ms);
+    }
+
+    pub fn on_fetch_answer(&mut self, leader: i32, version: i16, body: Payload<'_>, world: &World<'_>) {
+        let Some(mut fetcher) = self.fetchers.remove(&leader) else { return };
+        let response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
+            Ok(response) => response,
+            Err(error) => {
+                tracing::warn!(leader, %error, "a fetch response cannot be read");
+                fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
+                self.fetchers.insert(leader, fetcher);
+                return;
+            }
+        };
+        let (mut queries, mut is_denied) = (Vec::new(), false);
+        let outcome = fetcher.on_response(&response, &mut |part| {
+            is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
+            let bytes = part.data.records.as_ref().map_or(0, Records::len);
+            self.outcomes.push(Outcome::BytesReplicated { topic: part.key.0, bytes });
+            self.on_fetched(part, body, &mut queries, world)
+        });
+        if let Err(code) = outcome {
+            tracing::debug!(leader, error = code.name(), "the fetch session is reset");
+            let is_session = matches!(
+                code,
+                ErrorCode::FetchSessionIdNotFound
+                    | ErrorCode::InvalidFetchSessionEpoch
+                    | ErrorCode::FetchSessionTopicIdError
+            );
+            if !is_session {
+                fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
+            }
+        }
+        self.fetchers.insert(leader, fetcher);
+        for (key, truncation) in std::mem::take(&mut self.diverged) {
+            self.truncate(key, truncation, world);
+        }
+        if is_denied {
+            let peer = self.leader_peer(leader, world);
+            self.outcomes.extend(peer.map(Outcome::FetchDenied));
+        }
+        for (key, asks_latest) in queries {
+            self.ask_offset(leader, key, asks_latest, world);
+        }
+    }
+
+    /// `queries` gets the arguments for [`Replicas::ask_offset`].
+    fn on_fetched(
+        &mut self,
+        part: FetchResult<'_>,
+        body: Payload<'_>,
+        queries: &mut Vec<(PartitionKey, bool)>,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        let FetchResult { key, position: asked, data } = part;
+        let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
+        let backoff_ms = world.config.replica_fetch_backoff_ms;
+        if !data.unknown_tags.is_empty() {
+            self.follow_pause(key.0, &data.unknown_tags, world);
+        }
+        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
+        let is_congested = replica.is_congested();
+        let partition = &mut replica.partition;
+        if asked.leader_epoch != partition.leader_epoch() || asked.offset != partition.log().end_offset() {
+            // The role changed while the request was in flight, so the response is stale.
+            return FetcherOutcome::Moved;
+        }
+        match ErrorCode::from_i16(data.error_code) {
+            ErrorCode::None => {}
+            ErrorCode::OffsetOutOfRange => {
+                queries.push((key, true));
+                return later(world.config.request_timeout_ms);
+            }
+            error => return later(backoff_after(error, &partition.topic, key.1, backoff_ms)),
+        }
+        if data.diverging_epoch.epoch >= 0 && data.diverging_epoch.end_offset >= 0 {
+            let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
+            return self.on_divergence(key, asked, ends, world);
+        }
+        let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
+        if is_congested && !records.is_empty() {
+            return later(CONGESTION_BACKOFF_MS);
+        }
+        if !self.space.has_space(replica.dir, records.len()) {
+            self.notice_full(&"there is no free space for the leader's records", world);
+            return later(backoff_ms);
+        }
+        let lacks_start = partition.log_mut().lower_start_if_empty(data.log_start_offset);
+        let start = tagged_start(data.log_start_offset, &data.unknown_tags);
+        start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
+        partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
+        let fed = partition.append_as_follower(
+            asked.offset,
+            records,
+            data.high_watermark,
+            start.unwrap_or(LeaderStart::requested(data.log_start_offset)),
+            asked.leader_epoch,
+            world.now,
+        );
+        let epochs = tagged_epochs(&data.unknown_tags);
+        self.failures.extend(epochs.and_then(|all| partition.log_mut().adopt_epoch_starts(asked.offset, &all).err()));
+        if partition.log().lacks_epoch_at(data.log_start_offset) {
+            queries.push((key, false));
+        }
+        if lacks_start {
+            self.check_damage(key, world);
+        }
+        let fed = match fed {
+            Ok(fed) => fed,
+            Err(error) => return self.on_append_error(key, asked.offset, error, world),
+        };
+        if fed.log_start_moved {
+            self.on_log_start_moved(key, world.now);
+        }
+        let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
+        self.on_appended(key, chunk, &fed, world)
+    }
+
+    fn on_append_error(
+        &mut self,
+        key: PartitionKey,
+        offset: i64,
+        error: AppendError,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        match error {
+            AppendError::Storage(error) => return self.fail_fetch(error, world),
+            // The log's last batch is suspect, and ends in the middle of one of the leader's.
+            AppendError::Unexpected { expected, got } if got < expected && self.ends_in_hole(key, expected) => {
+                self.diverged.push((key, Truncation::To(got, Reason::Damaged)));
+            }
+            error => {
+                let topic = self.get(key).map(|partition| &*partition.topic);
+                tracing::error!(topic, partition = key.1, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
+            }
+        }
+        FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
+    }
+
+    fn ends_in_hole(&self, key: PartitionKey, end: i64) -> bool {
+        let log = self.get(key).map(|partition| partition.log()).filter(|log| log.end_offset() == end);
+        log.and_then(|log| log.damage()).is_some_and(|damage| damage.overlaps(&(end - 1..end)))
+    }
+
+    /// Decides when a partition whose fetched records were appended is fetched again.
+    fn on_appended(
+        &mut self,
+        key: PartitionKey,
+        chunk: Chunk,
+        fed: &FollowerAppend,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
+        let partition = &replica.partition;
+        if fed.appended || fed.high_watermark_moved {
+            self.touched.push(key);
+        }
+        let throttle_ms = if replica.throttled.following { self.throttles.received(chunk.bytes, world.now) } else { 0 };
+        replica.behind = chunk.end.saturating_sub(partition.log().end_offset()).max(0);
+        replica.throttled.waits = throttle_ms > 0 && replica.behind > 0;
+        let wait_ms = self.pacer.on_received(partition, chunk, world).max(throttle_ms);
+        if wait_ms > 0 && replica.behind > 0 {
+            return FetcherOutcome::Backoff { until_ms: world.now.mono_ms + wait_ms };
+        }
+        let (needs_flush, has_caught_up) = (partition.log().needs_flush(), replica.behind == 0);
+        // The high watermark of a restarted leader can be far behind its log end, and a full response leaves out its records.
+        let has_all = has_caught_up && chunk.end >= chunk.offset;
+        if has_all && replica.partition.log_mut().on_caught_up(world.now) {
+            self.check_damage(key, world);
+        }
+        if needs_flush {
+            // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
+            return FetcherOutcome::Backoff { until_ms: i64::MAX };
+        }
+        if has_caught_up {
+            self.report_found(key);
+        }
+        // The leader learns of a new log start from our next fetch.
+        if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }
+    }
+
+    fn on_divergence(
+        &mut self,
+        key: PartitionKey,
+        asked: FetchPosition,
+        ends: EpochEnd,
+        world: &World<'_>,
+    ) -> FetcherOutcome {
+        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
+        let partition = &mut replica.partition;
+        match partition.log_mut().adopt_epoch_if_empty(ends) {
+            Ok(true) => return FetcherOutcome::Moved,
+            Ok(false) => {}
+            Err(error) => return self.fail_fetch(error, world),
+        }
+        tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
+        let to = partition.divergence_point(ends);
+        // The truncation ends the backoff. It begins once the fetcher is back in its map.
+        let truncation = Truncation::To(to, partition.divergence_reason(to));
+        self.diverged.push((key, truncation));
+        FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
+    }
+
+    /// Defers the failure until the fetcher is back in its map.
+    fn fail_fetch(&mut self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
+        self.failures.push(error);
+        FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
+    }
+
+    // Rule 15: the local log end is outside the leader's log.
+
+    pub(in crate::replicas) fn ask_offset(
+        &mut self,
+        leader: i32,
+        key: PartitionKey,
+        asks_latest: bool,
+        world: &World<'_>,
+    ) {
+        let Some(peer) = self.leader_peer(leader, world) else { return self.on_offsets_failure(key) };
+        let Some(partition) = self.get(key) else { return };
+        let asked = ListOffsetsPartition {
+            partition_index: key.1,
+            current_leader_epoch: partition.leader_epoch(),
+            timestamp: if asks_latest { list_offsets_timestamp::LATEST } else { list_offsets_timestamp::EARLIEST },
+            ..Default::default()
+        };
+        let topic =
+            ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
+        let request =
+            ListOffsetsRequest { replica_id: world.config.node_id, topics: vec![topic], ..Default::default() };
+        self.outcomes.push(Outcome::Send(PeerRequest::ListOffsets { leader, key, asks_latest, peer, request }));
+    }
+
+    pub fn on_offsets_answer(
+        &mut self,
+        leader: i32,
+        key: PartitionKey,
+        asks_latest: bool,
+        version: i16,
+        body: &[u8],
+        world: &World<'_>,
+    ) {
+        let response: Option<ListOffsetsResponse<'_>> = decode_all(body, version).ok();
+        let part = response.as_ref().and_then(|r| r.topics.first()).and_then(|t| t.partitions.first());
+        let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.1 && p.offset >= 0) else {
+            return self.on_offsets_failure(key);
+        };
+        let Some(replica) = self.all.get_mut(&key).filter(|r| r.partition.followed_leader() == Some(leader)) else {
+            return;
+        };
+        let end = replica.partition.log().end_offset();
+        if asks_latest && part.offset < end {
+            // An unclean election chose a leader with a shorter log.
+            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
+            let reason = replica.partition.divergence_reason(part.offset);
+            self.truncate(key, Truncation::To(part.offset, reason), world);
+        } else if asks_latest {
+            self.ask_offset(leader, key, false, world);
+        } else if part.offset > end {
+            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
+            let start = tagged_start(part.offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(part.offset));
+            self.truncate(key, Truncation::StartOver(start), world);
+        } else {
+            let first = EpochEntry { epoch: part.leader_epoch, start_offset: part.offset };
+            self.failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
+            self.resume_fetching(leader, key);
+        }
+    }
+
+    pub(in crate::replicas) fn resume_fetching(&mut self, leader: i32, key: PartitionKey) {
+        self.touched.push(key);
+        let may_fetch = self.may_fetch(key);
+        if let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|_| may_fetch) {
+            fetcher.add(key);
+        }
+    }
+
+    /// Resumes fetching a partition that was paused for the ListOffsets request.
+    pub fn on_offsets_failure(&mut self, key: PartitionKey) {
+        if let Some(leader) = self.get(key).and_then(|p| p.followed_leader()) {
+            self.resume_fetching(leader, key);
+        }
+    }
+}
+
+/// Returns whether the error means that the leader and this broker have different metadata. The next update resolves
+/// that.
+fn is_metadata_mismatch(error: ErrorCode) -> bool {
+    matches!(
+        error,
+        ErrorCode::NotLeaderOrFollower
+            | ErrorCode::FencedLeaderEpoch
+            | ErrorCode::UnknownLeaderEpoch
+            | ErrorCode::UnknownTopicOrPartition
+            | ErrorCode::UnknownTopicId
+            | ErrorCode::InconsistentTopicId
+    )
+}
+
+/// Returns how long a follower waits after its leader has rejected a fetch, and logs an unexpected error.
+fn backoff_after(error: ErrorCode, topic: &str, partition: i32, backoff_ms: i64) -> i64 {
+    if is_metadata_mismatch(error) {
+        return METADATA_BACKOFF_MS;
+    }
+    // The leader returns an authorization failure for every partition, and the fetcher reports it once.
+    if error != ErrorCode::TopicAuthorizationFailed {
+        tracing::warn!(topic = %topic, partition, error = error.name(), "the leader rejected the fetch");
+    }
+    backoff_ms
+}

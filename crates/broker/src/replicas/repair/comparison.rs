@@ -1,0 +1,505 @@
+//! Compares this broker's replicas with the other in-sync ones (docs/repair.md). The scrub does that for the partitions that
+//! this broker leads, and any replica does it after a repair. One comparison runs at a time and reads one digest at a time.
+//!
+//! DIFFERS: Kafka never compares the records of replicas whose leader epochs agree. Zwirn exchanges digests in the
+//! background and reports a difference.
+
+use std::collections::{BTreeMap, VecDeque};
+use std::ops::Range;
+
+use chronicle::EventKind;
+use metadata::config::NodeConfig;
+use protocol::codec::decode_all;
+use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
+use protocol::wire::UnknownTags;
+use replication::{Partition, PartitionKey};
+use storage::compare::{Comparison, ComparisonPlan, Digest, DigestRead, DigestRefusal, DigestRequest, Report};
+use storage::scrub::FILE_COST_BYTES;
+
+use crate::effect::{Job, Output};
+use crate::gateway::ReplyTo;
+use crate::replicas::upkeep::scrub::{pass_interval_ms, step_interval_ms};
+use crate::replicas::{Outcome, PeerRequest, Replicas, Task, World};
+
+/// This many keys take about 40 MB.
+const KEYS_MAX: usize = 1 << 20;
+/// A replica that is not ready for a digest is asked again this often, with this pause.
+const RETRIES_MAX: u32 = 6;
+const RETRY_MS: i64 = 500;
+/// The comparison after a repair reads this many times as fast as the scrub.
+const REPAIR_SPEEDUP: u64 = 16;
+/// It is given up after this many attempts, which take about ten minutes.
+const REPAIR_ATTEMPTS_MAX: u32 = 25;
+const REPAIR_BACKOFF_MAX_MS: i64 = 30_000;
+/// Replicas that differ are compared again after this many of the scrub's intervals.
+const RECHECK_INTERVALS: i64 = 4;
+/// The log line names this many differences.
+const NAMED_DIFFERENCES_MAX: usize = 3;
+
+/// Invariant: `run` stays while it waits for a worker or a peer, so each result belongs to it.
+#[derive(Default)]
+pub(in crate::replicas) struct Comparisons {
+    run: Option<Run>,
+    last_step: Step,
+    /// The led partitions that the current round has not compared yet.
+    queue: VecDeque<PartitionKey>,
+    round_begun_ms: Option<i64>,
+    /// The size of all in-sync replicas of the led partitions.
+    total_bytes: u64,
+    history: BTreeMap<PartitionKey, LastComparison>,
+    repairs: BTreeMap<PartitionKey, RepairCheck>,
+    divergences: BTreeMap<PartitionKey, Divergence>,
+    completed: u64,
+}
+
+struct Run {
+    key: PartitionKey,
+    leader_epoch: i32,
+    is_compacted: bool,
+    is_after_repair: bool,
+    brokers: Vec<i32>,
+    membership: Membership,
+    end_offset: i64,
+    /// A worker has it while it is `None`.
+    comparison: Option<Box<Comparison>>,
+    is_waiting: bool,
+    is_cancelled: bool,
+    retries: u32,
+    /// The brokers that have dropped out.
+    refusals: Vec<(i32, DigestRefusal)>,
+}
+
+/// The read of one digest.
+#[derive(Clone, Copy, Default)]
+struct Step {
+    begun_ms: i64,
+    took_ms: i64,
+    cost_bytes: u64,
+}
+
+/// The partition epoch and the sum of the in-sync brokers' epochs. It changes when a replica restarts or rejoins the ISR,
+/// which is when its files may have been replaced.
+type Membership = (i32, i64);
+
+struct LastComparison {
+    membership: Membership,
+    end_offset: i64,
+    at_ms: i64,
+    /// It grows while the membership stays the same.
+    pause_ms: i64,
+}
+
+struct RepairCheck {
+    offsets: Range<i64>,
+    due_ms: i64,
+    attempts: u32,
+}
+
+/// A difference that the operator has been told about.
+struct Divergence {
+    brokers: Vec<i32>,
+    end_offset: i64,
+}
+
+pub(crate) enum ComparisonTask {
+    OwnDigest,
+    Merge,
+    /// Another broker waits for this digest.
+    PeerDigest(PartitionKey, ReplyTo),
+}
+
+impl Comparisons {
+    pub fn divergent_partitions(&self) -> usize {
+        self.divergences.len()
+    }
+
+    pub fn completed(&self) -> u64 {
+        self.completed
+    }
+
+    /// The first comparison after a repair interrupts the scrub's. One that rechecks a known difference waits for its end.
+    fn next_repair(&self) -> Option<(PartitionKey, i64)> {
+        let may_interrupt =
+            |key, run: &Run| !run.is_after_repair && !run.is_waiting && !self.divergences.contains_key(key);
+        let may_begin = |(key, _): &(_, _)| self.run.as_ref().is_none_or(|run| may_interrupt(*key, run));
+        self.repairs.iter().filter(may_begin).map(|(key, check)| (*key, check.due_ms)).min_by_key(|(_, due_ms)| *due_ms)
+    }
+
+    /// It is computed from the settings, which may change meanwhile.
+    fn next_step_ms(&self, config: &NodeConfig) -> i64 {
+        let Step { begun_ms, took_ms, cost_bytes } = self.last_step;
+        let after =
+            |cost_bytes| begun_ms.saturating_add(step_interval_ms(cost_bytes, took_ms, self.total_bytes, config));
+        match &self.run {
+            Some(run) if run.is_waiting => i64::MAX,
+            Some(run) if run.retries > 0 => begun_ms + took_ms + RETRY_MS,
+            Some(run) if run.is_after_repair => after(cost_bytes / REPAIR_SPEEDUP),
+            Some(_) => after(cost_bytes),
+            None if !config.zwirn_scrub_enable => i64::MAX,
+            None if !self.queue.is_empty() => 0,
+            None => self.round_begun_ms.unwrap_or(0).saturating_add(pass_interval_ms(config)),
+        }
+    }
+
+    /// Replicas rarely diverge while their brokers run, so the pause doubles with each comparison, and grows eightfold for
+    /// a log without new records. It ends within the scrub's period.
+    fn is_due(&self, key: PartitionKey, partition: &Partition, world: &World<'_>) -> bool {
+        let Some(last) = self.history.get(&key).filter(|last| last.membership == membership(key, world)) else {
+            return true;
+        };
+        let pause_ms = match partition.last_stable_offset() == last.end_offset {
+            _ if self.divergences.contains_key(&key) => {
+                pass_interval_ms(world.config).saturating_mul(RECHECK_INTERVALS)
+            }
+            true => last.pause_ms.saturating_mul(4),
+            false => last.pause_ms,
+        };
+        world.now.mono_ms - last.at_ms >= pause_ms.min(world.config.zwirn_scrub_period_ms / 2)
+    }
+
+    fn record(&mut self, run: &Run, world: &World<'_>) {
+        let (at_ms, membership) = (world.now.mono_ms, run.membership);
+        let last = self.history.get(&run.key).filter(|last| last.membership == membership);
+        let pause_ms = last.map_or(0, |last| 2 * (at_ms - last.at_ms)).max(pass_interval_ms(world.config));
+        self.history.insert(run.key, LastComparison { membership, end_offset: run.end_offset, at_ms, pause_ms });
+    }
+}
+
+fn membership(key: PartitionKey, world: &World<'_>) -> Membership {
+    let Some(state) = world.image.partition(key.0, key.1) else { return (-1, -1) };
+    let brokers = state.isr.iter().filter_map(|id| world.image.brokers.get(id));
+    (state.partition_epoch, brokers.fold(0, |sum, broker| broker.epoch.wrapping_add(sum)))
+}
+
+fn has_something_to_compare(partition: &Partition) -> bool {
+    partition.state().isr.len() > 1 && partition.log().log_start_offset() < partition.last_stable_offset()
+}
+
+impl Replicas {
+    /// Compares offsets that a repair has rewritten with the other in-sync replicas, as soon as this one is in sync. It then
+    /// logs that the replica is repaired, reports the difference, or says that no replica could be compared. A compacted
+    /// log is compared as a whole.
+    pub(in crate::replicas) fn compare_after_repair(
+        &mut self,
+        key: PartitionKey,
+        offsets: Range<i64>,
+        world: &World<'_>,
+    ) {
+        let Some(log) = self.get(key).map(Partition::log) else { return };
+        let mut offsets = offsets.start.max(0)..offsets.end.min(log.end_offset());
+        let state = &mut self.scrub.comparisons;
+        if let Some(earlier) = state.repairs.get(&key) {
+            offsets = offsets.start.min(earlier.offsets.start)..offsets.end.max(earlier.offsets.end);
+        }
+        state.repairs.insert(key, RepairCheck { offsets, due_ms: world.now.mono_ms, attempts: 0 });
+        state.run.iter_mut().filter(|run| run.key == key).for_each(|run| run.is_cancelled = true);
+        self.scrub.wake();
+    }
+
+    /// Returns the time at which there is work again.
+    pub(in crate::replicas) fn drive_comparisons(&mut self, world: &World<'_>) -> i64 {
+        let now_ms = world.now.mono_ms;
+        self.scrub.comparisons.round_begun_ms.get_or_insert(now_ms);
+        self.forget_divergences(world);
+        loop {
+            self.drop_outdated_run(world);
+            let state = &self.scrub.comparisons;
+            let step_ms = state.next_step_ms(world.config);
+            let repair = state.next_repair();
+            match repair {
+                Some((key, due_ms)) if due_ms <= now_ms => self.begin_repair_check(key, world),
+                _ if step_ms > now_ms => return repair.map_or(step_ms, |(_, due_ms)| due_ms.min(step_ms)),
+                _ if state.run.is_some() => self.request_digest(world),
+                _ => match self.scrub.comparisons.queue.pop_front() {
+                    Some(key) => self.begin_background_comparison(key, world),
+                    None => self.begin_comparison_round(world),
+                },
+            }
+        }
+    }
+
+    /// The gauge counts a partition only while this broker keeps comparing it and the offsets are in its log.
+    fn forget_divergences(&mut self, world: &World<'_>) {
+        let Comparisons { divergences, repairs, .. } = &mut self.scrub.comparisons;
+        divergences.retain(|key, divergence| {
+            let Some(partition) = self.all.get(key).map(|replica| &replica.partition) else { return false };
+            let is_compared = repairs.contains_key(key) || (partition.is_leader() && world.config.zwirn_scrub_enable);
+            let has_peer = |id: &i32| *id != world.config.node_id && partition.state().replicas.contains(id);
+            is_compared
+                && divergence.end_offset > partition.log().log_start_offset()
+                && divergence.brokers.iter().any(has_peer)
+        });
+    }
+
+    fn drop_outdated_run(&mut self, world: &World<'_>) {
+        let is_outdated = self.scrub.comparisons.run.as_ref().is_some_and(|run| {
+            let is_same =
+                |p: &Partition| (p.leader_epoch(), p.log().config().compact) == (run.leader_epoch, run.is_compacted);
+            let is_wanted = !run.is_cancelled && (run.is_after_repair || world.config.zwirn_scrub_enable);
+            !(run.is_waiting || (is_wanted && self.get(run.key).is_some_and(is_same)))
+        });
+        if is_outdated {
+            self.scrub.comparisons.run = None;
+        }
+    }
+
+    fn begin_comparison_round(&mut self, world: &World<'_>) {
+        let (mut queue, mut total_bytes) = (VecDeque::new(), 0);
+        for (key, partition) in self.leaders().filter(|(_, partition)| has_something_to_compare(partition)) {
+            total_bytes += (partition.log().size_bytes() + FILE_COST_BYTES) * partition.state().isr.len() as u64;
+            queue.extend(self.scrub.comparisons.is_due(key, partition, world).then_some(key));
+        }
+        // A broker that restarts often must not always begin with the same partitions.
+        queue.rotate_left((world.now.wall_ms as u64 % queue.len().max(1) as u64) as usize);
+        let state = &mut self.scrub.comparisons;
+        state.history.retain(|key, _| self.all.get(key).is_some_and(|replica| replica.partition.is_leader()));
+        (state.queue, state.total_bytes, state.round_begun_ms) = (queue, total_bytes, Some(world.now.mono_ms));
+    }
+
+    fn begin_background_comparison(&mut self, key: PartitionKey, world: &World<'_>) {
+        let is_ready = |p: &&Partition| p.is_leader() && has_something_to_compare(p) && !p.log().knows_of_damage();
+        if let Some(partition) = self.get(key).filter(is_ready) {
+            let offsets = partition.log().log_start_offset()..partition.last_stable_offset();
+            self.scrub.comparisons.run = Some(new_run(key, partition, offsets, world));
+        }
+    }
+
+    fn begin_repair_check(&mut self, key: PartitionKey, world: &World<'_>) {
+        let state = &mut self.scrub.comparisons;
+        let Some(check) = state.repairs.get_mut(&key) else { return };
+        check.due_ms = world.now.mono_ms + RETRY_MS;
+        let Some(partition) = self.all.get(&key).map(|replica| &replica.partition) else {
+            return state.repairs.retain(|other, _| *other != key || self.truncating.contains_key(&key));
+        };
+        let (isr, stable) = (&partition.state().isr, partition.last_stable_offset());
+        let end = check.offsets.end.min(partition.log().end_offset());
+        if partition.state().replicas.len() == 1 {
+            self.give_up_repair_check(key, "the partition has no other replica");
+        } else if !isr.contains(&world.config.node_id) {
+            // The replica is catching up, which takes as long as it needs.
+        } else if isr.len() == 1 {
+            self.retry_repair_check(key, "no other replica is in sync", world);
+        } else if partition.high_watermark() < end {
+            self.retry_repair_check(key, "the offsets are not committed", world);
+        } else if stable < end {
+            self.retry_repair_check(key, "a transaction is still open among the offsets", world);
+        } else {
+            let run = new_run(key, partition, check.offsets.start..end, world);
+            let interrupted = state.run.replace(Run { is_after_repair: true, ..run });
+            state.queue.extend(interrupted.map(|run| run.key));
+        }
+    }
+
+    fn retry_repair_check(&mut self, key: PartitionKey, reason: &str, world: &World<'_>) {
+        let Some(check) = self.scrub.comparisons.repairs.get_mut(&key) else { return };
+        check.due_ms = world.now.mono_ms + (RETRY_MS << check.attempts).min(REPAIR_BACKOFF_MAX_MS);
+        check.attempts += 1;
+        if check.attempts >= REPAIR_ATTEMPTS_MAX {
+            self.give_up_repair_check(key, reason);
+        }
+    }
+
+    fn give_up_repair_check(&mut self, key: PartitionKey, reason: &str) {
+        self.scrub.comparisons.repairs.remove(&key);
+        let Some(partition) = self.get(key) else { return };
+        tracing::warn!(
+            topic = %partition.topic,
+            partition = key.1,
+            reason,
+            "the repair has ended, but no other replica could be compared with this one; run zwirn verify before you purge the quarantine"
+        );
+    }
+
+    fn request_digest(&mut self, world: &World<'_>) {
+        let state = &mut self.scrub.comparisons;
+        let Some(run) = &mut state.run else { return };
+        let Some((broker, query)) = run.comparison.as_ref().and_then(|comparison| comparison.next_query()) else {
+            return self.end_comparison(world);
+        };
+        run.is_waiting = true;
+        state.last_step = Step { begun_ms: world.now.mono_ms, took_ms: 0, cost_bytes: 0 };
+        let (topic_id, partition) = run.key;
+        let (leader_epoch, is_after_repair) = (run.leader_epoch, run.is_after_repair);
+        let request = DigestRequest { topic_id, partition, leader_epoch, is_after_repair, query };
+        if broker != world.config.node_id {
+            let unknown_tags = UnknownTags::one(chronicle::DIGEST_TAG, &request.encode());
+            let request = DescribeClusterRequest { unknown_tags, ..Default::default() };
+            self.outcomes.push(Outcome::Send(PeerRequest::Digest { broker, request }));
+        } else if let Err(refusal) = self.read_digest(&request, ComparisonTask::OwnDigest, world) {
+            self.on_digest(Err(refusal), world);
+        }
+    }
+
+    /// Has a worker read a digest for another broker. [`Outcome::Digest`] brings the result.
+    pub fn serve_digest(
+        &mut self,
+        request: &DigestRequest,
+        reply: ReplyTo,
+        world: &World<'_>,
+    ) -> Result<(), DigestRefusal> {
+        if !world.config.zwirn_scrub_enable && !request.is_after_repair {
+            return Err(DigestRefusal::Unsupported);
+        }
+        self.read_digest(request, ComparisonTask::PeerDigest((request.topic_id, request.partition), reply), world)
+    }
+
+    fn read_digest(
+        &mut self,
+        request: &DigestRequest,
+        task: ComparisonTask,
+        world: &World<'_>,
+    ) -> Result<(), DigestRefusal> {
+        let is_in_sync = |partition: &&Partition| {
+            partition.leader_epoch() == request.leader_epoch && partition.state().isr.contains(&world.config.node_id)
+        };
+        let partition = self.get((request.topic_id, request.partition)).filter(|_| self.is_published);
+        let partition = partition.filter(is_in_sync).ok_or(DigestRefusal::NotReady)?;
+        let read = partition.log().plan_digest(request.query, partition.high_watermark())?;
+        self.outcomes.push(Outcome::Run(Task::Compare(task), Job::Digest(Box::new(read))));
+        Ok(())
+    }
+
+    fn finish_digest(&self, key: PartitionKey, read: DigestRead) -> Result<Digest, DigestRefusal> {
+        self.get(key).ok_or(DigestRefusal::NotReady)?.log().finish_digest(read)
+    }
+
+    pub(in crate::replicas) fn on_comparison_work(&mut self, task: ComparisonTask, output: Output, world: &World<'_>) {
+        match (task, output, &mut self.scrub.comparisons.run) {
+            (ComparisonTask::PeerDigest(key, reply), Output::Digest(read), _) => {
+                self.outcomes.push(Outcome::Digest(reply, Box::new(self.finish_digest(key, *read))));
+            }
+            (ComparisonTask::OwnDigest, Output::Digest(read), Some(run)) => {
+                let key = run.key;
+                self.on_digest(self.finish_digest(key, *read), world);
+            }
+            (ComparisonTask::Merge, Output::Merge(comparison), Some(run)) => {
+                (run.comparison, run.is_waiting) = (Some(comparison), false);
+                self.scrub.wake();
+            }
+            _ => unreachable!("a run stays until its work is done"),
+        }
+    }
+
+    /// `answer` is the version and body of the response, or `None` if the request failed.
+    pub fn on_peer_digest(&mut self, answer: Option<(i16, &[u8])>, world: &World<'_>) {
+        let result = answer.ok_or(DigestRefusal::NotReady).and_then(|(version, body)| {
+            let response: DescribeClusterResponse<'_> =
+                decode_all(body, version).map_err(|_| DigestRefusal::Unsupported)?;
+            Digest::decode_response(response.unknown_tags.get(chronicle::DIGEST_TAG).ok_or(DigestRefusal::Unsupported)?)
+        });
+        self.on_digest(result, world);
+    }
+
+    fn on_digest(&mut self, result: Result<Digest, DigestRefusal>, world: &World<'_>) {
+        self.scrub.wake();
+        let Comparisons { run: Some(run), last_step, .. } = &mut self.scrub.comparisons else { return };
+        let Some((broker, query)) = run.comparison.as_ref().and_then(|comparison| comparison.next_query()) else {
+            return;
+        };
+        last_step.took_ms = world.now.mono_ms - last_step.begun_ms;
+        last_step.cost_bytes = FILE_COST_BYTES + result.as_ref().map_or(0, Digest::bytes);
+        if result == Err(DigestRefusal::NotReady) && run.retries < RETRIES_MAX {
+            (run.retries, run.is_waiting) = (run.retries + 1, false);
+            return;
+        }
+        let Some(mut comparison) = run.comparison.take() else { return };
+        run.retries = 0;
+        match result.and_then(|digest| digest.answers(&query).then_some(digest).ok_or(DigestRefusal::Unsupported)) {
+            Ok(digest) => comparison.on_digest(digest),
+            Err(refusal) => {
+                run.refusals.push((broker, refusal));
+                comparison.on_unreadable(None, "");
+            }
+        }
+        self.outcomes.push(Outcome::Run(Task::Compare(ComparisonTask::Merge), Job::Merge(comparison)));
+    }
+
+    fn end_comparison(&mut self, world: &World<'_>) {
+        let state = &mut self.scrub.comparisons;
+        let Some(mut run) = state.run.take() else { return };
+        let Some(mut report) = run.comparison.take().map(|comparison| comparison.into_report()) else { return };
+        // A broker's digests say whether its log has a cleaner offset.
+        report.rule_out_compaction();
+        // A replica that has dropped out may have learned of its damage meanwhile.
+        let was_read = |id: &i32| run.brokers.contains(id) && run.refusals.iter().all(|(other, _)| other != id);
+        report.differences.retain(|d| d.brokers.iter().any(was_read) && d.others.iter().any(was_read));
+        let is_complete = was_read(&world.config.node_id) && run.brokers.len() > run.refusals.len() + 1;
+        state.completed += u64::from(is_complete);
+        if !run.is_after_repair {
+            state.record(&run, world);
+        }
+        if !report.differences.is_empty() {
+            return self.report_difference(&run, &report, world);
+        }
+        let Some(partition) = self.all.get(&run.key).map(|replica| &replica.partition) else { return };
+        let (topic, replicas) = (&partition.topic, &partition.state().replicas);
+        // The comparison after a repair may cover only a part of the log, and the leader's next one covers all of it.
+        let is_decisive = is_complete && !(run.is_after_repair && partition.is_leader());
+        let was_compared = |known: &Divergence| known.brokers.iter().filter(|id| replicas.contains(id)).all(was_read);
+        if is_decisive && state.divergences.get(&run.key).is_some_and(was_compared) {
+            state.divergences.remove(&run.key);
+            tracing::info!(%topic, partition = run.key.1, "the replicas have the same committed records again");
+        }
+        let unsupported = run.refusals.iter().filter(|(_, refusal)| *refusal == DigestRefusal::Unsupported).count();
+        if !run.is_after_repair {
+            return;
+        }
+        if is_complete {
+            state.repairs.remove(&run.key);
+            tracing::info!(%topic, partition = run.key.1, "the replica is repaired");
+        } else if unsupported + 1 == run.brokers.len() {
+            self.give_up_repair_check(run.key, "the other in-sync replicas run Apache Kafka or give no digests");
+        } else {
+            self.retry_repair_check(run.key, "the replicas are damaged or do not answer", world);
+        }
+    }
+
+    fn report_difference(&mut self, run: &Run, report: &Report, world: &World<'_>) {
+        let (state, all) = (&mut self.scrub.comparisons, &report.differences);
+        if let Some(check) = state.repairs.get_mut(&run.key).filter(|_| run.is_after_repair) {
+            check.due_ms = world.now.mono_ms + pass_interval_ms(world.config).saturating_mul(RECHECK_INTERVALS);
+        }
+        let is_involved = |id: &i32| all.iter().any(|d| d.brokers.contains(id) || d.others.contains(id));
+        let brokers = run.brokers.iter().copied().filter(is_involved).collect();
+        let first_offset = all.first().map_or(0, |difference| difference.offsets.start);
+        let end_offset = all.iter().map(|difference| difference.offsets.end).max().unwrap_or(0);
+        let is_news = state.divergences.insert(run.key, Divergence { brokers, end_offset }).is_none();
+        let Some(replica) = self.all.get(&run.key).filter(|_| is_news) else { return };
+        let mut named: Vec<String> = all.iter().take(NAMED_DIFFERENCES_MAX).map(ToString::to_string).collect();
+        named.extend((all.len() > named.len()).then(|| format!("{} more ranges differ", all.len() - named.len())));
+        let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.1, end_offset - 1);
+        let difference = named.join("; ");
+        tracing::error!(
+            topic,
+            partition,
+            first_offset,
+            last_offset,
+            difference,
+            "the replicas have different committed records, and the broker changes none of them. Run zwirn verify, then stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it; see docs/repair.md"
+        );
+        let event = EventKind::ReplicasDiffer { topic, partition, first_offset, last_offset, difference };
+        self.outcomes.push(Outcome::Event(event));
+    }
+}
+
+fn new_run(key: PartitionKey, partition: &Partition, offsets: Range<i64>, world: &World<'_>) -> Run {
+    // The peers come first, so that nothing is read here if they all run Apache Kafka.
+    let mut brokers = partition.state().isr.clone();
+    brokers.sort_by_key(|id| *id == world.config.node_id);
+    let (is_compacted, end_offset) = (partition.log().config().compact, offsets.end);
+    let plan = ComparisonPlan { brokers: brokers.clone(), offsets, is_compacted, keys_max: KEYS_MAX };
+    Run {
+        key,
+        leader_epoch: partition.leader_epoch(),
+        is_compacted,
+        is_after_repair: false,
+        brokers,
+        membership: membership(key, world),
+        end_offset,
+        comparison: Some(Box::new(Comparison::new(plan))),
+        is_waiting: false,
+        is_cancelled: false,
+        retries: 0,
+        refusals: Vec::new(),
+    }
+}

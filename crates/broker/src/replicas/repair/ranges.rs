@@ -1,0 +1,409 @@
+//! Repairs a damaged range of a segment in place, with the batches of another replica (docs/repair.md).
+//!
+//! The replica keeps its role and its place in the ISR, and readers wait at the range. The broker asks the other replicas in
+//! turn. If one of them has records of the range but they cannot be patched in, `repair.rs` rebuilds the segment.
+
+use std::collections::BTreeMap;
+
+use chronicle::EventKind;
+use replication::PartitionKey;
+use storage::checkpoint::{has_too_many_files, is_full};
+use storage::scrub::{
+    CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId, StoredTimes,
+};
+use storage::{Log, StorageError};
+
+use super::rebuilds::{QUIET_ROUNDS, backoff_ms};
+use super::sources::{RepairId, Response, is_in_sync, sources_of};
+use crate::effect::Job;
+use crate::replicas::{Outcome, Replicas, Task, World};
+
+/// One range is repaired at a time, which bounds the memory and the traffic.
+#[derive(Default)]
+pub(in crate::replicas) struct RangeRepairs {
+    pending: BTreeMap<(PartitionKey, RangeId), Retry>,
+    round: Option<Round>,
+    /// The earliest retry, unless a round is running.
+    due_ms: Option<i64>,
+}
+
+#[derive(Clone, Copy)]
+struct Retry {
+    due_ms: i64,
+    failed_rounds: u32,
+    /// In the last round a replica did not answer or the patch could not be written, so the batches may still come.
+    is_inconclusive: bool,
+}
+
+/// One attempt to get a range from any of the other replicas. It always waits for one response or for one patch.
+struct Round {
+    key: PartitionKey,
+    range: DamagedRange,
+    /// The batches may come from several replicas, each of which lacks some of them.
+    copy: RangeCopy,
+    source: i32,
+    /// The replicas that have not been asked yet. The last one is next.
+    remaining: Vec<i32>,
+    is_patching: bool,
+    /// Why each replica so far could not help.
+    failures: Vec<String>,
+    /// Another replica has records of the range that a rebuild could use.
+    can_rebuild: bool,
+    is_inconclusive: bool,
+    /// Another replica has the very same bytes.
+    is_confirmed: bool,
+}
+
+impl RangeRepairs {
+    pub fn next_deadline(&self) -> i64 {
+        self.due_ms.unwrap_or(i64::MAX)
+    }
+
+    /// Whether a worker may be writing to the log, which must not be truncated meanwhile.
+    pub fn is_patching(&self, key: PartitionKey) -> bool {
+        self.round.as_ref().is_some_and(|round| round.key == key && round.is_patching)
+    }
+
+    /// A broker has come or gone, so a range that waits for one may be repaired now.
+    pub fn hurry(&mut self) {
+        self.pending.values_mut().filter(|retry| retry.is_inconclusive).for_each(|retry| retry.due_ms = 0);
+        self.reschedule();
+    }
+
+    fn of(&self, key: PartitionKey) -> impl Iterator<Item = &Retry> {
+        self.pending.range((key, (i64::MIN, 0))..=(key, (i64::MAX, u64::MAX))).map(|(_, retry)| retry)
+    }
+
+    fn reschedule(&mut self) {
+        self.due_ms = self.pending.values().map(|retry| retry.due_ms).min().filter(|_| self.round.is_none());
+    }
+}
+
+impl Replicas {
+    /// The partition and segment of each damaged range, in order.
+    pub(in crate::replicas) fn damaged_segments(&self) -> impl Iterator<Item = (PartitionKey, i64)> {
+        let find =
+            |(key, id): &(PartitionKey, RangeId)| Some((*key, self.get(*key)?.log().damaged_range(*id)?.segment));
+        self.range_repairs.pending.keys().filter_map(find)
+    }
+
+    pub(in crate::replicas) fn on_ranges_found(
+        &mut self,
+        key: PartitionKey,
+        ranges: &[DamagedRange],
+        world: &World<'_>,
+    ) {
+        let Some(replica) = self.all.get_mut(&key) else { return };
+        for range in ranges {
+            let (topic, partition) = (replica.partition.topic.clone(), key.1);
+            let file = replica.partition.log().segment_path(range.segment).display().to_string();
+            let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+            let (position, bytes, problem) = (range.from.at as i64, range.bytes() as i64, range.defect.describe());
+            tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                file,
+                position,
+                bytes,
+                problem,
+                "a range of the segment is damaged; the broker asks the other replicas for it"
+            );
+            let problem = problem.to_owned();
+            let found =
+                EventKind::RangeDamaged { topic, partition, first_offset, last_offset, file, position, problem };
+            self.outcomes.push(Outcome::Event(found));
+            self.range_repairs.pending.insert(
+                (key, range.id()),
+                Retry { due_ms: world.now.mono_ms, failed_rounds: 0, is_inconclusive: false },
+            );
+            if self.planted.serve_damaged_ranges.is_on() {
+                replica.partition.log_mut().release_range(range.id());
+            }
+        }
+        self.scrub.status.ranges_found += ranges.len() as u64;
+        let dir = replica.dir;
+        self.range_repairs.reschedule();
+        self.save_scrub(dir);
+        self.update_damage_report(key);
+    }
+
+    /// Called after a read has met damage. Returns whether a repair is likely to succeed soon, so that the reader should
+    /// try again. The partition is touched when that changes.
+    pub fn awaits_repair(&mut self, key: PartitionKey) -> bool {
+        let Some(partition) = self.get(key) else { return false };
+        let (has_suspects, has_holes) = (partition.log().has_suspects(), partition.log().damage().is_some());
+        let can_copy = partition.state().replicas.len() > 1;
+        if has_suspects {
+            self.scrub.add_suspect(key);
+        }
+        let is_quiet = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS;
+        has_holes || (can_copy && (has_suspects || self.range_repairs.of(key).any(is_quiet)))
+    }
+
+    /// Whether the log has damage that another replica may still repair, however long that takes.
+    pub fn may_regain_records(&self, key: PartitionKey) -> bool {
+        let is_open = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS || retry.is_inconclusive;
+        let log = self.get(key).map(|partition| partition.log());
+        log.is_some_and(|log| log.damage().is_some() || log.has_suspects()) || self.range_repairs.of(key).any(is_open)
+    }
+
+    #[inline]
+    pub(in crate::replicas) fn poll_range_repairs(&mut self, world: &World<'_>) {
+        if self.range_repairs.due_ms.is_some_and(|due_ms| due_ms <= world.now.mono_ms) {
+            self.begin_round(world);
+        }
+    }
+
+    #[cold]
+    fn begin_round(&mut self, world: &World<'_>) {
+        let first = self.range_repairs.pending.iter_mut().min_by_key(|(_, retry)| retry.due_ms);
+        let Some((&(key, id), retry)) = first else { return };
+        if self.truncating.contains_key(&key) {
+            retry.due_ms = world.now.mono_ms + backoff_ms(0);
+            return self.range_repairs.reschedule();
+        }
+        let found = self.get(key).and_then(|partition| Some((partition, partition.log().damaged_range(id)?.clone())));
+        let Some((partition, range)) = found else { return self.remove_range(key, id) };
+        let remaining = sources_of(key, world).into_iter().rev().collect();
+        let mut round = Round {
+            key,
+            copy: RangeCopy::new(&range, partition.log().log_start_offset()),
+            range,
+            source: -1,
+            remaining,
+            is_patching: false,
+            failures: Vec::new(),
+            can_rebuild: false,
+            is_inconclusive: false,
+            is_confirmed: false,
+        };
+        if round.range.bytes() > RANGE_BYTES_MAX {
+            round.can_rebuild = !std::mem::take(&mut round.remaining).is_empty();
+            round.failures.push(format!("the range is larger than {} MiB", RANGE_BYTES_MAX >> 20));
+        }
+        self.ask_next_source(round, world);
+    }
+
+    fn ask_next_source(&mut self, mut round: Round, world: &World<'_>) {
+        match round.remaining.pop() {
+            Some(source) => self.fetch_range(Round { source, ..round }, world),
+            None => self.on_round_failed(&round, world),
+        }
+    }
+
+    fn on_source_failed(&mut self, mut round: Round, why: &str, world: &World<'_>) {
+        round.failures.push(format!("broker {} {why}", round.source));
+        self.ask_next_source(round, world);
+    }
+
+    fn fetch_range(&mut self, round: Round, world: &World<'_>) {
+        let wanted = (round.copy.fetch_offset(), round.range.bytes());
+        if !self.fetch_for_repair(RepairId::Range, (round.key, round.source), wanted, world) {
+            return self.on_source_failed(Round { is_inconclusive: true, ..round }, "is down", world);
+        }
+        self.range_repairs.round = Some(round);
+        self.range_repairs.reschedule();
+    }
+
+    /// Returns the log of the round's range, unless the range has gone or changed meanwhile.
+    fn log_of_round(&self, round: &Round) -> Option<&Log> {
+        let log = self.get(round.key).filter(|_| self.is_published)?.log();
+        log.damaged_range(round.range.id()).is_some_and(|range| range.is_same(&round.range)).then_some(log)
+    }
+
+    pub(in crate::replicas) fn on_range_fetched(&mut self, response: Result<Response, String>, world: &World<'_>) {
+        let Some(mut round) = self.range_repairs.round.take() else { return };
+        let Some(log) = self.log_of_round(&round) else { return self.range_repairs.reschedule() };
+        let Response { batches, report, .. } = match response {
+            Ok(response) => response,
+            Err(why) => return self.on_source_failed(Round { is_inconclusive: true, ..round }, &why, world),
+        };
+        let (offset, end) = (round.copy.fetch_offset(), round.range.to.offset);
+        // Only a rebuild waits for all replicas before it takes such batches.
+        if report.is_some_and(|report| report.has_suspect_batches(offset)) {
+            return self.on_source_failed(Round { can_rebuild: true, ..round }, "has only suspect batches", world);
+        }
+        let why = match (report, round.copy.extend(&round.range, &batches)) {
+            (_, CopyProgress::Complete) => {
+                let patch = log.plan_patch(&round.range, round.copy.clone(), world.now);
+                self.outcomes.push(Outcome::Run(Task::Patch, Job::Patch(Box::new(patch))));
+                self.range_repairs.round = Some(Round { is_patching: true, ..round });
+                return;
+            }
+            (_, CopyProgress::Partial) => return self.fetch_range(round, world),
+            (Some(report), _) if report.hole_end == i64::MAX => "does not have these offsets",
+            (Some(report), _) if report.hole_end > offset => {
+                round.can_rebuild |=
+                    report.hole_end < end || offset > round.range.from.offset.max(log.log_start_offset());
+                "is damaged there too"
+            }
+            (_, CopyProgress::Absent) => {
+                round.can_rebuild |= report.is_some_and(|report| report.is_compacted);
+                "does not have these offsets"
+            }
+            (_, CopyProgress::Damaged) => "is damaged there too",
+        };
+        self.on_source_failed(round, why, world);
+    }
+
+    pub(in crate::replicas) fn on_patched(&mut self, result: PatchResult, world: &World<'_>) {
+        let Some(mut round) = self.range_repairs.round.take() else { return };
+        round.is_patching = false;
+        self.range_repairs.reschedule();
+        if let PatchResult::Repaired(entry, _) | PatchResult::Failed(_, Some(entry)) = &result {
+            self.on_quarantined(vec![entry.clone()], world);
+        }
+        if let PatchResult::Repaired(_, times) = result {
+            return self.on_range_repaired(&round, times, world);
+        }
+        let Some(log) = self.log_of_round(&round) else { return };
+        let (key, range) = (round.key, &round.range);
+        let path = log.segment_path(range.segment);
+        round.copy = RangeCopy::new(range, log.log_start_offset());
+        match result {
+            PatchResult::Identical if range.defect == Defect::LeaderEpoch => {
+                round.is_confirmed = true;
+                self.on_source_failed(round, "has the same bytes", world);
+            }
+            PatchResult::Identical => self.on_source_failed(round, "is damaged there too", world),
+            PatchResult::Mismatch => {
+                round.can_rebuild |= is_in_sync(key, round.source, world);
+                self.on_source_failed(round, "has other batches at these offsets", world);
+            }
+            // No rebuild follows, and each further attempt would add a quarantine entry. The next start tries again.
+            PatchResult::Failed(error, Some(_)) if range.defect == Defect::Unreadable && !is_full(&error) => {
+                self.range_repairs.pending.remove(&(key, range.id()));
+                self.range_repairs.reschedule();
+                self.on_scrub_error(key, range.segment, error);
+            }
+            PatchResult::Failed(error, _) => {
+                round.failures.push(format!("the repair cannot be written: {error}"));
+                // An I/O error may concern only this sector, so the directory stays online and a rebuild writes new files.
+                let is_transient = is_full(&error) || has_too_many_files(&error);
+                self.failures.extend(is_transient.then_some(StorageError { path, error }));
+                self.on_round_failed(
+                    &Round { can_rebuild: !is_transient, is_inconclusive: is_transient, ..round },
+                    world,
+                );
+            }
+            PatchResult::Outdated | PatchResult::Repaired(..) => self.check_again(key, range),
+        }
+    }
+
+    /// Forgets a range whose bytes have changed, and has its segment checked again.
+    fn check_again(&mut self, key: PartitionKey, range: &DamagedRange) {
+        self.remove_range(key, range.id());
+        if let Some(partition) = self.get_mut(key) {
+            partition.log_mut().note_damage(range.segment, "has changed since it was checked");
+            self.scrub.add_suspect(key);
+        }
+    }
+
+    fn on_range_repaired(&mut self, round: &Round, times: StoredTimes, world: &World<'_>) {
+        let Round { key, range, source, .. } = round;
+        if let Some(replica) = self.get(*key) {
+            let (topic, partition, source) = (replica.topic.clone(), key.1, *source);
+            let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+            tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                source,
+                "the damaged range is repaired from another replica, and the old bytes are in the quarantine; check the disk"
+            );
+            let repaired = EventKind::RangeRepaired { topic, partition, first_offset, last_offset, source };
+            self.outcomes.push(Outcome::Event(repaired));
+        }
+        self.scrub.status.ranges_repaired += 1;
+        self.remove_range(*key, range.id());
+        if let Some(partition) = self.get_mut(*key) {
+            let noted = partition.log_mut().on_patched(range, &round.copy, times);
+            self.failures.extend(noted.err());
+            self.on_records_restored(*key, false, world);
+        }
+        if range.defect == Defect::Unreadable {
+            // The check has ended at this range.
+            self.check_again(*key, range);
+        }
+    }
+
+    fn remove_range(&mut self, key: PartitionKey, id: RangeId) {
+        self.range_repairs.pending.remove(&(key, id));
+        self.range_repairs.reschedule();
+        if let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) {
+            replica.partition.log_mut().forget_range(id);
+            self.touched.push(key);
+            let dir = replica.dir;
+            self.save_scrub(dir);
+            self.update_damage_report(key);
+        }
+    }
+
+    fn on_round_failed(&mut self, round: &Round, world: &World<'_>) {
+        let (key, range) = (round.key, &round.range);
+        let (Some(replica), Some(retry)) =
+            (self.all.get_mut(&key), self.range_repairs.pending.get_mut(&(key, range.id())))
+        else {
+            return self.range_repairs.reschedule();
+        };
+        let is_sole = replica.partition.state().replicas.len() == 1;
+        let was_reported = retry.failed_rounds >= QUIET_ROUNDS;
+        retry.due_ms = world.now.mono_ms + backoff_ms(retry.failed_rounds);
+        retry.is_inconclusive = round.is_inconclusive;
+        retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
+        let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
+        self.range_repairs.reschedule();
+        self.touched.push(key);
+        let (topic, partition, log) = (replica.partition.topic.clone(), key.1, replica.partition.log_mut());
+        let file = log.segment_path(range.segment).display().to_string();
+        let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };
+        let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+        let is_epoch = range.defect == Defect::LeaderEpoch;
+        if is_epoch && (round.is_confirmed || is_sole || log.has_survived_rebuild(range)) {
+            tracing::warn!(
+                topic,
+                partition,
+                first_offset,
+                reasons,
+                "the batch is served as it is, because leader-epoch-checkpoint may be wrong instead; the scrub ignores this log's leader epochs until the next start"
+            );
+            log.ignore_epochs();
+            return self.remove_range(key, range.id());
+        }
+        // A rebuild corrects the epoch of a batch that no other replica has.
+        let can_rebuild = if is_epoch { !round.is_inconclusive } else { round.can_rebuild };
+        if is_epoch && is_hopeless {
+            // The records are intact, and the only evidence against the batch is a side file.
+            log.release_range(range.id());
+        }
+        // Bytes that cannot be read now may be intact, so nothing may replace them but the same records.
+        let is_damaged = range.defect != Defect::Unreadable;
+        if can_rebuild && is_hopeless && is_damaged {
+            // One round proves little: a source may have unnoticed damage in the same batch, or be repairing its own.
+            if log.damage().is_none() {
+                tracing::warn!(topic, partition, file, reasons, "the damaged range cannot be repaired in place");
+            }
+            log.give_up_range(range);
+            return self.check_damage(key, world);
+        }
+        if is_hopeless && is_damaged && !round.is_inconclusive {
+            log.declare_unrepairable(range.from.offset..range.to.offset);
+        }
+        if is_hopeless && !was_reported {
+            tracing::error!(
+                topic,
+                partition,
+                first_offset,
+                last_offset,
+                file,
+                reasons,
+                "no replica can repair the damaged range; the broker keeps its bytes and keeps trying. Bring another replica back or restore the file; see docs/repair.md"
+            );
+            let event = EventKind::RangeUnrepaired { topic, partition, first_offset, last_offset, reasons };
+            self.outcomes.push(Outcome::Event(event));
+        }
+    }
+}

@@ -1,0 +1,3 @@
+//! The replicas on this broker.
+
+pub(super) mod availability;
