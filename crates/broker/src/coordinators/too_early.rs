@@ -17,7 +17,7 @@ use protocol::messages::{
 use protocol::wire::Str;
 
 use super::Coordinators;
-use crate::gateway::{Context, HeldRequest, HeldRequests};
+use crate::gateway::{Context, HeldRequest, HeldRequests, RequestFrame};
 use crate::world::World;
 
 /// After this time, a request is handled even if the coordinator is not ready.
@@ -49,9 +49,14 @@ impl TooEarly {
 impl Coordinators {
     /// Holds the request if its coordinator is not ready, and returns whether it did.
     /// [`Coordinators::take_ready_requests`] releases it.
-    pub fn hold_too_early(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
+    pub fn hold_too_early(
+        &mut self,
+        cx: &Context,
+        RequestFrame { frame, body_at }: RequestFrame<'_>,
+        world: &World<'_>,
+    ) -> bool {
         let missing = self.missing_prerequisite(cx, frame.get(body_at..).unwrap_or_default(), world);
-        missing.is_some_and(|missing| self.hold(cx, (frame, body_at), missing, world))
+        missing.is_some_and(|missing| self.hold(cx, RequestFrame { frame, body_at }, missing, world))
     }
 
     /// Holds a FindCoordinator request while one of its keys has no coordinator, and returns whether it did.
@@ -62,10 +67,10 @@ impl Coordinators {
         (topic, keys): (&'static str, Vec<String>),
         world: &World<'_>,
     ) -> bool {
-        self.hold(cx, (body, 0), Prerequisite::Coordinators(topic, keys), world)
+        self.hold(cx, RequestFrame::of_body(body), Prerequisite::Coordinators(topic, keys), world)
     }
 
-    fn hold(&mut self, cx: &Context, frame: (&[u8], usize), missing: Prerequisite, world: &World<'_>) -> bool {
+    fn hold(&mut self, cx: &Context, frame: RequestFrame<'_>, missing: Prerequisite, world: &World<'_>) -> bool {
         let cx_then = Context { has_waited: true, ..cx.clone() };
         !cx.has_waited && self.too_early.0.put(&cx_then, frame, Wait { missing, until_ms: world.now.mono_ms + WAIT_MS })
     }

@@ -7,7 +7,7 @@
 use metadata::MetadataImage;
 use protocol::api::ApiKey;
 
-use super::{Context, Gateway, HeldRequest, HeldRequests};
+use super::{Context, Gateway, HeldRequest, HeldRequests, RequestFrame};
 use crate::apis::{is_forwarded, needs_metadata};
 use crate::effect::ListenerKind;
 use crate::world::World;
@@ -57,13 +57,13 @@ impl Gateway {
     pub fn hold_early(
         &mut self,
         cx: &Context,
-        (frame, body_at): (&[u8], usize),
+        RequestFrame { frame, body_at }: RequestFrame<'_>,
         image: Option<&MetadataImage>,
     ) -> Result<bool, String> {
         if !self.early.is_early(cx, image) {
             return Ok(false);
         }
-        match self.early.held.put(cx, (frame, body_at), ()) {
+        match self.early.held.put(cx, RequestFrame { frame, body_at }, ()) {
             true => Ok(true),
             // Clients that get no answer ask another broker.
             false => Err("this node is still catching up, and too many requests are waiting".to_owned()),

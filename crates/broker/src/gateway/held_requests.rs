@@ -6,6 +6,20 @@ use crate::limits::MemoryLedger;
 /// The size limit of one queue, so that held requests cannot exhaust memory. One client may hold four fifths of it.
 const BYTES_MAX: usize = 5 << 20;
 
+/// A request's bytes, and the position of its body in them.
+#[derive(Clone, Copy)]
+pub(crate) struct RequestFrame<'a> {
+    pub frame: &'a [u8],
+    pub body_at: usize,
+}
+
+impl<'a> RequestFrame<'a> {
+    /// The header of such a request is no longer needed.
+    pub fn of_body(body: &'a [u8]) -> Self {
+        Self { frame: body, body_at: 0 }
+    }
+}
+
 /// A whole frame with its header.
 pub(crate) struct HeldRequest {
     pub cx: Context,
@@ -20,7 +34,7 @@ pub(crate) struct HeldRequests<W> {
 }
 
 impl HeldRequest {
-    pub fn new(cx: &Context, (frame, body_at): (&[u8], usize)) -> HeldRequest {
+    pub fn new(cx: &Context, RequestFrame { frame, body_at }: RequestFrame<'_>) -> HeldRequest {
         HeldRequest { cx: cx.clone(), frame: frame.to_vec(), body_at }
     }
 
@@ -41,11 +55,11 @@ impl<W> HeldRequests<W> {
     }
 
     /// Holds the request, or returns `false` if its client has used up its share.
-    pub fn put(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), waits_for: W) -> bool {
+    pub fn put(&mut self, cx: &Context, RequestFrame { frame, body_at }: RequestFrame<'_>, waits_for: W) -> bool {
         let has_capacity = self.has_capacity(cx, frame);
         if has_capacity {
             self.bytes.add(cx.client_key(), frame.len());
-            self.held.push((HeldRequest::new(cx, (frame, body_at)), waits_for));
+            self.held.push((HeldRequest::new(cx, RequestFrame { frame, body_at }), waits_for));
         }
         has_capacity
     }

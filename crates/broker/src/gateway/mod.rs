@@ -50,7 +50,7 @@ pub(crate) use admission::RequestCost;
 pub(crate) use admission::UNCOUNTED_BYTES;
 pub(crate) use client::Client;
 pub use connections::IN_FLIGHT_MAX;
-pub(crate) use held_requests::{HeldRequest, HeldRequests};
+pub(crate) use held_requests::{HeldRequest, HeldRequests, RequestFrame};
 pub use inspection::Inspection;
 pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};

@@ -9,7 +9,7 @@ use security::sasl::TokenUser;
 use security::scram::{Credential, Hello, Mechanism};
 use security::tokens::CredentialWork;
 
-use super::{Context, Gateway, HeldRequest, LoginQueue};
+use super::{Context, Gateway, HeldRequest, LoginQueue, RequestFrame};
 use crate::effect::{ConnId, Effect, Job, Owner, Work};
 use crate::world::World;
 
@@ -67,7 +67,7 @@ impl Gateway {
             return false;
         }
         let work = Box::new(secret.work_for(&key.0, mechanism, self.nonces.draw()));
-        logins.waiting.push(cx.peer, conn, (work, HeldRequest::new(cx, (frame, body_at))));
+        logins.waiting.push(cx.peer, conn, (work, HeldRequest::new(cx, RequestFrame { frame, body_at })));
         logins.start_next(effects);
         true
     }

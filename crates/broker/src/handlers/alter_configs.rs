@@ -18,7 +18,7 @@ use security::acl::Operation;
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::forwarding::{ConfigResult, Forwarder, LocalResults, respond_to_alter_configs};
-use crate::gateway::{HeldRequest, Reply};
+use crate::gateway::{HeldRequest, Reply, RequestFrame};
 use crate::loggers::Loggers;
 
 /// A request after the broker's checks.
@@ -33,7 +33,7 @@ pub(crate) struct CheckedRequest {
 /// If a trial is returned, the node has to run it and pass its result to [`CheckedRequest::forward`].
 pub(crate) fn check(
     call: &Call<'_>,
-    (frame, body_at): (&[u8], usize),
+    RequestFrame { frame, body_at }: RequestFrame<'_>,
     file_config: &NodeConfig,
     loggers: &mut Loggers,
 ) -> Result<(CheckedRequest, Option<Trial>), DecodeError> {
@@ -62,7 +62,7 @@ pub(crate) fn check(
         }
     }
     let (tried, trial) = found.tries.filter(|_| may_alter).unzip();
-    let request = HeldRequest::new(call.cx, (frame, body_at));
+    let request = HeldRequest::new(call.cx, RequestFrame { frame, body_at });
     Ok((CheckedRequest { request, decided, tried: tried.unwrap_or_default() }, trial))
 }
 

@@ -7,7 +7,7 @@ use protocol::wire::DecodeError;
 use super::{Call, Handled};
 use crate::apis::is_forwarded;
 use crate::effect::ListenerKind;
-use crate::gateway::{Client, Context, Destination, Gateway, Head, HeldRequest, Reply};
+use crate::gateway::{Client, Context, Destination, Gateway, Head, HeldRequest, Reply, RequestFrame};
 
 /// Returns the request inside the envelope, or the envelope's refusal.
 pub(crate) fn open(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Result<Result<HeldRequest, Reply>, DecodeError> {
@@ -31,7 +31,10 @@ pub(crate) fn open(call: &Call<'_>, body: &[u8], gateway: &Gateway) -> Result<Re
         return Ok(Err(call.refuse(&envelope, ErrorCode::UnsupportedVersion)));
     }
     let to = Destination::Envelope { conn, slot, correlation_id: call.cx.reply.correlation_id };
-    Ok(Ok(HeldRequest::new(&gateway.for_controller(to, Some(&client), &head, frame), (frame, head.body_at))))
+    Ok(Ok(HeldRequest::new(
+        &gateway.for_controller(to, Some(&client), &head, frame),
+        RequestFrame { frame, body_at: head.body_at },
+    )))
 }
 
 /// A malformed inner request is the client's fault, so the broker's connection stays open.

@@ -21,10 +21,10 @@ use crate::coordinators::{
     BlockedRequest, Coordinators, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
 };
 use crate::effect::{BatchValidation, ConnId, PendingBatch, PreparedBatch, PreparedBatches};
-use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
+use crate::gateway::{Context, Gateway, Kind, Reply, RequestFrame, place_in};
 use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
 use crate::replicas::{ProduceWait, Replicas};
-use crate::request_holds::{PartitionRef, RequestHolds};
+use crate::request_holds::{AckPolicy, PartitionRef, RequestHolds};
 use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
 use crate::world::World;
@@ -183,7 +183,7 @@ pub(crate) fn handle(
     let (frame, rights) = (payload.bytes(), call.rights());
     let body = frame.get(body_at..).unwrap_or_default();
     let request: ProduceRequest<'_> = call.decode(body)?;
-    let (acks, timeout_ms) = (request.acks, request.timeout_ms);
+    let policy = AckPolicy { acks: request.acks, timeout_ms: request.timeout_ms };
     let (mut targets, mut pieces) = split(call, &request, frame, &rights, replicas);
     let refused = refuse_all(&request, &pieces, frame, &rights);
     if refused.is_some() {
@@ -195,8 +195,7 @@ pub(crate) fn handle(
     let is_new = progress.is_none() && refused.is_none();
     if is_new && !accepts_all(&targets, &pieces, replicas) {
         let partitions = pieces.iter().filter_map(|piece| piece.partition_ref(&targets));
-        let request = ((frame, body_at), (acks, timeout_ms));
-        if holds.hold_for_leader(call.cx, request, partitions, replicas, &call.world) {
+        if holds.hold_for_leader(call.cx, RequestFrame { frame, body_at }, policy, partitions, replicas, &call.world) {
             gateway.hold_back(call.cx.reply.to, true);
             return Ok(Reply::Later);
         }
@@ -228,7 +227,7 @@ pub(crate) fn handle(
         *deferred = Some((Box::new(request), Box::new(work)));
         return Ok(Reply::Later);
     }
-    Ok(append_all(call, (&targets, pieces), payload, (acks, timeout_ms), &verified, replicas, gateway))
+    Ok(append_all(call, (&targets, pieces), payload, policy, &verified, replicas, gateway))
 }
 
 /// Validates the batches that the client may write and this broker leads, and returns those that are left for a worker. All of
@@ -277,7 +276,7 @@ fn append_all(
     call: &Call<'_>,
     (targets, pieces): (&[Target], Vec<PartitionRecords>),
     payload: Payload<'_>,
-    (acks, timeout_ms): (i16, i32),
+    AckPolicy { acks, timeout_ms }: AckPolicy,
     verified: &VerificationResults,
     replicas: &mut Replicas,
     gateway: &mut Gateway,

@@ -20,7 +20,7 @@ use super::share_groups::{is_enabled, is_valid_member_id};
 use super::{Call, Handled};
 use crate::authorization::Rights;
 use crate::effect::ListenerKind;
-use crate::gateway::{Gateway, Reply, client_id};
+use crate::gateway::{Gateway, Reply, RequestFrame, client_id};
 use crate::limits::{Limit, MemoryBudget};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -82,8 +82,9 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         return Ok(call.refuse(&request, ErrorCode::InvalidRequest));
     };
     let mut absent = named().map(|(key, _)| key).filter(|key| replicas.get(*key).is_none()).peekable();
+    let held = RequestFrame { frame, body_at };
     if absent.peek().is_some()
-        && holds.hold_frame_for_logs(call.cx, (frame, body_at), absent.map(PartitionRef::ById), replicas, &call.world)
+        && holds.hold_frame_for_logs(call.cx, held, absent.map(PartitionRef::ById), replicas, &call.world)
     {
         return Ok(Reply::Later);
     }

@@ -21,7 +21,7 @@ use super::lists::Results;
 use super::{Call, Handled};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::coordinators::{Coordinators, OffsetChange, parse_state_request, parse_unload_request};
-use crate::gateway::{Gateway, Reply};
+use crate::gateway::{Gateway, Reply, RequestFrame};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 use crate::share_partitions::SharePartitions;
@@ -68,7 +68,7 @@ pub(super) fn coordinator_key(call: &Call<'_>, key: &str) -> Result<String, (Err
 
 pub(crate) fn heartbeat(
     call: &Call<'_>,
-    (frame, body_at): (&[u8], usize),
+    RequestFrame { frame, body_at }: RequestFrame<'_>,
     replicas: &Replicas,
     coordinators: &mut Coordinators,
     gateway: &mut Gateway,

@@ -14,7 +14,7 @@ use crate::apis::{self, Access};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::effect::ListenerKind;
 use crate::forwarding::check_envelope_size;
-use crate::gateway::{Context, Head, HeldRequest, Reply, RequestCost};
+use crate::gateway::{Context, Head, HeldRequest, Reply, RequestCost, RequestFrame};
 use crate::handlers::controller::ControllerAccess;
 use crate::handlers::*;
 use crate::links::Outgoing;
@@ -134,7 +134,8 @@ impl Node {
         let call = call!(self, cx, now);
         let handled = match cx.reply.key {
             ApiKey::AlterConfigs | ApiKey::IncrementalAlterConfigs => {
-                match alter_configs::check(call, (frame, body_at), &self.file_config, &mut self.loggers)? {
+                match alter_configs::check(call, RequestFrame { frame, body_at }, &self.file_config, &mut self.loggers)?
+                {
                     (request, Some(trial)) => self.try_config(request, trial, now),
                     (request, None) => request.forward(Ok(()), &mut self.forwarder, now),
                 }
@@ -242,7 +243,7 @@ impl Node {
             ApiKey::OffsetDelete => groups::offset_delete(call, body, coordinators, holds),
             ApiKey::OffsetFetch => offset_fetch::handle(call, body, coordinators, holds),
             ApiKey::ShareGroupHeartbeat => {
-                share_groups::heartbeat(call, (frame, body_at), replicas, coordinators, gateway)
+                share_groups::heartbeat(call, RequestFrame { frame, body_at }, replicas, coordinators, gateway)
             }
             ApiKey::ShareGroupDescribe => share_groups::describe(call, body, replicas, coordinators),
             ApiKey::DescribeShareGroupOffsets => share_groups::describe_offsets(call, body, replicas, coordinators),

@@ -11,7 +11,7 @@ use super::Node;
 use super::outbound::ControllerRequest;
 use crate::apis;
 use crate::effect::{ConnId, ListenerKind};
-use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost};
+use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost, RequestFrame};
 use crate::handlers::{Handled, fetch_response};
 use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
 use crate::links::Outgoing;
@@ -98,14 +98,14 @@ impl Node {
         }
         self.gateway.count_cost(&cx, &cost);
         let published = self.replicas.is_published().then_some(&self.image);
-        match self.gateway.hold_early(&cx, (frame, body_at), published) {
+        match self.gateway.hold_early(&cx, RequestFrame { frame, body_at }, published) {
             Ok(false) => {}
             Ok(true) => return,
             Err(why) => return self.close_connection(conn, why),
         }
         let world = world!(self, now);
-        if !self.peers.hold_in_doubt(&cx, (frame, body_at), &world)
-            && !self.coordinators.hold_too_early(&cx, (frame, body_at), &world)
+        if !self.peers.hold_in_doubt(&cx, RequestFrame { frame, body_at }, &world)
+            && !self.coordinators.hold_too_early(&cx, RequestFrame { frame, body_at }, &world)
         {
             self.handle(&cx, payload, body_at, now);
         }

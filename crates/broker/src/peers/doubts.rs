@@ -15,7 +15,7 @@ use protocol::api::ApiKey;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
 
 use super::Peers;
-use crate::gateway::{Context, HeldRequest, HeldRequests};
+use crate::gateway::{Context, HeldRequest, HeldRequests, RequestFrame};
 use crate::topics::coordinator_topic;
 use crate::world::World;
 
@@ -55,7 +55,12 @@ impl Doubts {
 impl Peers {
     /// DIFFERS: Apache Kafka's metadata names a dead leader until its session expires nine seconds later. Zwirn holds
     /// the response briefly until a new leader exists.
-    pub fn hold_in_doubt(&mut self, cx: &Context, (frame, body_at): (&[u8], usize), world: &World<'_>) -> bool {
+    pub fn hold_in_doubt(
+        &mut self,
+        cx: &Context,
+        RequestFrame { frame, body_at }: RequestFrame<'_>,
+        world: &World<'_>,
+    ) -> bool {
         if !matches!(cx.reply.key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::DescribeTopicPartitions)
             || !self.doubts.held.has_capacity(cx, frame)
         {
@@ -68,7 +73,7 @@ impl Peers {
             return false;
         }
         let due_ms = since_ms + if signs.is_empty() { DOUBT_MS } else { SIGN_OF_LIFE_MS };
-        self.doubts.held.put(cx, (frame, body_at), Question { signs, since_ms, due_ms })
+        self.doubts.held.put(cx, RequestFrame { frame, body_at }, Question { signs, since_ms, due_ms })
     }
 
     pub fn set_unready_leaders(&mut self, brokers: BTreeSet<i32>) {

@@ -16,7 +16,7 @@ use protocol::time::Now;
 use replication::PartitionKey;
 
 use crate::effect::{ConnId, ListenerKind};
-use crate::gateway::{Context, HeldRequest};
+use crate::gateway::{Context, HeldRequest, RequestFrame};
 use crate::limits::{ClientKey, MemoryLedger};
 use crate::replicas::{HoldReason, Replicas};
 use crate::world::World;
@@ -96,6 +96,13 @@ impl PartitionRef {
     }
 }
 
+/// The acknowledgement that a produce request asks for.
+#[derive(Clone, Copy)]
+pub(crate) struct AckPolicy {
+    pub acks: i16,
+    pub timeout_ms: i32,
+}
+
 impl RequestHolds {
     pub fn next_deadline(&self) -> i64 {
         self.deadline_ms.unwrap_or(i64::MAX)
@@ -117,7 +124,8 @@ impl RequestHolds {
     pub fn hold_for_leader(
         &mut self,
         cx: &Context,
-        (frame, (acks, timeout_ms)): ((&[u8], usize), (i16, i32)),
+        frame: RequestFrame<'_>,
+        AckPolicy { acks, timeout_ms }: AckPolicy,
         partitions: impl Iterator<Item = PartitionRef>,
         replicas: &mut Replicas,
         world: &World<'_>,
@@ -153,7 +161,13 @@ impl RequestHolds {
         let Some((_, hold)) = self.begin(cx, Need::Metadata, HOLD_MS, world) else { return false };
         let limit_ms = self.barrier_limit_ms(&hold, world);
         let unknown = partitions.into_iter().filter(|partition| known_key(partition, world).is_none());
-        self.enqueue(hold, worth_waiting(unknown.map(|partition| (limit_ms, partition))), cx, (body, 0), world)
+        self.enqueue(
+            hold,
+            worth_waiting(unknown.map(|partition| (limit_ms, partition))),
+            cx,
+            RequestFrame::of_body(body),
+            world,
+        )
     }
 
     /// Does the same for a request that reads a log, which also waits while a worker creates that log.
@@ -165,7 +179,7 @@ impl RequestHolds {
         replicas: &Replicas,
         world: &World<'_>,
     ) -> bool {
-        self.hold_frame_for_logs(cx, (body, 0), partitions, replicas, world)
+        self.hold_frame_for_logs(cx, RequestFrame::of_body(body), partitions, replicas, world)
     }
 
     /// Does the same for a handler that also needs the request's header.
@@ -173,12 +187,12 @@ impl RequestHolds {
     pub fn hold_frame_for_logs(
         &mut self,
         cx: &Context,
-        frame: (&[u8], usize),
+        frame: RequestFrame<'_>,
         partitions: impl IntoIterator<Item = PartitionRef>,
         replicas: &Replicas,
         world: &World<'_>,
     ) -> bool {
-        self.hold_for(Need::Log, (cx, frame), partitions, replicas, world)
+        self.hold_for(Need::Log, cx, frame, partitions, replicas, world)
     }
 
     /// Does the same for a request that may follow a reassignment which adds this broker to a known partition.
@@ -190,13 +204,14 @@ impl RequestHolds {
         replicas: &Replicas,
         world: &World<'_>,
     ) -> bool {
-        self.hold_for(Need::Assignment, (cx, (body, 0)), partitions, replicas, world)
+        self.hold_for(Need::Assignment, cx, RequestFrame::of_body(body), partitions, replicas, world)
     }
 
     fn hold_for(
         &mut self,
         need: Need,
-        (cx, frame): (&Context, (&[u8], usize)),
+        cx: &Context,
+        frame: RequestFrame<'_>,
         partitions: impl IntoIterator<Item = PartitionRef>,
         replicas: &Replicas,
         world: &World<'_>,
@@ -234,12 +249,12 @@ impl RequestHolds {
         mut hold: Hold,
         waits: Vec<(i64, PartitionRef)>,
         cx: &Context,
-        frame: (&[u8], usize),
+        frame: RequestFrame<'_>,
         world: &World<'_>,
     ) -> bool {
         let Some(until_ms) = waits.first().map(|(limit_ms, _)| hold.until_ms(*limit_ms)) else { return false };
         hold.partitions = waits.into_iter().map(|(_, partition)| partition).collect();
-        hold.bytes = frame.0.len() + hold.partitions.iter().map(PartitionRef::bytes).sum::<usize>();
+        hold.bytes = frame.frame.len() + hold.partitions.iter().map(PartitionRef::bytes).sum::<usize>();
         if !self.bytes.allows(hold.client, hold.bytes, HELD_BYTES_MAX) {
             return false;
         }
