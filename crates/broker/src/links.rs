@@ -44,8 +44,8 @@ pub enum Purpose {
     /// Forwarded changes of users and ACLs. The controller's responses wait for all brokers, so no other request may
     /// queue behind them.
     Access,
-    /// Fetches of this broker from a partition leader.
-    Replication,
+    /// Fetches of this broker from a partition leader, by the fetcher with this index.
+    Replication(u8),
     /// Requests between transaction coordinators and partition leaders, in both directions.
     Transactions,
     /// Probes of a partition leader, which must not queue behind a fetch.

@@ -41,6 +41,8 @@ mod damage;
 mod evacuation;
 #[path = "cluster/fencing.rs"]
 mod fencing;
+#[path = "cluster/fetchers.rs"]
+mod fetchers;
 #[path = "cluster/full_disks.rs"]
 mod full_disks;
 #[path = "cluster/group_limits.rs"]

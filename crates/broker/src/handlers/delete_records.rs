@@ -10,7 +10,7 @@ use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::gateway::{Gateway, Reply};
-use crate::replicas::{DeleteWait, NO_LOW_WATERMARK, Replicas};
+use crate::replicas::{AwaitedOffset, DeleteWait, NO_LOW_WATERMARK, Replicas};
 use crate::request_holds::RequestHolds;
 use crate::topics::INTERNAL_TOPICS;
 
@@ -46,7 +46,7 @@ pub(crate) fn handle(
             };
             let (low_watermark, code) = match deleted {
                 Ok((key, offset, low)) if low < offset => {
-                    waiting.push((key, at, offset));
+                    waiting.push(AwaitedOffset { key, at, offset });
                     (low, ErrorCode::RequestTimedOut)
                 }
                 Ok((_, _, low)) => (low, ErrorCode::None),

@@ -26,7 +26,7 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &
     let tells_cordons = call.world.image.metadata_version().has_cordoned_directories();
     let mut results = replicas.describe_dirs(&wanted, tells_cordons, call.world.config);
     for result in results.iter_mut().filter(|_| request.unknown_tags.contains(DEVICE_TAG)) {
-        if let Some(device) = replicas.device_of(&result.log_dir) {
+        if let Some(device) = replicas.dirs().device_of(&result.log_dir) {
             result.unknown_tags = UnknownTags::one(DEVICE_TAG, &device.to_be_bytes());
         }
     }

@@ -41,9 +41,9 @@ pub(crate) fn handle(
     if may_describe(ResourceType::Cluster, CLUSTER_NAME) {
         (report.page, report.is_page_local) = history.page(call.world.config).unwrap_or_default();
         report.traffic = Some(history.rates(gateway.traffic(), None, now_ms));
-        report.has_failed_dir = replicas.offline_dir_count() > 0;
+        report.has_failed_dir = replicas.dirs().offline_count() > 0;
         let sizes = replicas.sizes();
-        for dir in replicas.measured_dirs(call.world.config) {
+        for dir in replicas.dirs().measured_dirs(call.world.config) {
             let (growth, growth_window_ms) = history.disk_growth(&dir.path);
             report.dirs.push(DirLoad {
                 path: dir.path.display().to_string(),

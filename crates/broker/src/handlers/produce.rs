@@ -23,7 +23,7 @@ use crate::coordinators::{
 use crate::effect::{BatchValidation, ConnId, PendingBatch, PreparedBatch, PreparedBatches};
 use crate::gateway::{Context, Gateway, Kind, Reply, RequestFrame, place_in};
 use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
-use crate::replicas::{ProduceWait, Replicas};
+use crate::replicas::{AwaitedOffset, ProduceWait, Replicas};
 use crate::request_holds::{AckPolicy, PartitionRef, RequestHolds};
 use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
@@ -295,7 +295,11 @@ fn append_all(
         gateway.count_produced(target.id, call.world.image, result.as_ref().ok().map(|(info, _)| info), piece.len);
         match &mut result {
             Ok(_) if acks == 0 => {}
-            Ok((info, _)) => waiting.push((key, (piece.topic, topic.partition_responses.len()), info.last_offset + 1)),
+            Ok((info, _)) => waiting.push(AwaitedOffset {
+                key,
+                at: (piece.topic, topic.partition_responses.len()),
+                offset: info.last_offset + 1,
+            }),
             Err(refused) => {
                 failed = failed.or(Some(refused.code));
                 if let Some(ValidationError { faults, .. }) = &mut refused.error {

@@ -28,7 +28,7 @@ impl Node {
                     self.links.request(&peer, request, pending, now, &mut self.effects);
                 }
                 Outcome::Report => self.registration.hurry(),
-                Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.disk_test(&self.config), now),
+                Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.dirs().disk_test(&self.config), now),
                 Outcome::QuorumLeaderSilent(leader) => self.quorum.on_leader_silent(leader, now),
                 Outcome::Peers(peers) => self.replicas.set_peer_health(peers),
                 Outcome::ReleaseClients { lost } => self.release_clients(&lost, now),

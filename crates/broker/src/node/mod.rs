@@ -250,7 +250,7 @@ impl Node {
 
     /// Whether the node fetches from a partition's leader over this link.
     pub fn follows_by(&self, link: LinkId) -> bool {
-        self.links.purpose(link) == Some(Purpose::Replication)
+        matches!(self.links.purpose(link), Some(Purpose::Replication(_)))
     }
 
     pub fn link_up(&mut self, link: LinkId, _now: Now) {

@@ -85,7 +85,7 @@ impl Node {
     pub fn sample_load(&mut self, now: Now) {
         if self.load.poll(now.mono_ms) {
             self.coordinators.watch_lag(now);
-            let (dirs, groups) = (self.replicas.measured_dirs(&self.config), self.group_status());
+            let (dirs, groups) = (self.replicas.dirs().measured_dirs(&self.config), self.group_status());
             self.load.add_sample(self.gateway.traffic(), dirs, groups, now.mono_ms);
         }
     }

@@ -38,9 +38,7 @@ pub(super) enum Pending {
     /// Nothing needs the response.
     Ignored,
     /// A follower's fetch from a leader.
-    Fetch {
-        leader: i32,
-    },
+    Fetch(replicas::FetcherId),
     /// A replica that is out of range asks where its leader's log starts or ends.
     Offsets {
         leader: i32,
@@ -234,7 +232,7 @@ impl Node {
             Pending::Coordinators(op) => {
                 self.coordinators.on_answer(op, version, body, &mut self.replicas, &world!(self, now));
             }
-            Pending::Fetch { leader } => self.replicas.on_fetch_answer(leader, version, payload, &world!(self, now)),
+            Pending::Fetch(id) => self.replicas.on_fetch_answer(id, version, payload, &world!(self, now)),
             Pending::Offsets { leader, key, asks_latest } => {
                 self.replicas.on_offsets_answer(leader, key, asks_latest, version, body, &world!(self, now));
             }
@@ -256,7 +254,7 @@ impl Node {
             Pending::Quorum { token, key } => self.quorum.on_failure(token, key, failure, now),
             Pending::Controller(purpose) => self.on_controller_failure(purpose, failure, now),
             Pending::Coordinators(op) => self.coordinators.on_failure(op, failure, &world!(self, now)),
-            Pending::Fetch { leader } => self.replicas.on_fetch_failure(leader, failure, &world!(self, now)),
+            Pending::Fetch(id) => self.replicas.on_fetch_failure(id, failure, &world!(self, now)),
             Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),

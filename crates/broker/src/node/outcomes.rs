@@ -118,8 +118,8 @@ impl Node {
         let timeout_ms = self.config.replica_socket_timeout_ms;
         let effects = &mut self.effects;
         match ask {
-            PeerRequest::Fetch { leader, peer, request } => {
-                let pending = (Pending::Fetch { leader }, timeout_ms);
+            PeerRequest::Fetch { fetcher, peer, request } => {
+                let pending = (Pending::Fetch(fetcher), timeout_ms);
                 self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
             }
             PeerRequest::WakeUpFetch { peer, request } => {

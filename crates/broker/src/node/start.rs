@@ -128,7 +128,7 @@ impl Node {
             tasks: Tasks::new(backlog),
             rng,
         };
-        node.quorum.defer_writes(node.replicas.writes_of(&node.config.metadata_log_dir).expect("it is open"));
+        node.quorum.defer_writes(node.replicas.dirs().writes_of(&node.config.metadata_log_dir).expect("it is open"));
         node.set_secret(secret);
         events.into_iter().for_each(|what| node.record(what, now));
         if node.config.roles.broker {

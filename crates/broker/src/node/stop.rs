@@ -106,9 +106,9 @@ impl Node {
                 }
                 // The quorum keeps running during these stages.
                 Shutdown::Flushes | Shutdown::Logs { .. } | Shutdown::Checkpoints => {
-                    !self.tasks.is_flushing_replicas() && !self.replicas.is_writing()
+                    !self.tasks.is_flushing_replicas() && !self.replicas.dirs().is_writing()
                 }
-                Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle() && !self.replicas.is_writing(),
+                Shutdown::Metadata | Shutdown::Marks => self.tasks.is_disk_idle() && !self.replicas.dirs().is_writing(),
             };
             if !is_over {
                 return;

@@ -165,7 +165,7 @@ fn report_failure(
         Purpose::Quorum | Purpose::Control | Purpose::Forwarding | Purpose::Access => {
             tracing::warn!(voter, address, for_ms, "a controller cannot be reached: {why}");
         }
-        Purpose::Replication => {
+        Purpose::Replication(_) => {
             tracing::warn!(
                 leader = broker,
                 address,

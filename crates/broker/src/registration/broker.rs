@@ -40,7 +40,7 @@ impl Registration {
         let (listeners, features) =
             listeners_and_features!(broker_registration_request, world.config.advertised_listeners);
         let lifecycle = self.broker.as_ref().expect("only brokers register");
-        let dirs = replicas.registered_dirs(world);
+        let dirs = replicas.dirs().registered_dirs(world);
         let mut unknown_tags = match dirs.incarnations.is_empty() {
             true => UnknownTags::default(),
             false => UnknownTags::one(metadata::INTACT_INCARNATIONS_TAG, &dirs.incarnations),

@@ -8,10 +8,6 @@ use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
 use super::{Replica, Replicas, World};
 use crate::settings::dynamic_configs;
 
-/// The last samples of a replica's high watermark, oldest first. Records below the oldest have been readable for a while.
-#[derive(Clone, Copy, Default)]
-pub(super) struct WatermarkSamples([i64; 3]);
-
 /// A response has at most this many conditions of each kind.
 const CONDITIONS_MAX: usize = 5_000;
 /// At most this many of a partition's producers are examined.
@@ -20,17 +16,15 @@ const PRODUCERS_MAX: usize = 100;
 impl Replicas {
     /// The node calls this every few seconds.
     pub fn sample_high_watermarks(&mut self) {
-        for replica in self.all.values_mut() {
-            let [_, older, newer] = replica.watermarks.0;
-            replica.watermarks.0 = [older, newer, replica.partition.high_watermark()];
+        for replica in self.table.values_mut() {
+            replica.sample_high_watermark();
         }
     }
 
     pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
         let led = self
-            .all
+            .table
             .values()
-            .map(Box::as_ref)
             .filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
         let mut out: Vec<EventKind> = led.clone().filter_map(under_min_isr).take(CONDITIONS_MAX).collect();
         out.extend(led.clone().filter_map(blocking_transaction).take(CONDITIONS_MAX));
@@ -41,12 +35,12 @@ impl Replicas {
         out.extend(leaderless.filter_map(|key| no_leader(key, world)).take(CONDITIONS_MAX));
         let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
         out.extend(topics.flat_map(|topic| offline_partitions(topic, world)).take(CONDITIONS_MAX));
-        let count = self.offline_dir_count() as i32;
+        let count = self.dirs.offline_count() as i32;
         out.extend((count > 0).then_some(EventKind::DirectoriesOffline { count }));
         let damaged = self.damage_reports().map(|(key, _)| key).filter(is_wanted);
         out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
         let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));
-        let replicas = self.all.values().filter(|replica| query.has_topic(&replica.partition.topic));
+        let replicas = self.table.values().filter(|replica| query.has_topic(&replica.partition.topic));
         out.extend(replicas.flat_map(|replica| throttled_moves(replica, rates, world)).take(CONDITIONS_MAX));
         let [leader, follower, _] = rates.map(|limit| limit.map(|limit| limit.bytes_per_s));
         if (leader, follower) != (None, None) {
@@ -58,7 +52,7 @@ impl Replicas {
 
     /// `rates` are this broker's limits as a leader and as a follower.
     fn idle_throttle(&self, topic: &Topic, rates: (Option<i64>, Option<i64>)) -> Option<EventKind> {
-        let replicas = self.all.range((topic.id, 0)..=(topic.id, i32::MAX)).map(|(_, replica)| replica.throttled);
+        let replicas = self.table.of_topic(topic.id).map(Replica::throttled);
         let limits = replicas
             .flat_map(|throttled| [rates.0.filter(|_| throttled.leading), rates.1.filter(|_| throttled.following)]);
         let bytes_per_s = limits.flatten().min()?;
@@ -100,8 +94,8 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     };
     let unsent =
         copying.clone().map(|id| bytes_after(partition.follower_offsets(*id).map_or(0, |offsets| offsets.end)));
-    let is_sending = partition.is_leader() && replica.throttled.leading && copying.clone().next().is_some();
-    let is_receiving = replica.throttled.following && copying.clone().any(|id| *id == world.config.node_id);
+    let is_sending = partition.is_leader() && replica.throttled().leading && copying.clone().next().is_some();
+    let is_receiving = replica.throttled().following && copying.clone().any(|id| *id == world.config.node_id);
     let bytes_left = [
         is_sending.then(|| unsent.sum()),
         is_receiving.then_some(0),
@@ -165,7 +159,7 @@ fn under_min_isr(replica: &Replica) -> Option<EventKind> {
 fn blocking_transaction(replica: &Replica) -> Option<EventKind> {
     let partition = &replica.partition;
     let (first_offset, producer_id, _) = partition.log().producers().open_transactions().next()?;
-    (first_offset < replica.watermarks.0[1]).then(|| EventKind::BlockingTransaction {
+    (first_offset < replica.watermark_samples()[1]).then(|| EventKind::BlockingTransaction {
         topic: partition.topic.clone(),
         partition: partition.key.1,
         producer_id,
@@ -183,7 +177,7 @@ fn partition_end(replica: &Replica) -> EventKind {
         log_start: partition.log().log_start_offset(),
         high_watermark: partition.high_watermark(),
         last_stable: partition.last_stable_offset(),
-        settled_end: replica.watermarks.0[0],
+        settled_end: replica.watermark_samples()[0],
         markers_max: producers.filter(|producer| producer.coordinator_epoch >= 0).count() as i64,
     }
 }

@@ -9,15 +9,12 @@ use metadata::image;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{Partition, PartitionKey, Reader};
-use storage::FlushWork;
 
 use super::Replicas;
 use crate::effect::ConnId;
 use crate::health::PeerHealth;
 use crate::world::World;
 
-/// A broker writes this file to compare its disks with a peer's. Nothing reads it.
-const DISK_TEST_FILE: &str = "zwirn-disk-test";
 /// A follower's next fetch is overdue this long after the wait of its last one has ended.
 const FETCH_OVERDUE_MS: i64 = 200;
 
@@ -47,7 +44,7 @@ impl Replicas {
         if peers.evacuated != self.peers.evacuated {
             // An idle partition gets no fetch that would let its follower join.
             let leaders: Vec<PartitionKey> = self.leaders().map(|(key, _)| key).collect();
-            self.isr_candidates.extend(leaders);
+            self.isr.review_all(leaders);
         }
         self.peers = peers;
         self.handovers.hurry();
@@ -61,19 +58,14 @@ impl Replicas {
         config: &NodeConfig,
         now: Now,
     ) -> Vec<(Uuid, i64)> {
-        let mut delays = (0..self.log_dirs.len()).map(|dir| self.write_delay_ms(dir, now)).collect::<Vec<i64>>();
+        let mut delays = (0..self.dirs.len()).map(|dir| self.dirs.write_delay_ms(dir, now)).collect::<Vec<i64>>();
         for (key, began_ms) in flushes {
-            let Some(replica) = self.all.get(&key) else { continue };
+            let Some(replica) = self.table.get(key) else { continue };
             if replica.partition.log().needs_flush() && replica.partition.state().replicas.len() > 1 {
-                delays[replica.dir] = delays[replica.dir].max(now.mono_ms - began_ms);
+                delays[replica.dir()] = delays[replica.dir()].max(now.mono_ms - began_ms);
             }
         }
-        self.online_dirs(config).map(|dir| (self.log_dirs[dir].id, delays[dir])).collect()
-    }
-
-    pub fn disk_test(&self, config: &NodeConfig) -> FlushWork {
-        let files = self.online_dirs(config).map(|dir| (self.log_dirs[dir].path.join(DISK_TEST_FILE), b"\n".to_vec()));
-        FlushWork::replace(self.disk.clone(), files.collect())
+        self.dirs.online(config).map(|dir| (self.dirs[dir].id, delays[dir])).collect()
     }
 
     /// Whether this broker's replica is unlikely to get or commit further records, while another one may.
@@ -93,7 +85,7 @@ impl Replicas {
     /// Returns the partitions for which clients wait in vain. This broker has been replaced as the leader of those in `lost`,
     /// but its metadata do not show that yet.
     pub fn stranded_partitions(&self, lost: &BTreeSet<PartitionKey>, world: &World<'_>) -> BTreeSet<PartitionKey> {
-        let stranded = self.all.iter().filter(|(key, r)| lost.contains(key) || self.is_stranded(&r.partition, world));
+        let stranded = self.table.iter().filter(|(key, r)| lost.contains(key) || self.is_stranded(&r.partition, world));
         stranded.map(|(key, _)| *key).collect()
     }
 
@@ -101,9 +93,8 @@ impl Replicas {
     pub fn waiting_clients(&mut self, keys: &BTreeSet<PartitionKey>) -> BTreeSet<ConnId> {
         // A replaced leader that knows its successor has a better answer for its producers (rule 19).
         let led = keys.iter().filter(|key| !self.handovers.is_checking(**key));
-        let produces = led.flat_map(|key| self.produces.of(*key).chain(self.flushed_produces.of(*key)));
-        let mut stranded: BTreeSet<ConnId> = produces.filter_map(|wait| wait.reply.to.conn()).collect();
-        for wait in self.fetches.iter().filter(|wait| matches!(wait.reader, Reader::Consumer { .. })) {
+        let mut stranded: BTreeSet<ConnId> = led.flat_map(|key| self.purgatory.producers_of(*key)).collect();
+        for wait in self.purgatory.fetches().iter().filter(|wait| matches!(wait.reader, Reader::Consumer { .. })) {
             let session = wait.source.session(&mut self.sessions);
             if session.is_some_and(|session| session.keys().any(|key| keys.contains(&key))) {
                 stranded.extend(wait.reply.to.conn());

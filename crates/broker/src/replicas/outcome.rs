@@ -16,12 +16,13 @@ use super::leading::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};
-use crate::links::Peer;
+use crate::links::{Peer, Purpose};
+use crate::world::World;
 
 /// A request to another node.
 pub(crate) enum PeerRequest {
     Fetch {
-        leader: i32,
+        fetcher: super::FetcherId,
         peer: Peer,
         request: FetchRequest<'static>,
     },
@@ -131,4 +132,11 @@ impl Outcome {
                 | Outcome::Send(PeerRequest::Fetch { .. })
         )
     }
+}
+
+/// Returns the address of a broker's inter-broker listener.
+pub(super) fn broker_peer(broker: i32, purpose: Purpose, world: &World<'_>) -> Option<Peer> {
+    let endpoint = world.image.brokers.get(&broker)?.endpoint(&world.config.inter_broker_listener_name)?;
+    let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
+    Some(Peer { purpose, listener, host, port: endpoint.port })
 }

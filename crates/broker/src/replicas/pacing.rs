@@ -14,7 +14,7 @@ use metadata::config::NodeConfig;
 use replication::{Partition, PartitionKey, Reader};
 
 use super::throttles::RECHECK_MS;
-use super::{Outcome, Replicas, World};
+use super::{Outcome, Purgatory, World};
 use crate::status::CopyStatus;
 
 /// The rate is adjusted at most this often.
@@ -200,6 +200,27 @@ impl Pacer {
     pub fn status(&self) -> CopyStatus {
         CopyStatus { limit: self.limit.map(|limit| limit as u64), ..self.status }
     }
+
+    /// Takes the time that a produce request has waited for its followers or its flush.
+    pub fn note_produce_latency(&mut self, ms: i64) {
+        self.window.requests += 1;
+        self.window.latency_sum_ms += ms.min(SAMPLE_MAX_MS);
+    }
+
+    pub(super) fn poll(&mut self, purgatory: &mut Purgatory, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
+        let now_ms = world.now.mono_ms;
+        if self.is_window_over(now_ms) {
+            outcomes.extend(self.end_window(rate_min(world.config), now_ms).map(Outcome::Event));
+        }
+        if self.is_holding || !self.copies.is_empty() {
+            let was_holding = self.is_holding;
+            self.refill(now_ms);
+            if was_holding && !self.is_holding {
+                // The fetches that wait for these partitions can have records now.
+                purgatory.touch_all(self.copies.keys().map(|(_, key)| *key));
+            }
+        }
+    }
 }
 
 fn rate_min(config: &NodeConfig) -> f64 {
@@ -221,29 +242,6 @@ fn is_copy(partition: &Partition, replica: i32, world: &World<'_>) -> bool {
         && world.config.zwirn_copy_pacing_enable
         && isr.len() >= partition.effective_min_isr()
         && world.image.partition(partition.key.0, partition.key.1).is_some_and(|p| p.adding.contains(&replica))
-}
-
-impl Replicas {
-    /// Takes the time that a produce request has waited for its followers or its flush.
-    pub fn note_produce_latency(&mut self, ms: i64) {
-        self.pacer.window.requests += 1;
-        self.pacer.window.latency_sum_ms += ms.min(SAMPLE_MAX_MS);
-    }
-
-    pub(super) fn poll_pacer(&mut self, world: &World<'_>) {
-        let (pacer, now_ms) = (&mut self.pacer, world.now.mono_ms);
-        if pacer.is_window_over(now_ms) {
-            self.outcomes.extend(pacer.end_window(rate_min(world.config), now_ms).map(Outcome::Event));
-        }
-        if pacer.is_holding || !pacer.copies.is_empty() {
-            let was_holding = pacer.is_holding;
-            pacer.refill(now_ms);
-            if was_holding && !pacer.is_holding {
-                // The fetches that wait for these partitions can have records now.
-                self.touched.extend(pacer.copies.keys().map(|(_, key)| *key));
-            }
-        }
-    }
 }
 
 #[cfg(test)]

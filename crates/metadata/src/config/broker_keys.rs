@@ -257,7 +257,7 @@ table! {
     key("num.partitions", Int, Is("1"), AtLeast(1), ReadOnly, Nodes, "The partition count of a topic that is created without one.") => num_partitions: i32,
     key("num.recovery.threads.per.data.dir", Int, Is("2"), AtLeast(1), ClusterWide, Brokers, "The number of logs in a directory that a starting node recovers at the same time.") => num_recovery_threads_per_data_dir: i32,
     key("num.replica.alter.log.dirs.threads", Int, Null, Any, ReadOnly, Brokers, "The number of replicas that are read at the same time for moves between log directories. The default is the number of directories.") => num_replica_alter_log_dirs_threads: Option<i32>,
-    key("num.replica.fetchers", Int, Is("1"), AtLeast(1), ClusterWide, Nowhere, "A broker has one fetcher per leader, which fetches all of that leader's partitions."),
+    key("num.replica.fetchers", Int, Is("1"), AtLeast(1), ClusterWide, Brokers, "The number of connections over which a follower fetches from each leader. Each partition uses one of them. Values above 32 count as 32.") => num_replica_fetchers: i32,
     key("offset.metadata.max.bytes", Int, Is("4096"), Any, ReadOnly, Brokers, "The maximum size of the metadata of a committed offset.") => offset_metadata_max_bytes: i32,
     key("offsets.commit.timeout.ms", Int, Is("5000"), AtLeast(1), ReadOnly, Brokers, "How long an offset commit waits for replication before the client is told to retry.") => offsets_commit_timeout_ms: i64,
     key("offsets.load.buffer.size", Int, Is("5242880"), AtLeast(1), ReadOnly, Nowhere, COORDINATOR_LOADS),

@@ -1,19 +1,20 @@
 //! Describes this broker's log directories for its registration, its heartbeats and DescribeLogDirs.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::path::Path;
 
 use metadata::config::NodeConfig;
-use metadata::controller::LossReport;
+use metadata::controller::CapacityReport;
+use metadata::planner::{DirSpace, FREE_PERCENT_MIN, Room};
 use protocol::error::ErrorCode;
 use protocol::messages::describe_log_dirs_response::{
     DescribeLogDirsPartition, DescribeLogDirsResult, DescribeLogDirsTopic,
 };
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::LogDir;
 
-use crate::replicas::{Replicas, World};
+use crate::replicas::{LogDirs, ReplicaTable, World};
+use crate::status::DirStatus;
 
 pub(crate) struct RegisteredDirs {
     pub ids: Vec<Uuid>,
@@ -23,46 +24,9 @@ pub(crate) struct RegisteredDirs {
     pub incarnations: Vec<u8>,
 }
 
-/// The logs in which the start found that records may be missing.
-#[derive(Default)]
-pub(in crate::replicas) struct IncompleteLogs {
-    pub keys: BTreeSet<PartitionKey>,
-    /// A log that is gone or unreadable has only a name.
-    pub names: BTreeSet<(String, i32)>,
-}
-
-impl Replicas {
-    /// Rule 16: returns the replicas that may have lost records since the last registration that a directory remembers. It is
-    /// valid until this process has registered. Returns `None` if nothing was lost, or if no directory remembers one.
-    pub fn loss_report(&self, config: &NodeConfig) -> Option<LossReport> {
-        let last_use = |index: &usize| &self.log_dirs[*index].last_use;
-        let broker_epoch = self.online_dirs(config).map(|index| last_use(&index).broker_epoch).max()?;
-        // Any other directory is new, has failed, or was missing when the broker last ran.
-        let (current, outdated): (Vec<usize>, Vec<usize>) = self.online_dirs(config).partition(|index| {
-            last_use(index).broker_epoch == broker_epoch
-                && (broker_epoch >= 0 || !last_use(index).incarnations.is_empty())
-        });
-        let mut incarnations: BTreeSet<Uuid> = last_use(current.first()?).incarnations.iter().copied().collect();
-        incarnations.retain(|id| current.iter().all(|index| last_use(index).incarnations.contains(id)));
-        let mut named_partitions = self.incomplete.names.clone();
-        // The controller may know another directory for a log, and the original of a future log may have been anywhere.
-        for (name, found) in self.unclaimed.iter().filter(|_| !outdated.is_empty()) {
-            if found.iter().any(|found| found.is_future || outdated.contains(&found.dir)) {
-                named_partitions.insert(name.clone());
-            }
-        }
-        let has_loss = !outdated.is_empty() || !named_partitions.is_empty() || !self.incomplete.keys.is_empty();
-        has_loss.then(|| LossReport {
-            broker_epoch,
-            incarnations,
-            directories: outdated.iter().map(|index| self.log_dirs[*index].id).collect(),
-            partitions: self.incomplete.keys.clone(),
-            named_partitions,
-        })
-    }
-
+impl LogDirs {
     pub fn registered_dirs(&self, world: &World<'_>) -> RegisteredDirs {
-        let dirs = self.online_dirs(world.config).map(|index| &self.log_dirs[index]);
+        let dirs = self.online(world.config).map(|index| &self.dirs[index]);
         // KIP-966: if all directories record the same last epoch, no data was lost.
         // DIFFERS: a Kafka broker reports its previous broker epoch only after a clean shutdown. Zwirn also reports it
         // if the process was killed and the machine stayed up, because no data was lost, so its replicas stay eligible.
@@ -82,34 +46,16 @@ impl Replicas {
         }
     }
 
-    /// Returns the cordoned directories (KIP-1066). The result is `None` before the first metadata publication, when
-    /// the setting is unknown, and below metadata.version 4.3-IV0.
-    pub fn cordoned_dirs(&self, world: &World<'_>) -> Option<Vec<Uuid>> {
-        let is_told = self.is_published && world.image.metadata_version().has_cordoned_directories();
-        let dirs = self.online_dirs(world.config).map(|index| &self.log_dirs[index]);
-        is_told.then(|| dirs.filter(|dir| world.config.is_cordoned(&dir.path)).map(|dir| dir.id).collect())
-    }
-
-    /// Records the broker epoch in each directory. If that fails, the next start treats a crash as possible data loss.
-    pub fn note_registered(&mut self, incarnation: Uuid, broker_epoch: i64) {
-        let failed = &self.offline.failed;
-        let online = self.log_dirs.iter_mut().enumerate().filter(|(index, _)| !failed.contains(index));
-        for (_, dir) in online {
-            if let Err(error) = dir.note_registered(incarnation, broker_epoch) {
-                tracing::warn!(dir = %dir.path.display(), %error, "the broker epoch cannot be recorded");
-            }
-        }
-    }
-
     /// Returns each directory's disk usage and its replicas of the `wanted` partitions.
-    pub fn describe_dirs(
+    pub(in crate::replicas) fn describe(
         &self,
+        table: &ReplicaTable,
         wanted: &dyn Fn(&str, i32) -> bool,
         tells_cordons: bool,
         config: &NodeConfig,
     ) -> Vec<DescribeLogDirsResult<'static>> {
         let mut results = Vec::new();
-        for (index, dir) in self.log_dirs.iter().enumerate() {
+        for (index, dir) in self.dirs.iter().enumerate() {
             if !config.log_dirs.contains(&dir.path) {
                 continue;
             }
@@ -118,10 +64,10 @@ impl Replicas {
                 continue;
             }
             let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-            for (key, replica) in &self.all {
+            for (key, replica) in table.iter() {
                 let partition = &replica.partition;
                 let copy = replica.future.as_ref().filter(|future| future.dir == index).map(|future| &future.log);
-                let Some(log) = copy.or(Some(partition.log()).filter(|_| replica.dir == index)) else { continue };
+                let Some(log) = copy.or(Some(partition.log()).filter(|_| replica.dir() == index)) else { continue };
                 if !wanted(&partition.topic, key.1) {
                     continue;
                 }
@@ -154,8 +100,36 @@ impl Replicas {
                 ..Default::default()
             });
         }
-        results.extend(self.offline.missing.iter().map(|path| offline(path)));
+        results.extend(self.missing.iter().map(|path| offline(path)));
         results
+    }
+
+    /// Returns the online directories whose free space is known.
+    pub fn measured_dirs(&self, config: &NodeConfig) -> Vec<DirStatus> {
+        self.status(config).filter(|dir| dir.total_bytes > 0 && dir.total_bytes < u64::MAX).collect()
+    }
+
+    /// Uses the last measurement of each disk, so a heartbeat never waits for one.
+    pub(in crate::replicas) fn capacity_report(&self, table: &ReplicaTable, world: &World<'_>) -> CapacityReport {
+        let space = |index: usize| {
+            let status = self.space.status(index, &self.dirs[index].path);
+            let (name, device) = (self.dirs[index].id, self.space.device(index));
+            DirSpace { name, free: status.free_bytes, total: status.total_bytes, device }
+        };
+        let open = self.online(world.config).filter(|index| !world.config.is_cordoned(&self.dirs[*index].path));
+        let (room, dirs) = Room::of_dirs(open.map(space).collect(), FREE_PERCENT_MIN);
+        let affected = table.leaders().filter(|(_, p)| p.state().isr.len() < p.state().replicas.len());
+        let sizes = affected.map(|(key, partition)| (key, partition.log().size_bytes()));
+        CapacityReport::new(room, dirs.iter().map(|of_disk| of_disk[0]).collect(), sizes.collect())
+    }
+
+    /// Returns the file system of the log directory with this path.
+    pub fn device_of(&self, path: &str) -> Option<u64> {
+        self.space.device(self.dirs.iter().position(|dir| dir.path.as_os_str() == path)?)
+    }
+
+    pub fn status(&self, config: &NodeConfig) -> impl Iterator<Item = DirStatus> {
+        self.online(config).map(|index| self.space.status(index, &self.dirs[index].path))
     }
 }
 

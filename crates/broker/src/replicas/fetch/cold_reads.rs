@@ -13,7 +13,7 @@ use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::lifecycle::future_replicas::CopyId;
-use crate::replicas::{Outcome, Replicas, Task, World};
+use crate::replicas::{Outcome, ReplicaTable, Replicas, Task, World};
 
 /// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
 /// Otherwise a slow disk's reads would always be given up.
@@ -63,6 +63,12 @@ pub(crate) struct ReadPart {
     turn: Option<Turn>,
 }
 
+/// The client in whose turn a read runs.
+struct ReadClient {
+    client: ClientKey,
+    owner: Option<ReadOwner>,
+}
+
 struct Operation {
     then: Continuation,
     owner: Option<ReadOwner>,
@@ -106,49 +112,143 @@ impl ColdReads {
             self.slowest.insert(part.dir, (ms, now.mono_ms));
         }
     }
+
+    /// Reads without waiting for any client's turn, and resumes `then` when all reads have completed. There must be at least one.
+    pub fn read_first(
+        &mut self,
+        reads: Vec<(PartitionKey, ColdRead)>,
+        then: Continuation,
+        table: &ReplicaTable,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let (operation, parts) = self.begin_operation(table, reads, then, None);
+        for (dir, reads) in parts {
+            self.begin_part(dir, operation, reads, None, now, outcomes);
+        }
+    }
+
+    /// Reads for the waiting fetch with this id. A broker's fetch has no client, and waits for no turn.
+    pub fn read_for_fetch(
+        &mut self,
+        id: u64,
+        queries: ReadQueries,
+        client: Option<ClientKey>,
+        table: &ReplicaTable,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        if let Some(client) = client {
+            return self.queue_reads(
+                queries,
+                Continuation::Fetch(id),
+                ReadClient { client, owner: Some(ReadOwner::Fetch(id)) },
+                table,
+                now,
+                outcomes,
+            );
+        }
+        let (operation, parts) = self.begin_operation(table, queries, Continuation::Fetch(id), None);
+        for (dir, queries) in parts {
+            self.begin_part(dir, operation, prepare_reads(queries, table), None, now, outcomes);
+        }
+    }
+
+    fn queue_reads(
+        &mut self,
+        queries: ReadQueries,
+        then: Continuation,
+        ReadClient { client, owner }: ReadClient,
+        table: &ReplicaTable,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let (operation, parts) = self.begin_operation(table, queries, then, owner);
+        for (dir, queries) in parts {
+            self.queues.entry(dir).or_default().add(client, operation, queries);
+            self.begin_steps(dir, table, now, outcomes);
+        }
+    }
+
+    /// Returns the operation's id, and its items by directory.
+    fn begin_operation<T>(
+        &mut self,
+        table: &ReplicaTable,
+        items: Vec<(PartitionKey, T)>,
+        then: Continuation,
+        owner: Option<ReadOwner>,
+    ) -> (u64, BTreeMap<usize, Vec<(PartitionKey, T)>>) {
+        let mut parts: BTreeMap<usize, Vec<_>> = BTreeMap::new();
+        for (key, item) in items {
+            parts.entry(table[&key].dir()).or_default().push((key, item));
+        }
+        let id = self.next;
+        self.next += 1;
+        self.by_owner.extend(owner.map(|owner| (owner, id)));
+        self.operations.insert(id, Operation { then, owner, parts_left: parts.len(), results: BTreeMap::new() });
+        (id, parts)
+    }
+
+    fn begin_part(
+        &mut self,
+        dir: usize,
+        operation: u64,
+        reads: Vec<(PartitionKey, ColdRead)>,
+        turn: Option<Turn>,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let (keys, reads) = reads.into_iter().unzip();
+        let is_fetch = matches!(self.operations[&operation].then, Continuation::Fetch(_));
+        self.running.insert((dir, now.mono_ms, operation), is_fetch && turn.is_none());
+        let part = ReadPart { operation, dir, began_ms: now.mono_ms, keys, turn };
+        outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
+    }
+
+    fn begin_steps(&mut self, dir: usize, table: &ReplicaTable, now: Now, outcomes: &mut Vec<Outcome>) {
+        while let Some(ReadStep { turn, operation, queries, has_more }) =
+            self.queues.entry(dir).or_default().begin_step()
+        {
+            self.operations.entry(operation).and_modify(|of| of.parts_left += usize::from(has_more));
+            self.begin_part(dir, operation, prepare_reads(queries, table), Some(turn), now, outcomes);
+        }
+    }
+
+    /// Drops the owner's reads that have not begun.
+    pub fn cancel(&mut self, owner: ReadOwner, outcomes: &mut Vec<Outcome>) {
+        let owned = self.by_owner.extract_if((owner, 0)..=(owner, u64::MAX), |_| true);
+        for (_, id) in owned.collect::<Vec<_>>() {
+            let mut operation = self.operations.remove(&id).expect("an owner's operations exist");
+            for queue in self.queues.values_mut() {
+                operation.parts_left -= usize::from(queue.cancel(id));
+            }
+            match operation {
+                Operation { parts_left: 1.., .. } => drop(self.operations.insert(id, operation)),
+                Operation { then: Continuation::Other(reader), results, .. } => {
+                    outcomes.push(Outcome::Read(reader, results));
+                }
+                _ => {}
+            }
+        }
+    }
+
+    pub fn count_indexes(&mut self, table: &ReplicaTable) {
+        self.index_bytes = table.values().map(|replica| replica.partition.log().sealed_index_bytes()).sum();
+    }
 }
 
 impl Replicas {
     /// Reads for the node itself. [`Outcome::Read`] follows when everything has been read.
     pub fn read_for(&mut self, reads: Vec<(PartitionKey, ColdRead)>, reader: Reader, now: Now) {
-        self.read_first(reads, Continuation::Other(reader), now);
-    }
-
-    /// Reads without waiting for any client's turn, and resumes `then` when all reads have completed. There must be at least one.
-    pub(in crate::replicas) fn read_first(
-        &mut self,
-        reads: Vec<(PartitionKey, ColdRead)>,
-        then: Continuation,
-        now: Now,
-    ) {
-        let (operation, parts) = self.begin_operation(reads, then, None);
-        for (dir, reads) in parts {
-            self.begin_part((dir, operation), reads, None, now);
-        }
-    }
-
-    /// Reads for the waiting fetch with this id. A broker's fetch has no client, and waits for no turn.
-    pub(in crate::replicas) fn read_for_fetch(
-        &mut self,
-        id: u64,
-        queries: ReadQueries,
-        client: Option<ClientKey>,
-        now: Now,
-    ) {
-        if let Some(client) = client {
-            return self.queue_reads(queries, Continuation::Fetch(id), (client, Some(ReadOwner::Fetch(id))), now);
-        }
-        let (operation, parts) = self.begin_operation(queries, Continuation::Fetch(id), None);
-        for (dir, queries) in parts {
-            self.begin_part((dir, operation), self.prepare_reads(queries), None, now);
-        }
+        self.reads.read_first(reads, Continuation::Other(reader), &self.table, now, &mut self.outcomes);
     }
 
     /// Searches at least one partition by timestamp. [`Outcome::Read`] follows.
     pub fn search_for(&mut self, queries: Vec<(PartitionKey, Option<i64>)>, cx: &Context, body: &[u8], now: Now) {
         let then = Continuation::Other(Reader::Offsets { cx: cx.clone(), body: body.to_vec() });
         let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
-        self.queue_reads(queries, then, (cx.client_key(), cx.reply.to.conn().map(ReadOwner::Connection)), now);
+        let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
+        self.reads.queue_reads(queries, then, client, &self.table, now, &mut self.outcomes);
     }
 
     /// Reads one partition in a client's turn. [`Outcome::Read`] follows, without a result if the read is canceled.
@@ -159,84 +259,12 @@ impl Replicas {
         (client, owner): (ClientKey, ReadOwner),
         now: Now,
     ) {
-        self.queue_reads(vec![query], Continuation::Other(reader), (client, Some(owner)), now);
+        let client = ReadClient { client, owner: Some(owner) };
+        self.reads.queue_reads(vec![query], Continuation::Other(reader), client, &self.table, now, &mut self.outcomes);
     }
 
-    fn queue_reads(
-        &mut self,
-        queries: ReadQueries,
-        then: Continuation,
-        (client, owner): (ClientKey, Option<ReadOwner>),
-        now: Now,
-    ) {
-        let (operation, parts) = self.begin_operation(queries, then, owner);
-        for (dir, queries) in parts {
-            self.reads.queues.entry(dir).or_default().add(client, operation, queries);
-            self.begin_steps(dir, now);
-        }
-    }
-
-    /// Returns the operation's id, and its items by directory.
-    fn begin_operation<T>(
-        &mut self,
-        items: Vec<(PartitionKey, T)>,
-        then: Continuation,
-        owner: Option<ReadOwner>,
-    ) -> (u64, BTreeMap<usize, Vec<(PartitionKey, T)>>) {
-        let mut parts: BTreeMap<usize, Vec<_>> = BTreeMap::new();
-        for (key, item) in items {
-            parts.entry(self.all[&key].dir).or_default().push((key, item));
-        }
-        let id = self.reads.next;
-        self.reads.next += 1;
-        self.reads.by_owner.extend(owner.map(|owner| (owner, id)));
-        self.reads.operations.insert(id, Operation { then, owner, parts_left: parts.len(), results: BTreeMap::new() });
-        (id, parts)
-    }
-
-    fn prepare_reads(&self, queries: ReadQueries) -> Vec<(PartitionKey, ColdRead)> {
-        queries.into_iter().filter_map(|(key, query)| Some((key, query.into_read(self.get(key)?)?))).collect()
-    }
-
-    fn begin_part(
-        &mut self,
-        (dir, operation): (usize, u64),
-        reads: Vec<(PartitionKey, ColdRead)>,
-        turn: Option<Turn>,
-        now: Now,
-    ) {
-        let (keys, reads) = reads.into_iter().unzip();
-        let is_fetch = matches!(self.reads.operations[&operation].then, Continuation::Fetch(_));
-        self.reads.running.insert((dir, now.mono_ms, operation), is_fetch && turn.is_none());
-        let part = ReadPart { operation, dir, began_ms: now.mono_ms, keys, turn };
-        self.outcomes.push(Outcome::Run(Task::ColdReads(part), Job::ColdReads(reads)));
-    }
-
-    fn begin_steps(&mut self, dir: usize, now: Now) {
-        while let Some(ReadStep { turn, operation, queries, has_more }) =
-            self.reads.queues.entry(dir).or_default().begin_step()
-        {
-            self.reads.operations.entry(operation).and_modify(|of| of.parts_left += usize::from(has_more));
-            self.begin_part((dir, operation), self.prepare_reads(queries), Some(turn), now);
-        }
-    }
-
-    /// Drops the owner's reads that have not begun.
     pub fn cancel_reads(&mut self, owner: ReadOwner) {
-        let owned = self.reads.by_owner.extract_if((owner, 0)..=(owner, u64::MAX), |_| true);
-        for (_, id) in owned.collect::<Vec<_>>() {
-            let mut operation = self.reads.operations.remove(&id).expect("an owner's operations exist");
-            for queue in self.reads.queues.values_mut() {
-                operation.parts_left -= usize::from(queue.cancel(id));
-            }
-            match operation {
-                Operation { parts_left: 1.., .. } => drop(self.reads.operations.insert(id, operation)),
-                Operation { then: Continuation::Other(reader), results, .. } => {
-                    self.outcomes.push(Outcome::Read(reader, results));
-                }
-                _ => {}
-            }
-        }
+        self.reads.cancel(owner, &mut self.outcomes);
     }
 
     pub(in crate::replicas) fn on_cold_reads(&mut self, part: ReadPart, reads: Vec<ColdRead>, world: &World<'_>) {
@@ -246,7 +274,7 @@ impl Replicas {
         // The next steps find the indexes that this one has loaded.
         if let Some(turn) = part.turn {
             self.reads.queues.entry(part.dir).or_default().end_step(turn);
-            self.begin_steps(part.dir, world.now);
+            self.reads.begin_steps(part.dir, &self.table, world.now, &mut self.outcomes);
         }
         let mut operation = self.reads.operations.remove(&part.operation).expect("it waits for this part");
         operation.parts_left -= 1;
@@ -272,10 +300,6 @@ impl Replicas {
         }
     }
 
-    pub(in crate::replicas) fn count_indexes(&mut self) {
-        self.reads.index_bytes = self.all.values().map(|replica| replica.partition.log().sealed_index_bytes()).sum();
-    }
-
     fn finish_read(
         &mut self,
         key: PartitionKey,
@@ -287,9 +311,13 @@ impl Replicas {
             _ => read.drop_indexes(),
         }
         // The logs of a stopping broker take no more writes, not even of rebuilt indexes.
-        let log = self.all.get_mut(&key).filter(|_| self.is_published)?.partition.log_mut();
+        let log = self.table.get_mut(key).filter(|_| self.is_published)?.partition.log_mut();
         let result = log.finish_read(read);
         self.check_damage(key, world);
         Some(result.map_err(|error: OutOfRange| self.on_read_failure(key, error.into(), world)))
     }
+}
+
+fn prepare_reads(queries: ReadQueries, table: &ReplicaTable) -> Vec<(PartitionKey, ColdRead)> {
+    queries.into_iter().filter_map(|(key, query)| Some((key, query.into_read(table.partition(key)?)?))).collect()
 }

@@ -68,7 +68,7 @@ impl Replicas {
         if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
             return self.load_or_answer(wait, plan, world);
         }
-        self.fetches.add(wait);
+        self.purgatory.fetches().add(wait);
         None
     }
 
@@ -78,8 +78,8 @@ impl Replicas {
             return Some(ReadyFetch { wait, plan: Some(plan) });
         }
         let client = wait.requester.as_ref().map(Requester::client_key);
-        let id = self.fetches.add_cold(wait, world.now.mono_ms + STALLED_READ_MS);
-        self.read_for_fetch(id, reads, client, world.now);
+        let id = self.purgatory.fetches().add_cold(wait, world.now.mono_ms + STALLED_READ_MS);
+        self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
         None
     }
 
@@ -91,13 +91,13 @@ impl Replicas {
         is_last: bool,
         world: &World<'_>,
     ) {
-        let Some(wait) = self.fetches.get_mut(id) else { return };
+        let Some(wait) = self.purgatory.fetches().get_mut(id) else { return };
         wait.loaded.extend(results.into_iter().filter_map(|(key, result)| match result {
             Ok(ReadAnswer::Records(records)) => Some((key, Ok(records))),
             Ok(_) => None,
             Err(code) => Some((key, Err(code))),
         }));
-        let Some(mut wait) = is_last.then(|| self.fetches.warmed(id)).flatten() else { return };
+        let Some(mut wait) = is_last.then(|| self.purgatory.fetches().warmed(id)).flatten() else { return };
         let plan = self.plan_fetch(&wait, world);
         // The count was an estimate. An empty response would make the reader ask again at once.
         let is_ready = self.has_enough(&wait, &plan) && self.has_news_in_memory(&wait, &plan);
@@ -109,38 +109,38 @@ impl Replicas {
             (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
             records.aborted = Vec::new();
         }
-        self.fetches.add(wait);
+        self.purgatory.fetches().add(wait);
     }
 
     /// A partition of a waiting fetch has changed.
     pub(in crate::replicas) fn recheck_fetch(&mut self, id: u64, world: &World<'_>) {
-        if self.fetches.is_cold(id) {
+        if self.purgatory.fetches().is_cold(id) {
             return;
         }
-        let Some(wait) = self.fetches.take(id) else { return };
+        let Some(wait) = self.purgatory.fetches().take(id) else { return };
         let plan = self.plan_fetch(&wait, world);
         if self.has_enough(&wait, &plan) {
-            self.fetches.untrack(id, &wait);
+            self.purgatory.fetches().untrack(id, &wait);
             let ready = self.load_or_answer(wait, plan, world);
             self.outcomes.extend(ready.map(Outcome::Fetch));
         } else {
-            self.fetches.put_back(id, wait);
+            self.purgatory.fetches().put_back(id, wait);
         }
     }
 
     /// A fetch has reached its deadline. One that waits for a disk is answered only if that disk is stalled, and if it has something
     /// else to return.
     pub(in crate::replicas) fn on_fetch_due(&mut self, id: u64, world: &World<'_>) {
-        let is_cold = self.fetches.is_cold(id);
-        let Some(wait) = self.fetches.take(id) else { return };
+        let is_cold = self.purgatory.fetches().is_cold(id);
+        let Some(wait) = self.purgatory.fetches().take(id) else { return };
         let plan = self.plan_fetch(&wait, world);
         let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
-        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.all[&part.key].dir, true, world.now);
+        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.table[&part.key].dir(), true, world.now);
         let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
         if is_cold && (is_progressing() || !self.has_news_in_memory(&wait, &plan)) {
-            return self.fetches.postpone(id, wait, world.now.mono_ms + RECHECK_MS);
+            return self.purgatory.fetches().postpone(id, wait, world.now.mono_ms + RECHECK_MS);
         }
-        self.fetches.untrack(id, &wait);
+        self.purgatory.fetches().untrack(id, &wait);
         let ready = if is_cold {
             self.cancel_reads(ReadOwner::Fetch(id));
             Some(ReadyFetch { wait, plan: Some(plan) })
@@ -158,7 +158,7 @@ impl Replicas {
         let rights = wait.rights(world);
         let may_read = |topic: &Topic| rights.may(Operation::Read, ResourceType::Topic, &topic.name);
         let plan = |(key, entry): (PartitionKey, SessionEntry)| {
-            let action = match self.all.get(&key) {
+            let action = match self.table.get(key) {
                 _ if !rights.are_all() && !world.image.topics.get(&key.0).is_none_or(may_read) => Action::Deny,
                 None => Action::Absent,
                 Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
@@ -201,15 +201,17 @@ impl Replicas {
 
     fn is_throttled(&self, replica: &Replica, reader: Reader) -> bool {
         let Reader::Follower { id, .. } = reader else { return false };
-        self.throttles.leader_is_exceeded() && replica.throttled.leading && !replica.partition.state().isr.contains(&id)
+        self.throttles.leader_is_exceeded()
+            && replica.throttled().leading
+            && !replica.partition.state().isr.contains(&id)
     }
 
     fn cold_reads(&self, wait: &FetchWait, plan: &FetchPlan, world: &World<'_>) -> ReadQueries {
         let (mut reads, mut left) = (Vec::new(), u64::from(wait.max_bytes.max(1)));
         let mut has_news = None;
         for part in plan.partitions.iter().filter(|part| part.action == Action::Cold) {
-            let replica = &self.all[&part.key];
-            if self.reads.is_stalled(replica.dir, wait.requester.is_some(), world.now)
+            let replica = &self.table[&part.key];
+            if self.reads.is_stalled(replica.dir(), wait.requester.is_some(), world.now)
                 && *has_news.get_or_insert_with(|| self.has_news_in_memory(wait, plan))
             {
                 continue;

@@ -38,7 +38,7 @@ impl Replicas {
         if request.session_epoch > 0 {
             let session = self.sessions.resume(id, request.session_epoch, by_id, world.now)?;
             let (bytes_before, is_consumers) = (session.bytes(), !session.is_follower);
-            if let Some(waiting) = self.fetches.of_session(id) {
+            if let Some(waiting) = self.purgatory.fetches().of_session(id) {
                 // The waiting fetch arrived on another connection, and its client has abandoned it.
                 self.refuse_fetch(waiting, ErrorCode::InvalidFetchSessionEpoch);
             }
@@ -98,7 +98,7 @@ impl Replicas {
 
     fn end_evicted_fetches(&mut self) {
         while let Some(id) = self.sessions.pop_evicted() {
-            if let Some(waiting) = self.fetches.of_session(id) {
+            if let Some(waiting) = self.purgatory.fetches().of_session(id) {
                 self.refuse_fetch(waiting, ErrorCode::FetchSessionIdNotFound);
             }
         }
@@ -224,7 +224,7 @@ impl Replicas {
                     leader_epoch: p.current_leader_epoch,
                     last_fetched_epoch: p.last_fetched_epoch,
                 };
-                self.note_fetch(key, &read, (id, p.log_start_offset), broker_epoch, world);
+                self.note_fetch(key, &read, id, p.log_start_offset, broker_epoch, world);
             }
         }
     }
@@ -233,17 +233,18 @@ impl Replicas {
         &mut self,
         key: PartitionKey,
         read: &ReadRequest,
-        (id, log_start): (i32, i64),
+        id: i32,
+        log_start: i64,
         broker_epoch: i64,
         world: &World<'_>,
     ) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         let moved = replica.partition.on_follower_fetch(read, id, log_start, broker_epoch, world.now);
-        if moved || self.deletes.is_awaited(key) {
-            self.touched.push(key);
+        if moved || self.purgatory.has_waiting_deletes(key) {
+            self.purgatory.touch(key);
         }
         if replica.partition.might_expand(id) {
-            self.isr_candidates.insert(key);
+            self.isr.review(key);
         }
         // A follower that has lost its oldest segments keeps its start, so its start shows what was deleted.
         if replica.partition.log().unconfirmed_offsets().is_some_and(|offsets| offsets.start < log_start) {

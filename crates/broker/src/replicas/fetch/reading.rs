@@ -85,7 +85,7 @@ impl Replicas {
         world: &World<'_>,
     ) -> Result<PartitionRead, ErrorCode> {
         let loaded = loaded.filter(|_| action == Action::Loaded).transpose()?;
-        let replica = match self.all.get_mut(&key) {
+        let replica = match self.table.get_mut(key) {
             _ if action == Action::Deny => return Err(ErrorCode::TopicAuthorizationFailed),
             None => return Err(self.missing(key, wait.reply.version >= FetchTopic::TOPIC_ID_SINCE, world.image)),
             Some(replica) => replica,
@@ -120,7 +120,7 @@ impl Replicas {
             }
         };
         result.bytes += records.len() as u64;
-        if !records.is_empty() && replica.throttled.leading && self.throttles.limits_leader() {
+        if !records.is_empty() && replica.throttled().leading && self.throttles.limits_leader() {
             self.throttles.sent(records.len() as u64, world.now);
         }
         self.pacer.on_sent(&replica.partition, (wait.reader, entry.offset), records.len(), world);
@@ -189,7 +189,7 @@ impl Replicas {
             && self.get(part.key).is_some_and(|partition| partition.is_position_unknown(id))
         {
             let read = read_request(&part.entry, wait.isolation, 0, false);
-            self.note_fetch(part.key, &read, (id, part.entry.log_start), broker_epoch, world);
+            self.note_fetch(part.key, &read, id, part.entry.log_start, broker_epoch, world);
         }
     }
 

@@ -1,4 +1,4 @@
-//! Follower replication: this broker has one fetch in flight to each leader that it follows (rules 12 to 15).
+//! Applies a leader's responses to this broker's followers (rules 12 to 15).
 
 use chronicle::LOG_START_TAG;
 use protocol::codec::decode_all;
@@ -7,19 +7,17 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::{Records, UnknownTags};
-use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Limits, PartitionKey};
+use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, PartitionKey};
 use storage::quarantine::Reason;
 use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Payload, Truncation};
 
-use crate::links::{Failure, Peer, Purpose};
+use super::fetchers::FetcherId;
+use crate::links::Failure;
 use crate::replicas::pacing::Chunk;
-use crate::replicas::throttles::RECHECK_MS;
 use crate::replicas::{Outcome, PeerRequest, Replicas, World};
 
 /// Metadata reaches brokers at different times, so a follower retries soon after a metadata mismatch.
 const METADATA_BACKOFF_MS: i64 = 20;
-/// A leader that refuses connections is down or starting. A metadata update will show which.
-const REFUSED_BACKOFF_MS: i64 = 50;
 /// A follower whose disk is behind drops the fetched records and asks again after this time.
 const CONGESTION_BACKOFF_MS: i64 = 50;
 
@@ -54,6 +52,14 @@ fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
     tags.get(LOG_START_TAG).and_then(|bytes| LeaderStart::from_tag(offset, bytes))
 }
 
+/// The steps that a fetch response calls for. They begin once its fetcher has been put back.
+#[derive(Default)]
+struct FollowUps {
+    truncations: Vec<(PartitionKey, Truncation)>,
+    /// The arguments for [`Replicas::ask_offset`].
+    queries: Vec<(PartitionKey, bool)>,
+}
+
 impl Replicas {
     /// Returns the tagged fields that explain a log start. If delete-records alone explains it, only a tool needs them.
     pub fn log_start_tags(&self, key: PartitionKey, is_for_tool: bool) -> UnknownTags {
@@ -63,92 +69,28 @@ impl Replicas {
         start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
     }
 
-    pub(in crate::replicas) fn drive_fetchers(&mut self, world: &World<'_>) {
-        self.fetch_due(world);
-        self.fetchers.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
+    pub fn on_fetch_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
+        self.fetchers.on_failure(id, failure, world);
     }
 
-    pub(in crate::replicas) fn fetch_due(&mut self, world: &World<'_>) {
-        let due: Vec<i32> =
-            self.fetchers.iter().filter(|(_, f)| f.next_deadline() <= world.now.mono_ms).map(|(id, _)| *id).collect();
-        for leader in due {
-            self.fetch_from(leader, world);
-        }
-    }
-
-    pub(in crate::replicas) fn leader_peer(&self, leader: i32, world: &World<'_>) -> Option<Peer> {
-        let endpoint = world.image.brokers.get(&leader)?.endpoint(&world.config.inter_broker_listener_name)?;
-        let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
-        Some(Peer { purpose: Purpose::Replication, listener, host, port: endpoint.port })
-    }
-
-    fn fetch_from(&mut self, leader: i32, world: &World<'_>) {
-        let peer = self.leader_peer(leader, world);
-        let broker_epoch = world.broker_epoch();
-        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
-        let Some(peer) = peer else {
-            return fetcher.on_failure(world.now.mono_ms + REFUSED_BACKOFF_MS);
-        };
-        let limits = Limits {
-            min_bytes: world.config.replica_fetch_min_bytes,
-            max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
-            partition_max_bytes: world.config.replica_fetch_max_bytes,
-            response_max_bytes: world.config.replica_fetch_response_max_bytes,
-        };
-        let replicas = &self.all;
-        if self.throttles.follower_is_exceeded(world.now) {
-            let waits = |key: PartitionKey| replicas.get(&key).is_some_and(|replica| replica.throttled.waits);
-            fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
-        }
-        if self.pacer.holds(leader, world.now.mono_ms) {
-            fetcher.extend_backoff(&|key| self.pacer.is_paused(key), world.now, world.now.mono_ms + RECHECK_MS);
-        }
-        let is_unwritten = |key| replicas.get(&key).is_some_and(|r| r.partition.log().has_unwritten_records());
-        if fetcher.waits_for_writes(&is_unwritten, world.now) {
-            return;
-        }
-        let mut position = |key: PartitionKey| {
-            let partition = &replicas.get(&key)?.partition;
-            if partition.log().ackable_end() < partition.log().end_offset() {
-                return None;
-            }
-            let (offset, log_start, last_epoch) = partition.fetch_position();
-            Some(FetchPosition { offset, log_start, last_epoch, leader_epoch: partition.leader_epoch() })
-        };
-        if let Some(request) = fetcher.wake_up_request(broker_epoch) {
-            self.outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request }));
-        } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
-            self.outcomes.push(Outcome::Send(PeerRequest::Fetch { leader, peer, request }));
-        }
-    }
-
-    pub fn on_fetch_failure(&mut self, leader: i32, failure: Failure, world: &World<'_>) {
-        let Some(fetcher) = self.fetchers.get_mut(&leader) else { return };
-        let wait_ms = match failure {
-            Failure::Refused | Failure::Disconnected => REFUSED_BACKOFF_MS,
-            Failure::TimedOut | Failure::UnsupportedVersion => world.config.replica_fetch_backoff_ms,
-        };
-        tracing::debug!(leader, ?failure, "fetch failed");
-        fetcher.on_failure(world.now.mono_ms + wait_ms);
-    }
-
-    pub fn on_fetch_answer(&mut self, leader: i32, version: i16, body: Payload<'_>, world: &World<'_>) {
-        let Some(mut fetcher) = self.fetchers.remove(&leader) else { return };
+    pub fn on_fetch_answer(&mut self, id: FetcherId, version: i16, body: Payload<'_>, world: &World<'_>) {
+        let Some(mut fetcher) = self.fetchers.take(id) else { return };
+        let leader = id.leader;
         let response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
             Ok(response) => response,
             Err(error) => {
                 tracing::warn!(leader, %error, "a fetch response cannot be read");
                 fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
-                self.fetchers.insert(leader, fetcher);
+                self.fetchers.put_back(id, fetcher);
                 return;
             }
         };
-        let (mut queries, mut is_denied) = (Vec::new(), false);
+        let (mut next, mut is_denied) = (FollowUps::default(), false);
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
             self.outcomes.push(Outcome::BytesReplicated { topic: part.key.0, bytes });
-            self.on_fetched(part, body, &mut queries, world)
+            self.on_fetched(part, body, &mut next, world)
         });
         if let Err(code) = outcome {
             tracing::debug!(leader, error = code.name(), "the fetch session is reset");
@@ -162,25 +104,23 @@ impl Replicas {
                 fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
             }
         }
-        self.fetchers.insert(leader, fetcher);
-        for (key, truncation) in std::mem::take(&mut self.diverged) {
+        self.fetchers.put_back(id, fetcher);
+        for (key, truncation) in next.truncations {
             self.truncate(key, truncation, world);
         }
         if is_denied {
-            let peer = self.leader_peer(leader, world);
-            self.outcomes.extend(peer.map(Outcome::FetchDenied));
+            self.outcomes.extend(id.peer(world).map(Outcome::FetchDenied));
         }
-        for (key, asks_latest) in queries {
+        for (key, asks_latest) in next.queries {
             self.ask_offset(leader, key, asks_latest, world);
         }
     }
 
-    /// `queries` gets the arguments for [`Replicas::ask_offset`].
     fn on_fetched(
         &mut self,
         part: FetchResult<'_>,
         body: Payload<'_>,
-        queries: &mut Vec<(PartitionKey, bool)>,
+        next: &mut FollowUps,
         world: &World<'_>,
     ) -> FetcherOutcome {
         let FetchResult { key, position: asked, data } = part;
@@ -189,8 +129,8 @@ impl Replicas {
         if !data.unknown_tags.is_empty() {
             self.follow_pause(key.0, &data.unknown_tags, world);
         }
-        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
-        let is_congested = replica.is_congested();
+        let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
+        let (dir, is_congested) = (replica.dir(), replica.is_congested());
         let partition = &mut replica.partition;
         if asked.leader_epoch != partition.leader_epoch() || asked.offset != partition.log().end_offset() {
             // The role changed while the request was in flight, so the response is stale.
@@ -199,21 +139,21 @@ impl Replicas {
         match ErrorCode::from_i16(data.error_code) {
             ErrorCode::None => {}
             ErrorCode::OffsetOutOfRange => {
-                queries.push((key, true));
+                next.queries.push((key, true));
                 return later(world.config.request_timeout_ms);
             }
             error => return later(backoff_after(error, &partition.topic, key.1, backoff_ms)),
         }
         if data.diverging_epoch.epoch >= 0 && data.diverging_epoch.end_offset >= 0 {
             let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
-            return self.on_divergence(key, asked, ends, world);
+            return self.on_divergence(key, asked, ends, next, world);
         }
         let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
         if is_congested && !records.is_empty() {
             return later(CONGESTION_BACKOFF_MS);
         }
-        if !self.space.has_space(replica.dir, records.len()) {
-            self.notice_full(&"there is no free space for the leader's records", world);
+        if !self.dirs.reserve_space(dir, records.len()) {
+            self.dirs.notice_full(&"there is no free space for the leader's records", world.now);
             return later(backoff_ms);
         }
         let lacks_start = partition.log_mut().lower_start_if_empty(data.log_start_offset);
@@ -231,14 +171,14 @@ impl Replicas {
         let epochs = tagged_epochs(&data.unknown_tags);
         self.failures.extend(epochs.and_then(|all| partition.log_mut().adopt_epoch_starts(asked.offset, &all).err()));
         if partition.log().lacks_epoch_at(data.log_start_offset) {
-            queries.push((key, false));
+            next.queries.push((key, false));
         }
         if lacks_start {
             self.check_damage(key, world);
         }
         let fed = match fed {
             Ok(fed) => fed,
-            Err(error) => return self.on_append_error(key, asked.offset, error, world),
+            Err(error) => return self.on_append_error(key, asked.offset, error, next, world),
         };
         if fed.log_start_moved {
             self.on_log_start_moved(key, world.now);
@@ -252,13 +192,14 @@ impl Replicas {
         key: PartitionKey,
         offset: i64,
         error: AppendError,
+        next: &mut FollowUps,
         world: &World<'_>,
     ) -> FetcherOutcome {
         match error {
             AppendError::Storage(error) => return self.fail_fetch(error, world),
             // The log's last batch is suspect, and ends in the middle of one of the leader's.
             AppendError::Unexpected { expected, got } if got < expected && self.ends_in_hole(key, expected) => {
-                self.diverged.push((key, Truncation::To(got, Reason::Damaged)));
+                next.truncations.push((key, Truncation::To(got, Reason::Damaged)));
             }
             error => {
                 let topic = self.get(key).map(|partition| &*partition.topic);
@@ -281,19 +222,19 @@ impl Replicas {
         fed: &FollowerAppend,
         world: &World<'_>,
     ) -> FetcherOutcome {
-        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
-        let partition = &replica.partition;
+        let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
         if fed.appended || fed.high_watermark_moved {
-            self.touched.push(key);
+            self.purgatory.touch(key);
         }
-        let throttle_ms = if replica.throttled.following { self.throttles.received(chunk.bytes, world.now) } else { 0 };
-        replica.behind = chunk.end.saturating_sub(partition.log().end_offset()).max(0);
-        replica.throttled.waits = throttle_ms > 0 && replica.behind > 0;
+        let throttle_ms =
+            if replica.throttled().following { self.throttles.received(chunk.bytes, world.now) } else { 0 };
+        let has_caught_up = replica.update_lag(chunk.end, throttle_ms > 0);
+        let partition = &replica.partition;
         let wait_ms = self.pacer.on_received(partition, chunk, world).max(throttle_ms);
-        if wait_ms > 0 && replica.behind > 0 {
+        if wait_ms > 0 && !has_caught_up {
             return FetcherOutcome::Backoff { until_ms: world.now.mono_ms + wait_ms };
         }
-        let (needs_flush, has_caught_up) = (partition.log().needs_flush(), replica.behind == 0);
+        let needs_flush = partition.log().needs_flush();
         // The high watermark of a restarted leader can be far behind its log end, and a full response leaves out its records.
         let has_all = has_caught_up && chunk.end >= chunk.offset;
         if has_all && replica.partition.log_mut().on_caught_up(world.now) {
@@ -303,8 +244,8 @@ impl Replicas {
             // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
             return FetcherOutcome::Backoff { until_ms: i64::MAX };
         }
-        if has_caught_up {
-            self.report_found(key);
+        if has_caught_up && self.table.end_refilling(key) {
+            self.report_directory(key);
         }
         // The leader learns of a new log start from our next fetch.
         if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }
@@ -315,9 +256,10 @@ impl Replicas {
         key: PartitionKey,
         asked: FetchPosition,
         ends: EpochEnd,
+        next: &mut FollowUps,
         world: &World<'_>,
     ) -> FetcherOutcome {
-        let Some(replica) = self.all.get_mut(&key) else { return FetcherOutcome::Unchanged };
+        let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
         let partition = &mut replica.partition;
         match partition.log_mut().adopt_epoch_if_empty(ends) {
             Ok(true) => return FetcherOutcome::Moved,
@@ -328,7 +270,7 @@ impl Replicas {
         let to = partition.divergence_point(ends);
         // The truncation ends the backoff. It begins once the fetcher is back in its map.
         let truncation = Truncation::To(to, partition.divergence_reason(to));
-        self.diverged.push((key, truncation));
+        next.truncations.push((key, truncation));
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
@@ -347,7 +289,7 @@ impl Replicas {
         asks_latest: bool,
         world: &World<'_>,
     ) {
-        let Some(peer) = self.leader_peer(leader, world) else { return self.on_offsets_failure(key) };
+        let Some(peer) = self.fetchers.id_of(leader, key).peer(world) else { return self.on_offsets_failure(key) };
         let Some(partition) = self.get(key) else { return };
         let asked = ListOffsetsPartition {
             partition_index: key.1,
@@ -376,7 +318,7 @@ impl Replicas {
         let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.1 && p.offset >= 0) else {
             return self.on_offsets_failure(key);
         };
-        let Some(replica) = self.all.get_mut(&key).filter(|r| r.partition.followed_leader() == Some(leader)) else {
+        let Some(replica) = self.table.get_mut(key).filter(|r| r.partition.followed_leader() == Some(leader)) else {
             return;
         };
         let end = replica.partition.log().end_offset();
@@ -399,10 +341,9 @@ impl Replicas {
     }
 
     pub(in crate::replicas) fn resume_fetching(&mut self, leader: i32, key: PartitionKey) {
-        self.touched.push(key);
-        let may_fetch = self.may_fetch(key);
-        if let Some(fetcher) = self.fetchers.get_mut(&leader).filter(|_| may_fetch) {
-            fetcher.add(key);
+        self.purgatory.touch(key);
+        if self.table.may_fetch(key) {
+            self.fetchers.resume(leader, key);
         }
     }
 

@@ -11,7 +11,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use metadata::controller::{LogEnd, LogEndReport};
 use metadata::image;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
@@ -21,8 +20,10 @@ use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
 use replication::{Partition, PartitionKey};
 
-use crate::links::{Peer, Purpose};
-use crate::replicas::{Outcome, PeerRequest, Replica, Replicas, World};
+use crate::health::PeerHealth;
+use crate::links::Purpose;
+use crate::replicas::outcome::broker_peer;
+use crate::replicas::{Outcome, PeerRequest, Purgatory, ReplicaTable, World};
 
 /// A leader check ends after this time. It covers a JVM follower that backs off for a second before it fetches again.
 pub(crate) const LEADER_CHECK_MS: i64 = 5_000;
@@ -112,48 +113,44 @@ impl Handovers {
         assert!(!self.checks.keys().copied().any(is_leader), "a broker checks only other leaders");
         assert!(self.checks.is_empty() || self.due_ms.is_some(), "each check has a deadline");
     }
-}
 
-impl Replicas {
+    pub fn is_draining(&self) -> bool {
+        self.pause_until_ms.is_some()
+    }
+
     /// Rule 18: pauses appends by producers, so that the followers can catch up.
-    pub fn begin_drain(&mut self, now: Now) {
-        self.handovers.pause_until_ms = Some(now.mono_ms + PAUSE_MS);
-        self.handovers.drain_offsets = self.leaders().map(|(key, p)| (key, p.log().end_offset())).collect();
+    pub fn begin_drain(&mut self, table: &ReplicaTable, now: Now) {
+        self.pause_until_ms = Some(now.mono_ms + PAUSE_MS);
+        self.drain_offsets = table.leaders().map(|(key, p)| (key, p.log().end_offset())).collect();
     }
 
     /// Returns whether every batch from before the pause is committed or cannot be committed by this broker.
-    pub fn poll_drain(&mut self) -> bool {
-        self.handovers.drain_offsets.retain(|(key, end)| {
-            let partition = self.all.get(key).map(|replica| &replica.partition);
+    pub fn poll_drain(&mut self, table: &ReplicaTable) -> bool {
+        self.drain_offsets.retain(|(key, end)| {
+            let partition = table.get(*key).map(|replica| &replica.partition);
             partition.is_some_and(|p| p.is_replicated(*end).is_none() && !p.is_under_min_isr())
         });
-        self.handovers.drain_offsets.is_empty()
+        self.drain_offsets.is_empty()
     }
 
     /// Returns whether a producer waits for a successor's answer.
-    pub fn has_unresolved_batches(&self) -> bool {
-        self.handovers.checks.keys().any(|key| self.has_waiting_produces(*key))
+    pub fn has_unresolved_batches(&self, purgatory: &Purgatory) -> bool {
+        self.checks.keys().any(|key| purgatory.has_waiting_produces(*key))
     }
 
-    /// This is the fast path of [`Replicas::hold_reason`].
-    pub fn accepts_appends(&self, key: PartitionKey) -> bool {
-        let accepts = |replica: &Replica| replica.partition.is_leader() && !replica.is_congested();
-        self.handovers.pause_until_ms.is_none() && self.all.get(&key).is_some_and(|replica| accepts(replica))
-    }
-
-    pub fn hold_reason(&self, key: PartitionKey, world: &World<'_>) -> Option<HoldReason> {
-        if !self.is_published || self.absence(key) == ErrorCode::KafkaStorageError {
+    pub fn hold_reason(&self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) -> Option<HoldReason> {
+        if table.absence(key) == ErrorCode::KafkaStorageError {
             return None;
         }
-        let pause_until_ms = self.handovers.pause_until_ms;
-        if let Some(partition) = self.get(key).filter(|p| p.is_leader()) {
-            if self.all.get(&key).is_some_and(|replica| replica.is_congested()) {
+        let pause_until_ms = self.pause_until_ms;
+        if let Some(partition) = table.partition(key).filter(|p| p.is_leader()) {
+            if table.get(key).is_some_and(|replica| replica.is_congested()) {
                 return Some(HoldReason::Congestion);
             }
             let is_paused = pause_until_ms.is_some_and(|until_ms| world.now.mono_ms < until_ms);
             return (is_paused && partition.state().isr.len() > 1).then_some(HoldReason::Handover);
         }
-        if let Some(check) = self.handovers.checks.get(&key) {
+        if let Some(check) = self.checks.get(&key) {
             let reason = if check.last_epoch.is_some() { HoldReason::Handover } else { HoldReason::Takeover };
             return (!check.is_confirmed).then_some(reason);
         }
@@ -168,72 +165,86 @@ impl Replicas {
     }
 
     /// A producer has written to a follower. The leader's answer shows which of the two has stale metadata.
-    pub fn check_leader(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(leader) = self.get(key).and_then(Partition::followed_leader) else { return };
+    pub fn check_leader(&mut self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) {
+        let Some(leader) = table.partition(key).and_then(Partition::followed_leader) else { return };
         let Some(state) = world.image.partition(key.0, key.1).filter(|state| state.leader == leader) else { return };
-        if self.is_published && self.handovers.pause_until_ms.is_none() && !self.handovers.is_checking(key) {
-            self.handovers.checks.insert(key, LeaderCheck::new(state, None, world.now));
-            self.handovers.due_ms = Some(world.now.mono_ms);
+        if self.pause_until_ms.is_none() && !self.is_checking(key) {
+            self.checks.insert(key, LeaderCheck::new(state, None, world.now));
+            self.due_ms = Some(world.now.mono_ms);
         }
     }
 
     /// Must be called before `state` is applied to the replica, which may truncate or remove its log.
-    pub(in crate::replicas) fn track_leader_change(
+    pub fn track_leader_change(
         &mut self,
         key: PartitionKey,
         state: &image::Partition,
+        table: &ReplicaTable,
         world: &World<'_>,
+        purgatory: &mut Purgatory,
+        outcomes: &mut Vec<Outcome>,
     ) {
         let is_led_elsewhere = state.has_leader() && state.leader != world.config.node_id;
-        if let Some(check) = self.handovers.checks.get_mut(&key) {
+        if let Some(check) = self.checks.get_mut(&key) {
             if !is_led_elsewhere {
-                self.end_leader_check(key);
+                self.end_leader_check(key, purgatory, outcomes);
             } else if state.leader_epoch != check.leader_epoch {
                 *check =
                     LeaderCheck { since_ms: check.since_ms, ..LeaderCheck::new(state, check.last_epoch, world.now) };
             }
         } else {
             let is_replaced = |p: &&Partition| p.is_leader() && p.leader_epoch() < state.leader_epoch;
-            let Some(partition) = self.get(key).filter(is_replaced).filter(|_| is_led_elsewhere) else { return };
+            let Some(partition) = table.partition(key).filter(is_replaced).filter(|_| is_led_elsewhere) else { return };
             let log = partition.log();
             let last_epoch = log.epochs().epoch_at(log.end_offset() - 1).filter(|epoch| *epoch >= 0);
             let last_epoch = last_epoch.unwrap_or(partition.leader_epoch());
             // The high watermark may have moved earlier in this turn.
-            self.settle_produces(key);
-            self.handovers.checks.insert(key, LeaderCheck::new(state, Some(last_epoch), world.now));
+            purgatory.settle_produces(key, table, || false, outcomes);
+            self.checks.insert(key, LeaderCheck::new(state, Some(last_epoch), world.now));
         }
-        self.handovers.due_ms = Some(world.now.mono_ms);
+        self.due_ms = Some(world.now.mono_ms);
     }
 
-    fn end_leader_check(&mut self, key: PartitionKey) {
-        self.handovers.checks.remove(&key);
-        self.resolve_produces(key, |_| Some(ErrorCode::NotLeaderOrFollower));
+    fn end_leader_check(&mut self, key: PartitionKey, purgatory: &mut Purgatory, outcomes: &mut Vec<Outcome>) {
+        self.checks.remove(&key);
+        purgatory.resolve_produces(key, outcomes, |_| Some(ErrorCode::NotLeaderOrFollower));
     }
 
-    pub(in crate::replicas) fn end_leader_checks(&mut self) {
-        while let Some(key) = self.handovers.checks.keys().next().copied() {
-            self.end_leader_check(key);
+    pub fn end_leader_checks(&mut self, purgatory: &mut Purgatory, outcomes: &mut Vec<Outcome>) {
+        while let Some(key) = self.checks.keys().next().copied() {
+            self.end_leader_check(key, purgatory, outcomes);
         }
-        self.handovers.due_ms = None;
-        self.outcomes.push(Outcome::UnreadyLeaders(BTreeSet::new()));
+        self.due_ms = None;
+        outcomes.push(Outcome::UnreadyLeaders(BTreeSet::new()));
     }
 
     #[inline]
-    pub(in crate::replicas) fn poll_handovers(&mut self, world: &World<'_>) {
-        if self.handovers.due_ms.is_some_and(|due_ms| due_ms <= world.now.mono_ms) {
-            self.drive_leader_checks(world);
+    pub fn poll(
+        &mut self,
+        peers: &PeerHealth,
+        world: &World<'_>,
+        purgatory: &mut Purgatory,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        if self.due_ms.is_some_and(|due_ms| due_ms <= world.now.mono_ms) {
+            self.drive_leader_checks(peers, world, purgatory, outcomes);
         }
     }
 
     #[cold]
-    fn drive_leader_checks(&mut self, world: &World<'_>) {
+    fn drive_leader_checks(
+        &mut self,
+        peers: &PeerHealth,
+        world: &World<'_>,
+        purgatory: &mut Purgatory,
+        outcomes: &mut Vec<Outcome>,
+    ) {
         let now_ms = world.now.mono_ms;
         let mut probes: BTreeMap<ProbeTarget, BTreeMap<PartitionKey, (i32, i32)>> = BTreeMap::new();
         let (mut expired, mut due_ms) = (Vec::new(), i64::MAX);
-        for (key, check) in &self.handovers.checks {
+        for (key, check) in &self.checks {
             // A leader that does not answer this broker cannot confirm anything.
-            let deadline_ms =
-                check.since_ms + if self.peers.silent.contains(&check.leader) { 0 } else { LEADER_CHECK_MS };
+            let deadline_ms = check.since_ms + if peers.silent.contains(&check.leader) { 0 } else { LEADER_CHECK_MS };
             let Some(state) = world.image.partition(key.0, key.1).filter(|_| now_ms < deadline_ms) else {
                 expired.push(*key);
                 continue;
@@ -243,23 +254,23 @@ impl Replicas {
                 ProbeTarget { leader: check.leader, as_follower: state.replicas.contains(&world.config.node_id) };
             if check.probe_ms > now_ms {
                 due_ms = due_ms.min(check.probe_ms);
-            } else if !self.handovers.in_flight.contains(&target) {
+            } else if !self.in_flight.contains(&target) {
                 probes.entry(target).or_default().insert(*key, check.epochs());
             }
         }
-        expired.into_iter().for_each(|key| self.end_leader_check(key));
+        expired.into_iter().for_each(|key| self.end_leader_check(key, purgatory, outcomes));
         for (target, epochs) in probes {
-            self.send_probe(Probe { target, epochs }, world);
+            self.send_probe(Probe { target, epochs }, world, purgatory, outcomes);
         }
-        let checks = &self.handovers.checks;
-        self.handovers.due_ms = (!checks.is_empty()).then_some(due_ms);
+        let checks = &self.checks;
+        self.due_ms = (!checks.is_empty()).then_some(due_ms);
         let unready = checks.values().filter(|check| check.last_epoch.is_some() && !check.is_confirmed);
-        self.outcomes.push(Outcome::UnreadyLeaders(unready.map(|check| check.leader).collect()));
+        outcomes.push(Outcome::UnreadyLeaders(unready.map(|check| check.leader).collect()));
     }
 
-    fn send_probe(&mut self, probe: Probe, world: &World<'_>) {
-        let Some(peer) = self.leader_peer(probe.target.leader, world) else {
-            return probe.epochs.into_keys().for_each(|key| self.end_leader_check(key));
+    fn send_probe(&mut self, probe: Probe, world: &World<'_>, purgatory: &mut Purgatory, outcomes: &mut Vec<Outcome>) {
+        let Some(peer) = broker_peer(probe.target.leader, Purpose::Handover, world) else {
+            return probe.epochs.into_keys().for_each(|key| self.end_leader_check(key, purgatory, outcomes));
         };
         let mut request = FetchRequest { replica_id: -1, session_epoch: -1, max_bytes: 1, ..Default::default() };
         if probe.target.as_follower {
@@ -280,21 +291,27 @@ impl Replicas {
                 None => request.topics.push(FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }),
             }
         }
-        self.handovers.in_flight.insert(probe.target);
-        let peer = Peer { purpose: Purpose::Handover, ..peer };
-        self.outcomes.push(Outcome::Send(PeerRequest::Probe { probe: Box::new(probe), peer, request }));
+        self.in_flight.insert(probe.target);
+        outcomes.push(Outcome::Send(PeerRequest::Probe { probe: Box::new(probe), peer, request }));
     }
 
     /// `answer` is the version and body of the response, or `None` if the request failed.
-    pub fn on_probe_result(&mut self, probe: &Probe, answer: Option<(i16, &[u8])>, now: Now) {
-        self.handovers.in_flight.remove(&probe.target);
-        self.handovers.due_ms = Some(now.mono_ms);
+    pub fn on_probe_result(
+        &mut self,
+        probe: &Probe,
+        answer: Option<(i16, &[u8])>,
+        now: Now,
+        purgatory: &mut Purgatory,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        self.in_flight.remove(&probe.target);
+        self.due_ms = Some(now.mono_ms);
         let response: Option<FetchResponse<'_>> = answer.and_then(|(version, body)| decode_all(body, version).ok());
         let topics = response.iter().flat_map(|response| &response.responses);
         let parts: BTreeMap<PartitionKey, _> =
             topics.flat_map(|t| t.partitions.iter().map(|p| ((t.topic_id, p.partition_index), p))).collect();
         for (key, epochs) in &probe.epochs {
-            let Some(check) = self.handovers.checks.get_mut(key).filter(|c| c.epochs() == *epochs) else { continue };
+            let Some(check) = self.checks.get_mut(key).filter(|c| c.epochs() == *epochs) else { continue };
             let backoff_ms = ((now.mono_ms - check.since_ms) / 4).clamp(PROBE_BACKOFF_MIN_MS, PROBE_BACKOFF_MAX_MS);
             check.probe_ms = now.mono_ms + backoff_ms;
             let Some(part) = parts.get(key) else { continue };
@@ -302,24 +319,17 @@ impl Replicas {
             match ErrorCode::from_i16(part.error_code) {
                 ErrorCode::None => {
                     check.is_confirmed = true;
-                    self.resolve_produces(*key, |end| batch_result(end, epochs.1, part));
-                    if !self.has_waiting_produces(*key) {
-                        self.end_leader_check(*key);
+                    purgatory.resolve_produces(*key, outcomes, |end| batch_result(end, epochs.1, part));
+                    if !purgatory.has_waiting_produces(*key) {
+                        self.end_leader_check(*key, purgatory, outcomes);
                     }
                 }
-                ErrorCode::TopicAuthorizationFailed | ErrorCode::OffsetOutOfRange => self.end_leader_check(*key),
+                ErrorCode::TopicAuthorizationFailed | ErrorCode::OffsetOutOfRange => {
+                    self.end_leader_check(*key, purgatory, outcomes)
+                }
                 _ => {}
             }
         }
-    }
-
-    /// Rule 17: the controller compares these log ends when no replica is known to be complete.
-    pub fn leaderless_log_ends(&self) -> impl Iterator<Item = LogEndReport> {
-        self.all.values().map(|replica| &replica.partition).filter(|p| p.leader().is_none()).map(|p| {
-            let ((_, _, epoch), offset) = (p.fetch_position(), p.log().plausible_end());
-            let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
-            LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }
-        })
     }
 }
 

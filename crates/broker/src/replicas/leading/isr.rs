@@ -3,30 +3,21 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
+use metadata::config::NodeConfig;
 use metadata::image::BrokerRegistration;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
-use replication::{AlterOutcome, IsrChange, LaggingFollower, Partition, PartitionKey};
+use protocol::time::Now;
+use replication::{AlterOutcome, FetchSessions, IsrChange, LaggingFollower, Partition, PartitionKey};
 
+use crate::health::PeerHealth;
 use crate::replicas::health::is_kept_out;
-use crate::replicas::{Outcome, PeerRequest, Replicas, World};
+use crate::replicas::periodic::Periodic;
+use crate::replicas::{Outcome, PeerRequest, Purgatory, ReplicaTable, World};
+use crate::status::IsrChanges;
 
 /// A follower that the controller found ineligible is considered again after this time.
 const REFUSAL_RETRY_MS: i64 = 500;
-
-/// The partitions for which the controller has refused a follower. The reason may be about to pass, and an idle partition
-/// gets no fetch that would make its leader ask again.
-#[derive(Default)]
-pub(in crate::replicas) struct Refusals {
-    keys: BTreeSet<PartitionKey>,
-    due_ms: i64,
-}
-
-impl Refusals {
-    pub fn next_deadline(&self) -> i64 {
-        if self.keys.is_empty() { i64::MAX } else { self.due_ms }
-    }
-}
 
 fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> EventKind {
     EventKind::FellBehind {
@@ -55,48 +46,114 @@ fn proposal(partition_index: i32, change: &IsrChange) -> alter_partition_request
     }
 }
 
-impl Replicas {
+pub(in crate::replicas) struct IsrUpdates {
+    /// Led partitions whose ISR may need to change.
+    candidates: BTreeSet<PartitionKey>,
+    /// The partitions for which the controller has refused a follower. The reason may be about to pass, and an idle partition
+    /// gets no fetch that would make its leader ask again.
+    refused: BTreeSet<PartitionKey>,
+    refused_due_ms: i64,
+    lag_check: Periodic,
+    counts: IsrChanges,
+}
+
+impl IsrUpdates {
+    pub fn new(config: &NodeConfig, now: Now) -> Self {
+        let check_ms = config.replica_lag_time_max_ms / 2;
+        Self {
+            candidates: BTreeSet::new(),
+            refused: BTreeSet::new(),
+            refused_due_ms: 0,
+            lag_check: Periodic::new(check_ms, check_ms, now),
+            counts: IsrChanges::default(),
+        }
+    }
+
+    /// Makes the next poll check whether the partition's ISR has to change.
+    pub fn review(&mut self, key: PartitionKey) {
+        self.candidates.insert(key);
+    }
+
+    pub fn review_all(&mut self, keys: impl IntoIterator<Item = PartitionKey>) {
+        self.candidates.extend(keys);
+    }
+
+    pub fn has_candidates(&self) -> bool {
+        !self.candidates.is_empty()
+    }
+
+    /// Counts a change that has arrived with the metadata.
+    pub fn count(&mut self, size_before: usize, size: usize) {
+        self.counts.count(size_before, size);
+    }
+
+    pub fn counts(&self) -> IsrChanges {
+        self.counts
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.lag_check.due_ms().min(self.refused_deadline())
+    }
+
+    fn refused_deadline(&self) -> i64 {
+        if self.refused.is_empty() { i64::MAX } else { self.refused_due_ms }
+    }
+
+    /// The earliest time at which a partition repeats a failed request.
+    pub fn next_retry_ms(&self, table: &ReplicaTable) -> i64 {
+        self.candidates
+            .iter()
+            .filter_map(|key| table.partition(*key))
+            .map(Partition::isr_retry_ms)
+            .fold(i64::MAX, i64::min)
+    }
+
     /// Rules 6 and 8: collects the pending ISR changes and sends them in one AlterPartition request.
-    pub(in crate::replicas) fn poll_isr_changes(&mut self, world: &World<'_>) -> bool {
-        if self.isr_check.is_due(world.now) {
-            let leaders = self.all.iter().filter(|(_, r)| r.partition.is_leader()).map(|(key, _)| *key);
-            self.isr_candidates.extend(leaders.collect::<Vec<_>>());
+    pub fn poll(
+        &mut self,
+        table: &mut ReplicaTable,
+        sessions: &mut FetchSessions,
+        peers: &PeerHealth,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) -> bool {
+        if self.lag_check.is_due(world.now) {
+            self.review_all(table.leaders().map(|(key, _)| key));
         }
-        if world.now.mono_ms >= self.isr_refusals.next_deadline() {
-            self.retry_refused_followers(world);
+        if world.now.mono_ms >= self.refused_deadline() {
+            self.retry_refused_followers(table, sessions, world);
         }
-        if self.isr_candidates.is_empty() {
+        if self.candidates.is_empty() {
             return false;
         }
         let image = world.image;
         let mut topics: Vec<alter_partition_request::TopicData> = Vec::new();
         let mut asked = Vec::new();
-        for key in std::mem::take(&mut self.isr_candidates) {
-            let Some(replica) = self.all.get_mut(&key) else { continue };
+        for key in std::mem::take(&mut self.candidates) {
+            let Some(replica) = table.get_mut(key) else { continue };
             let state = image.partition(key.0, key.1);
             // A replica in a failed directory looks in sync as of its last fetch, but it will not fetch again.
             let serves =
                 |b: &&BrokerRegistration| b.is_active() && b.has_online(state.and_then(|p| p.directory_of(b.id)));
             let min_isr = replica.partition.effective_min_isr();
-            let is_welcome =
-                |b: &&BrokerRegistration| !state.is_some_and(|p| is_kept_out(&self.peers, b.id, p, min_isr));
+            let is_welcome = |b: &&BrokerRegistration| !state.is_some_and(|p| is_kept_out(peers, b.id, p, min_isr));
             let broker_epoch = |id: i32| image.brokers.get(&id).filter(serves).filter(is_welcome).map(|b| b.epoch);
             let is_offline =
                 |id: i32| image.brokers.get(&id).is_some_and(|b| !b.has_online(state.and_then(|p| p.directory_of(id))));
             if replica.partition.discard_stale_positions(is_offline, world.now) {
                 // An incremental fetch omits an idle partition. The session's next response restores the position.
-                self.sessions.touch(key);
+                sessions.touch(key);
             }
             let Some(change) = replica.partition.poll_isr(&broker_epoch, world.now) else {
                 if replica.partition.isr_retry_ms() < i64::MAX {
-                    self.isr_candidates.insert(key);
+                    self.candidates.insert(key);
                 }
                 continue;
             };
             asked.push((key, change.partition_epoch));
             for lagging in &change.lagging {
                 let what = fell_behind(&replica.partition, change.partition_epoch, lagging);
-                self.outcomes.push(Outcome::Event(what));
+                outcomes.push(Outcome::Event(what));
             }
             let partition = proposal(key.1, &change);
             match topics.last_mut().filter(|t| t.topic_id == key.0) {
@@ -117,37 +174,41 @@ impl Replicas {
             topics,
             ..Default::default()
         };
-        self.outcomes.push(Outcome::Send(PeerRequest::AlterPartition(asked, request)));
+        outcomes.push(Outcome::Send(PeerRequest::AlterPartition(asked, request)));
         true
     }
 
     /// Discards the positions of the followers outside the ISR. Only those that still fetch get one again and are proposed.
-    fn retry_refused_followers(&mut self, world: &World<'_>) {
-        for key in std::mem::take(&mut self.isr_refusals.keys) {
-            if self.get_mut(key).is_some_and(|partition| partition.discard_stale_positions(|_| true, world.now)) {
-                self.sessions.touch(key);
+    fn retry_refused_followers(&mut self, table: &mut ReplicaTable, sessions: &mut FetchSessions, world: &World<'_>) {
+        for key in std::mem::take(&mut self.refused) {
+            if table.partition_mut(key).is_some_and(|partition| partition.discard_stale_positions(|_| true, world.now))
+            {
+                sessions.touch(key);
             }
         }
     }
 
-    pub fn on_partitions_altered(
+    /// `response` is `None` if the request has failed.
+    pub fn on_response(
         &mut self,
         asked: &[(PartitionKey, i32)],
-        response: &AlterPartitionResponse,
+        response: Option<&AlterPartitionResponse>,
+        table: &mut ReplicaTable,
+        purgatory: &mut Purgatory,
         world: &World<'_>,
     ) {
-        let top = ErrorCode::from_i16(response.error_code);
+        let top = response.map_or(ErrorCode::None, |response| ErrorCode::from_i16(response.error_code));
         if top != ErrorCode::None {
             tracing::debug!(error = top.name(), "AlterPartition refused as a whole");
-            return self.on_alter_partition_failed(asked, world);
         }
         let answers: BTreeMap<PartitionKey, _> = response
-            .topics
-            .iter()
+            .filter(|_| top == ErrorCode::None)
+            .into_iter()
+            .flat_map(|response| &response.topics)
             .flat_map(|t| t.partitions.iter().map(|p| ((t.topic_id, p.partition_index), p)))
             .collect();
-        for (key, partition_epoch) in asked {
-            let outcome = match answers.get(key) {
+        for &(key, partition_epoch) in asked {
+            let outcome = match answers.get(&key) {
                 Some(p) if p.error_code == 0 => AlterOutcome::Altered {
                     leader: p.leader_id,
                     leader_epoch: p.leader_epoch,
@@ -157,27 +218,46 @@ impl Replicas {
                 Some(p) => AlterOutcome::Refused(ErrorCode::from_i16(p.error_code)),
                 None => AlterOutcome::Lost,
             };
-            self.finish_alter(*key, *partition_epoch, outcome, world);
+            let Some(replica) = table.get_mut(key) else { continue };
+            let isr = replica.partition.state().isr.len();
+            if matches!(outcome, AlterOutcome::Refused(ErrorCode::IneligibleReplica)) {
+                self.refused_due_ms = self.refused_deadline().min(world.now.mono_ms + REFUSAL_RETRY_MS);
+                self.refused.insert(key);
+            }
+            if replica.partition.on_altered(partition_epoch, outcome, world.now) {
+                purgatory.touch(key);
+            }
+            self.counts.count(isr, replica.partition.state().isr.len());
+            self.candidates.insert(key);
         }
     }
+}
 
-    pub fn on_alter_partition_failed(&mut self, asked: &[(PartitionKey, i32)], world: &World<'_>) {
-        for (key, partition_epoch) in asked {
-            self.finish_alter(*key, *partition_epoch, AlterOutcome::Lost, world);
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{append, at, config, key, table, world};
 
-    fn finish_alter(&mut self, key: PartitionKey, partition_epoch: i32, outcome: AlterOutcome, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
-        let isr = replica.partition.state().isr.len();
-        if matches!(outcome, AlterOutcome::Refused(ErrorCode::IneligibleReplica)) {
-            self.isr_refusals.due_ms = self.isr_refusals.next_deadline().min(world.now.mono_ms + REFUSAL_RETRY_MS);
-            self.isr_refusals.keys.insert(key);
+    #[test]
+    fn lagging_followers_leave_in_one_request_which_is_repeated_after_a_failure() {
+        let (image, config) = (Default::default(), config("replica.lag.time.max.ms=1000"));
+        let (mut isr, mut table) = (IsrUpdates::new(&config, at(0)), table(&config, &[&[1, 2], &[1], &[1, 3]]));
+        let poll = |isr: &mut IsrUpdates, table: &mut ReplicaTable, ms| {
+            let (world, mut outcomes) = (world(&image, &config, ms), Vec::new());
+            isr.poll(table, &mut FetchSessions::new(0), &PeerHealth::default(), &world, &mut outcomes);
+            match outcomes.pop() {
+                Some(Outcome::Send(PeerRequest::AlterPartition(asked, _))) => asked,
+                _ => Vec::new(),
+            }
+        };
+        for partition in 0..3 {
+            append(&mut table, partition);
         }
-        if replica.partition.on_altered(partition_epoch, outcome, world.now) {
-            self.touched.push(key);
-        }
-        self.isr_changes.count(isr, replica.partition.state().isr.len());
-        self.isr_candidates.insert(key);
+        let both = [(key(0), 0), (key(2), 0)];
+        assert_eq!([900, 1_400, 1_900].map(|ms| poll(&mut isr, &mut table, ms)), [&[][..], &both, &[]]);
+        isr.on_response(&both, None, &mut table, &mut Purgatory::default(), &world(&image, &config, 1_900));
+        let retry_ms = isr.next_retry_ms(&table);
+        assert!(retry_ms < i64::MAX);
+        assert_eq!(poll(&mut isr, &mut table, retry_ms), both);
     }
 }

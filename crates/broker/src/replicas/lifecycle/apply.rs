@@ -7,7 +7,7 @@ use std::sync::Arc;
 use metadata::config::TopicConfig;
 use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::wire::Uuid;
-use replication::{Fetcher, Partition, PartitionKey, PartitionState, Settings};
+use replication::{Partition, PartitionKey, PartitionState, Settings};
 use storage::disposal::{self, Deletion};
 use storage::{Log, LogConfig, StorageError, StrayKind, StrayLog};
 
@@ -25,16 +25,16 @@ impl Replicas {
         for key in keys {
             let Some(topic) = world.image.topics.get(&key.0) else { continue };
             let Some(state) = topic.partitions.get(&key.1) else { continue };
-            self.track_leader_change(key, state, world);
-            if self.truncating.contains_key(&key) {
+            self.handovers.track_leader_change(key, state, &self.table, world, &mut self.purgatory, &mut self.outcomes);
+            if self.table.is_lent(key) {
                 continue;
             }
             if !state.replicas.contains(&world.config.node_id) {
                 self.remove_replica(key, Deletion::Reassigned, world);
             } else if let Err(error) = self.apply_partition(key, &topic.name, state, world) {
                 // A replica without a log is offline, whatever the error. One with a log fails with its directory.
-                if !self.all.contains_key(&key) {
-                    self.restrictions.set_offline(key);
+                if !self.table.contains(key) {
+                    self.table.set_offline(key);
                 }
                 self.failures.push(error);
             }
@@ -43,7 +43,7 @@ impl Replicas {
 
     /// Retries the offline replicas. A log that could not be created on a full disk may fit now.
     pub(in crate::replicas) fn reopen_replicas(&mut self, world: &World<'_>) {
-        let keys: Vec<PartitionKey> = self.restrictions.offline().collect();
+        let keys: Vec<PartitionKey> = self.table.offline().collect();
         if !keys.is_empty() {
             self.new.forget();
             self.apply_partitions(keys, world);
@@ -57,7 +57,7 @@ impl Replicas {
         let deleted = delta.topics_deleted.iter().flat_map(|(id, topic)| topic.partitions.keys().map(|p| (*id, *p)));
         let mut gone: Vec<PartitionKey> = deleted.collect();
         if delta.everything {
-            gone.extend(self.all.keys().filter(|key| world.image.partition(key.0, key.1).is_none()));
+            gone.extend(self.table.keys().filter(|key| world.image.partition(key.0, key.1).is_none()));
         }
         for key in gone {
             self.remove_replica(key, Deletion::TopicDeleted, world);
@@ -91,26 +91,26 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<(), StorageError> {
-        let is_new = !self.all.contains_key(&key);
+        let is_new = !self.table.contains(key);
         if is_new {
             if self.may_be_offline(key, topic, state, world) || self.hold_offline(key, topic, state, world) {
-                self.restrictions.set_offline(key);
+                self.table.set_offline(key);
                 return Ok(());
             }
             if !self.open_replica(key, topic, state, world)? {
                 return Ok(());
             }
-            self.restrictions.clear(key);
+            self.table.clear_restrictions(key);
         }
         let local = world.config.node_id;
-        self.update_refilling(key, state, is_new, local);
+        self.table.update_refilling(key, state, is_new, local, &self.dirs);
         // With several log directories, the controller does not know which one this broker chose.
-        let dir = self.directory_to_report(key).unwrap_or(Uuid::ZERO);
+        let dir = self.table.directory_to_report(key, &self.dirs).unwrap_or(Uuid::ZERO);
         if state.directory_of(local) != Some(dir) && world.image.metadata_version().has_directories() {
             self.assignments.want(key, dir);
         }
         self.futures.hurry(key, world.now);
-        let replica = self.all.get_mut(&key).expect("opened above");
+        let replica = self.table.get_mut(key).expect("opened above");
         let committed = PartitionState {
             replicas: state.replicas.clone(),
             isr: state.isr.clone(),
@@ -122,25 +122,25 @@ impl Replicas {
         let isr = replica.partition.state().isr.len();
         let changed = replica.partition.apply(committed, world.now)?;
         if replica.partition.is_leader() && !changed {
-            self.isr_changes.count(isr, replica.partition.state().isr.len());
+            self.isr.count(isr, replica.partition.state().isr.len());
         }
         let followed = replica.partition.followed_leader();
         if changed && followed.is_some() {
             replica.partition.truncate_without_epochs(world.now)?;
         }
-        self.touched.push(key);
+        self.purgatory.touch(key);
         if changed {
             self.outcomes.push(Outcome::RoleChanged { topic: topic.to_owned(), partition: key.1 });
         }
         if changed || before != followed {
-            if let Some(fetcher) = before.and_then(|leader| self.fetchers.get_mut(&leader)) {
-                fetcher.remove(key);
+            if let Some(leader) = before {
+                self.fetchers.remove(leader, key);
             }
-            if let Some(leader) = followed.filter(|_| self.may_fetch(key)) {
-                self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(local)).add(key);
+            if let Some(leader) = followed.filter(|_| self.table.may_fetch(key)) {
+                self.fetchers.add(leader, key);
             }
         }
-        self.isr_candidates.insert(key);
+        self.isr.review(key);
         self.check_damage(key, world);
         Ok(())
     }
@@ -165,17 +165,16 @@ impl Replicas {
         }
         log.update_config(log_config);
         if !self.planted.write_under_lock.is_on() {
-            log.defer_writes(&self.queues[dir].writes, key);
+            log.defer_writes(self.dirs.writes(dir), key);
         }
         log.check_against_metadata(state.leader_epoch);
-        if log.check_for_lost_end(self.incomplete.keys.contains(&key)) {
-            self.checkpoint.hurry(world.now);
+        if log.check_for_lost_end(self.unclaimed.is_incomplete(key)) {
+            self.checkpoints.hurry(world.now);
         }
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
-        let mut replica = Replica::new(partition, dir, topic_config);
-        replica.throttled = ThrottleState::of(world.image, world.config, topic, key.1);
-        self.all.insert(key, Box::new(replica));
+        let throttled = ThrottleState::of(world.image, world.config, topic, key.1);
+        self.table.insert(Replica::new(partition, dir, topic_config, throttled));
         if let Some(copy) = copy {
             self.resume_move(key, copy, state, world);
         }
@@ -212,9 +211,9 @@ impl Replicas {
     pub(in crate::replicas) fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
         let Some(replica) = self.detach_replica(key) else {
             // A replica that a worker has is removed when it returns.
-            return self.restrictions.clear(key);
+            return self.table.clear_restrictions(key);
         };
-        let delay_ms = replica.topic_config.file_delete_delay_ms;
+        let delay_ms = replica.topic_config().file_delete_delay_ms;
         tracing::info!(topic = %replica.partition.topic, partition = key.1, ?reason, "replica is removed");
         if let Some(future) = replica.future {
             self.delete_log(future.log, reason, delay_ms, world);
@@ -224,16 +223,11 @@ impl Replicas {
 
     /// Stops serving the replica and leaves its log on disk.
     pub(in crate::replicas) fn detach_replica(&mut self, key: PartitionKey) -> Option<Box<Replica>> {
-        let mut replica = self.all.remove(&key)?;
-        replica.partition.log_mut().cancel_writes();
-        replica.future.iter_mut().for_each(|future| future.log.cancel_writes());
+        let replica = self.table.remove(key)?;
         self.futures.forget(key);
-        self.restrictions.clear(key);
         self.update_damage_report(key);
-        for fetcher in self.fetchers.values_mut() {
-            fetcher.remove(key);
-        }
-        self.touched.push(key);
+        self.fetchers.remove_everywhere(key);
+        self.purgatory.touch(key);
         self.outcomes.push(Outcome::RoleChanged { topic: replica.partition.topic.to_owned(), partition: key.1 });
         Some(replica)
     }
@@ -241,18 +235,18 @@ impl Replicas {
     /// Renames the log's directory now, and removes it after the delay.
     pub(in crate::replicas) fn delete_log(&mut self, mut log: Log, reason: Deletion, delay_ms: i64, world: &World<'_>) {
         log.cancel_cleaning();
-        self.forget_log(&log);
+        self.dirs.forget_log(&log);
         self.on_quarantined(log.take_quarantined(), world);
         // A new topic with this name must not inherit the log's checkpoint entries.
-        self.checkpoint.hurry(world.now);
-        match disposal::delete_log(&*self.disk, log.dir(), reason, random_uuid(&mut self.rng)) {
-            Ok(pending) => self.pending_deletions.push((world.now.mono_ms + delay_ms, pending)),
-            Err(error) => self.failures.push(StorageError { path: log.dir().to_owned(), error }),
+        self.checkpoints.hurry(world.now);
+        let id = random_uuid(&mut self.rng);
+        if let Err(error) = self.dirs.delete_log(log.dir(), reason, id, world.now.mono_ms + delay_ms) {
+            self.failures.push(StorageError { path: log.dir().to_owned(), error });
         }
     }
 
     pub(in crate::replicas) fn set_log_aside(&mut self, log: Log, kind: StrayKind, reason: &str) {
-        self.forget_log(&log);
+        self.dirs.forget_log(&log);
         log.save_start_for_adoption();
         self.quarantine.stray_topics.extend(log.topic_id().or((log.size_bytes() > 0).then_some(Uuid::ZERO)));
         let Some(path) = self.set_dir_aside(log.dir(), kind, reason) else { return };
@@ -263,15 +257,15 @@ impl Replicas {
             let is_blank = log.end_offset() == 0;
             self.new.note_stray(
                 StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind },
-                &self.disk,
+                self.dirs.disk(),
             );
         }
     }
 
     /// Returns the directory's new path.
     pub(in crate::replicas) fn set_dir_aside(&mut self, dir: &Path, kind: StrayKind, reason: &str) -> Option<PathBuf> {
-        kind.save(&self.disk, dir);
-        let to = disposal::set_aside(&*self.disk, dir, random_uuid(&mut self.rng));
+        kind.save(self.dirs.disk(), dir);
+        let to = disposal::set_aside(&**self.dirs.disk(), dir, random_uuid(&mut self.rng));
         let to = to.map_err(|error| self.failures.push(StorageError { path: dir.to_owned(), error })).ok()?;
         tracing::warn!(dir = %to.display(), reason, "the log is renamed to -stray and kept; delete it if you do not need its records");
         Some(to)
@@ -291,9 +285,10 @@ impl Replicas {
         if all {
             self.throttles.update(world.image, world.config);
             self.cleaner.on_config(world.config);
+            self.fetchers.on_config(world.config);
         }
         let keys: Vec<PartitionKey> = self
-            .all
+            .table
             .iter()
             .filter(|(_, r)| all || named.contains(r.partition.topic.as_str()))
             .map(|(key, _)| *key)
@@ -316,16 +311,9 @@ impl Replicas {
         let log_config = self.log_config(key, &config, world);
         let partition_settings = self.partition_settings(&config, world);
         let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
-        let Some(replica) = self.all.get_mut(&key) else { return };
-        replica.partition.set_settings(partition_settings);
-        if let Some(future) = &mut replica.future {
-            future.log.update_config(log_config.clone());
-        }
-        replica.partition.log_mut().update_config(log_config);
-        replica.partition.log_mut().review_compacted_end();
-        replica.topic_config = config;
-        replica.throttled = throttled;
-        self.touched.push(key);
+        let Some(replica) = self.table.get_mut(key) else { return };
+        replica.configure(config, log_config, partition_settings, throttled);
+        self.purgatory.touch(key);
     }
 
     /// Handles changed broker registrations: leaders re-evaluate the affected ISRs, and fetchers retry at once.
@@ -336,18 +324,16 @@ impl Replicas {
         self.repairs.hurry();
         self.range_repairs.hurry();
         for id in &delta.brokers {
-            if let Some(fetcher) = self.fetchers.get_mut(id) {
-                fetcher.reset_backoff();
-            }
+            self.fetchers.reset_backoff(*id);
         }
-        let leaders = self.all.iter().filter(|(_, r)| r.partition.is_leader());
+        let leaders = self.table.iter().filter(|(_, r)| r.partition.is_leader());
         let keys: Vec<PartitionKey> = leaders
             .filter(|(_, r)| delta.brokers.iter().any(|id| r.partition.is_replica(*id)))
             .map(|(key, _)| *key)
             .collect();
-        self.isr_candidates.extend(keys);
+        self.isr.review_all(keys);
         // An inactive broker no longer delays DeleteRecords requests.
-        self.touched.extend(self.deletes.keys());
+        self.purgatory.touch_deletes();
     }
 
     /// Queues an assignment for each replica that the metadata places in the wrong log directory.
@@ -356,8 +342,8 @@ impl Replicas {
             return;
         }
         let local = world.config.node_id;
-        for key in self.all.keys() {
-            let Some(dir) = self.directory_to_report(*key) else { continue };
+        for key in self.table.keys() {
+            let Some(dir) = self.table.directory_to_report(*key, &self.dirs) else { continue };
             let known = world.image.partition(key.0, key.1).and_then(|partition| partition.directory_of(local));
             if known.is_some_and(|known| known != dir) {
                 self.assignments.want(*key, dir);

@@ -10,7 +10,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
 
-use crate::replicas::{Outcome, PeerRequest, Replicas, World};
+use crate::replicas::{Outcome, PeerRequest, World};
 
 /// `AssignReplicasToDirsRequest.MAX_ASSIGNMENTS_PER_REQUEST`
 const PER_REQUEST_MAX: usize = 2_250;
@@ -42,27 +42,25 @@ impl Assignments {
         let backoff_ms = (BACKOFF_MIN_MS << self.failures.saturating_sub(1).min(16)).min(BACKOFF_MAX_MS);
         self.retry_ms = now.mono_ms + if has_failed { backoff_ms } else { 0 };
     }
-}
 
-impl Replicas {
     /// Returns whether a request was sent.
-    pub(in crate::replicas) fn poll_assignments(&mut self, world: &World<'_>) -> bool {
-        if world.now.mono_ms < self.assignments.next_deadline() {
+    pub fn poll(&mut self, world: &World<'_>, outcomes: &mut Vec<Outcome>) -> bool {
+        if world.now.mono_ms < self.next_deadline() {
             return false;
         }
         let (image, local) = (world.image, world.config.node_id);
-        self.assignments.wanted.retain(|key, dir| {
+        self.wanted.retain(|key, dir| {
             let partition = image.partition(key.0, key.1).filter(|p| p.replicas.contains(&local));
             partition.is_some_and(|p| p.directory_of(local) != Some(*dir))
         });
         let asked: Vec<(PartitionKey, Uuid)> =
-            self.assignments.wanted.iter().take(PER_REQUEST_MAX).map(|(key, dir)| (*key, *dir)).collect();
+            self.wanted.iter().take(PER_REQUEST_MAX).map(|(key, dir)| (*key, *dir)).collect();
         if asked.is_empty() {
             return false;
         }
         // The controller rejects assignments from a broker that registered without directories.
         if image.brokers.get(&local).is_none_or(|own| own.log_dirs.is_empty()) {
-            self.assignments.retry_ms = world.now.mono_ms + NO_DIRS_RETRY_MS;
+            self.retry_ms = world.now.mono_ms + NO_DIRS_RETRY_MS;
             return false;
         }
         let request = AssignReplicasToDirsRequest {
@@ -71,12 +69,12 @@ impl Replicas {
             directories: by_directory(&asked),
             ..Default::default()
         };
-        self.assignments.in_flight = true;
-        self.outcomes.push(Outcome::Send(PeerRequest::AssignReplicasToDirs(asked, request)));
+        self.in_flight = true;
+        outcomes.push(Outcome::Send(PeerRequest::AssignReplicasToDirs(asked, request)));
         true
     }
 
-    pub fn on_directories_assigned(
+    pub fn on_response(
         &mut self,
         asked: &[(PartitionKey, Uuid)],
         response: &AssignReplicasToDirsResponse,
@@ -89,7 +87,7 @@ impl Replicas {
                 replicas = asked.len(),
                 "the controller rejected the AssignReplicasToDirs request"
             );
-            return self.assignments.ended(true, world.now);
+            return self.ended(true, world.now);
         }
         let mut answers: BTreeMap<(PartitionKey, Uuid), i16> = BTreeMap::new();
         for directory in &response.directories {
@@ -104,7 +102,7 @@ impl Replicas {
         for (key, dir) in asked {
             match answers.get(&(*key, *dir)) {
                 // The replica may have been assigned to another directory since the request was sent.
-                Some(0) if self.assignments.wanted.get(key) == Some(dir) => drop(self.assignments.wanted.remove(key)),
+                Some(0) if self.wanted.get(key) == Some(dir) => drop(self.wanted.remove(key)),
                 Some(0) => {}
                 Some(_) | None => refused += 1,
             }
@@ -112,11 +110,11 @@ impl Replicas {
         if refused > 0 {
             tracing::debug!(refused, "the controller rejected some directory assignments");
         }
-        self.assignments.ended(refused > 0, world.now);
+        self.ended(refused > 0, world.now);
     }
 
-    pub fn on_assignment_failed(&mut self, world: &World<'_>) {
-        self.assignments.ended(true, world.now);
+    pub fn on_failure(&mut self, world: &World<'_>) {
+        self.ended(true, world.now);
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use protocol::time::Now;
 use storage::checkpoint::is_full;
 use storage::{FlushWork, Log};
 
@@ -11,6 +12,18 @@ use crate::replicas::{FlushOf, Replicas, World};
 const LOGS_PER_WORKER: usize = 8;
 
 impl Replicas {
+    pub fn begin_drain(&mut self, now: Now) {
+        self.handovers.begin_drain(&self.table, now);
+    }
+
+    pub fn poll_drain(&mut self) -> bool {
+        self.handovers.poll_drain(&self.table)
+    }
+
+    pub fn has_unresolved_batches(&self) -> bool {
+        self.handovers.has_unresolved_batches(&self.purgatory)
+    }
+
     /// Stops serving requests and writing to replicas.
     pub fn end_service(&mut self) {
         self.fail_waits();
@@ -20,25 +33,29 @@ impl Replicas {
 
     /// Hands all logs to workers. Returns the checkpoints to write once the logs are closed.
     pub fn close_logs(&mut self, world: &World<'_>) -> Vec<(usize, FlushWork)> {
-        let dirs: Vec<usize> = self.online_dirs(world.config).collect();
-        dirs.iter().for_each(|dir| self.save_scrub_position(*dir));
+        let dirs: Vec<usize> = self.dirs.online(world.config).collect();
+        for dir in &dirs {
+            if self.scrub.note_position(*dir, &self.table) {
+                self.save_scrub(*dir);
+            }
+        }
         let checkpoints = dirs.iter().map(|dir| (*dir, self.last_checkpoints(*dir))).collect();
         let mut logs: Vec<Vec<Log>> = Vec::new();
-        logs.resize_with(self.log_dirs.len(), Vec::new);
-        for replica in std::mem::take(&mut self.all).into_values() {
-            logs[replica.dir].push(replica.partition.into_log());
+        logs.resize_with(self.dirs.len(), Vec::new);
+        for replica in self.table.take_all() {
+            logs[replica.dir()].push(replica.partition.into_log());
             if let Some(future) = replica.future {
                 logs[future.dir].push(future.log);
             }
         }
-        for found in std::mem::take(&mut self.unclaimed).into_values().flatten() {
+        for found in self.unclaimed.take_all().into_values().flatten() {
             logs[found.dir].push(found.log);
         }
         for (dir, logs) in logs.into_iter().enumerate() {
             let mut logs = logs.into_iter().peekable();
             while logs.peek().is_some() {
                 let some = logs.by_ref().take(LOGS_PER_WORKER).collect();
-                self.flush(FlushOf::Closing(dir), FlushWork::close(self.disk.clone(), some));
+                self.flush(FlushOf::Closing(dir), FlushWork::close(self.dirs.disk().clone(), some));
             }
         }
         checkpoints
@@ -46,7 +63,7 @@ impl Replicas {
 
     pub fn write_last_checkpoints(&mut self, checkpoints: Vec<(usize, FlushWork)>) {
         for (dir, work) in checkpoints {
-            if self.is_closed_cleanly(dir) {
+            if self.dirs.is_closed_cleanly(dir) {
                 self.flush(FlushOf::Closing(dir), work);
             }
         }
@@ -56,38 +73,13 @@ impl Replicas {
         match result {
             Ok(()) => {}
             Err(error) if !is_full(&error) => self.directory_failed(dir, &error, world),
-            // The witness stays, as it does after a kill, and shows the next start that no record is missing.
-            Err(error) if self.offline.unclosed.insert(dir) => {
-                let dir = self.log_dirs[dir].path.display();
-                tracing::warn!(%dir, %error, "the directory is not closed cleanly, so the next start recovers its logs");
-            }
-            Err(_) => {}
+            Err(error) => self.dirs.set_unclosed(dir, &error),
         }
-    }
-
-    fn is_closed_cleanly(&self, dir: usize) -> bool {
-        self.is_online(dir) && !self.offline.unclosed.contains(&dir)
     }
 
     pub fn write_marks(&mut self, world: &World<'_>) {
-        for dir in (0..self.log_dirs.len()).filter(|dir| self.is_closed_cleanly(*dir)).collect::<Vec<_>>() {
-            // An offline log was not closed, so the next start has to recover it.
-            let unclosed = || self.offline.logs.iter().filter(|(_, log)| log.dir == dir).map(|(name, _)| name);
-            let mark = match unclosed().next() {
-                None => self.log_dirs[dir].clean_mark(world.broker_epoch()),
-                Some(_) => self.log_dirs[dir].partial_mark(world.broker_epoch(), unclosed()),
-            };
-            self.flush(FlushOf::Mark(dir), FlushWork::replace(self.disk.clone(), vec![mark]));
-        }
-    }
-
-    pub(in crate::replicas) fn on_marked(&mut self, dir: usize, result: io::Result<()>) {
-        match result {
-            Ok(()) => self.log_dirs[dir].forget_notes(),
-            Err(error) => {
-                let dir = self.log_dirs[dir].path.display();
-                tracing::error!(%dir, %error, "the clean shutdown marker cannot be written");
-            }
+        for dir in (0..self.dirs.len()).filter(|dir| self.dirs.is_closed_cleanly(*dir)).collect::<Vec<_>>() {
+            self.flush(FlushOf::Mark(dir), self.dirs.shutdown_mark(dir, world.broker_epoch()));
         }
     }
 }

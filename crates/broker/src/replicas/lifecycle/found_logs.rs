@@ -1,7 +1,6 @@
 //! Loads the logs on disk at startup and matches them to the metadata image. Each log turns out to be a replica, a
 //! future replica or a stray.
 
-use std::collections::BTreeMap;
 use std::io;
 
 use chronicle::disasters::StrayInfo;
@@ -10,14 +9,14 @@ use metadata::image;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
 use storage::checkpoint::has_too_many_files;
-use storage::disposal::{Deletion, PendingDeletion};
-use storage::{DirKind, Log, LogDir, LogEnd, LogKey, StorageError, StrayKind, StrayLog};
+use storage::disposal::Deletion;
+use storage::{DirKind, Log, StorageError, StrayKind, StrayLog};
 
 use super::future_replicas::FutureReplica;
-use super::offline_logs::OfflineLog;
 use crate::effect::Job;
 use crate::gateway::ReplyTo;
-use crate::replicas::dirs::disk_space::is_served_elsewhere;
+use crate::replicas::dirs::OfflineLog;
+use crate::replicas::table::availability::is_served_elsewhere;
 use crate::replicas::{Outcome, Replicas, Task, UnclaimedLog, World};
 use crate::settings;
 
@@ -25,105 +24,72 @@ impl Replicas {
     /// Loads a directory's logs and checks that they contain everything that the last process wrote since the machine
     /// booted. If one does not, the directory is recovered as after a power loss.
     fn load_checked(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
-        let note = self.log_dirs[index].same_boot.clone();
+        let note = self.dirs[index].same_boot.clone();
         self.load_logs(index, world)?;
-        let missing =
-            |replicas: &Self| note.as_ref().map_or(Vec::new(), |note| note.missing(&replicas.log_ends_in(index)));
+        let missing = |replicas: &Self| {
+            note.as_ref().map_or(Vec::new(), |note| note.missing(&replicas.unclaimed.log_ends_in(index)))
+        };
         let keys = missing(self);
         let Some((topic, partition)) = keys.first() else { return Ok(()) };
-        let dir = &mut self.log_dirs[index];
+        let dir = &mut self.dirs[index];
         tracing::warn!(dir = %dir.path.display(), %topic, partition, logs = keys.len(), "written records may be missing; the log was offline or has been restored from an older copy");
         dir.on_records_lost();
-        self.incomplete.keys.extend(keys);
+        self.unclaimed.note_incomplete(keys);
         if dir.was_clean {
             return Ok(());
         }
-        for found in self.unclaimed.values_mut() {
-            found.retain(|found| found.dir != index);
-        }
+        self.unclaimed.drop_dir(index);
         self.load_logs(index, world)?;
         let keys = missing(self);
-        self.incomplete.keys.extend(keys);
+        self.unclaimed.note_incomplete(keys);
         Ok(())
     }
 
     /// Notes that one log may lack acknowledged records (rule 16).
     fn on_records_lost(&mut self, index: usize, name: (String, i32)) {
-        self.log_dirs[index].on_records_lost();
-        self.incomplete.names.insert(name);
+        self.dirs[index].on_records_lost();
+        self.unclaimed.note_incomplete_name(name);
     }
 
     /// A directory whose logs cannot be opened goes offline. The node fails to start if it is the last directory or
     /// holds the metadata log.
     pub fn load_all_logs(&mut self, world: &World<'_>) -> Result<(), StorageError> {
-        for index in 0..self.log_dirs.len() {
+        for index in 0..self.dirs.len() {
             let Err(error) = self.load_checked(index, world) else { continue };
-            self.log_dirs[index].restore_clean_mark();
-            let is_metadata = self.log_dirs[index].path == world.config.metadata_log_dir;
-            if is_metadata || self.online_dirs(world.config).all(|other| other == index) {
-                self.log_dirs.iter_mut().for_each(LogDir::restore_clean_mark);
+            self.dirs[index].restore_clean_mark();
+            let is_metadata = self.dirs[index].path == world.config.metadata_log_dir;
+            if is_metadata || self.dirs.online(world.config).all(|other| other == index) {
+                self.dirs.restore_clean_marks();
                 return Err(error);
             }
             self.directory_failed(index, &error, world);
         }
-        let found = || self.unclaimed.values().flatten();
+        let found = || self.unclaimed.values();
         let bytes: u64 = found().map(|u| u.log.size_bytes()).sum();
         tracing::info!(logs = found().count(), bytes, "logs are loaded");
         self.load_quarantine(world);
-        self.load_scrub();
+        self.scrub.load(&self.dirs);
         Ok(())
     }
 
     /// Records this start in each directory. If that fails, the next start treats a crash as possible data loss.
     pub fn note_start(&mut self, incarnation: Uuid) {
-        for index in 0..self.log_dirs.len() {
-            if !self.is_online(index) {
+        for index in 0..self.dirs.len() {
+            if !self.dirs.is_online(index) {
                 continue;
             }
-            let logs = self.log_ends_in(index);
-            let dir = &mut self.log_dirs[index];
+            let logs = self.unclaimed.log_ends_in(index);
+            let dir = &mut self.dirs[index];
             if let Err(error) = dir.note_start(incarnation, logs) {
                 tracing::warn!(dir = %dir.path.display(), %error, "the start cannot be recorded in the log directory");
             }
         }
     }
 
-    /// Returns the ends of the replica logs that were found in a directory.
-    fn log_ends_in(&self, index: usize) -> BTreeMap<LogKey, LogEnd> {
-        let found = self.unclaimed.iter().flat_map(|((_, partition), found)| {
-            found.iter().filter(|found| found.dir == index && !found.is_future).map(|found| (*partition, &found.log))
-        });
-        found.filter_map(|(partition, log)| Some(((log.topic_id()?, partition), LogEnd::of(log)))).collect()
-    }
-
-    /// Records the log's end before any write is acknowledged, so that the next start knows what must have survived a
-    /// kill.
-    pub(in crate::replicas) fn record_log_end(&mut self, key: PartitionKey) {
-        let replica = self.all.get(&key);
-        for (index, dir) in self.log_dirs.iter_mut().enumerate() {
-            let reached = replica.filter(|replica| replica.dir == index).map(|r| LogEnd::of(r.partition.log()));
-            if let Err(error) = dir.note_log(key, reached) {
-                tracing::warn!(dir = %dir.path.display(), %error, "log ends cannot be recorded; a crash will be treated as a power loss");
-            }
-        }
-    }
-
-    /// Removes the log's recorded end. An unclaimed log has no replica that would do so.
-    pub(in crate::replicas) fn forget_log(&mut self, log: &Log) {
-        let name = log.dir().file_name().unwrap_or_default().to_string_lossy();
-        let (Some(topic), Some((_, partition, _))) = (log.topic_id(), storage::parse_partition_dir(&name)) else {
-            return;
-        };
-        if let Some(index) = self.directory_of_path(log.dir()) {
-            // If this fails, all recorded log ends are discarded.
-            let _ = self.log_dirs[index].note_log((topic, partition), None);
-        }
-    }
-
     /// Recovers every log of a directory. The logs stay unclaimed until the image is published.
     fn load_logs(&mut self, index: usize, world: &World<'_>) -> Result<(), StorageError> {
         let log_config = settings::log_config(&settings::topic_config(world.image, world.config, ""), world.config);
-        let dir = &self.log_dirs[index];
+        let dir = &self.dirs[index];
         let (root, evidence, unclosed) = (dir.path.clone(), dir.evidence(), dir.unclosed_logs.clone());
         // After such a shutdown, each recovery point is the end of its log.
         let was_closed = dir.was_clean || unclosed.is_some();
@@ -135,14 +101,14 @@ impl Replicas {
             && world.config.log_dirs.contains(&root)
         {
             tracing::warn!(dir = %root.display(), "recovery-point-offset-checkpoint is missing or unreadable, so all replicas of the directory count as incomplete");
-            self.log_dirs[index].set_outdated();
+            self.dirs[index].set_outdated();
         }
         let mut expected = checkpoints.recovery_points.clone();
-        let listed = self.log_dirs[index].partitions().map_err(|error| StorageError { path: root.clone(), error })?;
+        let listed = self.dirs[index].partitions().map_err(|error| StorageError { path: root.clone(), error })?;
         let (mut logs, mut names) = (Vec::new(), Vec::new());
         for (name, (topic, partition, kind)) in listed {
             let path = root.join(&name);
-            self.pending_deletions.extend(PendingDeletion::resume(&path).map(|pending| (world.now.mono_ms, pending)));
+            self.dirs.resume_deletion(&path, world.now);
             if !matches!(kind, DirKind::Replica | DirKind::Future) || topic == "__cluster_metadata" {
                 continue;
             }
@@ -151,8 +117,12 @@ impl Replicas {
             logs.push((path, checkpoints.open_options(&id, evidence, recovery_point, world.now)));
             names.push((id, is_future));
         }
-        let opened =
-            Log::open_all(&self.disk, &logs, &log_config, world.config.num_recovery_threads_per_data_dir as usize);
+        let opened = Log::open_all(
+            self.dirs.disk(),
+            &logs,
+            &log_config,
+            world.config.num_recovery_threads_per_data_dir as usize,
+        );
         for (((id, is_future), (path, options)), result) in names.into_iter().zip(logs).zip(opened) {
             let recovery_point = options.recovery_point;
             match result {
@@ -167,9 +137,9 @@ impl Replicas {
                     log.set_cleaned_upto(checkpoints.cleaned.get(&id).copied());
                     let high_watermark = checkpoints.high_watermarks.get(&id).copied().unwrap_or(0);
                     let found = UnclaimedLog { log: *log, dir: index, high_watermark, is_future };
-                    self.unclaimed.entry(id).or_insert_with(|| Vec::with_capacity(1)).push(found);
+                    self.unclaimed.add(id, found);
                 }
-                Err(error) if has_too_many_files(&error.error) || !self.log_dirs[index].is_healthy() => {
+                Err(error) if has_too_many_files(&error.error) || !self.dirs[index].is_healthy() => {
                     return Err(error);
                 }
                 Err(error) => {
@@ -191,7 +161,7 @@ impl Replicas {
     /// Returns whether a future log must become the replica when no current log exists. That happens if the process
     /// died between the two renames, or if Apache Kafka died after the controller had accepted the move.
     fn is_abandoned(&self, found: &UnclaimedLog, state: &image::Partition, world: &World<'_>) -> bool {
-        let is_assigned = state.directory_of(world.config.node_id) == Some(self.log_dirs[found.dir].id);
+        let is_assigned = state.directory_of(world.config.node_id) == Some(self.dirs[found.dir].id);
         found.is_future && (is_assigned || !world.image.metadata_version().has_directories())
     }
 
@@ -203,11 +173,10 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> bool {
-        let found = self.unclaimed.get(&(topic.to_owned(), key.1));
         let is_ours = |found: &UnclaimedLog| found.log.topic_id().is_none_or(|id| id == key.0);
         let serves =
             |found: &UnclaimedLog| is_ours(found) && (!found.is_future || self.is_abandoned(found, state, world));
-        found.into_iter().flatten().any(serves)
+        self.unclaimed.named(topic, key.1).any(serves)
     }
 
     /// Takes the replica's log and its future log from the unclaimed logs.
@@ -218,7 +187,7 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<(Option<UnclaimedLog>, Option<UnclaimedLog>), StorageError> {
-        let found = self.unclaimed.remove(&(topic.to_owned(), key.1)).unwrap_or_default();
+        let found = self.unclaimed.take(topic, key.1);
         let (ours, others): (Vec<_>, Vec<_>) =
             found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.0));
         // A log of an earlier topic with the same name is set aside and never reused.
@@ -246,7 +215,7 @@ impl Replicas {
             let abandoned = copies.iter().position(|found| self.is_abandoned(found, state, world));
             if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
                 tracing::info!(topic, partition = key.1, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
-                let to = self.log_dirs[found.dir].path.join(storage::partition_dir(topic, key.1));
+                let to = self.dirs[found.dir].path.join(storage::partition_dir(topic, key.1));
                 found.log.rename_to(&to)?;
                 log = Some(found);
             }
@@ -281,7 +250,7 @@ impl Replicas {
     /// length. It renames the other log to `-stray` and keeps it.
     fn sort_by_completeness(&self, logs: &mut [UnclaimedLog], assigned: Option<Uuid>) {
         logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
-            (log.end_offset() > 0, log.latest_epoch(), log.end_offset(), assigned == Some(self.log_dirs[*dir].id))
+            (log.end_offset() > 0, log.latest_epoch(), log.end_offset(), assigned == Some(self.dirs[*dir].id))
         });
     }
 
@@ -298,14 +267,14 @@ impl Replicas {
         world: &World<'_>,
     ) {
         let assigned = state.directory_of(world.config.node_id);
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         let mut log = copy.log;
         log.update_config(replica.partition.log().config().clone());
         // The cleaner has run while the copy's directory was away, and may have dropped tombstones of keys that the copy has.
         let original = replica.partition.log();
         let is_outdated = log.cleaned_upto() != original.cleaned_upto() && log.end_offset() <= original.end_offset();
-        log.defer_writes(&self.queues[copy.dir].writes, key);
-        let is_announced = assigned == Some(self.log_dirs[copy.dir].id);
+        log.defer_writes(self.dirs.writes(copy.dir), key);
+        let is_announced = assigned == Some(self.dirs[copy.dir].id);
         tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %log.dir().display(), "the move to another log directory has resumed");
         replica.future = Some(Box::new(FutureReplica::new(log, copy.dir, is_announced)));
         self.futures.due.insert(key, world.now.mono_ms);
@@ -317,7 +286,7 @@ impl Replicas {
     /// Renames logs that the caught-up image does not assign to this broker. Like Kafka, it keeps them on disk, because
     /// the metadata may be wrong. Logs with the name of an offline replica stay untouched.
     pub(in crate::replicas) fn set_strays_aside(&mut self, world: &World<'_>) {
-        for ((topic, partition), found) in std::mem::take(&mut self.unclaimed) {
+        for ((topic, partition), found) in self.unclaimed.take_all() {
             let is_intact = |log: &Log| log.damage().is_none() && !log.has_lost_records();
             let originals = found.iter().filter(|found| !found.is_future && is_intact(&found.log));
             let originals: Vec<_> =
@@ -331,8 +300,8 @@ impl Replicas {
                 };
                 let is_copy = unclaimed.is_future && originals.iter().any(covers);
                 let kind = if is_copy { StrayKind::Outdated } else { self.rollback.stray_kind(has_moved) };
-                match key.is_some_and(|key| self.is_offline(key)) {
-                    true => self.unclaimed.entry((topic.clone(), partition)).or_default().push(unclaimed),
+                match key.is_some_and(|key| self.table.is_offline(key)) {
+                    true => self.unclaimed.add((topic.clone(), partition), unclaimed),
                     false => self.set_log_aside(unclaimed.log, kind, "the metadata does not assign it to this broker"),
                 }
             }
@@ -341,12 +310,13 @@ impl Replicas {
 
     /// Has a worker describe the stray logs. [`Outcome::Strays`] follows. A list without an offline directory would mislead.
     pub fn list_strays(&mut self, reply: ReplyTo, config: &NodeConfig) -> Result<(), String> {
-        let online = self.online_dirs(config).map(|index| (self.log_dirs[index].id, self.log_dirs[index].path.clone()));
+        let online = self.dirs.online(config).map(|index| (self.dirs[index].id, self.dirs[index].path.clone()));
         let (ids, paths): (Vec<_>, Vec<_>) = online.unzip();
         if let Some(offline) = config.log_dirs.iter().find(|dir| !paths.contains(dir)) {
             return Err(format!("the log directory {} is offline", offline.display()));
         }
-        self.outcomes.push(Outcome::Run(Task::ListStrays(reply, ids), Job::ListStrays(self.disk.clone(), paths)));
+        self.outcomes
+            .push(Outcome::Run(Task::ListStrays(reply, ids), Job::ListStrays(self.dirs.disk().clone(), paths)));
         Ok(())
     }
 

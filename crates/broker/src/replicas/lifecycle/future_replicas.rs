@@ -12,7 +12,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
-use storage::disposal::{self, Deletion};
+use storage::disposal::Deletion;
 use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
 use crate::replicas::fetch::cold_reads::Continuation;
@@ -155,14 +155,14 @@ impl Replicas {
         // DIFFERS: Kafka 4.3.1 reports a `cordoned.log.dirs` from the configuration file to the controller, but ignores
         // it in AlterReplicaLogDirs, in DescribeLogDirs and when it places a replica, until the key is set dynamically.
         // Zwirn applies it in all of these.
-        if world.config.is_cordoned(&self.log_dirs[dir].path) {
+        if world.config.is_cordoned(&self.dirs[dir].path) {
             return ErrorCode::InvalidReplicaAssignment;
         }
         let key = world.image.partition_key(topic, partition);
-        if key.is_some_and(|key| self.is_offline(key)) {
+        if key.is_some_and(|key| self.table.is_offline(key)) {
             return ErrorCode::KafkaStorageError;
         }
-        let Some((key, replica)) = key.and_then(|key| Some((key, self.all.get(&key)?))) else {
+        let Some((key, replica)) = key.and_then(|key| Some((key, self.table.get(key)?))) else {
             // The replica may be created soon.
             self.futures.prefer(topic, partition, dir);
             return match key.is_some_and(|key| world.image.partition(key.0, key.1).is_some()) {
@@ -171,7 +171,7 @@ impl Replicas {
             };
         };
         self.futures.take_preferred(topic, partition);
-        let current = replica.dir;
+        let current = replica.dir();
         match replica.future.as_ref().map(|future| future.dir) {
             Some(to) if to == dir => return ErrorCode::None,
             Some(_) => self.cancel_move(key, world),
@@ -181,36 +181,36 @@ impl Replicas {
             return ErrorCode::None;
         }
         // An offline directory may already hold a copy, and there must not be two.
-        if !self.offline.is_empty() {
+        if self.dirs.offline_count() > 0 {
             return ErrorCode::KafkaStorageError;
         }
-        self.availability(key).move_error().unwrap_or_else(|| self.begin_move(key, dir, world))
+        self.table.availability(key).move_error().unwrap_or_else(|| self.begin_move(key, dir, world))
     }
 
     fn directory_named(&self, path: &str, world: &World<'_>) -> Result<usize, ErrorCode> {
         let Some(path) = world.config.log_dirs.iter().find(|dir| dir.as_os_str() == path) else {
             return Err(ErrorCode::LogDirNotFound);
         };
-        let found = self.log_dirs.iter().position(|dir| dir.path == *path);
-        found.filter(|index| self.is_online(*index)).ok_or(ErrorCode::KafkaStorageError)
+        let found = self.dirs.iter().position(|dir| dir.path == *path);
+        found.filter(|index| self.dirs.is_online(*index)).ok_or(ErrorCode::KafkaStorageError)
     }
 
     /// Creates the future replica in `dir`.
     fn begin_move(&mut self, key: PartitionKey, dir: usize, world: &World<'_>) -> ErrorCode {
         let id = random_uuid(&mut self.rng);
-        let Some(replica) = self.all.get_mut(&key) else { return ErrorCode::ReplicaNotAvailable };
+        let Some(replica) = self.table.get_mut(key) else { return ErrorCode::ReplicaNotAvailable };
         let (topic, original) = (&replica.partition.topic, replica.partition.log());
-        let path = self.log_dirs[dir].path.join(storage::future_dir(topic, key.1, id));
+        let path = self.dirs[dir].path.join(storage::future_dir(topic, key.1, id));
         let config = original.config().clone();
-        let begun = Log::create(self.disk.clone(), &path, Some(key.0), config, world.now);
+        let begun = Log::create(self.dirs.disk().clone(), &path, Some(key.0), config, world.now);
         let begun = begun.and_then(|mut log| {
             log.inherit_compaction(original);
             replica.partition.align_copy(&mut log, world.now).map(|_| log)
         });
         match begun {
             Ok(mut log) => {
-                log.defer_writes(&self.queues[dir].writes, key);
-                let (from, to) = (self.log_dirs[replica.dir].path.display(), self.log_dirs[dir].path.display());
+                log.defer_writes(self.dirs.writes(dir), key);
+                let (from, to) = (self.dirs[replica.dir()].path.display(), self.dirs[dir].path.display());
                 tracing::info!(%topic, partition = key.1, %from, %to, bytes = original.size_bytes(), "replica is moving to another log directory");
                 // The copy could not catch up while the cleaner is swapping segments.
                 replica.partition.log_mut().cancel_cleaning();
@@ -220,8 +220,7 @@ impl Replicas {
             }
             Err(error) => {
                 // The next start would otherwise find the partial copy.
-                let pending = disposal::delete_log(&*self.disk, &path, Deletion::Duplicate, id);
-                self.pending_deletions.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
+                let _ = self.dirs.delete_log(&path, Deletion::Duplicate, id, world.now.mono_ms);
                 self.storage_failed(error, world);
                 ErrorCode::KafkaStorageError
             }
@@ -230,7 +229,7 @@ impl Replicas {
 
     /// Starts a move again, because its copy may have bytes that a rebuild or the cleaner has replaced.
     pub(in crate::replicas) fn restart_move(&mut self, key: PartitionKey, world: &World<'_>) {
-        if let Some(dir) = self.all.get(&key).and_then(|replica| Some(replica.future.as_ref()?.dir)) {
+        if let Some(dir) = self.table.get(key).and_then(|replica| Some(replica.future.as_ref()?.dir)) {
             self.cancel_move(key, world);
             self.begin_move(key, dir, world);
         }
@@ -238,11 +237,11 @@ impl Replicas {
 
     /// Deletes the future replica. The replica stays in its current directory.
     pub(in crate::replicas) fn cancel_move(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         let Some(mut future) = replica.future.take() else { return };
         future.log.cancel_writes();
         self.futures.forget(key);
-        let delay_ms = replica.topic_config.file_delete_delay_ms;
+        let delay_ms = replica.topic_config().file_delete_delay_ms;
         tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %future.log.dir().display(), "the move to another log directory is cancelled");
         if future.is_announced {
             self.report_directory(key);
@@ -253,7 +252,7 @@ impl Replicas {
     /// Drops the future replicas in a failed directory. Their originals are unaffected.
     pub(in crate::replicas) fn drop_moves_into(&mut self, dir: usize) {
         let mut announced = Vec::new();
-        for (key, replica) in &mut self.all {
+        for (key, replica) in self.table.iter_mut() {
             let Some(future) = replica.future.take_if(|future| future.dir == dir) else { continue };
             self.futures.forget(*key);
             announced.extend(future.is_announced.then_some(*key));
@@ -282,7 +281,7 @@ impl Replicas {
 
     /// Advances a move, and returns when it is due again.
     fn advance_move(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
-        let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
+        let Some(replica) = self.table.get_mut(key) else { return i64::MAX };
         let Some(future) = &mut replica.future else { return i64::MAX };
         if matches!(future.stage, Stage::Pausing { until_ms } if until_ms <= world.now.mono_ms) {
             future.stage = Stage::Settled { pause_ms: world.now.mono_ms + PAUSE_BACKOFF_MS };
@@ -311,7 +310,7 @@ impl Replicas {
     /// Has a worker read the next chunk, and returns when the move is due again.
     fn copy_chunk(&mut self, key: PartitionKey, world: &World<'_>) -> i64 {
         let piece_bytes = u32::try_from(world.config.replica_fetch_max_bytes).unwrap_or(1).max(1);
-        let Some(replica) = self.all.get_mut(&key) else { return i64::MAX };
+        let Some(replica) = self.table.get_mut(key) else { return i64::MAX };
         let Some(future) = &mut replica.future else { return i64::MAX };
         let wait_ms = self.throttles.copy_wait_ms(world.now);
         if wait_ms > 0 && !future.pauses_appends() {
@@ -335,7 +334,7 @@ impl Replicas {
         self.futures.next += 1;
         self.futures.reading.insert(id, key);
         future.reading = Some(id);
-        self.read_first(vec![(key, read)], Continuation::Copy(id), world.now);
+        self.reads.read_first(vec![(key, read)], Continuation::Copy(id), &self.table, world.now, &mut self.outcomes);
         i64::MAX
     }
 
@@ -347,16 +346,18 @@ impl Replicas {
         world: &World<'_>,
     ) {
         let Some(key) = self.futures.reading.remove(&id) else { return };
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         // The move may have been cancelled and restarted.
         let Some(future) = replica.future.as_mut().filter(|future| future.reading == Some(id)) else { return };
         future.reading = None;
         let has_grown = match result {
-            Some(Ok(ReadAnswer::Records(records))) if self.space.has_space(future.dir, records.plan.len as usize) => {
+            Some(Ok(ReadAnswer::Records(records)))
+                if self.dirs.reserve_space(future.dir, records.plan.len as usize) =>
+            {
                 self.append_to_copy(key, records.plan.loaded.unwrap_or_default(), world)
             }
             Some(Ok(ReadAnswer::Records(_))) => {
-                self.notice_full(&"the target directory of a replica move has no free space", world);
+                self.dirs.notice_full(&"the target directory of a replica move has no free space", world.now);
                 false
             }
             Some(Err(ErrorCode::CorruptMessage)) => {
@@ -374,7 +375,7 @@ impl Replicas {
 
     /// Returns whether the copy has grown. The next step detects whether the original was truncated meanwhile.
     fn append_to_copy(&mut self, key: PartitionKey, bytes: Vec<u8>, world: &World<'_>) -> bool {
-        let Some(replica) = self.all.get_mut(&key) else { return false };
+        let Some(replica) = self.table.get_mut(key) else { return false };
         let Some(future) = &mut replica.future else { return false };
         let before = future.log.end_offset();
         let bytes = std::sync::Arc::new(bytes);
@@ -400,17 +401,17 @@ impl Replicas {
 
     /// Runs the remaining steps for a copy that has caught up: announce it, flush it, pause appends and swap it in.
     fn settle_move(&mut self, key: PartitionKey, is_complete: bool, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
+        // A flush of the original that completes after the swap must not count as a flush of the copy.
+        let is_ready = is_complete && !replica.is_flushing() && !replica.partition.log().has_queued_writes();
         let Some(future) = &mut replica.future else { return };
         let has_directories = world.image.metadata_version().has_directories();
         if !future.is_announced && has_directories {
             future.is_announced = true;
-            self.assignments.want(key, self.log_dirs[future.dir].id);
+            self.assignments.want(key, self.dirs[future.dir].id);
         }
         let assigned = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(world.config.node_id));
-        let is_agreed = assigned == Some(self.log_dirs[future.dir].id) || !has_directories;
-        // A flush of the original that completes after the swap must not count as a flush of the copy.
-        let is_ready = is_complete && !replica.is_flushing && !replica.partition.log().has_queued_writes();
+        let is_agreed = assigned == Some(self.dirs[future.dir].id) || !has_directories;
         match future.stage {
             Stage::Copying => match future.log.begin_flush() {
                 Some(work) => {
@@ -435,7 +436,7 @@ impl Replicas {
         result: io::Result<()>,
         world: &World<'_>,
     ) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         // This flush does not apply to a move that was cancelled and restarted.
         let Some(future) = replica.future.as_mut().filter(|future| future.stage == Stage::Flushing) else { return };
         if let Err(error) = result {
@@ -453,12 +454,12 @@ impl Replicas {
     /// Kafka does.
     fn finish_move(&mut self, key: PartitionKey, world: &World<'_>) {
         let id = random_uuid(&mut self.rng);
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         let Some(future) = replica.future.take() else { return };
         self.futures.forget(key);
         let FutureReplica { mut log, dir, .. } = *future;
         log.inherit_compaction(replica.partition.log());
-        let to = self.log_dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.1));
+        let to = self.dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.1));
         let mut failed = Vec::new();
         let mut old = match replica.partition.replace_log(log) {
             Ok(old) => old,
@@ -471,22 +472,20 @@ impl Replicas {
         let from = old.dir().to_owned();
         old.cancel_writes();
         // The copy is synced before the original is retired.
-        self.backlog.order(&to, &from);
-        match disposal::delete_log(&*self.disk, &from, Deletion::Duplicate, id) {
-            Ok(path) => {
-                self.pending_deletions.push((world.now.mono_ms + replica.topic_config.file_delete_delay_ms, path))
-            }
+        self.dirs.backlog().order(&to, &from);
+        let due_ms = world.now.mono_ms + replica.topic_config().file_delete_delay_ms;
+        if let Err(error) = self.dirs.delete_log(&from, Deletion::Duplicate, id, due_ms) {
             // The replica is already safe in its new directory.
-            Err(error) => failed.push(StorageError { path: from.clone(), error }),
+            failed.push(StorageError { path: from.clone(), error });
         }
-        self.backlog.order(&from, &to);
+        self.dirs.backlog().order(&from, &to);
         failed.extend(replica.partition.log_mut().rename_to(&to).err());
-        replica.dir = dir;
+        replica.on_moved(dir);
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
         tracing::info!(%topic, partition = key.1, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
         // The records copied since the flush need another one.
-        self.to_flush.insert(key);
-        self.touched.push(key);
+        self.flushes.request(key);
+        self.purgatory.touch(key);
         self.write_checkpoints();
         for error in failed {
             self.storage_failed(error, world);

@@ -8,3 +8,4 @@ pub(super) mod found_logs;
 pub(super) mod future_replicas;
 pub(super) mod new_replicas;
 pub(super) mod offline_logs;
+pub(super) mod unclaimed;

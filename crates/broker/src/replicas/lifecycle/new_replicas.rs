@@ -109,7 +109,7 @@ impl Replicas {
         self.new.being_created.insert(name, dir);
         // An adoption, a restore and a recovery leave the partition like this.
         let adopts = state.has_forgotten_leadership() || stray_dir.is_some();
-        let parent = self.log_dirs[dir].path.clone();
+        let parent = self.dirs[dir].path.clone();
         let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config, adopts };
         self.new.wanted.push(new);
     }
@@ -124,34 +124,34 @@ impl Replicas {
             || state.was_added_after(stray.leader_epoch)
             || (is_added && (self.was_published || can_start_empty(key, state, world)));
         if state.has_forgotten_leadership() || (stray.kind == StrayKind::Orphaned && !is_new) {
-            return self.online_dirs(world.config).find(|dir| stray.path.parent() == Some(&self.log_dirs[*dir].path));
+            return self.dirs.online(world.config).find(|dir| stray.path.parent() == Some(&self.dirs[*dir].path));
         }
         if stray.bytes > 0 {
             warn_of_stray(&stray.path);
         }
-        StrayKind::Other.save(&self.disk, &stray.path);
+        StrayKind::Other.save(self.dirs.disk(), &stray.path);
         None
     }
 
     /// Chooses the preferred directory, else the one that the controller assigned, else the one with the fewest
     /// replicas among those with free space.
     fn choose_dir(&mut self, topic: &str, partition: i32, state: &image::Partition, world: &World<'_>) -> usize {
-        let preferred = self.futures.take_preferred(topic, partition).filter(|index| self.is_online(*index));
+        let preferred = self.futures.take_preferred(topic, partition).filter(|index| self.dirs.is_online(*index));
         let assigned = state.directory_of(world.config.node_id);
-        let known = assigned.and_then(|id| self.online_dirs(world.config).find(|index| self.log_dirs[*index].id == id));
+        let known = assigned.and_then(|id| self.dirs.online(world.config).find(|index| self.dirs[*index].id == id));
         // A mount would hide the only copy. A tool that prefers a directory cannot see that.
         let is_sole = state.replicas.len() <= state.removing.len() + 1;
-        let is_safe = |index: &usize| !is_sole || self.log_dirs[*index].unconfirmed_mark().is_none();
+        let is_safe = |index: &usize| !is_sole || self.dirs[*index].unconfirmed_mark().is_none();
         if let Some(index) = preferred.filter(is_safe).or(known) {
             return index;
         }
         // All directories may have been cordoned since the controller placed the replica here.
-        let is_open = |index: &usize| !world.config.is_cordoned(&self.log_dirs[*index].path);
-        let mut open: Vec<usize> = self.online_dirs(world.config).filter(is_open).collect();
+        let is_open = |index: &usize| !world.config.is_cordoned(&self.dirs[*index].path);
+        let mut open: Vec<usize> = self.dirs.online(world.config).filter(is_open).collect();
         if open.is_empty() {
-            open = self.online_dirs(world.config).collect();
+            open = self.dirs.online(world.config).collect();
         }
-        let is_confirmed = |index: &usize| is_safe(index) && !self.space.is_full(*index);
+        let is_confirmed = |index: &usize| is_safe(index) && !self.dirs.space().is_full(*index);
         if is_sole && open.iter().any(is_confirmed) {
             open.retain(is_confirmed);
         }
@@ -159,8 +159,10 @@ impl Replicas {
             self.new.counts = self.count_replicas();
         }
         let counts = &mut self.new.counts;
-        let index =
-            open.into_iter().min_by_key(|index| (self.space.is_full(*index), counts.get(*index).copied())).unwrap_or(0);
+        let index = open
+            .into_iter()
+            .min_by_key(|index| (self.dirs.space().is_full(*index), counts.get(*index).copied()))
+            .unwrap_or(0);
         if let Some(count) = counts.get_mut(index) {
             *count += 1;
         }
@@ -168,9 +170,9 @@ impl Replicas {
     }
 
     fn count_replicas(&self) -> Vec<usize> {
-        let mut counts = vec![0; self.log_dirs.len()];
-        let of_replica = |replica: &Replica| [Some(replica.dir), replica.future.as_ref().map(|future| future.dir)];
-        let there = self.all.values().flat_map(|replica| of_replica(replica)).flatten();
+        let mut counts = vec![0; self.dirs.len()];
+        let of_replica = |replica: &Replica| [Some(replica.dir()), replica.future.as_ref().map(|future| future.dir)];
+        let there = self.table.values().flat_map(of_replica).flatten();
         for dir in there.chain(self.new.being_created.values().copied()) {
             counts[dir] += 1;
         }
@@ -183,7 +185,7 @@ impl Replicas {
         let mut wanted = std::mem::take(&mut self.new.wanted).into_iter().peekable();
         while let Some(dir) = wanted.peek().map(|new| new.parent.clone()) {
             let logs = std::iter::from_fn(|| wanted.next_if(|new| new.parent == dir)).take(LOGS_PER_WORKER).collect();
-            let work = Box::new(NewLogs::new(self.disk.clone(), logs, world.now));
+            let work = Box::new(NewLogs::new(self.dirs.disk().clone(), logs, world.now));
             self.outcomes.push(Outcome::Run(Task::CreateLogs, Job::CreateLogs(work)));
         }
     }
@@ -206,12 +208,12 @@ impl Replicas {
         let local = world.config.node_id;
         let is_wanted = world.image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&local));
         match log {
-            _ if !self.is_online(dir) => {}
+            _ if !self.dirs.is_online(dir) => {}
             Ok(mut log) if is_wanted => {
                 self.new.strays.remove(&key);
                 self.on_quarantined(log.take_quarantined(), world);
                 let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
-                self.unclaimed.entry(name.clone()).or_default().push(found);
+                self.unclaimed.add(name.clone(), found);
             }
             Ok(log) if log.size_bytes() > 0 => self.set_log_aside(
                 log,
@@ -222,10 +224,10 @@ impl Replicas {
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
             Err(error) => {
                 if is_wanted && is_full(&error.error) {
-                    self.restrictions.set_without_space(key);
+                    self.table.set_without_space(key);
                     self.outcomes.push(Outcome::ReportChanged);
                 } else if is_wanted {
-                    self.restrictions.set_offline(key);
+                    self.table.set_offline(key);
                 }
                 return self.storage_failed(error, world);
             }

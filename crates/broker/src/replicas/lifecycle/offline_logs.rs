@@ -4,33 +4,19 @@
 //! one. Zwirn takes only the affected replica offline and reports it to the controller as lost.
 
 use std::fmt;
-use std::path::PathBuf;
 
 use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
 use protocol::wire::Uuid;
 use replication::PartitionKey;
-use storage::disposal::{self, Deletion};
+use storage::disposal::Deletion;
 use storage::{DirKind, StorageError, StrayLog};
 
-use crate::replicas::dirs::disk_space::is_served_elsewhere;
-use crate::replicas::table::availability::can_report_lost;
+use crate::replicas::dirs::OfflineLog;
+use crate::replicas::table::availability::{can_report_lost, is_served_elsewhere};
 use crate::replicas::{Outcome, Replicas, UnclaimedLog, World, random_uuid};
 
 const REMEDY: &str = "Fix the file and restart this node. If `zwirn why` shows another replica in sync and undamaged, you can move the partition's directory away instead";
-
-/// A log that cannot be used until the node restarts.
-pub(in crate::replicas) struct OfflineLog {
-    /// Index into the node's log directories.
-    pub dir: usize,
-    pub path: PathBuf,
-    /// It is known only if the log was open before.
-    pub topic_id: Option<Uuid>,
-    pub is_future: bool,
-    /// The checkpoints keep these two for the next start.
-    pub log_start: Option<i64>,
-    pub recovery_point: i64,
-}
 
 /// Random ids never differ in so few bits, but one wrong character in `partition.metadata` changes up to six.
 fn is_misspelt(found: Uuid, expected: Uuid) -> bool {
@@ -40,23 +26,23 @@ fn is_misspelt(found: Uuid, expected: Uuid) -> bool {
 impl Replicas {
     /// Confines an error to the partition whose file it concerns, and returns whether that was possible.
     pub(in crate::replicas) fn confine_failure(&mut self, dir: usize, error: &StorageError, world: &World<'_>) -> bool {
-        let name = error.path.strip_prefix(&self.log_dirs[dir].path).ok().and_then(|below| below.iter().next());
+        let name = error.path.strip_prefix(&self.dirs[dir].path).ok().and_then(|below| below.iter().next());
         let Some((topic, partition, kind)) = name.and_then(|name| storage::parse_partition_dir(name.to_str()?)) else {
             return false;
         };
         let key = world.image.partition_key(&topic, partition);
         let state = key.and_then(|key| world.image.partition(key.0, key.1));
         let is_removed = state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
-            && key.is_none_or(|key| !self.all.contains_key(&key));
+            && key.is_none_or(|key| !self.table.contains(key));
         // A worker may still use a log whose directory its removal has renamed.
         if is_removed && self.was_published && error.error.kind() == std::io::ErrorKind::NotFound {
             return true;
         }
-        if !storage::concerns_one_file(&error.error) || !self.log_dirs[dir].is_healthy() {
+        if !storage::concerns_one_file(&error.error) || !self.dirs[dir].is_healthy() {
             return false;
         }
-        match (key.and_then(|key| Some((key, self.all.get_mut(&key)?))), kind) {
-            (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir == dir => {
+        match (key.and_then(|key| Some((key, self.table.get_mut(key)?))), kind) {
+            (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir() == dir => {
                 let log = replica.partition.log_mut();
                 if log.forget_missing_segments() || log.explains_error(&error.error) {
                     self.check_damage(key, world);
@@ -81,7 +67,7 @@ impl Replicas {
         replica.partition.log_mut().cancel_cleaning();
         let log = replica.partition.log();
         let offline = OfflineLog {
-            dir: replica.dir,
+            dir: replica.dir(),
             path: log.dir().to_owned(),
             topic_id: Some(key.0),
             is_future: false,
@@ -89,14 +75,14 @@ impl Replicas {
             recovery_point: log.recovery_point(),
         };
         // If this fails, all recorded log ends are discarded.
-        let _ = self.log_dirs[replica.dir].note_offline_log(key);
+        let _ = self.dirs[replica.dir()].note_offline_log(key);
         self.add_offline_log((replica.partition.topic.clone(), key.1), offline, error);
         self.apply_partitions([key], world);
     }
 
     pub(in crate::replicas) fn add_offline_log(&mut self, name: (String, i32), log: OfflineLog, error: &StorageError) {
         self.report_offline(&name.0, name.1, &format_args!("{error}. {REMEDY}"));
-        self.offline.logs.insert(name, log);
+        self.dirs.add_offline_log(name, log);
     }
 
     fn report_offline(&mut self, topic: &str, partition: i32, error: &dyn fmt::Display) {
@@ -114,12 +100,12 @@ impl Replicas {
         world: &World<'_>,
     ) -> bool {
         let is_found = self.has_found(key, topic, state, world);
-        match self.offline.logs.get(&(topic.to_owned(), key.1)) {
+        match self.dirs.offline_logs().get(&(topic.to_owned(), key.1)) {
             Some(log) if !(log.is_future && is_found) => {}
             _ if is_found => return false,
             _ => {
                 let Some(doubt) = self.doubt_about_absence(key, topic, state, world) else { return false };
-                if !self.is_offline(key) {
+                if !self.table.is_offline(key) {
                     self.report_offline(topic, key.1, &doubt);
                 }
             }
@@ -139,19 +125,14 @@ impl Replicas {
         world: &World<'_>,
     ) -> Option<String> {
         let local = world.config.node_id;
-        if can_start_empty(key, state, world) || (self.was_published && !self.is_offline(key)) {
+        if can_start_empty(key, state, world) || (self.was_published && !self.table.is_offline(key)) {
             return None;
         }
         // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time. After a restore it
         // may be that of a later topic.
-        let mut namesakes = self
-            .unclaimed
-            .get(&(topic.to_owned(), key.1))
-            .filter(|_| !world.image.is_restoring())
-            .into_iter()
-            .flatten();
+        let mut namesakes = self.unclaimed.named(topic, key.1).filter(|_| !world.image.is_restoring());
         let is_likely_ours = |found: &&UnclaimedLog| {
-            self.log_dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.0))
+            self.dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.0))
         };
         if let Some(found) = namesakes.find(|found| found.log.end_offset() > 0 && is_likely_ours(found)) {
             return Some(format!(
@@ -160,9 +141,9 @@ impl Replicas {
                 key.0
             ));
         }
-        let mark = self.unconfirmed_mark()?;
+        let mark = self.dirs.unconfirmed_mark()?;
         let assigned = state.directory_of(local);
-        let was_here = self.log_dirs.iter().any(|dir| assigned == Some(dir.id));
+        let was_here = self.dirs.iter().any(|dir| assigned == Some(dir.id));
         let is_new = state.partition_epoch == 0 && assigned.is_none_or(|id| id.is_reserved());
         (!was_here && !is_new).then(|| {
             format!(
@@ -172,27 +153,21 @@ impl Replicas {
         })
     }
 
-    /// The file that marks one of the log directories as a possible mount point of a missing disk.
-    pub(in crate::replicas) fn unconfirmed_mark(&self) -> Option<PathBuf> {
-        self.log_dirs.iter().find_map(|dir| dir.unconfirmed_mark())
-    }
-
     /// Frees the names of offline logs that the metadata no longer assigns to this broker.
     pub(in crate::replicas) fn release_offline_logs(&mut self, is_deleted: &dyn Fn(&str) -> bool, world: &World<'_>) {
-        let is_released = |(topic, partition): &(String, i32), _: &mut OfflineLog| {
+        let is_released = |(topic, partition): &(String, i32)| {
             let state =
                 world.image.partition_key(topic, *partition).and_then(|key| world.image.partition(key.0, key.1));
             is_deleted(topic) || state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
         };
-        for ((topic, partition), log) in self.offline.logs.extract_if(.., is_released).collect::<Vec<_>>() {
+        for ((topic, partition), log) in self.dirs.take_offline_logs(is_released) {
             if log.topic_id.is_some_and(|id| !world.image.topics.contains_key(&id)) {
-                let pending =
-                    disposal::delete_log(&*self.disk, &log.path, Deletion::TopicDeleted, random_uuid(&mut self.rng));
-                self.pending_deletions.extend(pending.ok().map(|pending| (world.now.mono_ms, pending)));
+                let id = random_uuid(&mut self.rng);
+                let _ = self.dirs.delete_log(&log.path, Deletion::TopicDeleted, id, world.now.mono_ms);
             } else {
                 let kind = self.rollback.stray_kind(world.image.partition_key(&topic, partition).is_some());
                 self.quarantine.stray_topics.insert(log.topic_id.unwrap_or(Uuid::ZERO));
-                StrayLog::save_start(&self.disk, &log.path, log.log_start);
+                StrayLog::save_start(self.dirs.disk(), &log.path, log.log_start);
                 self.set_dir_aside(&log.path, kind, "the log was offline and is no longer assigned to this broker");
             }
         }

@@ -2,12 +2,12 @@
 
 use protocol::error::ErrorCode;
 use protocol::messages::DeleteRecordsResponse;
+use protocol::time::Now;
 use replication::PartitionKey;
 
-use super::Delayed;
+use super::{AwaitedOffset, Delayed, Purgatory};
 use crate::gateway::ReplyTo;
-use crate::replicas::{Outcome, Replicas};
-use crate::world::World;
+use crate::replicas::Outcome;
 
 /// The low watermark in a response if it is unknown.
 pub(crate) const NO_LOW_WATERMARK: i64 = -1;
@@ -34,46 +34,44 @@ impl Delayed for DeleteWait {
     fn time_out(&mut self, _: (usize, usize)) {}
 }
 
-impl Replicas {
-    pub fn wait_for_deleted(
-        &mut self,
-        wait: DeleteWait,
-        waiting: &[(PartitionKey, (usize, usize), i64)],
-        deadline_ms: i64,
-    ) {
+impl Purgatory {
+    pub fn wait_for_deleted(&mut self, wait: DeleteWait, waiting: &[AwaitedOffset], deadline_ms: i64) {
         self.deletes.add(wait, waiting, deadline_ms);
     }
 
-    /// Returns the smallest log start offset among the partition's replicas on active brokers.
-    pub fn low_watermark(&self, key: PartitionKey, world: &World<'_>) -> Result<i64, ErrorCode> {
-        let partition = self.get(key).filter(|_| self.is_published);
-        let low = partition.and_then(|p| p.low_watermark(|id| world.image.is_active_broker(id)));
-        low.ok_or(ErrorCode::NotLeaderOrFollower)
-    }
-
-    pub(in crate::replicas) fn settle_deletes(&mut self, key: PartitionKey, world: &World<'_>) {
-        if !self.deletes.is_awaited(key) {
-            return;
-        }
-        let low_watermark = self.low_watermark(key, world);
+    pub fn settle_deletes(
+        &mut self,
+        key: PartitionKey,
+        low_watermark: Result<i64, ErrorCode>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
         let outcome =
             |offset| low_watermark.map_or_else(|code| Some(Err(code)), |low| (low >= offset).then_some(Ok(low)));
         for wait in self.deletes.settle(key, outcome) {
-            self.outcomes.push(Outcome::DeleteRecordsDone(wait));
+            outcomes.push(Outcome::DeleteRecordsDone(wait));
         }
     }
 
-    pub(in crate::replicas) fn expire_deletes(&mut self, world: &World<'_>) {
-        for wait in self.deletes.expire(world.now) {
-            self.outcomes.push(Outcome::DeleteRecordsDone(wait));
+    pub fn expire_deletes(&mut self, now: Now, outcomes: &mut Vec<Outcome>) {
+        for wait in self.deletes.expire(now) {
+            outcomes.push(Outcome::DeleteRecordsDone(wait));
         }
     }
 
-    pub(in crate::replicas) fn fail_deletes(&mut self) {
+    pub fn fail_deletes(&mut self, outcomes: &mut Vec<Outcome>) {
         for key in self.deletes.keys() {
             for wait in self.deletes.settle(key, |_| Some(Err(ErrorCode::NotLeaderOrFollower))) {
-                self.outcomes.push(Outcome::DeleteRecordsDone(wait));
+                outcomes.push(Outcome::DeleteRecordsDone(wait));
             }
         }
+    }
+
+    #[inline]
+    pub fn has_waiting_deletes(&self, key: PartitionKey) -> bool {
+        self.deletes.is_awaited(key)
+    }
+
+    pub fn touch_deletes(&mut self) {
+        self.touched.extend(self.deletes.keys());
     }
 }

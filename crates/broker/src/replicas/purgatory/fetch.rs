@@ -11,7 +11,6 @@ use storage::LoadedRecords;
 use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
-use crate::replicas::{Outcome, REUSED_ENTRIES_MAX, ReadOwner, Replicas};
 use crate::world::World;
 
 pub(crate) enum FetchSource {
@@ -200,7 +199,7 @@ impl FetchWaits {
         self.deadlines.iter().take_while(|(at, _)| *at <= now.mono_ms).map(|(_, id)| *id).collect()
     }
 
-    fn all(&self) -> Vec<u64> {
+    pub fn all(&self) -> Vec<u64> {
         self.waits.keys().copied().collect()
     }
 
@@ -218,79 +217,9 @@ impl FetchWaits {
         let indexed = self.waits.range(..self.indexed_end).count();
         assert_eq!(self.by_connection.len(), indexed, "a closed connection finds its fetches without a scan");
     }
-}
-
-impl Replicas {
-    /// Checks the requests that wait for the partitions that changed in this turn. Each fetch is checked once.
-    pub(in crate::replicas) fn settle_touched(&mut self, world: &World<'_>) -> bool {
-        if self.touched.is_empty() {
-            return false;
-        }
-        let (mut touched, mut fetches) = (std::mem::take(&mut self.touched), Vec::new());
-        touched.sort_unstable();
-        touched.dedup();
-        for key in touched.drain(..) {
-            self.note_growth(key, world.now);
-            self.record_log_end(key);
-            self.outcomes.push(Outcome::PartitionAdvanced(key));
-            self.settle_produces(key);
-            self.settle_deletes(key, world);
-            fetches.extend(self.sessions.touch(key).iter().filter_map(|session| self.fetches.of_session(*session)));
-            self.fetches.touch(key, &mut fetches);
-        }
-        if self.touched.is_empty() && touched.capacity() <= REUSED_ENTRIES_MAX {
-            self.touched = touched;
-        }
-        fetches.sort_unstable();
-        fetches.dedup();
-        for id in fetches {
-            self.recheck_fetch(id, world);
-        }
-        true
-    }
-
-    pub(in crate::replicas) fn next_wait_deadline(&self) -> i64 {
-        let produces = self.produces.next_deadline().min(self.flushed_produces.next_deadline());
-        produces.min(self.fetches.next_deadline()).min(self.deletes.next_deadline()).min(self.markers.next_deadline())
-    }
-
-    pub(in crate::replicas) fn expire_waits(&mut self, world: &World<'_>) {
-        if self.next_wait_deadline() > world.now.mono_ms {
-            return;
-        }
-        self.expire_produces(world);
-        self.expire_deletes(world);
-        for id in self.fetches.due(world.now) {
-            self.on_fetch_due(id, world);
-        }
-    }
-
-    /// Takes the connection's waiting fetches, to be answered with the data available now.
-    pub fn take_fetches_of(&mut self, conn: ConnId) -> Vec<FetchWait> {
-        let waiting = self.fetches.of_connection(conn);
-        waiting.into_iter().filter_map(|id| self.take_fetch(id)).collect()
-    }
 
     /// Takes a fetch to answer it now. A fetch that waits for a disk read stays, because the read completes soon.
-    fn take_fetch(&mut self, id: u64) -> Option<FetchWait> {
-        if self.fetches.is_cold(id) { None } else { self.fetches.remove(id) }
-    }
-
-    /// Takes the waiting fetch of a session that its client is closing from another connection.
-    pub fn take_fetch_in(&mut self, session: SessionId) -> Option<FetchWait> {
-        self.fetches.of_session(session).and_then(|id| self.take_fetch(id))
-    }
-
-    /// Removes a fetch, and cancels its reads that have not begun.
-    pub(in crate::replicas) fn drop_fetch(&mut self, id: u64) -> Option<FetchWait> {
-        self.cancel_reads(ReadOwner::Fetch(id));
-        self.fetches.remove(id)
-    }
-
-    pub(in crate::replicas) fn end_all_fetches(&mut self) {
-        for id in self.fetches.all() {
-            let wait = self.drop_fetch(id);
-            self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
-        }
+    pub fn remove_unless_cold(&mut self, id: u64) -> Option<FetchWait> {
+        if self.is_cold(id) { None } else { self.remove(id) }
     }
 }

@@ -1,146 +1,91 @@
-//! Delayed requests (`DelayedOperationPurgatory`). The requests in this file wait until each of their partitions
-//! reaches an offset, or until they time out.
+//! Delayed requests (`DelayedOperationPurgatory`). Each kind has a file, which decides when its response is released.
 
 mod delete_records;
 mod fetch;
 mod produce;
+mod waits;
 
-use std::collections::{BTreeMap, BTreeSet};
-
-use protocol::time::Now;
 use replication::PartitionKey;
-use rustc_hash::FxHashMap;
+
+use super::REUSED_ENTRIES_MAX;
+use crate::status::Waiting;
+use fetch::FetchWaits;
+use waits::{Delayed, Waits};
 
 pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};
-pub(crate) use fetch::{FetchSource, FetchWait, FetchWaits};
+pub(crate) use fetch::{FetchSource, FetchWait};
 pub(crate) use produce::{MarkerWait, ProduceWait};
+pub(crate) use waits::AwaitedOffset;
 
-/// A response that is complete except for the results of its waiting parts.
-pub(crate) trait Delayed {
-    /// The result of a part that completes before the timeout.
-    type End: Copy;
-    /// `at` is the part's position in the response.
-    fn end(&mut self, at: (usize, usize), end: Self::End);
-    fn time_out(&mut self, at: (usize, usize));
+#[derive(Default)]
+pub(super) struct Purgatory {
+    /// Produce requests with acks=all.
+    produces: Waits<ProduceWait>,
+    /// Produce requests with acks=1 that wait for their write, or for a flush because of `flush.messages`.
+    flushed_produces: Waits<ProduceWait>,
+    /// Transaction markers that wait for replication.
+    markers: Waits<MarkerWait>,
+    deletes: Waits<DeleteWait>,
+    fetches: FetchWaits,
+    /// Partitions whose log, high watermark or role has changed since the waiting requests were last checked.
+    /// A key may be listed more than once.
+    touched: Vec<PartitionKey>,
 }
 
-struct Wait<A> {
-    answer: A,
-    parts_left: usize,
-    deadline_ms: i64,
-}
-
-/// One partition of a waiting request.
-#[derive(Clone, Copy, Debug)]
-struct Part {
-    wait: u64,
-    /// The part's position in the response. For a produce request, these are the topic and partition indexes.
-    at: (usize, usize),
-    /// The offset that releases it.
-    offset: i64,
-}
-
-/// Invariants: each part refers to an existing wait, and each wait has `parts_left` parts.
-pub(crate) struct Waits<A> {
-    next: u64,
-    waits: FxHashMap<u64, Wait<A>>,
-    by_partition: FxHashMap<PartitionKey, Vec<Part>>,
-    deadlines: BTreeSet<(i64, u64)>,
-}
-
-impl<A> Default for Waits<A> {
-    fn default() -> Self {
-        Self { next: 0, waits: FxHashMap::default(), by_partition: FxHashMap::default(), deadlines: BTreeSet::new() }
+impl Purgatory {
+    /// Marks a partition as changed, so that its waiting requests are checked again.
+    #[inline]
+    pub fn touch(&mut self, key: PartitionKey) {
+        self.touched.push(key);
     }
-}
 
-impl<A: Delayed> Waits<A> {
+    pub fn touch_all(&mut self, keys: impl IntoIterator<Item = PartitionKey>) {
+        self.touched.extend(keys);
+    }
+
+    /// Takes the changed partitions, in order and each once.
+    #[inline]
+    pub fn take_touched(&mut self) -> Option<Vec<PartitionKey>> {
+        if self.touched.is_empty() {
+            return None;
+        }
+        let mut touched = std::mem::take(&mut self.touched);
+        touched.sort_unstable();
+        touched.dedup();
+        Some(touched)
+    }
+
+    /// Takes the emptied list back, which saves an allocation for each request.
+    #[inline]
+    pub fn reuse_touched(&mut self, empty: Vec<PartitionKey>) {
+        if self.touched.is_empty() && empty.capacity() <= REUSED_ENTRIES_MAX {
+            self.touched = empty;
+        }
+    }
+
+    /// The waiting fetches. Their plans decide when they end (`fetch/fetch_plan.rs`).
+    pub fn fetches(&mut self) -> &mut FetchWaits {
+        &mut self.fetches
+    }
+
     pub fn next_deadline(&self) -> i64 {
-        self.deadlines.first().map_or(i64::MAX, |(at, _)| *at)
+        let produces = self.produces.next_deadline().min(self.flushed_produces.next_deadline());
+        produces.min(self.fetches.next_deadline()).min(self.deletes.next_deadline()).min(self.markers.next_deadline())
     }
 
-    pub fn len(&self) -> usize {
-        self.waits.len()
-    }
-
-    /// Returns whether any request waits for this partition.
-    pub fn is_awaited(&self, key: PartitionKey) -> bool {
-        self.by_partition.contains_key(&key)
-    }
-
-    /// The requests that wait for this partition.
-    pub fn of(&self, key: PartitionKey) -> impl Iterator<Item = &A> {
-        self.by_partition.get(&key).into_iter().flatten().map(|part| &self.waits[&part.wait].answer)
-    }
-
-    pub fn keys(&self) -> Vec<PartitionKey> {
-        let mut keys: Vec<PartitionKey> = self.by_partition.keys().copied().collect();
-        keys.sort_unstable();
-        keys
-    }
-
-    pub fn add(&mut self, answer: A, parts: &[(PartitionKey, (usize, usize), i64)], deadline_ms: i64) {
-        let id = self.next;
-        self.next += 1;
-        for (key, at, offset) in parts {
-            self.by_partition.entry(*key).or_default().push(Part { wait: id, at: *at, offset: *offset });
+    pub fn status(&self) -> Waiting {
+        Waiting {
+            produces: self.produces.len() + self.flushed_produces.len(),
+            fetches: self.fetches.len(),
+            deletes: self.deletes.len(),
         }
-        self.deadlines.insert((deadline_ms, id));
-        self.waits.insert(id, Wait { answer, parts_left: parts.len(), deadline_ms });
-    }
-
-    /// Checks the parts that wait for a partition. `outcome` returns the result for an offset, or `None` to keep
-    /// waiting.
-    pub fn settle(&mut self, key: PartitionKey, mut outcome: impl FnMut(i64) -> Option<A::End>) -> Vec<A> {
-        let Some(parts) = self.by_partition.get_mut(&key) else { return Vec::new() };
-        let mut done = Vec::new();
-        parts.retain(|part| {
-            let Some(end) = outcome(part.offset) else { return true };
-            let wait = self.waits.get_mut(&part.wait).expect("parts name waits");
-            wait.answer.end(part.at, end);
-            wait.parts_left -= 1;
-            if wait.parts_left == 0 {
-                self.deadlines.remove(&(wait.deadline_ms, part.wait));
-                done.extend(self.waits.remove(&part.wait).map(|wait| wait.answer));
-            }
-            false
-        });
-        if parts.is_empty() {
-            self.by_partition.remove(&key);
-        }
-        done
-    }
-
-    /// Returns the expired requests, with their unfinished parts marked as timed out.
-    pub fn expire(&mut self, now: Now) -> Vec<A> {
-        let mut late = BTreeSet::new();
-        while let Some((at, id)) = self.deadlines.first().copied() {
-            if at > now.mono_ms {
-                break;
-            }
-            self.deadlines.pop_first();
-            late.insert(id);
-        }
-        if late.is_empty() {
-            return Vec::new();
-        }
-        for parts in self.by_partition.values_mut() {
-            for part in parts.iter().filter(|p| late.contains(&p.wait)) {
-                if let Some(wait) = self.waits.get_mut(&part.wait) {
-                    wait.answer.time_out(part.at);
-                }
-            }
-            parts.retain(|p| !late.contains(&p.wait));
-        }
-        self.by_partition.retain(|_, parts| !parts.is_empty());
-        late.iter().filter_map(|id| self.waits.remove(id)).map(|wait| wait.answer).collect()
     }
 
     pub fn check(&self) {
-        let mut parts: BTreeMap<u64, usize> = BTreeMap::new();
-        self.by_partition.values().flatten().for_each(|part| *parts.entry(part.wait).or_default() += 1);
-        let expected = self.waits.iter().map(|(id, wait)| (*id, wait.parts_left));
-        assert_eq!(parts, expected.collect(), "each request waits for as many parts as it has left");
-        assert_eq!(self.deadlines.len(), self.waits.len(), "each request has one deadline");
+        self.produces.check();
+        self.flushed_produces.check();
+        self.markers.check();
+        self.deletes.check();
+        self.fetches.check();
     }
 }

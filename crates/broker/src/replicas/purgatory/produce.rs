@@ -3,12 +3,13 @@
 
 use protocol::error::ErrorCode;
 use protocol::messages::{ProduceResponse, WriteTxnMarkersResponse};
+use protocol::time::Now;
 use replication::{Partition, PartitionKey};
 
-use super::Delayed;
+use super::{AwaitedOffset, Delayed, Purgatory};
+use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
-use crate::replicas::{Outcome, Replicas};
-use crate::world::World;
+use crate::replicas::{Outcome, ReplicaTable};
 
 pub(crate) struct ProduceWait {
     pub reply: ReplyTo,
@@ -62,37 +63,43 @@ impl Delayed for MarkerWait {
     }
 }
 
-/// The waiting partitions of a request, each with its position in the response and the offset that completes it.
-type Waiting = Vec<(PartitionKey, (usize, usize), i64)>;
-
-impl Replicas {
+impl Purgatory {
     /// Delays a produce request until it is replicated or written. Returns the request if it is already complete, as it
     /// is with a duplicate batch.
+    #[inline]
     pub fn wait_for_produced(
         &mut self,
         wait: ProduceWait,
         for_followers: bool,
-        mut waiting: Waiting,
+        mut waiting: Vec<AwaitedOffset>,
         deadline_ms: i64,
+        table: &ReplicaTable,
     ) -> Option<ProduceWait> {
         let (is_there, waits): (fn(&Partition, i64) -> _, _) = match for_followers {
             true => (Partition::is_replicated, &mut self.produces),
             false => (Partition::flush_outcome, &mut self.flushed_produces),
         };
-        let all = &self.all;
         waiting
-            .retain(|(key, _, end)| all.get(key).is_none_or(|r| is_there(&r.partition, *end) != Some(ErrorCode::None)));
+            .retain(|part| table.partition(part.key).is_none_or(|p| is_there(p, part.offset) != Some(ErrorCode::None)));
         if waiting.is_empty() {
             return Some(wait);
         }
-        self.touched.extend(waiting.iter().map(|(key, ..)| *key));
+        self.touched.extend(waiting.iter().map(|part| part.key));
         waits.add(wait, &waiting, deadline_ms);
         None
     }
 
     /// Delays transaction markers in the same way.
-    pub fn wait_for_marked(&mut self, wait: MarkerWait, mut waiting: Waiting, deadline_ms: i64) -> Option<MarkerWait> {
-        waiting.retain(|(key, _, end)| self.get(*key).is_none_or(|p| p.is_replicated(*end) != Some(ErrorCode::None)));
+    pub fn wait_for_marked(
+        &mut self,
+        wait: MarkerWait,
+        mut waiting: Vec<AwaitedOffset>,
+        deadline_ms: i64,
+        table: &ReplicaTable,
+    ) -> Option<MarkerWait> {
+        waiting.retain(|part| {
+            table.partition(part.key).is_none_or(|p| p.is_replicated(part.offset) != Some(ErrorCode::None))
+        });
         if waiting.is_empty() {
             return Some(wait);
         }
@@ -100,30 +107,39 @@ impl Replicas {
         None
     }
 
-    pub(in crate::replicas) fn expire_produces(&mut self, world: &World<'_>) {
-        let unflushed = self.flushed_produces.expire(world.now);
-        for wait in self.produces.expire(world.now).into_iter().chain(unflushed) {
-            self.outcomes.push(Outcome::ProduceDone(wait));
+    pub fn expire_produces(&mut self, now: Now, outcomes: &mut Vec<Outcome>) {
+        let unflushed = self.flushed_produces.expire(now);
+        for wait in self.produces.expire(now).into_iter().chain(unflushed) {
+            outcomes.push(Outcome::ProduceDone(wait));
         }
-        for wait in self.markers.expire(world.now) {
-            self.outcomes.push(Outcome::MarkersDone(wait));
+        for wait in self.markers.expire(now) {
+            outcomes.push(Outcome::MarkersDone(wait));
         }
     }
 
-    pub(in crate::replicas) fn settle_produces(&mut self, key: PartitionKey) {
+    /// Releases the responses whose last batch this partition has now written or replicated. During a handover, the successor
+    /// decides the result of the produce requests (rule 19).
+    #[inline]
+    pub fn settle_produces(
+        &mut self,
+        key: PartitionKey,
+        table: &ReplicaTable,
+        is_in_handover: impl FnOnce() -> bool,
+        outcomes: &mut Vec<Outcome>,
+    ) {
         if !self.has_waiting_produces(key) && !self.markers.is_awaited(key) {
             return;
         }
-        let partition = self.all.get(&key).map(|r| &r.partition);
-        let absence = self.absence(key);
+        let partition = table.partition(key);
+        let absence = table.absence(key);
         let outcome = |end: i64| match partition {
             Some(partition) => partition.is_replicated(end),
             None => Some(absence),
         };
         for wait in self.markers.settle(key, outcome) {
-            self.outcomes.push(Outcome::MarkersDone(wait));
+            outcomes.push(Outcome::MarkersDone(wait));
         }
-        if self.handovers.is_checking(key) {
+        if is_in_handover() {
             return;
         }
         let produces = self.produces.settle(key, outcome);
@@ -132,36 +148,87 @@ impl Replicas {
             None => Some(absence),
         });
         for wait in produces.into_iter().chain(flushed) {
-            self.outcomes.push(Outcome::ProduceDone(wait));
+            outcomes.push(Outcome::ProduceDone(wait));
         }
     }
 
-    pub(in crate::replicas) fn has_waiting_produces(&self, key: PartitionKey) -> bool {
+    pub fn has_waiting_produces(&self, key: PartitionKey) -> bool {
         self.produces.is_awaited(key) || self.flushed_produces.is_awaited(key)
     }
 
     /// Ends the wait of each batch for whose end offset `result` returns a code.
-    pub(in crate::replicas) fn resolve_produces(
+    pub fn resolve_produces(
         &mut self,
         key: PartitionKey,
+        outcomes: &mut Vec<Outcome>,
         result: impl Fn(i64) -> Option<ErrorCode>,
     ) {
         for waits in [&mut self.flushed_produces, &mut self.produces] {
-            self.outcomes.extend(waits.settle(key, &result).into_iter().map(Outcome::ProduceDone));
+            outcomes.extend(waits.settle(key, &result).into_iter().map(Outcome::ProduceDone));
         }
     }
 
-    /// Ends all waiting requests, because this broker no longer leads any partition.
-    pub(in crate::replicas) fn fail_waits(&mut self) {
-        self.end_leader_checks();
-        let keys: Vec<PartitionKey> = self.all.keys().copied().collect();
-        for key in keys {
-            self.resolve_produces(key, |_| Some(ErrorCode::NotLeaderOrFollower));
-            for wait in self.markers.settle(key, |_| Some(ErrorCode::NotLeaderOrFollower)) {
-                self.outcomes.push(Outcome::MarkersDone(wait));
-            }
+    /// Ends a partition's produce requests and markers, because this broker no longer leads it.
+    pub fn fail_produces(&mut self, key: PartitionKey, outcomes: &mut Vec<Outcome>) {
+        let result = |_| Some(ErrorCode::NotLeaderOrFollower);
+        self.resolve_produces(key, outcomes, result);
+        outcomes.extend(self.markers.settle(key, result).into_iter().map(Outcome::MarkersDone));
+    }
+
+    /// The connections on which a produce request waits for this partition.
+    pub fn producers_of(&self, key: PartitionKey) -> impl Iterator<Item = ConnId> {
+        self.produces.of(key).chain(self.flushed_produces.of(key)).filter_map(|wait| wait.reply.to.conn())
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::gateway::{Destination, LocalId};
+    use crate::replicas::tests::{append, at, config, key, table};
+    use protocol::api::ApiKey;
+    use protocol::messages::produce_response::TopicProduceResponse;
+
+    /// A request with acks=all waits until 100 ms for the first record of two partitions. The second has a silent follower.
+    fn waiting_request() -> (Purgatory, ReplicaTable) {
+        let (mut purgatory, mut table) = (Purgatory::default(), table(&config(""), &[&[1], &[1, 2]]));
+        let reply = ReplyTo { to: Destination::Local(LocalId(0)), key: ApiKey::Produce, version: 9, correlation_id: 0 };
+        let topic = TopicProduceResponse { partition_responses: vec![Default::default(); 2], ..Default::default() };
+        let response = ProduceResponse { responses: vec![topic], ..Default::default() };
+        let parts = [0, 1].map(|index| AwaitedOffset { key: key(index as i32), at: (0, index), offset: 1 });
+        let wait = ProduceWait { reply, response, listener: None, appended_ms: 0 };
+        assert!(purgatory.wait_for_produced(wait, true, parts.into(), 100, &table).is_none());
+        let mut outcomes = Vec::new();
+        for key in purgatory.take_touched().expect("both are checked") {
+            append(&mut table, key.1);
+            purgatory.settle_produces(key, &table, || false, &mut outcomes);
         }
-        self.fail_deletes();
-        self.end_all_fetches();
+        assert!(outcomes.is_empty());
+        (purgatory, table)
+    }
+
+    fn codes(outcomes: &[Outcome]) -> Vec<ErrorCode> {
+        let [Outcome::ProduceDone(wait)] = outcomes else { panic!("there is not exactly one response") };
+        wait.response.responses[0].partition_responses.iter().map(|part| ErrorCode::from_i16(part.error_code)).collect()
+    }
+
+    #[test]
+    fn only_the_unreplicated_partition_times_out() {
+        let ((mut purgatory, _), mut outcomes) = (waiting_request(), Vec::new());
+        purgatory.expire_produces(at(100), &mut outcomes);
+        purgatory.fail_produces(key(1), &mut outcomes);
+        assert_eq!(codes(&outcomes), [ErrorCode::None, ErrorCode::RequestTimedOut]);
+    }
+
+    #[test]
+    fn an_offline_replica_fails_its_batch_unless_a_successor_is_being_asked() {
+        let ((mut purgatory, mut table), mut outcomes) = (waiting_request(), Vec::new());
+        table.remove(key(1));
+        table.set_offline(key(1));
+        purgatory.settle_produces(key(1), &table, || true, &mut outcomes);
+        assert!(outcomes.is_empty());
+        purgatory.settle_produces(key(1), &table, || false, &mut outcomes);
+        assert_eq!(codes(&outcomes), [ErrorCode::None, ErrorCode::KafkaStorageError]);
+        assert_eq!(purgatory.next_deadline(), i64::MAX);
     }
 }

@@ -187,7 +187,7 @@ impl Replicas {
     ) {
         let Some(log) = self.get(key).map(Partition::log) else { return };
         let mut offsets = offsets.start.max(0)..offsets.end.min(log.end_offset());
-        let state = &mut self.scrub.comparisons;
+        let state = &mut self.comparisons;
         if let Some(earlier) = state.repairs.get(&key) {
             offsets = offsets.start.min(earlier.offsets.start)..offsets.end.max(earlier.offsets.end);
         }
@@ -199,18 +199,18 @@ impl Replicas {
     /// Returns the time at which there is work again.
     pub(in crate::replicas) fn drive_comparisons(&mut self, world: &World<'_>) -> i64 {
         let now_ms = world.now.mono_ms;
-        self.scrub.comparisons.round_begun_ms.get_or_insert(now_ms);
+        self.comparisons.round_begun_ms.get_or_insert(now_ms);
         self.forget_divergences(world);
         loop {
             self.drop_outdated_run(world);
-            let state = &self.scrub.comparisons;
+            let state = &self.comparisons;
             let step_ms = state.next_step_ms(world.config);
             let repair = state.next_repair();
             match repair {
                 Some((key, due_ms)) if due_ms <= now_ms => self.begin_repair_check(key, world),
                 _ if step_ms > now_ms => return repair.map_or(step_ms, |(_, due_ms)| due_ms.min(step_ms)),
                 _ if state.run.is_some() => self.request_digest(world),
-                _ => match self.scrub.comparisons.queue.pop_front() {
+                _ => match self.comparisons.queue.pop_front() {
                     Some(key) => self.begin_background_comparison(key, world),
                     None => self.begin_comparison_round(world),
                 },
@@ -220,9 +220,9 @@ impl Replicas {
 
     /// The gauge counts a partition only while this broker keeps comparing it and the offsets are in its log.
     fn forget_divergences(&mut self, world: &World<'_>) {
-        let Comparisons { divergences, repairs, .. } = &mut self.scrub.comparisons;
+        let Comparisons { divergences, repairs, .. } = &mut self.comparisons;
         divergences.retain(|key, divergence| {
-            let Some(partition) = self.all.get(key).map(|replica| &replica.partition) else { return false };
+            let Some(partition) = self.table.get(*key).map(|replica| &replica.partition) else { return false };
             let is_compared = repairs.contains_key(key) || (partition.is_leader() && world.config.zwirn_scrub_enable);
             let has_peer = |id: &i32| *id != world.config.node_id && partition.state().replicas.contains(id);
             is_compared
@@ -232,14 +232,14 @@ impl Replicas {
     }
 
     fn drop_outdated_run(&mut self, world: &World<'_>) {
-        let is_outdated = self.scrub.comparisons.run.as_ref().is_some_and(|run| {
+        let is_outdated = self.comparisons.run.as_ref().is_some_and(|run| {
             let is_same =
                 |p: &Partition| (p.leader_epoch(), p.log().config().compact) == (run.leader_epoch, run.is_compacted);
             let is_wanted = !run.is_cancelled && (run.is_after_repair || world.config.zwirn_scrub_enable);
             !(run.is_waiting || (is_wanted && self.get(run.key).is_some_and(is_same)))
         });
         if is_outdated {
-            self.scrub.comparisons.run = None;
+            self.comparisons.run = None;
         }
     }
 
@@ -247,12 +247,12 @@ impl Replicas {
         let (mut queue, mut total_bytes) = (VecDeque::new(), 0);
         for (key, partition) in self.leaders().filter(|(_, partition)| has_something_to_compare(partition)) {
             total_bytes += (partition.log().size_bytes() + FILE_COST_BYTES) * partition.state().isr.len() as u64;
-            queue.extend(self.scrub.comparisons.is_due(key, partition, world).then_some(key));
+            queue.extend(self.comparisons.is_due(key, partition, world).then_some(key));
         }
         // A broker that restarts often must not always begin with the same partitions.
         queue.rotate_left((world.now.wall_ms as u64 % queue.len().max(1) as u64) as usize);
-        let state = &mut self.scrub.comparisons;
-        state.history.retain(|key, _| self.all.get(key).is_some_and(|replica| replica.partition.is_leader()));
+        let state = &mut self.comparisons;
+        state.history.retain(|key, _| self.table.get(*key).is_some_and(|replica| replica.partition.is_leader()));
         (state.queue, state.total_bytes, state.round_begun_ms) = (queue, total_bytes, Some(world.now.mono_ms));
     }
 
@@ -260,16 +260,16 @@ impl Replicas {
         let is_ready = |p: &&Partition| p.is_leader() && has_something_to_compare(p) && !p.log().knows_of_damage();
         if let Some(partition) = self.get(key).filter(is_ready) {
             let offsets = partition.log().log_start_offset()..partition.last_stable_offset();
-            self.scrub.comparisons.run = Some(new_run(key, partition, offsets, world));
+            self.comparisons.run = Some(new_run(key, partition, offsets, world));
         }
     }
 
     fn begin_repair_check(&mut self, key: PartitionKey, world: &World<'_>) {
-        let state = &mut self.scrub.comparisons;
+        let state = &mut self.comparisons;
         let Some(check) = state.repairs.get_mut(&key) else { return };
         check.due_ms = world.now.mono_ms + RETRY_MS;
-        let Some(partition) = self.all.get(&key).map(|replica| &replica.partition) else {
-            return state.repairs.retain(|other, _| *other != key || self.truncating.contains_key(&key));
+        let Some(partition) = self.table.get(key).map(|replica| &replica.partition) else {
+            return state.repairs.retain(|other, _| *other != key || self.table.is_lent(key));
         };
         let (isr, stable) = (&partition.state().isr, partition.last_stable_offset());
         let end = check.offsets.end.min(partition.log().end_offset());
@@ -291,7 +291,7 @@ impl Replicas {
     }
 
     fn retry_repair_check(&mut self, key: PartitionKey, reason: &str, world: &World<'_>) {
-        let Some(check) = self.scrub.comparisons.repairs.get_mut(&key) else { return };
+        let Some(check) = self.comparisons.repairs.get_mut(&key) else { return };
         check.due_ms = world.now.mono_ms + (RETRY_MS << check.attempts).min(REPAIR_BACKOFF_MAX_MS);
         check.attempts += 1;
         if check.attempts >= REPAIR_ATTEMPTS_MAX {
@@ -300,7 +300,7 @@ impl Replicas {
     }
 
     fn give_up_repair_check(&mut self, key: PartitionKey, reason: &str) {
-        self.scrub.comparisons.repairs.remove(&key);
+        self.comparisons.repairs.remove(&key);
         let Some(partition) = self.get(key) else { return };
         tracing::warn!(
             topic = %partition.topic,
@@ -311,7 +311,7 @@ impl Replicas {
     }
 
     fn request_digest(&mut self, world: &World<'_>) {
-        let state = &mut self.scrub.comparisons;
+        let state = &mut self.comparisons;
         let Some(run) = &mut state.run else { return };
         let Some((broker, query)) = run.comparison.as_ref().and_then(|comparison| comparison.next_query()) else {
             return self.end_comparison(world);
@@ -364,7 +364,7 @@ impl Replicas {
     }
 
     pub(in crate::replicas) fn on_comparison_work(&mut self, task: ComparisonTask, output: Output, world: &World<'_>) {
-        match (task, output, &mut self.scrub.comparisons.run) {
+        match (task, output, &mut self.comparisons.run) {
             (ComparisonTask::PeerDigest(key, reply), Output::Digest(read), _) => {
                 self.outcomes.push(Outcome::Digest(reply, Box::new(self.finish_digest(key, *read))));
             }
@@ -392,7 +392,7 @@ impl Replicas {
 
     fn on_digest(&mut self, result: Result<Digest, DigestRefusal>, world: &World<'_>) {
         self.scrub.wake();
-        let Comparisons { run: Some(run), last_step, .. } = &mut self.scrub.comparisons else { return };
+        let Comparisons { run: Some(run), last_step, .. } = &mut self.comparisons else { return };
         let Some((broker, query)) = run.comparison.as_ref().and_then(|comparison| comparison.next_query()) else {
             return;
         };
@@ -415,7 +415,7 @@ impl Replicas {
     }
 
     fn end_comparison(&mut self, world: &World<'_>) {
-        let state = &mut self.scrub.comparisons;
+        let state = &mut self.comparisons;
         let Some(mut run) = state.run.take() else { return };
         let Some(mut report) = run.comparison.take().map(|comparison| comparison.into_report()) else { return };
         // A broker's digests say whether its log has a cleaner offset.
@@ -431,7 +431,7 @@ impl Replicas {
         if !report.differences.is_empty() {
             return self.report_difference(&run, &report, world);
         }
-        let Some(partition) = self.all.get(&run.key).map(|replica| &replica.partition) else { return };
+        let Some(partition) = self.table.get(run.key).map(|replica| &replica.partition) else { return };
         let (topic, replicas) = (&partition.topic, &partition.state().replicas);
         // The comparison after a repair may cover only a part of the log, and the leader's next one covers all of it.
         let is_decisive = is_complete && !(run.is_after_repair && partition.is_leader());
@@ -455,7 +455,7 @@ impl Replicas {
     }
 
     fn report_difference(&mut self, run: &Run, report: &Report, world: &World<'_>) {
-        let (state, all) = (&mut self.scrub.comparisons, &report.differences);
+        let (state, all) = (&mut self.comparisons, &report.differences);
         if let Some(check) = state.repairs.get_mut(&run.key).filter(|_| run.is_after_repair) {
             check.due_ms = world.now.mono_ms + pass_interval_ms(world.config).saturating_mul(RECHECK_INTERVALS);
         }
@@ -464,7 +464,7 @@ impl Replicas {
         let first_offset = all.first().map_or(0, |difference| difference.offsets.start);
         let end_offset = all.iter().map(|difference| difference.offsets.end).max().unwrap_or(0);
         let is_news = state.divergences.insert(run.key, Divergence { brokers, end_offset }).is_none();
-        let Some(replica) = self.all.get(&run.key).filter(|_| is_news) else { return };
+        let Some(replica) = self.table.get(run.key).filter(|_| is_news) else { return };
         let mut named: Vec<String> = all.iter().take(NAMED_DIFFERENCES_MAX).map(ToString::to_string).collect();
         named.extend((all.len() > named.len()).then(|| format!("{} more ranges differ", all.len() - named.len())));
         let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.1, end_offset - 1);

@@ -93,9 +93,9 @@ fn is_topic_unknown(entry: &Entry, world: &World<'_>) -> bool {
 impl Replicas {
     /// Reads the ledger after recovery, and reports the entries that recovery has just made.
     pub(in crate::replicas) fn load_quarantine(&mut self, world: &World<'_>) {
-        for dir in self.online_dirs(world.config).collect::<Vec<_>>() {
-            let path = &self.log_dirs[dir].path;
-            let entries = quarantine::list(&*self.disk, path).unwrap_or_else(|error| {
+        for dir in self.dirs.online(world.config).collect::<Vec<_>>() {
+            let path = &self.dirs[dir].path;
+            let entries = quarantine::list(&**self.dirs.disk(), path).unwrap_or_else(|error| {
                 tracing::warn!(dir = %path.display(), %error, "the quarantine cannot be listed; its files stay untouched");
                 self.quarantine.has_unlisted_directory = true;
                 Vec::new()
@@ -110,25 +110,26 @@ impl Replicas {
 
     /// Whether a disk may have entries that the ledger lacks.
     pub fn quarantine_lacks_directory(&self, config: &metadata::config::NodeConfig) -> bool {
-        let confirmed = self.online_dirs(config).filter(|dir| self.log_dirs[*dir].unconfirmed_mark().is_none());
+        let confirmed = self.dirs.online(config).filter(|dir| self.dirs[*dir].unconfirmed_mark().is_none());
         self.quarantine.has_unlisted_directory || confirmed.count() < config.log_dirs.len()
     }
 
     /// A stray log may lie in another directory than the entries of its topic. While a directory cannot be listed, any topic may
     /// have one.
     fn find_strays(&mut self, world: &World<'_>) {
-        let online: Vec<usize> = self.online_dirs(world.config).collect();
+        let online: Vec<usize> = self.dirs.online(world.config).collect();
         let mut is_complete = online.len() >= world.config.log_dirs.len();
         let mut strays = Vec::new();
         for dir in online {
-            strays
-                .extend(StrayLog::list(&self.disk, &self.log_dirs[dir].path).unwrap_or_else(|error| vec![Err(error)]));
+            strays.extend(
+                StrayLog::list(self.dirs.disk(), &self.dirs[dir].path).unwrap_or_else(|error| vec![Err(error)]),
+            );
         }
         for stray in strays {
             match stray {
                 Ok(stray) => {
                     self.quarantine.stray_topics.insert(stray.topic_id);
-                    self.new.note_stray(stray, &self.disk);
+                    self.new.note_stray(stray, self.dirs.disk());
                 }
                 Err(error) => {
                     tracing::error!(%error, "a stray log cannot be read, so no stray of its directory can be adopted; fix it or move it away, and restart");
@@ -152,7 +153,7 @@ impl Replicas {
         if self.quarantine.is_moving_segments {
             return;
         }
-        let work = self.all.values_mut().find_map(|replica| replica.partition.log_mut().take_kept_records(world.now));
+        let work = self.table.values_mut().find_map(|replica| replica.partition.log_mut().take_kept_records(world.now));
         self.quarantine.is_moving_segments = work.is_some();
         self.outcomes.extend(work.map(|work| Outcome::Run(Task::QuarantineKept, Job::QuarantineKept(work))));
     }
@@ -166,7 +167,7 @@ impl Replicas {
     }
 
     fn add_to_ledger(&mut self, entry: Entry, is_new: bool, world: &World<'_>) {
-        let Some(dir) = self.directory_of_path(&entry.log_dir).filter(|_| entry.topic != METADATA_TOPIC) else {
+        let Some(dir) = self.dirs.index_of(&entry.log_dir).filter(|_| entry.topic != METADATA_TOPIC) else {
             return;
         };
         let id = entry_id(world.config.node_id, &entry);
@@ -185,7 +186,7 @@ impl Replicas {
 
     /// The entries of the online directories, starting at an id.
     fn ledger(&self, from_id: i64) -> impl Iterator<Item = (i64, &Entry)> {
-        let online = self.quarantine.entries.range(from_id..).filter(|(_, (dir, _))| self.is_online(*dir));
+        let online = self.quarantine.entries.range(from_id..).filter(|(_, (dir, _))| self.dirs.is_online(*dir));
         online.map(|(id, (_, entry))| (*id, entry))
     }
 
@@ -240,13 +241,13 @@ impl Replicas {
         let (_, entry) = &self.quarantine.entries[&id];
         let at = position.min(entry.bytes);
         let len = (entry.bytes - at).min(len.min(PAGE_BYTES).into()) as usize;
-        let work = ReadWork { disk: self.disk.clone(), path: entry.path(), at, len };
+        let work = ReadWork { disk: self.dirs.disk().clone(), path: entry.path(), at, len };
         self.outcomes.push(Outcome::Run(Task::ReadQuarantine(reply), Job::Read(work)));
     }
 
     pub fn delete_quarantined(&mut self, id: i64, reason: Deletion) -> Option<Entry> {
         let (_, entry) = self.quarantine.entries.remove(&id)?;
-        if let Err(error) = disposal::delete_quarantined(&*self.disk, &entry, reason) {
+        if let Err(error) = disposal::delete_quarantined(&**self.dirs.disk(), &entry, reason) {
             tracing::warn!(file = %entry.path().display(), %error, "a quarantine entry cannot be deleted");
         }
         Some(entry)
@@ -278,7 +279,7 @@ impl Replicas {
                 tracing::info!(file = %entry.path().display(), ?reason, "a quarantine entry has expired");
             }
         }
-        for dir in self.online_dirs(world.config).collect::<Vec<_>>() {
+        for dir in self.dirs.online(world.config).collect::<Vec<_>>() {
             self.enforce_quarantine_limit(dir, world);
         }
     }
@@ -328,7 +329,8 @@ impl Replicas {
         }
         self.quarantine.reclaim_ms.insert(dir, world.now.mono_ms + RECLAIM_PAUSE_MS);
         // A rebuild that does not fit frees its space again, so the shortage may be temporary.
-        let is_rebuilding = self.repairs.keys().any(|key| self.all.get(&key).is_some_and(|replica| replica.dir == dir));
+        let is_rebuilding =
+            self.repairs.keys().any(|key| self.table.get(key).is_some_and(|replica| replica.dir() == dir));
         for candidate in self.eviction_order(dir, world).into_iter().filter(|c| !(is_rebuilding && c.is_serious)) {
             self.evict(candidate.id, "the disk was nearly full", world);
             wanted = wanted.saturating_sub(candidate.bytes);

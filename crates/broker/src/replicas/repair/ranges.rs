@@ -93,7 +93,7 @@ impl Replicas {
         ranges: &[DamagedRange],
         world: &World<'_>,
     ) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         for range in ranges {
             let (topic, partition) = (replica.partition.topic.clone(), key.1);
             let file = replica.partition.log().segment_path(range.segment).display().to_string();
@@ -122,8 +122,8 @@ impl Replicas {
                 replica.partition.log_mut().release_range(range.id());
             }
         }
-        self.scrub.status.ranges_found += ranges.len() as u64;
-        let dir = replica.dir;
+        self.scrub.counters().ranges_found += ranges.len() as u64;
+        let dir = replica.dir();
         self.range_repairs.reschedule();
         self.save_scrub(dir);
         self.update_damage_report(key);
@@ -160,7 +160,7 @@ impl Replicas {
     fn begin_round(&mut self, world: &World<'_>) {
         let first = self.range_repairs.pending.iter_mut().min_by_key(|(_, retry)| retry.due_ms);
         let Some((&(key, id), retry)) = first else { return };
-        if self.truncating.contains_key(&key) {
+        if self.table.is_lent(key) {
             retry.due_ms = world.now.mono_ms + backoff_ms(0);
             return self.range_repairs.reschedule();
         }
@@ -317,7 +317,7 @@ impl Replicas {
             let repaired = EventKind::RangeRepaired { topic, partition, first_offset, last_offset, source };
             self.outcomes.push(Outcome::Event(repaired));
         }
-        self.scrub.status.ranges_repaired += 1;
+        self.scrub.counters().ranges_repaired += 1;
         self.remove_range(*key, range.id());
         if let Some(partition) = self.get_mut(*key) {
             let noted = partition.log_mut().on_patched(range, &round.copy, times);
@@ -333,10 +333,10 @@ impl Replicas {
     fn remove_range(&mut self, key: PartitionKey, id: RangeId) {
         self.range_repairs.pending.remove(&(key, id));
         self.range_repairs.reschedule();
-        if let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) {
+        if let Some(replica) = self.table.get_mut(key).filter(|_| self.is_published) {
             replica.partition.log_mut().forget_range(id);
-            self.touched.push(key);
-            let dir = replica.dir;
+            self.purgatory.touch(key);
+            let dir = replica.dir();
             self.save_scrub(dir);
             self.update_damage_report(key);
         }
@@ -345,7 +345,7 @@ impl Replicas {
     fn on_round_failed(&mut self, round: &Round, world: &World<'_>) {
         let (key, range) = (round.key, &round.range);
         let (Some(replica), Some(retry)) =
-            (self.all.get_mut(&key), self.range_repairs.pending.get_mut(&(key, range.id())))
+            (self.table.get_mut(key), self.range_repairs.pending.get_mut(&(key, range.id())))
         else {
             return self.range_repairs.reschedule();
         };
@@ -356,7 +356,7 @@ impl Replicas {
         retry.failed_rounds = retry.failed_rounds.saturating_add(if is_sole { QUIET_ROUNDS } else { 1 });
         let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
         self.range_repairs.reschedule();
-        self.touched.push(key);
+        self.purgatory.touch(key);
         let (topic, partition, log) = (replica.partition.topic.clone(), key.1, replica.partition.log_mut());
         let file = log.segment_path(range.segment).display().to_string();
         let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };

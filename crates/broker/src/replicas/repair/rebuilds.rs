@@ -123,7 +123,7 @@ impl Replicas {
 
     /// Schedules the repair of a replica, if its log knows of damage.
     pub(in crate::replicas) fn check_damage(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
+        let Some(replica) = self.table.get_mut(key) else { return };
         let log = replica.partition.log_mut();
         if log.has_suspects() {
             self.scrub.add_suspect(key);
@@ -161,11 +161,11 @@ impl Replicas {
         // A rebuild would confirm a raised log end, with which the replica would then win the election.
         let awaits_election =
             self.get(key).is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
-        if awaits_election || self.truncating.contains_key(&key) {
+        if awaits_election || self.table.is_lent(key) {
             return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
         }
         let quarantine = self.salvageable_entries(key);
-        let log = self.all.get_mut(&key).map(|replica| replica.partition.log_mut());
+        let log = self.table.get_mut(key).map(|replica| replica.partition.log_mut());
         let Some(log) = log.filter(|log| log.damage().is_some()) else { return self.end_repair(key, world) };
         let repair = self.repairs.get(key);
         // The sources' cleaners may have run since their last answer.
@@ -181,7 +181,7 @@ impl Replicas {
             self.note_growth(key, world.now);
             match begun {
                 Ok(Some(mut work)) => {
-                    self.all[&key].future.iter().for_each(|future| work.add_copy(&future.log));
+                    self.table[&key].future.iter().for_each(|future| work.add_copy(&future.log));
                     self.repairs.get(key).work = Some(work);
                 }
                 Ok(None) => return self.repairs.restart(key, world.now.mono_ms + BUSY_MS),
@@ -202,7 +202,7 @@ impl Replicas {
 
     /// Returns the log that a rebuild still describes. If there is none, the repair starts again.
     fn rebuilt_log(&mut self, key: PartitionKey, now: Now) -> Option<&mut Log> {
-        let log = self.all.get_mut(&key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
+        let log = self.table.get_mut(key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
         let work = self.repairs.get(key).work.as_ref();
         let log = log.filter(|log| log.damage().is_some() && work.is_some_and(|work| log.is_rebuilt_by(work)));
         if log.is_none() {
@@ -352,7 +352,8 @@ impl Replicas {
     /// A segment that has vanished is a further hole. No other error of a repair takes anything offline, because it may
     /// concern only new files, or a sector that no reader needs.
     pub(in crate::replicas) fn on_repair_error(&mut self, key: PartitionKey, error: &io::Error, world: &World<'_>) {
-        let partition = self.all.get_mut(&key).filter(|_| self.is_published && error.kind() == io::ErrorKind::NotFound);
+        let partition =
+            self.table.get_mut(key).filter(|_| self.is_published && error.kind() == io::ErrorKind::NotFound);
         if partition.is_some_and(|replica| replica.partition.log_mut().forget_missing_segments()) {
             self.check_damage(key, world);
         }
@@ -399,7 +400,7 @@ impl Replicas {
     }
 
     fn swap_in_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
-        let (repair, replica) = (self.repairs.get(key), self.all.get_mut(&key).expect("the caller has checked it"));
+        let (repair, replica) = (self.repairs.get(key), self.table.get_mut(key).expect("the caller has checked it"));
         let work = repair.work.take().expect("the caller has put it back");
         let (offsets, topic) = (work.offsets(), replica.partition.topic.clone());
         let unconfirmed = replica.partition.log().unconfirmed_offsets();
@@ -410,7 +411,7 @@ impl Replicas {
                 return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
             }
         };
-        replica.rebuilds = replica.rebuilds.wrapping_add(u32::from(is_changed));
+        replica.on_rebuilt(is_changed);
         // After any other pass with lost offsets, the log still has their holes.
         let is_pending = !work.is_giving_up() && replica.partition.log().damage().is_some_and(|d| d.overlaps(&offsets));
         let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
@@ -446,7 +447,7 @@ impl Replicas {
         }
         self.report_doubts(key, &topic, &work);
         self.repairs.restart(key, world.now.mono_ms);
-        self.touched.push(key);
+        self.purgatory.touch(key);
         self.update_damage_report(key);
         self.replays.add(key, world.now);
         if is_changed {
@@ -468,7 +469,7 @@ impl Replicas {
             );
             let event = EventKind::RecordsLost { topic: topic.to_owned(), partition, first_offset, last_offset };
             self.outcomes.push(Outcome::Event(event));
-            self.scrub.status.ranges_lost += 1;
+            self.scrub.counters().ranges_lost += 1;
             repair.is_imperfect = true;
         }
         for (producer_id, first_offset, kind) in work.decided_transactions() {
@@ -496,7 +497,7 @@ impl Replicas {
             "no replica of the compacted log was complete, so these offsets may hold deleted keys or aborted records again. See docs/repair.md"
         );
         repair.is_imperfect = true;
-        self.scrub.status.ranges_in_doubt += 1;
+        self.scrub.counters().ranges_in_doubt += 1;
         self.outcomes.push(Outcome::Event(EventKind::RecordsInDoubt {
             topic: topic.to_owned(),
             partition,
@@ -510,10 +511,10 @@ impl Replicas {
         self.repairs.restart(key, 0);
         let repair = self.repairs.all.remove(&key).expect("it was due");
         self.repairs.reschedule();
-        self.touched.push(key);
+        self.purgatory.touch(key);
         self.update_damage_report(key);
         self.replays.hurry(world.now);
-        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.is_imperfect && self.all.contains_key(&key)) {
+        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.is_imperfect && self.table.contains(key)) {
             self.compare_after_repair(key, offsets, world);
         }
     }

@@ -58,8 +58,9 @@ impl Replicas {
         if let Some((key, replay)) = self.replays.paused.take() {
             return self.continue_replay(key, replay, ReplayStep::Unwritten, now);
         }
-        let is_stale = |key: &PartitionKey| self.all.get(key).is_some_and(|r| r.partition.log().has_stale_producers());
-        self.replays.stale.retain(|key| is_stale(key) || self.truncating.contains_key(key));
+        let is_stale =
+            |key: &PartitionKey| self.table.get(*key).is_some_and(|r| r.partition.log().has_stale_producers());
+        self.replays.stale.retain(|key| is_stale(key) || self.table.is_lent(*key));
         let (later, earlier): (Vec<_>, Vec<_>) =
             self.replays.stale.iter().partition(|key| Some(**key) > self.replays.last);
         match later.into_iter().chain(earlier).find_map(|key| Some((key, self.get(key)?.log().begin_replay(now)?))) {
@@ -99,14 +100,14 @@ impl Replicas {
     }
 
     fn continue_replay(&mut self, key: PartitionKey, mut replay: Box<ProducerReplay>, step: ReplayStep, now: Now) {
-        let log = self.all.get_mut(&key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
+        let log = self.table.get_mut(key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
         match log.map_or(Ok(false), |log| log.continue_replay(&mut replay, step)) {
             Ok(true) => return self.run_replay(key, replay),
             Ok(false) => {}
             Err(error) => self.failures.push(error),
         }
         // The last stable offset may have moved.
-        self.touched.push(key);
+        self.purgatory.touch(key);
         self.replays.schedule(now.mono_ms + if matches!(step, ReplayStep::Damaged(_)) { RETRY_MS } else { 0 });
     }
 }

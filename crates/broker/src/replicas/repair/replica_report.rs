@@ -12,6 +12,14 @@ pub(in crate::replicas) struct DamageList {
     /// The kind of damage of each of this broker's damaged replicas.
     local: BTreeMap<PartitionKey, Impairment>,
     peers: DamagedPeers,
+    /// The controller runs Apache Kafka or an earlier release.
+    are_reports_ignored: bool,
+}
+
+impl DamageList {
+    pub fn are_reports_ignored(&self) -> bool {
+        self.are_reports_ignored
+    }
 }
 
 impl Replicas {
@@ -22,7 +30,7 @@ impl Replicas {
 
     /// `None` means that the controller ignores replica reports.
     pub fn set_damaged_peers(&mut self, peers: Option<DamagedPeers>) {
-        self.set_reports_ignored(peers.is_none());
+        self.damage_list.are_reports_ignored = peers.is_none();
         self.damage_list.peers = peers.unwrap_or_default();
     }
 
@@ -45,7 +53,7 @@ impl Replicas {
                 has_ranges.then_some(Impairment::DamagedRanges)
             }
             // A worker has the log, so the last result stands.
-            None if self.truncating.contains_key(&key) => self.damage_list.local.get(&key).copied(),
+            None if self.table.is_lent(key) => self.damage_list.local.get(&key).copied(),
             None => None,
         }
     }
@@ -56,8 +64,8 @@ impl Replicas {
     }
 
     pub fn replica_report(&self) -> ReplicaReport {
-        let full = self.restrictions.full().map(|key| (key, Impairment::FullDisk));
-        let of_logs = self.all.iter().flat_map(|(key, replica)| {
+        let full = self.table.full().map(|key| (key, Impairment::FullDisk));
+        let of_logs = self.table.iter().flat_map(|(key, replica)| {
             let log = replica.partition.log();
             // After a restart, a damaged range is only a suspect segment until the scrub has read it again.
             let suspect = log.has_suspects().then_some((*key, Impairment::DamagedRanges));

@@ -18,7 +18,8 @@ use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceReport};
 
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};
-use crate::links::{Peer, Purpose};
+use crate::links::Purpose;
+use crate::replicas::outcome::broker_peer;
 use crate::replicas::{Outcome, PeerRequest, Replicas, Task, World};
 
 /// The replica id of a repair's fetch. Kafka calls it the debugging consumer, and treats it like any other.
@@ -110,7 +111,7 @@ impl Replicas {
         world: &World<'_>,
     ) -> bool {
         let is_alive = world.image.brokers.get(&source).is_some_and(|broker| !broker.fenced);
-        let Some(peer) = self.leader_peer(source, world).filter(|_| is_alive) else { return false };
+        let Some(peer) = broker_peer(source, Purpose::Repair, world).filter(|_| is_alive) else { return false };
         let max_bytes = max_bytes.min(STEP_BYTES) as i32;
         let partition =
             FetchPartition { partition: key.1, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
@@ -122,7 +123,6 @@ impl Replicas {
             unknown_tags: UnknownTags::one(REPAIR_TAG, &[u8::from(matches!(id, RepairId::Rebuild(_)))]),
             ..Default::default()
         };
-        let peer = Peer { purpose: Purpose::Repair, ..peer };
         self.outcomes.push(Outcome::Send(PeerRequest::RepairFetch { id, peer, request }));
         true
     }
@@ -142,7 +142,7 @@ impl Replicas {
         let asked = topic.partitions.first()?;
         let key = (topic.topic_id, asked.partition);
         let quarantine = self.salvageable_entries(key);
-        let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) else {
+        let Some(replica) = self.table.get_mut(key).filter(|_| self.is_published) else {
             return Some(respond(reply, key, Err(self.missing(key, true, world.image))));
         };
         let partition = &mut replica.partition;
@@ -168,11 +168,11 @@ impl Replicas {
         let is_current = |answer: &SourceAnswer| self.get(key).is_some_and(|p| p.log().still_has_answer(answer));
         let mut answer = answer.filter(is_current).ok_or(ErrorCode::KafkaStorageError);
         // This log may only stand in for a complete one on a disk that is not mounted.
-        if self.unconfirmed_mark().is_some() && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
+        if self.dirs.unconfirmed_mark().is_some() && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
             answer = Err(ErrorCode::LogDirNotFound);
         }
-        if let (Ok(answer), Some(replica)) = (&mut answer, self.all.get(&key)) {
-            answer.report.rebuilds = replica.rebuilds;
+        if let (Ok(answer), Some(replica)) = (&mut answer, self.table.get(key)) {
+            answer.report.rebuilds = replica.rebuilds();
             // A follower that lags has copied gaps from its leader.
             let end_offset = replica.partition.leader_high_watermark();
             if end_offset > answer.report.log_end {

@@ -18,9 +18,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use metadata::image::{self, DIRECTORY_LOST};
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
-use replication::{Fetcher, Partition, PartitionKey};
+use replication::PartitionKey;
 
-use crate::replicas::{Replicas, World};
+use crate::replicas::{LogDirs, ReplicaTable, World};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replicas) enum Availability {
@@ -76,11 +76,11 @@ impl Availability {
     }
 }
 
-/// The replicas that are offline, refilling or full. Only this file changes them, and [`Replicas::availability`] combines them.
+/// The replicas that are offline, refilling or full. Only this file changes them, and [`ReplicaTable::availability`] combines them.
 ///
 /// Invariant: an offline replica is neither open nor refilling nor full.
 #[derive(Default)]
-pub(in crate::replicas) struct Restrictions {
+pub(super) struct Restrictions {
     offline: BTreeSet<PartitionKey>,
     /// The offline replicas whose logs could not be created on a full disk.
     without_space: BTreeSet<PartitionKey>,
@@ -89,40 +89,49 @@ pub(in crate::replicas) struct Restrictions {
     full: BTreeMap<PartitionKey, bool>,
 }
 
-impl Restrictions {
+impl ReplicaTable {
     pub fn offline(&self) -> impl ExactSizeIterator<Item = PartitionKey> {
-        self.offline.iter().copied()
+        self.restrictions.offline.iter().copied()
     }
 
     /// The replicas that ask to leave the ISR because their disk is full.
     pub fn full(&self) -> impl Iterator<Item = PartitionKey> {
-        self.full.keys().chain(&self.without_space).copied()
+        self.restrictions.full.keys().chain(&self.restrictions.without_space).copied()
     }
 
     pub fn set_without_space(&mut self, key: PartitionKey) {
         self.set_offline(key);
-        self.without_space.insert(key);
+        self.restrictions.without_space.insert(key);
     }
 
     /// The replica has no open log and must not get an empty one.
     pub fn set_offline(&mut self, key: PartitionKey) {
-        self.clear(key);
-        self.offline.insert(key);
+        self.clear_restrictions(key);
+        self.restrictions.offline.insert(key);
     }
 
     /// The replica was opened, closed or removed.
-    pub fn clear(&mut self, key: PartitionKey) {
-        self.offline.remove(&key);
-        self.without_space.remove(&key);
-        self.refilling.remove(&key);
-        self.full.remove(&key);
+    pub fn clear_restrictions(&mut self, key: PartitionKey) {
+        self.restrictions.offline.remove(&key);
+        self.restrictions.without_space.remove(&key);
+        self.restrictions.refilling.remove(&key);
+        self.restrictions.full.remove(&key);
     }
-}
 
-impl Replicas {
-    pub(in crate::replicas) fn availability(&self, key: PartitionKey) -> Availability {
-        let Some(replica) = self.all.get(&key) else {
-            return match self.truncating.contains_key(&key) {
+    /// Returns the replicas that were full before. The values say which are reported as lost.
+    pub fn replace_full(&mut self, full: BTreeMap<PartitionKey, bool>) -> BTreeMap<PartitionKey, bool> {
+        std::mem::replace(&mut self.restrictions.full, full)
+    }
+
+    /// The follower has caught up. Returns whether that has ended [`Availability::Refilling`].
+    #[inline]
+    pub fn end_refilling(&mut self, key: PartitionKey) -> bool {
+        !self.restrictions.refilling.is_empty() && self.restrictions.refilling.remove(&key)
+    }
+
+    pub fn availability(&self, key: PartitionKey) -> Availability {
+        let Some(replica) = self.open.get(&key) else {
+            return match self.lent.contains_key(&key) {
                 true => Availability::Truncating,
                 false if self.is_offline(key) => Availability::Offline,
                 false => Availability::Absent,
@@ -141,97 +150,63 @@ impl Replicas {
     }
 
     /// Tests for [`Availability::Offline`] without a search among all replicas.
-    pub(in crate::replicas) fn is_offline(&self, key: PartitionKey) -> bool {
+    pub fn is_offline(&self, key: PartitionKey) -> bool {
         self.restrictions.offline.contains(&key)
     }
 
     /// Returns the error for a partition that exists but that this broker does not serve.
-    pub(in crate::replicas) fn absence(&self, key: PartitionKey) -> ErrorCode {
+    pub fn absence(&self, key: PartitionKey) -> ErrorCode {
         if self.is_offline(key) { ErrorCode::KafkaStorageError } else { ErrorCode::NotLeaderOrFollower }
     }
 
-    pub(in crate::replicas) fn may_fetch(&self, key: PartitionKey) -> bool {
+    pub fn may_fetch(&self, key: PartitionKey) -> bool {
         self.availability(key).may_fetch()
     }
 
-    /// Adds a follower to its leader's fetcher or removes it, as its availability requires.
-    pub(in crate::replicas) fn sync_fetcher(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(leader) = self.get(key).and_then(Partition::followed_leader) else { return };
-        if self.may_fetch(key) {
-            self.fetchers.entry(leader).or_insert_with(|| Fetcher::new(world.config.node_id)).add(key);
-        } else if let Some(fetcher) = self.fetchers.get_mut(&leader) {
-            fetcher.remove(key);
-        }
-    }
-
-    pub(in crate::replicas) fn directory_to_report(&self, key: PartitionKey) -> Option<Uuid> {
+    pub fn directory_to_report(&self, key: PartitionKey, dirs: &LogDirs) -> Option<Uuid> {
         Some(match self.availability(key).assignment()? {
-            Assignment::Own => self.log_dirs[self.all.get(&key)?.dir].id,
-            Assignment::Target(dir) => self.log_dirs[dir].id,
+            Assignment::Own => dirs[self.open.get(&key)?.dir()].id,
+            Assignment::Target(dir) => dirs[dir].id,
             Assignment::Lost => DIRECTORY_LOST,
         })
     }
 
-    pub(in crate::replicas) fn report_directory(&mut self, key: PartitionKey) {
-        if let Some(dir) = self.directory_to_report(key) {
-            self.assignments.want(key, dir);
-        }
-    }
-
-    /// Replaces the set of full replicas, and returns whether it has other members now. The values say which are to be
-    /// reported as lost.
-    pub(in crate::replicas) fn set_full_replicas(
-        &mut self,
-        full: BTreeMap<PartitionKey, bool>,
-        world: &World<'_>,
-    ) -> bool {
-        let before = std::mem::replace(&mut self.restrictions.full, full);
-        let mut has_changed = false;
-        for key in before.keys().chain(self.restrictions.full.keys()).copied().collect::<BTreeSet<_>>() {
-            let (old, new) = (before.get(&key).copied(), self.restrictions.full.get(&key).copied());
-            if old.is_some() != new.is_some() {
-                has_changed = true;
-                self.sync_fetcher(key, world);
-            }
-            if old.unwrap_or(false) != new.unwrap_or(false) {
-                self.report_directory(key);
-            }
-        }
-        has_changed
-    }
-
     /// Begins or ends [`Availability::Refilling`] after a change of the metadata. `is_new` is set if the log was just opened.
-    pub(in crate::replicas) fn update_refilling(
+    pub fn update_refilling(
         &mut self,
         key: PartitionKey,
         state: &image::Partition,
         is_new: bool,
         local: i32,
+        dirs: &LogDirs,
     ) {
         if !state.elr.contains(&local) {
             self.restrictions.refilling.remove(&key);
         } else if is_new && state.replicas.len() > 1 {
             let assigned = state.directory_of(local).filter(|id| !id.is_reserved());
-            let is_replaced = assigned.is_some_and(|id| self.log_dirs.iter().all(|dir| dir.id != id));
-            if is_replaced && self.get(key).is_some_and(|partition| partition.log().end_offset() == 0) {
+            let is_replaced = assigned.is_some_and(|id| dirs.iter().all(|dir| dir.id != id));
+            if is_replaced && self.partition(key).is_some_and(|partition| partition.log().end_offset() == 0) {
                 self.restrictions.refilling.insert(key);
             }
         }
     }
 
-    /// Ends [`Availability::Refilling`], because the follower has caught up.
-    pub(in crate::replicas) fn report_found(&mut self, key: PartitionKey) {
-        if !self.restrictions.refilling.is_empty() && self.restrictions.refilling.remove(&key) {
-            self.report_directory(key);
-        }
-    }
-
-    pub(in crate::replicas) fn check_availability(&self) {
+    pub(super) fn check_availability(&self) {
         let Restrictions { offline, refilling, full, .. } = &self.restrictions;
-        assert!(offline.iter().all(|key| !self.all.contains_key(key)), "no replica is both served and offline");
-        let is_open = |key: &PartitionKey| self.all.contains_key(key) || self.truncating.contains_key(key);
+        assert!(offline.iter().all(|key| !self.open.contains_key(key)), "no replica is both served and offline");
+        let is_open = |key: &PartitionKey| self.open.contains_key(key) || self.lent.contains_key(key);
         assert!(refilling.iter().chain(full.keys()).all(is_open), "only an open replica is refilling or full");
     }
+}
+
+/// Returns whether another in-sync replica can lead the partition.
+pub(in crate::replicas) fn is_served_elsewhere(key: PartitionKey, world: &World<'_>) -> bool {
+    let Some(partition) = world.image.partition(key.0, key.1) else { return false };
+    let serves = |id: &i32| {
+        let broker = world.image.brokers.get(id).filter(|broker| broker.is_active());
+        *id != world.config.node_id && broker.is_some_and(|b| b.has_online(partition.directory_of(*id)))
+    };
+    partition.isr.iter().any(serves)
 }
 
 /// Whether the metadata can mark a single replica as lost.

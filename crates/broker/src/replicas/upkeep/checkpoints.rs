@@ -1,30 +1,127 @@
 //! Writes each log directory's offset checkpoint files, which the next start reads.
 
+use std::collections::{BTreeMap, BTreeSet};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
+use metadata::config::NodeConfig;
 use protocol::time::Now;
-use replication::PartitionKey;
-use storage::checkpoint::{OffsetLines, has_too_many_files, is_full};
-use storage::{Checkpoints, FlushWork, Log};
+use storage::checkpoint::OffsetLines;
+use storage::{Checkpoints, Log};
 
-use crate::replicas::{FlushOf, Replicas, World};
+use crate::replicas::periodic::Periodic;
+use crate::replicas::{LogDirs, ReplicaTable, UnclaimedLogs};
 
-impl Replicas {
+/// DIFFERS: Kafka checkpoints recovery points and log start offsets every
+/// `log.flush.offset.checkpoint.interval.ms` and `log.flush.start.offset.checkpoint.interval.ms`, by default
+/// once a minute. Zwirn writes changed ones together with the high watermarks, at the shortest of the three
+/// intervals, so that a crash leaves less to recover.
+fn checkpoint_interval_ms(config: &NodeConfig) -> i64 {
+    config
+        .replica_high_watermark_checkpoint_interval_ms
+        .min(config.log_flush_offset_checkpoint_interval_ms)
+        .min(config.log_flush_start_offset_checkpoint_interval_ms)
+        .max(100)
+}
+
+/// A group of checkpoint files that are built together.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
+pub(in crate::replicas) enum Content {
+    Offsets,
+    Retention,
+}
+
+/// Knows when the checkpoints are due and what is on disk, so that only changed files are written.
+pub(in crate::replicas) struct CheckpointWriter {
+    timer: Periodic,
+    /// The files as they were last written.
+    written: BTreeMap<PathBuf, Vec<u8>>,
+    /// The directories whose checkpoints are being written.
+    running: BTreeSet<usize>,
+    /// The hashes of the values in each directory's files.
+    hashes: BTreeMap<(usize, Content), u64>,
+}
+
+impl CheckpointWriter {
+    pub fn new(config: &NodeConfig, now: Now) -> Self {
+        let interval_ms = checkpoint_interval_ms(config);
+        let (written, running, hashes) = Default::default();
+        Self { timer: Periodic::new(interval_ms, interval_ms, now), written, running, hashes }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.timer.due_ms()
+    }
+
+    pub fn is_due(&mut self, now: Now) -> bool {
+        self.timer.is_due(now)
+    }
+
+    pub fn hurry(&mut self, now: Now) {
+        self.timer.hurry(now);
+    }
+
+    pub fn run_by(&mut self, due_ms: i64, now: Now) {
+        self.timer.run_by(due_ms, now);
+    }
+
+    pub fn has_written(&self, path: &Path) -> bool {
+        self.written.contains_key(path)
+    }
+
+    pub fn is_writing(&self, dir: usize) -> bool {
+        self.running.contains(&dir)
+    }
+
+    /// Returns whether the files have to be built again.
+    pub fn update_hash(&mut self, dir: usize, content: Content, hash: u64) -> bool {
+        self.hashes.insert((dir, content), hash) != Some(hash)
+    }
+
+    /// Returns the files whose content has changed.
+    pub fn changed_files(&mut self, mut files: Vec<(PathBuf, Vec<u8>)>) -> Vec<(PathBuf, Vec<u8>)> {
+        files.retain(|(path, content)| self.written.get(path) != Some(content));
+        self.written.extend(files.iter().cloned());
+        files
+    }
+
+    /// Returns the files that a worker has to write, if there are any.
+    pub fn begin(&mut self, dir: usize, files: Vec<(PathBuf, Vec<u8>)>) -> Option<Vec<(PathBuf, Vec<u8>)>> {
+        let changed = Some(self.changed_files(files)).filter(|changed| !changed.is_empty())?;
+        self.running.insert(dir);
+        Some(changed)
+    }
+
+    /// After a failure the files may not be on disk, so the next round writes them again.
+    pub fn end(&mut self, dir: usize, path: &Path, has_succeeded: bool) {
+        self.running.remove(&dir);
+        if !has_succeeded {
+            self.hashes.retain(|(index, _), _| *index != dir);
+            self.written.retain(|file, _| file.parent() != Some(path));
+        }
+    }
+}
+
+/// The owners of the logs whose offsets the checkpoints list.
+pub(super) struct OffsetSources<'a> {
+    pub table: &'a ReplicaTable,
+    pub unclaimed: &'a UnclaimedLogs,
+    pub dirs: &'a LogDirs,
+}
+
+impl OffsetSources<'_> {
     /// Returns all logs of a directory with their partition names and high watermarks. This includes unclaimed logs,
     /// because no log is claimed before the metadata is replayed.
     fn logs_in(&self, dir: usize) -> impl Iterator<Item = ((&str, i32), &Log, i64)> {
-        let claimed = self.all.iter().filter_map(move |(key, replica)| {
+        let claimed = self.table.iter().filter_map(move |(key, replica)| {
             let name = (replica.partition.topic.as_str(), key.1);
             replica.log_in(dir).map(|log| (name, log, replica.partition.high_watermark()))
         });
-        let found = self.unclaimed.iter().flat_map(|(name, found)| found.iter().map(move |found| (name, found)));
-        let found = found.filter(move |(_, found)| found.dir == dir);
+        let found = self.unclaimed.iter().filter(move |(_, found)| found.dir == dir);
         claimed.chain(found.map(|(name, found)| ((name.0.as_str(), name.1), &found.log, found.high_watermark)))
     }
 
-    fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> i64) -> Vec<(PathBuf, Vec<u8>)> {
+    pub fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> i64) -> Vec<(PathBuf, Vec<u8>)> {
         let mut out = Checkpoints::<OffsetLines>::default();
         for (name, log, high_watermark) in self.logs_in(index) {
             out.high_watermarks.push(name, high_watermark.min(log.end_offset()));
@@ -33,98 +130,44 @@ impl Replicas {
             log.epochs_checksum().into_iter().for_each(|checksum| out.epochs_checksums.push(name, checksum));
             log.start_checkpoint().into_iter().for_each(|offset| out.log_starts.push(name, offset));
         }
-        for ((topic, partition), log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
+        for ((topic, partition), log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
             out.recovery_points.push((topic, *partition), log.recovery_point.max(0));
             log.log_start.into_iter().for_each(|offset| out.log_starts.push((topic, *partition), offset));
         }
-        self.log_dirs[index].checkpoints(&out)
+        self.dirs[index].checkpoints(&out)
     }
 
-    /// Covers everything in [`Replicas::offset_files`], and costs an idle broker far less.
-    fn offsets_hash(&self, index: usize) -> u64 {
+    /// Covers everything in [`OffsetSources::offset_files`], and costs an idle broker far less.
+    pub fn offsets_hash(&self, index: usize) -> u64 {
         let mut hasher = DefaultHasher::new();
         for (name, log, high_watermark) in self.logs_in(index) {
             let (start, epochs) = (log.start_checkpoint(), log.epochs_checksum());
             (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), start, epochs)
                 .hash(&mut hasher);
         }
-        for (name, log) in self.offline.logs.iter().filter(|(_, log)| log.dir == index) {
+        for (name, log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
             (name, log.recovery_point, log.log_start).hash(&mut hasher);
         }
         hasher.finish()
     }
+}
 
-    /// Covers everything in [`Replicas::retention_files`].
-    fn retention_hash(&self, index: usize) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.retention_in(index).map(|topics| topics.for_each(|topic| topic.hash(&mut hasher))).hash(&mut hasher);
-        self.rollback.applied.hash(&mut hasher);
-        hasher.finish()
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{at, config};
 
-    /// Returns the files whose content has changed.
-    fn changed_files(&mut self, mut files: Vec<(PathBuf, Vec<u8>)>) -> Vec<(PathBuf, Vec<u8>)> {
-        files.retain(|(path, content)| self.written.get(path) != Some(content));
-        self.written.extend(files.iter().cloned());
-        files
-    }
-
-    /// A start within the first segment survives a kill only once it is in the checkpoint.
-    pub fn on_log_start_moved(&mut self, key: PartitionKey, now: Now) {
-        if self.get(key).is_some_and(|p| p.log().log_start_offset() > p.log().first_segment_base()) {
-            self.checkpoint.hurry(now);
+    #[test]
+    fn unchanged_files_are_written_again_only_where_the_write_failed() {
+        let mut writer = CheckpointWriter::new(&config(""), at(0));
+        for (dir, path, fails) in [(0, Path::new("/a"), false), (1, Path::new("/b"), true)] {
+            let files = vec![(path.join("offsets"), vec![1])];
+            assert!(writer.update_hash(dir, Content::Offsets, 7));
+            assert!(writer.begin(dir, files.clone()).is_some());
+            writer.end(dir, path, !fails);
+            assert_eq!(writer.update_hash(dir, Content::Offsets, 7), fails);
+            assert_eq!((writer.begin(dir, files).is_some(), writer.is_writing(dir)), (fails, fails));
         }
-    }
-
-    /// A worker writes the files, because an fsync of a small file takes as long as a thousand appends.
-    pub(in crate::replicas) fn write_checkpoints(&mut self) {
-        for index in 0..self.log_dirs.len() {
-            let lacks_log = self.truncating.values().any(|lent| lent.replica.dir == index);
-            if !self.is_online(index) || self.checkpointing.contains(&index) || lacks_log {
-                continue;
-            }
-            let (offsets, retention) = (self.offsets_hash(index), self.retention_hash(index));
-            let (before, mut files) = (self.checkpoint_hashes.insert(index, (offsets, retention)), Vec::new());
-            if before.is_none_or(|(before, _)| before != offsets) {
-                files = self.offset_files(index, Log::recovery_point);
-            }
-            if before.is_none_or(|(_, before)| before != retention) {
-                files.extend(self.retention_files(index));
-            }
-            let changed = self.changed_files(files);
-            if !changed.is_empty() {
-                self.checkpointing.insert(index);
-                let work = FlushWork::checkpoint(self.disk.clone(), &self.log_dirs[index], changed);
-                self.flush(FlushOf::Checkpoints(index), work);
-            }
-        }
-    }
-
-    pub(in crate::replicas) fn on_checkpoints_written(
-        &mut self,
-        index: usize,
-        result: io::Result<()>,
-        world: &World<'_>,
-    ) {
-        self.checkpointing.remove(&index);
-        let Err(error) = result else { return };
-        let dir = self.log_dirs[index].path.clone();
-        // The files may not be on disk, so the next round writes them again.
-        self.checkpoint_hashes.remove(&index);
-        self.written.retain(|path, _| path.parent() != Some(&dir));
-        let why = format!("{}: checkpoints cannot be written: {error}", dir.display());
-        match is_full(&error) {
-            _ if has_too_many_files(&error) => self.notice_too_many_files(&why, world),
-            true => self.notice_full(&why, world),
-            false => self.directory_failed(index, &why, world),
-        }
-    }
-
-    /// Builds the checkpoints that are valid once the directory's logs are closed.
-    pub(in crate::replicas) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
-        let mut files = self.offset_files(index, Log::written_end);
-        files.extend(self.retention_files(index));
-        let changed = self.changed_files(files);
-        FlushWork::checkpoint(self.disk.clone(), &self.log_dirs[index], changed)
+        assert!(!writer.update_hash(0, Content::Offsets, 7));
     }
 }

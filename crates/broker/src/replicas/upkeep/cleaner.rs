@@ -1,5 +1,5 @@
 //! Chooses the next log to compact and handles the result (`LogCleaner`, `LogCleanerManager`). A worker does the
-//! compaction; this module only swaps in the new segments.
+//! compaction.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
@@ -7,10 +7,10 @@ use std::io;
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 use replication::PartitionKey;
-use storage::{CleanLimits, CleanStep, CleanWork, Cleanable, RewrittenGroup, StorageError};
+use storage::{CleanLimits, CleanWork, Cleanable, StorageError};
 
-use crate::effect::Job;
-use crate::replicas::{Outcome, Replica, Replicas, Task, World};
+use super::rollback::RollbackGuard;
+use crate::replicas::{Replica, ReplicaTable, World};
 use crate::status::CleanerStatus;
 
 /// The longest backoff for a log whose compaction fails. It starts at the cleaner's own backoff and doubles with each
@@ -34,7 +34,7 @@ struct ActivePass {
 }
 
 /// Invariant: a partition has at most one pass in progress.
-pub(crate) struct Cleaner {
+pub(in crate::replicas) struct Cleaner {
     running: BTreeMap<CleanId, ActivePass>,
     resting: BTreeMap<PartitionKey, Backoff>,
     /// Logs that another replica's rebuild reads, each with the time at which its compaction may continue.
@@ -43,7 +43,7 @@ pub(crate) struct Cleaner {
     threads: usize,
     backoff_ms: i64,
     due_ms: i64,
-    pub status: CleanerStatus,
+    status: CleanerStatus,
 }
 
 impl Cleaner {
@@ -87,9 +87,9 @@ impl Cleaner {
     }
 
     /// Whether a log with a size limit waits for compaction. Size retention would then delete keys that fit into the compacted log.
-    pub(in crate::replicas) fn has_backlog(&self, replica: &mut Replica, now: Now) -> bool {
+    pub fn has_backlog(&self, replica: &mut Replica, now: Now) -> bool {
         let has_limit = replica.partition.log().size_limit().is_some();
-        if !replica.topic_config.cleanup_policy.compact || !has_limit || self.threads == 0 {
+        if !replica.topic_config().cleanup_policy.compact || !has_limit || self.threads == 0 {
             return false;
         }
         let stable = replica.partition.last_stable_offset();
@@ -115,6 +115,138 @@ impl Cleaner {
         let partitions: BTreeSet<PartitionKey> = self.running.values().map(|running| running.key).collect();
         assert_eq!(partitions.len(), self.running.len(), "a partition has at most one pass under way");
     }
+
+    pub fn status(&self) -> CleanerStatus {
+        self.status
+    }
+
+    /// Begins a pass over the dirtiest log. If there is none, the cleaner backs off.
+    pub fn next_pass(
+        &mut self,
+        table: &mut ReplicaTable,
+        rollback: &RollbackGuard,
+        world: &World<'_>,
+    ) -> Result<Option<(CleanId, Box<CleanWork>)>, StorageError> {
+        let dirtiest = self.dirtiest_log(table, rollback, world);
+        if !matches!(dirtiest, Ok(Some(_))) {
+            self.due_ms = world.now.mono_ms + self.backoff_ms;
+        }
+        Ok(dirtiest?.and_then(|(key, what)| Some(self.begin_pass(table.get_mut(key)?, what, world))))
+    }
+
+    /// Returns the partition of a pass. The pass is cancelled if it drops tombstones that a replica needs by now.
+    pub fn on_step(&self, id: CleanId, table: &mut ReplicaTable, world: &World<'_>) -> Option<PartitionKey> {
+        let pass = self.running.get(&id)?;
+        let is_overtaken = !pass.keeps_tombstones && has_lagging_replica(pass.key, world);
+        if let Some(partition) = table.partition_mut(pass.key).filter(|_| is_overtaken) {
+            partition.log_mut().cancel_cleaning();
+        }
+        Some(pass.key)
+    }
+
+    /// Names the logs that exceed `retention.bytes` because their compaction is paused.
+    pub fn report_suspended_size_retention(&self, table: &ReplicaTable, now: Now) {
+        for replica in table.values().filter(|replica| replica.topic_config().cleanup_policy.compact) {
+            let (partition, bytes) = (&replica.partition, replica.partition.log().size_bytes());
+            if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.is_paused(replica, now) {
+                tracing::warn!(topic = %partition.topic, partition = partition.key.1, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/self-healing.md");
+            }
+        }
+    }
+
+    fn dirtiest_log(
+        &mut self,
+        table: &mut ReplicaTable,
+        rollback: &RollbackGuard,
+        world: &World<'_>,
+    ) -> Result<Option<(PartitionKey, Cleanable)>, StorageError> {
+        self.resting.retain(|key, _| table.contains(*key));
+        self.held.retain(|_, until_ms| world.now.mono_ms < *until_ms);
+        let mut dirtiest: Option<(PartitionKey, Cleanable)> = None;
+        let mut ratio_max: f64 = 0.0;
+        for (key, replica) in table.iter_mut() {
+            let is_free = !replica.partition.log().is_being_cleaned();
+            if !replica.topic_config().cleanup_policy.compact || !is_free || rollback.holds(key.0) {
+                continue;
+            }
+            // Its last pass may have been cancelled and still be running.
+            let is_busy = self.running.values().any(|running| running.key == *key);
+            if is_busy || self.is_paused(replica, world.now) {
+                continue;
+            }
+            let stable = replica.partition.last_stable_offset();
+            let Some(found) = replica.partition.log_mut().cleanable(stable, world.now)? else { continue };
+            ratio_max = ratio_max.max(found.ratio);
+            if found.is_due && dirtiest.as_ref().is_none_or(|(_, most)| found.ratio > most.ratio) {
+                dirtiest = Some((*key, found));
+            }
+        }
+        self.status.dirty_percent_max = (ratio_max * 100.0) as u32;
+        self.status.resting = self.resting.len();
+        Ok(dirtiest)
+    }
+
+    fn begin_pass(
+        &mut self,
+        replica: &mut Replica,
+        mut what: Cleanable,
+        world: &World<'_>,
+    ) -> (CleanId, Box<CleanWork>) {
+        let key = replica.partition.key;
+        what.keeps_tombstones = has_lagging_replica(key, world);
+        let threads = self.threads.max(1);
+        let limits = CleanLimits {
+            map_bytes: world.config.log_cleaner_dedupe_buffer_size / threads as i64,
+            load_factor: world.config.log_cleaner_io_buffer_load_factor,
+            io_bytes: world.config.log_cleaner_io_buffer_size.max(0) as usize / threads / 2,
+        };
+        tracing::debug!(topic = %replica.partition.topic, partition = key.1, dirty_bytes = what.dirty_bytes, clean_bytes = what.clean_bytes, "compaction begins");
+        let work = replica.partition.log_mut().begin_cleaning(&what, limits, world.now);
+        let id = CleanId(self.next);
+        self.next += 1;
+        self.running
+            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, keeps_tombstones: what.keeps_tombstones });
+        (id, Box::new(work))
+    }
+
+    /// Returns whether the log has accepted the result of the pass.
+    pub fn on_finished(
+        &mut self,
+        id: CleanId,
+        replica: &mut Replica,
+        work: &CleanWork,
+        end_offset: i64,
+        now: Now,
+    ) -> bool {
+        let (key, took_ms) = (replica.partition.key, now.mono_ms - self.running[&id].begun_ms);
+        if !replica.partition.log_mut().on_cleaned(work, end_offset) {
+            return false;
+        }
+        let stats = work.stats();
+        let (topic, bytes_read, bytes_written) = (&replica.partition.topic, stats.bytes_read, stats.bytes_written);
+        tracing::info!(%topic, partition = key.1, end_offset, bytes_read, bytes_written, took_ms, "log is compacted");
+        if stats.keyless > 0 {
+            tracing::warn!(%topic, partition = key.1, records = stats.keyless, "records without a key were dropped");
+        }
+        self.resting.remove(&key);
+        let status = &mut self.status;
+        status.passes += 1;
+        status.bytes_read += bytes_read;
+        status.bytes_written += bytes_written;
+        status.pass_ms_max = status.pass_ms_max.max(took_ms);
+        true
+    }
+
+    pub fn on_failed(&mut self, key: PartitionKey, work: &CleanWork, error: &io::Error, now: Now) {
+        let rest_ms = self.rest(key, now);
+        tracing::error!(dir = %work.dir().display(), %error, rest_ms, "a log could not be compacted");
+    }
+
+    pub fn end_pass(&mut self, id: CleanId, now: Now) {
+        self.running.remove(&id);
+        // Another log may already need a pass.
+        self.due_ms = now.mono_ms;
+    }
 }
 
 /// Whether a replica outside the ISR runs or is being added. It may have copied values whose tombstones it has not reached yet.
@@ -126,169 +258,19 @@ fn has_lagging_replica(key: PartitionKey, world: &World<'_>) -> bool {
     state.replicas.iter().any(|id| !state.isr.contains(id) && (state.adding.contains(id) || is_running(id)))
 }
 
-impl Replicas {
-    /// Starts passes while a log needs one and a cleaner thread is free.
-    pub(in crate::replicas) fn poll_cleaner(&mut self, world: &World<'_>) {
-        if world.now.mono_ms < self.cleaner.next_deadline() {
-            return;
-        }
-        while self.cleaner.running.len() < self.cleaner.threads {
-            match self.dirtiest_log(world) {
-                Ok(Some((key, what))) => self.begin_cleaning(key, what, world),
-                Ok(None) => {
-                    self.cleaner.due_ms = world.now.mono_ms + self.cleaner.backoff_ms;
-                    return self.apply_retention_to_compacted(world);
-                }
-                Err(error) => {
-                    self.cleaner.due_ms = world.now.mono_ms + self.cleaner.backoff_ms;
-                    return self.storage_failed(error, world);
-                }
-            }
-        }
-    }
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{append, at, config, key, table};
 
-    /// Names the logs that exceed `retention.bytes` because their compaction is paused.
-    pub(in crate::replicas) fn report_suspended_size_retention(&self, now: Now) {
-        for replica in self.all.values().filter(|replica| replica.topic_config.cleanup_policy.compact) {
-            let (partition, bytes) = (&replica.partition, replica.partition.log().size_bytes());
-            if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.cleaner.is_paused(replica, now) {
-                tracing::warn!(topic = %partition.topic, partition = partition.key.1, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/self-healing.md");
-            }
+    #[test]
+    fn a_failed_log_is_paused_for_a_time_that_doubles_up_to_a_limit() {
+        let config = config("log.cleaner.backoff.ms=200000");
+        let (mut cleaner, mut table) = (Cleaner::new(&config, at(0)), table(&config, &[&[1], &[1]]));
+        for until_ms in [200_000, 400_000, BACKOFF_MAX_MS] {
+            cleaner.rest(key(0), at(0));
+            assert_eq!([until_ms - 1, until_ms].map(|ms| cleaner.is_paused(&table[&key(0)], at(ms))), [true, false]);
         }
-    }
-
-    fn dirtiest_log(&mut self, world: &World<'_>) -> Result<Option<(PartitionKey, Cleanable)>, StorageError> {
-        self.cleaner.resting.retain(|key, _| self.all.contains_key(key));
-        self.cleaner.held.retain(|_, until_ms| world.now.mono_ms < *until_ms);
-        let mut dirtiest: Option<(PartitionKey, Cleanable)> = None;
-        let mut ratio_max: f64 = 0.0;
-        for (key, replica) in &mut self.all {
-            let is_free = !replica.partition.log().is_being_cleaned();
-            if !replica.topic_config.cleanup_policy.compact || !is_free || self.rollback.holds(key.0) {
-                continue;
-            }
-            // Its last pass may have been cancelled and still be running.
-            let is_busy = self.cleaner.running.values().any(|running| running.key == *key);
-            if is_busy || self.cleaner.is_paused(replica, world.now) {
-                continue;
-            }
-            let stable = replica.partition.last_stable_offset();
-            let Some(found) = replica.partition.log_mut().cleanable(stable, world.now)? else { continue };
-            ratio_max = ratio_max.max(found.ratio);
-            if found.is_due && dirtiest.as_ref().is_none_or(|(_, most)| found.ratio > most.ratio) {
-                dirtiest = Some((*key, found));
-            }
-        }
-        self.cleaner.status.dirty_percent_max = (ratio_max * 100.0) as u32;
-        self.cleaner.status.resting = self.cleaner.resting.len();
-        Ok(dirtiest)
-    }
-
-    fn begin_cleaning(&mut self, key: PartitionKey, mut what: Cleanable, world: &World<'_>) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
-        what.keeps_tombstones = has_lagging_replica(key, world);
-        let threads = self.cleaner.threads.max(1);
-        let limits = CleanLimits {
-            map_bytes: world.config.log_cleaner_dedupe_buffer_size / threads as i64,
-            load_factor: world.config.log_cleaner_io_buffer_load_factor,
-            io_bytes: world.config.log_cleaner_io_buffer_size.max(0) as usize / threads / 2,
-        };
-        tracing::debug!(topic = %replica.partition.topic, partition = key.1, dirty_bytes = what.dirty_bytes, clean_bytes = what.clean_bytes, "compaction begins");
-        let work = replica.partition.log_mut().begin_cleaning(&what, limits, world.now);
-        let id = CleanId(self.cleaner.next);
-        self.cleaner.next += 1;
-        self.cleaner
-            .running
-            .insert(id, ActivePass { key, begun_ms: world.now.mono_ms, keeps_tombstones: what.keeps_tombstones });
-        self.clean(id, Box::new(work));
-        // After a crash, the stored high watermark shows whether a truncation takes records that this pass has seen.
-        self.checkpoint.hurry(world.now);
-    }
-
-    fn clean(&mut self, id: CleanId, work: Box<CleanWork>) {
-        self.outcomes.push(Outcome::Run(Task::Clean(id), Job::Clean(work)));
-    }
-
-    /// A worker has finished one step of a pass.
-    pub(in crate::replicas) fn cleaned(
-        &mut self,
-        id: CleanId,
-        mut work: Box<CleanWork>,
-        result: io::Result<CleanStep>,
-        world: &World<'_>,
-    ) {
-        let Some(running) = self.cleaner.running.get(&id) else { return };
-        let (key, begun_ms) = (running.key, running.begun_ms);
-        let is_overtaken = !running.keeps_tombstones && has_lagging_replica(key, world);
-        if let Some(partition) = self.get_mut(key).filter(|_| is_overtaken) {
-            partition.log_mut().cancel_cleaning();
-        }
-        match result {
-            Ok(CleanStep::Rewritten(new)) => match self.swap_in(key, &mut work, &new, world) {
-                Ok(true) => return self.clean(id, work),
-                Ok(false) => {}
-                Err(error) => self.storage_failed(error, world),
-            },
-            Ok(CleanStep::Finished { end_offset }) => {
-                self.on_cleaned(key, &work, end_offset, world.now.mono_ms - begun_ms)
-            }
-            Ok(CleanStep::Cancelled) => {}
-            Err(error) => {
-                let rest_ms = self.cleaner.rest(key, world.now);
-                tracing::error!(dir = %work.dir().display(), %error, rest_ms, "a log could not be compacted");
-                if let Some(replica) = self.all.get_mut(&key) {
-                    let log = replica.partition.log_mut();
-                    log.cancel_cleaning();
-                    // The other replicas go on compacting, and drop tombstones that readers of this one still need.
-                    if let Some(damaged) = storage::DamagedSegment::behind(&error) {
-                        log.note_damage(damaged.base, "cannot be compacted");
-                        self.check_damage(key, world);
-                    }
-                }
-                // Only operating system errors count as storage failures. Corrupt records leave the directory online.
-                if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::NotFound {
-                    self.storage_failed(StorageError { path: work.dir().to_owned(), error }, world);
-                }
-            }
-        }
-        self.cleaner.running.remove(&id);
-        // Another log may already need a pass.
-        self.cleaner.due_ms = world.now.mono_ms;
-    }
-
-    fn swap_in(
-        &mut self,
-        key: PartitionKey,
-        work: &mut CleanWork,
-        new: &RewrittenGroup,
-        world: &World<'_>,
-    ) -> Result<bool, StorageError> {
-        let Some(replica) = self.all.get_mut(&key) else {
-            work.forget(new);
-            return Ok(false);
-        };
-        let swapped = replica.partition.log_mut().swap_in(work, new, world.now)?;
-        self.note_growth(key, world.now);
-        Ok(swapped)
-    }
-
-    fn on_cleaned(&mut self, key: PartitionKey, work: &CleanWork, end_offset: i64, took_ms: i64) {
-        let Some(replica) = self.all.get_mut(&key) else { return };
-        if !replica.partition.log_mut().on_cleaned(work, end_offset) {
-            return;
-        }
-        let stats = work.stats();
-        let (topic, bytes_read, bytes_written) = (&replica.partition.topic, stats.bytes_read, stats.bytes_written);
-        tracing::info!(%topic, partition = key.1, end_offset, bytes_read, bytes_written, took_ms, "log is compacted");
-        if stats.keyless > 0 {
-            tracing::warn!(%topic, partition = key.1, records = stats.keyless, "records without a key were dropped");
-        }
-        self.cleaner.resting.remove(&key);
-        let status = &mut self.cleaner.status;
-        status.passes += 1;
-        status.bytes_read += bytes_read;
-        status.bytes_written += bytes_written;
-        status.pass_ms_max = status.pass_ms_max.max(took_ms);
-        self.write_checkpoints();
+        assert!(!cleaner.is_paused(append(&mut table, 1), at(0)));
     }
 }

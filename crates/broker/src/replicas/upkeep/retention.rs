@@ -1,21 +1,22 @@
-//! Schedules time and size retention.
+//! Schedules time and size retention, and the expiry of idle producers.
 
 use chronicle::EventKind;
-use metadata::config::TopicConfig;
+use metadata::config::NodeConfig;
 use protocol::time::Now;
 use replication::PartitionKey;
 use storage::{Log, StorageError};
 
-use crate::replicas::fetch::cold_reads::Continuation;
+use super::cleaner::Cleaner;
+use crate::replicas::periodic::Periodic;
 use crate::replicas::table::availability::Availability;
-use crate::replicas::{Outcome, Replicas, World};
+use crate::replicas::{Outcome, ReplicaTable};
 
 /// For this long after a jump of the clock, retention tells apart the records that expire only because of it.
 const JUMP_WATCH_MS: i64 = 60 * 60_000;
 
 /// The sum of the clock's recent jumps.
 #[derive(Default)]
-pub(in crate::replicas) struct ClockJump {
+struct ClockJump {
     ms: i64,
     until_ms: i64,
 }
@@ -38,69 +39,70 @@ fn expire(log: &mut Log, end: i64, has_backlog: bool, jump_ms: i64, now: Now) ->
     Ok((apply(log, end, now)?, can_compare))
 }
 
-impl Replicas {
+pub(in crate::replicas) struct RetentionSchedule {
+    segments: Periodic,
+    producers: Periodic,
+    clock_jump: ClockJump,
+}
+
+impl RetentionSchedule {
+    pub fn new(config: &NodeConfig, now: Now) -> Self {
+        let expiration_ms = config.producer_id_expiration_check_interval_ms;
+        Self {
+            segments: Periodic::new(config.log_initial_task_delay_ms, config.log_retention_check_interval_ms, now),
+            producers: Periodic::new(expiration_ms, expiration_ms, now),
+            clock_jump: ClockJump::default(),
+        }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.segments.due_ms().min(self.producers.due_ms())
+    }
+
+    pub fn is_due(&mut self, now: Now) -> bool {
+        self.segments.is_due(now)
+    }
+
+    pub fn poll_producers(&mut self, table: &mut ReplicaTable, now: Now) {
+        if self.producers.is_due(now) {
+            for replica in table.values_mut() {
+                replica.partition.log_mut().expire_producers(now);
+            }
+        }
+    }
+
     pub fn on_clock_jump(&mut self, ms: i64, now: Now) {
         let ms = self.clock_jump.recent_ms(now).saturating_add(ms);
         self.clock_jump = ClockJump { ms, until_ms: now.mono_ms + JUMP_WATCH_MS };
     }
 
-    /// Kafka applies retention to compacted logs whenever its cleaner is idle.
-    pub(in crate::replicas) fn apply_retention_to_compacted(&mut self, world: &World<'_>) {
-        self.apply_retention(|topic| topic.cleanup_policy.compact && topic.cleanup_policy.delete, world);
-    }
-
-    pub(in crate::replicas) fn apply_retention(&mut self, which: impl Fn(&TopicConfig) -> bool, world: &World<'_>) {
-        let of_them = self.all.iter().filter(|(_, replica)| which(&replica.topic_config));
-        let mut keys: Vec<PartitionKey> = of_them.map(|(key, _)| *key).collect();
-        let unread = self.retain_later(&keys, world);
-        keys.retain(|key| unread.binary_search(key).is_err());
-        self.retain(&keys, world);
-    }
-
-    /// Has a worker read the oldest segments whose age must be confirmed. Returns their logs, in order.
-    fn retain_later(&mut self, keys: &[PartitionKey], world: &World<'_>) -> Vec<PartitionKey> {
-        let unread = |key: &PartitionKey| Some((*key, self.get_mut(*key)?.log_mut().cold_retention(world.now)?));
-        let reads: Vec<_> = keys.iter().filter_map(unread).collect();
-        let later = reads.iter().map(|(key, _)| *key).collect();
-        // Each log has its own operation, so that none waits for another's disk.
-        for read in reads {
-            self.read_first(vec![read], Continuation::Retention, world.now);
+    /// Applies retention to one log, and returns whether that deleted a segment.
+    pub fn apply(
+        &self,
+        key: PartitionKey,
+        table: &mut ReplicaTable,
+        cleaner: &Cleaner,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Result<bool, StorageError> {
+        let is_full = matches!(table.availability(key), Availability::Full(_));
+        let Some(replica) = table.get_mut(key) else { return Ok(false) };
+        // The cleaner is using the files. The next check covers this log.
+        if replica.partition.log().is_being_cleaned() {
+            return Ok(false);
         }
-        later
-    }
-
-    pub(in crate::replicas) fn retain(&mut self, keys: &[PartitionKey], world: &World<'_>) {
-        let mut changed = Vec::new();
-        let mut failed = Vec::new();
-        for key in keys {
-            let is_full = matches!(self.availability(*key), Availability::Full(_));
-            let Some(replica) = self.all.get_mut(key) else { continue };
-            // The cleaner is using the files. The next check covers this log.
-            if replica.partition.log().is_being_cleaned() {
-                continue;
-            }
-            let has_backlog = self.cleaner.has_backlog(replica, world.now);
-            let (partition, jump_ms) = (&mut replica.partition, self.clock_jump.recent_ms(world.now));
-            // A full follower does not fetch, so its high watermark would never reach the end of its last segment.
-            let is_stuck = is_full && !partition.is_leader();
-            let end = if is_stuck { partition.log().written_end() } else { partition.high_watermark() };
-            let from = partition.log().log_start_offset();
-            match partition.move_log_start(|log| expire(log, end, has_backlog, jump_ms, world.now)) {
-                Ok((true, is_early)) => {
-                    changed.push(*key);
-                    let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());
-                    let what = EventKind::ExpiredEarly { topic, partition: key.1, from, to, jump_ms };
-                    self.outcomes.extend((is_early && to > from).then_some(Outcome::Event(what)));
-                }
-                Ok((false, _)) => {}
-                Err(error) => failed.push(error),
-            }
+        let has_backlog = cleaner.has_backlog(replica, now);
+        let (partition, jump_ms) = (&mut replica.partition, self.clock_jump.recent_ms(now));
+        // A full follower does not fetch, so its high watermark would never reach the end of its last segment.
+        let is_stuck = is_full && !partition.is_leader();
+        let end = if is_stuck { partition.log().written_end() } else { partition.high_watermark() };
+        let from = partition.log().log_start_offset();
+        let (has_deleted, is_early) = partition.move_log_start(|log| expire(log, end, has_backlog, jump_ms, now))?;
+        if has_deleted {
+            let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());
+            let what = EventKind::ExpiredEarly { topic, partition: key.1, from, to, jump_ms };
+            outcomes.extend((is_early && to > from).then_some(Outcome::Event(what)));
         }
-        self.touched.extend(&changed);
-        // The leader needs each follower's log start for DeleteRecords and for rack-aware reads.
-        changed.iter().for_each(|key| self.sync_fetcher(*key, world));
-        self.handle_failures(failed, world);
-        // The next segment may have expired too.
-        self.retain_later(&changed, world);
+        Ok(has_deleted)
     }
 }

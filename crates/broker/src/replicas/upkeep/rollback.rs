@@ -160,8 +160,8 @@ impl Replicas {
     /// Call this once the logs are loaded. `has_history` checks a stored [`RollbackGuard::applied`] against this node's metadata log.
     pub fn load_retention(&mut self, config: &NodeConfig, mut has_history: impl FnMut(i64, Option<i64>) -> bool) {
         let paths: Vec<PathBuf> =
-            self.online_dirs(config).map(|index| self.log_dirs[index].path.join(RETENTION_FILE)).collect();
-        let read = |path: &Path| match self.disk.read_head(path, FILE_BYTES_MAX) {
+            self.dirs.online(config).map(|index| self.dirs[index].path.join(RETENTION_FILE)).collect();
+        let read = |path: &Path| match self.dirs.disk().read_head(path, FILE_BYTES_MAX) {
             Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
             Err(_) => UNREADABLE.to_owned(),
@@ -173,7 +173,7 @@ impl Replicas {
         self.rollback.held = stored(LineKind::Held).collect();
         // The settings from before a pause are unknown.
         let before_pause = stored(LineKind::Held).map(|(topic, _)| (topic, Retention::UNLIMITED));
-        let found = self.unclaimed.values().flatten().filter_map(|found| found.log.topic_id());
+        let found = self.unclaimed.values().filter_map(|found| found.log.topic_id());
         let topics: BTreeSet<Uuid> = found.chain(self.quarantine.stray_topics.iter().copied()).collect();
         // So are those whose lines are damaged.
         let had_pause = paths.iter().any(|path| !read(&path.with_file_name(PAUSE_FILE)).is_empty());
@@ -191,8 +191,9 @@ impl Replicas {
         self.rollback.before =
             Some(unknown.clone().into_iter().chain(stored(LineKind::Applied)).chain(before_pause).collect());
         // The topic ids of offline logs and of some strays are unknown.
-        let may_be_here =
-            |topic: &Uuid| topics.contains(topic) || topics.contains(&Uuid::ZERO) || !self.offline.logs.is_empty();
+        let may_be_here = |topic: &Uuid| {
+            topics.contains(topic) || topics.contains(&Uuid::ZERO) || !self.dirs.offline_logs().is_empty()
+        };
         self.rollback.missing = stored(LineKind::Missing).filter(|(topic, _)| may_be_here(topic)).collect();
         self.rollback.missing.extend(unknown.into_iter().filter(|_| had_pause));
         self.rollback.had_pause = had_pause;
@@ -201,7 +202,7 @@ impl Replicas {
         let is_current = !is_marked
             && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
         if is_current
-            || (self.unclaimed.is_empty() && self.offline.logs.is_empty() && self.new.strays().next().is_none())
+            || (self.unclaimed.is_empty() && self.dirs.offline_logs().is_empty() && self.new.strays().next().is_none())
         {
             return;
         }
@@ -217,14 +218,14 @@ impl Replicas {
     /// Makes the next start treat the metadata as lost, unless this process compares the settings first.
     pub fn mark_metadata_unconfirmed(&mut self, config: &NodeConfig) {
         self.rollback.before.get_or_insert_default();
-        for index in self.online_dirs(config) {
-            let path = self.log_dirs[index].path.join(RETENTION_FILE);
-            let stored = match self.disk.read_head(&path, FILE_BYTES_MAX) {
+        for index in self.dirs.online(config) {
+            let path = self.dirs[index].path.join(RETENTION_FILE);
+            let stored = match self.dirs.disk().read_head(&path, FILE_BYTES_MAX) {
                 Err(error) if error.kind() != io::ErrorKind::NotFound => UNREADABLE.into(),
                 stored => stored.unwrap_or_default(),
             };
             // A disk that cannot take this change reports that with its next write.
-            let _ = self.disk.write_atomically(&path, &[UNCONFIRMED_LINE.as_bytes(), b"\n", &stored].concat());
+            let _ = self.dirs.disk().write_atomically(&path, &[UNCONFIRMED_LINE.as_bytes(), b"\n", &stored].concat());
         }
     }
 
@@ -235,8 +236,7 @@ impl Replicas {
 
     /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
     pub fn log_inventory(&self) -> Option<LogInventory> {
-        let logs =
-            self.unclaimed.iter().flat_map(|((_, number), found)| found.iter().map(|found| (*number, &found.log)));
+        let logs = self.unclaimed.iter().map(|((_, number), found)| (*number, &found.log));
         let summaries = logs.filter_map(|(number, log)| {
             Some(LogSummary {
                 partition: (log.topic_id()?, number),
@@ -266,7 +266,7 @@ impl Replicas {
         if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
             guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
             if self.was_published {
-                self.checkpoint.hurry(world.now);
+                self.checkpoints.hurry(world.now);
             }
         }
         guard.applied = (world.offset, time);
@@ -299,8 +299,8 @@ impl Replicas {
             return;
         };
         self.rollback.held.insert(topic, now);
-        self.checkpoint.hurry(world.now);
-        let keys: Vec<_> = self.all.range((topic, 0)..=(topic, i32::MAX)).map(|(key, _)| *key).collect();
+        self.checkpoints.hurry(world.now);
+        let keys: Vec<_> = self.table.of_topic(topic).map(|replica| replica.partition.key).collect();
         self.configure_replicas(keys, world);
     }
 
@@ -321,10 +321,10 @@ impl Replicas {
         dir: usize,
     ) -> Option<impl Iterator<Item = (Uuid, (Retention, LineKind))>> {
         let kind = |topic| if self.rollback.held.contains_key(&topic) { LineKind::Held } else { LineKind::Applied };
-        let replicas = self.all.iter().filter(move |(_, replica)| replica.dir == dir);
+        let replicas = self.table.iter().filter(move |(_, replica)| replica.dir() == dir);
         let topics =
-            replicas.map(move |((topic, _), replica)| (*topic, (Retention::of(&replica.topic_config), kind(*topic))));
-        let offline = self.restrictions.offline().filter_map(|(topic, _)| self.rollback.held.get_key_value(&topic));
+            replicas.map(move |((topic, _), replica)| (*topic, (Retention::of(replica.topic_config()), kind(*topic))));
+        let offline = self.table.offline().filter_map(|(topic, _)| self.rollback.held.get_key_value(&topic));
         let topics = offline.map(|(topic, held)| (*topic, (*held, LineKind::Held))).chain(topics);
         let missing = self.rollback.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
         (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing))
@@ -341,8 +341,8 @@ impl Replicas {
         let (offset, time) = self.rollback.applied;
         let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");
         text.extend(time.map(|time| format!("{TIME_PREFIX}{time}\n")));
-        let [path, pause_path] = [RETENTION_FILE, PAUSE_FILE].map(|name| self.log_dirs[dir].path.join(name));
-        let has_pause_file = is_paused || self.rollback.had_pause || self.written.contains_key(&pause_path);
+        let [path, pause_path] = [RETENTION_FILE, PAUSE_FILE].map(|name| self.dirs[dir].path.join(name));
+        let has_pause_file = is_paused || self.rollback.had_pause || self.checkpoints.has_written(&pause_path);
         let pause = has_pause_file.then(|| (pause_path, if is_paused { b"paused\n".to_vec() } else { Vec::new() }));
         pause.into_iter().chain([(path, text.into_bytes())]).collect()
     }

@@ -4,20 +4,17 @@
 //! the background, and repairs what it finds from another replica.
 
 use std::collections::{BTreeSet, VecDeque};
-use std::io;
-use std::path::PathBuf;
 
-use chronicle::EventKind;
+use faults::Fault;
 use metadata::config::NodeConfig;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::PartitionKey;
-use storage::scrub::{CheckResult, FILE_COST_BYTES, SegmentCheck};
-use storage::{Disk, StorageError, checkpoint};
+use storage::scrub::{FILE_COST_BYTES, SegmentCheck};
+use storage::{Disk, checkpoint};
 
 use crate::effect::Job;
-use crate::replicas::repair::comparison::Comparisons;
-use crate::replicas::{Outcome, Replicas, Task, World};
+use crate::replicas::{LogDirs, Outcome, ReplicaTable, Task, World};
 use crate::status::ScrubStatus;
 
 /// A step reads about this much.
@@ -40,10 +37,10 @@ pub(in crate::replicas) struct Scrub {
     dirs: Vec<DirScrub>,
     /// Replicas that have a suspect segment.
     suspects: BTreeSet<PartitionKey>,
-    pub comparisons: Comparisons,
+    ignores_epochs: Fault,
     /// No directory and no comparison has work before this time.
     due_ms: i64,
-    pub status: ScrubStatus,
+    status: ScrubStatus,
 }
 
 #[derive(Default)]
@@ -108,10 +105,10 @@ pub(crate) struct ScrubStep {
 }
 
 impl Scrub {
-    pub fn new(dirs: usize) -> Scrub {
+    pub fn new(dirs: usize, ignores_epochs: Fault) -> Scrub {
         let dirs = (0..dirs).map(|_| DirScrub::default()).collect();
-        let (suspects, comparisons, status) = Default::default();
-        Scrub { dirs, suspects, comparisons, due_ms: i64::MAX, status }
+        let (suspects, status) = Default::default();
+        Scrub { dirs, suspects, ignores_epochs, due_ms: i64::MAX, status }
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -126,6 +123,199 @@ impl Scrub {
     pub fn add_suspect(&mut self, key: PartitionKey) {
         if self.suspects.insert(key) {
             self.wake();
+        }
+    }
+
+    pub fn status(&self) -> ScrubStatus {
+        self.status
+    }
+
+    /// The repairs add their results to the scrub's counters.
+    pub fn counters(&mut self) -> &mut ScrubStatus {
+        &mut self.status
+    }
+
+    /// Begins to poll the directories. The comparisons share the scrub's timer.
+    pub fn begin_poll(&mut self, comparisons_due_ms: i64, table: &ReplicaTable) {
+        self.due_ms = comparisons_due_ms;
+        self.suspects.retain(|key| table.contains(*key));
+    }
+
+    /// Begins the check of a suspect segment. Returns a replica that has no suspect segment left instead, if it finds one first.
+    pub fn poll_suspects(
+        &mut self,
+        dir: usize,
+        table: &mut ReplicaTable,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Option<PartitionKey> {
+        if self.dirs[dir].is_step_running {
+            return None;
+        }
+        let key = self.suspects.iter().copied().find(|key| table[key].dir() == dir)?;
+        let partition = table.partition_mut(key).expect("found above");
+        let end = partition.scrub_end();
+        let Some(check) = partition.log_mut().plan_suspect_check(end, STEP_BYTES) else {
+            return self.suspects.take(&key);
+        };
+        self.run_step(
+            ScrubStep { dir, keys: vec![key], begun_ms: now.mono_ms, cost_bytes: None },
+            vec![check],
+            outcomes,
+        );
+        None
+    }
+
+    /// Begins the next step of a directory's pass if it is due. Returns whether the directory's file has to be saved.
+    pub fn poll_pass(
+        &mut self,
+        dir: usize,
+        table: &mut ReplicaTable,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) -> bool {
+        let is_due = world.now.mono_ms >= self.dirs[dir].next_step_ms(world.config);
+        let needs_save = is_due && self.continue_pass(dir, table, world.now, outcomes);
+        self.due_ms = self.due_ms.min(self.dirs[dir].next_step_ms(world.config));
+        needs_save
+    }
+
+    /// Reads each directory's file at the start. A missing or damaged one only restarts the pass.
+    pub fn load(&mut self, dirs: &LogDirs) {
+        for dir in 0..self.dirs.len() {
+            let lines = checkpoint::read_lines(&**dirs.disk(), &dirs[dir].path.join(FILE)).unwrap_or_default();
+            let state = &mut self.dirs[dir];
+            state.saved = lines.iter().find_map(|line| parse_line(line, "next"));
+            state.lines = lines;
+        }
+    }
+
+    /// Schedules the first passes once the replicas are open. Damage that an earlier process knew of is checked at once.
+    pub fn start(&mut self, table: &mut ReplicaTable, now: Now) {
+        for state in &mut self.dirs {
+            state.pause = Pause::Start { at_ms: now.mono_ms };
+            for (key, segment) in state.lines.iter().filter_map(|line| parse_line(line, "damaged")) {
+                let Some(replica) = table.get_mut(key) else { continue };
+                replica.partition.log_mut().note_earlier_damage(segment);
+                self.suspects.insert(key);
+            }
+        }
+        self.wake();
+    }
+
+    /// Notices reads that failed without a call of `Replicas::check_damage`, and changed settings.
+    pub fn collect_suspects(&mut self, table: &ReplicaTable) {
+        let suspects = table.iter().filter(|(_, replica)| replica.partition.log().has_suspects());
+        self.suspects.extend(suspects.map(|(key, _)| *key));
+        self.wake();
+    }
+
+    /// Returns whether the position has to be saved.
+    fn continue_pass(&mut self, dir: usize, table: &mut ReplicaTable, now: Now, outcomes: &mut Vec<Outcome>) -> bool {
+        if self.dirs[dir].pass_begun_ms.is_none() {
+            self.begin_pass(dir, table, now);
+        }
+        let (mut budget, mut keys, mut checks) = (STEP_BYTES, Vec::new(), Vec::new());
+        let (queue, mut index) = (&mut self.dirs[dir].queue, 0);
+        while let Some(&key) = queue.get(index).filter(|_| budget > 0) {
+            let replica = table.get_mut(key).filter(|replica| replica.dir() == dir);
+            let planned = replica.map_or(Vec::new(), |replica| {
+                let end = replica.partition.scrub_end();
+                replica.partition.log_mut().plan_scrub(end, &mut budget, now)
+            });
+            match planned.is_empty() {
+                true => drop(queue.remove(index)),
+                false => index += 1,
+            }
+            keys.extend(planned.iter().map(|_| key));
+            checks.extend(planned);
+        }
+        if checks.is_empty() {
+            self.end_pass(dir, now.mono_ms);
+            return true;
+        }
+        let mut has_position = false;
+        if now.mono_ms - self.dirs[dir].saved_ms >= SAVE_MS {
+            self.measure_directory(dir, table, now);
+            has_position = self.note_position(dir, table);
+        }
+        self.run_step(
+            ScrubStep { dir, keys, begun_ms: now.mono_ms, cost_bytes: Some(STEP_BYTES - budget) },
+            checks,
+            outcomes,
+        );
+        has_position
+    }
+
+    fn begin_pass(&mut self, dir: usize, table: &mut ReplicaTable, now: Now) {
+        let state = &mut self.dirs[dir];
+        let (first, segment) = state.saved.unwrap_or(((Uuid::ZERO, 0), 0));
+        let is_due = |key: &PartitionKey| state.saved.is_none() || *key >= first;
+        for (key, replica) in table.iter_mut().filter(|(key, replica)| replica.dir() == dir && is_due(key)) {
+            let end = replica.partition.scrub_end();
+            replica.partition.log_mut().begin_scrub(if *key == first { segment } else { 0 }, end);
+            if self.ignores_epochs.is_on() {
+                replica.partition.log_mut().ignore_epochs();
+            }
+            state.queue.push_back(*key);
+        }
+        state.pass_begun_ms = Some(now.mono_ms);
+        self.measure_directory(dir, table, now);
+    }
+
+    fn measure_directory(&mut self, dir: usize, table: &ReplicaTable, now: Now) {
+        let logs = table.values().filter(|replica| replica.dir() == dir).map(|replica| replica.partition.log());
+        let state = &mut self.dirs[dir];
+        state.total_bytes = logs.map(|log| log.size_bytes() + log.segment_count() as u64 * FILE_COST_BYTES).sum();
+        state.saved_ms = now.mono_ms;
+    }
+
+    fn end_pass(&mut self, dir: usize, now_ms: i64) {
+        let state = &mut self.dirs[dir];
+        let begun_ms = state.pass_begun_ms.take().unwrap_or(now_ms);
+        // A pass that was resumed after a restart may have skipped most of a small directory.
+        let was_partial = state.saved.take().is_some() && state.last_pass_ms == 0;
+        state.pause = if was_partial { Pause::None } else { Pause::AfterPass { begun_ms } };
+        state.last_pass_ms = (now_ms - begun_ms).max(1);
+        self.status.passes += 1;
+    }
+
+    fn run_step(&mut self, step: ScrubStep, checks: Vec<SegmentCheck>, outcomes: &mut Vec<Outcome>) {
+        self.dirs[step.dir].is_step_running = true;
+        outcomes.push(Outcome::Run(Task::Scrub(step), Job::Scrub(checks)));
+    }
+
+    /// Returns the step's directory, and the partition of each of its checks.
+    pub fn end_step(&mut self, step: ScrubStep, now: Now) -> (usize, Vec<PartitionKey>) {
+        let (state, now_ms) = (&mut self.dirs[step.dir], now.mono_ms);
+        state.is_step_running = false;
+        if let Some(cost_bytes) = step.cost_bytes {
+            state.pause = Pause::AfterStep { begun_ms: step.begun_ms, took_ms: now_ms - step.begun_ms, cost_bytes };
+        }
+        let pass_ms = |dir: &DirScrub| dir.last_pass_ms.max(dir.pass_begun_ms.map_or(0, |at_ms| now_ms - at_ms));
+        self.status.pass_ms_max = self.dirs.iter().map(pass_ms).max().unwrap_or(0);
+        self.wake();
+        (step.dir, step.keys)
+    }
+
+    /// Notes the position of a running pass for the next save, and returns whether there is one.
+    pub fn note_position(&mut self, dir: usize, table: &ReplicaTable) -> bool {
+        let state = &mut self.dirs[dir];
+        let position = state.queue.iter().find_map(|key| Some((*key, table.partition(*key)?.log().scrub_position()?)));
+        state.saved = position.or(state.saved);
+        position.is_some()
+    }
+
+    /// Rewrites a directory's file in the background if its content has changed.
+    pub fn save(&mut self, dir: usize, damaged: Vec<SegmentRef>, dirs: &LogDirs) {
+        let mut lines: Vec<String> = damaged.into_iter().map(|segment| format_line("damaged", segment)).collect();
+        lines.dedup();
+        lines.extend(self.dirs[dir].saved.map(|position| format_line("next", position)));
+        if lines != self.dirs[dir].lines && dirs.is_online(dir) {
+            let text = checkpoint::format_lines(lines.iter().cloned());
+            // A disk that cannot take this file reports that with its next write.
+            let _ = Disk::replace_later(&**dirs.disk(), &dirs[dir].path.join(FILE), text.into_bytes());
+            self.dirs[dir].lines = lines;
         }
     }
 }
@@ -157,228 +347,6 @@ fn format_line(kind: &str, ((topic, partition), segment): SegmentRef) -> String 
 fn parse_line(line: &str, kind: &str) -> Option<SegmentRef> {
     let mut words = line.strip_prefix(kind)?.split_whitespace();
     Some(((Uuid::parse(words.next()?)?, words.next()?.parse().ok()?), words.next()?.parse().ok()?))
-}
-
-impl Replicas {
-    /// Reads each directory's file at the start. A missing or damaged one only restarts the pass.
-    pub(in crate::replicas) fn load_scrub(&mut self) {
-        for dir in 0..self.scrub.dirs.len() {
-            let lines = checkpoint::read_lines(&*self.disk, &self.scrub_file(dir)).unwrap_or_default();
-            let state = &mut self.scrub.dirs[dir];
-            state.saved = lines.iter().find_map(|line| parse_line(line, "next"));
-            state.lines = lines;
-        }
-    }
-
-    /// Schedules the first passes once the replicas are open. Damage that an earlier process knew of is checked at once.
-    pub(in crate::replicas) fn start_scrub(&mut self, world: &World<'_>) {
-        for state in &mut self.scrub.dirs {
-            state.pause = Pause::Start { at_ms: world.now.mono_ms };
-            for (key, segment) in state.lines.iter().filter_map(|line| parse_line(line, "damaged")) {
-                let Some(replica) = self.all.get_mut(&key) else { continue };
-                replica.partition.log_mut().note_earlier_damage(segment);
-                self.scrub.suspects.insert(key);
-            }
-        }
-        self.scrub.wake();
-    }
-
-    pub(in crate::replicas) fn scrub_status(&self) -> ScrubStatus {
-        ScrubStatus {
-            damaged_ranges: self.damaged_segments().count(),
-            comparisons: self.scrub.comparisons.completed(),
-            divergent_partitions: self.scrub.comparisons.divergent_partitions(),
-            ..self.scrub.status
-        }
-    }
-
-    fn scrub_file(&self, dir: usize) -> PathBuf {
-        self.log_dirs[dir].path.join(FILE)
-    }
-
-    /// Rewrites a directory's file in the background if its content has changed.
-    pub(in crate::replicas) fn save_scrub(&mut self, dir: usize) {
-        let unreadable = self.damage_reports().filter_map(|(key, _)| self.get(key));
-        let unreadable = unreadable.flat_map(|p| p.log().unreadable_segments().map(|segment| (p.key, segment)));
-        let damaged = self.damaged_segments().chain(unreadable).filter(|(key, _)| self.all[key].dir == dir);
-        let mut lines: Vec<String> = damaged.map(|segment| format_line("damaged", segment)).collect();
-        lines.dedup();
-        lines.extend(self.scrub.dirs[dir].saved.map(|position| format_line("next", position)));
-        if lines != self.scrub.dirs[dir].lines && self.is_online(dir) {
-            let text = checkpoint::format_lines(lines.iter().cloned());
-            // A disk that cannot take this file reports that with its next write.
-            let _ = Disk::replace_later(&*self.disk, &self.scrub_file(dir), text.into_bytes());
-            self.scrub.dirs[dir].lines = lines;
-        }
-    }
-
-    /// Saves the position of a running pass.
-    pub(in crate::replicas) fn save_scrub_position(&mut self, dir: usize) {
-        let position = |key: &PartitionKey| Some((*key, self.get(*key)?.log().scrub_position()?));
-        if let Some(position) = self.scrub.dirs[dir].queue.iter().find_map(position) {
-            self.scrub.dirs[dir].saved = Some(position);
-            self.save_scrub(dir);
-        }
-    }
-
-    /// Notices reads that failed without a call of [`Replicas::check_damage`], and changed settings.
-    pub(in crate::replicas) fn collect_suspects(&mut self) {
-        let suspects = self.all.iter().filter(|(_, replica)| replica.partition.log().has_suspects());
-        self.scrub.suspects.extend(suspects.map(|(key, _)| *key));
-        self.scrub.wake();
-    }
-
-    #[inline]
-    pub(in crate::replicas) fn poll_scrub(&mut self, world: &World<'_>) {
-        if world.now.mono_ms >= self.scrub.due_ms {
-            self.drive_scrub(world);
-        }
-    }
-
-    #[cold]
-    fn drive_scrub(&mut self, world: &World<'_>) {
-        self.scrub.due_ms = self.drive_comparisons(world);
-        self.scrub.suspects.retain(|key| self.all.contains_key(key));
-        for dir in 0..self.scrub.dirs.len() {
-            if !self.is_online(dir) || self.scrub.dirs[dir].is_step_running || self.check_suspect(dir, world) {
-                continue;
-            }
-            if world.now.mono_ms >= self.scrub.dirs[dir].next_step_ms(world.config) {
-                self.continue_pass(dir, world.now);
-            }
-            self.scrub.due_ms = self.scrub.due_ms.min(self.scrub.dirs[dir].next_step_ms(world.config));
-        }
-    }
-
-    /// Returns whether a step has begun.
-    fn check_suspect(&mut self, dir: usize, world: &World<'_>) -> bool {
-        while let Some(key) = self.scrub.suspects.iter().copied().find(|key| self.all[key].dir == dir) {
-            let partition = self.get_mut(key).expect("found above");
-            let end = partition.scrub_end();
-            if let Some(check) = partition.log_mut().plan_suspect_check(end, STEP_BYTES) {
-                let step = ScrubStep { dir, keys: vec![key], begun_ms: world.now.mono_ms, cost_bytes: None };
-                self.run_step(step, vec![check]);
-                return true;
-            }
-            self.scrub.suspects.remove(&key);
-            self.touched.push(key);
-            self.check_damage(key, world);
-        }
-        false
-    }
-
-    fn continue_pass(&mut self, dir: usize, now: Now) {
-        if self.scrub.dirs[dir].pass_begun_ms.is_none() {
-            self.begin_pass(dir, now);
-        }
-        let (mut budget, mut keys, mut checks) = (STEP_BYTES, Vec::new(), Vec::new());
-        let (queue, mut index) = (&mut self.scrub.dirs[dir].queue, 0);
-        while let Some(&key) = queue.get(index).filter(|_| budget > 0) {
-            let replica = self.all.get_mut(&key).filter(|replica| replica.dir == dir);
-            let planned = replica.map_or(Vec::new(), |replica| {
-                let end = replica.partition.scrub_end();
-                replica.partition.log_mut().plan_scrub(end, &mut budget, now)
-            });
-            match planned.is_empty() {
-                true => drop(queue.remove(index)),
-                false => index += 1,
-            }
-            keys.extend(planned.iter().map(|_| key));
-            checks.extend(planned);
-        }
-        if checks.is_empty() {
-            return self.end_pass(dir, now.mono_ms);
-        }
-        if now.mono_ms - self.scrub.dirs[dir].saved_ms >= SAVE_MS {
-            self.measure_directory(dir, now);
-            self.save_scrub_position(dir);
-        }
-        self.run_step(ScrubStep { dir, keys, begun_ms: now.mono_ms, cost_bytes: Some(STEP_BYTES - budget) }, checks);
-    }
-
-    fn begin_pass(&mut self, dir: usize, now: Now) {
-        let state = &mut self.scrub.dirs[dir];
-        let (first, segment) = state.saved.unwrap_or(((Uuid::ZERO, 0), 0));
-        let is_due = |key: &PartitionKey| state.saved.is_none() || *key >= first;
-        for (key, replica) in self.all.iter_mut().filter(|(key, replica)| replica.dir == dir && is_due(key)) {
-            let end = replica.partition.scrub_end();
-            replica.partition.log_mut().begin_scrub(if *key == first { segment } else { 0 }, end);
-            if self.planted.scrub_ignores_epochs.is_on() {
-                replica.partition.log_mut().ignore_epochs();
-            }
-            state.queue.push_back(*key);
-        }
-        state.pass_begun_ms = Some(now.mono_ms);
-        self.measure_directory(dir, now);
-    }
-
-    fn measure_directory(&mut self, dir: usize, now: Now) {
-        let logs = self.all.values().filter(|replica| replica.dir == dir).map(|replica| replica.partition.log());
-        let state = &mut self.scrub.dirs[dir];
-        state.total_bytes = logs.map(|log| log.size_bytes() + log.segment_count() as u64 * FILE_COST_BYTES).sum();
-        state.saved_ms = now.mono_ms;
-    }
-
-    fn end_pass(&mut self, dir: usize, now_ms: i64) {
-        let state = &mut self.scrub.dirs[dir];
-        let begun_ms = state.pass_begun_ms.take().unwrap_or(now_ms);
-        // A pass that was resumed after a restart may have skipped most of a small directory.
-        let was_partial = state.saved.take().is_some() && state.last_pass_ms == 0;
-        state.pause = if was_partial { Pause::None } else { Pause::AfterPass { begun_ms } };
-        state.last_pass_ms = (now_ms - begun_ms).max(1);
-        self.scrub.status.passes += 1;
-        self.save_scrub(dir);
-    }
-
-    fn run_step(&mut self, step: ScrubStep, checks: Vec<SegmentCheck>) {
-        self.scrub.dirs[step.dir].is_step_running = true;
-        self.outcomes.push(Outcome::Run(Task::Scrub(step), Job::Scrub(checks)));
-    }
-
-    pub(in crate::replicas) fn on_scrubbed(&mut self, step: ScrubStep, results: Vec<CheckResult>, world: &World<'_>) {
-        let (state, now_ms) = (&mut self.scrub.dirs[step.dir], world.now.mono_ms);
-        state.is_step_running = false;
-        if let Some(cost_bytes) = step.cost_bytes {
-            state.pause = Pause::AfterStep { begun_ms: step.begun_ms, took_ms: now_ms - step.begun_ms, cost_bytes };
-        }
-        let pass_ms = |dir: &DirScrub| dir.last_pass_ms.max(dir.pass_begun_ms.map_or(0, |at_ms| now_ms - at_ms));
-        self.scrub.status.pass_ms_max = self.scrub.dirs.iter().map(pass_ms).max().unwrap_or(0);
-        self.scrub.wake();
-        for (key, result) in step.keys.into_iter().zip(results) {
-            let Some(replica) = self.all.get_mut(&key).filter(|_| self.is_published) else { continue };
-            self.scrub.status.bytes += result.bytes();
-            let segment = result.segment();
-            match replica.partition.log_mut().on_checked(result) {
-                Ok(ranges) if ranges.is_empty() => self.update_damage_report(key),
-                Ok(ranges) => self.on_ranges_found(key, &ranges, world),
-                Err(error) => {
-                    self.on_scrub_error(key, segment, error);
-                    self.update_damage_report(key);
-                    self.save_scrub(step.dir);
-                }
-            }
-        }
-    }
-
-    /// Only a missing file is handled like a reader's error. An unreadable sector that no reader needs must not take the
-    /// whole directory offline.
-    pub(in crate::replicas) fn on_scrub_error(&mut self, key: PartitionKey, segment: i64, error: io::Error) {
-        let Some(partition) = self.get(key) else { return };
-        let (topic, path) = (partition.topic.clone(), partition.log().segment_path(segment));
-        if error.kind() == io::ErrorKind::NotFound {
-            return self.failures.push(StorageError { path, error });
-        }
-        let (partition, file, error) = (key.1, path.display().to_string(), error.to_string());
-        tracing::error!(
-            topic,
-            partition,
-            file,
-            error,
-            "the scrub cannot read the segment and skips it; check the disk"
-        );
-        self.scrub.status.read_errors += 1;
-        self.outcomes.push(Outcome::Event(EventKind::SegmentUnreadable { topic, partition, file, error }));
-    }
 }
 
 #[cfg(test)]

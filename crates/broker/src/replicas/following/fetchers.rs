@@ -1,0 +1,293 @@
+//! The replica fetchers (`ReplicaFetcherManager`). This broker has up to `num.replica.fetchers` for each leader that it follows. Each
+//! has its own link, its own fetch session and one fetch in flight.
+
+use std::collections::BTreeMap;
+
+use metadata::config::NodeConfig;
+use replication::{FetchPosition, Fetcher, Limits, Partition, PartitionKey};
+
+use crate::links::{Failure, Peer, Purpose};
+use crate::replicas::outcome::broker_peer;
+use crate::replicas::pacing::Pacer;
+use crate::replicas::throttles::{RECHECK_MS, Throttles};
+use crate::replicas::{Outcome, PeerRequest, ReplicaTable, World};
+
+/// Each fetcher costs a connection, a slot in the leader's session cache and the memory of one response.
+const FETCHERS_PER_LEADER_MAX: i32 = 32;
+/// A leader that refuses connections is down or starting. A metadata update will show which.
+const REFUSED_BACKOFF_MS: i64 = 50;
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) struct FetcherId {
+    pub leader: i32,
+    index: u8,
+}
+
+impl FetcherId {
+    /// A broker often leads every n-th partition of a topic, so the remainder of the partition's number would leave fetchers idle.
+    /// Fibonacci hashing spreads such sequences, and the random topic id gives each topic another start.
+    fn by_hash(leader: i32, key: PartitionKey, per_leader: u32) -> Self {
+        let hash = (u128::from_le_bytes(key.0.0) as u32).wrapping_add(key.1.unsigned_abs().wrapping_mul(0x9e37_79b9));
+        Self { leader, index: ((u64::from(hash) * u64::from(per_leader)) >> 32) as u8 }
+    }
+
+    pub fn peer(self, world: &World<'_>) -> Option<Peer> {
+        broker_peer(self.leader, Purpose::Replication(self.index), world)
+    }
+}
+
+/// Invariant: a follower that may fetch is in exactly one fetcher, the one that [`Fetchers::id_of`] names.
+pub(in crate::replicas) struct Fetchers {
+    local: i32,
+    per_leader: u32,
+    all: BTreeMap<FetcherId, Fetcher>,
+    /// After a change of `per_leader`, a partition stays with its old fetcher until the fetch in flight has ended. Otherwise the
+    /// leader could get its positions in the wrong order over two links, and keep the older one.
+    moving: BTreeMap<PartitionKey, FetcherId>,
+}
+
+fn per_leader(config: &NodeConfig) -> u32 {
+    config.num_replica_fetchers.clamp(1, FETCHERS_PER_LEADER_MAX).unsigned_abs()
+}
+
+impl Fetchers {
+    pub fn new(config: &NodeConfig) -> Self {
+        Self { local: config.node_id, per_leader: per_leader(config), all: BTreeMap::new(), moving: BTreeMap::new() }
+    }
+
+    pub fn on_config(&mut self, config: &NodeConfig) {
+        let per_leader = per_leader(config);
+        if std::mem::replace(&mut self.per_leader, per_leader) != per_leader {
+            let placed = self.all.iter().flat_map(|(id, fetcher)| fetcher.partitions().map(|key| (key, *id)));
+            self.moving = placed.filter(|(key, id)| FetcherId::by_hash(id.leader, *key, per_leader) != *id).collect();
+        }
+    }
+
+    #[cold]
+    fn finish_moves(&mut self) {
+        let is_idle = |_: &PartitionKey, id: &mut FetcherId| !self.all.get(id).is_some_and(Fetcher::is_in_flight);
+        for (key, old) in self.moving.extract_if(.., is_idle).collect::<Vec<_>>() {
+            self.all.entry(old).and_modify(|fetcher| fetcher.remove(key));
+            self.add(old.leader, key);
+        }
+    }
+
+    #[inline]
+    pub fn id_of(&self, leader: i32, key: PartitionKey) -> FetcherId {
+        let old = self.moving.get(&key).copied().filter(|id| id.leader == leader);
+        old.unwrap_or_else(|| FetcherId::by_hash(leader, key, self.per_leader))
+    }
+
+    #[inline]
+    fn fetcher_of(&mut self, leader: i32, key: PartitionKey) -> Option<&mut Fetcher> {
+        self.all.get_mut(&self.id_of(leader, key))
+    }
+
+    /// Adds a partition, or ends its backoff.
+    pub fn add(&mut self, leader: i32, key: PartitionKey) {
+        self.all.entry(self.id_of(leader, key)).or_insert_with(|| Fetcher::new(self.local)).add(key);
+    }
+
+    /// Like [`Fetchers::add`], but it starts no fetcher, because the broker may be stopping.
+    pub fn resume(&mut self, leader: i32, key: PartitionKey) {
+        if let Some(fetcher) = self.fetcher_of(leader, key) {
+            fetcher.add(key);
+        }
+    }
+
+    pub fn back_off(&mut self, leader: i32, key: PartitionKey, until_ms: i64) {
+        if let Some(fetcher) = self.fetcher_of(leader, key) {
+            fetcher.back_off(key, until_ms);
+        }
+    }
+
+    pub fn remove(&mut self, leader: i32, key: PartitionKey) {
+        if let Some(fetcher) = self.fetcher_of(leader, key) {
+            fetcher.remove(key);
+        }
+        self.moving.remove(&key);
+    }
+
+    pub fn remove_everywhere(&mut self, key: PartitionKey) {
+        self.all.values_mut().for_each(|fetcher| fetcher.remove(key));
+        self.moving.remove(&key);
+    }
+
+    /// Adds a follower to its fetcher or removes it, as its availability requires.
+    pub fn sync(&mut self, key: PartitionKey, table: &ReplicaTable) {
+        let Some(leader) = table.partition(key).and_then(Partition::followed_leader) else { return };
+        if table.may_fetch(key) { self.add(leader, key) } else { self.remove(leader, key) }
+    }
+
+    /// A follower fetches again once it can acknowledge all that it has.
+    #[inline]
+    pub fn resume_if_ackable(&mut self, partition: &Partition) {
+        if let Some(leader) = partition.followed_leader()
+            && partition.log().ackable_end() == partition.log().end_offset()
+            && let Some(fetcher) = self.fetcher_of(leader, partition.key)
+        {
+            fetcher.on_written(partition.key);
+        }
+    }
+
+    /// Ends the backoff of all fetchers of a leader.
+    pub fn reset_backoff(&mut self, leader: i32) {
+        let ids = FetcherId { leader, index: 0 }..=FetcherId { leader, index: u8::MAX };
+        self.all.range_mut(ids).for_each(|(_, fetcher)| fetcher.reset_backoff());
+    }
+
+    pub fn drop_unused(&mut self) {
+        self.all.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
+    }
+
+    pub fn clear(&mut self) {
+        self.all.clear();
+        self.moving.clear();
+    }
+
+    #[inline]
+    pub fn next_deadline(&self) -> i64 {
+        self.all.values().map(Fetcher::next_deadline).fold(i64::MAX, i64::min)
+    }
+
+    /// Sends the fetches that are due. All fetchers share the throttle and the pacer's budget.
+    pub fn poll(
+        &mut self,
+        table: &ReplicaTable,
+        throttles: &mut Throttles,
+        pacer: &Pacer,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        if !self.moving.is_empty() {
+            self.finish_moves();
+        }
+        for (id, fetcher) in &mut self.all {
+            if fetcher.next_deadline() <= world.now.mono_ms {
+                send_fetch(*id, fetcher, table, throttles, pacer, world, outcomes);
+            }
+        }
+    }
+
+    pub fn on_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
+        let Some(fetcher) = self.all.get_mut(&id) else { return };
+        let wait_ms = match failure {
+            Failure::Refused | Failure::Disconnected => REFUSED_BACKOFF_MS,
+            Failure::TimedOut | Failure::UnsupportedVersion => world.config.replica_fetch_backoff_ms,
+        };
+        tracing::debug!(leader = id.leader, ?failure, "fetch failed");
+        fetcher.on_failure(world.now.mono_ms + wait_ms);
+    }
+
+    /// Takes a fetcher out while its response is applied. The caller must then call [`Fetchers::put_back`].
+    #[inline]
+    pub fn take(&mut self, id: FetcherId) -> Option<Fetcher> {
+        self.all.remove(&id)
+    }
+
+    #[inline]
+    pub fn put_back(&mut self, id: FetcherId, fetcher: Fetcher) {
+        self.all.insert(id, fetcher);
+    }
+
+    pub fn check(&self, table: &ReplicaTable) {
+        for (id, fetcher) in &self.all {
+            let follows =
+                |key| table.partition(key).is_some_and(|partition| partition.followed_leader() == Some(id.leader));
+            assert!(fetcher.partitions().all(follows), "a fetcher has only the followers of its leader");
+            assert!(fetcher.partitions().all(|key| self.id_of(id.leader, key) == *id), "a follower has one fetcher");
+        }
+        let followers =
+            table.iter().filter(|(key, r)| r.partition.followed_leader().is_some() && table.may_fetch(**key));
+        let fetched: usize = self.all.values().map(|fetcher| fetcher.partitions().count()).sum();
+        assert_eq!(fetched, followers.count(), "each follower that may fetch is in a fetcher");
+    }
+}
+
+fn send_fetch(
+    id: FetcherId,
+    fetcher: &mut Fetcher,
+    table: &ReplicaTable,
+    throttles: &mut Throttles,
+    pacer: &Pacer,
+    world: &World<'_>,
+    outcomes: &mut Vec<Outcome>,
+) {
+    let peer = id.peer(world);
+    let broker_epoch = world.broker_epoch();
+    let Some(peer) = peer else {
+        return fetcher.on_failure(world.now.mono_ms + REFUSED_BACKOFF_MS);
+    };
+    let limits = Limits {
+        min_bytes: world.config.replica_fetch_min_bytes,
+        max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
+        partition_max_bytes: world.config.replica_fetch_max_bytes,
+        response_max_bytes: world.config.replica_fetch_response_max_bytes,
+    };
+    if throttles.follower_is_exceeded(world.now) {
+        let waits = |key: PartitionKey| table.get(key).is_some_and(|replica| replica.throttled().waits);
+        fetcher.extend_backoff(&waits, world.now, world.now.mono_ms + RECHECK_MS);
+    }
+    if pacer.holds(id.leader, world.now.mono_ms) {
+        fetcher.extend_backoff(&|key| pacer.is_paused(key), world.now, world.now.mono_ms + RECHECK_MS);
+    }
+    let is_unwritten = |key| table.get(key).is_some_and(|r| r.partition.log().has_unwritten_records());
+    if fetcher.waits_for_writes(&is_unwritten, world.now) {
+        return;
+    }
+    let mut position = |key: PartitionKey| {
+        let partition = &table.get(key)?.partition;
+        if partition.log().ackable_end() < partition.log().end_offset() {
+            return None;
+        }
+        let (offset, log_start, last_epoch) = partition.fetch_position();
+        Some(FetchPosition { offset, log_start, last_epoch, leader_epoch: partition.leader_epoch() })
+    };
+    if let Some(request) = fetcher.wake_up_request(broker_epoch) {
+        outcomes.push(Outcome::Send(PeerRequest::WakeUpFetch { peer, request }));
+    } else if let Some(request) = fetcher.next_request(&limits, broker_epoch, &mut position, world.now) {
+        outcomes.push(Outcome::Send(PeerRequest::Fetch { fetcher: id, peer, request }));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{at, config, key};
+
+    fn following(partitions: i32, settings: &str) -> Fetchers {
+        let mut fetchers = Fetchers::new(&config(settings));
+        (0..partitions).for_each(|partition| fetchers.add(2, key(partition)));
+        fetchers
+    }
+
+    fn layout(fetchers: &Fetchers) -> Vec<Vec<i32>> {
+        fetchers.all.values().map(|fetcher| fetcher.partitions().map(|key| key.1).collect()).collect()
+    }
+
+    #[test]
+    fn a_leaders_share_of_a_topic_is_spread_over_a_bounded_number_of_fetchers() {
+        assert_eq!(layout(&following(320, "num.replica.fetchers=1000")).len(), 32);
+        for brokers in 1..=6 {
+            let mut sizes = [0; 4];
+            (0..40).for_each(|n| sizes[usize::from(FetcherId::by_hash(2, key(n * brokers), 4).index)] += 1);
+            assert!(sizes.iter().all(|size| (7..=13).contains(size)), "{brokers} brokers: {sizes:?}");
+        }
+    }
+
+    #[test]
+    fn a_partition_changes_its_fetcher_only_between_two_fetches() {
+        let mut fetchers = following(4, "");
+        let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1, response_max_bytes: 1 };
+        let mut position = |_| Some(FetchPosition { offset: 0, log_start: 0, last_epoch: 0, leader_epoch: 0 });
+        fetchers.fetcher_of(2, key(0)).expect("it exists").next_request(&limits, 0, &mut position, at(0));
+        fetchers.on_config(&config("num.replica.fetchers=2"));
+        fetchers.finish_moves();
+        fetchers.add(2, key(1));
+        fetchers.remove(2, key(3));
+        assert_eq!(layout(&fetchers), [[0, 1, 2]]);
+        fetchers.fetcher_of(2, key(0)).expect("it exists").on_failure(0);
+        fetchers.finish_moves();
+        assert_eq!(layout(&fetchers), [vec![0, 2], vec![1]]);
+    }
+}

@@ -1,0 +1,239 @@
+//! One replica: its partition, its directory, its settings and the state of its flushes.
+
+use std::sync::Arc;
+
+use metadata::config::TopicConfig;
+use protocol::time::Now;
+use replication::{Partition, Settings};
+use storage::{FlushWork, Log, LogConfig};
+
+use crate::replicas::lifecycle::future_replicas::FutureReplica;
+use crate::replicas::throttles::ThrottleState;
+use crate::status::PartitionStatus;
+
+/// Recovery verifies what was not flushed. At each checkpoint the log with the most such bytes is flushed, if it has
+/// this many.
+const UNFLUSHED_BYTES_MIN: u64 = 16 << 20;
+/// It waits this long first, so that the kernel has written most of them back by itself.
+const UNFLUSHED_MS_MIN: i64 = 60_000;
+
+/// A replica on this broker. `partition` and `future` are state machines of their own, which callers drive directly.
+pub(in crate::replicas) struct Replica {
+    pub partition: Partition,
+    /// Index into the node's log directories.
+    dir: usize,
+    topic_config: Arc<TopicConfig>,
+    throttled: ThrottleState,
+    /// The lag in records as of the last fetch response.
+    behind: i64,
+    /// The copy in the target directory, while the replica is being moved.
+    pub future: Option<Box<FutureReplica>>,
+    /// The segment count when the last flush began.
+    flushed_segments: usize,
+    is_flushing: bool,
+    /// The replica has a timer in the `FlushSchedule`.
+    is_flush_due: bool,
+    /// The time since which its unflushed tail has been large enough to slow down recovery.
+    unflushed_since_ms: Option<i64>,
+    /// A worker copies the end of its log to the quarantine.
+    is_quarantining: bool,
+    /// The log's end before and after the last truncation that a leader asked for.
+    last_truncation: (i64, i64),
+    /// The number of rebuilds that have changed its log.
+    rebuilds: u32,
+    /// The last samples of the high watermark, oldest first.
+    watermarks: [i64; 3],
+}
+
+impl Replica {
+    pub fn new(partition: Partition, dir: usize, topic_config: Arc<TopicConfig>, throttled: ThrottleState) -> Self {
+        let flushed_segments = partition.log().segment_count();
+        Self {
+            partition,
+            dir,
+            topic_config,
+            throttled,
+            behind: 0,
+            future: None,
+            flushed_segments,
+            is_flushing: false,
+            is_flush_due: false,
+            unflushed_since_ms: None,
+            is_quarantining: false,
+            last_truncation: (-1, -1),
+            rebuilds: 0,
+            watermarks: Default::default(),
+        }
+    }
+
+    /// Returns its current or future log in a directory.
+    pub fn log_in(&self, dir: usize) -> Option<&Log> {
+        match &self.future {
+            _ if self.dir == dir => Some(self.partition.log()),
+            Some(future) if future.dir == dir => Some(&future.log),
+            _ => None,
+        }
+    }
+
+    /// Whether appends should wait, because the disk is behind or the replica is about to change its directory.
+    pub fn is_congested(&self) -> bool {
+        self.partition.log().is_congested(1) || self.future.as_ref().is_some_and(|future| future.pauses_appends())
+    }
+
+    pub fn dir(&self) -> usize {
+        self.dir
+    }
+
+    /// The future replica in this directory has taken the log's place.
+    pub fn on_moved(&mut self, dir: usize) {
+        self.dir = dir;
+    }
+
+    pub fn topic_config(&self) -> &TopicConfig {
+        &self.topic_config
+    }
+
+    pub fn partition_and_config(&mut self) -> (&mut Partition, &TopicConfig) {
+        (&mut self.partition, &self.topic_config)
+    }
+
+    pub fn configure(&mut self, topic: Arc<TopicConfig>, log: LogConfig, settings: Settings, throttled: ThrottleState) {
+        self.partition.set_settings(settings);
+        if let Some(future) = &mut self.future {
+            future.log.update_config(log.clone());
+        }
+        self.partition.log_mut().update_config(log);
+        self.partition.log_mut().review_compacted_end();
+        self.topic_config = topic;
+        self.throttled = throttled;
+    }
+
+    pub fn throttled(&self) -> ThrottleState {
+        self.throttled
+    }
+
+    /// Records a follower's lag after a fetch, and returns whether it has caught up.
+    pub fn update_lag(&mut self, leader_high_watermark: i64, is_throttled: bool) -> bool {
+        self.behind = leader_high_watermark.saturating_sub(self.partition.log().end_offset()).max(0);
+        self.throttled.waits = is_throttled && self.behind > 0;
+        self.behind == 0
+    }
+
+    /// Whether the log has rolled a segment since its last flush, or has reached `flush.messages`.
+    #[inline]
+    pub fn wants_flush(&mut self) -> bool {
+        let segments = self.partition.log().segment_count();
+        // Retention lowers the count, and the next roll is measured from there.
+        self.flushed_segments = self.flushed_segments.min(segments);
+        segments > self.flushed_segments || self.partition.log().needs_flush()
+    }
+
+    /// Returns the time at which `flush.ms` requires a flush, unless a timer already runs.
+    #[inline]
+    pub fn start_flush_timer(&mut self, now: Now) -> Option<i64> {
+        // DIFFERS: Kafka enforces a topic's `flush.ms` only if `log.flush.scheduler.interval.ms` is also set. Zwirn
+        // always enforces it.
+        let (flush_ms, log) = (self.topic_config.flush_ms, self.partition.log());
+        if flush_ms == i64::MAX || self.is_flush_due || log.recovery_point() >= log.end_offset() {
+            return None;
+        }
+        self.is_flush_due = true;
+        Some(now.mono_ms.saturating_add(flush_ms))
+    }
+
+    pub fn on_flush_timer(&mut self) {
+        self.is_flush_due = false;
+    }
+
+    /// Returns the size of the unflushed tail if it has been large for long enough to be flushed.
+    pub fn overdue_tail_bytes(&mut self, now: Now) -> Option<u64> {
+        let bytes = self.partition.log().unflushed_bytes();
+        let is_overdue = bytes >= UNFLUSHED_BYTES_MIN
+            && now.mono_ms - *self.unflushed_since_ms.get_or_insert(now.mono_ms) >= UNFLUSHED_MS_MIN;
+        is_overdue.then_some(bytes)
+    }
+
+    pub fn is_flushing(&self) -> bool {
+        self.is_flushing
+    }
+
+    pub fn begin_flush(&mut self) -> Option<FlushWork> {
+        self.flushed_segments = self.partition.log().segment_count();
+        let work = self.partition.log_mut().begin_flush()?;
+        (self.is_flushing, self.unflushed_since_ms) = (true, None);
+        Some(work)
+    }
+
+    /// Returns whether the replica can acknowledge more records now.
+    pub fn on_flushed(&mut self, upto: i64) -> bool {
+        self.is_flushing = false;
+        let before = self.partition.log().ackable_end();
+        self.partition.on_flushed(upto);
+        self.partition.log().ackable_end() != before
+    }
+
+    pub fn is_quarantining(&self) -> bool {
+        self.is_quarantining
+    }
+
+    pub fn set_quarantining(&mut self, is_quarantining: bool) {
+        self.is_quarantining = is_quarantining;
+    }
+
+    /// Returns whether the last truncation removed the same offsets.
+    pub fn note_truncation(&mut self, from: i64, to: i64) -> bool {
+        to != from && std::mem::replace(&mut self.last_truncation, (from, to)) == (from, to)
+    }
+
+    pub fn rebuilds(&self) -> u32 {
+        self.rebuilds
+    }
+
+    pub fn on_rebuilt(&mut self, is_changed: bool) {
+        self.rebuilds = self.rebuilds.wrapping_add(u32::from(is_changed));
+    }
+
+    pub fn sample_high_watermark(&mut self) {
+        let [_, older, newer] = self.watermarks;
+        self.watermarks = [older, newer, self.partition.high_watermark()];
+    }
+
+    /// The oldest sample comes first. Records below it have been readable for a while.
+    pub fn watermark_samples(&self) -> [i64; 3] {
+        self.watermarks
+    }
+
+    pub fn status(&self) -> PartitionStatus {
+        let p = &self.partition;
+        PartitionStatus {
+            topic: p.topic.clone(),
+            topic_id: p.key.0,
+            partition: p.key.1,
+            leader: p.leader(),
+            leader_epoch: p.leader_epoch(),
+            is_leader: p.is_leader(),
+            isr: p.state().isr.clone(),
+            replicas: p.state().replicas.len(),
+            is_preferred: p.leader().is_some() && p.state().replicas.first().copied() == p.leader(),
+            under_min_isr: p.is_under_min_isr(),
+            at_min_isr: p.state().isr.len() == p.effective_min_isr(),
+            high_watermark: p.high_watermark(),
+            log_end: p.log().written_end(),
+            log_start: p.log().log_start_offset(),
+            size_bytes: p.log().size_bytes(),
+            segments: p.log().segment_count(),
+            last_stable_offset: p.last_stable_offset(),
+            behind: p.followed_leader().map(|_| self.behind),
+        }
+    }
+
+    pub fn check(&self) {
+        self.partition.check();
+        self.partition.log().check();
+        let marker = self.partition.log().producers().first_unreplicated_marker();
+        assert!(
+            marker.is_none_or(|marker| marker >= self.partition.high_watermark()),
+            "a replicated marker ends its transaction"
+        );
+    }
+}

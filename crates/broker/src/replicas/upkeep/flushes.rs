@@ -1,0 +1,99 @@
+//! Decides when each log is flushed.
+
+use std::collections::BTreeSet;
+
+use protocol::time::Now;
+use replication::PartitionKey;
+
+use crate::effect::Job;
+use crate::replicas::{FlushOf, Outcome, Replica, ReplicaTable, Task};
+
+/// Invariant: a log has at most one flush in progress.
+#[derive(Default)]
+pub(in crate::replicas) struct FlushSchedule {
+    /// Partitions to flush, for example because they have rolled a segment.
+    due: BTreeSet<PartitionKey>,
+    /// The flushes that `flush.ms` has scheduled, by due time.
+    timers: BTreeSet<(i64, PartitionKey)>,
+}
+
+impl FlushSchedule {
+    pub fn request(&mut self, key: PartitionKey) {
+        self.due.insert(key);
+    }
+
+    /// Schedules a flush if the log has rolled a segment or the flush settings require one.
+    #[inline]
+    pub fn note_growth(&mut self, replica: &mut Replica, now: Now) {
+        if replica.wants_flush() {
+            self.due.insert(replica.partition.key);
+        }
+        if let Some(due_ms) = replica.start_flush_timer(now) {
+            self.timers.insert((due_ms, replica.partition.key));
+        }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
+    }
+
+    /// Flushes each sealed segment once in the background, so that a crash leaves little to recover. Active segments
+    /// are flushed according to `flush.ms`.
+    pub fn poll(&mut self, table: &mut ReplicaTable, now: Now, outcomes: &mut Vec<Outcome>) {
+        while let Some((_, key)) = self.timers.first().copied().filter(|(at_ms, _)| *at_ms <= now.mono_ms) {
+            self.timers.pop_first();
+            if let Some(replica) = table.get_mut(key) {
+                replica.on_flush_timer();
+                self.due.insert(key);
+            }
+        }
+        if self.due.is_empty() {
+            return;
+        }
+        for key in std::mem::take(&mut self.due) {
+            let Some(replica) = table.get_mut(key) else { continue };
+            if replica.is_flushing() || replica.partition.log().is_rolling() {
+                self.due.insert(key);
+                continue;
+            }
+            if let Some(work) = replica.begin_flush() {
+                let of = FlushOf::Partition { key, upto: work.upto };
+                outcomes.push(Outcome::Run(Task::Flush(of), Job::Flush(work)));
+            }
+        }
+    }
+
+    // DIFFERS: Kafka flushes a log only when it rolls, so a crash leaves up to a segment of each partition to verify.
+    // At each checkpoint, Zwirn also flushes one large log tail per log directory that has been unflushed for a minute.
+    pub fn flush_largest_tails(&mut self, table: &mut ReplicaTable, dirs: usize, now: Now) {
+        let mut largest = vec![None; dirs];
+        for (key, replica) in table.iter_mut() {
+            if let Some(bytes) = replica.overdue_tail_bytes(now) {
+                largest[replica.dir()] = largest[replica.dir()].max(Some((bytes, *key)));
+            }
+        }
+        self.due.extend(largest.into_iter().flatten().map(|(_, key)| key));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::replicas::tests::{append, at, config, key, table};
+
+    #[test]
+    fn flush_ms_counts_from_the_first_record_and_a_second_flush_waits_for_the_first() {
+        let (mut table, mut flushes) = (table(&config("log.flush.interval.ms=100"), &[&[1]]), FlushSchedule::default());
+        let mut outcomes = Vec::new();
+        for (ms, begun, deadline_ms) in
+            [(0, 0, 100), (99, 0, 100), (100, 1, i64::MAX), (150, 1, 250), (250, 1, i64::MAX)]
+        {
+            flushes.note_growth(append(&mut table, 0), at(ms));
+            flushes.poll(&mut table, at(ms), &mut outcomes);
+            assert_eq!((outcomes.len(), flushes.next_deadline()), (begun, deadline_ms), "at {ms}");
+        }
+        table.get_mut(key(0)).expect("it is open").on_flushed(3);
+        flushes.poll(&mut table, at(251), &mut outcomes);
+        assert!(matches!(outcomes[1..], [Outcome::Run(Task::Flush(FlushOf::Partition { upto: 5, .. }), _)]));
+    }
+}
