@@ -138,6 +138,15 @@ impl Plan {
         (self.seed / 4 % 5 == 2).then_some((20, 60))
     }
 
+    /// The value of `num.replica.fetchers`.
+    pub fn replica_fetchers(&self) -> u32 {
+        match self.seed % 11 {
+            3 => 2,
+            6 => 4,
+            _ => 1,
+        }
+    }
+
     /// A number below `n` that depends only on the seed and `salt`.
     fn choice(&self, salt: u64, n: u64) -> u64 {
         fastrand::Rng::with_seed(self.seed.wrapping_mul(64).wrapping_add(salt)).u64(0..n)

@@ -143,12 +143,13 @@ const SHORT_TIMEOUTS: &str =
 fn properties(id: i32, nodes: i32, plan: &Plan) -> String {
     let timeout_ms = if plan.has_short_timeouts() { 1_500 } else { 30_000 };
     let flush_messages = if plan.is_flushed { 1 } else { i64::MAX };
+    let fetchers = plan.replica_fetchers();
     let voters: Vec<String> = (1..=nodes).map(|n| format!("{n}@host{n}:{CONTROLLER_PORT}")).collect();
     format!(
         "process.roles=broker,controller\nnode.id={id}\n\
          listeners=PLAINTEXT://host{id}:{CLIENT_PORT},CONTROLLER://host{id}:{CONTROLLER_PORT}\n\
          controller.listener.names=CONTROLLER\ncontroller.quorum.voters={}\nlog.dirs={DATA_DIR}\n\
-         min.insync.replicas=2\ndefault.replication.factor={nodes}\n\
+         min.insync.replicas=2\ndefault.replication.factor={nodes}\nnum.replica.fetchers={fetchers}\n\
          log.index.size.max.bytes=400\nlog.index.interval.bytes=100\n\
          metadata.log.max.record.bytes.between.snapshots=4000\nlog.cleaner.backoff.ms=300\nrequest.timeout.ms={timeout_ms}\n\
          zwirn.scrub.interval.ms=1000\nzwirn.scrub.bytes.per.second=100000000\n\
