@@ -17,8 +17,8 @@ use rustc_hash::{FxHashMap, FxHashSet};
 use crate::channel::{Channel, Encryption, HandOn, Intake, Purpose, ReadEnd, Received, Reservation};
 use crate::clock;
 use crate::frame::Budget;
+use crate::load_meter::LoadMeter;
 use crate::metrics::Metrics;
-use crate::network_thread::LoadMeter;
 use crate::output::{Progress, Staging};
 use crate::shared::{NodeLock, Shared, ThreadMessage};
 

@@ -26,12 +26,12 @@ mod http;
 mod http_head;
 mod ip_family;
 mod listening;
+mod load_meter;
 mod log4j;
 mod log_output;
 mod logging;
 mod metrics;
 mod name_cache;
-mod network_thread;
 mod output;
 mod platform;
 mod reactor;
@@ -62,8 +62,9 @@ use crate::endpoints::Endpoints;
 use crate::http::Http;
 pub use crate::http::{Handoff, HandoffSink};
 pub use crate::http_head::RequestHead;
-use crate::reactor::Reactor;
+use crate::reactor::{Placement, Resources, Server};
 use crate::secured::TlsContexts;
+use crate::signals::Signals;
 use crate::supervisor::Supervisor;
 
 pub use metrics::reference as metrics_reference;
@@ -83,8 +84,8 @@ pub fn run(args: &[String], before_start: BeforeStart, handoffs: HandoffSink) ->
         Err(message) => return fail(&message),
     };
     match start(&args, before_start, handoffs) {
-        Ok(Some(reactor)) => {
-            let code = reactor.run();
+        Ok(Some(server)) => {
+            let code = server.run();
             log_output::finish();
             code
         }
@@ -105,7 +106,7 @@ fn say(line: &str) {
 }
 
 /// Returns `None` for `--check`.
-fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Result<Option<Reactor>, String> {
+fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Result<Option<Server>, String> {
     let bytes = std::fs::read(&args.file).map_err(|error| format!("{}: {error}", args.file))?;
     let text = decode_node_properties(&bytes, &|dir| Path::new(dir).exists());
     let outside =
@@ -118,12 +119,13 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     if args.check {
         return check(args, &config, &warnings).map(|()| None);
     }
+    let placement = Placement::from_env()?;
     let log_levels = logging::init(args.log_format, args.log_level.as_deref(), args.audit_log.as_deref())?;
     for warning in &warnings {
         tracing::warn!("{warning}");
     }
     // These log warnings, so logging has to start first.
-    let secured = (TlsContexts::open(&config)?, CredentialProviders::open(&config)?);
+    let (keys, providers) = (TlsContexts::open(&config)?, CredentialProviders::open(&config)?);
     TlsContexts::log_findings(&config);
     for line in before_start(&config)? {
         tracing::info!("{line}");
@@ -161,11 +163,11 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     node.set_secret(random().map_err(|error| format!("/dev/urandom: {error}"))?);
     node.set_log_levels(log_levels);
     node.set_http_addresses(http.local_addresses());
-    reload::listen(&args.file, &text, &args.overrides).map_err(|error| format!("cannot start: {error}"))?;
-    let mut reactor = Reactor::new(node, config, listeners, (http, names), secured, now)
-        .map_err(|error| format!("cannot start: {error}"))?;
-    reactor.supervisor = supervisor;
-    Ok(Some(reactor))
+    let cannot_start = |error| format!("cannot start: {error}");
+    reload::listen(&args.file, &text, &args.overrides).map_err(cannot_start)?;
+    let (signals, started_ms) = (Signals::open().map_err(cannot_start)?, now.mono_ms);
+    let resources = Resources { config, listeners, http, names, keys, providers, signals, supervisor, started_ms };
+    Server::new(node, resources, placement).map(Some).map_err(cannot_start)
 }
 
 fn check(args: &Args, config: &NodeConfig, warnings: &[impl std::fmt::Display]) -> Result<(), String> {

@@ -5,6 +5,7 @@
 //! the sum of `num.network.threads` and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes
 //! no second thread for a response, and a busy node uses the spare processors.
 
+use std::collections::VecDeque;
 use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
@@ -18,13 +19,16 @@ use storage::WriteWork;
 
 use crate::channel::{Channel, Purpose};
 use crate::clock;
+use crate::load_meter::LoadSample;
 use crate::metrics::Metrics;
-use crate::network_thread::LoadSample;
 use crate::reservations::{Reservations, Sender};
 use crate::watchdog::Watchdog;
 
 /// The first thread also accepts and opens connections, and handles signals, workers and timers.
 pub const FIRST: usize = 0;
+pub const WAKER: Token = Token(0);
+/// Listeners and connections get the tokens after this one.
+pub const SIGNALS: Token = Token(1);
 /// A thread that is busy for this fraction of the time hands connections to another.
 const BUSY: f64 = 0.6;
 /// A thread returns its connections if it and the first thread together are less busy than this.
@@ -47,17 +51,22 @@ pub enum ThreadMessage {
     Resume(Token),
     /// Only the first thread can carry out this effect.
     Effect(Effect),
-    /// Tells the first thread that a connection has closed, with the reason if it should be logged.
-    Closed(Purpose, Option<String>),
     /// The receiver closes the connections of this removed listener.
     CloseListener(Token),
     /// The node has stopped. The receiver writes its pending output and decrements [`Shared::unfinished`].
     Finish,
 }
 
+/// A closed connection or link, for which the first thread's services may still have state.
+pub struct ClosedChannel {
+    pub purpose: Purpose,
+    /// The reason, if it should be logged.
+    pub complaint: Option<String>,
+}
+
 /// The state of one thread that the other threads see.
 struct ThreadState {
-    mailbox: Vec<ThreadMessage>,
+    mailbox: VecDeque<ThreadMessage>,
     waker: Arc<Waker>,
     is_asleep: bool,
     /// The thread wakes up by this time.
@@ -77,6 +86,8 @@ pub struct Shared {
     pub links: FxHashMap<LinkId, Token>,
     /// The owners of the connections that the first thread has handed over.
     owners: FxHashMap<Token, usize>,
+    token_last: Token,
+    closed: VecDeque<ClosedChannel>,
     states: Vec<ThreadState>,
     /// These threads are woken after the node is unlocked. Before that they would only wait for the lock.
     wakeups: Vec<Arc<Waker>>,
@@ -106,6 +117,8 @@ impl Shared {
             watchdog,
             links: FxHashMap::default(),
             owners: FxHashMap::default(),
+            token_last: SIGNALS,
+            closed: VecDeque::new(),
             states: Vec::new(),
             wakeups: Vec::new(),
             processors: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
@@ -122,7 +135,7 @@ impl Shared {
     /// Returns the new thread's number.
     pub fn add_thread(&mut self, waker: Arc<Waker>) -> usize {
         let state = ThreadState {
-            mailbox: Vec::new(),
+            mailbox: VecDeque::new(),
             waker,
             is_asleep: false,
             until_ms: 0,
@@ -171,6 +184,12 @@ impl Shared {
         self.states.iter().map(|state| state.idle).sum::<f64>() / self.states.len() as f64
     }
 
+    /// Tokens are never reused.
+    pub fn new_token(&mut self) -> Token {
+        self.token_last.0 += 1;
+        self.token_last
+    }
+
     pub fn owner(&self, token: Token) -> usize {
         self.owners.get(&token).copied().unwrap_or(FIRST)
     }
@@ -181,17 +200,16 @@ impl Shared {
     }
 
     pub fn post_to(&mut self, thread: usize, message: ThreadMessage) {
-        self.states[thread].mailbox.push(message);
+        self.states[thread].mailbox.push_back(message);
         self.wake(thread);
     }
 
-    /// Sends a message to every thread but the first.
-    pub fn post_to_others(&mut self, message: impl Fn() -> ThreadMessage) {
-        (1..self.states.len()).for_each(|thread| self.post_to(thread, message()));
+    pub fn post_to_all(&mut self, message: impl Fn() -> ThreadMessage) {
+        (0..self.states.len()).for_each(|thread| self.post_to(thread, message()));
     }
 
-    pub fn take_messages(&mut self, thread: usize) -> Vec<ThreadMessage> {
-        std::mem::take(&mut self.states[thread].mailbox)
+    pub fn next_message(&mut self, thread: usize) -> Option<ThreadMessage> {
+        self.states[thread].mailbox.pop_front()
     }
 
     pub fn wake(&mut self, thread: usize) {
@@ -203,6 +221,7 @@ impl Shared {
 
     /// Moves a connection to another thread, which also gets all later messages for it.
     pub fn hand_over(&mut self, token: Token, channel: Channel, to: usize) {
+        assert!(self.states[self.owner(token)].mailbox.is_empty(), "a message for a moved connection would be lost");
         match to {
             FIRST => drop(self.owners.remove(&token)),
             _ => drop(self.owners.insert(token, to)),
@@ -210,9 +229,15 @@ impl Shared {
         self.post_to(to, ThreadMessage::Adopt(token, Box::new(channel)));
     }
 
-    pub fn closed(&mut self, token: Token) {
+    pub fn on_closed(&mut self, token: Token, closed: ClosedChannel) {
         self.owners.remove(&token);
         self.release_frame(token);
+        self.closed.push_back(closed);
+        self.wake(FIRST);
+    }
+
+    pub fn next_closed(&mut self) -> Option<ClosedChannel> {
+        self.closed.pop_front()
     }
 
     /// Marks the thread as asleep, unless its mailbox has messages.
@@ -256,7 +281,7 @@ impl Shared {
         let works = (0..threads_max).map(|other| (self.states.get(other).map_or(0, |state| state.work), other));
         let (least, to) = works.min()?;
         // A small difference is not worth the move.
-        (work > least + least / 4).then_some(Transfer { to, work: (work - least) / 2 })
+        (work > least + least / 4).then(|| Transfer { to, work: (work - least) / 2 })
     }
 
     /// Records moved work at once, so that no third thread acts on the old figures.

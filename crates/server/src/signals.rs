@@ -21,12 +21,13 @@ pub enum SignalAction {
 }
 
 /// Each signal has a pipe that gets one byte for each delivery.
+#[derive(Default)]
 pub struct Signals {
     pipes: Vec<(SignalAction, mio::net::UnixStream)>,
 }
 
 impl Signals {
-    pub fn open(registry: &Registry, token: Token) -> io::Result<Signals> {
+    pub fn open() -> io::Result<Signals> {
         // Reaching the limit of `ulimit -f` fails the write instead of killing the node.
         flag::register(SIGXFSZ, Arc::new(AtomicBool::new(false)))?;
         // A node started with `nohup` or in a script's background is meant to outlive its parent.
@@ -37,11 +38,13 @@ impl Signals {
             let (ours, theirs) = UnixStream::pair()?;
             low_level::pipe::register(signal, theirs)?;
             ours.set_nonblocking(true)?;
-            let mut ours = mio::net::UnixStream::from_std(ours);
-            registry.register(&mut ours, token, Interest::READABLE)?;
-            Ok((asked, ours))
+            Ok((asked, mio::net::UnixStream::from_std(ours)))
         };
         Ok(Signals { pipes: all.map(open).collect::<io::Result<_>>()? })
+    }
+
+    pub fn register(&mut self, registry: &Registry, token: Token) -> io::Result<()> {
+        self.pipes.iter_mut().try_for_each(|(_, pipe)| registry.register(pipe, token, Interest::READABLE))
     }
 
     /// Returns the signals received since the last call, each once.

@@ -36,7 +36,7 @@ const STALLED_SAMPLE_MS: i64 = 10;
 /// A loop that has not gone round for this long has stalled. By then the cluster has moved the node's leaderships.
 const STALL: Duration = Duration::from_secs(3);
 /// A new thread gets the stack size of the main thread.
-const STACK_BYTES: usize = 8 << 20;
+pub const STACK_BYTES: usize = 8 << 20;
 
 pub trait EventLoop: Send {
     /// Handles one batch of events with the node locked. Returns the exit code once the node has stopped.

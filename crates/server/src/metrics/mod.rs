@@ -80,7 +80,7 @@ impl Metrics {
         self.flushes_us.add(took.as_micros() as u64, now_ms);
     }
 
-    /// Adds what another thread has counted since its last report. Other threads count only requests and bytes.
+    /// Adds what another thread has counted since its last report. Other threads count only requests, bytes and refusals.
     pub fn add(&mut self, other: &Metrics, now_ms: i64) {
         other.requests.iter().for_each(|(of, count)| *self.requests.entry(*of).or_default() += count);
         for (key, times) in (0..).zip(&other.times) {
@@ -95,6 +95,7 @@ impl Metrics {
         }
         self.bytes_in += other.bytes_in;
         self.bytes_out += other.bytes_out;
+        self.refused += other.refused;
     }
 
     fn times_of(&mut self, key: ApiKey) -> &mut Times {

@@ -2,12 +2,14 @@
 
 use broker::NodeStatus;
 
+use super::context::Context;
+use super::lifecycle::Lifecycle;
 use crate::clock;
 use crate::http::{HttpHandle, HttpSettings, Reply, Route};
+use crate::listening::ListenerSet;
 use crate::metrics::{self, Facts, Growth, IdleTime, ListenerFacts, Names, Process};
-use crate::workers::Job;
-
-use super::Reactor;
+use crate::secured::TlsContexts;
+use crate::workers::{Job, Workers};
 
 /// Reports whether the node serves clients.
 fn readiness(status: &NodeStatus, is_stopping: bool, route: Route) -> Reply {
@@ -40,7 +42,7 @@ fn readiness(status: &NodeStatus, is_stopping: bool, route: Route) -> Reply {
 }
 
 /// The state of the routes.
-pub(super) struct Pages {
+pub struct Pages {
     /// This is `None` if the node has no HTTP address.
     http: Option<HttpHandle>,
     /// The endpoint's questions that wait for the end of a turn or for another node.
@@ -49,6 +51,13 @@ pub(super) struct Pages {
     /// The growth of the metadata log.
     growth: Growth,
     idle_time: IdleTime,
+}
+
+/// The other services that the routes report on.
+pub struct Sources<'a> {
+    pub lifecycle: &'a Lifecycle,
+    pub listeners: &'a ListenerSet,
+    pub keys: &'a TlsContexts,
 }
 
 impl Pages {
@@ -70,55 +79,50 @@ impl Pages {
             http.reply(route, reply);
         }
     }
-}
 
-impl Reactor {
-    pub(super) fn answer_http(&mut self) {
-        if self.pages.open.is_empty() {
+    pub fn answer(&mut self, cx: &mut Context, workers: &Workers, sources: &Sources<'_>) {
+        if self.open.is_empty() {
             return;
         }
-        for route in std::mem::take(&mut self.pages.open) {
+        for route in std::mem::take(&mut self.open) {
             match route {
-                Route::Health => self.pages.reply(route, Reply::text(200, "ok\n")),
+                Route::Health => self.reply(route, Reply::text(200, "ok\n")),
                 Route::Ready | Route::InSync | Route::StrimziReady => {
-                    self.pages.reply(route, readiness(&self.node.status(), self.shutting_down, route));
+                    self.reply(route, readiness(&cx.node.status(), sources.lifecycle.is_shutting_down(), route));
                 }
                 // The status is 200 if an orchestrator may restart this node now.
-                Route::CanStop => match self.node.can_stop(clock::now()) {
+                Route::CanStop => match cx.node.can_stop(clock::now()) {
                     Some(verdict) => {
                         let status = if verdict.may_stop { 200 } else { 503 };
-                        self.pages.reply(route, Reply::text(status, verdict.lines.join("\n") + "\n"));
+                        self.reply(route, Reply::text(status, verdict.lines.join("\n") + "\n"));
                     }
-                    None => self.pages.open.push(route),
+                    None => self.open.push(route),
                 },
                 Route::Metrics => {
-                    self.node.watch_lag(clock::now());
-                    let facts = Box::new(self.facts());
-                    self.workers.submit(Job::MakePage { facts, names: self.pages.names.clone() });
+                    cx.node.watch_lag(clock::now());
+                    let facts = Box::new(self.facts(cx, sources));
+                    workers.submit(Job::MakePage { facts, names: self.names.clone() });
                 }
             }
         }
     }
 
     /// Passes the current configuration and keys to the endpoint.
-    pub(super) fn update_http(&self) {
-        if let Some(http) = &self.pages.http {
-            http.follow(HttpSettings { config: self.config.clone(), tls: self.secured.of_pages().cloned() });
+    pub fn follow(&self, settings: HttpSettings) {
+        if let Some(http) = &self.http {
+            http.follow(settings);
         }
     }
 
     /// Samples counters at regular intervals, so that rates do not depend on scrapes.
-    pub(super) fn note_growth(&mut self, now_ms: i64) {
-        self.pages.growth.note(self.node.quorum_status().log_end as f64, now_ms);
-        self.pages.idle_time.add(self.node.shared_ref().idle(), now_ms);
-        for open in &mut self.listening.open {
-            open.taken_growth.note(open.taken as f64, now_ms);
-        }
+    pub fn note_growth(&mut self, cx: &Context, now_ms: i64) {
+        self.growth.note(cx.node.quorum_status().log_end as f64, now_ms);
+        self.idle_time.add(cx.node.shared_ref().idle(), now_ms);
     }
 
     /// Only copies values, because requests wait while this runs.
-    fn facts(&self) -> Facts {
-        let listeners = self.listening.open.iter().map(|open| ListenerFacts {
+    fn facts(&self, cx: &Context, sources: &Sources<'_>) -> Facts {
+        let listeners = sources.listeners.open.iter().map(|open| ListenerFacts {
             name: open.listener.name.clone(),
             open: open.connections,
             taken: open.taken,
@@ -126,25 +130,25 @@ impl Reactor {
         });
         let now = clock::now();
         Facts {
-            node: self.node.status(),
-            traffic: self.node.traffic().clone(),
-            log_ins: self.node.log_ins().clone(),
-            cluster: self.config.roles.controller.then(|| self.node.cluster_status()),
-            groups: self.node.group_status(),
-            share_coordinator: self.node.share_coordinator_status(),
-            metrics: self.metrics.clone(),
+            node: cx.node.status(),
+            traffic: cx.node.traffic().clone(),
+            log_ins: cx.node.log_ins().clone(),
+            cluster: cx.node.config().roles.controller.then(|| cx.node.cluster_status()),
+            groups: cx.node.group_status(),
+            share_coordinator: cx.node.share_coordinator_status(),
+            metrics: cx.metrics.clone(),
             listeners: listeners.collect(),
-            links: self.node.shared_ref().links.len(),
-            receive_bytes: self.channels.receive_bytes(),
-            idle: self.node.shared_ref().idle(),
-            lock_held: self.node.shared_ref().lock_held,
-            idle_nanos: self.pages.idle_time.nanos,
-            metadata_per_second: self.pages.growth.per_second(),
-            certificates: self.secured.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
-            uptime_ms: now.mono_ms - self.started_ms,
+            links: cx.node.shared_ref().links.len(),
+            receive_bytes: cx.channels.receive_bytes(),
+            idle: cx.node.shared_ref().idle(),
+            lock_held: cx.node.shared_ref().lock_held,
+            idle_nanos: self.idle_time.nanos,
+            metadata_per_second: self.growth.per_second(),
+            certificates: sources.keys.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),
+            uptime_ms: sources.lifecycle.uptime_ms(now.mono_ms),
             now_ms: now.wall_ms,
             process: Process::default(),
-            clients: metrics::clients(self.node.client_series()),
+            clients: metrics::clients(cx.node.client_series()),
         }
     }
 }

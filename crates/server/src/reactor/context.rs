@@ -1,0 +1,135 @@
+//! What an event loop lends to its parts: its sockets and its lock on the node. The methods here send on a connection, close it
+//! or move it, and keep the node and the other threads informed.
+
+use std::io;
+use std::net::Shutdown;
+
+use broker::{Frame, HostFault, LinkId};
+use mio::net::TcpStream;
+use mio::{Interest, Poll, Token};
+use storage::checkpoint::has_too_many_files;
+
+use crate::channel::{Channel, Purpose, ReadEnd};
+use crate::channels::{Channels, Pass};
+use crate::metrics::Metrics;
+use crate::shared::{ClosedChannel, NodeLock, ThreadMessage};
+use crate::{clock, platform};
+
+pub struct Context {
+    /// The number of this loop's thread.
+    pub thread: usize,
+    pub poll: Poll,
+    pub node: NodeLock,
+    pub channels: Channels,
+    pub metrics: Metrics,
+    /// The node got an event after its turn, so the loop must not sleep.
+    pub needs_turn: bool,
+}
+
+impl Context {
+    pub fn new(thread: usize, poll: Poll, node: NodeLock) -> Context {
+        let channels = Channels::new(node.shared_ref());
+        Context { thread, poll, node, channels, metrics: Metrics::default(), needs_turn: false }
+    }
+
+    pub fn register(&self, stream: &mut TcpStream, token: Token) -> io::Result<()> {
+        self.poll.registry().register(stream, token, Interest::READABLE | Interest::WRITABLE)
+    }
+
+    /// Passes received frames to the node, and closes the connections that have ended.
+    pub fn deliver(&mut self, pass: Pass) {
+        for (token, end) in self.channels.hand_on(&mut self.node, pass, &mut self.metrics) {
+            let complaint = match end {
+                ReadEnd::Refused(error) => Some(error.to_string()),
+                ReadEnd::Broken(error) => {
+                    tracing::debug!(%error, "a connection broke while reading");
+                    None
+                }
+                _ => None,
+            };
+            self.on_closed(token, complaint);
+        }
+    }
+
+    /// Queues a frame on whichever thread has the connection.
+    pub fn send(&mut self, token: Token, frame: Frame) {
+        match self.node.shared_ref().owner(token) == self.thread {
+            true => self.channels.send(token, frame),
+            false => self.node.shared().post(token, ThreadMessage::Send(token, frame)),
+        }
+    }
+
+    /// Closes a connection at the node's request, on whichever thread has it.
+    pub fn close(&mut self, token: Token, reason: String) {
+        if self.node.shared_ref().owner(token) != self.thread {
+            return self.node.shared().post(token, ThreadMessage::Close(token, reason));
+        }
+        // Responses to earlier requests still go out if the socket takes them.
+        self.channels.write_one(token, &mut self.metrics);
+        self.on_closed(token, Some(reason));
+    }
+
+    /// Closes a link on whichever thread has it, without telling the node.
+    pub fn drop_link(&mut self, link: LinkId) {
+        let Some(token) = self.node.shared().links.remove(&link) else { return };
+        match self.channels.get(token) {
+            Some(_) => self.on_closed(token, None),
+            // The link may also be in this thread's own mailbox.
+            None => self.node.shared().post(token, ThreadMessage::Drop(token)),
+        }
+    }
+
+    /// Closes connections of this thread without a log line.
+    pub fn close_all(&mut self, tokens: impl IntoIterator<Item = Token>) {
+        tokens.into_iter().for_each(|token| self.on_closed(token, None));
+    }
+
+    /// Cleans up a connection of this thread that either side has closed. The first thread logs the complaint.
+    pub fn on_closed(&mut self, token: Token, complaint: Option<String>) {
+        let Some(purpose) = self.channels.remove(token).map(|channel| channel.purpose) else { return };
+        self.node.shared().on_closed(token, ClosedChannel { purpose, complaint });
+        match purpose {
+            Purpose::Conn { id, .. } => self.node.closed(id, clock::now()),
+            Purpose::Link { id, .. } => match self.node.shared().links.remove(&id) {
+                Some(_) => self.node.link_down(id, false, clock::now()),
+                // The node has already given the link up.
+                None => return,
+            },
+        }
+        self.needs_turn = true;
+    }
+
+    /// Moves a connection to another thread, and returns false if it cannot move now.
+    pub fn hand_over(&mut self, token: Token, to: usize) -> bool {
+        let Some(mut channel) = self.channels.give(token) else { return false };
+        // The new thread gets no events unless the socket leaves this poll first.
+        if let Err(error) = self.poll.registry().deregister(&mut channel.stream) {
+            tracing::warn!(%error, "the node cannot move a connection to another thread");
+            self.channels.adopt(token, channel);
+            return false;
+        }
+        self.node.shared().hand_over(token, channel, to);
+        true
+    }
+
+    /// Registers a connection from another thread. If that fails, the connection closes like any broken one.
+    pub fn adopt(&mut self, token: Token, mut channel: Channel) {
+        if let Err(error) = self.register(&mut channel.stream, token) {
+            tracing::warn!(%error, "the node cannot move a connection to another thread");
+            let _ = channel.stream.shutdown(Shutdown::Both);
+        }
+        self.channels.adopt(token, channel);
+    }
+
+    /// Records a fault that only the server sees, for `zwirn why`.
+    pub fn report(&mut self, fault: HostFault<'_>) {
+        self.node.report(fault, clock::now());
+        self.needs_turn = true;
+    }
+
+    pub fn report_if_out_of_descriptors(&mut self, error: &io::Error, action: &str) {
+        if has_too_many_files(error) {
+            self.report(HostFault::OutOfDescriptors { action, limit: platform::file_limit() });
+        }
+    }
+}

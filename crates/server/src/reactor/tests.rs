@@ -1,0 +1,275 @@
+//! Two event loops serve a real node over loopback sockets. The test's thread steps both, so it decides their interleaving.
+
+use std::io::{Read, Write};
+use std::net::{SocketAddr, TcpListener, TcpStream};
+use std::path::Path;
+use std::time::Instant;
+
+use broker::{ConnId, Frame, LinkId, Output};
+use protocol::api::ApiKey;
+use protocol::wire::Uuid;
+use storage::mem::MemDisk;
+use storage::{Disk, MetaProperties};
+
+use super::*;
+use crate::channel::Purpose;
+use crate::credential_providers::CredentialProviders;
+use crate::http::Http;
+use crate::metrics::Names;
+use crate::secured::TlsContexts;
+
+const SECOND: usize = 1;
+const BOTH: &[usize] = &[FIRST, SECOND];
+/// This limit ends only a test that has failed.
+const PATIENCE: Duration = Duration::from_secs(60);
+const POLL: Duration = Duration::from_millis(1);
+
+struct Fixture {
+    loops: [Reactor; 2],
+    address: SocketAddr,
+}
+
+impl Fixture {
+    fn start(settings: &str) -> Fixture {
+        let listeners = [(); 2].map(|()| mio::net::TcpListener::bind(([127, 0, 0, 1], 0).into()).unwrap());
+        let [address, controller] = listeners.each_ref().map(|listener| listener.local_addr().unwrap());
+        let text = format!(
+            "process.roles=broker,controller\nnode.id=1\nlisteners=PLAINTEXT://{address},CONTROLLER://{controller}\n\
+             controller.listener.names=CONTROLLER\ncontroller.quorum.voters=1@{controller}\nlog.dirs=/data\n{settings}"
+        );
+        let config = Arc::new(NodeConfig::from_text_and(&text, "test", &[], None).unwrap().0);
+        let node = Node::start(config.clone(), Arc::new(formatted_disk()), 1, clock::now()).unwrap();
+        let resources = Resources {
+            listeners: listeners.into(),
+            http: Http::open(&[], Box::new(drop)).unwrap(),
+            names: Names::new(&config.zwirn_metrics_names, None),
+            keys: TlsContexts::open(&config).unwrap(),
+            providers: CredentialProviders::open(&config).unwrap(),
+            signals: Default::default(),
+            supervisor: Default::default(),
+            started_ms: clock::mono_ms(),
+            config,
+        };
+        let mut first = Server::new(node, resources, Placement::ByLoad).unwrap().first;
+        let poll = Poll::new().unwrap();
+        first.cx.node.shared().add_thread(Arc::new(Waker::new(poll.registry(), WAKER).unwrap()));
+        first.cx.node.unlock();
+        let second = Reactor::new(Context::new(SECOND, poll, NodeLock::at(first.cx.node.mutex())), Placement::ByLoad);
+        let mut fixture = Fixture { loops: [first, second], address };
+        // Without housekeeping, only the test moves connections.
+        fixture.loops.iter_mut().for_each(|reactor| reactor.housekeeping_ms = i64::MAX);
+        fixture.run_until(BOTH, |fixture| fixture.on(FIRST).cx.node.status().is_ready());
+        fixture
+    }
+
+    /// Gives the node's lock to a loop.
+    fn on(&mut self, thread: usize) -> &mut Reactor {
+        self.loops[1 - thread].cx.node.unlock();
+        self.loops[thread].cx.node.lock();
+        &mut self.loops[thread]
+    }
+
+    fn run_until(&mut self, threads: &[usize], mut is_done: impl FnMut(&mut Fixture) -> bool) {
+        let started = Instant::now();
+        while !is_done(self) {
+            assert!(started.elapsed() < PATIENCE, "the loops make no progress");
+            for thread in threads {
+                let reactor = self.on(*thread);
+                for (id, work) in reactor.cx.node.take_writes().collect::<Vec<_>>() {
+                    reactor.cx.node.done(id, Output::Write(work.run()), clock::now());
+                }
+                reactor.finish_turn();
+                reactor.handle_events(POLL);
+            }
+        }
+    }
+
+    /// Returns a client whose connection is on `thread`.
+    fn connect(&mut self, thread: usize) -> (Peer, Token) {
+        let mut client = Peer::new(TcpStream::connect(self.address).unwrap());
+        let (address, mut token) = (client.stream.local_addr().ok(), None);
+        self.run_until(&[FIRST], |fixture| {
+            assert!(!client.is_closed(), "the node has refused the connection");
+            let mut channels = fixture.on(FIRST).cx.channels.iter();
+            token = channels.find(|(_, channel)| channel.stream.peer_addr().ok() == address).map(|(token, _)| token);
+            token.is_some()
+        });
+        if thread != FIRST {
+            self.hand_over(token.unwrap(), FIRST);
+            self.on(thread).finish_turn();
+        }
+        (client, token.unwrap())
+    }
+
+    /// Leaves the connection in the other loop's mailbox.
+    fn hand_over(&mut self, token: Token, from: usize) {
+        self.on(from).finish_turn();
+        assert!(self.on(from).cx.hand_over(token, 1 - from));
+    }
+
+    /// Lets a loop read a request without finishing its turn, so that the next loop to finish one gets the effects.
+    fn submit(&mut self, thread: usize, client: &mut Peer, request: &[u8]) {
+        client.stream.write_all(request).unwrap();
+        let expected = self.on(thread).cx.metrics.bytes_in + request.len() as u64;
+        self.run_until(&[], |fixture| {
+            fixture.on(thread).handle_events(POLL);
+            fixture.on(thread).cx.metrics.bytes_in >= expected
+        });
+    }
+
+    #[track_caller]
+    fn expect_responses(&mut self, client: &mut Peer, ids: &[i32]) {
+        self.run_until(BOTH, |_| client.is_closed() || client.correlation_ids().len() >= ids.len());
+        assert_eq!(client.correlation_ids(), ids);
+    }
+}
+
+fn formatted_disk() -> MemDisk {
+    let (disk, dir) = (MemDisk::new(), Path::new("/data"));
+    disk.create_dir_all(dir).unwrap();
+    let (cluster_id, directory_id) = (Some("bGltaXRlZC1ub2RlLWxpbQ".to_owned()), Some(Uuid::from_random([1; 16])));
+    MetaProperties { version: 1, cluster_id, node_id: Some(1), directory_id }.write(&disk, dir).unwrap();
+    disk
+}
+
+/// The test's end of a connection.
+struct Peer {
+    stream: TcpStream,
+    received: Vec<u8>,
+}
+
+impl Peer {
+    fn new(stream: TcpStream) -> Peer {
+        stream.set_nonblocking(true).and_then(|()| stream.set_nodelay(true)).unwrap();
+        Peer { stream, received: Vec::new() }
+    }
+
+    /// Also reads all bytes that have arrived.
+    fn is_closed(&mut self) -> bool {
+        !self.stream.read_to_end(&mut self.received).is_err_and(|error| error.kind() == ErrorKind::WouldBlock)
+    }
+
+    fn correlation_ids(&self) -> Vec<i32> {
+        crate::frame::frames(&self.received).map(|frame| i32::from_be_bytes(*frame.first_chunk().unwrap())).collect()
+    }
+}
+
+fn framed(payload: &[u8]) -> Vec<u8> {
+    [&(payload.len() as u32).to_be_bytes(), payload].concat()
+}
+
+/// Builds a request of version 2 with an empty client id.
+fn request(key: i16, id: i32, body: &[u8]) -> Vec<u8> {
+    framed(&[&key.to_be_bytes()[..], &[0, 2], &id.to_be_bytes(), &[0, 0], body].concat())
+}
+
+fn api_versions(id: i32) -> Vec<u8> {
+    request(ApiKey::ApiVersions as i16, id, &[])
+}
+
+/// Its response waits for a flush of the metadata log, whose result only the first loop receives.
+fn create_topic(id: i32) -> Vec<u8> {
+    let (one, empty, timeout_ms) = (1i32.to_be_bytes(), [0; 4], i32::MAX.to_be_bytes());
+    let body = [&one[..], b"\0\x01t", &one, &1i16.to_be_bytes(), &empty, &empty, &timeout_ms, &[0]];
+    request(ApiKey::CreateTopics as i16, id, &body.concat())
+}
+
+#[test]
+fn responses_keep_their_order_across_mailboxes_and_a_hand_over() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(SECOND);
+    // The first response waits in the mailbox while the node produces the second.
+    fixture.submit(SECOND, &mut client, &api_versions(1));
+    fixture.on(FIRST).finish_turn();
+    // The connection moves with two unsent responses and half a request.
+    let third = api_versions(3);
+    fixture.submit(SECOND, &mut client, &[&api_versions(2), &third[..7]].concat());
+    fixture.hand_over(token, SECOND);
+    fixture.expect_responses(&mut client, &[1, 2]);
+    client.stream.write_all(&third[7..]).unwrap();
+    fixture.expect_responses(&mut client, &[1, 2, 3]);
+}
+
+#[test]
+fn a_paused_connection_resumes_when_another_loop_completes_its_request() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(SECOND);
+    fixture.submit(SECOND, &mut client, &[create_topic(1), api_versions(2)].concat());
+    let may_read = |fixture: &mut Fixture| fixture.on(FIRST).cx.node.may_read(ConnId(token.0 as u64));
+    fixture.run_until(&[SECOND], |fixture| !may_read(fixture));
+    fixture.run_until(&[FIRST], may_read);
+    fixture.on(FIRST).finish_turn();
+    fixture.expect_responses(&mut client, &[1, 2]);
+}
+
+#[test]
+fn a_client_that_does_not_read_is_held_back_on_either_loop() {
+    let mut fixture = Fixture::start("socket.send.buffer.bytes=262144");
+    let (mut client, token) = fixture.connect(FIRST);
+    fixture.on(FIRST).cx.send(token, Frame { bytes: framed(&vec![0; 24 << 20]), ..Frame::default() });
+    fixture.submit(FIRST, &mut client, &api_versions(1));
+    fixture.hand_over(token, FIRST);
+    let second = fixture.on(SECOND);
+    second.finish_turn();
+    second.handle_events(POLL);
+    assert!(second.cx.channels.get(token).unwrap().reader.has_frame(), "the node has taken the request");
+    fixture.expect_responses(&mut client, &[0, 1]);
+}
+
+#[test]
+fn a_close_follows_earlier_responses_and_frees_the_limit_of_the_address() {
+    let mut fixture = Fixture::start("max.connections.per.ip=1");
+    for (owner, closer) in [(FIRST, FIRST), (FIRST, SECOND), (SECOND, FIRST), (SECOND, SECOND)] {
+        let (mut client, _) = fixture.connect(owner);
+        let mut excess = Peer::new(TcpStream::connect(fixture.address).unwrap());
+        fixture.run_until(BOTH, |_| excess.is_closed());
+        fixture.submit(owner, &mut client, &[api_versions(1), request(i16::MAX, 2, &[])].concat());
+        fixture.on(closer).finish_turn();
+        fixture.run_until(&[owner], |_| client.is_closed());
+        assert_eq!(client.correlation_ids(), [1]);
+    }
+    fixture.connect(FIRST);
+}
+
+#[test]
+fn a_refusal_on_the_second_loop_is_counted() {
+    let mut fixture = Fixture::start("");
+    let (_client, token) = fixture.connect(SECOND);
+    let close = Effect::Close { conn: ConnId(token.0 as u64), reason: broker::OVER_LIMIT.to_owned() };
+    fixture.on(SECOND).carry_out(close, clock::now());
+    fixture.on(SECOND).housekeeping(clock::now());
+    fixture.on(FIRST).housekeeping(clock::now());
+    let metrics = &fixture.on(FIRST).cx.metrics;
+    assert_eq!((metrics.refused, metrics.closed), (1, 1));
+}
+
+#[test]
+fn a_link_closes_if_it_is_disconnected_on_its_way_to_the_first_loop() {
+    let mut fixture = Fixture::start("");
+    let (socket, link) = (TcpListener::bind("127.0.0.1:0").unwrap(), LinkId(u64::MAX));
+    let port = socket.local_addr().unwrap().port();
+    let connect = Effect::Connect { link, listener: "PLAINTEXT".into(), host: "127.0.0.1".into(), port };
+    fixture.on(SECOND).carry_out(connect, clock::now());
+    fixture.run_until(BOTH, |fixture| {
+        let mut channels = fixture.on(FIRST).cx.channels.iter();
+        channels.any(|(_, channel)| matches!(channel.purpose, Purpose::Link { id, connected: true } if id == link))
+    });
+    let mut peer = Peer::new(socket.accept().unwrap().0);
+    let token = fixture.on(FIRST).cx.node.shared().links[&link];
+    fixture.hand_over(token, FIRST);
+    fixture.on(SECOND).carry_out(Effect::Disconnect { link }, clock::now());
+    fixture.hand_over(token, SECOND);
+    fixture.run_until(BOTH, |_| peer.is_closed());
+}
+
+#[test]
+fn rotation_takes_a_connection_to_every_loop() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(FIRST);
+    fixture.loops.iter_mut().for_each(|reactor| reactor.placement = Placement::Rotating { threads: 2 });
+    for (id, thread) in [(1, SECOND), (2, FIRST)] {
+        fixture.run_until(BOTH, |fixture| fixture.on(thread).cx.channels.get(token).is_some());
+        client.stream.write_all(&api_versions(id)).unwrap();
+    }
+    fixture.expect_responses(&mut client, &[1, 2]);
+}
