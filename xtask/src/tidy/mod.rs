@@ -1,9 +1,10 @@
 //! `cargo xtask tidy` checks what the compiler does not: the layers of crates and of the broker's components, forbidden
-//! calls, file and function lengths, generated pages, machine-specific paths, unread settings, and the replication rules
-//! that comments cite.
+//! calls, the sizes of files, functions and types, generated pages, machine-specific paths, unread settings, and the
+//! replication rules that comments cite.
 //!
 //! It reads sources as text, which is reliable because rustfmt formats them.
 
+mod ceilings;
 mod components;
 mod differences;
 mod forbidden;
@@ -12,6 +13,7 @@ mod lengths;
 mod rules;
 mod settings;
 mod traces;
+mod types;
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -68,7 +70,7 @@ pub fn run(root: &Path, write: bool) -> Result<(), String> {
     layers::check(root, &mut faults)?;
     components::check(&sources, &mut faults);
     forbidden::check(&sources, &mut faults);
-    lengths::check(root, &sources, write, &mut faults)?;
+    ceilings::check(root, &sources, write, &mut faults)?;
     differences::check(root, &sources, write, &mut faults)?;
     let conversations = conversations::document::document(root)?;
     differences::renew(root, conversations::document::PATH, &conversations, write, &mut faults)?;
