@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::{Duration, Instant};
 
-use crate::env::{Env, Side, expect, wait_until};
+use crate::env::{Env, Side, Variables, expect, wait_until};
 use crate::ports::free_ports;
 use crate::wire::{self, Metadata};
 
@@ -20,6 +20,7 @@ const READY_MAX: Duration = Duration::from_secs(90);
 pub struct Cluster {
     pub dir: PathBuf,
     binary: PathBuf,
+    variables: Variables,
     pub nodes: Vec<Node>,
     is_told: bool,
 }
@@ -135,7 +136,7 @@ impl Cluster {
                 starts: 0,
             });
         }
-        Ok(Cluster { dir, binary: env.binary.clone(), nodes, is_told: false })
+        Ok(Cluster { dir, binary: env.binary.clone(), variables: env.node_variables, nodes, is_told: false })
     }
 
     /// Starts three combined Zwirn nodes and waits until they serve.
@@ -223,7 +224,7 @@ impl Cluster {
         let log = self.dir.join(format!("node-{id}-{}.log", node.starts));
         let file = fs::File::create(&log).map_err(|e| format!("{}: {e}", log.display()))?;
         let errors = file.try_clone().map_err(|e| e.to_string())?;
-        command.arg(&node.properties).args(more).current_dir(&self.dir);
+        command.arg(&node.properties).args(more).envs(self.variables.iter().copied()).current_dir(&self.dir);
         let spawned = command.stdin(Stdio::null()).stdout(file).stderr(errors).spawn();
         node.child = Some(spawned.map_err(|e| format!("node {id}: {e}"))?);
         Ok(())

@@ -34,12 +34,20 @@ impl Side {
     }
 }
 
+/// The names and values of environment variables.
+pub type Variables = &'static [(&'static str, &'static str)];
+
+/// With these, Zwirn keeps moving its connections among three threads, whatever the load.
+pub const FORCED_THREADS: Variables = &[("ZWIRN_FORCE_THREADS", "3")];
+
 pub struct Env {
     /// The release binary under test.
     pub binary: PathBuf,
     pub kafka: Result<Kafka, Missing>,
     /// Clusters have their directories here.
     pub stories: PathBuf,
+    /// The nodes of a [`crate::cluster::Cluster`] get these environment variables.
+    pub node_variables: Variables,
     /// The JVM that runs Kafka's tools. It starts when the first tool is needed.
     jvm: Mutex<Option<Jvm>>,
     skips: Mutex<Vec<Skip>>,
@@ -57,7 +65,14 @@ impl Env {
     pub fn of_profile(root: &Path, profile: &str) -> Result<Env, String> {
         let binary = binary_of(root, profile)?;
         let stories = target_dir(root).join("stories");
-        Ok(Env { binary, kafka: Kafka::get(root), stories, jvm: Mutex::new(None), skips: Mutex::default() })
+        Ok(Env {
+            binary,
+            kafka: Kafka::get(root),
+            stories,
+            node_variables: &[],
+            jvm: Mutex::new(None),
+            skips: Mutex::default(),
+        })
     }
 
     /// Records that a part of the story did not run. The story's notes must not mention that part.

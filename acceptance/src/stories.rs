@@ -53,7 +53,7 @@ pub use disks::http_get;
 pub use releases::record_release;
 
 use crate::cluster;
-use crate::env::{Env, Side, expect, wait_until};
+use crate::env::{Env, FORCED_THREADS, Side, Variables, expect, wait_until};
 use crate::jars::Kafka;
 use crate::process;
 use crate::stages::{Outcome, Stage};
@@ -144,17 +144,42 @@ const LONG: [&str; 15] = [
     "story swap-mixed",
 ];
 
+/// With `--long`, each of these stages repeats the story of the same name with [`FORCED_THREADS`].
+const THREADED: &[&str] = &[
+    "threaded story tls",
+    "threaded story secured",
+    "threaded story oauth",
+    "threaded story leader-killed",
+    "threaded story all-killed",
+    "threaded story drain",
+    "threaded story slow-disk",
+    "threaded story watchdog",
+    "threaded story listeners",
+    "threaded story bad-input",
+    "threaded story bad-batches",
+    "threaded story consumer-groups",
+    "threaded story transactions",
+    "threaded story verify",
+    "threaded story why",
+];
+
 /// Each story is a stage.
 pub fn stages() -> impl Iterator<Item = Stage> {
-    STORIES.iter().map(|(name, needs_kafka, story)| {
-        let mut stage = Stage::new(name, |root| tell(root, *needs_kafka, *story));
+    let plain = STORIES.iter().map(|(name, needs_kafka, story)| {
+        let mut stage = Stage::new(name, |root| tell(root, *needs_kafka, *story, &[]));
         stage.is_long = LONG.contains(name);
         stage
-    })
+    });
+    plain.chain(THREADED.iter().map(|stage| {
+        let found = STORIES.iter().find(|(name, ..)| stage.strip_prefix("threaded ") == Some(name));
+        let (_, needs_kafka, story) = found.expect("the stage names a story");
+        Stage::new(stage, |root| tell(root, *needs_kafka, *story, FORCED_THREADS)).long()
+    }))
 }
 
-fn tell(root: &Path, needs_kafka: bool, story: Story) -> Result<Outcome, String> {
-    let env = Env::new(root)?;
+fn tell(root: &Path, needs_kafka: bool, story: Story, variables: Variables) -> Result<Outcome, String> {
+    let mut env = Env::new(root)?;
+    env.node_variables = variables;
     if let (true, Err(why)) = (needs_kafka, &env.kafka) {
         return Ok(Outcome::Skipped(why.clone()));
     }

@@ -14,12 +14,12 @@ use std::fmt::Write;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
-use crate::env::{Env, Side, expect};
+use crate::env::{Env, FORCED_THREADS, Side, expect};
 use crate::stages::Outcome;
 use crate::testbed::admin::Admin;
 use crate::testbed::isolation::{check_prerequisites, is_isolated, run_isolated};
 use crate::testbed::workload::Workload;
-use crate::testbed::{Testbed, unix_time};
+use crate::testbed::{NodeOptions, Testbed, unix_time};
 use round::{HISTORY_FILE, Round};
 use schedule::{KINDS, Kind, Schedule};
 use transactions::COORDINATOR_PARTITIONS;
@@ -125,6 +125,11 @@ fn parse_kind(name: &str) -> Result<Kind, String> {
     kind.ok_or_else(|| format!("no fault is called {name}; there are {}", KINDS.map(|(_, name)| name).join(", ")))
 }
 
+/// The seed modulo 4 selects blackouts and bit flips, so every third seed meets both.
+fn forces_threads(side: Side, seed: u64) -> bool {
+    side == Side::Zwirn && seed.is_multiple_of(3)
+}
+
 fn start_round<'a>(
     env: &'a Env,
     admin: &'a Admin,
@@ -142,7 +147,8 @@ fn start_round<'a>(
         settings += "log.flush.interval.messages=1\n";
     }
     let faulty = &schedule.nodes_with_faulty_disks;
-    let testbed = Testbed::start_with(env, side, &name, faulty, round::POLL_INTERVAL, &settings)?;
+    let options = NodeOptions { settings, variables: if forces_threads(side, seed) { FORCED_THREADS } else { &[] } };
+    let testbed = Testbed::start_with(env, side, &name, faulty, round::POLL_INTERVAL, options)?;
     let mut text = String::new();
     for (number, faults) in (1..).zip(&schedule.episodes) {
         for fault in faults {
@@ -162,7 +168,8 @@ fn run_rounds(env: &Env, admin: &Admin, options: &Options) -> Result<(), String>
     while rounds == 0 || deadline.is_some_and(|deadline| Instant::now() < deadline) && findings.len() < FINDINGS_MAX {
         let seed = options.seed.wrapping_add(rounds);
         let schedule = Schedule::new(seed, &options.kinds);
-        println!("seed {seed}{}", if schedule.flushes_each_record { ", with flush.messages=1" } else { "" });
+        let threads = if forces_threads(options.side, seed) { ", with forced threads" } else { "" };
+        println!("seed {seed}{threads}{}", if schedule.flushes_each_record { ", with flush.messages=1" } else { "" });
         let round = start_round(env, admin, options.side, seed, &schedule)?;
         rounds += 1;
         let result = round.run(deadline, &mut totals);

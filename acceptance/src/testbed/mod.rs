@@ -26,7 +26,7 @@ use std::time::{Duration, Instant, UNIX_EPOCH};
 use rustix::process::{Pid, Resource, Rlimit, Signal};
 
 use crate::cluster::CLUSTER_ID;
-use crate::env::{Env, Side, expect, wait_until};
+use crate::env::{Env, Side, Variables, expect, wait_until};
 use crate::process::output;
 use disk::Disk;
 use monitor::Monitor;
@@ -52,6 +52,15 @@ pub struct Testbed<'a> {
     pub network: Network,
     nodes: Vec<Node>,
     timeline: File,
+    variables: Variables,
+}
+
+/// Additions to every node's configuration.
+#[derive(Default)]
+pub struct NodeOptions {
+    /// Lines for the properties file.
+    pub settings: String,
+    pub variables: Variables,
 }
 
 struct Node {
@@ -82,17 +91,17 @@ impl<'a> Testbed<'a> {
         with_faulty_disks: &[i32],
         poll_interval: Duration,
     ) -> Result<Testbed<'a>, String> {
-        Testbed::start_with(env, side, name, with_faulty_disks, poll_interval, "")
+        Testbed::start_with(env, side, name, with_faulty_disks, poll_interval, NodeOptions::default())
     }
 
-    /// As [`Testbed::start`], with more lines for each node's properties file.
+    /// As [`Testbed::start`], with options for the nodes.
     pub fn start_with(
         env: &'a Env,
         side: Side,
         name: &str,
         with_faulty_disks: &[i32],
         poll_interval: Duration,
-        settings: &str,
+        NodeOptions { settings, variables }: NodeOptions,
     ) -> Result<Testbed<'a>, String> {
         expect(isolation::is_isolated(), || "a testbed runs only in its own namespaces".to_owned())?;
         // Each file of a mounted disk takes a descriptor of this process.
@@ -109,8 +118,9 @@ impl<'a> Testbed<'a> {
         }
         let timeline = File::create(dir.join("timeline.txt")).map_err(failed)?;
         let network = Network::create()?;
-        let testbed = Testbed { env, side, dir, monitor: Monitor::start(poll_interval), network, nodes, timeline };
-        testbed.configure(settings).map_err(|e| format!("{}: {e}", testbed.dir.display()))?;
+        let testbed =
+            Testbed { env, side, dir, monitor: Monitor::start(poll_interval), network, nodes, timeline, variables };
+        testbed.configure(&settings).map_err(|e| format!("{}: {e}", testbed.dir.display()))?;
         NODES.into_iter().try_for_each(|id| testbed.format(id))?;
         NODES.into_iter().try_for_each(|id| testbed.start_node(id))?;
         testbed.wait_until_healthy().map(|()| testbed)
@@ -192,6 +202,7 @@ impl<'a> Testbed<'a> {
         writeln!(log, "--- the testbed starts the node").map_err(failed)?;
         let (server, mut command) = (self.env.server(self.side)?, self.network.enter(id));
         command.arg(server.get_program()).args(server.get_args()).arg(self.file(id, "server.properties"));
+        command.envs(self.variables.iter().copied());
         command.env("LD_PRELOAD", self.dir.join("clock.so")).env("TESTBED_CLOCK", self.file(id, "clock"));
         command.stdin(Stdio::null()).stdout(log.try_clone().map_err(failed)?).stderr(log);
         *lock(&self.node(id).process) = Some(command.spawn().map_err(failed)?);
