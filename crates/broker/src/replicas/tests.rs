@@ -60,8 +60,12 @@ pub(super) fn table(config: &NodeConfig, isrs: &[&[i32]]) -> ReplicaTable {
 
 /// Appends one record.
 pub(super) fn append(table: &mut ReplicaTable, partition: i32) -> &mut Replica {
+    append_value(table, partition, b"v")
+}
+
+pub(super) fn append_value<'a>(table: &'a mut ReplicaTable, partition: i32, value: &[u8]) -> &'a mut Replica {
     let mut builder = BatchBuilder::new(BatchSpec::default());
-    builder.append(at(0).wall_ms, None, Some(b"v"), &[]);
+    builder.append(at(0).wall_ms, None, Some(value), &[]);
     let (replica, origin) =
         (table.get_mut(key(partition)).expect("it is open"), AppendOrigin::Client(Verification::Open));
     assert!(replica.partition.append_as_leader(&mut builder.build(), origin, true, at(0)).is_ok());

@@ -11,12 +11,6 @@ use crate::replicas::lifecycle::future_replicas::FutureReplica;
 use crate::replicas::throttles::ThrottleState;
 use crate::status::PartitionStatus;
 
-/// Recovery verifies what was not flushed. At each checkpoint the log with the most such bytes is flushed, if it has
-/// this many.
-const UNFLUSHED_BYTES_MIN: u64 = 16 << 20;
-/// It waits this long first, so that the kernel has written most of them back by itself.
-const UNFLUSHED_MS_MIN: i64 = 60_000;
-
 /// A replica on this broker. `partition` and `future` are state machines of their own, which callers drive directly.
 pub(in crate::replicas) struct Replica {
     pub partition: Partition,
@@ -33,8 +27,6 @@ pub(in crate::replicas) struct Replica {
     is_flushing: bool,
     /// The replica has a timer in the `FlushSchedule`.
     is_flush_due: bool,
-    /// The time since which its unflushed tail has been large enough to slow down recovery.
-    unflushed_since_ms: Option<i64>,
     /// A worker copies the end of its log to the quarantine.
     is_quarantining: bool,
     /// The log's end before and after the last truncation that a leader asked for.
@@ -58,7 +50,6 @@ impl Replica {
             flushed_segments,
             is_flushing: false,
             is_flush_due: false,
-            unflushed_since_ms: None,
             is_quarantining: false,
             last_truncation: (-1, -1),
             rebuilds: 0,
@@ -145,14 +136,6 @@ impl Replica {
         self.is_flush_due = false;
     }
 
-    /// Returns the size of the unflushed tail if it has been large for long enough to be flushed.
-    pub fn overdue_tail_bytes(&mut self, now: Now) -> Option<u64> {
-        let bytes = self.partition.log().unflushed_bytes();
-        let is_overdue = bytes >= UNFLUSHED_BYTES_MIN
-            && now.mono_ms - *self.unflushed_since_ms.get_or_insert(now.mono_ms) >= UNFLUSHED_MS_MIN;
-        is_overdue.then_some(bytes)
-    }
-
     pub fn is_flushing(&self) -> bool {
         self.is_flushing
     }
@@ -160,7 +143,7 @@ impl Replica {
     pub fn begin_flush(&mut self) -> Option<FlushWork> {
         self.flushed_segments = self.partition.log().segment_count();
         let work = self.partition.log_mut().begin_flush()?;
-        (self.is_flushing, self.unflushed_since_ms) = (true, None);
+        self.is_flushing = true;
         Some(work)
     }
 

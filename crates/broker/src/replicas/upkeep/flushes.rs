@@ -8,6 +8,11 @@ use replication::PartitionKey;
 use crate::effect::Job;
 use crate::replicas::{FlushOf, Outcome, Replica, ReplicaTable, Task};
 
+/// A smaller unflushed tail costs recovery too little to be worth a flush.
+const TAIL_BYTES_MIN: u64 = 16 << 20;
+/// Tails are flushed only while their directory has fewer flushes than this, so that they do not pile up on a slow disk.
+const FLUSHES_MAX: usize = 8;
+
 /// Invariant: a log has at most one flush in progress.
 #[derive(Default)]
 pub(in crate::replicas) struct FlushSchedule {
@@ -64,22 +69,43 @@ impl FlushSchedule {
     }
 
     // DIFFERS: Kafka flushes a log only when it rolls, so a crash leaves up to a segment of each partition to verify.
-    // At each checkpoint, Zwirn also flushes one large log tail per log directory that has been unflushed for a minute.
-    pub fn flush_largest_tails(&mut self, table: &mut ReplicaTable, dirs: usize, now: Now) {
-        let mut largest = vec![None; dirs];
-        for (key, replica) in table.iter_mut() {
-            if let Some(bytes) = replica.overdue_tail_bytes(now) {
-                largest[replica.dir()] = largest[replica.dir()].max(Some((bytes, *key)));
+    // At each checkpoint, Zwirn also flushes the largest unflushed tails of each log directory.
+    pub fn flush_largest_tails(&mut self, table: &ReplicaTable, dirs: usize) {
+        let (mut flushes, mut tails) = (vec![0; dirs], Vec::new());
+        for (key, replica) in table.iter() {
+            match replica.partition.log().unflushed_bytes() {
+                _ if replica.is_flushing() => flushes[replica.dir()] += 1,
+                bytes @ TAIL_BYTES_MIN.. => tails.push((bytes, *key, replica.dir())),
+                _ => {}
             }
         }
-        self.due.extend(largest.into_iter().flatten().map(|(_, key)| key));
+        tails.sort_unstable();
+        for (_, key, dir) in tails.into_iter().rev() {
+            if flushes[dir] < FLUSHES_MAX {
+                flushes[dir] += 1;
+                self.due.insert(key);
+            }
+        }
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::replicas::tests::{append, at, config, key, table};
+    use crate::replicas::tests::{append, append_value, at, config, key, table};
+
+    #[test]
+    fn the_largest_tail_takes_the_last_free_flush() {
+        let (mut table, mut flushes) = (table(&config(""), &[&[1][..]; 10]), FlushSchedule::default());
+        append(&mut table, 0);
+        append_value(&mut table, 1, &vec![0; 17 << 20]);
+        append_value(&mut table, 2, &vec![0; 16 << 20]);
+        flushes.flush_largest_tails(&table, 1);
+        assert_eq!(std::mem::take(&mut flushes.due), [key(1), key(2)].into());
+        (3..10).for_each(|partition| _ = append(&mut table, partition).begin_flush());
+        flushes.flush_largest_tails(&table, 1);
+        assert_eq!(flushes.due, [key(1)].into());
+    }
 
     #[test]
     fn flush_ms_counts_from_the_first_record_and_a_second_flush_waits_for_the_first() {

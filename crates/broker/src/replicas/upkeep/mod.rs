@@ -64,7 +64,7 @@ impl Replicas {
             self.write_checkpoints();
             self.maintain_quarantine(world);
             self.scrub.collect_suspects(&self.table);
-            self.flushes.flush_largest_tails(&mut self.table, self.dirs.len(), world.now);
+            self.flushes.flush_largest_tails(&self.table, self.dirs.len());
             self.finish_deletions(world);
             self.reads.count_indexes(&self.table);
             storage::free_search_buffers();
