@@ -96,16 +96,7 @@ impl Fetcher {
     pub fn add(&mut self, key: PartitionKey) {
         self.wanted.insert(key);
         self.delayed.remove(&key);
-        self.resend(key);
-    }
-
-    /// Lists the partition in the next request even if its position is unchanged. A leader that
-    /// returned an error for it has not recorded the position.
-    fn resend(&mut self, key: PartitionKey) {
         self.changed.insert(key);
-        if self.leaving.remove(&key) {
-            self.sent.remove(&key);
-        }
     }
 
     pub fn remove(&mut self, key: PartitionKey) {
@@ -115,7 +106,7 @@ impl Fetcher {
         self.delayed.remove(&key);
     }
 
-    /// Removes the partition from the leader's session, unless it is added again first.
+    /// Removes the partition from the leader's session, unless the next request lists it again.
     fn leave(&mut self, key: PartitionKey) {
         if self.sent.remove(&key).is_some() {
             self.leaving.insert(key);
@@ -225,7 +216,7 @@ impl Fetcher {
             self.delayed.iter().filter(|(_, at)| **at <= now.mono_ms).map(|(k, _)| *k).collect();
         for key in due {
             self.delayed.remove(&key);
-            self.resend(key);
+            self.changed.insert(key);
         }
         if self.wanted.len() == self.delayed.len() {
             return None;
@@ -244,7 +235,9 @@ impl Fetcher {
             if self.delayed.contains_key(&key) || self.sent.get(&key) == Some(&at) {
                 continue;
             }
-            self.sent.insert(key, at);
+            if self.sent.insert(key, at).is_none() {
+                self.leaving.remove(&key);
+            }
             let partition = FetchPartition {
                 partition: key.1,
                 current_leader_epoch: at.leader_epoch,
@@ -338,11 +331,12 @@ impl Fetcher {
     }
 
     /// The request got no response, so the session's state is unknown. A new session starts after
-    /// `until_ms`.
+    /// `until_ms`. Its request names the old one, which frees that slot of the leader's cache.
     pub fn on_failure(&mut self, until_ms: i64) {
+        let old_session = self.session_id;
         self.on_request_ended();
         self.forget_session();
-        self.not_before_ms = until_ms;
+        (self.session_id, self.not_before_ms) = (old_session, until_ms);
     }
 
     /// Ends the backoff, because the leader is reachable again or has restarted.

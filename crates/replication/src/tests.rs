@@ -348,6 +348,29 @@ fn a_partition_is_sent_again_after_an_error() {
     assert_eq!((again.session_id, again.topics.len()), (77, 1));
 }
 
+/// The leader would answer every fetch at once with the records of a partition that stayed in its session.
+#[test]
+fn a_fetcher_leaves_neither_partitions_nor_sessions_behind() {
+    use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
+    let key = (protocol::wire::Uuid([7; 16]), 0);
+    let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
+    let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
+    let ask = |fetcher: &mut Fetcher| fetcher.next_request(&limits, 5, &mut |_| Some(position), at(0)).unwrap();
+    let mut fetcher = Fetcher::new(1);
+    fetcher.add(key);
+    fetcher.add((key.0, 1));
+    ask(&mut fetcher);
+    let response = protocol::messages::FetchResponse { session_id: 77, ..Default::default() };
+    fetcher.on_response(&response, &mut |_| FetcherOutcome::Unchanged).expect("no error");
+    fetcher.back_off(key, i64::MAX);
+    fetcher.on_written(key);
+    fetcher.remove(key);
+    assert_eq!(ask(&mut fetcher).forgotten_topics_data[0].partitions, [0]);
+    fetcher.on_failure(0);
+    let full = ask(&mut fetcher);
+    assert_eq!((full.session_id, full.session_epoch), (77, 0));
+}
+
 fn copy_of(p: &Partition) -> Log {
     let disk = Arc::new(MemDisk::default());
     let path = Path::new("/e/t-0.0123-future");
