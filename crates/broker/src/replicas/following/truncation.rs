@@ -48,6 +48,7 @@ impl Replicas {
         let replica = &self.table[&key];
         let (name, dir) = ((replica.partition.topic.clone(), key.1), replica.dir());
         self.new.release_name(&name);
+        self.checkpoints.resume(dir, world.now);
         let leader = replica.partition.followed_leader();
         self.fetchers.sync(key, &self.table);
         if let Some(leader) = leader {

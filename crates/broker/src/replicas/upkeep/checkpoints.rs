@@ -38,6 +38,8 @@ pub(in crate::replicas) struct CheckpointWriter {
     written: BTreeMap<PathBuf, Vec<u8>>,
     /// The directories whose checkpoints are being written.
     running: BTreeSet<usize>,
+    /// The directories that were busy when their checkpoints were due.
+    postponed: BTreeSet<usize>,
     /// The hashes of the values in each directory's files.
     hashes: BTreeMap<(usize, Content), u64>,
 }
@@ -45,8 +47,8 @@ pub(in crate::replicas) struct CheckpointWriter {
 impl CheckpointWriter {
     pub fn new(config: &NodeConfig, now: Now) -> Self {
         let interval_ms = checkpoint_interval_ms(config);
-        let (written, running, hashes) = Default::default();
-        Self { timer: Periodic::new(interval_ms, interval_ms, now), written, running, hashes }
+        let (written, running, postponed, hashes) = Default::default();
+        Self { timer: Periodic::new(interval_ms, interval_ms, now), written, running, postponed, hashes }
     }
 
     pub fn next_deadline(&self) -> i64 {
@@ -63,6 +65,17 @@ impl CheckpointWriter {
 
     pub fn run_by(&mut self, due_ms: i64, now: Now) {
         self.timer.run_by(due_ms, now);
+    }
+
+    pub fn postpone(&mut self, dir: usize) {
+        self.postponed.insert(dir);
+    }
+
+    /// A postponed round may have to lower a recovery point, so it does not wait for the next interval.
+    pub fn resume(&mut self, dir: usize, now: Now) {
+        if self.postponed.remove(&dir) {
+            self.hurry(now);
+        }
     }
 
     pub fn has_written(&self, path: &Path) -> bool {

@@ -10,7 +10,7 @@ use crate::replicas::{FlushOf, Outcome, Replica, ReplicaTable, Task};
 
 /// A smaller unflushed tail costs recovery too little to be worth a flush.
 const TAIL_BYTES_MIN: u64 = 16 << 20;
-/// Tails are flushed only while their directory has fewer flushes than this, so that they do not pile up on a slow disk.
+/// A directory with this many running flushes adds only one tail in each round, so that they do not pile up on a slow disk.
 const FLUSHES_MAX: usize = 8;
 
 /// Invariant: a log has at most one flush in progress.
@@ -79,6 +79,8 @@ impl FlushSchedule {
                 _ => {}
             }
         }
+        // Topics with `flush.messages` may keep that many running all the time.
+        flushes.iter_mut().for_each(|count| *count = (FLUSHES_MAX - 1).min(*count));
         tails.sort_unstable();
         for (_, key, dir) in tails.into_iter().rev() {
             if flushes[dir] < FLUSHES_MAX {
@@ -95,14 +97,14 @@ mod tests {
     use crate::replicas::tests::{append, append_value, at, config, key, table};
 
     #[test]
-    fn the_largest_tail_takes_the_last_free_flush() {
-        let (mut table, mut flushes) = (table(&config(""), &[&[1][..]; 10]), FlushSchedule::default());
+    fn a_busy_directory_flushes_only_its_largest_tail() {
+        let (mut table, mut flushes) = (table(&config(""), &[&[1][..]; 12]), FlushSchedule::default());
         append(&mut table, 0);
         append_value(&mut table, 1, &vec![0; 17 << 20]);
         append_value(&mut table, 2, &vec![0; 16 << 20]);
         flushes.flush_largest_tails(&table, 1);
         assert_eq!(std::mem::take(&mut flushes.due), [key(1), key(2)].into());
-        (3..10).for_each(|partition| _ = append(&mut table, partition).begin_flush());
+        (3..12).for_each(|partition| _ = append(&mut table, partition).begin_flush());
         flushes.flush_largest_tails(&table, 1);
         assert_eq!(flushes.due, [key(1)].into());
     }

@@ -119,6 +119,7 @@ impl Replicas {
         for index in 0..self.dirs.len() {
             let lacks_log = self.table.lent().any(|(_, replica)| replica.dir() == index);
             if !self.dirs.is_online(index) || self.checkpoints.is_writing(index) || lacks_log {
+                self.checkpoints.postpone(index);
                 continue;
             }
             let (offsets, retention) = (self.offset_sources().offsets_hash(index), self.retention_hash(index));
@@ -139,6 +140,7 @@ impl Replicas {
     pub(super) fn on_checkpoints_written(&mut self, index: usize, result: io::Result<()>, world: &World<'_>) {
         let dir = &self.dirs[index].path;
         self.checkpoints.end(index, dir, result.is_ok());
+        self.checkpoints.resume(index, world.now);
         let Err(error) = result else { return };
         let why = format!("{}: checkpoints cannot be written: {error}", dir.display());
         match is_full(&error) {
