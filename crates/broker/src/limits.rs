@@ -106,6 +106,11 @@ impl MemoryBudget {
     }
 }
 
+/// Each fetcher costs a connection and a slot in the leader's session cache.
+pub(crate) fn fetchers_per_leader(config: &NodeConfig) -> u32 {
+    config.num_replica_fetchers.clamp(1, 32).unsigned_abs()
+}
+
 /// The use of a share of the [`MemoryBudget`], in bytes.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct MemoryShare {

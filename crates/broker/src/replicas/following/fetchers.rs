@@ -6,14 +6,13 @@ use std::collections::BTreeMap;
 use metadata::config::NodeConfig;
 use replication::{FetchPosition, Fetcher, Limits, Partition, PartitionKey};
 
+use crate::limits::fetchers_per_leader;
 use crate::links::{Failure, Peer, Purpose};
 use crate::replicas::outcome::broker_peer;
 use crate::replicas::pacing::Pacer;
 use crate::replicas::throttles::{RECHECK_MS, Throttles};
 use crate::replicas::{Outcome, PeerRequest, ReplicaTable, World};
 
-/// Each fetcher costs a connection, a slot in the leader's session cache and the memory of one response.
-const FETCHERS_PER_LEADER_MAX: i32 = 32;
 /// A leader that refuses connections is down or starting. A metadata update will show which.
 const REFUSED_BACKOFF_MS: i64 = 50;
 
@@ -46,17 +45,13 @@ pub(in crate::replicas) struct Fetchers {
     moving: BTreeMap<PartitionKey, FetcherId>,
 }
 
-fn per_leader(config: &NodeConfig) -> u32 {
-    config.num_replica_fetchers.clamp(1, FETCHERS_PER_LEADER_MAX).unsigned_abs()
-}
-
 impl Fetchers {
     pub fn new(config: &NodeConfig) -> Self {
-        Self { local: config.node_id, per_leader: per_leader(config), all: BTreeMap::new(), moving: BTreeMap::new() }
+        Self { local: config.node_id, per_leader: fetchers_per_leader(config), all: BTreeMap::new(), moving: BTreeMap::new() }
     }
 
     pub fn on_config(&mut self, config: &NodeConfig) {
-        let per_leader = per_leader(config);
+        let per_leader = fetchers_per_leader(config);
         if std::mem::replace(&mut self.per_leader, per_leader) != per_leader {
             let placed = self.all.iter().flat_map(|(id, fetcher)| fetcher.partitions().map(|key| (key, *id)));
             self.moving = placed.filter(|(key, id)| FetcherId::by_hash(id.leader, *key, per_leader) != *id).collect();
@@ -218,11 +213,15 @@ fn send_fetch(
     let Some(peer) = peer else {
         return fetcher.on_failure(world.now.mono_ms + REFUSED_BACKOFF_MS);
     };
+    // DIFFERS: In Kafka, each fetcher may ask for `replica.fetch.response.max.bytes`. Here the fetchers of one leader divide that,
+    // down to `replica.fetch.max.bytes` each, so that a follower which catches up does not take the leader's memory for responses.
+    let response_bytes = world.config.replica_fetch_response_max_bytes;
+    let share = response_bytes / fetchers_per_leader(world.config) as i32;
     let limits = Limits {
         min_bytes: world.config.replica_fetch_min_bytes,
         max_wait_ms: i32::try_from(world.config.replica_fetch_wait_max_ms).unwrap_or(i32::MAX),
         partition_max_bytes: world.config.replica_fetch_max_bytes,
-        response_max_bytes: world.config.replica_fetch_response_max_bytes,
+        response_max_bytes: share.max(world.config.replica_fetch_max_bytes).min(response_bytes),
     };
     if throttles.follower_is_exceeded(world.now) {
         let waits = |key: PartitionKey| table.get(key).is_some_and(|replica| replica.throttled().waits);
