@@ -9,12 +9,12 @@ use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use metadata::config::DynamicConfigs;
 use metadata::controller::DamagedPeers;
 use metadata::image::ConfigResource;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsResponse};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
-use protocol::wire::Uuid;
 
 use crate::links::Outgoing;
 use crate::settings;
@@ -169,8 +169,8 @@ impl StopCheck {
                 min_isr: min_isr_among(&partition.isr),
             }));
         }
-        let named = |((topic, number), broker): &((Uuid, i32), i32)| {
-            Some((world.image.topics.get(topic)?.name.clone(), *number, *broker))
+        let named = |(key, broker): &(PartitionKey, i32)| {
+            Some((world.image.topics.get(&key.topic_id)?.name.clone(), key.partition, *broker))
         };
         let gap = |id| self.gap(id, defaults.get(&id) == Some(&None));
         ClusterState {

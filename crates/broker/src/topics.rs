@@ -4,8 +4,8 @@ use coordinator::OFFSETS_TOPIC;
 use coordinator::share_state::SHARE_STATE_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::MetadataImage;
+use protocol::PartitionKey;
 use protocol::enums::coordinator_type;
-use replication::PartitionKey;
 
 /// The longest topic name (`Topic.validate`).
 const TOPIC_NAME_MAX: usize = 249;
@@ -32,7 +32,7 @@ pub(crate) struct LeaderHint {
 }
 
 pub(crate) fn leader_hint(image: &MetadataImage, key: PartitionKey, listener: &str) -> Option<LeaderHint> {
-    let partition = image.partition(key.0, key.1)?;
+    let partition = image.partition(key.topic_id, key.partition)?;
     let broker = image.brokers.get(&partition.leader)?;
     let endpoint = broker.endpoint(listener)?;
     Some(LeaderHint {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use broker::ConnId;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::{Message, Request};
 use protocol::error::ErrorCode;
@@ -255,25 +256,25 @@ impl Cluster {
     }
 
     fn produce(&mut self, id: i32, topic: Uuid, value: &str) -> (ErrorCode, i64) {
-        self.produce_any(id, (topic, 0), (None, Some(value)), -1)
+        self.produce_any(id, PartitionKey::new(topic, 0), (None, Some(value)), -1)
     }
 
     fn produce_with(&mut self, id: i32, topic: Uuid, key: Option<&str>, value: &str) -> (ErrorCode, i64) {
-        self.produce_any(id, (topic, 0), (key, Some(value)), -1)
+        self.produce_any(id, PartitionKey::new(topic, 0), (key, Some(value)), -1)
     }
 
-    fn produce_to(&mut self, id: i32, to: (Uuid, i32), value: &str) -> (ErrorCode, i64) {
+    fn produce_to(&mut self, id: i32, to: PartitionKey, value: &str) -> (ErrorCode, i64) {
         self.produce_any(id, to, (None, Some(value)), -1)
     }
 
     fn produce_unreplicated(&mut self, id: i32, topic: Uuid, value: &str) {
-        assert_eq!(self.produce_any(id, (topic, 0), (None, Some(value)), 1).0, ErrorCode::None);
+        assert_eq!(self.produce_any(id, PartitionKey::new(topic, 0), (None, Some(value)), 1).0, ErrorCode::None);
     }
 
     fn produce_any(
         &mut self,
         id: i32,
-        (topic, index): (Uuid, i32),
+        PartitionKey { topic_id: topic, partition: index }: PartitionKey,
         (key, value): (Option<&str>, Option<&str>),
         acks: i16,
     ) -> (ErrorCode, i64) {
@@ -789,9 +790,9 @@ impl Cluster {
     }
 
     /// Produces to the current leader.
-    fn produce_somewhere(&mut self, key: (Uuid, i32), value: &str) -> i64 {
+    fn produce_somewhere(&mut self, key: PartitionKey, value: &str) -> i64 {
         for _ in 0..100 {
-            let leader = self.partition(key.0, key.1).leader;
+            let leader = self.partition(key.topic_id, key.partition).leader;
             if leader >= 0 && self.node(leader).is_some() {
                 if let (ErrorCode::None, offset) = self.produce_to(leader, key, value) {
                     return offset;
@@ -820,7 +821,7 @@ fn a_failed_directory_takes_only_itself_offline() {
     let topic = cluster.create_topic(1, "t", 6, 3);
     cluster.run(500);
     for index in 0..6 {
-        cluster.produce_somewhere((topic, index), "before");
+        cluster.produce_somewhere(PartitionKey::new(topic, index), "before");
     }
     cluster.run(500);
     let more = |id: i32| {
@@ -840,15 +841,15 @@ fn a_failed_directory_takes_only_itself_offline() {
     for op in [Op::Read, Op::Write, Op::Sync] {
         cluster.members[&id].disk.plant("/more", op, std::io::ErrorKind::Other);
     }
-    assert_eq!(cluster.produce_to(id, (topic, lost), "lost").0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_to(id, PartitionKey::new(topic, lost), "lost").0, ErrorCode::KafkaStorageError);
     // The other partitions keep working, and the controller moves the failed directory's leaderships.
     cluster.run_until("the leadership moves", |c| {
         let p = c.partition(topic, lost);
         p.leader != id && p.leader >= 0 && !p.isr.contains(&id)
     });
-    assert_eq!(cluster.produce_somewhere((topic, lost), "after"), 1);
-    assert_eq!(cluster.produce_to(id, (topic, kept), "after"), (ErrorCode::None, 1));
-    assert_eq!(cluster.produce_to(id, (topic, lost), "no").0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_somewhere(PartitionKey::new(topic, lost), "after"), 1);
+    assert_eq!(cluster.produce_to(id, PartitionKey::new(topic, kept), "after"), (ErrorCode::None, 1));
+    assert_eq!(cluster.produce_to(id, PartitionKey::new(topic, lost), "no").0, ErrorCode::KafkaStorageError);
     // No leader waits for the failed directory's followers, with or without new records.
     cluster.run(1_000);
     for partition in (0..6).map(|index| cluster.partition(topic, index)) {
@@ -866,10 +867,10 @@ fn a_failed_directory_takes_only_itself_offline() {
     cluster.run(500);
     let dirs = cluster.log_dirs(id);
     assert_eq!((dirs["/more"], dirs["/data"]), ((ErrorCode::KafkaStorageError, 0), (ErrorCode::None, in_data)));
-    assert_eq!(cluster.produce_to(id, (topic, lost), "no").0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_to(id, PartitionKey::new(topic, lost), "no").0, ErrorCode::KafkaStorageError);
     // New partitions go to the remaining directory.
     let new = cluster.create_topic(1, "new", 2, 3);
-    cluster.produce_somewhere((new, 1), "new");
+    cluster.produce_somewhere(PartitionKey::new(new, 1), "new");
 
     // After the repair, the replicas catch up and rejoin the ISR.
     cluster.members[&id].disk.heal();
@@ -887,7 +888,7 @@ fn a_new_disk_is_formatted_and_filled() {
     let topic = cluster.create_topic(1, "t", 4, 2);
     cluster.run(500);
     for index in 0..4 {
-        cluster.produce_somewhere((topic, index), "a");
+        cluster.produce_somewhere(PartitionKey::new(topic, index), "a");
     }
     cluster.run(500);
     cluster.kill(2);
@@ -913,7 +914,7 @@ fn without_its_last_directory_a_node_stops() {
         cluster.members[&2].disk.plant(dir, Op::Write, std::io::ErrorKind::Other);
         cluster.members[&2].disk.plant(dir, Op::Sync, std::io::ErrorKind::Other);
     }
-    cluster.produce_somewhere((topic, 0), "a");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "a");
     cluster.run_until("the node stops", |c| c.node(2).is_none());
     assert_eq!(cluster.fatal.as_ref().map(Vec::len), Some(1), "{:?}", cluster.fatal);
 }
@@ -931,22 +932,22 @@ fn a_full_directory_refuses_appends_until_space_is_freed() {
     let (large_part, part) = (of_more(&cluster, large), of_more(&cluster, topic));
     let value = "x".repeat(10_000);
     for _ in 0..10 {
-        assert_eq!(cluster.produce_to(1, (large, large_part), &value).0, ErrorCode::None);
+        assert_eq!(cluster.produce_to(1, PartitionKey::new(large, large_part), &value).0, ErrorCode::None);
     }
     cluster.members[&1].disk.limit_free_space("/more", 5_000);
     cluster.run(1_500);
-    assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
-    assert_eq!(cluster.produce_to(1, (topic, 1 - part), &value), (ErrorCode::None, 0));
-    assert_eq!(cluster.produce_to(1, (topic, part), "short"), (ErrorCode::None, 0));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), &value).0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, 1 - part), &value), (ErrorCode::None, 0));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "short"), (ErrorCode::None, 0));
     // The node starts on the full disk, and a deletion frees space.
     cluster.kill(1);
     cluster.start(1);
     cluster.run_until_ready();
-    assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), &value).0, ErrorCode::KafkaStorageError);
     assert_eq!(cluster.log_dirs(1)["/more"].0, ErrorCode::None);
     cluster.delete_topic(1, "large");
     cluster.run(70_000);
-    assert_eq!(cluster.produce_to(1, (topic, part), &value), (ErrorCode::None, 1));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), &value), (ErrorCode::None, 1));
 }
 
 /// With a single disk, the node rejects produced records before the disk is full. It can then keep running, restart and

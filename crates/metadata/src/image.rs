@@ -6,6 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
+use protocol::PartitionKey;
 use protocol::enums::{config_resource_type, leader_recovery_state};
 use protocol::messages::*;
 use protocol::wire::{DecodeError, Uuid};
@@ -187,7 +188,7 @@ fn dotted_name(name: &str) -> Option<(String, String)> {
 pub struct MetadataDelta {
     pub topics_deleted: BTreeMap<Uuid, Topic>,
     pub topics_created: BTreeSet<Uuid>,
-    pub partitions: BTreeSet<(Uuid, i32)>,
+    pub partitions: BTreeSet<PartitionKey>,
     pub brokers: BTreeSet<i32>,
     pub configs: BTreeSet<ConfigResource>,
     pub features_changed: bool,
@@ -316,8 +317,8 @@ impl MetadataImage {
     }
 
     /// Returns the key for [`MetadataImage::partition`], if the topic exists.
-    pub fn partition_key(&self, topic: &str, partition: i32) -> Option<(Uuid, i32)> {
-        Some((*self.topic_ids.get(topic)?, partition))
+    pub fn partition_key(&self, topic: &str, partition: i32) -> Option<PartitionKey> {
+        Some(PartitionKey::new(*self.topic_ids.get(topic)?, partition))
     }
 
     pub fn partition(&self, topic: Uuid, partition: i32) -> Option<&Partition> {
@@ -544,7 +545,7 @@ impl MetadataImage {
             partition_epoch: r.partition_epoch,
         };
         self.topic_mut("PartitionRecord", r.topic_id)?.partitions.insert(r.partition_id, Box::new(partition));
-        delta.partitions.insert((r.topic_id, r.partition_id));
+        delta.partitions.insert(PartitionKey::new(r.topic_id, r.partition_id));
         Ok(())
     }
 
@@ -557,7 +558,7 @@ impl MetadataImage {
         partition.merge(r);
         delta.unclean_elections +=
             u64::from(r.leader >= 0 && r.leader_recovery_state == leader_recovery_state::RECOVERING);
-        delta.partitions.insert((r.topic_id, r.partition_id));
+        delta.partitions.insert(PartitionKey::new(r.topic_id, r.partition_id));
         Ok(())
     }
 
@@ -577,7 +578,7 @@ impl MetadataImage {
             self.dotted_names.remove(&name);
         }
         for number in topic.partitions.keys() {
-            delta.partitions.remove(&(id, *number));
+            delta.partitions.remove(&PartitionKey::new(id, *number));
         }
         delta.topics_created.remove(&id);
         delta.topics_deleted.insert(id, topic);
@@ -633,7 +634,7 @@ impl MetadataImage {
                 partition.elr.clear();
                 partition.last_known_elr.clear();
                 partition.partition_epoch += 1;
-                delta.partitions.insert((id, *number));
+                delta.partitions.insert(PartitionKey::new(id, *number));
             }
         }
         Ok(())

@@ -9,12 +9,15 @@ pub mod header;
 pub mod json;
 pub mod layout;
 mod metadata_value;
+mod partition_key;
 pub mod records;
 pub mod refusal;
 pub mod request_size;
 pub mod time;
 mod uuid;
 pub mod wire;
+
+pub use partition_key::PartitionKey;
 
 #[rustfmt::skip]
 #[path = "generated/enums.rs"]

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use protocol::PartitionKey;
 use protocol::records::{Batch, BatchHeader, Batches, set_base_offset, set_partition_leader_epoch};
 use protocol::time::Now;
 use storage::disposal::{self, Deletion};
@@ -172,7 +173,7 @@ impl MetadataLog {
     }
 
     pub fn defer_writes(&mut self, directory: &Arc<DirectoryWrites>) {
-        self.log.defer_writes(directory, (METADATA_TOPIC_ID, 0));
+        self.log.defer_writes(directory, PartitionKey::new(METADATA_TOPIC_ID, 0));
     }
 
     pub fn on_written(&mut self) -> io::Result<()> {

@@ -6,13 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic, ReplicaState};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
-
-use crate::PartitionKey;
 
 /// The next request waits this long for the records of the last response to be written. After that it leaves out the
 /// partitions on the slow disk.
@@ -239,7 +238,7 @@ impl Fetcher {
                 self.leaving.remove(&key);
             }
             let partition = FetchPartition {
-                partition: key.1,
+                partition: key.partition,
                 current_leader_epoch: at.leader_epoch,
                 fetch_offset: at.offset,
                 last_fetched_epoch: at.last_epoch,
@@ -247,9 +246,10 @@ impl Fetcher {
                 partition_max_bytes: limits.partition_max_bytes,
                 ..Default::default()
             };
-            match topics.last_mut().filter(|t| t.topic_id == key.0) {
+            let topic_id = key.topic_id;
+            match topics.last_mut().filter(|t| t.topic_id == topic_id) {
                 Some(topic) => topic.partitions.push(partition),
-                None => topics.push(FetchTopic { topic_id: key.0, partitions: vec![partition], ..Default::default() }),
+                None => topics.push(FetchTopic { topic_id, partitions: vec![partition], ..Default::default() }),
             }
         }
         self.write_wait_ms = None;
@@ -277,9 +277,13 @@ impl Fetcher {
     fn take_forgotten(&mut self) -> Vec<ForgottenTopic<'static>> {
         let mut topics: Vec<ForgottenTopic<'static>> = Vec::new();
         for key in std::mem::take(&mut self.leaving) {
-            match topics.last_mut().filter(|t| t.topic_id == key.0) {
-                Some(topic) => topic.partitions.push(key.1),
-                None => topics.push(ForgottenTopic { topic_id: key.0, partitions: vec![key.1], ..Default::default() }),
+            match topics.last_mut().filter(|t| t.topic_id == key.topic_id) {
+                Some(topic) => topic.partitions.push(key.partition),
+                None => topics.push(ForgottenTopic {
+                    topic_id: key.topic_id,
+                    partitions: vec![key.partition],
+                    ..Default::default()
+                }),
             }
         }
         topics
@@ -305,7 +309,7 @@ impl Fetcher {
         self.session_epoch = if self.session_id == 0 { 0 } else { next_epoch(self.session_epoch) };
         for topic in &response.responses {
             for data in &topic.partitions {
-                let key = (topic.topic_id, data.partition_index);
+                let key = PartitionKey::new(topic.topic_id, data.partition_index);
                 let Some(position) = self.sent.get(&key).copied().filter(|_| self.wanted.contains(&key)) else {
                     continue;
                 };

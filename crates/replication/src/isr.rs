@@ -108,7 +108,7 @@ impl Partition {
         if !joining.is_empty() {
             let mut isr = self.state.isr.clone();
             isr.extend(&joining);
-            tracing::info!(topic = %self.topic, partition = self.key.1, from = ?self.state.isr, to = ?isr, "expanding the ISR: a follower has caught up");
+            tracing::info!(topic = %self.topic, partition = self.key.partition, from = ?self.state.isr, to = ?isr, "expanding the ISR: a follower has caught up");
             return Some(PendingIsr { isr, is_expand: true, in_flight: false, broker_epochs: Vec::new() });
         }
         let lag = self.settings.lag_time_max_ms;
@@ -119,7 +119,7 @@ impl Partition {
         }
         for id in &leaving {
             let follower = leader.follower(*id).copied().unwrap_or_default();
-            tracing::warn!(topic = %self.topic, partition = self.key.1, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "shrinking the ISR: a follower has fallen behind");
+            tracing::warn!(topic = %self.topic, partition = self.key.partition, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "shrinking the ISR: a follower has fallen behind");
         }
         Some(PendingIsr { isr: staying, is_expand: false, in_flight: false, broker_epochs: Vec::new() })
     }
@@ -185,7 +185,7 @@ impl Partition {
             ) => {
                 // The change stays in flight until a metadata update shows the partition's real
                 // state.
-                tracing::info!(topic = %self.topic, partition = self.key.1, error = code.name(), "the controller refused an ISR change");
+                tracing::info!(topic = %self.topic, partition = self.key.partition, error = code.name(), "the controller refused an ISR change");
             }
             AlterOutcome::Refused(_) | AlterOutcome::Lost => {
                 if let Some(pending) = &mut leader.pending {

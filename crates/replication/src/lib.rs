@@ -22,8 +22,3 @@ pub use leader::Follower;
 pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, PlantedFaults, Role, Settings};
 pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, TimestampQuery};
 pub use session::{FetchSession, FetchSessions, MISSING_MAX, SessionEntry, SessionId};
-
-use protocol::wire::Uuid;
-
-/// A topic id and a partition index.
-pub type PartitionKey = (Uuid, i32);

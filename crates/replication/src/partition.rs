@@ -1,6 +1,7 @@
 //! A replica of a partition: its log, its role, and the role changes that metadata updates cause.
 
 use faults::Fault;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
@@ -8,7 +9,6 @@ use storage::quarantine::Reason;
 use storage::rebuild::Rebuild;
 use storage::{AppendError, AppendInfo, AppendOrigin, EpochEnd, Guard, LeaderStart, Log, Payload, StorageError};
 
-use crate::PartitionKey;
 use crate::isr::PendingIsr;
 use crate::leader::Leader;
 
@@ -250,7 +250,7 @@ impl Partition {
         let start = self.log.end_offset();
         self.log.assign_epoch_start(epoch)?;
         self.log.on_caught_up(now);
-        tracing::info!(topic = %self.topic, partition = self.key.1, epoch, start, high_watermark = self.high_watermark, isr = ?self.state.isr, "became the leader");
+        tracing::info!(topic = %self.topic, partition = self.key.partition, epoch, start, high_watermark = self.high_watermark, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
         leader.reset_followers(&self.state, self.local, start, now);
         self.role = Role::Leader(leader);
@@ -444,7 +444,7 @@ impl Partition {
     pub fn on_truncated(&mut self, is_loss: bool) {
         let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
         if is_loss {
-            tracing::warn!(topic = %self.topic, partition = self.key.1, to = end, high_watermark = self.high_watermark, "the log was truncated below the high watermark");
+            tracing::warn!(topic = %self.topic, partition = self.key.partition, to = end, high_watermark = self.high_watermark, "the log was truncated below the high watermark");
         }
         (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), -1);
         // The log has replayed its transactions, and takes them all for unreplicated.
@@ -476,13 +476,18 @@ impl Partition {
 
     pub fn check(&self) {
         let end = self.log.end_offset();
-        assert!(self.high_watermark <= end, "{}-{}: the high watermark is beyond the log end", self.topic, self.key.1);
+        assert!(
+            self.high_watermark <= end,
+            "{}-{}: the high watermark is beyond the log end",
+            self.topic,
+            self.key.partition
+        );
         if let Role::Leader(leader) = &self.role {
             assert_eq!(self.state.leader, Some(self.local));
             let contains = |isr: &[i32]| isr.contains(&self.local);
-            assert!(contains(&self.state.isr), "{}-{}: the leader is not in its ISR", self.topic, self.key.1);
+            assert!(contains(&self.state.isr), "{}-{}: the leader is not in its ISR", self.topic, self.key.partition);
             if let Some(PendingIsr { isr, .. }) = &leader.pending {
-                assert!(contains(isr), "{}-{}: the pending ISR lacks the leader", self.topic, self.key.1);
+                assert!(contains(isr), "{}-{}: the pending ISR lacks the leader", self.topic, self.key.partition);
             }
         }
     }

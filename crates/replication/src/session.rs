@@ -6,11 +6,11 @@
 
 use std::collections::BTreeMap;
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::PartitionKey;
 use crate::fetcher::next_epoch;
 
 /// A session that is idle for this long may be evicted
@@ -135,8 +135,8 @@ impl FetchSession {
         if let Some((rank, _)) = self.partitions.remove(&key) {
             self.ready.remove(&rank);
         }
-        if !self.uses_topic_ids && self.partitions.range((key.0, i32::MIN)..=(key.0, i32::MAX)).next().is_none() {
-            self.take_name(key.0);
+        if !self.uses_topic_ids && self.partitions.range(PartitionKey::topic_range(key.topic_id)).next().is_none() {
+            self.take_name(key.topic_id);
         }
     }
 
@@ -249,11 +249,11 @@ impl FetchSession {
     /// Moves the partitions of a deleted topic to `missing`, and returns their keys.
     fn on_topic_deleted(&mut self, topic: Uuid) -> Vec<PartitionKey> {
         let Some(name) = self.take_name(topic) else { return Vec::new() };
-        let of_topic = self.partitions.range((topic, i32::MIN)..=(topic, i32::MAX));
+        let of_topic = self.partitions.range(PartitionKey::topic_range(topic));
         let lost: Vec<(PartitionKey, SessionEntry)> = of_topic.map(|(key, (_, entry))| (*key, *entry)).collect();
         for (key, entry) in &lost {
             self.forget(*key);
-            self.put_missing(&name, key.1, *entry);
+            self.put_missing(&name, key.partition, *entry);
         }
         lost.into_iter().map(|(key, _)| key).collect()
     }
@@ -493,11 +493,11 @@ mod tests {
     #[test]
     fn a_name_counts_as_memory_and_goes_with_its_last_partition() {
         let mut session = FetchSession::new(false, false);
-        (0..2).for_each(|partition| _ = session.put((TOPIC, partition), ENTRY));
+        (0..2).for_each(|partition| _ = session.put(PartitionKey::new(TOPIC, partition), ENTRY));
         session.name(TOPIC, "orders");
-        session.forget((TOPIC, 0));
+        session.forget(PartitionKey::new(TOPIC, 0));
         assert_eq!((session.name_of(TOPIC), session.bytes()), (Some("orders"), PARTITION_BYTES + 6));
-        session.forget((TOPIC, 1));
+        session.forget(PartitionKey::new(TOPIC, 1));
         assert_eq!((session.names().count(), session.bytes()), (0, 0));
     }
 }

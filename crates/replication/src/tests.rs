@@ -3,6 +3,7 @@
 use std::path::Path;
 use std::sync::Arc;
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, control_key};
 use protocol::time::Now;
@@ -27,8 +28,9 @@ fn batch(value: &str) -> Vec<u8> {
 
 fn replica(id: i32, min_insync_replicas: i32) -> Partition {
     let disk = Arc::new(MemDisk::default());
-    let key = (Uuid::from_random([3; 16]), 0);
-    let log = Log::create(disk, Path::new("/d/t-0"), Some(key.0), LogConfig::default(), at(0)).expect("a memory disk");
+    let key = PartitionKey::new(Uuid::from_random([3; 16]), 0);
+    let log =
+        Log::create(disk, Path::new("/d/t-0"), Some(key.topic_id), LogConfig::default(), at(0)).expect("a memory disk");
     let settings = Settings { min_insync_replicas, lag_time_max_ms: LAG_MS, planted: PlantedFaults::default() };
     Partition::new(key, "t".to_owned(), id, log, 0, settings)
 }
@@ -260,8 +262,8 @@ fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
 #[test]
 fn a_session_reports_only_changed_partitions() {
     let mut sessions = FetchSessions::new(1);
-    let key = (Uuid::from_random([1; 16]), 0);
-    let other = (Uuid::from_random([2; 16]), 0);
+    let key = PartitionKey::new(Uuid::from_random([1; 16]), 0);
+    let other = PartitionKey::new(Uuid::from_random([2; 16]), 0);
     let entry = SessionEntry {
         offset: 0,
         log_start: 0,
@@ -292,7 +294,7 @@ fn a_session_reports_only_changed_partitions() {
 /// one with the current high watermark, the follower of an idle partition would never learn it.
 #[test]
 fn a_follower_that_truncates_gets_the_high_watermark_again() {
-    let key = (Uuid::from_random([1; 16]), 0);
+    let key = PartitionKey::new(Uuid::from_random([1; 16]), 0);
     let entry = SessionEntry {
         offset: 20,
         log_start: 0,
@@ -328,7 +330,7 @@ fn a_partition_is_sent_again_after_an_error() {
     use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
     use protocol::messages::FetchResponse;
     use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
-    let key = (protocol::wire::Uuid([7; 16]), 0);
+    let key = PartitionKey::new(protocol::wire::Uuid([7; 16]), 0);
     let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
     let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
     let mut fetcher = Fetcher::new(1);
@@ -340,7 +342,7 @@ fn a_partition_is_sent_again_after_an_error() {
     let first = ask(&mut fetcher, 100).expect("the session is opened");
     assert_eq!(first.topics.len(), 1);
     let data = PartitionData { error_code: 6, ..Default::default() };
-    let topic = FetchableTopicResponse { topic_id: key.0, partitions: vec![data], ..Default::default() };
+    let topic = FetchableTopicResponse { topic_id: key.topic_id, partitions: vec![data], ..Default::default() };
     let response = FetchResponse { session_id: 77, responses: vec![topic], ..Default::default() };
     fetcher.on_response(&response, &mut |_| FetcherOutcome::Backoff { until_ms: 120 }).expect("no top-level error");
     assert!(ask(&mut fetcher, 110).is_none(), "its only partition waits");
@@ -352,13 +354,13 @@ fn a_partition_is_sent_again_after_an_error() {
 #[test]
 fn a_fetcher_leaves_neither_partitions_nor_sessions_behind() {
     use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
-    let key = (protocol::wire::Uuid([7; 16]), 0);
+    let key = PartitionKey::new(protocol::wire::Uuid([7; 16]), 0);
     let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
     let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
     let ask = |fetcher: &mut Fetcher| fetcher.next_request(&limits, 5, &mut |_| Some(position), at(0)).unwrap();
     let mut fetcher = Fetcher::new(1);
     fetcher.add(key);
-    fetcher.add((key.0, 1));
+    fetcher.add(PartitionKey::new(key.topic_id, 1));
     ask(&mut fetcher);
     let response = protocol::messages::FetchResponse { session_id: 77, ..Default::default() };
     fetcher.on_response(&response, &mut |_| FetcherOutcome::Unchanged).expect("no error");
@@ -374,7 +376,7 @@ fn a_fetcher_leaves_neither_partitions_nor_sessions_behind() {
 fn copy_of(p: &Partition) -> Log {
     let disk = Arc::new(MemDisk::default());
     let path = Path::new("/e/t-0.0123-future");
-    let mut copy = Log::create(disk, path, Some(p.key.0), LogConfig::default(), at(0)).expect("a memory disk");
+    let mut copy = Log::create(disk, path, Some(p.key.topic_id), LogConfig::default(), at(0)).expect("a memory disk");
     p.align_copy(&mut copy, at(0)).expect("a memory disk");
     copy
 }
@@ -438,7 +440,8 @@ fn a_future_log_converges_with_its_original_through_truncations_and_deletions() 
 fn a_new_partition_does_not_wait_for_a_delayed_fetch() {
     use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
     use protocol::messages::FetchResponse;
-    let (old, new) = ((protocol::wire::Uuid([7; 16]), 0), (protocol::wire::Uuid([7; 16]), 1));
+    let (old, new) =
+        (PartitionKey::new(protocol::wire::Uuid([7; 16]), 0), PartitionKey::new(protocol::wire::Uuid([7; 16]), 1));
     let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
     let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
     let at = |mono_ms| protocol::time::Now { mono_ms, wall_ms: 0 };
@@ -458,7 +461,7 @@ fn a_new_partition_does_not_wait_for_a_delayed_fetch() {
     fetcher.on_response(&answer, &mut |_| FetcherOutcome::Unchanged).expect("no error");
     let next = ask(&mut fetcher, 112).expect("nothing is wrong with the leader");
     let named: Vec<i32> = next.topics.iter().flat_map(|topic| &topic.partitions).map(|p| p.partition).collect();
-    assert_eq!((next.session_id, next.session_epoch, named), (77, 2, vec![new.1]));
+    assert_eq!((next.session_id, next.session_epoch, named), (77, 2, vec![new.partition]));
 }
 
 #[test]

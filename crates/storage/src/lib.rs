@@ -73,5 +73,5 @@ pub use stray_logs::{StrayKind, StrayLog};
 pub use truncation::{Truncation, TruncationWork};
 pub use txn_index::AbortedTxn;
 pub use verification::{Guard, Verification};
-pub use witness::{BootNote, LogEnd, LogKey};
+pub use witness::{BootNote, LogEnd};
 pub use writes::{DirectoryWrites, WriteOutput, WriteWork};

@@ -6,6 +6,7 @@ use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -13,7 +14,7 @@ use crate::checkpoint::{self, OffsetLines};
 use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::disposal::SideFiles;
 use crate::recovery::{Evidence, OpenOptions};
-use crate::witness::{BootNote, LogEnd, LogKey, Witness};
+use crate::witness::{BootNote, LogEnd, Witness};
 
 /// The file in which a broker keeps its topics' retention settings. Apache Kafka ignores it.
 pub const RETENTION_FILE: &str = "zwirn-retention";
@@ -474,7 +475,7 @@ impl LogDir {
     /// Writes the broker's incarnation id and the log ends to the witness. Call it after all logs
     /// are recovered. Apache Kafka ignores the witness, but whatever it has written in between is
     /// in the page cache too.
-    pub fn note_start(&mut self, incarnation: Uuid, logs: BTreeMap<LogKey, LogEnd>) -> io::Result<()> {
+    pub fn note_start(&mut self, incarnation: Uuid, logs: BTreeMap<PartitionKey, LogEnd>) -> io::Result<()> {
         let mut incarnations = self.same_boot.as_ref().map(|note| note.incarnations.clone()).unwrap_or_default();
         incarnations.push(incarnation);
         let note = BootNote { broker_epoch: self.intact_broker_epoch(), incarnations, logs };
@@ -492,12 +493,12 @@ impl LogDir {
 
     /// Writes a log's end to the witness, or `None` if the log has left the directory. Call it
     /// before the records are acknowledged.
-    pub fn note_log(&mut self, key: LogKey, reached: Option<LogEnd>) -> io::Result<()> {
+    pub fn note_log(&mut self, key: PartitionKey, reached: Option<LogEnd>) -> io::Result<()> {
         self.witness.note_log(key, reached)
     }
 
     /// Records that a log went offline and may have lost writes. The witness stays valid for the other logs.
-    pub fn note_offline_log(&mut self, key: LogKey) -> io::Result<()> {
+    pub fn note_offline_log(&mut self, key: PartitionKey) -> io::Result<()> {
         self.witness.note_log(key, Some(LogEnd::UNKNOWN))
     }
 

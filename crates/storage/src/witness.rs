@@ -12,6 +12,7 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
 use rustc_hash::FxHashMap;
 
@@ -25,9 +26,6 @@ const SLOT_BYTES: usize = 32;
 const FILE_BYTES_MAX: u64 = 64 << 20;
 /// Only this many consecutive restarts without a registration are remembered.
 const INCARNATIONS_MAX: usize = 16;
-
-/// A topic's id and a partition.
-pub type LogKey = (Uuid, i32);
 
 /// The end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -61,13 +59,13 @@ pub struct BootNote {
     /// The incarnation id with which the process registered, and those of earlier processes that
     /// died before their registration was answered.
     pub incarnations: Vec<Uuid>,
-    pub logs: BTreeMap<LogKey, LogEnd>,
+    pub logs: BTreeMap<PartitionKey, LogEnd>,
 }
 
 impl BootNote {
     /// Returns the logs that are missing or shorter than recorded. They were restored from a copy,
     /// or went offline.
-    pub fn missing(&self, found: &BTreeMap<LogKey, LogEnd>) -> Vec<LogKey> {
+    pub fn missing(&self, found: &BTreeMap<PartitionKey, LogEnd>) -> Vec<PartitionKey> {
         let is_intact = |key, recorded| found.get(key).is_some_and(|found| found.includes(recorded));
         self.logs.iter().filter(|(key, recorded)| !is_intact(key, **recorded)).map(|(key, _)| *key).collect()
     }
@@ -81,7 +79,7 @@ pub(crate) struct Witness {
     path: Option<PathBuf>,
     location: String,
     file: Option<FileRef>,
-    slots: FxHashMap<LogKey, (usize, LogEnd)>,
+    slots: FxHashMap<PartitionKey, (usize, LogEnd)>,
     free: Vec<usize>,
 }
 
@@ -124,7 +122,7 @@ impl Witness {
     }
 
     /// `None` for a log that is no longer in the directory.
-    pub fn note_log(&mut self, key: LogKey, log_end: Option<LogEnd>) -> io::Result<()> {
+    pub fn note_log(&mut self, key: PartitionKey, log_end: Option<LogEnd>) -> io::Result<()> {
         let known = self.slots.get(&key).copied();
         if self.file.is_none() || known.map(|(_, recorded)| recorded) == log_end {
             return Ok(());
@@ -189,10 +187,10 @@ fn location_in(disk: &dyn Disk, path: &Path) -> Option<String> {
     String::from_utf8(location.to_vec()).ok().filter(|text| !text.is_empty())
 }
 
-fn slot((topic, partition): LogKey, log_end: LogEnd) -> [u8; SLOT_BYTES] {
+fn slot(key: PartitionKey, log_end: LogEnd) -> [u8; SLOT_BYTES] {
     let mut out = [0; SLOT_BYTES];
-    out[..16].copy_from_slice(&topic.0);
-    out[16..20].copy_from_slice(&partition.to_be_bytes());
+    out[..16].copy_from_slice(&key.topic_id.0);
+    out[16..20].copy_from_slice(&key.partition.to_be_bytes());
     out[20..24].copy_from_slice(&log_end.epoch.to_be_bytes());
     out[24..].copy_from_slice(&log_end.end_offset.to_be_bytes());
     out
@@ -220,7 +218,7 @@ fn read(disk: &dyn Disk, path: &Path, directory: Uuid) -> Option<BootNote> {
         let partition = i32::from_be_bytes(*slot.get(16..)?.first_chunk()?);
         let epoch = i32::from_be_bytes(*slot.get(20..)?.first_chunk()?);
         let end_offset = i64::from_be_bytes(*slot.get(24..)?.first_chunk()?);
-        logs.insert((topic, partition), LogEnd { end_offset, epoch });
+        logs.insert(PartitionKey::new(topic, partition), LogEnd { end_offset, epoch });
     }
     Some(BootNote { broker_epoch, incarnations, logs })
 }
@@ -236,7 +234,7 @@ mod tests {
         let disk: DiskRef = std::sync::Arc::new(disk);
         let (mut witness, before) = Witness::of(&disk, dir, id);
         assert_eq!(before, None);
-        let key = |partition| (Uuid([7; 16]), partition);
+        let key = |partition| PartitionKey::new(Uuid([7; 16]), partition);
         let at = |end_offset, epoch| LogEnd { end_offset, epoch };
         let logs = BTreeMap::from([(key(0), at(5, 1)), (key(1), at(0, -1))]);
         witness.begin(&BootNote { broker_epoch: -1, incarnations: vec![], logs }).expect("memory");

@@ -25,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator::transactions::{TRANSACTIONS_TOPIC, TransactionState};
 use coordinator::{Producer, partition_of};
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::{DescribeTransactionsRequest, DescribeTransactionsResponse};
 use protocol::messages::{ListTransactionsRequest, ListTransactionsResponse};
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
-use replication::PartitionKey;
 
 use super::Coordinators;
 use super::hanging_outcome::{CoordinatorState, LogEvidence, OWN_EPOCH_TAG, UNFILTERED_TAG, outcome};
@@ -367,9 +367,9 @@ impl Coordinators {
             if !round.producers.contains(id) || world.now.mono_ms - suspect.since_ms < limit_ms {
                 continue;
             }
-            let Some(topic) = world.image.topics.get(&key.0) else { continue };
+            let Some(topic) = world.image.topics.get(&key.topic_id) else { continue };
             let next_check_ms = world.now.mono_ms - limit_ms + limit_ms.min(MARGIN_MS);
-            if round.known.contains(&(*id, topic.name.clone(), key.1)) {
+            if round.known.contains(&(*id, topic.name.clone(), key.partition)) {
                 (suspect.rounds, suspect.since_ms) = (0, next_check_ms);
                 continue;
             }
@@ -380,13 +380,13 @@ impl Coordinators {
             let OpenTransaction { epoch, first_offset, began_under_this_leader, .. } = suspect.transaction;
             let outcome = outcome(LogEvidence { epoch, began_under_this_leader }, round.states.get(id).copied());
             match outcome.filter(|_| round.filtered_by.is_none()) {
-                Some(commit) => found.push((topic.name.clone(), key.1, *id, suspect.transaction, commit)),
+                Some(commit) => found.push((topic.name.clone(), key.partition, *id, suspect.transaction, commit)),
                 None if std::mem::replace(&mut suspect.is_reported, true) => {
                     (suspect.rounds, suspect.since_ms) = (0, next_check_ms)
                 }
                 None => tracing::error!(
                     topic = topic.name,
-                    partition = key.1,
+                    partition = key.partition,
                     producer = id,
                     first_offset,
                     may_be_hidden_by_broker = round.filtered_by,

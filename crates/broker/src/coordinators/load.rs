@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use coordinator::Shard;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{Batch, Batches, ControlRecordType, RecordError, Scratch};
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::{AbortedTxn, Log, ReadAnswer, RecordQuery};
 
 use crate::planted::PlantedRuntimeFaults;
@@ -103,7 +103,7 @@ impl ShardLoad {
         }
         if let ReadState::Done(bytes, aborted) = std::mem::take(&mut self.read) {
             let outcomes = self.open_transactions.as_ref().map(|open| TransactionOutcomes { aborted: &aborted, open });
-            let next = replay(shard, self.key.1, (from, high_watermark), (&bytes, outcomes), now);
+            let next = replay(shard, self.key.partition, (from, high_watermark), (&bytes, outcomes), now);
             // A batch larger than the limit is still read in full, so no progress means that the data is not a valid batch.
             self.next = if next == from { end } else { next };
             return LoadStep::Advanced;

@@ -26,11 +26,12 @@ mod verification;
 
 use coordinator::OFFSETS_TOPIC;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::refusal::Refuse;
 use protocol::time::Now;
-use replication::{AppendRefused, PartitionKey};
+use replication::AppendRefused;
 
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;

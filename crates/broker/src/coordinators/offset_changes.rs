@@ -6,6 +6,7 @@ use chronicle::EventKind;
 use chronicle::changes::{NO_OFFSET, OffsetMove, UNKNOWN_OFFSET, columns};
 use coordinator::share_state::StateRequest;
 use coordinator::{GroupShard, OffsetTopic, Response, StateOperation};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest};
 use protocol::wire::Uuid;
@@ -114,28 +115,28 @@ impl OffsetChange {
     }
 
     /// Adds the partitions of a share group's operation, and returns those whose old offsets must be read first.
-    pub(super) fn add_operation(&mut self, operation: &StateOperation) -> Vec<(Uuid, i32)> {
+    pub(super) fn add_operation(&mut self, operation: &StateOperation) -> Vec<PartitionKey> {
         let old = if operation.replaces_state { UNKNOWN_OFFSET } else { NO_OFFSET };
         let mut unread = Vec::new();
-        for (&(id, partition), request) in &operation.requests {
-            let Some(topic) = operation.topic_names.get(&id) else { continue };
+        for (key, request) in &operation.requests {
+            let Some(topic) = operation.topic_names.get(&key.topic_id) else { continue };
             let new = match request {
                 StateRequest::Initialize { start_offset, .. } => NO_OFFSET.max(*start_offset),
                 _ => NO_OFFSET,
             };
-            if self.add((topic, id), partition, new, || old) && operation.replaces_state {
-                unread.push((id, partition));
+            if self.add((topic, key.topic_id), key.partition, new, || old) && operation.replaces_state {
+                unread.push(*key);
             }
         }
         unread
     }
 
-    pub(super) fn set_old_offset(&mut self, (id, partition): (Uuid, i32), offset: i64) {
+    pub(super) fn set_old_offset(&mut self, key: PartitionKey, offset: i64) {
         let offsets = self
             .topics
             .values_mut()
-            .find(|topic| topic.id == id)
-            .and_then(|topic| topic.partitions.get_mut(&partition));
+            .find(|topic| topic.id == key.topic_id)
+            .and_then(|topic| topic.partitions.get_mut(&key.partition));
         if let Some((old @ UNKNOWN_OFFSET, _)) = offsets {
             *old = offset.max(NO_OFFSET);
         }

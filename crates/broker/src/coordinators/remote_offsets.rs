@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::time::Now;
-use replication::PartitionKey;
 
 use super::Coordinators;
 use super::transactions::CoordinatorOp;
@@ -62,7 +62,9 @@ impl Coordinators {
             }
         }
         self.remote_offsets.ends.retain(|key, _| remote.contains(key));
-        let led = remote.into_iter().filter_map(|key| Some((world.image.partition(key.0, key.1)?.leader, key)));
+        let led = remote
+            .into_iter()
+            .filter_map(|key| Some((world.image.partition(key.topic_id, key.partition)?.leader, key)));
         for (leader, request) in end_offset_requests(led.filter(|(leader, _)| *leader >= 0), world) {
             self.ask_broker(leader, CoordinatorOp::EndOffsets, request);
         }
@@ -86,7 +88,7 @@ pub(super) fn end_offset_requests(
     world: &World<'_>,
 ) -> Vec<(i32, Outgoing)> {
     let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic<'static>>> = BTreeMap::new();
-    for (leader, (id, partition_index)) in partitions {
+    for (leader, PartitionKey { topic_id: id, partition: partition_index }) in partitions {
         let Some(topic) = world.image.topics.get(&id) else { continue };
         let asked = ListOffsetsPartition {
             partition_index,

@@ -5,11 +5,12 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coordinator::{Output, Producer, Record, Shard, ShardEvent, Ticket, Token, VerificationGuard};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{BatchBuilder, BatchSpec, Compression, ControlRecordType, end_txn_marker};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::{AppendRefused, PartitionKey};
+use replication::AppendRefused;
 use storage::{AppendOrigin, Guard, Verification};
 
 use super::load::{LoadStep, ShardLoad};
@@ -137,9 +138,9 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// Called when the log end or the high watermark of any partition has advanced. Returns whether it is a shard's.
     pub fn on_moved(&mut self, key: PartitionKey) -> bool {
-        let is_shard = self.topic == Some(key.0);
+        let is_shard = self.topic == Some(key.topic_id);
         if is_shard {
-            self.touched.insert(key.1);
+            self.touched.insert(key.partition);
         }
         is_shard
     }
@@ -294,19 +295,20 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// Called when a worker has read for a loading shard. Without records, the shard reads again.
     pub fn on_read(&mut self, key: PartitionKey, results: &mut ReadResults) {
-        let load = self.shards.get_mut(&key.1).filter(|slot| slot.key == key).and_then(|slot| slot.loading.as_mut());
+        let load =
+            self.shards.get_mut(&key.partition).filter(|slot| slot.key == key).and_then(|slot| slot.loading.as_mut());
         if load.is_some_and(|load| load.on_read(results)) {
-            self.touched.insert(key.1);
+            self.touched.insert(key.partition);
         }
     }
 
     /// A shard loads again if it may have been built without the records that a repair has restored.
     pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
         let is_affected = |slot: &ShardSlot<S>| slot.key == key && (is_rebuilt || slot.skips_lost_records);
-        if self.shards.get(&key.1).is_some_and(is_affected) {
-            tracing::info!(topic = S::TOPIC, partition = key.1, "the coordinator loads its repaired log again");
-            self.drop_shard(key.1, ErrorCode::NotCoordinator);
-            self.changed.insert(key.1);
+        if self.shards.get(&key.partition).is_some_and(is_affected) {
+            tracing::info!(topic = S::TOPIC, partition = key.partition, "the coordinator loads its repaired log again");
+            self.drop_shard(key.partition, ErrorCode::NotCoordinator);
+            self.changed.insert(key.partition);
         }
     }
 
@@ -321,7 +323,7 @@ impl<S: Shard, W> Runtime<S, W> {
     fn follow_roles(&mut self, replicas: &Replicas, make: &mut dyn FnMut(i32) -> S) -> bool {
         let mut busy = false;
         for partition in std::mem::take(&mut self.changed) {
-            let key = self.topic.map(|topic| (topic, partition));
+            let key = self.topic.map(|topic| PartitionKey::new(topic, partition));
             let led = key.and_then(|key| replicas.get(key)).filter(|p| p.is_leader());
             let skips_lost_records = self.reloading.remove(&partition);
             let known = self.shards.get(&partition).map(|s| (s.key, s.leader_epoch));

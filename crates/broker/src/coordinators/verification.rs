@@ -7,11 +7,11 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::Producer;
 use coordinator::transactions::TopicPartition;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
 use protocol::messages::{AddPartitionsToTxnRequest, AddPartitionsToTxnResponse};
-use replication::PartitionKey;
 use storage::{Guard, Verification as LogVerification};
 
 use super::transactions::CoordinatorOp;

@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::sync::Arc;
 
+use protocol::PartitionKey;
 use protocol::records::{BatchSummary, Rules, Scratch, ValidationError, prepare};
-use replication::PartitionKey;
 use storage::Payload;
 
 /// A step ends after the batch with which it has done this much work, so that other requests get their turn.

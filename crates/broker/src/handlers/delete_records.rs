@@ -2,10 +2,10 @@
 
 use chronicle::EventKind;
 use chronicle::changes::{OffsetMove, columns};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
-use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
@@ -117,8 +117,8 @@ fn delete_records(
         return Err(ErrorCode::KafkaStorageError);
     }
     if offset > old_start {
-        tracing::info!(topic, partition = key.1, offset, "records are deleted");
-        moves.push((key.1, old_start, offset));
+        tracing::info!(topic, partition = key.partition, offset, "records are deleted");
+        moves.push((key.partition, old_start, offset));
     }
     replicas.touch(key);
     replicas.on_log_start_moved(key, call.world.now);

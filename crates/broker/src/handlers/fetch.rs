@@ -1,6 +1,7 @@
 //! Fetch: consumers and followers, with sessions (KIP-227), long polls, and file ranges instead of copies.
 
 use metadata::config::RACK_AWARE_SELECTOR;
+use protocol::PartitionKey;
 use protocol::enums::isolation_level;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
@@ -141,7 +142,9 @@ fn has_all_replicas(call: &Call<'_>, request: &FetchRequest<'_>, replicas: &Repl
     let by_id = call.version() >= FetchTopic::TOPIC_ID_SINCE;
     request.topics.iter().all(|topic| {
         let id = if by_id { Some(&topic.topic_id) } else { call.world.image.topic_ids.get(&*topic.topic) };
-        id.is_some_and(|id| topic.partitions.iter().all(|p| replicas.get((*id, p.partition)).is_some()))
+        id.is_some_and(|id| {
+            topic.partitions.iter().all(|p| replicas.get(PartitionKey::new(*id, p.partition)).is_some())
+        })
     })
 }
 
@@ -158,7 +161,7 @@ fn hold(
         request.topics.iter().filter(|t| by_id || rights.may_quietly(Operation::Read, ResourceType::Topic, &t.topic));
     let partitions = visible.flat_map(|topic| {
         topic.partitions.iter().map(move |p| match by_id {
-            true => PartitionRef::ById((topic.topic_id, p.partition)),
+            true => PartitionRef::ById(PartitionKey::new(topic.topic_id, p.partition)),
             false => PartitionRef::named(&topic.topic, p.partition),
         })
     });

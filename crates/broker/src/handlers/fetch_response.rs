@@ -1,5 +1,6 @@
 //! Encodes what the replicas have read for a fetch.
 
+use protocol::PartitionKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchResponse;
@@ -7,7 +8,7 @@ use protocol::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
 use protocol::wire::{Records, Uuid};
-use replication::{Isolation, PartitionKey, Reader};
+use replication::{Isolation, Reader};
 
 use crate::gateway::{Gateway, Kind, Reply};
 use crate::replicas::{FetchWait, PartitionRead, ReadyFetch, Replicas};
@@ -35,19 +36,19 @@ pub(crate) fn respond(
     let mut last_topic = None;
     for (key, read) in result.partitions {
         let bytes = read.as_ref().map_or(0, |read| read.records.len());
-        gateway.count_fetched(key.0, world.image, by_follower, (bytes, read.is_err()));
+        gateway.count_fetched(key.topic_id, world.image, by_follower, (bytes, read.is_err()));
         let data = match read {
-            Ok(read) => partition_data(key.1, read, wait.isolation, wait.reply.version),
+            Ok(read) => partition_data(key.partition, read, wait.isolation, wait.reply.version),
             Err(code) => failed_read(key, code, (wait, gateway), &mut response.node_endpoints, world),
         };
-        match response.responses.last_mut().filter(|_| last_topic == Some(key.0)) {
+        match response.responses.last_mut().filter(|_| last_topic == Some(key.topic_id)) {
             Some(topic) => topic.partitions.push(data),
-            None => response.responses.push(match result.names.get(&key.0) {
+            None => response.responses.push(match result.names.get(&key.topic_id) {
                 Some(name) => topic_response(name.clone(), Uuid::ZERO, data),
-                None => topic_response(String::new(), key.0, data),
+                None => topic_response(String::new(), key.topic_id, data),
             }),
         }
-        last_topic = Some(key.0);
+        last_topic = Some(key.topic_id);
     }
     let unknown = result.unknown.into_iter();
     response.responses.extend(unknown.map(|(name, index, code)| topic_response(name, Uuid::ZERO, failed(index, code))));
@@ -110,8 +111,8 @@ fn failed_read(
     endpoints: &mut Vec<NodeEndpoint<'static>>,
     world: &World<'_>,
 ) -> PartitionData<'static> {
-    let mut data = failed(key.1, code);
-    if code != ErrorCode::TopicAuthorizationFailed && world.image.partition(key.0, key.1).is_some() {
+    let mut data = failed(key.partition, code);
+    if code != ErrorCode::TopicAuthorizationFailed && world.image.partition(key.topic_id, key.partition).is_some() {
         // Kafka sends null for an error of the log, and an empty list for an earlier refusal.
         data.aborted_transactions = None;
     }

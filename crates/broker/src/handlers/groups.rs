@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::{CLASSIC, CONSUMER, ClientInfo, GroupShard, ID_BYTES_MAX, OffsetTopic, partition_of};
+use protocol::PartitionKey;
 use protocol::codec::{Message, encode_all};
 use protocol::enums::{coordinator_type, group_version, member_type};
 use protocol::error::ErrorCode;
@@ -210,7 +211,7 @@ fn coordinator_of(
     let partition = partition_of(share_key.as_deref().unwrap_or(key), topic.partition_count());
     match leader_hint(
         call.world.image,
-        (topic.id, partition),
+        PartitionKey::new(topic.id, partition),
         gateway.listener_name(call.cx.listener, call.world.config),
     ) {
         None => failed(ErrorCode::CoordinatorNotAvailable, NOT_AVAILABLE),
@@ -270,7 +271,7 @@ pub(crate) fn offset_commit(
         let last = asked.partitions.iter().map(|p| p.partition_index).max().unwrap_or(-1);
         if last >= known.partitions && known.error != Some(ErrorCode::TopicAuthorizationFailed) {
             unknown.push(if by_id {
-                PartitionRef::ById((known.id, last))
+                PartitionRef::ById(PartitionKey::new(known.id, last))
             } else {
                 PartitionRef::named(&known.name, last)
             });
@@ -324,7 +325,7 @@ pub(crate) fn offset_delete(
         let may_read = rights.may(Operation::Read, ResourceType::Topic, &topic.name);
         for partition in topic.partitions.iter().map(|p| p.partition_index) {
             let key = call.world.image.partition_key(&topic.name, partition);
-            let code = match key.is_some_and(|(id, partition)| call.world.image.partition(id, partition).is_some()) {
+            let code = match key.is_some_and(|key| call.world.image.partition(key.topic_id, key.partition).is_some()) {
                 _ if !may_read => ErrorCode::TopicAuthorizationFailed,
                 false => ErrorCode::UnknownTopicOrPartition,
                 true => continue,

@@ -68,9 +68,14 @@ pub(crate) fn handle(
         }
     }
     report.gaps = (flags & WITH_GAPS != 0).then(|| gaps(call, coordinators));
-    let damaged = replicas.damage_reports().filter_map(|((id, partition), _)| {
-        let topic = call.world.image.topics.get(&id).filter(|topic| may_describe(ResourceType::Topic, &topic.name))?;
-        Some((topic.name.clone(), partition))
+    let damaged = replicas.damage_reports().filter_map(|(key, _)| {
+        let topic = call
+            .world
+            .image
+            .topics
+            .get(&key.topic_id)
+            .filter(|topic| may_describe(ResourceType::Topic, &topic.name))?;
+        Some((topic.name.clone(), key.partition))
     });
     report.damaged.extend(damaged.take(if flags & WITH_GAPS != 0 { DAMAGED_MAX } else { 0 }));
     let unknown_tags = UnknownTags::one(TAG, &report.encode());

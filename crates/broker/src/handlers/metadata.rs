@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use metadata::image::{Partition, Topic};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::metadata_request::MetadataRequestTopic;
 use protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic};
@@ -283,7 +284,7 @@ fn refuse_to_create(topics: &mut [MetadataResponseTopic<'_>], missing: &mut Vec<
 fn unknown_topic(topic: &MetadataResponseTopic<'_>) -> Option<PartitionRef> {
     match ErrorCode::from_i16(topic.error_code) {
         ErrorCode::UnknownTopicOrPartition => Some(PartitionRef::named(topic.name.as_deref()?, 0)),
-        ErrorCode::UnknownTopicId => Some(PartitionRef::ById((topic.topic_id, 0))),
+        ErrorCode::UnknownTopicId => Some(PartitionRef::ById(PartitionKey::new(topic.topic_id, 0))),
         _ => None,
     }
 }

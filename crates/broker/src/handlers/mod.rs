@@ -44,6 +44,7 @@ pub(crate) mod txn_offsets;
 
 use ::metadata::MetadataImage;
 use ::security::acl::{CLUSTER_NAME, Operation, ResourceType};
+use protocol::PartitionKey;
 use protocol::codec::{Decode, Message};
 use protocol::error::ErrorCode;
 use protocol::refusal::Refuse;
@@ -111,8 +112,9 @@ impl<'a> Call<'a> {
     ) -> impl Iterator<Item = PartitionRef> {
         topics.flat_map(move |(topic, partitions)| {
             let id = self.world.image.topic_ids.get(topic);
-            let absent =
-                partitions.filter(move |partition| id.is_none_or(|id| replicas.get((*id, *partition)).is_none()));
+            let absent = partitions.filter(move |partition| {
+                id.is_none_or(|id| replicas.get(PartitionKey::new(*id, *partition)).is_none())
+            });
             absent.map(move |partition| PartitionRef::named(topic, partition))
         })
     }

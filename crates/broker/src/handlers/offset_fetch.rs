@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 
 use coordinator::CommittedOffset;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::offset_fetch_request::{OffsetFetchRequestGroup, OffsetFetchRequestTopics};
 use protocol::messages::offset_fetch_response::{
@@ -29,7 +30,7 @@ pub(crate) fn handle(
     let request: OffsetFetchRequest<'_> = call.decode(body)?;
     let version = call.version();
     let topics = request.groups.iter().flat_map(|group| group.topics.iter().flatten());
-    let topics = topics.map(|topic| PartitionRef::ById((topic.topic_id, 0)));
+    let topics = topics.map(|topic| PartitionRef::ById(PartitionKey::new(topic.topic_id, 0)));
     if version >= OffsetFetchRequestTopics::TOPIC_ID_SINCE
         && holds.hold_for_metadata((call.cx, body), topics, &call.world)
     {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::Producer;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::produce_request::TopicProduceData;
 use protocol::messages::produce_response::{
@@ -11,7 +12,7 @@ use protocol::messages::produce_response::{
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
 use protocol::wire::Uuid;
-use replication::{AppendRefused, Partition, PartitionKey};
+use replication::{AppendRefused, Partition};
 use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
 
@@ -84,7 +85,9 @@ impl PartitionRecords {
     fn partition_ref(&self, targets: &[Target]) -> Option<PartitionRef> {
         let target = targets.get(self.topic)?;
         match target.error {
-            None | Some(ErrorCode::UnknownTopicId) => Some(PartitionRef::ById((target.id, self.partition))),
+            None | Some(ErrorCode::UnknownTopicId) => {
+                Some(PartitionRef::ById(PartitionKey::new(target.id, self.partition)))
+            }
             Some(ErrorCode::UnknownTopicOrPartition) if is_valid_topic_name(&target.name) => {
                 Some(PartitionRef::ByName(target.name.clone(), self.partition))
             }
@@ -218,7 +221,7 @@ pub(crate) fn handle(
     if !pending.is_empty() {
         gateway.charge(call.cx, kept_bytes);
         for piece in pieces {
-            let key = (targets[piece.topic].id, piece.partition);
+            let key = PartitionKey::new(targets[piece.topic].id, piece.partition);
             prepared.extend(piece.prepared.map(|result| (key, result)));
         }
         gateway.hold_back(call.cx.reply.to, true);
@@ -241,14 +244,15 @@ fn prepare_batches(
     scratch: &mut Scratch,
 ) -> Vec<PendingBatch> {
     let mut batch_of = |piece: &PartitionRecords| {
-        let (key, place) = ((targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
+        let (key, place) =
+            (PartitionKey::new(targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
         let rules = settings::produce_rules(replicas.led(key)?.1, call.version(), call.world.now);
         Some(PendingBatch { key, place, rules, summary: piece.inspected })
     };
     let (mut pending, mut scanned) = (Vec::new(), 0);
     scratch.set_allowance(INLINE_ALLOWANCE);
     for piece in pieces.iter_mut().filter(|piece| targets[piece.topic].error.is_none()) {
-        if let Some(result) = earlier.remove(&(targets[piece.topic].id, piece.partition)) {
+        if let Some(result) = earlier.remove(&PartitionKey::new(targets[piece.topic].id, piece.partition)) {
             piece.prepared = Some(result);
             continue;
         }
@@ -286,7 +290,7 @@ fn append_all(
     let (mut waiting, mut failed, mut record_errors, partitions) = (Vec::new(), None, 0, pieces.len());
     for piece in pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
-        let key = (target.id, piece.partition);
+        let key = PartitionKey::new(target.id, piece.partition);
         let batch = (payload.slice(piece.start..piece.start + piece.len), piece.prepared);
         let mut result = match target.error {
             Some(code) => Err(code.into()),
@@ -353,7 +357,7 @@ fn guard_order(
             limit.to_string()
         }
         (ErrorCode::KafkaStorageError, Some(partition)) if is_of_new_producer(batch, partition) => {
-            format!("{}-{} has no room for a producer's first batch", partition.topic, key.1)
+            format!("{}-{} has no room for a producer's first batch", partition.topic, key.partition)
         }
         _ => return,
     };
@@ -372,7 +376,7 @@ fn partition_response(
 ) -> PartitionProduceResponse<'static> {
     match result {
         Ok((info, log_start_offset)) => PartitionProduceResponse {
-            index: key.1,
+            index: key.partition,
             base_offset: info.first_offset,
             log_append_time_ms: info.log_append_time,
             log_start_offset,
@@ -380,13 +384,15 @@ fn partition_response(
         },
         Err(refused) => {
             let partition = replicas.get(key).filter(|_| refused.reached_log());
-            refused_part(key.1, refused, partition.map_or(-1, |p| p.log().log_start_offset()))
+            refused_part(key.partition, refused, partition.map_or(-1, |p| p.log().log_start_offset()))
         }
     }
 }
 
 fn accepts_all(targets: &[Target], pieces: &[PartitionRecords], replicas: &Replicas) -> bool {
-    pieces.iter().all(|p| targets.get(p.topic).is_some_and(|t| replicas.accepts_appends((t.id, p.partition))))
+    pieces
+        .iter()
+        .all(|p| targets.get(p.topic).is_some_and(|t| replicas.accepts_appends(PartitionKey::new(t.id, p.partition))))
 }
 
 /// Returns the producer's throttle time from the byte and request quotas. This node's own dead letters are not charged.
@@ -417,7 +423,7 @@ fn begin_verifications(
     let (mut keys, mut partitions) = (Vec::new(), Vec::new());
     for piece in pieces {
         let Some(target) = targets.get(piece.topic).filter(|target| target.error.is_none()) else { continue };
-        let key = (target.id, piece.partition);
+        let key = PartitionKey::new(target.id, piece.partition);
         let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
         // A malformed batch is rejected later.
         let Ok(header) = BatchHeader::parse(bytes) else { continue };
@@ -604,9 +610,11 @@ pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -
                 if part.error_code != ErrorCode::NotLeaderOrFollower as i16 {
                     continue;
                 }
-                let Some(hint) =
-                    leader_hint(world.image, (id, part.index), gateway.listener_name(listener, world.config))
-                else {
+                let Some(hint) = leader_hint(
+                    world.image,
+                    PartitionKey::new(id, part.index),
+                    gateway.listener_name(listener, world.config),
+                ) else {
                     continue;
                 };
                 part.current_leader =

@@ -1,6 +1,7 @@
 //! Reports a produce request that was refused or throttled, for `zwirn why`. Other requests never come here.
 
 use chronicle::{EventKind, Repeats};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
 use protocol::messages::{ProduceRequest, ProduceResponse};
@@ -27,7 +28,7 @@ pub(super) fn report(
         response.responses.iter().flat_map(|topic| topic.partition_responses.iter().map(move |part| (topic, part)));
     let refusals = parts.filter_map(|(topic, part)| {
         let code = ErrorCode::from_i16(part.error_code);
-        let partition = replicas.get((topic.topic_id, part.index))?;
+        let partition = replicas.get(PartitionKey::new(topic.topic_id, part.index))?;
         let detail = match code {
             // A failed verification of a transaction has this code too.
             ErrorCode::NotEnoughReplicas if partition.is_under_min_isr() => {

@@ -6,14 +6,15 @@ use chronicle::queues;
 use coordinator::share_partition::{
     AcknowledgeError, AcknowledgeType, Acknowledgement, AcquireLimits, Member, OffsetRange,
 };
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
+use protocol::messages::share_fetch_request::FetchPartition;
 use protocol::messages::{
     DescribeClusterRequest, DescribeClusterResponse, ShareAcknowledgeRequest, ShareAcknowledgeResponse,
     ShareFetchRequest, ShareFetchResponse, share_acknowledge_response, share_fetch_response,
 };
 use protocol::wire::{Records, UnknownTags, Uuid};
-use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
 use super::share_groups::{is_enabled, is_valid_member_id};
@@ -55,7 +56,7 @@ fn has_memory(
     (shares, replicas): (&SharePartitions, &Replicas),
     gateway: &mut Gateway,
 ) -> bool {
-    let named = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| (t.topic_id, p.partition_index)));
+    let named = partitions_of(request).map(|(key, _)| key);
     let limit = MemoryBudget::of(call.world.config).share_partitions();
     let has_memory =
         shares.has_memory_for(member, call.cx.client_key(), named.map(|key| (key, replicas.get(key).is_some())), limit);
@@ -65,6 +66,15 @@ fn has_memory(
     has_memory
 }
 
+fn partitions_of<'a>(
+    request: &'a ShareFetchRequest<'_>,
+) -> impl Iterator<Item = (PartitionKey, &'a FetchPartition)> + Clone {
+    request
+        .topics
+        .iter()
+        .flat_map(|t| t.partitions.iter().map(|p| (PartitionKey::new(t.topic_id, p.partition_index), p)))
+}
+
 pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, components: Components<'_>) -> Handled {
     let (Components { shares, replicas, gateway, holds }, rights) = (components, call.rights());
     let request: ShareFetchRequest<'_> = call.decode(frame.get(body_at..).unwrap_or_default())?;
@@ -72,8 +82,7 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
         Ok(names) => names,
         Err(code) => return Ok(call.refuse(&request, code)),
     };
-    let named =
-        || request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| ((t.topic_id, p.partition_index), p)));
+    let named = || partitions_of(&request);
     let has_acknowledgements = named().any(|(_, partition)| !partition.acknowledgement_batches.is_empty());
     let epoch = request.share_session_epoch;
     let wants_records = [request.max_bytes, request.min_bytes, request.max_records, request.max_wait_ms] != [0; 4];
@@ -113,8 +122,10 @@ pub(crate) fn share_fetch(call: &Call<'_>, frame: &[u8], body_at: usize, compone
     });
     let acknowledgements = read_acknowledgements(call, &rights, batches, request.is_renew_ack);
     let max_bytes = request.max_bytes.clamp(0, response_bytes_max(call, gateway));
-    let forgotten =
-        request.forgotten_topics_data.iter().flat_map(|t| t.partitions.iter().map(|index| (t.topic_id, *index)));
+    let forgotten = request
+        .forgotten_topics_data
+        .iter()
+        .flat_map(|t| t.partitions.iter().map(|index| PartitionKey::new(t.topic_id, *index)));
     let fetch = (epoch != CLOSE_EPOCH).then(|| FetchParams {
         added: named().map(|(key, _)| key).collect(),
         forgotten: forgotten.filter(|_| epoch != OPEN_EPOCH).collect(),
@@ -168,7 +179,10 @@ pub(crate) fn share_acknowledge(
         Ok(session) => session,
         Err(code) => return Ok(call.refuse(&request, code)),
     };
-    let named = request.topics.iter().flat_map(|t| t.partitions.iter().map(|p| ((t.topic_id, p.partition_index), p)));
+    let named = request
+        .topics
+        .iter()
+        .flat_map(|t| t.partitions.iter().map(|p| (PartitionKey::new(t.topic_id, p.partition_index), p)));
     let batches = named.map(|(key, partition)| {
         (
             key,
@@ -217,12 +231,12 @@ fn read_acknowledgements<'a>(
     may_renew: bool,
 ) -> Vec<PartitionAcknowledgements> {
     let check = |key: PartitionKey, acknowledgements: Option<Vec<Acknowledgement>>| {
-        let topic = call.world.image.topics.get(&key.0).ok_or(ErrorCode::UnknownTopicId)?;
+        let topic = call.world.image.topics.get(&key.topic_id).ok_or(ErrorCode::UnknownTopicId)?;
         let acknowledgements = acknowledgements.ok_or(ErrorCode::InvalidRequest)?;
         if !rights.may(Operation::Read, ResourceType::Topic, &topic.name) {
             return Err(ErrorCode::TopicAuthorizationFailed);
         }
-        topic.partitions.get(&key.1).map(|_| acknowledgements).ok_or(ErrorCode::UnknownTopicOrPartition)
+        topic.partitions.get(&key.partition).map(|_| acknowledgements).ok_or(ErrorCode::UnknownTopicOrPartition)
     };
     let mut ranges_left = RANGES_MAX;
     let all = partitions.map(|(key, batches)| (key, check(key, to_ranges(batches, may_renew, &mut ranges_left))));
@@ -267,7 +281,8 @@ pub(crate) fn respond(
     replicas: &mut Replicas,
     gateway: &mut Gateway,
 ) -> Reply {
-    let acknowledged: Vec<_> = response.acknowledgements.iter().map(|(key, result)| (key.0, result.is_err())).collect();
+    let acknowledged: Vec<_> =
+        response.acknowledgements.iter().map(|(key, result)| (key.topic_id, result.is_err())).collect();
     gateway.count_share_acknowledgements(&acknowledged, world.image);
     match response.route.reply.key {
         ApiKey::ShareFetch => respond_to_fetch(response, world, shares, replicas, gateway),
@@ -282,7 +297,8 @@ struct LeaderHints(BTreeMap<i32, LeaderHint>);
 impl LeaderHints {
     /// Returns the leader's id and epoch, which are 0 in a response without a hint.
     fn add(&mut self, key: PartitionKey, code: ErrorCode, listener: &str, world: &World<'_>) -> (i32, i32) {
-        let partition = world.image.partition(key.0, key.1).filter(|_| code == ErrorCode::NotLeaderOrFollower);
+        let partition =
+            world.image.partition(key.topic_id, key.partition).filter(|_| code == ErrorCode::NotLeaderOrFollower);
         let Some(partition) = partition else { return (0, 0) };
         self.0.extend(leader_hint(world.image, key, listener).map(|hint| (hint.leader, hint)));
         (partition.leader, partition.leader_epoch)
@@ -304,8 +320,14 @@ fn respond_to_acknowledge(response: ShareResponse, world: &World<'_>, gateway: &
         let current_leader = LeaderIdAndEpoch { leader_id, leader_epoch, ..Default::default() };
         let (error_code, error_message) = (code.into(), message.map(Into::into));
         (
-            key.0,
-            PartitionData { partition_index: key.1, error_code, error_message, current_leader, ..Default::default() },
+            key.topic_id,
+            PartitionData {
+                partition_index: key.partition,
+                error_code,
+                error_message,
+                current_leader,
+                ..Default::default()
+            },
         )
     });
     let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions, ..Default::default() };
@@ -338,8 +360,11 @@ fn respond_to_fetch(
     let ShareResponse { route, error, lock_duration_ms, throttle_ms, acknowledgements, mut fetched } = response;
     let (mut hints, listener) = (LeaderHints::default(), gateway.listener_name(route.listener, world.config));
     let (mut partitions, mut regions, mut traffic) = (BTreeMap::new(), Vec::new(), Vec::new());
-    let empty =
-        |key: PartitionKey| PartitionData { partition_index: key.1, records: Records::EMPTY, ..Default::default() };
+    let empty = |key: PartitionKey| PartitionData {
+        partition_index: key.partition,
+        records: Records::EMPTY,
+        ..Default::default()
+    };
     // The regions must be in the order of the response.
     fetched.sort_by_key(|(key, _)| *key);
     for (key, result) in fetched {
@@ -359,7 +384,7 @@ fn respond_to_fetch(
         let (leader_id, leader_epoch) = hints.add(key, code, listener, world);
         (data.error_code, data.current_leader) =
             (code.into(), LeaderIdAndEpoch { leader_id, leader_epoch, ..Default::default() });
-        traffic.push((key.0, data.records.len(), result.is_err()));
+        traffic.push((key.topic_id, data.records.len(), result.is_err()));
         partitions.insert(key, data);
     }
     for (key, result) in acknowledgements {
@@ -384,7 +409,7 @@ fn respond_to_fetch(
         throttle_time_ms: i32::try_from(throttle_ms).unwrap_or(i32::MAX),
         error_code: error.into(),
         acquisition_lock_timeout_ms: i32::try_from(lock_duration_ms).unwrap_or(i32::MAX),
-        responses: by_topic(partitions.into_iter().map(|(key, data)| (key.0, data))).map(topic).collect(),
+        responses: by_topic(partitions.into_iter().map(|(key, data)| (key.topic_id, data))).map(topic).collect(),
         node_endpoints: hints.0.into_values().map(endpoint).collect(),
         ..Default::default()
     };

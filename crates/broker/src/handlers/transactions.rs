@@ -130,7 +130,7 @@ fn refuse_denied_partitions(call: &Call<'_>, result: &mut AddPartitionsToTxnResu
                 .world
                 .image
                 .partition_key(&topic.name, p.partition_index)
-                .is_some_and(|(id, p)| call.world.image.partition(id, p).is_some());
+                .is_some_and(|key| call.world.image.partition(key.topic_id, key.partition).is_some());
             let code = match is_open {
                 _ if !may_write => ErrorCode::TransactionalIdAuthorizationFailed,
                 false => ErrorCode::TopicAuthorizationFailed,

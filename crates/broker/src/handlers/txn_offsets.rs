@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::{OFFSETS_TOPIC, Producer, VerificationGuard};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::TxnOffsetCommitRequest;
 use protocol::messages::txn_offset_commit_request::TxnOffsetCommitRequestTopic;
@@ -51,7 +52,7 @@ pub(crate) fn handle(
     let unknown_ids = request.topics.iter().filter(|topic| topic.name.is_empty() && !topic.topic_id.is_zero());
     let unknown = unknown
         .map(|((topic, partition), _)| PartitionRef::named(topic, *partition))
-        .chain(unknown_ids.map(|topic| PartitionRef::ById((topic.topic_id, 0))));
+        .chain(unknown_ids.map(|topic| PartitionRef::ById(PartitionKey::new(topic.topic_id, 0))));
     if places.values().any(Result::is_err) && holds.hold_for_metadata((call.cx, body), unknown, &call.world) {
         return Ok(Reply::Later);
     }
@@ -174,12 +175,12 @@ fn txn_offset_places(call: &Call<'_>, request: &TxnOffsetCommitRequest<'_>) -> T
                 .world
                 .image
                 .partition_key(&topic.name, partition)
-                .filter(|(id, _)| call.world.image.partition(*id, partition).is_some());
+                .filter(|key| call.world.image.partition(key.topic_id, partition).is_some());
             let found = match key {
                 _ if has_unknown_id => Err(ErrorCode::UnknownTopicId),
                 _ if !may_read => Err(ErrorCode::TopicAuthorizationFailed),
                 None => Err(ErrorCode::UnknownTopicOrPartition),
-                Some((id, _)) => Ok(id),
+                Some(PartitionKey { topic_id: id, .. }) => Ok(id),
             };
             places.insert((topic.name.to_string(), partition), found);
         }

@@ -3,8 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 
 use super::probe::Probe;
 

@@ -18,10 +18,10 @@ use metadata::config::NodeConfig;
 use metadata::health::{
     Evacuation, EvacuationMode, HealthReport, Observation, Scope, Symptom, explicit_session_ms, has_explicit_lag_time,
 };
+use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use raft::Quorum;
-use replication::PartitionKey;
 
 use crate::links::{Failure, Outgoing, Peer, Purpose};
 use crate::planted::PlantedHealthFaults;
@@ -333,7 +333,7 @@ impl Health {
             && leader != leader_before
             && let Some(id) = image.topic_ids.get(topic)
         {
-            self.leaderships.on_leader_replaced((*id, *partition), *leader_before, offset);
+            self.leaderships.on_leader_replaced(PartitionKey::new(*id, *partition), *leader_before, offset);
         }
     }
 

@@ -2,10 +2,10 @@
 //! without the field.
 
 use metadata::health::{HEALTH_TAG, finish, health_field, read_duration, read_list, write_duration, write_list};
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use protocol::wire::{UnknownTags, Uuid, Writer};
-use replication::PartitionKey;
 
 use crate::links::Outgoing;
 
@@ -58,9 +58,9 @@ impl Answer {
             w.uuid(*directory);
             write_duration(w, *ms);
         });
-        write_list(&mut w, &self.lost, |w, ((topic, partition), offset)| {
-            w.uuid(*topic);
-            w.i32(*partition);
+        write_list(&mut w, &self.lost, |w, (key, offset)| {
+            w.uuid(key.topic_id);
+            w.i32(key.partition);
             w.i64(*offset);
         });
         ApiVersionsResponse { unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)), ..Default::default() }
@@ -74,7 +74,7 @@ impl Answer {
             node: r.i32().ok()?,
             silent_ms: read_duration(r).ok()?,
             disk_delays: read_list(r, |r| Ok(Some((r.uuid()?, read_duration(r)?)))).ok()?,
-            lost: read_list(r, |r| Ok(Some(((r.uuid()?, r.i32()?), r.i64()?)))).ok()?,
+            lost: read_list(r, |r| Ok(Some((PartitionKey::new(r.uuid()?, r.i32()?), r.i64()?)))).ok()?,
         })
     }
 }

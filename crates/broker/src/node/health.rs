@@ -4,9 +4,9 @@ use std::collections::BTreeSet;
 
 use chronicle::EventKind;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
+use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 
 use super::Node;
 use super::outbound::Pending;

@@ -1,6 +1,7 @@
 //! The node's reports about itself: status, metrics, log levels, and whether it may stop.
 
 use chronicle::stop::Verdict;
+use protocol::PartitionKey;
 use protocol::time::Now;
 
 use super::Node;
@@ -103,7 +104,7 @@ impl Node {
                         topics.push(TopicOffsets { topic: topic.to_owned(), partitions: Vec::new() });
                     }
                     let end = id.and_then(|id| {
-                        let key = (id, partition);
+                        let key = PartitionKey::new(id, partition);
                         self.replicas.end_of(key).or_else(|| self.coordinators.remote_end_offset(key))
                     });
                     topics.last_mut().expect("pushed above").partitions.push((partition, offset, end));

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
@@ -12,7 +13,6 @@ use protocol::header::decode_response_header;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
 use raft::RequestToken;
-use replication::PartitionKey;
 use storage::Payload;
 
 use super::Node;

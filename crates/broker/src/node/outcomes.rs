@@ -1,9 +1,9 @@
 //! Carries out the components' outcomes: replies, requests to other nodes, and notifications for other components.
 
 use chronicle::EventKind;
+use protocol::PartitionKey;
 use protocol::messages::FetchResponse;
 use protocol::time::Now;
-use replication::PartitionKey;
 
 use super::Node;
 use super::outbound::{ControllerRequest, Pending};

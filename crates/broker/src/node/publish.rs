@@ -131,7 +131,7 @@ impl Node {
 
     /// An unclean recovery waits for the log ends in this broker's next heartbeat.
     fn hurry_for_recovery(&mut self, delta: &MetadataDelta) {
-        let mut changed = delta.partitions.iter().filter_map(|(topic, number)| self.image.partition(*topic, *number));
+        let mut changed = delta.partitions.iter().filter_map(|key| self.image.partition(key.topic_id, key.partition));
         if changed.any(|p| !p.has_leader() && p.elr.is_empty() && p.replicas.contains(&self.config.node_id)) {
             self.registration.hurry();
         }

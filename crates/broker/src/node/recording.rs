@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use chronicle::{ANNOUNCEMENT_TAG, EventKind, Query, Recording, Repeats};
+use protocol::PartitionKey;
 use protocol::messages::DescribeClusterRequest;
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
-use replication::PartitionKey;
 
 use super::Node;
 use super::outbound::Pending;
@@ -86,12 +86,13 @@ impl Node {
 
     #[cold]
     pub(super) fn record_overtaken(&mut self, conn: ConnId, key: PartitionKey, missed: Range<i64>, now: Now) {
-        let (Some(topic), Some((client, host))) = (self.image.topics.get(&key.0), self.gateway.client_of(conn)) else {
+        let (Some(topic), Some((client, host))) = (self.image.topics.get(&key.topic_id), self.gateway.client_of(conn))
+        else {
             return;
         };
         let what = EventKind::ReaderOvertaken {
             topic: topic.name.clone(),
-            partition: key.1,
+            partition: key.partition,
             offset: missed.start,
             log_start: missed.end,
             group: String::new(),

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use chronicle::EventKind;
 use metadata::config::Trial;
+use protocol::PartitionKey;
 use protocol::time::Now;
 use storage::{Backlog, FlushWork, StorageError, WriteOutput, WriteWork};
 
@@ -72,7 +73,7 @@ impl Tasks {
     }
 
     /// The partitions whose logs are being flushed, each with the time at which that began.
-    pub fn partition_flushes(&self) -> impl Iterator<Item = (replication::PartitionKey, i64)> {
+    pub fn partition_flushes(&self) -> impl Iterator<Item = (PartitionKey, i64)> {
         self.running.values().filter_map(|(task, began_ms)| match task {
             Task::Replicas(replicas::Task::Flush(replicas::FlushOf::Partition { key, .. })) => Some((*key, *began_ms)),
             _ => None,
@@ -140,15 +141,15 @@ impl Node {
         if let Some(ms) = self.recorder.slowness(began_ms, now)
             && let Some((key, _)) = output.logs.first()
         {
-            let topic = self.replicas.get(*key).map(|partition| format!("{}-{}", partition.topic, key.1));
+            let topic = self.replicas.get(*key).map(|partition| format!("{}-{}", partition.topic, key.partition));
             self.record(EventKind::SlowDisk { what: topic.unwrap_or("the metadata log".to_owned()), ms }, now);
         }
         for (key, result) in output.logs {
             if result.is_err() {
                 self.replicas.retry_writes(id, now);
             }
-            self.schedule.on_event(key.0 != raft::METADATA_TOPIC_ID && result.is_ok());
-            match key.0 == raft::METADATA_TOPIC_ID {
+            self.schedule.on_event(key.topic_id != raft::METADATA_TOPIC_ID && result.is_ok());
+            match key.topic_id == raft::METADATA_TOPIC_ID {
                 true => self.quorum.on_log_written(result),
                 false => self.replicas.on_log_written(id, key, result, &world!(self, now)),
             }
@@ -219,7 +220,7 @@ impl Node {
             Task::Quorum(quorum::FlushOf::Log | quorum::FlushOf::Vote) => "the metadata log".to_owned(),
             Task::Replicas(replicas::Task::Flush(FlushOf::Partition { key, .. })) => {
                 let Some(partition) = self.replicas.get(*key) else { return };
-                format!("{}-{}", partition.topic, key.1)
+                format!("{}-{}", partition.topic, key.partition)
             }
             Task::Replicas(replicas::Task::Flush(FlushOf::Checkpoints(_))) => "small files".to_owned(),
             // The other tasks can take long on a healthy disk.

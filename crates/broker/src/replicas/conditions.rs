@@ -2,7 +2,7 @@
 
 use chronicle::{EventKind, Query};
 use metadata::image::{Partition, Topic};
-use replication::PartitionKey;
+use protocol::PartitionKey;
 
 use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
 use super::{Replica, Replicas, World};
@@ -84,7 +84,7 @@ impl RateLimit {
 /// `rates` are this broker's limits as a leader, as a follower and between its log directories.
 fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &World<'_>) -> Vec<EventKind> {
     let (partition, log) = (&replica.partition, replica.partition.log());
-    let Some(state) = world.image.partition(partition.key.0, partition.key.1) else { return Vec::new() };
+    let Some(state) = world.image.partition(partition.key.topic_id, partition.key.partition) else { return Vec::new() };
     let copying = state.replicas.iter().filter(|id| state.is_reassigning() && !state.isr.contains(id));
     let copying = copying.filter(|id| !state.removing.contains(id));
     // The estimate assumes records of equal size.
@@ -104,7 +104,7 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     let limits = rates.into_iter().zip(bytes_left).filter_map(|(limit, bytes_left)| limit.zip(bytes_left));
     let conditions = limits.map(|(RateLimit { key, bytes_per_s, is_default }, bytes_left)| EventKind::ThrottledMove {
         topic: partition.topic.clone(),
-        partition: partition.key.1,
+        partition: partition.key.partition,
         replicas: state.replicas.clone(),
         key: key.to_owned(),
         bytes_per_s,
@@ -128,7 +128,7 @@ fn offline_partitions(topic: &Topic, world: &World<'_>) -> impl Iterator<Item = 
     })
 }
 
-fn no_leader((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKind> {
+fn no_leader(PartitionKey { topic_id: id, partition }: PartitionKey, world: &World<'_>) -> Option<EventKind> {
     let (topic, state) = (world.image.topics.get(&id)?.name.clone(), world.image.partition(id, partition)?);
     let is_absent = |id: &i32| world.image.brokers.contains_key(id) && !is_online(*id, state, world);
     // Without ELR, an available ISR member that does not lead may have lost records.
@@ -137,7 +137,7 @@ fn no_leader((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKi
     Some(EventKind::NoLeader { topic, partition, eligible, absent })
 }
 
-fn damaged_replica((id, partition): PartitionKey, world: &World<'_>) -> Option<EventKind> {
+fn damaged_replica(PartitionKey { topic_id: id, partition }: PartitionKey, world: &World<'_>) -> Option<EventKind> {
     let (topic, state) = (world.image.topics.get(&id)?.name.clone(), world.image.partition(id, partition)?);
     let local = world.config.node_id;
     let delays_reassignment =
@@ -149,7 +149,7 @@ fn under_min_isr(replica: &Replica) -> Option<EventKind> {
     let partition = &replica.partition;
     partition.is_under_min_isr().then(|| EventKind::UnderMinIsr {
         topic: partition.topic.clone(),
-        partition: partition.key.1,
+        partition: partition.key.partition,
         isr: partition.state().isr.clone(),
         replicas: partition.state().replicas.clone(),
         min_isr: partition.effective_min_isr() as i32,
@@ -161,7 +161,7 @@ fn blocking_transaction(replica: &Replica) -> Option<EventKind> {
     let (first_offset, producer_id, _) = partition.log().producers().open_transactions().next()?;
     (first_offset < replica.watermark_samples()[1]).then(|| EventKind::BlockingTransaction {
         topic: partition.topic.clone(),
-        partition: partition.key.1,
+        partition: partition.key.partition,
         producer_id,
         first_offset,
         blocked: partition.high_watermark() - first_offset,
@@ -173,7 +173,7 @@ fn partition_end(replica: &Replica) -> EventKind {
     let producers = partition.log().producers().entries().values().rev().take(PRODUCERS_MAX);
     EventKind::PartitionEnd {
         topic: partition.topic.clone(),
-        partition: partition.key.1,
+        partition: partition.key.partition,
         log_start: partition.log().log_start_offset(),
         high_watermark: partition.high_watermark(),
         last_stable: partition.last_stable_offset(),

@@ -1,7 +1,8 @@
 //! Connects the purgatory to the partitions: each turn checks the requests whose partitions have changed or whose time is up.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use replication::{PartitionKey, SessionId};
+use replication::SessionId;
 
 use super::{AwaitedOffset, DeleteWait, FetchWait, Outcome, ReadOwner, Replicas, World};
 use crate::effect::ConnId;

@@ -6,9 +6,10 @@ use std::collections::BTreeSet;
 use metadata::config::NodeConfig;
 use metadata::health::ISR_MIN;
 use metadata::image;
+use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::{Partition, PartitionKey, Reader};
+use replication::{Partition, Reader};
 
 use super::Replicas;
 use crate::effect::ConnId;
@@ -77,7 +78,7 @@ impl Replicas {
                 && isr.iter().all(|id| *id == local || out_of_touch.contains(id));
         };
         // A consumer may read from a follower (KIP-392), and returns to the leader when its connection closes.
-        let state = world.image.partition(partition.key.0, partition.key.1);
+        let state = world.image.partition(partition.key.topic_id, partition.key.partition);
         out_of_touch.contains(&leader)
             || (!isr.contains(&local) && state.is_some_and(|p| is_evacuated(&self.peers, local, p)))
     }

@@ -29,11 +29,12 @@ use std::io;
 
 use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionResponse, AssignReplicasToDirsResponse};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::{FetchSessions, Partition, PartitionKey};
+use replication::{FetchSessions, Partition};
 use storage::{FlushWork, StorageError};
 
 use crate::effect::{Job, Output};
@@ -432,11 +433,11 @@ impl Replicas {
 
     /// Returns the error for a partition that this broker does not serve.
     pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage) -> ErrorCode {
-        match (image.partition(key.0, key.1).is_some(), by_id) {
+        match (image.partition(key.topic_id, key.partition).is_some(), by_id) {
             (true, _) => self.table.absence(key),
             // Before the first publication this broker cannot know what exists, so the client should try another one.
             (false, _) if !self.is_published => ErrorCode::NotLeaderOrFollower,
-            (false, true) if !image.topics.contains_key(&key.0) => ErrorCode::UnknownTopicId,
+            (false, true) if !image.topics.contains_key(&key.topic_id) => ErrorCode::UnknownTopicId,
             (false, _) => ErrorCode::UnknownTopicOrPartition,
         }
     }

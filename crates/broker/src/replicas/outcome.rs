@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use chronicle::EventKind;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::compare::{Digest, DigestRefusal};
 
 use super::Task;

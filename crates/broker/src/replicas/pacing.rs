@@ -11,7 +11,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use replication::{Partition, PartitionKey, Reader};
+use protocol::PartitionKey;
+use replication::{Partition, Reader};
 
 use super::throttles::RECHECK_MS;
 use super::{Outcome, Purgatory, World};
@@ -241,7 +242,10 @@ fn is_copy(partition: &Partition, replica: i32, world: &World<'_>) -> bool {
     !isr.contains(&replica)
         && world.config.zwirn_copy_pacing_enable
         && isr.len() >= partition.effective_min_isr()
-        && world.image.partition(partition.key.0, partition.key.1).is_some_and(|p| p.adding.contains(&replica))
+        && world
+            .image
+            .partition(partition.key.topic_id, partition.key.partition)
+            .is_some_and(|p| p.adding.contains(&replica))
 }
 
 #[cfg(test)]
@@ -274,7 +278,7 @@ mod tests {
             let is_sent = now_ms >= 0 && !pacer.holds(2, now_ms);
             if is_sent {
                 let chunk = Chunk { offset, end: 100_000 * MB + growth * MB * now_ms / 1_000, bytes: MB as usize };
-                pacer.on_chunk((2, (Uuid::ZERO, 0)), chunk, &config, now_ms);
+                pacer.on_chunk((2, PartitionKey::new(Uuid::ZERO, 0)), chunk, &config, now_ms);
             }
             offsets.push(offset + if is_sent { MB } else { 0 });
         }

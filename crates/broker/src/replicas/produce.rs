@@ -6,9 +6,10 @@
 use std::io;
 
 use metadata::config::TopicConfig;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use replication::{Partition, PartitionKey};
+use replication::Partition;
 use storage::{StorageError, WriteWork};
 
 use super::{AwaitedOffset, HoldReason, MarkerWait, ProduceWait, Replicas, World};

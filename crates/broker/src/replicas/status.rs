@@ -59,7 +59,7 @@ impl Replicas {
         let (mut sizes, mut by_index) = (ReplicaSizes::default(), BTreeMap::<usize, u64>::new());
         for (key, replica) in self.table.iter() {
             let bytes = replica.partition.log().size_bytes();
-            *sizes.by_topic.entry(key.0).or_default() += bytes;
+            *sizes.by_topic.entry(key.topic_id).or_default() += bytes;
             *by_index.entry(replica.dir()).or_default() += bytes;
         }
         sizes.by_dir.extend(by_index.into_iter().map(|(index, bytes)| (&*self.dirs[index].path, bytes)));

@@ -5,10 +5,11 @@ use std::sync::Arc;
 
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::{Partition, PartitionKey, PartitionState, Settings};
+use replication::{Partition, PartitionState, Settings};
 use storage::mem::MemDisk;
 use storage::{AppendOrigin, Backlog, Log, LogDir, Verification};
 
@@ -20,7 +21,7 @@ pub(super) fn at(ms: i64) -> Now {
 }
 
 pub(super) fn key(partition: i32) -> PartitionKey {
-    (Uuid([4; 16]), partition)
+    PartitionKey::new(Uuid([4; 16]), partition)
 }
 
 pub(super) fn config(more: &str) -> NodeConfig {
@@ -38,7 +39,7 @@ pub(super) fn table(config: &NodeConfig, isrs: &[&[i32]]) -> ReplicaTable {
     let mut table = ReplicaTable::default();
     for (key, isr) in (0..).map(key).zip(isrs) {
         let (disk, log_config) = (Arc::new(MemDisk::default()), settings::log_config(&topic, config));
-        let log = Log::create(disk, Path::new("/a/t-0"), Some(key.0), log_config, at(0)).expect("a memory disk");
+        let log = Log::create(disk, Path::new("/a/t-0"), Some(key.topic_id), log_config, at(0)).expect("a memory disk");
         let settings = Settings {
             min_insync_replicas: 1,
             lag_time_max_ms: config.replica_lag_time_max_ms,

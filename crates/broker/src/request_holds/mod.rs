@@ -10,10 +10,10 @@ mod barrier;
 
 use std::collections::{BTreeSet, VecDeque};
 
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use protocol::time::Now;
-use replication::PartitionKey;
 
 use crate::effect::{ConnId, ListenerKind};
 use crate::gateway::{Context, HeldRequest, RequestFrame};
@@ -389,5 +389,5 @@ fn known_key(partition: &PartitionRef, world: &World<'_>) -> Option<PartitionKey
         PartitionRef::ById(key) => *key,
         PartitionRef::ByName(topic, number) => world.image.partition_key(topic, *number)?,
     };
-    world.image.partition(key.0, key.1).map(|_| key)
+    world.image.partition(key.topic_id, key.partition).map(|_| key)
 }

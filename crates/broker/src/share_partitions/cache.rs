@@ -6,8 +6,9 @@ use chronicle::queues::DeadLetter;
 use coordinator::share_partition::{AcquiredRange, Output, SharePartition, WriteId};
 use coordinator::share_state::{SharePartitionKey, StoredState};
 use metadata::config::OffsetReset;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use replication::{Isolation, Partition, PartitionKey, TimestampQuery};
+use replication::{Isolation, Partition, TimestampQuery};
 use storage::ReadAnswer;
 
 use super::dead_letters::DeadLetterQueue;
@@ -110,7 +111,7 @@ fn client_error(code: ErrorCode) -> ErrorCode {
 }
 
 impl SharePartitions {
-    fn state_key(&self, ((topic, partition), group): CacheKey) -> SharePartitionKey {
+    fn state_key(&self, (PartitionKey { topic_id: topic, partition }, group): CacheKey) -> SharePartitionKey {
         SharePartitionKey { group: self.groups[&group].name.clone(), topic, partition }
     }
 

@@ -1,6 +1,6 @@
 //! Decides where a share partition's dead letters go, and whether they may have the keys and values of their originals.
 
-use replication::PartitionKey;
+use protocol::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
 use super::{CacheKey, Outcome, SharePartitions};
@@ -52,14 +52,19 @@ impl SharePartitions {
         if !settings.errors_deadletterqueue_group_enable {
             return permanent("it does not have errors.deadletterqueue.group.enable=true");
         }
-        let index = key.0.1 % topic.partition_count().max(1);
+        let index = key.0.partition % topic.partition_count().max(1);
         let partition = topic.partitions.get(&index).filter(|partition| partition.has_leader());
         let leader =
             partition.ok_or_else(|| Obstacle::Transient(format!("its partition {index} has no leader")))?.leader;
         let request_bytes_max = config.socket_request_max_bytes - REQUEST_OVERHEAD;
         let bytes_max = settings.max_message_bytes.min(settings.segment_bytes).min(request_bytes_max);
         let bytes_max = usize::try_from(bytes_max).unwrap_or(0);
-        Ok(Target { partition: (*id, index), leader, bytes_max, is_compacted: settings.cleanup_policy.compact })
+        Ok(Target {
+            partition: PartitionKey::new(*id, index),
+            leader,
+            bytes_max,
+            is_compacted: settings.cleanup_policy.compact,
+        })
     }
 
     /// Whether the dead letters get the keys and values of their originals. The check happens here and not when the group is
@@ -74,7 +79,7 @@ impl SharePartitions {
             return group.settings.copies_dead_letters;
         };
         let (name, topic, dead_letter_topic) = (&*group.name, &*cached.topic, &*group.settings.dead_letter_topic);
-        *group.copy_verdicts.entry(key.0.0).or_insert_with(|| {
+        *group.copy_verdicts.entry(key.0.topic_id).or_insert_with(|| {
             let rights = [
                 (Operation::AlterConfigs, ResourceType::Group, name),
                 (Operation::Read, ResourceType::Topic, dead_letter_topic),

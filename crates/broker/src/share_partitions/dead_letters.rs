@@ -9,6 +9,7 @@
 use std::collections::BTreeMap;
 
 use coordinator::share_partition::{FailedRecords, OffsetRange};
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
@@ -259,7 +260,7 @@ impl SharePartitions {
         let format = Format {
             group: group.name.clone(),
             topic: cached.topic.clone(),
-            partition: key.0.1,
+            partition: key.0.partition,
             now_ms: world.now.wall_ms,
             copies: may_copy && refusal.is_none_or(|refusal| refusal.may_copy),
             needs_keys: target.is_compacted,
@@ -291,7 +292,7 @@ impl SharePartitions {
             return self.archive(key, &letters);
         }
         queue.step = Step::Producing { letters, count, may_have_copies };
-        let ((topic_id, index), size) = (target.partition, bytes.len());
+        let (PartitionKey { topic_id, partition: index }, size) = (target.partition, bytes.len());
         let data = PartitionProduceData { index, records: Some(Records::Inline(bytes.into())), ..Default::default() };
         let name = group.settings.dead_letter_topic.clone().into();
         let topic = TopicProduceData { name, topic_id, partition_data: vec![data], ..Default::default() };

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::share_partition::AcquireLimits;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use replication::PartitionKey;
 use security::acl::{Operation, ResourceType};
 
 use super::memory::Allowance;
@@ -119,7 +119,7 @@ impl SharePartitions {
         params.added.into_iter().for_each(|key| _ = session.partitions.entry(key).or_insert(true));
         params.forgotten.iter().for_each(|key| _ = session.partitions.remove(key));
         let mut may_read = BTreeMap::new();
-        let mut refusal = |(topic_id, index): PartitionKey| {
+        let mut refusal = |PartitionKey { topic_id, partition: index }: PartitionKey| {
             let Some(topic) = world.image.topics.get(&topic_id) else { return Some(ErrorCode::UnknownTopicId) };
             let authorize = || params.rights.may(Operation::Read, ResourceType::Topic, &topic.name);
             if !params.rights.are_all() && !*may_read.entry(topic_id).or_insert_with(authorize) {
@@ -136,7 +136,7 @@ impl SharePartitions {
         let mut partitions: Vec<FetchPartition> = session.partitions.iter().map(part).collect();
         let unknown = partitions
             .iter()
-            .filter(|part| part.has_failed() && world.image.partition(part.key.0, part.key.1).is_none());
+            .filter(|part| part.has_failed() && world.image.partition(part.key.topic_id, part.key.partition).is_none());
         unknown.skip(UNKNOWN_PARTITIONS_MAX).for_each(|part| _ = session.partitions.remove(&part.key));
         if params.is_renewal {
             return None;

@@ -7,7 +7,7 @@ use std::collections::VecDeque;
 
 use chronicle::queues::DeadLetter;
 use coordinator::share_partition::SharePartition;
-use replication::PartitionKey;
+use protocol::PartitionKey;
 
 use super::fetch::FetchPartition;
 use super::sessions::{Group, Session};

@@ -25,8 +25,9 @@ use std::sync::Arc;
 use coordinator::share_partition::{PlantedSharePartitionFaults, WriteId};
 use metadata::MetadataDelta;
 use metadata::features::SHARE_GROUPS;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use replication::{Isolation, PartitionKey};
+use replication::Isolation;
 
 use crate::effect::ConnId;
 use crate::limits::{ClientKey, TurnResponses};

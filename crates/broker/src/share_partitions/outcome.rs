@@ -3,9 +3,9 @@
 use chronicle::EventKind;
 use coordinator::share_partition::{AcknowledgeError, AcquiredRange};
 use coordinator::share_state::{SharePartitionKey, StateWrite};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::ProduceRequest;
-use replication::PartitionKey;
 use storage::ReadPlan;
 
 use super::ResponseRoute;

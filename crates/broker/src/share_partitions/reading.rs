@@ -7,9 +7,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::BatchHeader;
-use replication::{Isolation, Partition, PartitionKey, ReadRequest};
+use replication::{Isolation, Partition, ReadRequest};
 use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
 
 use super::{CacheKey, Delivery, OperationKind, SharePartitions};
@@ -379,7 +380,7 @@ mod tests {
 
     #[test]
     fn the_oldest_windows_make_room_and_the_latest_one_stays() {
-        let (mut memory, key) = (WindowMemory::default(), |group| ((Uuid::ZERO, 0), group));
+        let (mut memory, key) = (WindowMemory::default(), |group| (PartitionKey::new(Uuid::ZERO, 0), group));
         (1..=3).for_each(|group| memory.add(key(group), 100, WINDOW_MEMORY_MAX / 2));
         assert_eq!([memory.pop_surplus(0), memory.pop_surplus(0)], [Some((key(1), 100)), None]);
         memory.add(key(4), 200, 2 * WINDOW_MEMORY_MAX);

@@ -49,15 +49,21 @@ impl SharePartitions {
 
     pub(super) fn report_state_failure(&mut self, key: CacheKey, code: ErrorCode, is_read: bool) {
         let ((group, topic), error) = (self.names(key), code.name().to_owned());
-        let event =
-            EventKind::ShareStateFailed { group, topic, partition: key.0.1, error, is_read, repeats: Repeats::ONCE };
+        let event = EventKind::ShareStateFailed {
+            group,
+            topic,
+            partition: key.0.partition,
+            error,
+            is_read,
+            repeats: Repeats::ONCE,
+        };
         self.outcomes.push(Outcome::Event(event));
     }
 
     #[cold]
     pub(super) fn report_overtaken(&mut self, key: CacheKey, offset: i64, log_start: i64) {
         let ((group, topic), (client, host)) = (self.names(key), Default::default());
-        let (partition, repeats) = (key.0.1, Repeats::ONCE);
+        let (partition, repeats) = (key.0.partition, Repeats::ONCE);
         let event = EventKind::ReaderOvertaken { topic, partition, offset, log_start, group, client, host, repeats };
         self.outcomes.push(Outcome::Event(event));
     }
@@ -68,7 +74,7 @@ impl SharePartitions {
         self.outcomes.push(Outcome::Event(EventKind::RecordLocksExpired {
             group,
             topic,
-            partition: key.0.1,
+            partition: key.0.partition,
             first_offset: offsets.start,
             last_offset: offsets.last(),
             records: offsets.len(),
@@ -101,7 +107,7 @@ impl SharePartitions {
         self.outcomes.push(Outcome::Event(EventKind::RecordsArchived {
             group,
             topic,
-            partition: key.0.1,
+            partition: key.0.partition,
             first_offset: letter.first_offset,
             last_offset: letter.last_offset,
             records: failed.offsets.len(),
@@ -122,7 +128,7 @@ impl SharePartitions {
         self.outcomes.push(Outcome::Event(EventKind::DeadLettersLost {
             group,
             topic,
-            partition: key.0.1,
+            partition: key.0.partition,
             first_offset: first.offsets.start,
             last_offset: last.offsets.last(),
             records,
@@ -142,7 +148,7 @@ impl SharePartitions {
         let ranges = state.ranges().filter_map(|(offsets, records)| record_range(offsets, records, world.now.mono_ms));
         Some(QueuePartition {
             topic: cached.topic.clone(),
-            partition: key.0.1,
+            partition: key.0.partition,
             start_offset: state.in_flight().start,
             end_offset: state.in_flight().end,
             high_watermark: replicas.end_of(key.0)?,
@@ -238,7 +244,7 @@ impl SharePartitions {
             Some(SharePartitionStatus {
                 group: self.groups[&key.1].name.clone(),
                 topic: cached.topic.clone(),
-                partition: key.0.1,
+                partition: key.0.partition,
                 in_flight_records: state.in_flight().len(),
                 in_flight_ranges: state.range_count(),
                 lock_timeouts: cached.lock_timeouts,

@@ -3,8 +3,8 @@
 use std::sync::Arc;
 
 use coordinator::share_partition::{AcknowledgeError, AcknowledgeType, Acknowledgement};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use replication::PartitionKey;
 
 use super::fetch::{Fetch, FetchParams};
 use super::memory::Allowance;

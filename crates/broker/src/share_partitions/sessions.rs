@@ -6,9 +6,9 @@ use std::sync::Arc;
 
 use chronicle::{EventKind, Repeats};
 use coordinator::share_partition::Member;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 
 use super::{GroupId, GroupSettings, Outcome, RequestId, SharePartitions};
 use crate::effect::ConnId;

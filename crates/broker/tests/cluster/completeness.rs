@@ -1,5 +1,7 @@
 //! Restarts after a fault in one log or directory. The broker's other partitions keep their leader.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 /// Stops the follower of a new topic `t` with two replicas, applies `fault` to its leader, restarts that, and checks that it
@@ -14,9 +16,9 @@ fn leads_again_after(fault: impl Fn(&mut Cluster, i32, Uuid, &str), when_down: i
         let other = cluster.create_topic_with(1, "other", 6, 3, &[("internal.segment.bytes", "150")]);
         cluster.run(500);
         for index in (0..6).cycle().take(36) {
-            cluster.produce_somewhere((other, index), "other");
+            cluster.produce_somewhere(PartitionKey::new(other, index), "other");
         }
-        cluster.produce_somewhere((topic, 0), "kept");
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "kept");
         let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
         let disk = cluster.members[&leader].disk.clone();
         assert!(disk.exists(Path::new("/data/t-0")));
@@ -61,7 +63,7 @@ fn a_log_that_went_offline_costs_no_other_its_leader() {
         let path = neighbour(&disk);
         disk.plant(path, Op::Write, std::io::ErrorKind::PermissionDenied);
         for index in 0..6 {
-            cluster.produce_somewhere((other, index), "more");
+            cluster.produce_somewhere(PartitionKey::new(other, index), "more");
         }
         assert_eq!(cluster.node(id).and_then(|node| node.status().broker).map(|b| b.offline_replicas), Some(1));
     };
@@ -73,7 +75,7 @@ fn a_directory_that_failed_costs_no_other_its_leaders() {
     let fault = |cluster: &mut Cluster, id: i32, other: Uuid, dir: &str| {
         cluster.members[&id].disk.plant(dir, Op::Write, std::io::ErrorKind::Other);
         for index in 0..6 {
-            cluster.produce_somewhere((other, index), "more");
+            cluster.produce_somewhere(PartitionKey::new(other, index), "more");
         }
         assert_eq!(cluster.log_dirs(id)[dir].0, ErrorCode::KafkaStorageError);
     };
@@ -96,7 +98,7 @@ fn a_missing_log_is_not_elected_after_a_crash_before_the_registration() {
         cluster.run_until_ready();
         let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
         cluster.run(500);
-        cluster.produce_somewhere((topic, 0), "kept");
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "kept");
         let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
         cluster.kill(follower);
         cluster.run_until("the ISR shrinks", |c| c.partition(topic, 0).isr == [leader]);
@@ -138,7 +140,7 @@ fn a_clean_shutdown_mark_without_recovery_points_is_not_trusted() {
         cluster.run_until_ready();
         let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
         cluster.run(500);
-        cluster.produce_somewhere((topic, 0), "kept");
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "kept");
         let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
         cluster.kill(follower);
         cluster.run_until("the ISR shrinks", |c| c.partition(topic, 0).isr == [leader]);

@@ -1,5 +1,7 @@
 //! Files that are damaged while their broker runs. The simulator's damage matrix covers stopped brokers.
 
+use protocol::PartitionKey;
+
 use super::recorder::topic as about;
 use super::*;
 
@@ -13,9 +15,9 @@ pub(super) fn filled(size: i32) -> (Cluster, Uuid, Uuid) {
     let other = cluster.create_topic(1, "other", 1, size as i16);
     cluster.run(500);
     for number in 0..10 {
-        cluster.produce_somewhere((topic, 0), &number.to_string());
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string());
     }
-    cluster.produce_somewhere((other, 0), "other");
+    cluster.produce_somewhere(PartitionKey::new(other, 0), "other");
     (cluster, topic, other)
 }
 
@@ -65,7 +67,7 @@ fn a_last_batch_with_a_raised_offset_wins_no_election() {
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 3, &[("flush.messages", "1"), ("min.insync.replicas", "2")]);
     cluster.run(500);
-    (0..2).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "x"));
+    (0..2).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "x"));
     let (leader, intact) = (cluster.leader(topic), cluster.segment_bytes(1));
     (1..=3).for_each(|id| cluster.kill(id));
     (1..=3).for_each(|id| cluster.members[&id].disk.lose_power(&mut fastrand::Rng::with_seed(1)));
@@ -74,7 +76,7 @@ fn a_last_batch_with_a_raised_offset_wins_no_election() {
     (1..=3).for_each(|id| cluster.start(id));
     cluster.run(40_000);
     assert!((1..=3).all(|id| cluster.segment_bytes(id) == intact));
-    assert_eq!(cluster.produce_somewhere((topic, 0), "x"), 2);
+    assert_eq!(cluster.produce_somewhere(PartitionKey::new(topic, 0), "x"), 2);
 }
 
 #[test]
@@ -84,7 +86,7 @@ fn a_broker_opens_only_an_orphaned_stray_log_by_itself() {
         cluster.run_until_ready();
         let topic = cluster.create_topic(1, "t", 1, 1);
         cluster.run(500);
-        cluster.produce_somewhere((topic, 0), "kept");
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "kept");
         cluster.restart_changed(&[1], |_, disk| {
             let (from, to) = if disk.exists(Path::new("/data/t-0")) { ("/data", "/more") } else { ("/more", "/data") };
             let (log, stray) = (Path::new(from).join("t-0"), Path::new(to).join(format!("t-0.{:032}-stray", 0)));
@@ -106,7 +108,7 @@ fn of_two_logs_of_a_replica_the_complete_one_wins() {
     let topic = cluster.create_topic_with(1, "t", 1, 1, &[("internal.segment.bytes", "150")]);
     cluster.run(500);
     for number in 0..4 {
-        cluster.produce_somewhere((topic, 0), &number.to_string());
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string());
     }
     cluster.restart_changed(&[1], |_, disk| {
         let (from, to) = if disk.exists(Path::new("/data/t-0")) { ("/data", "/more") } else { ("/more", "/data") };
@@ -233,7 +235,7 @@ fn suspect_batches_count_only_if_no_replica_has_better_ones() {
         let (mut cluster, topic, _) = filled(3);
         let donor = cluster.create_topic_with(1, "donor", 1, 3, &[("internal.segment.bytes", "150")]);
         cluster.run(500);
-        (0..5).for_each(|_| _ = cluster.produce_somewhere((donor, 0), "x"));
+        (0..5).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(donor, 0), "x"));
         let [first, second, intact] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
         let right = cluster.segment_bytes(intact);
         if is_intact_down {
@@ -318,7 +320,7 @@ fn restore_before_tombstone(delete_retention_ms: &'static str) {
     cluster.run(500);
     let (leader, restored) = (cluster.leader(topic), cluster.leader(topic) % 3 + 1);
     let write = |cluster: &mut Cluster, key, value| {
-        assert_eq!(cluster.produce_any(leader, (topic, 0), (Some(key), value), -1).0, ErrorCode::None);
+        assert_eq!(cluster.produce_any(leader, PartitionKey::new(topic, 0), (Some(key), value), -1).0, ErrorCode::None);
         cluster.run(2_000);
     };
     write(&mut cluster, "k", Some("deleted"));
@@ -350,7 +352,7 @@ fn segments_behind_a_gap_at_the_end_of_a_closed_log_keep_it_offline() {
     cluster.restart_changed(&[1], |_, disk| {
         [&added, "/data/other-0/zwirn-added-segments"].into_iter().for_each(|path| remove(disk, path));
     });
-    assert_eq!(cluster.produce_somewhere((other, 0), "next"), 1);
+    assert_eq!(cluster.produce_somewhere(PartitionKey::new(other, 0), "next"), 1);
 }
 
 #[test]

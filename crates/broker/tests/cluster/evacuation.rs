@@ -2,26 +2,27 @@
 //! controller, and the operator's settings.
 
 use chronicle::EventKind;
+use protocol::PartitionKey;
 
 use super::*;
 
 /// A cluster with one partition, and a broker that leads it but is not the active controller.
-fn cluster_with_leader(more: &str, configs: &[(&'static str, &'static str)]) -> (Cluster, (Uuid, i32), i32) {
+fn cluster_with_leader(more: &str, configs: &[(&'static str, &'static str)]) -> (Cluster, PartitionKey, i32) {
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, more);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 3, 3, configs);
     cluster.run(1_000);
     let leader = cluster.active_controller() % 3 + 1;
     let index = (0..3).find(|index| cluster.partition(topic, *index).leader == leader).expect("each broker leads one");
-    (cluster, (topic, index), leader)
+    (cluster, PartitionKey::new(topic, index), leader)
 }
 
 impl Cluster {
     /// Pauses a broker for less than its session timeout, and returns the partition as another broker then sees it.
-    fn pause_for(&mut self, id: i32, ms: i64, (topic, index): (Uuid, i32)) -> metadata::image::Partition {
+    fn pause_for(&mut self, id: i32, ms: i64, key: PartitionKey) -> metadata::image::Partition {
         self.paused.insert(id);
         self.run(ms);
-        let seen = self.node(id % 3 + 1).expect("it runs").image().partition(topic, index).cloned();
+        let seen = self.node(id % 3 + 1).expect("it runs").image().partition(key.topic_id, key.partition).cloned();
         self.resume(id);
         seen.expect("the partition exists")
     }
@@ -38,19 +39,22 @@ fn an_evacuation_outlasts_its_controller_and_ends_in_steps() {
     let evacuated = cluster.pause_for(sick, 2_000, key);
     assert!(evacuated.leader != sick && !evacuated.isr.contains(&sick), "{evacuated:?}");
     cluster.run(2_000);
-    assert!(!cluster.partition(key.0, key.1).isr.contains(&sick), "it has caught up, but its hold time runs");
+    assert!(
+        !cluster.partition(key.topic_id, key.partition).isr.contains(&sick),
+        "it has caught up, but its hold time runs"
+    );
     cluster.run(5_000);
-    assert!(cluster.partition(key.0, key.1).isr.contains(&sick), "an idle partition takes it back");
+    assert!(cluster.partition(key.topic_id, key.partition).isr.contains(&sick), "an idle partition takes it back");
 
     let controller = cluster.active_controller();
     cluster.kill(controller);
     cluster.run(1_000);
     cluster.start(controller);
     cluster.run(10_000);
-    let successor = cluster.partition(key.0, key.1).leader;
+    let successor = cluster.partition(key.topic_id, key.partition).leader;
     assert_ne!(successor, sick, "the next controller knows of the probation");
     cluster.run(50_000);
-    assert_eq!(cluster.partition(key.0, key.1).leader, sick);
+    assert_eq!(cluster.partition(key.topic_id, key.partition).leader, sick);
 }
 
 #[test]

@@ -1,5 +1,7 @@
 //! `num.replica.fetchers`: a follower uses several links and fetch sessions for one leader.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 /// Each leader has enough partitions for the hash to use all fetchers.
@@ -9,7 +11,7 @@ const PARTITIONS: i32 = 48;
 fn replicate(cluster: &mut Cluster, topic: Uuid, offset: i64) -> [usize; 2] {
     for index in 0..PARTITIONS {
         let leader = cluster.partition(topic, index).leader;
-        assert_eq!(cluster.produce_to(leader, (topic, index), "v"), (ErrorCode::None, offset));
+        assert_eq!(cluster.produce_to(leader, PartitionKey::new(topic, index), "v"), (ErrorCode::None, offset));
         assert_eq!(cluster.partition(topic, index).isr.len(), 2);
     }
     cluster.run(1_000);

@@ -1,5 +1,7 @@
 //! Followers whose disk fills up.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 fn short_and_long(short: i32, long: i32, topic_id: Uuid) -> ProduceRequest<'static> {
@@ -77,7 +79,10 @@ fn a_full_broker_keeps_serving_its_unreplicated_partitions() {
             let partition = cluster.partition(shared, index);
             assert_eq!(partition.isr.contains(&full), !beside.contains(&index), "{partition:?}");
             let leader = partition.leader;
-            assert_eq!(cluster.produce_to(leader, (shared, index), &"x".repeat(100_000)).0, ErrorCode::None);
+            assert_eq!(
+                cluster.produce_to(leader, PartitionKey::new(shared, index), &"x".repeat(100_000)).0,
+                ErrorCode::None
+            );
         }
         assert_eq!(cluster.fetch(full, own, 0), (ErrorCode::None, vec!["kept".to_owned()]));
 
@@ -126,7 +131,7 @@ fn of_two_replicas_that_are_full_at_once_one_leads_and_the_other_stays_eligible(
     cluster.run(500);
     let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2")]);
     cluster.run(500);
-    cluster.produce_somewhere((topic, 0), "kept");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "kept");
     let replicas = cluster.partition(topic, 0).replicas;
     for full_ms in [1_000, 1_100, 5_000] {
         replicas.iter().for_each(|id| cluster.members[id].disk.limit_free_space("/more", 0));
@@ -157,7 +162,7 @@ fn a_replica_whose_log_does_not_fit_steps_back_until_there_is_space() {
     for index in 0..3 {
         let partition = cluster.partition(topic, index);
         assert!(!partition.isr.contains(&1), "{partition:?}");
-        assert_eq!(cluster.produce_to(partition.leader, (topic, index), "kept").0, ErrorCode::None);
+        assert_eq!(cluster.produce_to(partition.leader, PartitionKey::new(topic, index), "kept").0, ErrorCode::None);
     }
     cluster.members[&1].disk.heal();
     cluster.run(65_000);
@@ -172,7 +177,7 @@ fn new_replicas_avoid_a_full_directory() {
     cluster.run(3_000);
     let topic = cluster.create_topic(1, "t", 4, 1);
     cluster.run(500);
-    assert!((0..4).all(|index| cluster.produce_to(1, (topic, index), "kept").0 == ErrorCode::None));
+    assert!((0..4).all(|index| cluster.produce_to(1, PartitionKey::new(topic, index), "kept").0 == ErrorCode::None));
 }
 
 #[test]
@@ -188,7 +193,7 @@ fn the_last_in_sync_replica_leads_again_after_a_shutdown_on_a_full_disk() {
     // The follower stays a voter.
     cluster.members[&follower].disk.limit_free_space("/more", 0);
     cluster.run_until("the ISR shrinks", |c| c.partition(topic, 0).isr == [leader]);
-    cluster.produce_somewhere((topic, 0), "kept");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "kept");
     let (now, disk) = (cluster.now, cluster.members[&leader].disk.clone());
     disk.limit_free_space("/more", 0);
     cluster.node(leader).expect("it runs").shutdown(now);

@@ -1,5 +1,7 @@
 //! A log directory whose operations do not return, and one whose writes fail for lack of space.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 impl Cluster {
@@ -13,7 +15,12 @@ impl Cluster {
     }
 
     /// Sends a record with acks=1 on a connection of its own.
-    fn send_record(&mut self, id: i32, (topic_id, index): (Uuid, i32), value: &[u8]) -> ConnId {
+    fn send_record(
+        &mut self,
+        id: i32,
+        PartitionKey { topic_id, partition: index }: PartitionKey,
+        value: &[u8],
+    ) -> ConnId {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(self.now.wall_ms, None, Some(value), &[]);
         let records = Some(Records::Inline(builder.build().into()));
@@ -47,8 +54,8 @@ fn a_record_is_neither_acknowledged_nor_read_before_it_is_written() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     let (topic, healthy, sick) = cluster.topic_on_both_disks(1);
     cluster.hang_disk(1, "/more");
-    let waiting = cluster.send_record(1, (topic, sick), b"late");
-    assert_eq!(cluster.produce_to(1, (topic, healthy), "quick"), (ErrorCode::None, 0));
+    let waiting = cluster.send_record(1, PartitionKey::new(topic, sick), b"late");
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, healthy), "quick"), (ErrorCode::None, 0));
     cluster.run(3_000);
     assert_eq!((cluster.produce_result(waiting), cluster.fetch_both(topic)[sick as usize]), (None, 0));
     cluster.release_disks();
@@ -62,7 +69,7 @@ fn a_fetch_gets_its_other_partitions_while_a_cold_read_hangs() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     let (topic, healthy, sick) = cluster.topic_on_both_disks(1);
     for part in [healthy, sick] {
-        assert_eq!(cluster.produce_to(1, (topic, part), "old"), (ErrorCode::None, 0));
+        assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "old"), (ErrorCode::None, 0));
     }
     cluster.kill(1);
     cluster.members[&1].disk.drop_page_cache();
@@ -88,7 +95,7 @@ fn a_lagging_follower_does_not_wait_behind_the_reads_of_clients() {
     cluster.produce(1, busy, "old");
     cluster.kill(3);
     cluster.run(500);
-    assert_eq!(cluster.produce_any(1, (topic, index), (None, Some("old")), 1).0, ErrorCode::None);
+    assert_eq!(cluster.produce_any(1, PartitionKey::new(topic, index), (None, Some("old")), 1).0, ErrorCode::None);
     cluster.run(15_000);
     assert!(!cluster.partition(topic, index).isr.contains(&3));
     cluster.hang_disk(1, "/data/busy-0");
@@ -109,9 +116,10 @@ fn the_queue_of_a_hung_disk_is_bounded() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     let (topic, healthy, sick) = cluster.topic_on_both_disks(1);
     cluster.hang_disk(1, "/more");
-    let conns: Vec<ConnId> = (0..150).map(|_| cluster.send_record(1, (topic, sick), &[0; 1_000_000])).collect();
+    let conns: Vec<ConnId> =
+        (0..150).map(|_| cluster.send_record(1, PartitionKey::new(topic, sick), &[0; 1_000_000])).collect();
     cluster.run(2_500);
-    assert_eq!(cluster.produce_to(1, (topic, healthy), "quick"), (ErrorCode::None, 0));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, healthy), "quick"), (ErrorCode::None, 0));
     let refused: Vec<_> = conns.iter().filter_map(|conn| cluster.produce_result(*conn)).collect();
     assert_eq!(refused, [(ErrorCode::KafkaStorageError, -1); 15]);
 }
@@ -121,7 +129,7 @@ fn a_topic_that_is_created_again_gets_none_of_the_old_one_s_queued_writes() {
     let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
     let (topic, _, sick) = cluster.topic_on_both_disks(1);
     cluster.hang_disk(1, "/more");
-    cluster.send_record(1, (topic, sick), b"stale");
+    cluster.send_record(1, PartitionKey::new(topic, sick), b"stale");
     cluster.settle();
     cluster.delete_topic(1, "t");
     let topic = cluster.create_topic(1, "t", 2, 1);
@@ -139,10 +147,10 @@ fn a_write_that_finds_the_disk_full_is_repeated_or_given_up_at_a_stop() {
     for is_stopped in [false, true] {
         let mut cluster = Cluster::with_dirs(1, &["/data", "/more"]);
         let (topic, _, part) = cluster.topic_on_both_disks(1);
-        assert_eq!(cluster.produce_to(1, (topic, part), "first"), (ErrorCode::None, 0));
+        assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "first"), (ErrorCode::None, 0));
         cluster.members[&1].disk.limit_free_space("/more", 5_000);
         for value in ["x".repeat(10_000), "short".to_owned()] {
-            assert_eq!(cluster.produce_to(1, (topic, part), &value).0, ErrorCode::KafkaStorageError);
+            assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), &value).0, ErrorCode::KafkaStorageError);
         }
         if is_stopped {
             let now = cluster.now;
@@ -154,6 +162,9 @@ fn a_write_that_finds_the_disk_full_is_repeated_or_given_up_at_a_stop() {
         cluster.members[&1].disk.heal();
         cluster.run(3_000);
         cluster.run_until_ready();
-        assert_eq!(cluster.produce_to(1, (topic, part), "last"), (ErrorCode::None, if is_stopped { 1 } else { 2 }));
+        assert_eq!(
+            cluster.produce_to(1, PartitionKey::new(topic, part), "last"),
+            (ErrorCode::None, if is_stopped { 1 } else { 2 })
+        );
     }
 }

@@ -3,6 +3,7 @@
 use std::path::Path;
 
 use metadata::features::METADATA_VERSION;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::header::decode_response;
 use protocol::messages::*;
@@ -69,7 +70,7 @@ fn a_cluster_from_before_directories_learns_of_them() {
     let topic = cluster.create_topic(1, "t", 4, 3);
     cluster.run(500);
     for index in 0..4 {
-        cluster.produce_somewhere((topic, index), "a");
+        cluster.produce_somewhere(PartitionKey::new(topic, index), "a");
     }
     assert!(!cluster.directories_are_known(topic, 4));
     let image = cluster.node(1).expect("alive").image();
@@ -87,7 +88,7 @@ fn a_cluster_from_before_directories_learns_of_them() {
         cluster.run_until_ready();
     }
     cluster.run_until("all are in sync", |c| (0..4).all(|index| c.partition(topic, index).isr.len() == 3));
-    assert_eq!(cluster.produce_somewhere((topic, 0), "b"), 1);
+    assert_eq!(cluster.produce_somewhere(PartitionKey::new(topic, 0), "b"), 1);
 }
 
 #[test]

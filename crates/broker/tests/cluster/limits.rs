@@ -3,6 +3,7 @@
 use std::net::IpAddr;
 
 use chronicle::EventKind;
+use protocol::PartitionKey;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::offset_commit_request::{OffsetCommitRequestPartition, OffsetCommitRequestTopic};
@@ -394,7 +395,7 @@ fn closed_connections_take_only_their_own_fetches_out_of_the_purgatory() {
 #[test]
 fn abandoned_fetches_of_old_records_leave_a_reader_to_others_and_are_canceled() {
     let (mut cluster, topic) = small_node();
-    (0..2).for_each(|partition| _ = cluster.produce_to(1, (topic, partition), "old"));
+    (0..2).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "old"));
     cluster.run(6_000);
     cluster.hang_disk(1, "/data/t-0");
     let send_from = |cluster: &mut Cluster, host, request: &FetchRequest<'_>| {

@@ -1,5 +1,7 @@
 //! A log start moves only for a reason that a user gave, and then stays.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 const RETENTION: &str = "log.initial.task.delay.ms=0\nlog.retention.check.interval.ms=500\n";
@@ -10,7 +12,7 @@ fn deleted_records_stay_deleted_if_all_replicas_are_killed_before_the_periodic_c
         Cluster::configured(3, &["/data"], &|_| {}, "replica.high.watermark.checkpoint.interval.ms=60000\n");
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 3);
-    (0..5).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    (0..5).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string()));
     assert_eq!(cluster.delete_records(cluster.leader(topic), "t", 3), (ErrorCode::None, 3));
     cluster.run(200);
     cluster.restart_changed(&[1, 2, 3], |_, _| {});
@@ -30,7 +32,7 @@ fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_
         let [emptied, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
         cluster.kill(other);
         cluster.run(12_000);
-        (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+        (0..4).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "old"));
         cluster.run(62_000);
         assert_eq!(cluster.log_start(emptied), 4);
         cluster.kill(emptied);
@@ -41,7 +43,7 @@ fn an_emptied_replica_gets_the_records_that_an_unclean_leader_has_written_below_
         cluster.start(other);
         cluster.run(20_000);
         assert_eq!(cluster.leader(topic), other);
-        (0..6).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "new"));
+        (0..6).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
         cluster.start(emptied);
         cluster.run(5_000);
         assert_eq!(cluster.log_start(emptied), 0);
@@ -56,7 +58,7 @@ fn an_emptied_replica_does_not_fetch_the_records_of_a_leader_that_has_missed_the
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "log.retention.check.interval.ms=500\n");
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 2, &[("min.insync.replicas", "2"), ("retention.ms", "40000")]);
-    (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "deleted"));
+    (0..4).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "deleted"));
     cluster.run(6_000);
     let [emptied, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
     cluster.kill(other);
@@ -106,7 +108,7 @@ fn with_deleted_records(configs: &[(&'static str, &'static str)]) -> (Cluster, U
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 3, &[&[("internal.segment.bytes", "150")], configs].concat());
     cluster.run(500);
-    (0..10).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    (0..10).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string()));
     let leader = cluster.leader(topic);
     assert_eq!(cluster.delete_records(leader, "t", 3).0, ErrorCode::None);
     (cluster, topic, leader)
@@ -140,7 +142,7 @@ fn followers_keep_the_records_that_only_their_leader_has_expired() {
     assert_eq!([leader, wrong, lagging].map(|id| cluster.log_start(id)), [3, 10, 3]);
     cluster.kill(lagging);
     cluster.run(12_000);
-    cluster.produce_somewhere((topic, 0), "10");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "10");
     cluster.run(5_000);
     cluster.restart_changed(&[wrong], |_, _| {});
     cluster.run(15_000);
@@ -168,7 +170,7 @@ fn followers_keep_nothing_that_a_topics_retention_or_a_user_has_deleted() {
         cluster.kill(absent);
         cluster.run(30_000);
         assert!(cluster.log_start(leader) > 3);
-        (10..20).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+        (10..20).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string()));
         assert_eq!(cluster.delete_records(leader, "t", 19).0, ErrorCode::None);
         cluster.start(absent);
         cluster.run(12_000);
@@ -182,7 +184,7 @@ fn followers_keep_the_expired_records_that_share_a_segment_with_later_ones() {
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, RETENTION);
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 3);
-    (0..5).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "early"));
+    (0..5).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "early"));
     let [leader, wrong, other] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
     assert_eq!(cluster.delete_records(leader, "t", 2).0, ErrorCode::None);
     cluster.shorten_retention(wrong);
@@ -191,7 +193,7 @@ fn followers_keep_the_expired_records_that_share_a_segment_with_later_ones() {
     cluster.members.get_mut(&wrong).expect("a member").config = Arc::new(config);
     cluster.start(wrong);
     cluster.run(15_000);
-    cluster.produce_somewhere((topic, 0), "late");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "late");
     cluster.restart_changed(&[leader], |_, _| {});
     cluster.run(25_000);
     assert_eq!((cluster.leader(topic), cluster.log_start(other)), (wrong, 5));
@@ -204,11 +206,11 @@ fn an_unclean_recovery_prefers_an_emptied_follower_to_a_stale_one() {
     let mut cluster = Cluster::configured(5, &["/data"], &|_| {}, "");
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 3);
-    (0..2).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+    (0..2).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "old"));
     let [leader, stale, emptied] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
     [stale, emptied].into_iter().for_each(|id| cluster.kill(id));
     cluster.run(12_000);
-    (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+    (0..4).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "old"));
     assert_eq!(cluster.delete_records(leader, "t", 6), (ErrorCode::None, 6));
     cluster.start(emptied);
     cluster.run(5_000);
@@ -218,6 +220,6 @@ fn an_unclean_recovery_prefers_an_emptied_follower_to_a_stale_one() {
     cluster.members[&leader].disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists");
     [leader, stale, emptied].into_iter().for_each(|id| cluster.start(id));
     cluster.run(30_000);
-    assert_eq!(cluster.produce_somewhere((topic, 0), "new"), 6);
+    assert_eq!(cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"), 6);
     assert_eq!([stale, emptied].map(|id| cluster.log_start(id)), [6, 6]);
 }

@@ -1,5 +1,6 @@
 //! Replicas that move between the directories of a broker (AlterReplicaLogDirs).
 
+use protocol::PartitionKey;
 use protocol::messages::alter_replica_log_dirs_request::{AlterReplicaLogDir, AlterReplicaLogDirTopic};
 
 use super::*;
@@ -149,8 +150,8 @@ fn invalid_moves_get_the_same_errors_as_in_kafka() {
     for op in [Op::Read, Op::Write, Op::Sync] {
         cluster.members[&holder].disk.plant("/more", op, std::io::ErrorKind::Other);
     }
-    cluster.produce_somewhere((topic, 1), "a");
-    cluster.produce_somewhere((new, 0), "a");
+    cluster.produce_somewhere(PartitionKey::new(topic, 1), "a");
+    cluster.produce_somewhere(PartitionKey::new(new, 0), "a");
     cluster.run_until("the directory is offline", |c| c.log_dirs(holder)["/more"].0 == ErrorCode::KafkaStorageError);
     assert_eq!(cluster.alter_dir(holder, "t", 0, "/more"), ErrorCode::KafkaStorageError);
     assert_eq!(cluster.alter_dir(holder, "new", 0, "/data"), ErrorCode::KafkaStorageError);
@@ -231,7 +232,7 @@ fn a_move_ends_when_its_target_directory_fails() {
     cluster.run(500);
     let part = (0..2).find(|p| cluster.place(1, "t", *p).as_deref() == Some("/data")).expect("one of two");
     for n in 0..60 {
-        assert_eq!(cluster.produce_to(1, (topic, part), &long(n)).0, ErrorCode::None);
+        assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), &long(n)).0, ErrorCode::None);
     }
     cluster.set_rate("100000");
     assert_eq!(cluster.alter_dir(1, "t", part, "/more"), ErrorCode::None);
@@ -241,12 +242,12 @@ fn a_move_ends_when_its_target_directory_fails() {
     }
     cluster.run_until("the directory is offline", |c| c.log_dirs(1)["/more"].0 == ErrorCode::KafkaStorageError);
     assert_eq!(cluster.place(1, "t", part).as_deref(), Some("/data"));
-    assert_eq!(cluster.produce_to(1, (topic, part), "z"), (ErrorCode::None, 60));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "z"), (ErrorCode::None, 60));
     cluster.members[&1].disk.heal();
     cluster.set_rate("100000000");
     cluster.restart(1);
     cluster.run_until("the move goes on", |c| c.place(1, "t", part).as_deref() == Some("/more"));
-    assert_eq!(cluster.produce_to(1, (topic, part), "z"), (ErrorCode::None, 61));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "z"), (ErrorCode::None, 61));
 }
 
 #[test]
@@ -285,7 +286,7 @@ fn a_copy_that_has_missed_a_compaction_starts_again() {
     let copy = copy.expect("the move has begun");
     cluster.rename(1, copy, "/away");
     cluster.restart(1);
-    cluster.produce_any(1, (topic, 0), (Some("k"), None), -1);
+    cluster.produce_any(1, PartitionKey::new(topic, 0), (Some("k"), None), -1);
     for _ in 0..4 {
         cluster.run(2_000);
         cluster.produce_with(1, topic, Some("filler"), "x");

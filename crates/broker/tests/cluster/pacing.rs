@@ -1,5 +1,6 @@
 //! Copies of reassignments that give way to producers.
 
+use protocol::PartitionKey;
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 
 use super::*;
@@ -67,7 +68,7 @@ fn tombstones_stay_until_a_running_replica_has_caught_up() {
     }
     cluster.start(late);
     cluster.run_until_ready();
-    assert_eq!(cluster.produce_any(leader, (topic, 0), (Some("gone"), None), -1).0, ErrorCode::None);
+    assert_eq!(cluster.produce_any(leader, PartitionKey::new(topic, 0), (Some("gone"), None), -1).0, ErrorCode::None);
     let has_key_after_passes = |cluster: &mut Cluster, id: i32| {
         for _ in 0..4 {
             cluster.run(1_000);

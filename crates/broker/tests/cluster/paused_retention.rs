@@ -1,6 +1,7 @@
 //! Metadata that have gone backwards must not delete records with an older, shorter retention.
 
 use metadata::controller::{AdoptedPartition, Adoption};
+use protocol::PartitionKey;
 
 use super::damage::filled;
 use super::*;
@@ -86,6 +87,6 @@ fn followers_adopt_the_pause_of_their_leader() {
     cluster.run(20_000);
     cluster.restart_changed(&[3], |_, _| {});
     cluster.run(20_000);
-    cluster.produce_somewhere((topic, 0), "more");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "more");
     assert_eq!([1, 2, 3].map(|id| paused_topics(&cluster, id)), [1; 3]);
 }

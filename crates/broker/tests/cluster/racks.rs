@@ -1,5 +1,7 @@
 //! Consumers that are sent to a replica in their rack (KIP-392).
 
+use protocol::PartitionKey;
+
 use super::*;
 
 impl Cluster {
@@ -45,7 +47,7 @@ fn a_consumer_is_not_sent_to_a_damaged_replica() {
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, 3, &[("internal.segment.bytes", "150")]);
     cluster.run(500);
-    (0..10).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &number.to_string()));
+    (0..10).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string()));
     cluster.kill(3);
     cluster.run(12_000);
     let segment = Path::new("/data/t-0/00000000000000000002.log");

@@ -2,6 +2,7 @@
 
 use broker::Node;
 use chronicle::{Subject, explain, merge};
+use protocol::PartitionKey;
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::elect_leaders_request::TopicPartitions;
 
@@ -107,7 +108,7 @@ fn a_full_directory_is_named() {
     cluster.run(500);
     cluster.members[&1].disk.limit_free_space("/more", 100);
     let part = in_more(&cluster, id);
-    assert_eq!(cluster.produce_to(1, (id, part), &"x".repeat(5_000)).0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(id, part), &"x".repeat(5_000)).0, ErrorCode::KafkaStorageError);
     cluster.run(2_000);
     cluster.expect_told(&Subject::Broker(1), &["log directory /more is full"]);
 }
@@ -122,7 +123,7 @@ fn a_failed_directory_is_named_and_why_others_lead() {
         cluster.members[&1].disk.plant("/more", op, std::io::ErrorKind::Other);
     }
     let part = in_more(&cluster, id);
-    cluster.produce_somewhere((id, part), "x");
+    cluster.produce_somewhere(PartitionKey::new(id, part), "x");
     cluster.run_until("node 1 is out", |c| !c.partition(id, part).isr.contains(&1));
     cluster.run(1_000);
     cluster

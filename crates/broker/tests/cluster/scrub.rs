@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use broker::{BrokerStatus, ScrubStatus};
+use protocol::PartitionKey;
 use security::acl::{Operation, Permission, ResourceType};
 use storage::compare::{Digest, DigestQuery, DigestRefusal, DigestRequest, Granularity};
 
@@ -145,7 +146,7 @@ fn unreadable_sectors_are_patched_once_another_replica_is_back() {
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "");
     cluster.run_until_ready();
     let topic = cluster.create_topic(1, "t", 1, 2);
-    (0..20).for_each(|number| _ = cluster.produce_somewhere((topic, 0), &format!("{number:3000}")));
+    (0..20).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), &format!("{number:3000}")));
     let [damaged, other] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
     let (intact, disk) = (cluster.segment_bytes(damaged), cluster.members[&damaged].disk.clone());
     cluster.kill(other);

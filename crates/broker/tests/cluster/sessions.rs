@@ -1,5 +1,7 @@
 //! Fetch sessions keep the partitions that a client has added.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 impl Cluster {
@@ -39,7 +41,7 @@ fn a_partition_that_did_not_fit_into_a_response_is_in_the_next() {
     let mut cluster = Cluster::new(1);
     let topic = cluster.create_topic(1, "t", 2, 1);
     for partition in 0..2 {
-        assert_eq!(cluster.produce_to(1, (topic, partition), "v").0, ErrorCode::None);
+        assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, partition), "v").0, ErrorCode::None);
     }
     let (id, first) = cluster.fetch_in((0, 0), &[(topic, 0, 0), (topic, 1, 0)], 1);
     assert_eq!(first.iter().map(|(partition, _)| *partition).collect::<Vec<_>>(), [0]);

@@ -1,5 +1,6 @@
 //! Settings that a broker validates before it forwards them to the controller: its listeners and its directories.
 
+use protocol::PartitionKey;
 use protocol::messages::create_topics_request::CreatableTopic;
 
 use super::*;
@@ -164,10 +165,10 @@ fn records_whose_flush_fails_are_not_acknowledged() {
     cluster.run(500);
     let in_more = |part: &i32| cluster.partition(topic, *part).directory_of(1).is_some_and(|id| id.0[0] == 2);
     let part = (0..2).find(in_more).expect("one of two");
-    assert_eq!(cluster.produce_to(1, (topic, part), "a"), (ErrorCode::None, 0));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "a"), (ErrorCode::None, 0));
     cluster.members[&1].disk.plant("/more", Op::Sync, std::io::ErrorKind::StorageFull);
-    assert_eq!(cluster.produce_to(1, (topic, part), "b").0, ErrorCode::KafkaStorageError);
-    assert_eq!(cluster.produce_to(1, (topic, 1 - part), "c"), (ErrorCode::None, 0));
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, part), "b").0, ErrorCode::KafkaStorageError);
+    assert_eq!(cluster.produce_to(1, PartitionKey::new(topic, 1 - part), "c"), (ErrorCode::None, 0));
 }
 
 /// A lone node waits for a controller to approve its shutdown. With controlled shutdown disabled, it stops at once.

@@ -1,5 +1,7 @@
 //! A replaced leader delivers no records once its lease has ended, and leases starve no queue.
 
+use protocol::PartitionKey;
+
 use super::share_fetch::*;
 use super::*;
 
@@ -79,6 +81,6 @@ fn one_fetch_renews_the_leases_of_all_partitions_that_it_needs() {
     assert!(led.len() > 1);
     cluster.share_fetch(&mut consumer, 9, &[]);
     cluster.run(2_000);
-    led.iter().for_each(|index| _ = cluster.produce_to(consumer.broker, (topic, *index), "job"));
+    led.iter().for_each(|index| _ = cluster.produce_to(consumer.broker, PartitionKey::new(topic, *index), "job"));
     assert_eq!(cluster.share_fetch(&mut consumer, 9, &[]).partitions, led);
 }

@@ -1,5 +1,6 @@
 //! Share groups deliver every record: to slow and throttled consumers, from quiet partitions, and after a reset.
 
+use protocol::PartitionKey;
 use protocol::enums::config_resource_type::GROUP;
 
 use super::share_fetch::*;
@@ -10,7 +11,7 @@ const SMALL_SEGMENTS: [(&str, &str); 1] = [("internal.segment.bytes", "300")];
 /// Returns a consumer of a live partition 0 and of a partition 1 with a backlog in closed segments.
 fn consumer_with_backlog() -> (Cluster, Consumer) {
     let (mut cluster, topic) = queue_with(1, "group.share.record.lock.duration.ms=60000\n", 2, &[]);
-    (0..40).for_each(|_| _ = cluster.produce_to(1, (topic, 1), "old"));
+    (0..40).for_each(|_| _ = cluster.produce_to(1, PartitionKey::new(topic, 1), "old"));
     cluster.run(6_000);
     let consumer = Consumer { partitions: 2, ..cluster.share_consumer("a", topic) };
     (cluster, consumer)
@@ -50,7 +51,7 @@ fn a_hung_disk_does_not_keep_the_other_partitions_waiting() {
 #[test]
 fn reads_ahead_wait_for_their_turn_and_end_with_the_last_session() {
     let (mut cluster, topic) = queue_with(1, "", 6, &[]);
-    (0..6).for_each(|partition| _ = cluster.produce_to(1, (topic, partition), "old"));
+    (0..6).for_each(|partition| _ = cluster.produce_to(1, PartitionKey::new(topic, partition), "old"));
     cluster.run(6_000);
     let hang = |cluster: &mut Cluster| (0..6).for_each(|index| cluster.hang_disk(1, &format!("/data/t-{index}")));
     hang(&mut cluster);
@@ -86,7 +87,9 @@ fn a_batch_that_exceeds_the_byte_limit_gets_its_turn() {
     let mut consumer = Consumer { partitions: 3, max_bytes: 1_000, ..cluster.share_consumer("a", topic) };
     let mut poll = |has_large_batch: bool| {
         let values = [(0, 1), (2, 1), (1, 2_000)].into_iter().take(2 + usize::from(has_large_batch));
-        values.for_each(|(partition, size)| _ = cluster.produce_to(1, (topic, partition), &"x".repeat(size)));
+        values.for_each(|(partition, size)| {
+            _ = cluster.produce_to(1, PartitionKey::new(topic, partition), &"x".repeat(size))
+        });
         cluster.share_fetch(&mut consumer, 10, &[]).partitions
     };
     assert_eq!(poll(false), [0, 2]);
@@ -96,7 +99,7 @@ fn a_batch_that_exceeds_the_byte_limit_gets_its_turn() {
 #[test]
 fn consumers_that_connect_for_one_fetch_reach_every_partition() {
     let (mut cluster, topic) = queue_with(1, "group.share.delivery.count.limit=10\n", 2, &SMALL_SEGMENTS);
-    (0..40).for_each(|number| _ = cluster.produce_to(1, (topic, number % 2), "job"));
+    (0..40).for_each(|number| _ = cluster.produce_to(1, PartitionKey::new(topic, number % 2), "job"));
     let mut served = Vec::new();
     for _ in 0..16 {
         let mut consumer = Consumer { partitions: 2, ..cluster.share_consumer("a", topic) };

@@ -2,6 +2,8 @@
 
 use std::path::PathBuf;
 
+use protocol::PartitionKey;
+
 use super::*;
 
 const RECORDS: usize = 9;
@@ -30,7 +32,7 @@ fn with_lagging_follower(copied: usize) -> (Cluster, Uuid, [i32; 2]) {
         if number % 3 == 0 && number > 0 {
             cluster.restart_changed(&[cluster.leader(topic)], |_, _| {});
         }
-        cluster.produce_somewhere((topic, 0), &number.to_string());
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), &number.to_string());
     }
     cluster.run(6_000);
     (cluster, topic, [running[0], follower])
@@ -99,7 +101,7 @@ fn a_wrong_epoch_file_does_not_stop_a_follower() {
         let (mut cluster, topic, [leader, follower]) = with_lagging_follower(2);
         for _ in 0..2 {
             cluster.restart_changed(&[leader], |_, _| {});
-            cluster.produce_somewhere((topic, 0), "later");
+            cluster.produce_somewhere(PartitionKey::new(topic, 0), "later");
         }
         cluster.restart_changed(&[leader], |_, disk| {
             let path = Path::new("/data/t-0/leader-epoch-checkpoint");
@@ -130,7 +132,9 @@ fn with_two_replicas(settings: &[(&'static str, &'static str)]) -> (Cluster, Uui
 fn with_abandoned_records(elections: usize) -> (Cluster, Uuid, [i32; 2]) {
     let settings = [("internal.segment.bytes", "300"), ("unclean.leader.election.enable", "true")];
     let (mut cluster, topic, [old, new]) = with_two_replicas(&settings);
-    let write = |cluster: &mut Cluster, value| (0..3).for_each(|_| _ = cluster.produce_somewhere((topic, 0), value));
+    let write = |cluster: &mut Cluster, value| {
+        (0..3).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), value))
+    };
     write(&mut cluster, "new");
     cluster.run(6_000);
     cluster.kill(new);
@@ -149,7 +153,7 @@ fn with_abandoned_records(elections: usize) -> (Cluster, Uuid, [i32; 2]) {
 }
 
 fn expect_no_abandoned_records(cluster: &mut Cluster, topic: Uuid, [new, old]: [i32; 2]) {
-    cluster.produce_somewhere((topic, 0), "new");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "new");
     cluster.start(old);
     cluster.run(60_000);
     assert_eq!(cluster.partition(topic, 0).isr.len(), 2);
@@ -262,9 +266,9 @@ fn a_lagging_replica_keeps_its_values_until_it_has_their_replacements() {
 fn a_raised_entry_is_not_taken_for_a_lowered_batch() {
     let (mut cluster, topic, [new, _]) = with_abandoned_records(0);
     cluster.restart_changed(&[new], |_, _| {});
-    let offset = cluster.produce_somewhere((topic, 0), "new");
+    let offset = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new");
     cluster.restart_changed(&[new], |_, _| {});
-    cluster.produce_somewhere((topic, 0), "new");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "new");
     cluster.run(6_000);
     let path = Path::new("/data/t-0/leader-epoch-checkpoint");
     let text = |disk: &MemDisk| String::from_utf8(disk.read(path).expect("a file")).expect("text");

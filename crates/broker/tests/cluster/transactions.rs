@@ -5,6 +5,7 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::encode_all;
 use protocol::error::ErrorCode;
@@ -546,7 +547,7 @@ fn a_transaction_that_no_coordinator_knows_is_aborted_and_one_that_is_known_is_n
         cluster.delete_topic(1, "__transaction_state");
         cluster.run(500);
         cluster.init("y", 5_000);
-        cluster.produce_somewhere((topic, 0), "d");
+        cluster.produce_somewhere(PartitionKey::new(topic, 0), "d");
         cluster.run(60_000);
         expected.extend((settings == SHORT).then_some("d"));
         assert_eq!(cluster.committed(topic), expected);
@@ -644,7 +645,7 @@ fn a_transaction_in_the_last_epoch_times_out_under_a_new_coordinator() {
     });
     assert_eq!(cluster.write("x", &mut Producer { id, epoch: i16::MAX - 1, sequence: 0 }, topic, "a"), ErrorCode::None);
     cluster.restart_with("", |_| {});
-    cluster.produce_somewhere((topic, 0), "b");
+    cluster.produce_somewhere(PartitionKey::new(topic, 0), "b");
     cluster.run(40_000);
     assert_eq!(cluster.committed(topic), ["b"]);
 }

@@ -1,5 +1,7 @@
 //! A broker starts while the disk of `/more` is not mounted, and the disk returns later.
 
+use protocol::PartitionKey;
+
 use super::*;
 
 const MARK: &str = "/more/zwirn-unconfirmed-disk";
@@ -11,7 +13,7 @@ fn with_log_on_second_disk(replicas: i16) -> (Cluster, Uuid, i32) {
     cluster.create_topic(1, "first", 1, 3);
     cluster.run(500);
     let topic = cluster.create_topic(1, "t", 1, replicas);
-    (0..4).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "old"));
+    (0..4).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "old"));
     let id = cluster.leader(topic);
     assert!(cluster.members[&id].disk.exists(Path::new("/more/t-0")));
     (cluster, topic, id)
@@ -39,7 +41,7 @@ fn a_sole_replica_waits_for_its_disk_and_new_ones_avoid_the_mount_point() {
     // A drain chooses the directories in this way.
     (0..9).for_each(|index| _ = cluster.alter_dir(id, "new", index, "/more"));
     let new = cluster.create_topic(1, "new", 9, 1);
-    (0..9).for_each(|index| _ = cluster.produce_somewhere((new, index), "new"));
+    (0..9).for_each(|index| _ = cluster.produce_somewhere(PartitionKey::new(new, index), "new"));
     assert_eq!((cluster.leader(topic), cluster.log_dirs(id)["/more"]), (-1, (ErrorCode::None, 0)));
     cluster.restart_changed(&[id], mount);
     cluster.run(12_000);
@@ -53,7 +55,7 @@ fn a_returning_log_whose_records_are_deleted_does_not_replace_its_successor() {
     assert_eq!(cluster.delete_records(id, "t", 4).0, ErrorCode::None);
     cluster.restart_changed(&[id], unmount);
     cluster.restart_changed(&[id], |_, disk| disk.remove_file(Path::new(MARK)).expect("it exists"));
-    assert_eq!(cluster.produce_somewhere((topic, 0), "new"), 0);
+    assert_eq!(cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"), 0);
     cluster.restart_changed(&[id], mount);
     cluster.run(12_000);
     cluster.run_until("the replica leads", |c| c.leader(topic) == id);
@@ -65,7 +67,7 @@ fn a_returning_log_does_not_replace_a_successor_that_begins_behind_it() {
     let (mut cluster, topic, id) = with_log_on_second_disk(2);
     cluster.kill(id);
     cluster.run(12_000);
-    (0..2).for_each(|_| _ = cluster.produce_somewhere((topic, 0), "deleted"));
+    (0..2).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "deleted"));
     let other = cluster.leader(topic);
     assert_eq!(cluster.delete_records(other, "t", 6).0, ErrorCode::None);
     cluster.restart_changed(&[id], unmount);

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::messages::share_group_describe_response::{Assignment, DescribedGroup, Member, TopicPartitions};
 use protocol::wire::Uuid;
 
@@ -100,7 +101,7 @@ pub(crate) struct ShareGroup {
     /// The operations that the share coordinators have not answered yet.
     pub operations: BTreeSet<Uuid>,
     /// The latest of those operations for each partition that they initialize.
-    pub initializers: BTreeMap<(Uuid, i32), Uuid>,
+    pub initializers: BTreeMap<PartitionKey, Uuid>,
     /// An initialization has an unknown outcome and may still arrive, so the next one needs a higher state epoch.
     pub must_fence: bool,
     /// The context's `topics_version` when a heartbeat last found nothing to assign or to initialize.
@@ -151,7 +152,7 @@ impl ShareGroup {
             }
             Change::StatePartitions(value) => {
                 self.partitions = value.unwrap_or_default();
-                self.initializers.retain(|(topic, partition), _| self.partitions.initializing.has(*topic, *partition));
+                self.initializers.retain(|key, _| self.partitions.initializing.has(key.topic_id, key.partition));
             }
         }
     }

@@ -127,9 +127,12 @@ impl GroupKind for ShareGroup {
         assert!(self.assignment_epoch <= self.epoch, "the assignment epoch exceeds the group epoch");
         assert!(self.target.keys().all(|id| self.members.contains_key(id)), "a non-member has a target");
         assert!(self.members.values().all(|m| self.wake_ms <= m.session_end_ms), "the timer would miss a session");
-        for ((topic, partition), operation) in &self.initializers {
+        for (key, operation) in &self.initializers {
             assert!(self.operations.contains(operation), "a partition waits for an operation that has ended");
-            assert!(self.partitions.initializing.has(*topic, *partition), "a partition is initialized off the record");
+            assert!(
+                self.partitions.initializing.has(key.topic_id, key.partition),
+                "a partition is initialized off the record"
+            );
         }
     }
 }

@@ -5,6 +5,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic;
 use protocol::messages::alter_share_group_offsets_response::{
@@ -22,16 +23,14 @@ use crate::context::{Context, Response};
 use crate::kind::GroupKind;
 use crate::share_state::{StateRequest, error_message};
 
-type Partition = (Uuid, i32);
-
 /// Requests to the share coordinators on behalf of one group.
 #[derive(Clone, Debug, PartialEq)]
 pub struct StateOperation {
     pub group: String,
-    pub requests: BTreeMap<Partition, StateRequest>,
+    pub requests: BTreeMap<PartitionKey, StateRequest>,
     pub topic_names: BTreeMap<Uuid, String>,
     /// The broker adds the requests that fail.
-    pub failures: BTreeMap<Partition, ErrorCode>,
+    pub failures: BTreeMap<PartitionKey, ErrorCode>,
     /// The requests reset or delete state that the partitions' leaders may have in memory.
     pub replaces_state: bool,
     pub(crate) id: Uuid,
@@ -58,7 +57,7 @@ pub(crate) enum Progress {
 
 impl StateOperation {
     fn failure_of(&self, topic: Uuid) -> Option<ErrorCode> {
-        self.failures.range((topic, i32::MIN)..=(topic, i32::MAX)).next().map(|(_, code)| *code)
+        self.failures.range(PartitionKey::topic_range(topic)).next().map(|(_, code)| *code)
     }
 }
 
@@ -76,9 +75,10 @@ impl ShareGroup {
             // DIFFERS: if a share group's first initialization of a topic is interrupted, Kafka 4.4.0 repeats it with
             // the start offset 0. Zwirn still applies `share.auto.offset.reset`.
             let start_offset = if self.partitions.initialized.has_topic(topic) { 0 } else { -1 };
-            let partitions = (0..cluster.partition_count(topic).unwrap_or(0)).map(|partition| (topic, partition));
-            let is_missing = |key: &Partition| {
-                !self.partitions.initialized.has(key.0, key.1) && !self.initializers.contains_key(key)
+            let partitions =
+                (0..cluster.partition_count(topic).unwrap_or(0)).map(|partition| PartitionKey::new(topic, partition));
+            let is_missing = |key: &PartitionKey| {
+                !self.partitions.initialized.has(key.topic_id, key.partition) && !self.initializers.contains_key(key)
             };
             offsets.extend(partitions.filter(is_missing).map(|key| (key, start_offset)));
         }
@@ -104,8 +104,9 @@ impl ShareGroup {
         }
         // DIFFERS: AlterShareGroupOffsets raises the group epoch if it resets existing state, so that the new state
         // epoch fences a leader that still has the old state (KAFKA-20910). Kafka 4.4.0 keeps the epoch.
-        self.must_fence |= offsets.keys().any(|(topic, partition)| {
-            self.partitions.initialized.has(*topic, *partition) || self.partitions.initializing.has(*topic, *partition)
+        self.must_fence |= offsets.keys().any(|key| {
+            self.partitions.initialized.has(key.topic_id, key.partition)
+                || self.partitions.initializing.has(key.topic_id, key.partition)
         });
         let operation = self.begin_initialization(offsets, Purpose::AlterOffsets(response), cluster, cx);
         self.write(cx);
@@ -115,7 +116,7 @@ impl ShareGroup {
     /// The state epoch is the group epoch.
     fn begin_initialization(
         &mut self,
-        offsets: BTreeMap<Partition, i64>,
+        offsets: BTreeMap<PartitionKey, i64>,
         purpose: Purpose,
         cluster: &dyn ClusterView,
         cx: &mut Context,
@@ -126,11 +127,11 @@ impl ShareGroup {
         let StatePartitions { initialized, deleting, .. } = &self.partitions;
         let replaces_state = offsets
             .keys()
-            .any(|(topic, partition)| initialized.has(*topic, *partition) || deleting.contains_key(topic));
+            .any(|key| initialized.has(key.topic_id, key.partition) || deleting.contains_key(&key.topic_id));
         let mut next = self.partitions.clone();
-        for (topic, partition) in offsets.keys() {
-            next.initializing.insert(*topic, cluster.topic_name(*topic).unwrap_or_default(), *partition);
-            next.deleting.remove(topic);
+        for key in offsets.keys() {
+            next.initializing.insert(key.topic_id, cluster.topic_name(key.topic_id).unwrap_or_default(), key.partition);
+            next.deleting.remove(&key.topic_id);
         }
         self.set_partitions(next);
         let state_epoch = self.epoch;
@@ -205,7 +206,7 @@ impl ShareGroup {
             next.initialized.0.remove(&topic);
             next.deleting.insert(topic, cluster.topic_name(topic).unwrap_or_default().to_owned());
             let partitions = 0..cluster.partition_count(topic).unwrap_or(0);
-            requests.extend(partitions.map(|partition| ((topic, partition), StateRequest::Delete)));
+            requests.extend(partitions.map(|partition| (PartitionKey::new(topic, partition), StateRequest::Delete)));
         }
         self.set_partitions(next);
         self.write(cx);
@@ -214,7 +215,7 @@ impl ShareGroup {
 
     fn begin(
         &mut self,
-        requests: BTreeMap<Partition, StateRequest>,
+        requests: BTreeMap<PartitionKey, StateRequest>,
         purpose: Purpose,
         replaces_state: bool,
         cluster: &dyn ClusterView,
@@ -222,7 +223,7 @@ impl ShareGroup {
     ) -> StateOperation {
         let id = cx.random_id();
         self.operations.insert(id);
-        let topics: BTreeSet<Uuid> = requests.keys().map(|(topic, _)| *topic).collect();
+        let topics: BTreeSet<Uuid> = requests.keys().map(|key| key.topic_id).collect();
         let topic_names =
             topics.into_iter().filter_map(|topic| Some((topic, cluster.topic_name(topic)?.to_owned()))).collect();
         StateOperation {
@@ -253,7 +254,9 @@ impl ShareGroup {
             Purpose::AlterOffsets(mut response) => {
                 for topic in &mut response.responses {
                     for partition in &mut topic.partitions {
-                        if let Some(code) = operation.failures.get(&(topic.topic_id, partition.partition_index)) {
+                        if let Some(code) =
+                            operation.failures.get(&PartitionKey::new(topic.topic_id, partition.partition_index))
+                        {
                             partition.error_code = (*code).into();
                             partition.error_message = error_message(*code).map(Into::into);
                         }
@@ -280,24 +283,24 @@ impl ShareGroup {
 
     fn record_results(&mut self, operation: &StateOperation, cluster: &dyn ClusterView) {
         let mut next = self.partitions.clone();
-        for (&(topic, partition), request) in &operation.requests {
-            let is_topic_done = operation.failure_of(topic).is_none();
+        for (key, request) in &operation.requests {
+            let is_topic_done = operation.failure_of(key.topic_id).is_none();
             if *request == StateRequest::Delete && is_topic_done {
-                next.deleting.remove(&topic);
+                next.deleting.remove(&key.topic_id);
             }
-            if self.initializers.get(&(topic, partition)) != Some(&operation.id) {
+            if self.initializers.get(key) != Some(&operation.id) {
                 continue;
             }
-            self.initializers.remove(&(topic, partition));
+            self.initializers.remove(key);
             // A new subscription succeeds for a whole topic, because the others would count as added partitions. A
             // partition that fails stays initializing: its state may exist, and a deletion must find it.
             let is_done = match operation.purpose {
                 Purpose::Subscribe => is_topic_done,
-                _ => !operation.failures.contains_key(&(topic, partition)),
+                _ => !operation.failures.contains_key(key),
             };
-            if let Some(name) = cluster.topic_name(topic).filter(|_| is_done) {
-                next.initializing.remove(topic, partition);
-                next.initialized.insert(topic, name, partition);
+            if let Some(name) = cluster.topic_name(key.topic_id).filter(|_| is_done) {
+                next.initializing.remove(key.topic_id, key.partition);
+                next.initialized.insert(key.topic_id, name, key.partition);
             } else {
                 (self.must_fence, self.checked_topics_version) = (true, None);
             }
@@ -329,7 +332,7 @@ fn validate_altered(
     topic: &AlterShareGroupOffsetsRequestTopic<'_>,
     may_read: &dyn Fn(&str) -> bool,
     cluster: &dyn ClusterView,
-    offsets: &mut BTreeMap<Partition, i64>,
+    offsets: &mut BTreeMap<PartitionKey, i64>,
 ) -> (bool, AlterShareGroupOffsetsResponseTopic<'static>) {
     let is_allowed = may_read(&topic.topic_name);
     let known = cluster.topic_id(&topic.topic_name).filter(|_| is_allowed);
@@ -341,7 +344,7 @@ fn validate_altered(
             ..0 if known.is_some() => ErrorCode::InvalidRequest,
             _ if !(0..count).contains(&partition_index) => ErrorCode::UnknownTopicOrPartition,
             _ => {
-                offsets.insert((topic_id, partition_index), partition.start_offset);
+                offsets.insert(PartitionKey::new(topic_id, partition_index), partition.start_offset);
                 ErrorCode::None
             }
         };

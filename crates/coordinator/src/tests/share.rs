@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::messages::alter_share_group_offsets_request::{
     AlterShareGroupOffsetsRequestPartition, AlterShareGroupOffsetsRequestTopic,
 };
@@ -79,7 +80,7 @@ fn a_failed_or_interrupted_initialization_is_repeated_with_a_higher_state_epoch(
     let mut first = h.join_share("a");
     assert_eq!(initializations(&first), [(2, -1), (2, -1)]);
     assert_eq!(h.share_heartbeat("a", 2).operation, None, "the first one is still running");
-    first.failures.insert((topic, 1), ErrorCode::CoordinatorNotAvailable);
+    first.failures.insert(PartitionKey::new(topic, 1), ErrorCode::CoordinatorNotAvailable);
     h.complete(first);
     let second = h.share_heartbeat("a", 2).operation.expect("it is repeated");
     assert_eq!(initializations(&second), [(3, -1), (3, -1)]);
@@ -145,7 +146,7 @@ fn a_group_is_deleted_only_after_its_state() {
     h.share_heartbeat("a", -1);
     h.advance(2 * h.config.retention_ms);
     let mut failed = h.begin_share_deletion();
-    failed.failures.insert((topic, 0), ErrorCode::CoordinatorNotAvailable);
+    failed.failures.insert(PartitionKey::new(topic, 0), ErrorCode::CoordinatorNotAvailable);
     assert_eq!(h.end_share_deletion(failed), Response::Deleted(ErrorCode::CoordinatorNotAvailable));
     h.fail_over();
     let repeated = h.begin_share_deletion();

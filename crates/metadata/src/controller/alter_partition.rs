@@ -1,5 +1,6 @@
 //! ISR changes that partition leaders request (`ReplicationControlManager.alterPartition`; KIP-497, KIP-841, KIP-903).
 
+use protocol::PartitionKey;
 use protocol::enums::leader_recovery_state::{RECOVERED, RECOVERING};
 use protocol::error::ErrorCode;
 use protocol::messages::alter_partition_request::{BrokerState, PartitionData as Proposal};
@@ -63,7 +64,7 @@ impl Controller {
             return refusal(error);
         }
         // The last fetch of a follower with a full disk may still be waiting at its leader.
-        let is_full = |id: i32| self.reports.has(id, (topic, number), Impairment::FullDisk);
+        let is_full = |id: i32| self.reports.has(id, PartitionKey::new(topic, number), Impairment::FullDisk);
         let mut joining = isr.iter().map(|r| r.broker_id).filter(|id| !partition.isr.contains(id));
         if joining.any(|id| is_full(id) || self.is_kept_out(id, topic, partition)) {
             return refusal(ErrorCode::IneligibleReplica);

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeSet;
 
+use protocol::PartitionKey;
 use protocol::messages::BrokerRegistrationRequest;
 use protocol::wire::{DecodeError, Reader, UnknownTags, Uuid, Writer};
 
-use super::unclean_recovery::PartitionKey;
 use crate::image::MetadataImage;
 
 /// A Zwirn-specific tagged field of BrokerRegistration. It lists the broker's incarnations that lost no writes although
@@ -42,9 +42,9 @@ impl LossReport {
             ids.iter().for_each(|id| w.uuid(*id));
         }
         w.length(true, Some(self.partitions.len()));
-        for (topic, number) in &self.partitions {
-            w.uuid(*topic);
-            w.i32(*number);
+        for key in &self.partitions {
+            w.uuid(key.topic_id);
+            w.i32(key.partition);
         }
         w.length(true, Some(self.named_partitions.len()));
         for (topic, number) in &self.named_partitions {
@@ -63,7 +63,7 @@ impl LossReport {
             broker_epoch: r.i64()?,
             incarnations: read_set(r, |r| r.uuid())?,
             directories: read_set(r, |r| r.uuid())?,
-            partitions: read_set(r, |r| Ok((r.uuid()?, r.i32()?)))?,
+            partitions: read_set(r, |r| Ok(PartitionKey::new(r.uuid()?, r.i32()?)))?,
             named_partitions: read_set(r, |r| Ok((r.string(true)?.into_owned(), r.i32()?)))?,
         })
     }
@@ -72,7 +72,7 @@ impl LossReport {
     fn resolve(&self, broker: i32, image: &MetadataImage) -> BTreeSet<PartitionKey> {
         let named = self.named_partitions.iter().filter_map(|(topic, number)| image.partition_key(topic, *number));
         let mut keys: BTreeSet<PartitionKey> = self.partitions.iter().copied().chain(named).collect();
-        keys.retain(|key| image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&broker)));
+        keys.retain(|key| image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&broker)));
         if self.directories.is_empty() {
             return keys;
         }
@@ -81,7 +81,7 @@ impl LossReport {
         for topic in image.topics.values() {
             let hosted = topic.partitions.iter().filter(|(_, p)| p.replicas.contains(&broker));
             let covered = hosted.filter(|(_, p)| p.directory_of(broker).is_none_or(is_covered));
-            keys.extend(covered.map(|(number, _)| (topic.id, *number)));
+            keys.extend(covered.map(|(number, _)| PartitionKey::new(topic.id, *number)));
         }
         keys
     }

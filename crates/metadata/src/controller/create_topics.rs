@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
@@ -100,7 +101,7 @@ impl Controller {
         let resource = ConfigResource::topic(&topic.name);
         records.extend(configs.iter().map(|(name, value)| config_record(&resource, name, Some(value))));
         for (number, replicas) in partitions.iter().enumerate() {
-            records.push(self.partition_record((id, number as i32), replicas.clone(), 0)?);
+            records.push(self.partition_record(PartitionKey::new(id, number as i32), replicas.clone(), 0)?);
         }
         if records_before + records.len() > RECORDS_MAX_PER_OPERATION {
             let why = "Excessively large number of partitions per request.";

@@ -1,5 +1,6 @@
 //! Assigns replicas to log directories and handles directory failures (KIP-858, KIP-1066).
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::assign_replicas_to_dirs_response::{DirectoryData, PartitionData, TopicData};
 use protocol::messages::*;
@@ -29,7 +30,7 @@ impl Controller {
                 let mut partitions = Vec::with_capacity(topic.partitions.len());
                 for partition in &topic.partitions {
                     let number = partition.partition_index;
-                    self.recovery.forget_report(broker, (topic.topic_id, number));
+                    self.recovery.forget_report(broker, PartitionKey::new(topic.topic_id, number));
                     let assigned = self.assign_replica(broker, directory.id, topic.topic_id, number);
                     let error_code = match assigned {
                         Ok(record) => {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use protocol::PartitionKey;
 use protocol::enums::election_type;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -220,7 +221,7 @@ impl Controller {
         number: i32,
         election: Election,
         records: &mut Vec<Record>,
-        changed: &mut BTreeSet<(Uuid, i32)>,
+        changed: &mut BTreeSet<PartitionKey>,
     ) -> Result<(), ApiError> {
         let unknown = |what: String| ApiError::new(ErrorCode::UnknownTopicOrPartition, what);
         let found = self.image.topic(topic).ok_or_else(|| unknown(format!("No such topic as {topic}")))?;
@@ -236,7 +237,7 @@ impl Controller {
         if records.len() >= RECORDS_MAX_PER_OPERATION {
             return Err(ApiError::new(ErrorCode::PolicyViolation, "the request asks for too many elections at once"));
         }
-        if changed.contains(&(found.id, number)) {
+        if changed.contains(&PartitionKey::new(found.id, number)) {
             return Err(not_needed());
         }
         let mut change = self.change(found.id, number, partition);
@@ -246,7 +247,7 @@ impl Controller {
             None if election == Election::Preferred => return Err(ErrorCode::PreferredLeaderNotAvailable.into()),
             None => return Err(ErrorCode::EligibleLeadersNotAvailable.into()),
         }
-        changed.insert((found.id, number));
+        changed.insert(PartitionKey::new(found.id, number));
         Ok(())
     }
 }

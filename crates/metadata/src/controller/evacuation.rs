@@ -10,6 +10,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use faults::Fault;
+use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord, PartitionChangeRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
@@ -347,7 +348,7 @@ impl Controller {
                     *id != broker && is_active && partition.isr.contains(id) && !state.is_sick(*id, partition)
                 };
                 let rank = |id: &i32| {
-                    let impairment = self.reports.worst(*id, (topic, number));
+                    let impairment = self.reports.worst(*id, PartitionKey::new(topic, number));
                     (suspects.contains(id), impairment, state.covering(*id, partition).count())
                 };
                 partition.replicas.iter().copied().filter(is_well).min_by_key(rank)?

@@ -4,12 +4,12 @@
 //! DIFFERS: a restored Kafka controller repeats leader epochs and producer ids, and elects from ISRs that are out of date. A
 //! Zwirn controller continues behind the values in the logs, and elects the most complete log.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{MetadataRecord, ProducerIdsRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
 
-use super::unclean_recovery::PartitionKey;
 use super::{ApiError, Controller, Record};
 use crate::image::{ConfigResource, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition, RESTORE_KEY, Topic};
 use crate::snapshot::partition_record;
@@ -40,8 +40,10 @@ impl LogInventory {
     /// Appends the inventory to a registration's other tagged fields, whose tags are lower.
     pub fn add_to(&self, tags: UnknownTags) -> UnknownTags {
         let mut bytes = Vec::with_capacity(self.0.len() * ENTRY_BYTES);
-        for LogSummary { partition: (topic, number), leader_epoch, producer_id } in &self.0 {
-            bytes.extend(topic.0.into_iter().chain(number.to_be_bytes()).chain(leader_epoch.to_be_bytes()));
+        for LogSummary { partition: key, leader_epoch, producer_id } in &self.0 {
+            bytes.extend(
+                key.topic_id.0.into_iter().chain(key.partition.to_be_bytes()).chain(leader_epoch.to_be_bytes()),
+            );
             bytes.extend(producer_id.to_be_bytes());
         }
         tags.and(INVENTORY_TAG, &bytes)
@@ -52,7 +54,11 @@ impl LogInventory {
         let summary = |entry: &[u8]| {
             let int = |at: usize| Some(i32::from_be_bytes(*entry.get(at..)?.first_chunk()?));
             let producer_id = i64::from_be_bytes(*entry.get(24..)?.first_chunk()?);
-            Some(LogSummary { partition: (Uuid(*entry.first_chunk()?), int(16)?), leader_epoch: int(20)?, producer_id })
+            Some(LogSummary {
+                partition: PartitionKey::new(Uuid(*entry.first_chunk()?), int(16)?),
+                leader_epoch: int(20)?,
+                producer_id,
+            })
         };
         Some(LogInventory(bytes.chunks(ENTRY_BYTES).filter_map(summary).collect()))
     }
@@ -135,7 +141,7 @@ impl Controller {
     pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory, now: Now) -> Vec<Record> {
         let directory = if self.image.metadata_version().has_directories() { DIRECTORY_UNASSIGNED } else { Uuid::ZERO };
         let reconcile = |log: &LogSummary| {
-            let (topic, number) = log.partition;
+            let PartitionKey { topic_id: topic, partition: number } = log.partition;
             let known = self.image.partition(topic, number).filter(|p| p.leader_epoch < log.leader_epoch);
             // Such an epoch is a flipped bit, and following it would use up the partition's epochs.
             let mut partition = known.filter(|_| log.leader_epoch < i32::MAX / 2)?.clone();

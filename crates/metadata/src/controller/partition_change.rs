@@ -1,12 +1,13 @@
 //! Builds the record for one change of one partition (`PartitionChangeBuilder`). It completes reassignments, elects a
 //! leader, maintains the eligible leader replicas (KIP-966) and writes only the fields that differ.
 
+use protocol::PartitionKey;
 use protocol::enums::leader_recovery_state;
 use protocol::messages::PartitionChangeRecord;
 use protocol::wire::Uuid;
 
 use super::replica_reports::{Impairment, ReplicaReports};
-use super::unclean_recovery::{Candidates, PartitionKey, UncleanRecovery};
+use super::unclean_recovery::{Candidates, UncleanRecovery};
 use crate::features::MetadataVersion;
 use crate::image::{DIRECTORY_MIGRATING, DIRECTORY_UNASSIGNED, LEADER_UNCHANGED, MetadataImage, NO_LEADER, Partition};
 
@@ -89,7 +90,7 @@ impl<'a> PartitionChange<'a> {
     }
 
     pub fn key(&self) -> PartitionKey {
-        (self.topic, self.number)
+        PartitionKey::new(self.topic, self.number)
     }
 
     pub fn is_leader(&self, replica: i32) -> bool {
@@ -143,7 +144,8 @@ impl<'a> PartitionChange<'a> {
     }
 
     fn is_isr_suspect(&self) -> bool {
-        self.recovery.is_some_and(|recovery| recovery.is_isr_suspect((self.topic, self.number), self.partition))
+        self.recovery
+            .is_some_and(|recovery| recovery.is_isr_suspect(PartitionKey::new(self.topic, self.number), self.partition))
     }
 
     fn is_log_online(&self, replica: i32) -> bool {
@@ -328,7 +330,7 @@ impl<'a> PartitionChange<'a> {
             is_any_absent: self.replicas.iter().any(|r| self.image.brokers.contains_key(r) && !self.is_acceptable(*r)),
             last_leader: last_leader.filter(|last| self.replaced != Some(*last)),
         };
-        let key = (self.topic, self.number);
+        let key = PartitionKey::new(self.topic, self.number);
         // Without a last leader, a replica that has not reported yet may be the complete one, or only an old registration.
         let is_early = needs_recovery
             && candidates.last_leader.is_none()

@@ -1,5 +1,6 @@
 //! The placement and records of new partitions, and CreatePartitions.
 
+use protocol::PartitionKey;
 use protocol::enums::leader_recovery_state;
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_request::CreatePartitionsTopic;
@@ -30,7 +31,7 @@ impl Controller {
     /// Builds the record of a new partition. Its ISR is the active replicas, and the first of them leads.
     pub(super) fn partition_record(
         &self,
-        (topic, number): (Uuid, i32),
+        PartitionKey { topic_id: topic, partition: number }: PartitionKey,
         replicas: Vec<i32>,
         leader_epoch: i32,
     ) -> Result<Record, ApiError> {
@@ -195,7 +196,9 @@ impl Controller {
         quota.take(additional)?;
         let numbered = assignments.into_iter().enumerate();
         numbered
-            .map(|(i, replicas)| self.partition_record((id, (existing + i) as i32), replicas, leader_epoch))
+            .map(|(i, replicas)| {
+                self.partition_record(PartitionKey::new(id, (existing + i) as i32), replicas, leader_epoch)
+            })
             .collect()
     }
 }

@@ -4,6 +4,7 @@
 //! reassignment with the next ISR change. The adding and removing replicas are stored in the partition, so a new
 //! controller continues where its predecessor stopped.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -98,7 +99,7 @@ impl Controller {
         change.reports = Some(&self.reports);
         let mut dropped = droppable(partition, wanted, min_isr);
         let remaining: Vec<i32> = partition.replicas.iter().copied().filter(|r| !dropped.contains(r)).collect();
-        dropped.retain(|r| !self.may_have_only_copy((topic, number), partition, *r, &remaining));
+        dropped.retain(|r| !self.may_have_only_copy(PartitionKey::new(topic, number), partition, *r, &remaining));
         change.isr.retain(|r| !dropped.contains(r));
         let mut removing = partition.replicas.clone();
         removing.retain(|r| !wanted.contains(r) && !dropped.contains(r));
@@ -132,7 +133,7 @@ impl Controller {
         if replicas.is_empty() {
             return invalid("the reassignment cannot be cancelled because all replicas are being added".to_owned());
         }
-        let key = (topic.id, number);
+        let key = PartitionKey::new(topic.id, number);
         // Without ELR, the last member stays in the ISR even if it has lost records.
         // DIFFERS: with `unclean.leader.election.enable`, Kafka cancels a reassignment whose only in-sync replicas are new, and deletes
         // them even while they serve. Zwirn refuses. If they are down, an unclean election follows and makes the cancellation possible.
@@ -160,7 +161,7 @@ impl Controller {
 
     /// Rule 23: whether a replica has to stay, because a remaining one is damaged and no other can repair it. As at the end
     /// of a reassignment, the replica may be down, out of sync or damaged itself.
-    fn may_have_only_copy(&self, key: (Uuid, i32), partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
+    fn may_have_only_copy(&self, key: PartitionKey, partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
         let is_unreported = |r: &i32| partition.isr.contains(r) && self.reports.is_undecided(*r, key);
         let may_be_damaged = |r: &i32| self.reports.is_damaged(*r, key) || is_unreported(r);
         let is_intact = |r: &i32| partition.isr.contains(r) && !may_be_damaged(r);

@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use faults::Fault;
+use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
-use protocol::wire::Uuid;
 
 use super::Controller;
 use super::capacity::CapacityReport;
@@ -249,7 +249,7 @@ impl Controller {
 
     /// Returns the cluster for the planner, and the key of each partition. Only the sizes of partitions with a replica
     /// out of sync are known, so the load of a broker is mostly its number of replicas.
-    fn layout(&self) -> (Layout, Vec<(Uuid, i32)>) {
+    fn layout(&self) -> (Layout, Vec<PartitionKey>) {
         let (mut layout, mut keys, reports) = (Layout::default(), Vec::new(), &self.replacement.reports);
         let usable = usable_brokers(&self.image, |id| self.sessions.is_shutting_down(id));
         for (id, broker) in &self.image.brokers {
@@ -259,8 +259,9 @@ impl Controller {
         }
         for topic in self.image.topics.values() {
             for (number, p) in &topic.partitions {
-                keys.push((topic.id, *number));
-                let bytes = reports.get(&p.leader).map_or(0, |report| report.size((topic.id, *number)));
+                keys.push(PartitionKey::new(topic.id, *number));
+                let bytes =
+                    reports.get(&p.leader).map_or(0, |report| report.size(PartitionKey::new(topic.id, *number)));
                 for id in p.adding.iter().filter(|id| !p.isr.contains(id)) {
                     let disk = reports
                         .get(id)
@@ -292,7 +293,7 @@ impl Controller {
     fn start_replacements(
         &mut self,
         layout: &Layout,
-        keys: &[(Uuid, i32)],
+        keys: &[PartitionKey],
         moves: &BTreeMap<usize, Vec<i32>>,
     ) -> Vec<Vec<u8>> {
         let mut copies: BTreeMap<i32, usize> = BTreeMap::new();
@@ -309,7 +310,7 @@ impl Controller {
             if targets.clone().any(|id| copies.get(id).is_some_and(|count| *count >= COPIES_MAX)) {
                 continue;
             }
-            let (topic, number) = keys[*index];
+            let PartitionKey { topic_id: topic, partition: number } = keys[*index];
             let partition = self.image.partition(topic, number).expect("the layout was built from this image");
             let record = self.start_reassignment(topic, number, partition, wanted, false);
             let mut record = record.expect("a plan names registered brokers and keeps the replication factor");

@@ -8,11 +8,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::wire::{UnknownTags, Uuid};
 
 use super::partition_change::{Election, PartitionChange};
-use super::unclean_recovery::PartitionKey;
 use super::{Controller, Record};
 use crate::image::Partition;
 
@@ -68,8 +68,8 @@ impl DamagedPeers {
 }
 
 fn encode(entries: impl Iterator<Item = (PartitionKey, i32)>) -> Vec<u8> {
-    let entry = |((topic, number), value): (PartitionKey, i32)| {
-        topic.0.into_iter().chain(number.to_be_bytes()).chain(value.to_be_bytes())
+    let entry = |(key, value): (PartitionKey, i32)| {
+        key.topic_id.0.into_iter().chain(key.partition.to_be_bytes()).chain(value.to_be_bytes())
     };
     entries.flat_map(entry).collect()
 }
@@ -78,7 +78,7 @@ fn entries(tags: &UnknownTags) -> Option<impl Iterator<Item = (PartitionKey, i32
     let bytes = tags.get(REPLICA_REPORT_TAG)?;
     Some(bytes.chunks(ENTRY_BYTES).filter_map(|entry| {
         let int = |at: usize| Some(i32::from_be_bytes(*entry.get(at..)?.first_chunk()?));
-        Some(((Uuid(*entry.first_chunk()?), int(16)?), int(20)?))
+        Some((PartitionKey::new(Uuid(*entry.first_chunk()?), int(16)?), int(20)?))
     }))
 }
 
@@ -168,7 +168,7 @@ impl Controller {
             return false;
         }
         let check = |(key, code): (PartitionKey, i32)| {
-            self.image.partition(key.0, key.1).filter(|p| p.replicas.contains(&broker))?;
+            self.image.partition(key.topic_id, key.partition).filter(|p| p.replicas.contains(&broker))?;
             let mut known = Impairment::WORST_FIRST.into_iter().chain([Impairment::Refetching]);
             Some((key, known.find(|known| *known as i32 == code)?))
         };
@@ -190,7 +190,7 @@ impl Controller {
             entries.map(|(key, _)| (*key, *broker))
         });
         let is_hosted = |key: &PartitionKey| {
-            self.image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&request.broker_id))
+            self.image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&request.broker_id))
         };
         tags.and(REPLICA_REPORT_TAG, &encode(damaged.filter(|(key, _)| is_hosted(key)).take(PEERS_MAX)))
     }
@@ -211,7 +211,7 @@ impl Controller {
     fn reported(&self, broker: i32, impairment: Impairment) -> impl Iterator<Item = (Uuid, i32, &Partition)> {
         let stored = self.reports.brokers.get(&broker);
         let keys = stored.into_iter().flat_map(move |stored| stored.report.partitions_with(impairment));
-        keys.filter_map(|(topic, number)| Some((topic, number, self.image.partition(topic, number)?)))
+        keys.filter_map(|key| Some((key.topic_id, key.partition, self.image.partition(key.topic_id, key.partition)?)))
     }
 
     /// Rule 26: whether the partition does without this replica. A damaged log is no substitute for an undamaged one.
@@ -254,7 +254,7 @@ impl Controller {
             }
             change.unfit = change.isr.iter().copied().filter(|r| !better.contains(r)).collect();
             change.fenced = Some(broker);
-            tracing::warn!(topic = %self.image.topics[&key.0].name, partition = key.1, broker, "the leader's log is damaged, so another in-sync replica takes over");
+            tracing::warn!(topic = %self.image.topics[&key.topic_id].name, partition = key.partition, broker, "the leader's log is damaged, so another in-sync replica takes over");
             online_election(change)
         });
         records.collect()

@@ -1,5 +1,6 @@
 //! Elections after a replica may have lost records, with and without ELR.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::assign_replicas_to_dirs_request::{DirectoryData, PartitionData, TopicData};
 use protocol::messages::*;
@@ -52,7 +53,8 @@ impl Cluster {
     }
 
     fn report_with_start(&mut self, broker: i32, end: Option<(i32, i64)>, deleted_end: i64) -> i32 {
-        let (partition, leader_epoch) = ((self.committed.topic_ids["t"], 0), self.partition("t").leader_epoch);
+        let (partition, leader_epoch) =
+            (PartitionKey::new(self.committed.topic_ids["t"], 0), self.partition("t").leader_epoch);
         let report = end.map(|(epoch, offset)| LogEndReport {
             partition,
             leader_epoch,
@@ -170,7 +172,7 @@ fn a_partition_that_is_added_after_a_recovery_repeats_no_leader_epoch_of_a_lost_
     let [old, added] = [0, 1].map(|number| cluster.committed.partition(topic, number).expect("it exists"));
     assert_eq!([old, added].map(|partition| partition.was_added_after(2)), [false, true]);
     assert!(!added.was_added_after(added.leader_epoch));
-    let lost = super::LogSummary { partition: (topic, 1), leader_epoch: 2, producer_id: -1 };
+    let lost = super::LogSummary { partition: PartitionKey::new(topic, 1), leader_epoch: 2, producer_id: -1 };
     let now = protocol::time::Now { mono_ms: 0, wall_ms: 0 };
     let records = cluster.controller.reconciliation_records(1, &super::LogInventory(vec![lost]), now);
     assert!(matches!(records[..], [MetadataRecord::ProducerIds(_)]), "the lost log starts no election");

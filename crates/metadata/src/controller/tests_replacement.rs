@@ -1,5 +1,6 @@
 //! Tests of the automatic replacement of absent brokers.
 
+use protocol::PartitionKey;
 use protocol::messages::BrokerRegistrationRequest;
 use protocol::time::Now;
 use protocol::wire::Uuid;
@@ -33,7 +34,7 @@ impl Cluster {
     }
 
     fn report_capacity(&mut self, broker: i32, room: u64, size: u64) {
-        let sizes = vec![((self.committed.topic_ids["t"], 0), size)];
+        let sizes = vec![(PartitionKey::new(self.committed.topic_ids["t"], 0), size)];
         let report = CapacityReport::new(Room(vec![room]), Vec::new(), sizes);
         self.heartbeat(broker, |request| request.unknown_tags = report.add_to(Default::default()));
     }

@@ -1,5 +1,6 @@
 //! The controller's reactions to incomplete, damaged and full replicas that brokers report.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{ElectLeadersRequest, UnregisterBrokerRequest};
 use protocol::time::Now;
@@ -14,7 +15,9 @@ use crate::image::NO_LEADER;
 impl Cluster {
     /// Sends a Zwirn broker's heartbeat about `t`, and returns the leader. A full broker also asks to be fenced.
     fn impair(&mut self, broker: i32, impairment: Option<Impairment>) -> i32 {
-        let report = ReplicaReport(impairment.map(|it| ((self.committed.topic_ids["t"], 0), it)).into_iter().collect());
+        let report = ReplicaReport(
+            impairment.map(|it| (PartitionKey::new(self.committed.topic_ids["t"], 0), it)).into_iter().collect(),
+        );
         self.heartbeat(broker, |r| {
             r.unknown_tags = report.add_to(LogEndReport::encode_all([]));
             r.want_fence = impairment == Some(FullDisk);
@@ -65,7 +68,7 @@ fn only_the_reported_replicas_count_as_incomplete() {
             match case {
                 0 => {}
                 1 => report.named_partitions.extend([("t".to_owned(), 0)]),
-                2 => report.partitions.extend([(cluster.committed.topic_ids["t"], 0)]),
+                2 => report.partitions.extend([PartitionKey::new(cluster.committed.topic_ids["t"], 0)]),
                 3 => report.directories.extend([directory(leader)]),
                 _ => report.broker_epoch -= 1,
             }

@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
@@ -24,8 +25,6 @@ pub(super) const RECOVERY_TIMEOUT_MS: i64 = 5 * 60_000;
 /// The interval at which the controller logs the elections that still wait, and the most that it names each time.
 const REMINDER_MS: i64 = 60_000;
 const REMINDERS_MAX: usize = 10;
-
-pub(super) type PartitionKey = (Uuid, i32);
 
 /// The greater of two log ends belongs to the more complete log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -49,10 +48,10 @@ impl LogEndReport {
     /// Returns the tagged fields of a heartbeat that carries these reports.
     pub fn encode_all(reports: impl IntoIterator<Item = LogEndReport>) -> UnknownTags {
         let (mut bytes, mut deleted_ends) = (Vec::new(), Vec::new());
-        for LogEndReport { partition: (topic, number), leader_epoch, end, deleted_end } in reports {
+        for LogEndReport { partition: key, leader_epoch, end, deleted_end } in reports {
             deleted_ends.extend(deleted_end.to_be_bytes());
-            bytes.extend(topic.0);
-            bytes.extend([number, leader_epoch, end.epoch].into_iter().flat_map(i32::to_be_bytes));
+            bytes.extend(key.topic_id.0);
+            bytes.extend([key.partition, leader_epoch, end.epoch].into_iter().flat_map(i32::to_be_bytes));
             bytes.extend(end.offset.to_be_bytes());
         }
         UnknownTags::one(DELETED_ENDS_TAG, &deleted_ends).and(LOG_ENDS_TAG, &bytes)
@@ -70,7 +69,7 @@ impl LogEndReport {
         let offset = i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?);
         let end = LogEnd { epoch: if offset > 0 { int(24)? } else { -1 }, offset };
         Some(LogEndReport {
-            partition: (Uuid(*bytes.first_chunk()?), int(16)?),
+            partition: PartitionKey::new(Uuid(*bytes.first_chunk()?), int(16)?),
             leader_epoch: int(20)?,
             end,
             deleted_end,
@@ -201,16 +200,16 @@ impl Controller {
         self.reports.forget(broker);
         let (image, recovery) = (&self.image, &mut self.recovery);
         recovery.reports.remove(&broker);
-        recovery
-            .suspect_isrs
-            .retain(|key, epoch| image.partition(key.0, key.1).is_some_and(|p| p.leader_epoch == *epoch));
+        recovery.suspect_isrs.retain(|key, epoch| {
+            image.partition(key.topic_id, key.partition).is_some_and(|p| p.leader_epoch == *epoch)
+        });
         if incomplete.is_empty() {
             recovery.incomplete.remove(&broker);
             return;
         }
         for topic in image.topics.values() {
             let suspects = topic.partitions.iter().filter(|(_, p)| p.isr == [broker] && p.replicas.len() > 1);
-            let suspects = suspects.map(|(number, p)| ((topic.id, *number), p.leader_epoch));
+            let suspects = suspects.map(|(number, p)| (PartitionKey::new(topic.id, *number), p.leader_epoch));
             recovery.suspect_isrs.extend(suspects.filter(|(key, _)| incomplete.contains(*key)));
         }
         recovery.incomplete.insert(broker, incomplete);
@@ -220,7 +219,7 @@ impl Controller {
     fn recovery_waits(&self) -> BTreeMap<PartitionKey, &Partition> {
         let reported = self.recovery.reports.values().flatten().flat_map(BTreeMap::keys);
         let waiting = reported.filter_map(|key| {
-            let p = self.image.partition(key.0, key.1).filter(|p| !p.has_leader())?;
+            let p = self.image.partition(key.topic_id, key.partition).filter(|p| !p.has_leader())?;
             ((p.isr.is_empty() && p.elr.is_empty()) || self.recovery.is_isr_suspect(*key, p)).then_some((*key, p))
         });
         waiting.collect()
@@ -248,7 +247,7 @@ impl Controller {
             let awaited: Vec<i32> =
                 p.replicas.iter().copied().filter(|r| !self.image.is_active_broker(*r) || !has_report(r)).collect();
             tracing::error!(
-                topic = %self.image.topics[&key.0].name, partition = key.1, ?awaited, waiting_partitions = waits.len(),
+                topic = %self.image.topics[&key.topic_id].name, partition = key.partition, ?awaited, waiting_partitions = waits.len(),
                 "the partition has no leader, because no replica is known to be complete. Bring the awaited replicas back, or run an unclean election and accept the loss of records that only they have"
             );
         }
@@ -259,7 +258,8 @@ impl Controller {
         let broker = request.broker_id;
         let store = |report: LogEndReport| {
             let key = report.partition;
-            let partition = self.image.partition(key.0, key.1).filter(|p| p.leader_epoch == report.leader_epoch)?;
+            let partition =
+                self.image.partition(key.topic_id, key.partition).filter(|p| p.leader_epoch == report.leader_epoch)?;
             let before = self.recovery.report(broker, key, report.leader_epoch);
             if before.is_none()
                 && partition.isr.is_empty()
@@ -267,8 +267,8 @@ impl Controller {
                 && partition.replicas.len() > 1
                 && !self.image.is_restoring()
             {
-                let topic = &self.image.topics.get(&key.0)?.name;
-                tracing::info!(%topic, partition = key.1, broker, log_end = report.end.offset, replicas = ?partition.replicas, "no replica is known to be complete; the election waits for the log ends of all replicas");
+                let topic = &self.image.topics.get(&key.topic_id)?.name;
+                tracing::info!(%topic, partition = key.partition, broker, log_end = report.end.offset, replicas = ?partition.replicas, "no replica is known to be complete; the election waits for the log ends of all replicas");
             }
             let first_ms = before.map_or(now.mono_ms, |stored| stored.first_ms);
             Some((key, StoredReport { report, first_ms, latest_ms: now.mono_ms }))
@@ -281,12 +281,15 @@ impl Controller {
     /// partitions, because it shows whether the broker sends reports at all.
     pub(super) fn recovery_elections(&self, broker: i32, is_first: bool) -> Vec<Record> {
         let keys: Vec<PartitionKey> = match is_first {
-            true => self.partitions(|p| !p.has_leader()).map(|(topic, number, _)| (topic, number)).collect(),
+            true => self
+                .partitions(|p| !p.has_leader())
+                .map(|(topic, number, _)| PartitionKey::new(topic, number))
+                .collect(),
             false => self.recovery.reports.get(&broker).into_iter().flatten().flatten().map(|(key, _)| *key).collect(),
         };
-        let elect = |(topic, number): PartitionKey| {
-            let partition = self.image.partition(topic, number).filter(|p| !p.has_leader())?;
-            let mut change = self.change(topic, number, partition);
+        let elect = |key: PartitionKey| {
+            let partition = self.image.partition(key.topic_id, key.partition).filter(|p| !p.has_leader())?;
+            let mut change = self.change(key.topic_id, key.partition, partition);
             // Without a last leader, an unclean election has waited for these reports too.
             if !(partition.isr.is_empty() && partition.elr.is_empty() && partition.last_known_elr.is_empty()) {
                 change.election = Election::Online;

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use metadata::config::NodeConfig;
 use metadata::image::Partition;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::{Message, encode_all};
 use protocol::messages::*;
@@ -210,7 +211,7 @@ impl Rig {
     /// A topic's id and its only partition, as the last running node knows them.
     pub fn partition(&self, topic: &str) -> Option<(Uuid, &Partition)> {
         let image = self.cluster.members.values().rev().find_map(|member| member.node.as_ref())?.image();
-        let (id, _) = image.partition_key(topic, 0)?;
+        let PartitionKey { topic_id: id, .. } = image.partition_key(topic, 0)?;
         Some((id, image.partition(id, 0)?))
     }
 

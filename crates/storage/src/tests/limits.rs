@@ -1,5 +1,6 @@
 //! Tests that producers and readers cannot make a log hold or write much more than its records.
 
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
 
 use super::*;
@@ -58,7 +59,7 @@ fn a_queued_snapshot_counts_towards_the_queue() {
     let mut log = create(&disk, LogConfig::default());
     add_producers(&mut log, 100);
     let directory = DirectoryWrites::new(&Backlog::new(Arc::new(disk), &[]), Path::new("/logs"), 0);
-    log.defer_writes(&directory, (Uuid::ZERO, 0));
+    log.defer_writes(&directory, PartitionKey::new(Uuid::ZERO, 0));
     log.roll(log.end_offset(), NOW).expect("memory");
     assert_eq!(directory.queued_bytes(), log.producers.snapshot_len());
     directory.take_work(false).run();

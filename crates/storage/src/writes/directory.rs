@@ -5,9 +5,10 @@ use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, AtomicU64, Ordering};
 use std::sync::{Arc, Mutex, Weak};
 
+use protocol::PartitionKey;
+
 use super::{Status, WriteQueue, lock};
 use crate::backlog::{Backlog, Lane};
-use crate::witness::LogKey;
 
 /// The free space is measured again after this many written bytes.
 const MEASURE_BYTES: u64 = 1 << 20;
@@ -34,7 +35,7 @@ pub struct WriteWork {
 
 pub struct WriteOutput {
     /// Each of these logs needs a call of [`Log::on_written`](crate::Log::on_written), also after an error.
-    pub logs: Vec<(LogKey, io::Result<()>)>,
+    pub logs: Vec<(PartitionKey, io::Result<()>)>,
     /// The free and total bytes of the file system, if they were measured. If that failed, both are `u64::MAX`.
     pub space: Option<(u64, u64)>,
 }
@@ -98,7 +99,7 @@ impl DirectoryWrites {
         self.unmeasured_bytes.fetch_add(bytes, Ordering::Relaxed);
     }
 
-    fn run(&self, queue: &Arc<WriteQueue>) -> Option<(LogKey, io::Result<()>)> {
+    fn run(&self, queue: &Arc<WriteQueue>) -> Option<(PartitionKey, io::Result<()>)> {
         let result = queue.run();
         let mut state = lock(&queue.state);
         match &result {

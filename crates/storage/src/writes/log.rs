@@ -4,13 +4,13 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
+use protocol::PartitionKey;
 use protocol::time::Now;
 
 use super::{DirectoryWrites, Status, Write, lock};
 use crate::Log;
 use crate::disposal::Deletion;
 use crate::log::StorageError;
-use crate::witness::LogKey;
 
 /// The parts of a log that exist only in memory so far.
 #[derive(Default)]
@@ -27,7 +27,7 @@ pub(crate) struct Unwritten {
 
 impl Log {
     /// From now on appends are queued. The directory's [`WriteOutput`](super::WriteOutput) names this log by `key`.
-    pub fn defer_writes(&mut self, directory: &Arc<DirectoryWrites>, key: LogKey) {
+    pub fn defer_writes(&mut self, directory: &Arc<DirectoryWrites>, key: PartitionKey) {
         self.writes.owner.get_or_init(|| (directory.clone(), key));
         self.writes.set_deferred(true);
     }

@@ -14,8 +14,9 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
+use protocol::PartitionKey;
+
 use crate::disk::DiskRef;
-use crate::witness::LogKey;
 pub use directory::{DirectoryWrites, WriteOutput, WriteWork};
 pub(crate) use log::Unwritten;
 pub(crate) use write::{Records, SegmentFile, Write};
@@ -43,7 +44,7 @@ struct State {
 
 pub(crate) struct WriteQueue {
     disk: DiskRef,
-    owner: OnceLock<(Arc<DirectoryWrites>, LogKey)>,
+    owner: OnceLock<(Arc<DirectoryWrites>, PartitionKey)>,
     /// Only the log's owner changes this.
     is_deferred: AtomicBool,
     /// A detached segment's queue drops its writes, and notes here whether there were any.

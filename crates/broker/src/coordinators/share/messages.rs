@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use coordinator::convert_batches;
 use coordinator::share_state::*;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
@@ -99,8 +100,8 @@ pub(super) fn build_request(api: ApiKey, group: &str, items: &[(Uuid, i32, &Stat
     }
 }
 
-pub(super) fn build_unload_request(group: &str, partitions: &[(Uuid, i32)]) -> Outgoing {
-    let items: Items<()> = partitions.iter().map(|(topic, partition)| (*topic, *partition, ())).collect();
+pub(super) fn build_unload_request(group: &str, partitions: &[PartitionKey]) -> Outgoing {
+    let items: Items<()> = partitions.iter().map(|key| (key.topic_id, key.partition, ())).collect();
     let topics =
         by_topic!(items, read_share_group_state_summary_request::{ReadStateSummaryData, PartitionData}, |_out, _| ());
     let (group_id, unknown_tags) = (group.to_owned().into(), UnknownTags::one(UNLOAD_TAG, &[]));
@@ -108,11 +109,12 @@ pub(super) fn build_unload_request(group: &str, partitions: &[(Uuid, i32)]) -> O
 }
 
 /// Returns the group and the partitions if the request is from [`build_unload_request`].
-pub(crate) fn parse_unload_request(cx: &Context, body: &[u8]) -> Option<(String, Vec<(Uuid, i32)>)> {
+pub(crate) fn parse_unload_request(cx: &Context, body: &[u8]) -> Option<(String, Vec<PartitionKey>)> {
     let is_summary = cx.reply.key == ApiKey::ReadShareGroupStateSummary;
     let request: ReadShareGroupStateSummaryRequest<'_> = is_summary.then(|| cx.decode(body))?.ok()?;
     request.unknown_tags.get(UNLOAD_TAG)?;
-    let partitions = items!(request.topics, |partition| ()).map(|(topic, partition, ())| (topic, partition));
+    let partitions =
+        items!(request.topics, |partition| ()).map(|(topic, partition, ())| PartitionKey::new(topic, partition));
     Some((request.group_id.to_string(), partitions.collect()))
 }
 

@@ -12,6 +12,7 @@ mod service;
 use coordinator::share_state::PlantedShareStateFaults;
 use metadata::MetadataDelta;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 
 pub(crate) use self::messages::{parse_request as parse_state_request, parse_unload_request};
 pub(crate) use self::offsets::EndOffsetsQuery;
@@ -56,7 +57,7 @@ impl Share {
         self.service.runtime.on_role_changed(topic, partition);
     }
 
-    pub fn on_restored(&mut self, key: replication::PartitionKey, is_rebuilt: bool) {
+    pub fn on_restored(&mut self, key: PartitionKey, is_rebuilt: bool) {
         self.service.runtime.on_restored(key, is_rebuilt);
     }
 

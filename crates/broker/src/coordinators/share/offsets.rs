@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest, StateSummary, error_message};
 use coordinator::{LoadGuard, ShareLoad};
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
 use protocol::messages::{DescribeShareGroupOffsetsResponse, ListOffsetsResponse};
-use replication::PartitionKey;
 
 use super::persister::Caller;
 use crate::coordinators::remote_offsets::end_offset_requests;
@@ -117,9 +117,10 @@ impl Coordinators {
             let topic = description.response.groups[place.0].topics[place.1].topic_id;
             let partition = description.at(place);
             (partition.start_offset, partition.leader_epoch) = (summary.start_offset, summary.leader_epoch);
-            let key = (topic, partition.partition_index);
+            let key = PartitionKey::new(topic, partition.partition_index);
             if summary.start_offset != -1 && summary.delivery_complete_count != -1 {
-                let leader = world.image.partition(key.0, key.1).map_or(-1, |partition| partition.leader);
+                let leader =
+                    world.image.partition(key.topic_id, key.partition).map_or(-1, |partition| partition.leader);
                 let places = description.lags.entry(leader).or_default().entry(key).or_default();
                 places.push((place, summary.delivery_complete_count));
             }

@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest};
 use coordinator::{ShareHeartbeat, StateOperation};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use protocol::wire::Uuid;
 
 use super::messages::build_unload_request;
 use super::persister::Caller;
@@ -33,7 +33,7 @@ struct RunningOperation {
 /// A request that makes one leader drop the state that an operation has replaced.
 pub(crate) struct UnloadQuery {
     operation: u64,
-    partitions: Vec<(Uuid, i32)>,
+    partitions: Vec<PartitionKey>,
 }
 
 #[derive(Default)]
@@ -58,11 +58,13 @@ impl Coordinators {
         let retry_ms = waiting.is_none().then_some(self.groups.share_initialize_retry_ms);
         // The calls of one key take effect in order, so these reads see the state that the operation replaces.
         let change = waiting.as_mut().and_then(|waiting| waiting.change.as_mut());
-        for (topic, partition) in change.map(|change| change.add_operation(&operation)).unwrap_or_default() {
+        for PartitionKey { topic_id: topic, partition } in
+            change.map(|change| change.add_operation(&operation)).unwrap_or_default()
+        {
             let key = SharePartitionKey { group: group.clone(), topic, partition };
             self.call_persister(key, StateRequest::ReadSummary, Caller::OldOffset(id), Some(OLD_OFFSET_RETRY_MS));
         }
-        for (&(topic, partition), request) in &operation.requests {
+        for (&PartitionKey { topic_id: topic, partition }, request) in &operation.requests {
             let key = SharePartitionKey { group: group.clone(), topic, partition };
             self.call_persister(key, request.clone(), Caller::Operation(id), retry_ms);
         }
@@ -70,7 +72,7 @@ impl Coordinators {
         self.share.operations.running.insert(id, RunningOperation { operation, waiting, left });
     }
 
-    pub(super) fn on_old_offset(&mut self, id: u64, partition: (Uuid, i32), offset: i64) {
+    pub(super) fn on_old_offset(&mut self, id: u64, partition: PartitionKey, offset: i64) {
         let waiting = self.share.operations.running.get_mut(&id).and_then(|running| running.waiting.as_mut());
         if let Some(change) = waiting.and_then(|waiting| waiting.change.as_mut()) {
             change.set_old_offset(partition, offset);
@@ -87,7 +89,7 @@ impl Coordinators {
     pub(super) fn on_operation_result(
         &mut self,
         id: u64,
-        partition: (Uuid, i32),
+        partition: PartitionKey,
         error: Option<ErrorCode>,
         world: &World<'_>,
     ) {
@@ -97,10 +99,12 @@ impl Coordinators {
         if running.left > 0 {
             return;
         }
-        let mut by_leader: BTreeMap<i32, Vec<(Uuid, i32)>> = BTreeMap::new();
-        for &(topic, index) in running.operation.requests.keys().filter(|_| running.operation.replaces_state) {
-            if let Some(partition) = world.image.partition(topic, index).filter(|partition| partition.has_leader()) {
-                by_leader.entry(partition.leader).or_default().push((topic, index));
+        let mut by_leader: BTreeMap<i32, Vec<PartitionKey>> = BTreeMap::new();
+        for key in running.operation.requests.keys().filter(|_| running.operation.replaces_state) {
+            if let Some(partition) =
+                world.image.partition(key.topic_id, key.partition).filter(|partition| partition.has_leader())
+            {
+                by_leader.entry(partition.leader).or_default().push(*key);
             }
         }
         running.left = by_leader.len();

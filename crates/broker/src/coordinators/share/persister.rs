@@ -12,6 +12,7 @@ use std::sync::Arc;
 
 use coordinator::share_state::*;
 use metadata::MetadataDelta;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 
@@ -113,7 +114,7 @@ impl Persister {
         let Some(topic) = world.image.topic_ids.get(SHARE_STATE_TOPIC).filter(|_| !self.calls.is_empty()) else {
             return;
         };
-        if !delta.everything && !delta.partitions.iter().any(|(changed, _)| changed == topic) {
+        if !delta.everything && !delta.partitions.iter().any(|key| key.topic_id == *topic) {
             return;
         }
         self.ready.extend(std::mem::take(&mut self.blocked).into_values().flatten());
@@ -253,7 +254,7 @@ impl Coordinators {
     }
 
     fn end_call(&mut self, key: SharePartitionKey, result: Result<StateResponse, ErrorCode>, world: &World<'_>) {
-        let (persister, partition) = (&mut self.share.persister, (key.topic, key.partition));
+        let (persister, partition) = (&mut self.share.persister, PartitionKey::new(key.topic, key.partition));
         let calls = persister.calls.get_mut(&key).expect("a scheduled key has calls");
         let call = calls.pop_front().expect("a scheduled key has a call");
         match calls.is_empty() {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 
 use coordinator::share_state::*;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::records::Compression;
@@ -162,7 +163,9 @@ impl Coordinators {
         // The footprint of a share group includes the state of its partitions.
         runtime.take_resizes();
         for (partition, shard) in runtime.take_driven() {
-            let Some((key, offset)) = topic.map(|topic| (topic, partition)).zip(shard.take_prunable_offset()) else {
+            let Some((key, offset)) =
+                topic.map(|topic| PartitionKey::new(topic, partition)).zip(shard.take_prunable_offset())
+            else {
                 continue;
             };
             let Some((replica, _)) = replicas.led(key) else { continue };

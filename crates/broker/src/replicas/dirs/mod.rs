@@ -14,9 +14,9 @@ use std::{fmt, io};
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::disposal::{self, Deletion, PendingDeletion};
 use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, LogEnd, WriteWork};
 
@@ -325,7 +325,7 @@ impl LogDirs {
         };
         if let Some(index) = self.index_of(log.dir()) {
             // If this fails, all recorded log ends are discarded.
-            let _ = self.dirs[index].note_log((topic, partition), None);
+            let _ = self.dirs[index].note_log(PartitionKey::new(topic, partition), None);
         }
     }
 

@@ -68,7 +68,7 @@ impl LogDirs {
                 let partition = &replica.partition;
                 let copy = replica.future.as_ref().filter(|future| future.dir == index).map(|future| &future.log);
                 let Some(log) = copy.or(Some(partition.log()).filter(|_| replica.dir() == index)) else { continue };
-                if !wanted(&partition.topic, key.1) {
+                if !wanted(&partition.topic, key.partition) {
                     continue;
                 }
                 // A replica's lag is measured against its high watermark, and a future replica's against the current
@@ -78,7 +78,7 @@ impl LogDirs {
                     None => (partition.high_watermark() - log.end_offset()).max(0),
                 };
                 topics.entry(&partition.topic).or_default().push(DescribeLogDirsPartition {
-                    partition_index: key.1,
+                    partition_index: key.partition,
                     partition_size: log.size_bytes() as i64,
                     offset_lag: lag,
                     is_future_key: copy.is_some(),

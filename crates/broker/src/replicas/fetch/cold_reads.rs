@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::{ColdRead, OutOfRange, ReadAnswer};
 
 use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, Turn};

@@ -2,7 +2,8 @@
 //! worker must read first, whether the fetch waits, and what [`Replicas::read`] reads.
 
 use metadata::image::Topic;
-use replication::{Isolation, Partition, PartitionKey, ReadRequest, Reader, SessionEntry};
+use protocol::PartitionKey;
+use replication::{Isolation, Partition, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
 use storage::{LoadedRecords, ReadAnswer};
 
@@ -159,7 +160,7 @@ impl Replicas {
         let may_read = |topic: &Topic| rights.may(Operation::Read, ResourceType::Topic, &topic.name);
         let plan = |(key, entry): (PartitionKey, SessionEntry)| {
             let action = match self.table.get(key) {
-                _ if !rights.are_all() && !world.image.topics.get(&key.0).is_none_or(may_read) => Action::Deny,
+                _ if !rights.are_all() && !world.image.topics.get(&key.topic_id).is_none_or(may_read) => Action::Deny,
                 None => Action::Absent,
                 Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
                 Some(replica) if self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world) => {
@@ -177,7 +178,7 @@ impl Replicas {
             partitions.iter().any(|part| matches!(part.action, Action::Redirect(_) | Action::Deny | Action::Absent));
         if has_refusal {
             // Kafka lists the partitions that do not exist last.
-            partitions.sort_by_key(|part| world.image.partition(part.key.0, part.key.1).is_none());
+            partitions.sort_by_key(|part| world.image.partition(part.key.topic_id, part.key.partition).is_none());
         }
         FetchPlan { partitions, is_urgent: has_missing || has_refusal }
     }

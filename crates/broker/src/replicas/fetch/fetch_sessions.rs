@@ -1,10 +1,11 @@
 //! Incremental fetch sessions (KIP-227): applies each Fetch request to its session.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::{FetchTopic, ForgottenTopic};
 use protocol::wire::Uuid;
-use replication::{FetchSession, Isolation, MISSING_MAX, PartitionKey, ReadRequest, Reader, SessionEntry, SessionId};
+use replication::{FetchSession, Isolation, MISSING_MAX, ReadRequest, Reader, SessionEntry, SessionId};
 
 use crate::gateway::Context;
 use crate::limits::{Limit, MemoryBudget, may_hold};
@@ -164,7 +165,7 @@ impl Replicas {
 
     fn put_in_session(&mut self, id: SessionId, asked: RequestedPartition<'_>, entry: SessionEntry) {
         if let Some(topic) = asked.id {
-            self.sessions.put(id, (topic, asked.partition), entry);
+            self.sessions.put(id, PartitionKey::new(topic, asked.partition), entry);
         }
         let Some(session) = self.sessions.get_mut(id) else { return };
         match (asked.id, asked.name) {
@@ -181,7 +182,7 @@ impl Replicas {
         };
         for partition in &topic.partitions {
             if let Some(topic_id) = topic_id {
-                self.sessions.forget(id, (topic_id, *partition));
+                self.sessions.forget(id, PartitionKey::new(topic_id, *partition));
             }
             if let Some(session) = self.sessions.get_mut(id).filter(|_| !by_id) {
                 session.forget_missing(&topic.topic, *partition);
@@ -215,7 +216,7 @@ impl Replicas {
     pub fn note_follower(&mut self, request: &FetchRequest<'_>, id: i32, broker_epoch: i64, world: &World<'_>) {
         for topic in &request.topics {
             for p in &topic.partitions {
-                let key = (topic.topic_id, p.partition);
+                let key = PartitionKey::new(topic.topic_id, p.partition);
                 let read = ReadRequest {
                     offset: p.fetch_offset,
                     bytes_max: 0,
@@ -255,7 +256,7 @@ impl Replicas {
 }
 
 fn has_too_many_missing(session: &FetchSession, world: &World<'_>) -> bool {
-    session.has_too_many_missing(|(topic, partition)| world.image.partition(topic, partition).is_some())
+    session.has_too_many_missing(|key| world.image.partition(key.topic_id, key.partition).is_some())
 }
 
 /// Adds a partition to a session that is not in the cache yet.
@@ -264,7 +265,7 @@ fn put(session: &mut FetchSession, asked: &RequestedPartition<'_>, entry: Sessio
         (None, Some(name)) => session.put_missing(name, asked.partition, entry),
         (None, None) => {}
         (Some(topic), name) => {
-            session.put((topic, asked.partition), entry);
+            session.put(PartitionKey::new(topic, asked.partition), entry);
             if let Some(name) = name {
                 session.name(topic, name);
             }

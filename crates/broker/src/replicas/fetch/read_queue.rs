@@ -3,7 +3,8 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use replication::{Partition, PartitionKey, ReadRequest};
+use protocol::PartitionKey;
+use replication::{Partition, ReadRequest};
 use storage::ColdRead;
 
 use crate::client_queues::ClientQueues;

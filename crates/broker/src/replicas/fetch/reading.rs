@@ -2,10 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::wire::{Records, UnknownTags, Uuid};
-use replication::{PartitionKey, ReadFailure, ReadResult, Reader, RecordSource, SessionEntry};
+use replication::{ReadFailure, ReadResult, Reader, RecordSource, SessionEntry};
 use security::acl::{Operation, ResourceType};
 use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 
@@ -134,7 +135,7 @@ impl Replicas {
         let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
         let tags =
             if requested_start >= 0 && is_news { self.log_start_tags(key, false) } else { UnknownTags::default() };
-        let tags = if is_follower { self.rollback.add_pause_tag(key.0, tags) } else { tags };
+        let tags = if is_follower { self.rollback.add_pause_tag(key.topic_id, tags) } else { tags };
         let tags = if let Some(end) = compacted_end { tags.and(COMPACTED_END_TAG, &end.to_be_bytes()) } else { tags };
         let tags = if let Some(epochs) = epochs { tags.and(EPOCHS_TAG, &epochs) } else { tags };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
@@ -209,8 +210,11 @@ impl Replicas {
 
     fn add_names(&mut self, wait: &FetchWait, result: &mut FetchResult, world: &World<'_>) {
         let Some(session) = wait.source.session(&mut self.sessions) else { return };
-        for ((topic, _), _) in &result.partitions {
-            result.names.entry(*topic).or_insert_with(|| session.name_of(*topic).unwrap_or_default().to_owned());
+        for (key, _) in &result.partitions {
+            result
+                .names
+                .entry(key.topic_id)
+                .or_insert_with(|| session.name_of(key.topic_id).unwrap_or_default().to_owned());
         }
         let rights = wait.rights(world);
         result.unknown.extend(session.missing().map(|(name, partition)| {

@@ -1,9 +1,10 @@
 //! The steps of a fetch's read, for the share partitions, which choose the records themselves.
 
 use metadata::MetadataImage;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::Records;
-use replication::{Partition, PartitionKey, ReadRequest, ReadResult, Reader, RecordSource};
+use replication::{Partition, ReadRequest, ReadResult, Reader, RecordSource};
 use storage::{ReadPlan, StorageError};
 
 use super::reading;

@@ -4,7 +4,8 @@
 use std::collections::BTreeMap;
 
 use metadata::config::NodeConfig;
-use replication::{FetchPosition, Fetcher, Limits, Partition, PartitionKey};
+use protocol::PartitionKey;
+use replication::{FetchPosition, Fetcher, Limits, Partition};
 
 use crate::limits::fetchers_per_leader;
 use crate::links::{Failure, Peer, Purpose};
@@ -26,7 +27,8 @@ impl FetcherId {
     /// A broker often leads every n-th partition of a topic, so the remainder of the partition's number would leave fetchers idle.
     /// Fibonacci hashing spreads such sequences, and the random topic id gives each topic another start.
     fn by_hash(leader: i32, key: PartitionKey, per_leader: u32) -> Self {
-        let hash = (u128::from_le_bytes(key.0.0) as u32).wrapping_add(key.1.unsigned_abs().wrapping_mul(0x9e37_79b9));
+        let hash = (u128::from_le_bytes(key.topic_id.0) as u32)
+            .wrapping_add(key.partition.unsigned_abs().wrapping_mul(0x9e37_79b9));
         Self { leader, index: ((u64::from(hash) * u64::from(per_leader)) >> 32) as u8 }
     }
 
@@ -47,7 +49,12 @@ pub(in crate::replicas) struct Fetchers {
 
 impl Fetchers {
     pub fn new(config: &NodeConfig) -> Self {
-        Self { local: config.node_id, per_leader: fetchers_per_leader(config), all: BTreeMap::new(), moving: BTreeMap::new() }
+        Self {
+            local: config.node_id,
+            per_leader: fetchers_per_leader(config),
+            all: BTreeMap::new(),
+            moving: BTreeMap::new(),
+        }
     }
 
     pub fn on_config(&mut self, config: &NodeConfig) {
@@ -261,7 +268,7 @@ mod tests {
     }
 
     fn layout(fetchers: &Fetchers) -> Vec<Vec<i32>> {
-        fetchers.all.values().map(|fetcher| fetcher.partitions().map(|key| key.1).collect()).collect()
+        fetchers.all.values().map(|fetcher| fetcher.partitions().map(|key| key.partition).collect()).collect()
     }
 
     #[test]

@@ -1,13 +1,14 @@
 //! Applies a leader's responses to this broker's followers (rules 12 to 15).
 
 use chronicle::LOG_START_TAG;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::{Records, UnknownTags};
-use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, PartitionKey};
+use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend};
 use storage::quarantine::Reason;
 use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Payload, Truncation};
 
@@ -89,7 +90,7 @@ impl Replicas {
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
-            self.outcomes.push(Outcome::BytesReplicated { topic: part.key.0, bytes });
+            self.outcomes.push(Outcome::BytesReplicated { topic: part.key.topic_id, bytes });
             self.on_fetched(part, body, &mut next, world)
         });
         if let Err(code) = outcome {
@@ -127,7 +128,7 @@ impl Replicas {
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
         let backoff_ms = world.config.replica_fetch_backoff_ms;
         if !data.unknown_tags.is_empty() {
-            self.follow_pause(key.0, &data.unknown_tags, world);
+            self.follow_pause(key.topic_id, &data.unknown_tags, world);
         }
         let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
         let (dir, is_congested) = (replica.dir(), replica.is_congested());
@@ -142,7 +143,7 @@ impl Replicas {
                 next.queries.push((key, true));
                 return later(world.config.request_timeout_ms);
             }
-            error => return later(backoff_after(error, &partition.topic, key.1, backoff_ms)),
+            error => return later(backoff_after(error, &partition.topic, key.partition, backoff_ms)),
         }
         if data.diverging_epoch.epoch >= 0 && data.diverging_epoch.end_offset >= 0 {
             let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
@@ -203,7 +204,7 @@ impl Replicas {
             }
             error => {
                 let topic = self.get(key).map(|partition| &*partition.topic);
-                tracing::error!(topic, partition = key.1, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
+                tracing::error!(topic, partition = key.partition, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
             }
         }
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
@@ -266,7 +267,7 @@ impl Replicas {
             Ok(false) => {}
             Err(error) => return self.fail_fetch(error, world),
         }
-        tracing::info!(topic = %partition.topic, partition = key.1, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
+        tracing::info!(topic = %partition.topic, partition = key.partition, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
         let to = partition.divergence_point(ends);
         // The truncation ends the backoff. It begins once the fetcher is back in its map.
         let truncation = Truncation::To(to, partition.divergence_reason(to));
@@ -292,7 +293,7 @@ impl Replicas {
         let Some(peer) = self.fetchers.id_of(leader, key).peer(world) else { return self.on_offsets_failure(key) };
         let Some(partition) = self.get(key) else { return };
         let asked = ListOffsetsPartition {
-            partition_index: key.1,
+            partition_index: key.partition,
             current_leader_epoch: partition.leader_epoch(),
             timestamp: if asks_latest { list_offsets_timestamp::LATEST } else { list_offsets_timestamp::EARLIEST },
             ..Default::default()
@@ -315,7 +316,8 @@ impl Replicas {
     ) {
         let response: Option<ListOffsetsResponse<'_>> = decode_all(body, version).ok();
         let part = response.as_ref().and_then(|r| r.topics.first()).and_then(|t| t.partitions.first());
-        let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.1 && p.offset >= 0) else {
+        let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.partition && p.offset >= 0)
+        else {
             return self.on_offsets_failure(key);
         };
         let Some(replica) = self.table.get_mut(key).filter(|r| r.partition.followed_leader() == Some(leader)) else {
@@ -324,13 +326,13 @@ impl Replicas {
         let end = replica.partition.log().end_offset();
         if asks_latest && part.offset < end {
             // An unclean election chose a leader with a shorter log.
-            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
+            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
             let reason = replica.partition.divergence_reason(part.offset);
             self.truncate(key, Truncation::To(part.offset, reason), world);
         } else if asks_latest {
             self.ask_offset(leader, key, false, world);
         } else if part.offset > end {
-            tracing::warn!(topic = %replica.partition.topic, partition = key.1, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
+            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
             let start = tagged_start(part.offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(part.offset));
             self.truncate(key, Truncation::StartOver(start), world);
         } else {

@@ -3,7 +3,7 @@
 use std::io;
 
 use chronicle::EventKind;
-use replication::PartitionKey;
+use protocol::PartitionKey;
 use storage::disposal::Deletion;
 use storage::quarantine::Reason;
 use storage::{StorageError, Truncation, TruncationWork};
@@ -37,7 +37,7 @@ impl Replicas {
         }
         self.fetchers.remove_everywhere(key);
         // A new topic with this name has to wait for the log's directory.
-        self.new.reserve_name((replica.partition.topic.clone(), key.1), replica.dir());
+        self.new.reserve_name((replica.partition.topic.clone(), key.partition), replica.dir());
         self.table.lend(key, before);
         self.outcomes.push(Outcome::Run(Task::Truncate(key), Job::Truncate(work)));
     }
@@ -46,7 +46,7 @@ impl Replicas {
     pub(in crate::replicas) fn on_truncated(&mut self, key: PartitionKey, work: TruncationWork, world: &World<'_>) {
         let before = self.table.take_back(key);
         let replica = &self.table[&key];
-        let (name, dir) = ((replica.partition.topic.clone(), key.1), replica.dir());
+        let (name, dir) = ((replica.partition.topic.clone(), key.partition), replica.dir());
         self.new.release_name(&name);
         self.checkpoints.resume(dir, world.now);
         let leader = replica.partition.followed_leader();
@@ -65,7 +65,7 @@ impl Replicas {
         if !self.is_published {
             return;
         }
-        if world.image.partition(key.0, key.1).is_none() {
+        if world.image.partition(key.topic_id, key.partition).is_none() {
             self.remove_replica(key, Deletion::TopicDeleted, world);
         }
         self.configure_replicas([key], world);
@@ -90,7 +90,13 @@ impl Replicas {
         let is_repeated = replica.note_truncation(from, to);
         if to != from && reason != Some(Reason::Damaged) {
             let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(-1));
-            self.outcomes.push(Outcome::Event(EventKind::Truncated { topic, partition: key.1, from, to, leader }));
+            self.outcomes.push(Outcome::Event(EventKind::Truncated {
+                topic,
+                partition: key.partition,
+                from,
+                to,
+                leader,
+            }));
         }
         match result {
             Ok(Some(work)) => {

@@ -12,13 +12,14 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::image;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
-use replication::{Partition, PartitionKey};
+use replication::Partition;
 
 use crate::health::PeerHealth;
 use crate::links::Purpose;
@@ -156,7 +157,7 @@ impl Handovers {
         }
         let local = world.config.node_id;
         let is_eligible = |state: &image::Partition| state.isr.contains(&local) || state.elr.contains(&local);
-        match world.image.partition(key.0, key.1) {
+        match world.image.partition(key.topic_id, key.partition) {
             _ if pause_until_ms.is_some() => None,
             Some(state) if state.leader == local => Some(HoldReason::Takeover),
             Some(state) if state.has_leader() || !is_eligible(state) => None,
@@ -167,7 +168,10 @@ impl Handovers {
     /// A producer has written to a follower. The leader's answer shows which of the two has stale metadata.
     pub fn check_leader(&mut self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) {
         let Some(leader) = table.partition(key).and_then(Partition::followed_leader) else { return };
-        let Some(state) = world.image.partition(key.0, key.1).filter(|state| state.leader == leader) else { return };
+        let Some(state) = world.image.partition(key.topic_id, key.partition).filter(|state| state.leader == leader)
+        else {
+            return;
+        };
         if self.pause_until_ms.is_none() && !self.is_checking(key) {
             self.checks.insert(key, LeaderCheck::new(state, None, world.now));
             self.due_ms = Some(world.now.mono_ms);
@@ -245,7 +249,8 @@ impl Handovers {
         for (key, check) in &self.checks {
             // A leader that does not answer this broker cannot confirm anything.
             let deadline_ms = check.since_ms + if peers.silent.contains(&check.leader) { 0 } else { LEADER_CHECK_MS };
-            let Some(state) = world.image.partition(key.0, key.1).filter(|_| now_ms < deadline_ms) else {
+            let Some(state) = world.image.partition(key.topic_id, key.partition).filter(|_| now_ms < deadline_ms)
+            else {
                 expired.push(*key);
                 continue;
             };
@@ -277,7 +282,7 @@ impl Handovers {
             let (replica_id, replica_epoch) = (world.config.node_id, world.broker_epoch());
             request.replica_state = ReplicaState { replica_id, replica_epoch, ..Default::default() };
         }
-        for (&(topic_id, partition), &(current_leader_epoch, last_fetched_epoch)) in &probe.epochs {
+        for (&PartitionKey { topic_id, partition }, &(current_leader_epoch, last_fetched_epoch)) in &probe.epochs {
             let fetch_offset = i64::MAX;
             let partition = FetchPartition {
                 partition,
@@ -308,14 +313,15 @@ impl Handovers {
         self.due_ms = Some(now.mono_ms);
         let response: Option<FetchResponse<'_>> = answer.and_then(|(version, body)| decode_all(body, version).ok());
         let topics = response.iter().flat_map(|response| &response.responses);
-        let parts: BTreeMap<PartitionKey, _> =
-            topics.flat_map(|t| t.partitions.iter().map(|p| ((t.topic_id, p.partition_index), p))).collect();
+        let parts: BTreeMap<PartitionKey, _> = topics
+            .flat_map(|t| t.partitions.iter().map(|p| (PartitionKey::new(t.topic_id, p.partition_index), p)))
+            .collect();
         for (key, epochs) in &probe.epochs {
             let Some(check) = self.checks.get_mut(key).filter(|c| c.epochs() == *epochs) else { continue };
             let backoff_ms = ((now.mono_ms - check.since_ms) / 4).clamp(PROBE_BACKOFF_MIN_MS, PROBE_BACKOFF_MAX_MS);
             check.probe_ms = now.mono_ms + backoff_ms;
             let Some(part) = parts.get(key) else { continue };
-            tracing::debug!(topic = %key.0, partition = key.1, leader = check.leader, error = part.error_code, epoch = part.diverging_epoch.epoch, epoch_end = part.diverging_epoch.end_offset, high_watermark = part.high_watermark, "the leader answered a probe");
+            tracing::debug!(topic = %key.topic_id, partition = key.partition, leader = check.leader, error = part.error_code, epoch = part.diverging_epoch.epoch, epoch_end = part.diverging_epoch.end_offset, high_watermark = part.high_watermark, "the leader answered a probe");
             match ErrorCode::from_i16(part.error_code) {
                 ErrorCode::None => {
                     check.is_confirmed = true;

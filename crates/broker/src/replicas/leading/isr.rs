@@ -5,10 +5,11 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::image::BrokerRegistration;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
 use protocol::time::Now;
-use replication::{AlterOutcome, FetchSessions, IsrChange, LaggingFollower, Partition, PartitionKey};
+use replication::{AlterOutcome, FetchSessions, IsrChange, LaggingFollower, Partition};
 
 use crate::health::PeerHealth;
 use crate::replicas::health::is_kept_out;
@@ -22,7 +23,7 @@ const REFUSAL_RETRY_MS: i64 = 500;
 fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFollower) -> EventKind {
     EventKind::FellBehind {
         topic: partition.topic.clone(),
-        partition: partition.key.1,
+        partition: partition.key.partition,
         partition_epoch,
         follower: lagging.id,
         missing_records: lagging.log_end.map_or(-1, |log_end| lagging.leader_end - log_end),
@@ -131,7 +132,7 @@ impl IsrUpdates {
         let mut asked = Vec::new();
         for key in std::mem::take(&mut self.candidates) {
             let Some(replica) = table.get_mut(key) else { continue };
-            let state = image.partition(key.0, key.1);
+            let state = image.partition(key.topic_id, key.partition);
             // A replica in a failed directory looks in sync as of its last fetch, but it will not fetch again.
             let serves =
                 |b: &&BrokerRegistration| b.is_active() && b.has_online(state.and_then(|p| p.directory_of(b.id)));
@@ -155,11 +156,11 @@ impl IsrUpdates {
                 let what = fell_behind(&replica.partition, change.partition_epoch, lagging);
                 outcomes.push(Outcome::Event(what));
             }
-            let partition = proposal(key.1, &change);
-            match topics.last_mut().filter(|t| t.topic_id == key.0) {
+            let partition = proposal(key.partition, &change);
+            match topics.last_mut().filter(|t| t.topic_id == key.topic_id) {
                 Some(topic) => topic.partitions.push(partition),
                 None => topics.push(alter_partition_request::TopicData {
-                    topic_id: key.0,
+                    topic_id: key.topic_id,
                     partitions: vec![partition],
                     ..Default::default()
                 }),
@@ -205,7 +206,7 @@ impl IsrUpdates {
             .filter(|_| top == ErrorCode::None)
             .into_iter()
             .flat_map(|response| &response.topics)
-            .flat_map(|t| t.partitions.iter().map(|p| ((t.topic_id, p.partition_index), p)))
+            .flat_map(|t| t.partitions.iter().map(|p| (PartitionKey::new(t.topic_id, p.partition_index), p)))
             .collect();
         for &(key, partition_epoch) in asked {
             let outcome = match answers.get(&key) {

@@ -6,8 +6,9 @@ use std::sync::Arc;
 
 use metadata::config::TopicConfig;
 use metadata::{ConfigResource, MetadataDelta, image};
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use replication::{Partition, PartitionKey, PartitionState, Settings};
+use replication::{Partition, PartitionState, Settings};
 use storage::disposal::{self, Deletion};
 use storage::{Log, LogConfig, StorageError, StrayKind, StrayLog};
 
@@ -23,8 +24,8 @@ impl Replicas {
         world: &World<'_>,
     ) {
         for key in keys {
-            let Some(topic) = world.image.topics.get(&key.0) else { continue };
-            let Some(state) = topic.partitions.get(&key.1) else { continue };
+            let Some(topic) = world.image.topics.get(&key.topic_id) else { continue };
+            let Some(state) = topic.partitions.get(&key.partition) else { continue };
             self.handovers.track_leader_change(key, state, &self.table, world, &mut self.purgatory, &mut self.outcomes);
             if self.table.is_lent(key) {
                 continue;
@@ -54,10 +55,13 @@ impl Replicas {
     /// Applies deletions first, and then the current state of each changed partition.
     pub fn apply_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
         self.drop_quarantine_of_deleted_topics(delta, world);
-        let deleted = delta.topics_deleted.iter().flat_map(|(id, topic)| topic.partitions.keys().map(|p| (*id, *p)));
+        let deleted = delta
+            .topics_deleted
+            .iter()
+            .flat_map(|(id, topic)| topic.partitions.keys().map(|p| PartitionKey::new(*id, *p)));
         let mut gone: Vec<PartitionKey> = deleted.collect();
         if delta.everything {
-            gone.extend(self.table.keys().filter(|key| world.image.partition(key.0, key.1).is_none()));
+            gone.extend(self.table.keys().filter(|key| world.image.partition(key.topic_id, key.partition).is_none()));
         }
         for key in gone {
             self.remove_replica(key, Deletion::TopicDeleted, world);
@@ -79,7 +83,7 @@ impl Replicas {
         }
         let of_topic = |(id, topic): (&Uuid, &image::Topic)| {
             let id = *id;
-            topic.partitions.keys().map(move |p| (id, *p)).collect::<Vec<_>>()
+            topic.partitions.keys().map(move |p| PartitionKey::new(id, *p)).collect::<Vec<_>>()
         };
         world.image.topics.iter().flat_map(of_topic).collect()
     }
@@ -130,7 +134,7 @@ impl Replicas {
         }
         self.purgatory.touch(key);
         if changed {
-            self.outcomes.push(Outcome::RoleChanged { topic: topic.to_owned(), partition: key.1 });
+            self.outcomes.push(Outcome::RoleChanged { topic: topic.to_owned(), partition: key.partition });
         }
         if changed || before != followed {
             if let Some(leader) = before {
@@ -161,7 +165,7 @@ impl Replicas {
             return Ok(false);
         };
         if log.topic_id().is_none() {
-            log.adopt(key.0)?;
+            log.adopt(key.topic_id)?;
         }
         log.update_config(log_config);
         if !self.planted.write_under_lock.is_on() {
@@ -173,7 +177,7 @@ impl Replicas {
         }
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
-        let throttled = ThrottleState::of(world.image, world.config, topic, key.1);
+        let throttled = ThrottleState::of(world.image, world.config, topic, key.partition);
         self.table.insert(Replica::new(partition, dir, topic_config, throttled));
         if let Some(copy) = copy {
             self.resume_move(key, copy, state, world);
@@ -193,7 +197,7 @@ impl Replicas {
     fn log_config(&self, key: PartitionKey, topic: &TopicConfig, world: &World<'_>) -> LogConfig {
         let mut config = settings::log_config(topic, world.config);
         // A follower then also keeps what its leader's retention deletes.
-        config.delete &= !self.rollback.holds(key.0);
+        config.delete &= !self.rollback.holds(key.topic_id);
         if self.planted.ignore_flush_messages.is_on() {
             config.flush_messages = i64::MAX;
         }
@@ -214,7 +218,7 @@ impl Replicas {
             return self.table.clear_restrictions(key);
         };
         let delay_ms = replica.topic_config().file_delete_delay_ms;
-        tracing::info!(topic = %replica.partition.topic, partition = key.1, ?reason, "replica is removed");
+        tracing::info!(topic = %replica.partition.topic, partition = key.partition, ?reason, "replica is removed");
         if let Some(future) = replica.future {
             self.delete_log(future.log, reason, delay_ms, world);
         }
@@ -228,7 +232,8 @@ impl Replicas {
         self.update_damage_report(key);
         self.fetchers.remove_everywhere(key);
         self.purgatory.touch(key);
-        self.outcomes.push(Outcome::RoleChanged { topic: replica.partition.topic.to_owned(), partition: key.1 });
+        self.outcomes
+            .push(Outcome::RoleChanged { topic: replica.partition.topic.to_owned(), partition: key.partition });
         Some(replica)
     }
 
@@ -310,7 +315,7 @@ impl Replicas {
         let config = self.config_of(&topic, world);
         let log_config = self.log_config(key, &config, world);
         let partition_settings = self.partition_settings(&config, world);
-        let throttled = ThrottleState::of(world.image, world.config, &topic, key.1);
+        let throttled = ThrottleState::of(world.image, world.config, &topic, key.partition);
         let Some(replica) = self.table.get_mut(key) else { return };
         replica.configure(config, log_config, partition_settings, throttled);
         self.purgatory.touch(key);
@@ -344,7 +349,8 @@ impl Replicas {
         let local = world.config.node_id;
         for key in self.table.keys() {
             let Some(dir) = self.table.directory_to_report(*key, &self.dirs) else { continue };
-            let known = world.image.partition(key.0, key.1).and_then(|partition| partition.directory_of(local));
+            let known =
+                world.image.partition(key.topic_id, key.partition).and_then(|partition| partition.directory_of(local));
             if known.is_some_and(|known| known != dir) {
                 self.assignments.want(*key, dir);
             }

@@ -3,12 +3,12 @@
 
 use std::collections::BTreeMap;
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::assign_replicas_to_dirs_request::{DirectoryData, PartitionData, TopicData};
 use protocol::messages::{AssignReplicasToDirsRequest, AssignReplicasToDirsResponse};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 
 use crate::replicas::{Outcome, PeerRequest, World};
 
@@ -50,7 +50,7 @@ impl Assignments {
         }
         let (image, local) = (world.image, world.config.node_id);
         self.wanted.retain(|key, dir| {
-            let partition = image.partition(key.0, key.1).filter(|p| p.replicas.contains(&local));
+            let partition = image.partition(key.topic_id, key.partition).filter(|p| p.replicas.contains(&local));
             partition.is_some_and(|p| p.directory_of(local) != Some(*dir))
         });
         let asked: Vec<(PartitionKey, Uuid)> =
@@ -93,7 +93,7 @@ impl Assignments {
         for directory in &response.directories {
             for topic in &directory.topics {
                 for partition in &topic.partitions {
-                    let key = (topic.topic_id, partition.partition_index);
+                    let key = PartitionKey::new(topic.topic_id, partition.partition_index);
                     answers.insert((key, directory.id), partition.error_code);
                 }
             }
@@ -120,7 +120,7 @@ impl Assignments {
 
 fn by_directory(asked: &[(PartitionKey, Uuid)]) -> Vec<DirectoryData> {
     let mut directories: BTreeMap<Uuid, BTreeMap<Uuid, Vec<PartitionData>>> = BTreeMap::new();
-    for ((topic, partition), dir) in asked {
+    for (PartitionKey { topic_id: topic, partition }, dir) in asked {
         let partition = PartitionData { partition_index: *partition, ..Default::default() };
         directories.entry(*dir).or_default().entry(*topic).or_default().push(partition);
     }

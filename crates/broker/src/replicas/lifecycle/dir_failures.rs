@@ -11,7 +11,7 @@ use std::fmt;
 
 use chronicle::EventKind;
 use metadata::image;
-use replication::PartitionKey;
+use protocol::PartitionKey;
 use storage::StorageError;
 use storage::checkpoint::{has_too_many_files, is_full};
 
@@ -67,7 +67,7 @@ impl Replicas {
         // The controller handles the replicas that it has assigned to this directory. The others are reported here.
         let local = world.config.node_id;
         for key in lost {
-            let known = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(local));
+            let known = world.image.partition(key.topic_id, key.partition).and_then(|p| p.directory_of(local));
             if known != Some(id) {
                 self.assignments.want(key, id);
             }

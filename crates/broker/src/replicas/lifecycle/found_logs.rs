@@ -6,8 +6,8 @@ use std::io;
 use chronicle::disasters::StrayInfo;
 use metadata::config::NodeConfig;
 use metadata::image;
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::checkpoint::has_too_many_files;
 use storage::disposal::Deletion;
 use storage::{DirKind, Log, StorageError, StrayKind, StrayLog};
@@ -30,7 +30,7 @@ impl Replicas {
             note.as_ref().map_or(Vec::new(), |note| note.missing(&replicas.unclaimed.log_ends_in(index)))
         };
         let keys = missing(self);
-        let Some((topic, partition)) = keys.first() else { return Ok(()) };
+        let Some(PartitionKey { topic_id: topic, partition }) = keys.first() else { return Ok(()) };
         let dir = &mut self.dirs[index];
         tracing::warn!(dir = %dir.path.display(), %topic, partition, logs = keys.len(), "written records may be missing; the log was offline or has been restored from an older copy");
         dir.on_records_lost();
@@ -173,10 +173,10 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> bool {
-        let is_ours = |found: &UnclaimedLog| found.log.topic_id().is_none_or(|id| id == key.0);
+        let is_ours = |found: &UnclaimedLog| found.log.topic_id().is_none_or(|id| id == key.topic_id);
         let serves =
             |found: &UnclaimedLog| is_ours(found) && (!found.is_future || self.is_abandoned(found, state, world));
-        self.unclaimed.named(topic, key.1).any(serves)
+        self.unclaimed.named(topic, key.partition).any(serves)
     }
 
     /// Takes the replica's log and its future log from the unclaimed logs.
@@ -187,14 +187,14 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<(Option<UnclaimedLog>, Option<UnclaimedLog>), StorageError> {
-        let found = self.unclaimed.take(topic, key.1);
+        let found = self.unclaimed.take(topic, key.partition);
         let (ours, others): (Vec<_>, Vec<_>) =
-            found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.0));
+            found.into_iter().partition(|found| found.log.topic_id().is_none_or(|id| id == key.topic_id));
         // A log of an earlier topic with the same name is set aside and never reused.
         for other in others {
             if other.log.size_bytes() > 0 && ours.is_empty() && !is_served_elsewhere(key, world) {
                 tracing::error!(
-                    topic, partition = key.1, file = %other.log.dir().join("partition.metadata").display(), topic_id = %key.0,
+                    topic, partition = key.partition, file = %other.log.dir().join("partition.metadata").display(), topic_id = %key.topic_id,
                     "the file names another topic id, so the replica starts empty. Unless the topic was recreated, stop the node, correct the file and rename the -stray directory back"
                 );
             }
@@ -214,8 +214,8 @@ impl Replicas {
         if log.is_none() {
             let abandoned = copies.iter().position(|found| self.is_abandoned(found, state, world));
             if let Some(mut found) = abandoned.map(|at| copies.remove(at)) {
-                tracing::info!(topic, partition = key.1, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
-                let to = self.dirs[found.dir].path.join(storage::partition_dir(topic, key.1));
+                tracing::info!(topic, partition = key.partition, dir = %found.log.dir().display(), "the future replica of an interrupted move is promoted");
+                let to = self.dirs[found.dir].path.join(storage::partition_dir(topic, key.partition));
                 found.log.rename_to(&to)?;
                 log = Some(found);
             }
@@ -275,7 +275,7 @@ impl Replicas {
         let is_outdated = log.cleaned_upto() != original.cleaned_upto() && log.end_offset() <= original.end_offset();
         log.defer_writes(self.dirs.writes(copy.dir), key);
         let is_announced = assigned == Some(self.dirs[copy.dir].id);
-        tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %log.dir().display(), "the move to another log directory has resumed");
+        tracing::info!(topic = %replica.partition.topic, partition = key.partition, copy = %log.dir().display(), "the move to another log directory has resumed");
         replica.future = Some(Box::new(FutureReplica::new(log, copy.dir, is_announced)));
         self.futures.due.insert(key, world.now.mono_ms);
         if is_outdated {
@@ -293,7 +293,7 @@ impl Replicas {
                 originals.filter_map(|found| Some((found.log.topic_id()?, found.log.end_offset()))).collect();
             for unclaimed in found {
                 let key = world.image.partition_key(&topic, partition);
-                let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.0));
+                let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.topic_id));
                 let log = &unclaimed.log;
                 let covers = |(id, end): &(Uuid, i64)| {
                     log.topic_id() == Some(*id) && (log.end_offset() <= *end || !is_intact(log))

@@ -8,10 +8,10 @@ use std::collections::{BTreeMap, VecDeque};
 use std::io;
 
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::disposal::Deletion;
 use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
@@ -165,7 +165,7 @@ impl Replicas {
         let Some((key, replica)) = key.and_then(|key| Some((key, self.table.get(key)?))) else {
             // The replica may be created soon.
             self.futures.prefer(topic, partition, dir);
-            return match key.is_some_and(|key| world.image.partition(key.0, key.1).is_some()) {
+            return match key.is_some_and(|key| world.image.partition(key.topic_id, key.partition).is_some()) {
                 true => ErrorCode::ReplicaNotAvailable,
                 false => ErrorCode::UnknownTopicOrPartition,
             };
@@ -200,9 +200,9 @@ impl Replicas {
         let id = random_uuid(&mut self.rng);
         let Some(replica) = self.table.get_mut(key) else { return ErrorCode::ReplicaNotAvailable };
         let (topic, original) = (&replica.partition.topic, replica.partition.log());
-        let path = self.dirs[dir].path.join(storage::future_dir(topic, key.1, id));
+        let path = self.dirs[dir].path.join(storage::future_dir(topic, key.partition, id));
         let config = original.config().clone();
-        let begun = Log::create(self.dirs.disk().clone(), &path, Some(key.0), config, world.now);
+        let begun = Log::create(self.dirs.disk().clone(), &path, Some(key.topic_id), config, world.now);
         let begun = begun.and_then(|mut log| {
             log.inherit_compaction(original);
             replica.partition.align_copy(&mut log, world.now).map(|_| log)
@@ -211,7 +211,7 @@ impl Replicas {
             Ok(mut log) => {
                 log.defer_writes(self.dirs.writes(dir), key);
                 let (from, to) = (self.dirs[replica.dir()].path.display(), self.dirs[dir].path.display());
-                tracing::info!(%topic, partition = key.1, %from, %to, bytes = original.size_bytes(), "replica is moving to another log directory");
+                tracing::info!(%topic, partition = key.partition, %from, %to, bytes = original.size_bytes(), "replica is moving to another log directory");
                 // The copy could not catch up while the cleaner is swapping segments.
                 replica.partition.log_mut().cancel_cleaning();
                 replica.future = Some(Box::new(FutureReplica::new(log, dir, false)));
@@ -242,7 +242,7 @@ impl Replicas {
         future.log.cancel_writes();
         self.futures.forget(key);
         let delay_ms = replica.topic_config().file_delete_delay_ms;
-        tracing::info!(topic = %replica.partition.topic, partition = key.1, copy = %future.log.dir().display(), "the move to another log directory is cancelled");
+        tracing::info!(topic = %replica.partition.topic, partition = key.partition, copy = %future.log.dir().display(), "the move to another log directory is cancelled");
         if future.is_announced {
             self.report_directory(key);
         }
@@ -256,7 +256,7 @@ impl Replicas {
             let Some(future) = replica.future.take_if(|future| future.dir == dir) else { continue };
             self.futures.forget(*key);
             announced.extend(future.is_announced.then_some(*key));
-            tracing::warn!(topic = %replica.partition.topic, partition = key.1, "the replica's move is cancelled because the target log directory failed");
+            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, "the replica's move is cancelled because the target log directory failed");
         }
         for key in announced {
             self.report_directory(key);
@@ -362,7 +362,7 @@ impl Replicas {
             }
             Some(Err(ErrorCode::CorruptMessage)) => {
                 let (topic, offset) = (&replica.partition.topic, future.log.end_offset());
-                tracing::error!(%topic, partition = key.1, offset, "a damaged batch blocks the move to another log directory");
+                tracing::error!(%topic, partition = key.partition, offset, "a damaged batch blocks the move to another log directory");
                 false
             }
             _ => false,
@@ -393,7 +393,7 @@ impl Replicas {
             }
             Err(error) => {
                 let topic = &replica.partition.topic;
-                tracing::warn!(%topic, partition = key.1, offset = before, %error, "records are not copied to another log directory");
+                tracing::warn!(%topic, partition = key.partition, offset = before, %error, "records are not copied to another log directory");
                 has_grown
             }
         }
@@ -410,7 +410,8 @@ impl Replicas {
             future.is_announced = true;
             self.assignments.want(key, self.dirs[future.dir].id);
         }
-        let assigned = world.image.partition(key.0, key.1).and_then(|p| p.directory_of(world.config.node_id));
+        let assigned =
+            world.image.partition(key.topic_id, key.partition).and_then(|p| p.directory_of(world.config.node_id));
         let is_agreed = assigned == Some(self.dirs[future.dir].id) || !has_directories;
         match future.stage {
             Stage::Copying => match future.log.begin_flush() {
@@ -459,7 +460,7 @@ impl Replicas {
         self.futures.forget(key);
         let FutureReplica { mut log, dir, .. } = *future;
         log.inherit_compaction(replica.partition.log());
-        let to = self.dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.1));
+        let to = self.dirs[dir].path.join(storage::partition_dir(&replica.partition.topic, key.partition));
         let mut failed = Vec::new();
         let mut old = match replica.partition.replace_log(log) {
             Ok(old) => old,
@@ -482,7 +483,7 @@ impl Replicas {
         failed.extend(replica.partition.log_mut().rename_to(&to).err());
         replica.on_moved(dir);
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
-        tracing::info!(%topic, partition = key.1, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
+        tracing::info!(%topic, partition = key.partition, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
         // The records copied since the flush need another one.
         self.flushes.request(key);
         self.purgatory.touch(key);

@@ -6,8 +6,8 @@ use std::sync::Arc;
 
 use metadata::config::TopicConfig;
 use metadata::{MetadataImage, image};
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
 use storage::{DiskRef, Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind, StrayLog};
@@ -46,7 +46,7 @@ impl NewReplicas {
     }
 
     pub fn note_stray(&mut self, stray: StrayLog, disk: &DiskRef) {
-        let key = (stray.topic_id, stray.partition);
+        let key = PartitionKey::new(stray.topic_id, stray.partition);
         if stray.topic_id == Uuid::ZERO {
             self.strays_without_id.extend((stray.bytes > 0).then_some(((stray.topic, stray.partition), stray.path)));
         } else if stray.replaces(self.strays.get(&key), disk) {
@@ -57,7 +57,7 @@ impl NewReplicas {
     /// An operator may have changed the directories since the start, and adopts what this list shows.
     pub fn on_strays_listed(&mut self, best: impl Iterator<Item = StrayLog>) {
         let (without_id, known): (Vec<_>, Vec<_>) = best.partition(|stray| stray.topic_id == Uuid::ZERO);
-        self.strays.extend(known.into_iter().map(|stray| ((stray.topic_id, stray.partition), stray)));
+        self.strays.extend(known.into_iter().map(|stray| (PartitionKey::new(stray.topic_id, stray.partition), stray)));
         self.strays_without_id =
             without_id.into_iter().map(|stray| ((stray.topic, stray.partition), stray.path)).collect();
     }
@@ -79,7 +79,10 @@ fn warn_of_stray(path: &Path) {
 
 impl Replicas {
     pub fn is_creating_log(&self, key: PartitionKey, image: &MetadataImage) -> bool {
-        image.topics.get(&key.0).is_some_and(|topic| self.new.being_created.contains_key(&(topic.name.clone(), key.1)))
+        image
+            .topics
+            .get(&key.topic_id)
+            .is_some_and(|topic| self.new.being_created.contains_key(&(topic.name.clone(), key.partition)))
     }
 
     /// Returns the topic and partition of each log that a worker is creating.
@@ -97,7 +100,7 @@ impl Replicas {
         config: LogConfig,
         world: &World<'_>,
     ) {
-        let name = (topic.to_owned(), key.1);
+        let name = (topic.to_owned(), key.partition);
         if self.new.being_created.contains_key(&name) {
             return;
         }
@@ -105,12 +108,19 @@ impl Replicas {
         if let (None, Some(stray)) = (stray_dir, self.new.strays_without_id.get(&name)) {
             warn_of_stray(stray);
         }
-        let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.1, state, world));
+        let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.partition, state, world));
         self.new.being_created.insert(name, dir);
         // An adoption, a restore and a recovery leave the partition like this.
         let adopts = state.has_forgotten_leadership() || stray_dir.is_some();
         let parent = self.dirs[dir].path.clone();
-        let new = NewLog { parent, topic: topic.to_owned(), partition: key.1, topic_id: key.0, config, adopts };
+        let new = NewLog {
+            parent,
+            topic: topic.to_owned(),
+            partition: key.partition,
+            topic_id: key.topic_id,
+            config,
+            adopts,
+        };
         self.new.wanted.push(new);
     }
 
@@ -204,9 +214,9 @@ impl Replicas {
     fn log_made(&mut self, new: NewLog, log: Result<Log, StorageError>, world: &World<'_>) {
         let name = (new.topic, new.partition);
         let Some(dir) = self.new.being_created.remove(&name) else { return };
-        let key = (new.topic_id, new.partition);
+        let key = PartitionKey::new(new.topic_id, new.partition);
         let local = world.config.node_id;
-        let is_wanted = world.image.partition(key.0, key.1).is_some_and(|p| p.replicas.contains(&local));
+        let is_wanted = world.image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&local));
         match log {
             _ if !self.dirs.is_online(dir) => {}
             Ok(mut log) if is_wanted => {
@@ -220,7 +230,9 @@ impl Replicas {
                 StrayKind::Other,
                 "the metadata no longer assigns the adopted log to this broker",
             ),
-            Ok(log) if world.image.topics.contains_key(&key.0) => self.delete_log(log, Deletion::Reassigned, 0, world),
+            Ok(log) if world.image.topics.contains_key(&key.topic_id) => {
+                self.delete_log(log, Deletion::Reassigned, 0, world)
+            }
             Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
             Err(error) => {
                 if is_wanted && is_full(&error.error) {

@@ -7,8 +7,8 @@ use std::fmt;
 
 use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::disposal::Deletion;
 use storage::{DirKind, StorageError, StrayLog};
 
@@ -31,7 +31,7 @@ impl Replicas {
             return false;
         };
         let key = world.image.partition_key(&topic, partition);
-        let state = key.and_then(|key| world.image.partition(key.0, key.1));
+        let state = key.and_then(|key| world.image.partition(key.topic_id, key.partition));
         let is_removed = state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
             && key.is_none_or(|key| !self.table.contains(key));
         // A worker may still use a log whose directory its removal has renamed.
@@ -69,14 +69,14 @@ impl Replicas {
         let offline = OfflineLog {
             dir: replica.dir(),
             path: log.dir().to_owned(),
-            topic_id: Some(key.0),
+            topic_id: Some(key.topic_id),
             is_future: false,
             log_start: log.start_checkpoint(),
             recovery_point: log.recovery_point(),
         };
         // If this fails, all recorded log ends are discarded.
         let _ = self.dirs[replica.dir()].note_offline_log(key);
-        self.add_offline_log((replica.partition.topic.clone(), key.1), offline, error);
+        self.add_offline_log((replica.partition.topic.clone(), key.partition), offline, error);
         self.apply_partitions([key], world);
     }
 
@@ -100,13 +100,13 @@ impl Replicas {
         world: &World<'_>,
     ) -> bool {
         let is_found = self.has_found(key, topic, state, world);
-        match self.dirs.offline_logs().get(&(topic.to_owned(), key.1)) {
+        match self.dirs.offline_logs().get(&(topic.to_owned(), key.partition)) {
             Some(log) if !(log.is_future && is_found) => {}
             _ if is_found => return false,
             _ => {
                 let Some(doubt) = self.doubt_about_absence(key, topic, state, world) else { return false };
                 if !self.table.is_offline(key) {
-                    self.report_offline(topic, key.1, &doubt);
+                    self.report_offline(topic, key.partition, &doubt);
                 }
             }
         }
@@ -130,15 +130,15 @@ impl Replicas {
         }
         // After a crash such a log may be that of a deleted topic, whose directory was not renamed in time. After a restore it
         // may be that of a later topic.
-        let mut namesakes = self.unclaimed.named(topic, key.1).filter(|_| !world.image.is_restoring());
+        let mut namesakes = self.unclaimed.named(topic, key.partition).filter(|_| !world.image.is_restoring());
         let is_likely_ours = |found: &&UnclaimedLog| {
-            self.dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.0))
+            self.dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.topic_id))
         };
         if let Some(found) = namesakes.find(|found| found.log.end_offset() > 0 && is_likely_ours(found)) {
             return Some(format!(
                 "{}/partition.metadata does not name the topic's id {}. Move the directory away if it belongs to another topic of that name, or else correct the file. Then restart this node",
                 found.log.dir().display(),
-                key.0
+                key.topic_id
             ));
         }
         let mark = self.dirs.unconfirmed_mark()?;
@@ -156,8 +156,10 @@ impl Replicas {
     /// Frees the names of offline logs that the metadata no longer assigns to this broker.
     pub(in crate::replicas) fn release_offline_logs(&mut self, is_deleted: &dyn Fn(&str) -> bool, world: &World<'_>) {
         let is_released = |(topic, partition): &(String, i32)| {
-            let state =
-                world.image.partition_key(topic, *partition).and_then(|key| world.image.partition(key.0, key.1));
+            let state = world
+                .image
+                .partition_key(topic, *partition)
+                .and_then(|key| world.image.partition(key.topic_id, key.partition));
             is_deleted(topic) || state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
         };
         for ((topic, partition), log) in self.dirs.take_offline_logs(is_released) {

@@ -4,9 +4,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::config::NodeConfig;
 use metadata::controller::LossReport;
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
-use storage::{Log, LogEnd, LogKey};
+use storage::{Log, LogEnd};
 
 use crate::replicas::LogDirs;
 
@@ -78,11 +78,13 @@ impl UnclaimedLogs {
     }
 
     /// Returns the ends of the replica logs that were found in a directory.
-    pub fn log_ends_in(&self, index: usize) -> BTreeMap<LogKey, LogEnd> {
+    pub fn log_ends_in(&self, index: usize) -> BTreeMap<PartitionKey, LogEnd> {
         let found = self.logs.iter().flat_map(|((_, partition), found)| {
             found.iter().filter(|found| found.dir == index && !found.is_future).map(|found| (*partition, &found.log))
         });
-        found.filter_map(|(partition, log)| Some(((log.topic_id()?, partition), LogEnd::of(log)))).collect()
+        found
+            .filter_map(|(partition, log)| Some((PartitionKey::new(log.topic_id()?, partition), LogEnd::of(log))))
+            .collect()
     }
 
     /// Rule 16: returns the replicas that may have lost records since the last registration that a directory remembers. It is

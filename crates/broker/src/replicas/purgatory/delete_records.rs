@@ -1,9 +1,9 @@
 //! DeleteRecords requests that wait for every replica's log start to follow (KIP-107; `DelayedDeleteRecords`).
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::DeleteRecordsResponse;
 use protocol::time::Now;
-use replication::PartitionKey;
 
 use super::{AwaitedOffset, Delayed, Purgatory};
 use crate::gateway::ReplyTo;

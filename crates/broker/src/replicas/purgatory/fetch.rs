@@ -3,9 +3,10 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use replication::{FetchSession, FetchSessions, Isolation, PartitionKey, Reader, SessionId};
+use replication::{FetchSession, FetchSessions, Isolation, Reader, SessionId};
 use storage::LoadedRecords;
 
 use crate::authorization::{Requester, Rights};

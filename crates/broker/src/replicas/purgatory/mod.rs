@@ -5,11 +5,10 @@ mod fetch;
 mod produce;
 mod waits;
 
-use replication::PartitionKey;
-
 use super::REUSED_ENTRIES_MAX;
 use crate::status::Waiting;
 use fetch::FetchWaits;
+use protocol::PartitionKey;
 use waits::{Delayed, Waits};
 
 pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};

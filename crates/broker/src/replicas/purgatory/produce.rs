@@ -1,10 +1,11 @@
 //! Delayed writes. Produce requests with acks=all and transaction markers wait for the high watermark. Produce requests
 //! with acks=1 wait for the leader's write, or its flush.
 
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{ProduceResponse, WriteTxnMarkersResponse};
 use protocol::time::Now;
-use replication::{Partition, PartitionKey};
+use replication::Partition;
 
 use super::{AwaitedOffset, Delayed, Purgatory};
 use crate::effect::ConnId;
@@ -200,7 +201,7 @@ mod tests {
         assert!(purgatory.wait_for_produced(wait, true, parts.into(), 100, &table).is_none());
         let mut outcomes = Vec::new();
         for key in purgatory.take_touched().expect("both are checked") {
-            append(&mut table, key.1);
+            append(&mut table, key.partition);
             purgatory.settle_produces(key, &table, || false, &mut outcomes);
         }
         assert!(outcomes.is_empty());

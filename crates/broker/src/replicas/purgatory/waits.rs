@@ -2,8 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 use rustc_hash::FxHashMap;
 
 /// A response that is complete except for the results of its waiting parts.

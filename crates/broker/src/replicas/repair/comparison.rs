@@ -9,10 +9,11 @@ use std::ops::Range;
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::wire::UnknownTags;
-use replication::{Partition, PartitionKey};
+use replication::Partition;
 use storage::compare::{Comparison, ComparisonPlan, Digest, DigestRead, DigestRefusal, DigestRequest, Report};
 use storage::scrub::FILE_COST_BYTES;
 
@@ -166,7 +167,7 @@ impl Comparisons {
 }
 
 fn membership(key: PartitionKey, world: &World<'_>) -> Membership {
-    let Some(state) = world.image.partition(key.0, key.1) else { return (-1, -1) };
+    let Some(state) = world.image.partition(key.topic_id, key.partition) else { return (-1, -1) };
     let brokers = state.isr.iter().filter_map(|id| world.image.brokers.get(id));
     (state.partition_epoch, brokers.fold(0, |sum, broker| broker.epoch.wrapping_add(sum)))
 }
@@ -304,7 +305,7 @@ impl Replicas {
         let Some(partition) = self.get(key) else { return };
         tracing::warn!(
             topic = %partition.topic,
-            partition = key.1,
+            partition = key.partition,
             reason,
             "the repair has ended, but no other replica could be compared with this one; run zwirn verify before you purge the quarantine"
         );
@@ -318,7 +319,7 @@ impl Replicas {
         };
         run.is_waiting = true;
         state.last_step = Step { begun_ms: world.now.mono_ms, took_ms: 0, cost_bytes: 0 };
-        let (topic_id, partition) = run.key;
+        let PartitionKey { topic_id, partition } = run.key;
         let (leader_epoch, is_after_repair) = (run.leader_epoch, run.is_after_repair);
         let request = DigestRequest { topic_id, partition, leader_epoch, is_after_repair, query };
         if broker != world.config.node_id {
@@ -340,7 +341,11 @@ impl Replicas {
         if !world.config.zwirn_scrub_enable && !request.is_after_repair {
             return Err(DigestRefusal::Unsupported);
         }
-        self.read_digest(request, ComparisonTask::PeerDigest((request.topic_id, request.partition), reply), world)
+        self.read_digest(
+            request,
+            ComparisonTask::PeerDigest(PartitionKey::new(request.topic_id, request.partition), reply),
+            world,
+        )
     }
 
     fn read_digest(
@@ -352,7 +357,7 @@ impl Replicas {
         let is_in_sync = |partition: &&Partition| {
             partition.leader_epoch() == request.leader_epoch && partition.state().isr.contains(&world.config.node_id)
         };
-        let partition = self.get((request.topic_id, request.partition)).filter(|_| self.is_published);
+        let partition = self.get(PartitionKey::new(request.topic_id, request.partition)).filter(|_| self.is_published);
         let partition = partition.filter(is_in_sync).ok_or(DigestRefusal::NotReady)?;
         let read = partition.log().plan_digest(request.query, partition.high_watermark())?;
         self.outcomes.push(Outcome::Run(Task::Compare(task), Job::Digest(Box::new(read))));
@@ -438,7 +443,7 @@ impl Replicas {
         let was_compared = |known: &Divergence| known.brokers.iter().filter(|id| replicas.contains(id)).all(was_read);
         if is_decisive && state.divergences.get(&run.key).is_some_and(was_compared) {
             state.divergences.remove(&run.key);
-            tracing::info!(%topic, partition = run.key.1, "the replicas have the same committed records again");
+            tracing::info!(%topic, partition = run.key.partition, "the replicas have the same committed records again");
         }
         let unsupported = run.refusals.iter().filter(|(_, refusal)| *refusal == DigestRefusal::Unsupported).count();
         if !run.is_after_repair {
@@ -446,7 +451,7 @@ impl Replicas {
         }
         if is_complete {
             state.repairs.remove(&run.key);
-            tracing::info!(%topic, partition = run.key.1, "the replica is repaired");
+            tracing::info!(%topic, partition = run.key.partition, "the replica is repaired");
         } else if unsupported + 1 == run.brokers.len() {
             self.give_up_repair_check(run.key, "the other in-sync replicas run Apache Kafka or give no digests");
         } else {
@@ -467,7 +472,7 @@ impl Replicas {
         let Some(replica) = self.table.get(run.key).filter(|_| is_news) else { return };
         let mut named: Vec<String> = all.iter().take(NAMED_DIFFERENCES_MAX).map(ToString::to_string).collect();
         named.extend((all.len() > named.len()).then(|| format!("{} more ranges differ", all.len() - named.len())));
-        let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.1, end_offset - 1);
+        let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.partition, end_offset - 1);
         let difference = named.join("; ");
         tracing::error!(
             topic,

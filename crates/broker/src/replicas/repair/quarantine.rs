@@ -8,9 +8,9 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronicle::EventKind;
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
 use metadata::MetadataDelta;
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
 use raft::METADATA_TOPIC;
-use replication::PartitionKey;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Entry, Reason};
 use storage::{Log, ReadWork, StrayLog};
@@ -78,7 +78,7 @@ fn entry_id(node: i32, entry: &Entry) -> i64 {
 /// An entry without a topic id belongs to the topic that has its name.
 fn partition_key(entry: &Entry, world: &World<'_>) -> PartitionKey {
     let by_name = || world.image.topic_ids.get(&entry.topic).copied().unwrap_or(Uuid::ZERO);
-    (if entry.topic_id.is_zero() { by_name() } else { entry.topic_id }, entry.partition)
+    PartitionKey::new(if entry.topic_id.is_zero() { by_name() } else { entry.topic_id }, entry.partition)
 }
 
 /// The image has the full name, which a file's name may lack.
@@ -231,7 +231,10 @@ impl Replicas {
         if self.get(key).is_none_or(|partition| partition.log().may_be_compacted()) {
             return Vec::new();
         }
-        let entries = self.ledger(0).map(|(_, entry)| entry).filter(|entry| (entry.topic_id, entry.partition) == key);
+        let entries = self
+            .ledger(0)
+            .map(|(_, entry)| entry)
+            .filter(|entry| PartitionKey::new(entry.topic_id, entry.partition) == key);
         entries.filter(|entry| !entry.reason.is_routine()).cloned().collect()
     }
 
@@ -291,7 +294,7 @@ impl Replicas {
         if is_topic_unknown(entry, world) && !is_adoptable {
             return Some(Deletion::TopicDeleted);
         }
-        let (topic_id, _) = partition_key(entry, world);
+        let PartitionKey { topic_id, .. } = partition_key(entry, world);
         let topic = world.image.topics.get(&topic_id)?;
         let retention_ms = *retentions.entry(topic_id).or_insert_with(|| {
             let config = settings::topic_config(world.image, world.config, &topic.name);
@@ -360,7 +363,7 @@ impl Replicas {
 
     fn is_catching_up(&self, key: PartitionKey, world: &World<'_>) -> bool {
         let local = world.config.node_id;
-        let Some(state) = world.image.partition(key.0, key.1) else { return false };
+        let Some(state) = world.image.partition(key.topic_id, key.partition) else { return false };
         state.replicas.contains(&local) && (!state.isr.contains(&local) || self.intact_log(key).is_none())
     }
 

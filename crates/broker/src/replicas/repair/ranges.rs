@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use chronicle::EventKind;
-use replication::PartitionKey;
+use protocol::PartitionKey;
 use storage::checkpoint::{has_too_many_files, is_full};
 use storage::scrub::{
     CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId, StoredTimes,
@@ -95,7 +95,7 @@ impl Replicas {
     ) {
         let Some(replica) = self.table.get_mut(key) else { return };
         for range in ranges {
-            let (topic, partition) = (replica.partition.topic.clone(), key.1);
+            let (topic, partition) = (replica.partition.topic.clone(), key.partition);
             let file = replica.partition.log().segment_path(range.segment).display().to_string();
             let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
             let (position, bytes, problem) = (range.from.at as i64, range.bytes() as i64, range.defect.describe());
@@ -304,7 +304,7 @@ impl Replicas {
     fn on_range_repaired(&mut self, round: &Round, times: StoredTimes, world: &World<'_>) {
         let Round { key, range, source, .. } = round;
         if let Some(replica) = self.get(*key) {
-            let (topic, partition, source) = (replica.topic.clone(), key.1, *source);
+            let (topic, partition, source) = (replica.topic.clone(), key.partition, *source);
             let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
             tracing::warn!(
                 topic,
@@ -357,7 +357,7 @@ impl Replicas {
         let is_hopeless = retry.failed_rounds >= QUIET_ROUNDS;
         self.range_repairs.reschedule();
         self.purgatory.touch(key);
-        let (topic, partition, log) = (replica.partition.topic.clone(), key.1, replica.partition.log_mut());
+        let (topic, partition, log) = (replica.partition.topic.clone(), key.partition, replica.partition.log_mut());
         let file = log.segment_path(range.segment).display().to_string();
         let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };
         let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);

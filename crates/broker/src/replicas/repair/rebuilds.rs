@@ -10,9 +10,9 @@ use std::io;
 use std::ops::Range;
 
 use chronicle::EventKind;
+use protocol::PartitionKey;
 use protocol::records::ControlRecordType;
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::Log;
 use storage::rebuild::{
     AnswerVerdict, Cancellations, NextStep, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES, SourceReport,
@@ -135,7 +135,7 @@ impl Replicas {
         self.update_damage_report(key);
         let Some(replica) = self.get(key).filter(|_| !self.repairs.all.contains_key(&key)) else { return };
         let Some(damage) = replica.log().damage() else { return };
-        let (problem, topic, partition) = (damage.problem.clone(), replica.topic.clone(), key.1);
+        let (problem, topic, partition) = (damage.problem.clone(), replica.topic.clone(), key.partition);
         tracing::error!(
             topic,
             partition,
@@ -386,7 +386,7 @@ impl Replicas {
         repair.reported.extend(is_news.then(|| reasons.clone()));
         self.repairs.reschedule();
         let Some(topic) = self.get(key).filter(|_| is_news).map(|p| p.topic.clone()) else { return };
-        let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
+        let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
         tracing::error!(
             topic,
             partition,
@@ -414,7 +414,7 @@ impl Replicas {
         replica.on_rebuilt(is_changed);
         // After any other pass with lost offsets, the log still has their holes.
         let is_pending = !work.is_giving_up() && replica.partition.log().damage().is_some_and(|d| d.overlaps(&offsets));
-        let (partition, first_offset, last_offset) = (key.1, offsets.start, offsets.end - 1);
+        let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
         match is_changed {
             _ if is_pending => {}
             true => tracing::warn!(
@@ -457,7 +457,7 @@ impl Replicas {
     }
 
     fn report_losses(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
-        let (repair, partition) = (self.repairs.get(key), key.1);
+        let (repair, partition) = (self.repairs.get(key), key.partition);
         for lost in work.lost_offsets().iter().filter(|lost| lost.end > repair.deleted_end) {
             let (first_offset, last_offset) = (lost.start.max(repair.deleted_end), lost.end - 1);
             tracing::error!(
@@ -488,7 +488,8 @@ impl Replicas {
     fn report_doubts(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
         let repair = self.repairs.get(key);
         let Some(offsets) = work.doubtful_offsets().filter(|offsets| offsets.end > repair.deleted_end) else { return };
-        let (partition, first_offset, last_offset) = (key.1, offsets.start.max(repair.deleted_end), offsets.end - 1);
+        let (partition, first_offset, last_offset) =
+            (key.partition, offsets.start.max(repair.deleted_end), offsets.end - 1);
         tracing::warn!(
             topic,
             partition,

@@ -3,8 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::rebuild::{ProducerReplay, ReplayStep};
 
 use crate::effect::Job;

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use metadata::controller::{DamagedPeers, Impairment, ReplicaReport};
-use replication::PartitionKey;
+use protocol::PartitionKey;
 
 use crate::replicas::{Outcome, Replicas};
 

@@ -6,13 +6,13 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::wire::{Records, UnknownTags};
-use replication::PartitionKey;
 use storage::EpochEnd;
 use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceReport};
 
@@ -90,7 +90,7 @@ pub(in crate::replicas) fn parse_response(answer: Option<(i16, &[u8])>) -> Resul
 /// The other replicas of a partition, with those in the ISR first. An operator unregisters a broker that is gone for good, so
 /// no repair waits for such a one.
 pub(in crate::replicas) fn sources_of(key: PartitionKey, world: &World<'_>) -> Vec<i32> {
-    let Some(state) = world.image.partition(key.0, key.1) else { return Vec::new() };
+    let Some(state) = world.image.partition(key.topic_id, key.partition) else { return Vec::new() };
     let is_source = |id: &i32| *id != world.config.node_id && world.image.brokers.contains_key(id);
     let mut sources: Vec<i32> = state.replicas.iter().copied().filter(is_source).collect();
     sources.sort_by_key(|id| !state.isr.contains(id));
@@ -98,7 +98,7 @@ pub(in crate::replicas) fn sources_of(key: PartitionKey, world: &World<'_>) -> V
 }
 
 pub(in crate::replicas) fn is_in_sync(key: PartitionKey, source: i32, world: &World<'_>) -> bool {
-    world.image.partition(key.0, key.1).is_some_and(|state| state.isr.contains(&source))
+    world.image.partition(key.topic_id, key.partition).is_some_and(|state| state.isr.contains(&source))
 }
 
 impl Replicas {
@@ -113,13 +113,17 @@ impl Replicas {
         let is_alive = world.image.brokers.get(&source).is_some_and(|broker| !broker.fenced);
         let Some(peer) = broker_peer(source, Purpose::Repair, world).filter(|_| is_alive) else { return false };
         let max_bytes = max_bytes.min(STEP_BYTES) as i32;
-        let partition =
-            FetchPartition { partition: key.1, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
+        let partition = FetchPartition {
+            partition: key.partition,
+            fetch_offset,
+            partition_max_bytes: max_bytes,
+            ..Default::default()
+        };
         let request = FetchRequest {
             replica_state: ReplicaState { replica_id: REPAIR_REPLICA_ID, ..Default::default() },
             session_epoch: -1,
             max_bytes,
-            topics: vec![FetchTopic { topic_id: key.0, partitions: vec![partition], ..Default::default() }],
+            topics: vec![FetchTopic { topic_id: key.topic_id, partitions: vec![partition], ..Default::default() }],
             unknown_tags: UnknownTags::one(REPAIR_TAG, &[u8::from(matches!(id, RepairId::Rebuild(_)))]),
             ..Default::default()
         };
@@ -140,7 +144,7 @@ impl Replicas {
         let is_rebuild = request.unknown_tags.get(REPAIR_TAG)? == [1];
         let topic = request.topics.first()?;
         let asked = topic.partitions.first()?;
-        let key = (topic.topic_id, asked.partition);
+        let key = PartitionKey::new(topic.topic_id, asked.partition);
         let quarantine = self.salvageable_entries(key);
         let Some(replica) = self.table.get_mut(key).filter(|_| self.is_published) else {
             return Some(respond(reply, key, Err(self.missing(key, true, world.image))));
@@ -184,7 +188,7 @@ impl Replicas {
 }
 
 fn respond(reply: ReplyTo, key: PartitionKey, answer: Result<SourceAnswer, ErrorCode>) -> Reply {
-    let part = PartitionData { partition_index: key.1, records: Some(Records::EMPTY), ..Default::default() };
+    let part = PartitionData { partition_index: key.partition, records: Some(Records::EMPTY), ..Default::default() };
     let part = match answer {
         Ok(SourceAnswer { batches, report, log_start, .. }) => PartitionData {
             high_watermark: report.confirmed_end,
@@ -195,6 +199,6 @@ fn respond(reply: ReplyTo, key: PartitionKey, answer: Result<SourceAnswer, Error
         },
         Err(code) => PartitionData { error_code: code.into(), ..part },
     };
-    let topic = FetchableTopicResponse { topic_id: key.0, partitions: vec![part], ..Default::default() };
+    let topic = FetchableTopicResponse { topic_id: key.topic_id, partitions: vec![part], ..Default::default() };
     reply.respond(&FetchResponse { responses: vec![topic], ..Default::default() })
 }

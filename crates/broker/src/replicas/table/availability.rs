@@ -16,9 +16,9 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::image::{self, DIRECTORY_LOST};
+use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 
 use crate::replicas::{LogDirs, ReplicaTable, World};
 
@@ -201,7 +201,7 @@ impl ReplicaTable {
 
 /// Returns whether another in-sync replica can lead the partition.
 pub(in crate::replicas) fn is_served_elsewhere(key: PartitionKey, world: &World<'_>) -> bool {
-    let Some(partition) = world.image.partition(key.0, key.1) else { return false };
+    let Some(partition) = world.image.partition(key.topic_id, key.partition) else { return false };
     let serves = |id: &i32| {
         let broker = world.image.brokers.get(id).filter(|broker| broker.is_active());
         *id != world.config.node_id && broker.is_some_and(|b| b.has_online(partition.directory_of(*id)))

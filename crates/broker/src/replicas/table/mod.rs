@@ -7,8 +7,9 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Index;
 
+use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use replication::{Partition, PartitionKey};
+use replication::Partition;
 use storage::Truncation;
 
 use availability::Restrictions;
@@ -83,7 +84,7 @@ impl ReplicaTable {
     }
 
     pub fn of_topic(&self, topic: Uuid) -> impl Iterator<Item = &Replica> {
-        self.open.range((topic, 0)..=(topic, i32::MAX)).map(|(_, replica)| &**replica)
+        self.open.range(PartitionKey::topic_range(topic)).map(|(_, replica)| &**replica)
     }
 
     pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, &Partition)> {

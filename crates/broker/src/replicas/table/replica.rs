@@ -190,8 +190,8 @@ impl Replica {
         let p = &self.partition;
         PartitionStatus {
             topic: p.topic.clone(),
-            topic_id: p.key.0,
-            partition: p.key.1,
+            topic_id: p.key.topic_id,
+            partition: p.key.partition,
             leader: p.leader(),
             leader_epoch: p.leader_epoch(),
             is_leader: p.is_leader(),

@@ -127,7 +127,7 @@ impl OffsetSources<'_> {
     /// because no log is claimed before the metadata is replayed.
     fn logs_in(&self, dir: usize) -> impl Iterator<Item = ((&str, i32), &Log, i64)> {
         let claimed = self.table.iter().filter_map(move |(key, replica)| {
-            let name = (replica.partition.topic.as_str(), key.1);
+            let name = (replica.partition.topic.as_str(), key.partition);
             replica.log_in(dir).map(|log| (name, log, replica.partition.high_watermark()))
         });
         let found = self.unclaimed.iter().filter(move |(_, found)| found.dir == dir);

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::{CleanLimits, CleanWork, Cleanable, StorageError};
 
 use super::rollback::RollbackGuard;
@@ -149,7 +149,7 @@ impl Cleaner {
         for replica in table.values().filter(|replica| replica.topic_config().cleanup_policy.compact) {
             let (partition, bytes) = (&replica.partition, replica.partition.log().size_bytes());
             if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.is_paused(replica, now) {
-                tracing::warn!(topic = %partition.topic, partition = partition.key.1, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/self-healing.md");
+                tracing::warn!(topic = %partition.topic, partition = partition.key.partition, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/self-healing.md");
             }
         }
     }
@@ -166,7 +166,7 @@ impl Cleaner {
         let mut ratio_max: f64 = 0.0;
         for (key, replica) in table.iter_mut() {
             let is_free = !replica.partition.log().is_being_cleaned();
-            if !replica.topic_config().cleanup_policy.compact || !is_free || rollback.holds(key.0) {
+            if !replica.topic_config().cleanup_policy.compact || !is_free || rollback.holds(key.topic_id) {
                 continue;
             }
             // Its last pass may have been cancelled and still be running.
@@ -200,7 +200,7 @@ impl Cleaner {
             load_factor: world.config.log_cleaner_io_buffer_load_factor,
             io_bytes: world.config.log_cleaner_io_buffer_size.max(0) as usize / threads / 2,
         };
-        tracing::debug!(topic = %replica.partition.topic, partition = key.1, dirty_bytes = what.dirty_bytes, clean_bytes = what.clean_bytes, "compaction begins");
+        tracing::debug!(topic = %replica.partition.topic, partition = key.partition, dirty_bytes = what.dirty_bytes, clean_bytes = what.clean_bytes, "compaction begins");
         let work = replica.partition.log_mut().begin_cleaning(&what, limits, world.now);
         let id = CleanId(self.next);
         self.next += 1;
@@ -224,9 +224,9 @@ impl Cleaner {
         }
         let stats = work.stats();
         let (topic, bytes_read, bytes_written) = (&replica.partition.topic, stats.bytes_read, stats.bytes_written);
-        tracing::info!(%topic, partition = key.1, end_offset, bytes_read, bytes_written, took_ms, "log is compacted");
+        tracing::info!(%topic, partition = key.partition, end_offset, bytes_read, bytes_written, took_ms, "log is compacted");
         if stats.keyless > 0 {
-            tracing::warn!(%topic, partition = key.1, records = stats.keyless, "records without a key were dropped");
+            tracing::warn!(%topic, partition = key.partition, records = stats.keyless, "records without a key were dropped");
         }
         self.resting.remove(&key);
         let status = &mut self.status;
@@ -253,7 +253,7 @@ impl Cleaner {
 // DIFFERS: Kafka drops tombstones and transaction markers after `delete.retention.ms` in any case, so a replica whose copy takes
 // longer keeps deleted keys and aborted records. Here they stay until that replica is in sync.
 fn has_lagging_replica(key: PartitionKey, world: &World<'_>) -> bool {
-    let Some(state) = world.image.partition(key.0, key.1) else { return false };
+    let Some(state) = world.image.partition(key.topic_id, key.partition) else { return false };
     let is_running = |id| world.image.brokers.get(id).is_some_and(|broker| !broker.fenced);
     state.replicas.iter().any(|id| !state.isr.contains(id) && (state.adding.contains(id) || is_running(id)))
 }

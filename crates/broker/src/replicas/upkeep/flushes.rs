@@ -2,8 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 
 use crate::effect::Job;
 use crate::replicas::{FlushOf, Outcome, Replica, ReplicaTable, Task};

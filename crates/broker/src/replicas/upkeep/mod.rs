@@ -13,8 +13,8 @@ use std::io;
 
 use chronicle::EventKind;
 use metadata::config::TopicConfig;
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::checkpoint::{has_too_many_files, is_full};
 use storage::scrub::CheckResult;
 use storage::{CleanStep, CleanWork, FlushWork, Log, RewrittenGroup, StorageError};
@@ -346,7 +346,7 @@ impl Replicas {
         if error.kind() == io::ErrorKind::NotFound {
             return self.failures.push(StorageError { path, error });
         }
-        let (partition, file, error) = (key.1, path.display().to_string(), error.to_string());
+        let (partition, file, error) = (key.partition, path.display().to_string(), error.to_string());
         tracing::error!(
             topic,
             partition,

@@ -2,8 +2,8 @@
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::time::Now;
-use replication::PartitionKey;
 use storage::{Log, StorageError};
 
 use super::cleaner::Cleaner;
@@ -100,7 +100,7 @@ impl RetentionSchedule {
         let (has_deleted, is_early) = partition.move_log_start(|log| expire(log, end, has_backlog, jump_ms, now))?;
         if has_deleted {
             let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());
-            let what = EventKind::ExpiredEarly { topic, partition: key.1, from, to, jump_ms };
+            let what = EventKind::ExpiredEarly { topic, partition: key.partition, from, to, jump_ms };
             outcomes.extend((is_early && to > from).then_some(Outcome::Event(what)));
         }
         Ok(has_deleted)

@@ -14,6 +14,7 @@ use std::path::{Path, PathBuf};
 use metadata::MetadataDelta;
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::{LogInventory, LogSummary};
+use protocol::PartitionKey;
 use protocol::records::crc32c;
 use protocol::wire::{UnknownTags, Uuid};
 use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
@@ -239,7 +240,7 @@ impl Replicas {
         let logs = self.unclaimed.iter().map(|((_, number), found)| (*number, &found.log));
         let summaries = logs.filter_map(|(number, log)| {
             Some(LogSummary {
-                partition: (log.topic_id()?, number),
+                partition: PartitionKey::new(log.topic_id()?, number),
                 leader_epoch: log.latest_epoch().unwrap_or(-1),
                 producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
             })
@@ -250,7 +251,7 @@ impl Replicas {
         let mut summaries: Vec<LogSummary> = summaries.collect();
         let known: BTreeSet<_> = summaries.iter().map(|log| log.partition).collect();
         let strays = self.new.strays().map(|stray| LogSummary {
-            partition: (stray.topic_id, stray.partition),
+            partition: PartitionKey::new(stray.topic_id, stray.partition),
             leader_epoch: stray.leader_epoch,
             producer_id: -1,
         });
@@ -322,9 +323,9 @@ impl Replicas {
     ) -> Option<impl Iterator<Item = (Uuid, (Retention, LineKind))>> {
         let kind = |topic| if self.rollback.held.contains_key(&topic) { LineKind::Held } else { LineKind::Applied };
         let replicas = self.table.iter().filter(move |(_, replica)| replica.dir() == dir);
-        let topics =
-            replicas.map(move |((topic, _), replica)| (*topic, (Retention::of(replica.topic_config()), kind(*topic))));
-        let offline = self.table.offline().filter_map(|(topic, _)| self.rollback.held.get_key_value(&topic));
+        let topics = replicas
+            .map(move |(key, replica)| (key.topic_id, (Retention::of(replica.topic_config()), kind(key.topic_id))));
+        let offline = self.table.offline().filter_map(|key| self.rollback.held.get_key_value(&key.topic_id));
         let topics = offline.map(|(topic, held)| (*topic, (*held, LineKind::Held))).chain(topics);
         let missing = self.rollback.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
         (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing))

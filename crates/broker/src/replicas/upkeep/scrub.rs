@@ -7,9 +7,9 @@ use std::collections::{BTreeSet, VecDeque};
 
 use faults::Fault;
 use metadata::config::NodeConfig;
+use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::PartitionKey;
 use storage::scrub::{FILE_COST_BYTES, SegmentCheck};
 use storage::{Disk, checkpoint};
 
@@ -249,7 +249,7 @@ impl Scrub {
 
     fn begin_pass(&mut self, dir: usize, table: &mut ReplicaTable, now: Now) {
         let state = &mut self.dirs[dir];
-        let (first, segment) = state.saved.unwrap_or(((Uuid::ZERO, 0), 0));
+        let (first, segment) = state.saved.unwrap_or((PartitionKey::new(Uuid::ZERO, 0), 0));
         let is_due = |key: &PartitionKey| state.saved.is_none() || *key >= first;
         for (key, replica) in table.iter_mut().filter(|(key, replica)| replica.dir() == dir && is_due(key)) {
             let end = replica.partition.scrub_end();
@@ -340,13 +340,13 @@ pub(in crate::replicas) fn step_interval_ms(
     (at_rate_ms as i64).max(under_load_ms).min(latest_ms as i64)
 }
 
-fn format_line(kind: &str, ((topic, partition), segment): SegmentRef) -> String {
+fn format_line(kind: &str, (PartitionKey { topic_id: topic, partition }, segment): SegmentRef) -> String {
     format!("{kind} {topic} {partition} {segment}")
 }
 
 fn parse_line(line: &str, kind: &str) -> Option<SegmentRef> {
     let mut words = line.strip_prefix(kind)?.split_whitespace();
-    Some(((Uuid::parse(words.next()?)?, words.next()?.parse().ok()?), words.next()?.parse().ok()?))
+    Some((PartitionKey::new(Uuid::parse(words.next()?)?, words.next()?.parse().ok()?), words.next()?.parse().ok()?))
 }
 
 #[cfg(test)]
