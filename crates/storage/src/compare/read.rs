@@ -28,6 +28,8 @@ pub struct DigestRead {
     generation: Arc<()>,
     /// Detached segments, each with the offset at which it ends.
     segments: Vec<(Box<Segment>, i64)>,
+    /// The base offset of the active segment, if it has unflushed records. A direct read would block its appends.
+    growing_segment: Option<i64>,
     /// The first transactional batch takes this. The read then ends with that batch's segment at the latest.
     aborts: Option<AbortSearch>,
     builder: DigestBuilder,
@@ -70,7 +72,9 @@ impl DigestRead {
         // If damage hides the offset, the read begins at the segment's start and fails or makes no progress.
         let mut at = if offset > segment.base_offset { u64::from(segment.cut_position(offset)?) } else { 0 };
         let file = self.disk.open(segment.path(), OpenMode::Read)?;
-        let mut scanner = Scanner::with_mode(file, size, ReadMode::CacheOrDisk);
+        let is_growing = self.growing_segment == Some(segment.base_offset);
+        let mut scanner =
+            Scanner::with_mode(file, size, if is_growing { ReadMode::Cache } else { ReadMode::CacheOrDisk });
         let mut stop_at = size;
         while at < stop_at && *budget > 0 && !self.builder.is_full() {
             let is_in_segment = |base: i64, next: i64| base >= segment.base_offset && next <= end;
@@ -149,6 +153,7 @@ impl Log {
             dir: self.dir.clone(),
             generation: self.generation().clone(),
             segments,
+            growing_segment: (self.recovery_point < self.next_offset).then(|| self.base_of_segment(self.next_offset)),
             aborts: Some(self.abort_search(first)),
             builder,
             from: query.from,

@@ -106,10 +106,14 @@ impl Log {
         for (base, segment) in self.segments.range(pass.segment..).take_while(|(base, _)| **base < until) {
             let Pass { next: from, latest, .. } =
                 if *base == pass.segment { pass } else { Pass::at_start_of(*base, until) };
-            // A direct read of recent appends would force their writeback and delay the next append.
+            // A direct read of recent appends would force their writeback. It also holds the file's lock, which appends need.
             let is_recent = (now.wall_ms - segment.modified_ms).abs() < WRITEBACK_MS;
             let is_damaged = self.has_damaged_range(*base) || self.scrub.unreadable.contains(base);
-            let mode = if is_recent && !is_damaged { ReadMode::CacheOrDisk } else { ReadMode::Disk };
+            let mode = match is_recent && !is_damaged {
+                true if self.segment_end(*base) == i64::MAX => ReadMode::Cache,
+                true => ReadMode::CacheOrDisk,
+                false => ReadMode::Disk,
+            };
             let check = self.plan_check(segment, from, high_watermark, budget, mode);
             let times = latest.and_then(|latest| TimeCheck::plan(segment, latest));
             checks.extend(check.map(|check| SegmentCheck { stop_offset: until, times, ..check }));
