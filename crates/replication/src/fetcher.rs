@@ -211,11 +211,8 @@ impl Fetcher {
         if self.in_flight || now.mono_ms < self.not_before_ms {
             return None;
         }
-        let due: Vec<PartitionKey> =
-            self.delayed.iter().filter(|(_, at)| **at <= now.mono_ms).map(|(k, _)| *k).collect();
-        for key in due {
-            self.delayed.remove(&key);
-            self.changed.insert(key);
+        if !self.delayed.is_empty() {
+            self.changed.extend(self.delayed.extract_if(.., |_, at| *at <= now.mono_ms).map(|(key, _)| key));
         }
         if self.wanted.len() == self.delayed.len() {
             return None;
