@@ -33,7 +33,7 @@ pub struct Handshaker {
 
 /// What a handshake asks of the other services.
 pub enum Outcome {
-    Run(Job),
+    Run(Box<Job>),
     ClientDone { listener: Token, is_successful: bool },
     LinkUp(Token, LinkId),
     LinkFailed(Token, LinkId, String),
@@ -83,7 +83,7 @@ impl Handshaker {
 
     fn submit(&mut self, step: Job) {
         self.queue.sent();
-        self.outcomes.push_back(Outcome::Run(step));
+        self.outcomes.push_back(Outcome::Run(Box::new(step)));
     }
 
     /// Queues a handshake that has received bytes. The client's timeout pauses meanwhile, and `until_ms` holds the

@@ -198,7 +198,7 @@ impl Services {
     fn route_handshake_outcomes(&mut self, cx: &mut Context) {
         while let Some(outcome) = self.handshaker.next_outcome() {
             match outcome {
-                Outcome::Run(step) => self.workers.submit(step),
+                Outcome::Run(step) => self.workers.submit(*step),
                 Outcome::ClientDone { listener, is_successful } => {
                     self.acceptor.count_log_in(cx, listener, is_successful)
                 }
