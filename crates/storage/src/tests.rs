@@ -77,6 +77,18 @@ fn read_all(log: &mut Log) -> Vec<u8> {
 }
 
 #[test]
+fn a_start_after_a_failed_fsync_writes_the_pages_that_only_the_cache_has() {
+    let (disk, _) = golden("idempotent");
+    let path = Path::new(DIR).join("00000000000000000000.log");
+    let intact = disk.read(&path).expect("memory");
+    disk.flip_bits(&path, 65, 1);
+    disk.flip_cached_bits(&path, 65, 1);
+    open(&disk, &LogConfig::default(), Evidence::Unknown);
+    disk.open(&path, OpenMode::Read).expect("memory").drop_cache();
+    assert_eq!(disk.read(&path).expect("memory"), intact);
+}
+
+#[test]
 fn rebuilt_indexes_and_snapshots_equal_those_of_kafka() {
     for name in ["segments", "transactions", "idempotent", "epochs"] {
         let config = if name == "segments" { small_segments() } else { LogConfig::default() };

@@ -31,8 +31,8 @@ pub use head::{add_segment, quarantine_segments};
 pub use kept::KeptRecords;
 pub(crate) use kept::{HiddenRecords, is_kept_segment, keep_segment};
 pub(crate) use leftovers::finish_interrupted_work;
-pub(crate) use patch::restore_base_offset;
 pub use patch::{Patch, PatchResult, StoredTimes};
+pub(crate) use patch::{restore_base_offset, rewrite_lost_pages};
 pub use side_files::SideFiles;
 pub(crate) use tail::{Piece, TailCut};
 

@@ -128,6 +128,31 @@ pub(crate) fn restore_base_offset(disk: &dyn Disk, path: &Path, at: u64, base_of
     file.sync()
 }
 
+/// Writes verified bytes of the page cache again where the disk has others. After a failed writeback Linux keeps the pages and
+/// marks them clean, so a later fsync succeeds without writing them.
+pub(crate) fn rewrite_lost_pages(disk: &dyn Disk, path: &Path, verified: std::ops::Range<u64>) -> io::Result<()> {
+    const STEP_BYTES: u64 = 1 << 20;
+    let file = disk.open(path, OpenMode::ReadWrite)?;
+    let (mut cached, mut stored, mut bytes) = (Vec::new(), Vec::new(), 0);
+    for at in verified.clone().step_by(STEP_BYTES as usize) {
+        let len = (verified.end - at).min(STEP_BYTES) as usize;
+        cached.resize(len, 0);
+        stored.resize(len, 0);
+        if file.read_at(&mut cached, at)? < len {
+            return Err(io::ErrorKind::UnexpectedEof.into());
+        }
+        if file.read_direct_at(&mut stored, at).ok() != Some(len) || stored != cached {
+            file.write_at(&mut [IoSlice::new(&cached)], at)?;
+            bytes += len;
+        }
+    }
+    if bytes == 0 {
+        return Ok(());
+    }
+    tracing::warn!(file = %path.display(), bytes, "the disk lacks records that the page cache has, so the node writes them again; check the disk");
+    file.sync()
+}
+
 /// The batches from the first to the last one that differs from `old`, and the number of bytes before them.
 fn differing<'a, 'b>(batches: &'a [Batch<'b>], old: &[u8]) -> Option<(usize, &'a [Batch<'b>])> {
     let starts = batches.iter().scan(0, |at, batch| Some(std::mem::replace(at, *at + batch.bytes.len())));

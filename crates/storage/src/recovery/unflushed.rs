@@ -166,7 +166,17 @@ impl Log {
             walk.is_complete && (options.recovery_point <= 0 || walk.next_offset == options.recovery_point)
         };
         let checksums = if is_as_closed { Checksums::Skip } else { Checksums::Verify };
-        let mut walk = scanner.walk(from, expected, checksums, |header| segment.note(header, &self.config))?;
+        let mut unflushed_from = None;
+        let mut walk = scanner.walk(from, expected, checksums, |header| {
+            if header.next_offset() > options.recovery_point {
+                unflushed_from.get_or_insert(u64::from(segment.size));
+            }
+            segment.note(header, &self.config)
+        })?;
+        // A failed fsync discards the witness, so the start after it has no evidence.
+        if let Some(at) = unflushed_from.filter(|_| options.evidence == Evidence::Unknown) {
+            disposal::rewrite_lost_pages(&*self.disk, segment.path(), at..walk.position)?;
+        }
         let mut holes = Vec::new();
         while !walk.is_complete && keeps_later_batches((self.topic_id, self.damage.as_ref()), &walk, options) {
             let bytes = walk.position..u64::from(size);
