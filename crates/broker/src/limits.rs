@@ -107,8 +107,10 @@ impl MemoryBudget {
 }
 
 /// Each fetcher costs a connection and a slot in the leader's session cache.
+pub(crate) const FETCHERS_PER_LEADER_MAX: i32 = 32;
+
 pub(crate) fn fetchers_per_leader(config: &NodeConfig) -> u32 {
-    config.num_replica_fetchers.clamp(1, 32).unsigned_abs()
+    config.num_replica_fetchers.clamp(1, FETCHERS_PER_LEADER_MAX).unsigned_abs()
 }
 
 /// The use of a share of the [`MemoryBudget`], in bytes.

@@ -9,7 +9,7 @@ use protocol::time::Now;
 
 use super::Node;
 use crate::effect::ConnId;
-use crate::limits::fetchers_per_leader;
+use crate::limits::FETCHERS_PER_LEADER_MAX;
 use crate::links::greeting_node;
 
 /// The reason with which the node closes a connection that may not exceed the limit.
@@ -17,8 +17,8 @@ pub const OVER_LIMIT: &str = "the node has no room for another client (max.conne
 /// This many connections may wait for their first request, each for this long. A further one replaces the oldest.
 const PENDING_MAX: usize = 32;
 const PENDING_MS: i64 = 2_000;
-/// A node has at most one link to this listener for each purpose besides replication.
-const OTHER_LINKS_MAX: usize = 15;
+/// A node has at most one link to this listener for each purpose and each fetcher.
+const PER_NODE_MAX: usize = 15 + FETCHERS_PER_LEADER_MAX as usize;
 
 /// Both maps may still hold connections that have closed.
 #[derive(Default)]
@@ -32,7 +32,7 @@ pub(super) struct Overflow {
 impl Node {
     /// Marks a connection that the driver has just accepted as one above the limit.
     /// DIFFERS: at `max.connections`, a Kafka broker with one listener makes other brokers wait like clients. Zwirn closes
-    /// the connections of clients, and admits further ones for each of the cluster's nodes: 15 plus its own `num.replica.fetchers`.
+    /// the connections of clients, and admits up to 47 further ones for each of the cluster's nodes.
     pub fn accepted_over_limit(&mut self, conn: ConnId, now: Now) {
         self.overflow.pending.retain(|conn, _| self.gateway.is_open(*conn));
         self.overflow.pending.insert(conn, now.mono_ms);
@@ -59,10 +59,9 @@ impl Node {
     fn admit(&mut self, conn: ConnId, frame: &[u8]) -> bool {
         let (admitted, image) = (&mut self.overflow.admitted, &self.image);
         admitted.retain(|conn, _| self.gateway.is_open(*conn));
-        let links_max = OTHER_LINKS_MAX + fetchers_per_leader(&self.config) as usize;
         let node = greeting_node(frame)
             .filter(|node| image.brokers.contains_key(node) || image.controllers.contains_key(node))
-            .filter(|node| admitted.values().filter(|other| *other == node).count() < links_max);
+            .filter(|node| admitted.values().filter(|other| *other == node).count() < PER_NODE_MAX);
         match node {
             Some(node) => drop(admitted.insert(conn, node)),
             None => self.gateway.close(conn, OVER_LIMIT.to_owned(), &mut self.effects),
