@@ -259,6 +259,15 @@ impl LogDir {
         }
     }
 
+    /// The witness does not vouch for a log that the last process could not open, and so has not recovered.
+    pub fn evidence_of(&self, log: &Path, partition: i32) -> Evidence {
+        let Some(note) = self.same_boot.as_ref().filter(|_| !self.was_clean) else { return self.evidence() };
+        match crate::recovery::read_topic_id(&*self.disk, log) {
+            Ok(Some(id)) if !note.logs.contains_key(&PartitionKey::new(id, partition)) => Evidence::Unknown,
+            _ => Evidence::SameBoot,
+        }
+    }
+
     /// Call this before a directory is formatted that was found empty at the start.
     pub fn mark_unconfirmed(disk: &dyn Disk, path: &Path) -> io::Result<()> {
         let text = "This directory was empty when the broker started. Delete this file if the disk is really new.\n";

@@ -89,6 +89,20 @@ fn a_start_after_a_failed_fsync_writes_the_pages_that_only_the_cache_has() {
 }
 
 #[test]
+fn a_log_that_the_last_process_did_not_open_is_recovered_in_full() {
+    let disk: DiskRef = Arc::new(golden("idempotent").0);
+    let id = crate::recovery::read_topic_id(&*disk, Path::new(DIR)).unwrap().unwrap();
+    let meta = format!("version=1\nnode.id=1\ncluster.id={id}\ndirectory.id={id}\n");
+    disk.write_atomically(Path::new("/logs/meta.properties"), meta.as_bytes()).unwrap();
+    let start = || crate::LogDir::open(disk.clone(), Path::new("/logs")).unwrap();
+    for (opened, evidence) in [(0, Evidence::SameBoot), (1, Evidence::Unknown)] {
+        let end = crate::witness::LogEnd { end_offset: 9, epoch: 0 };
+        start().note_start(id, [(protocol::PartitionKey::new(id, opened), end)].into()).unwrap();
+        assert_eq!(start().evidence_of(Path::new(DIR), 0), evidence);
+    }
+}
+
+#[test]
 fn rebuilt_indexes_and_snapshots_equal_those_of_kafka() {
     for name in ["segments", "transactions", "idempotent", "epochs"] {
         let config = if name == "segments" { small_segments() } else { LogConfig::default() };

@@ -175,7 +175,9 @@ impl Log {
         })?;
         // A failed fsync discards the witness, so the start after it has no evidence.
         if let Some(at) = unflushed_from.filter(|_| options.evidence == Evidence::Unknown) {
-            disposal::rewrite_lost_pages(&*self.disk, segment.path(), at..walk.position)?;
+            let rewrite = || disposal::rewrite_lost_pages(&*self.disk, segment.path(), at..walk.position);
+            // The first fsync may report an old error that nobody has seen. The second attempt compares the disk again.
+            rewrite().or_else(|_| rewrite())?;
         }
         let mut holes = Vec::new();
         while !walk.is_complete && keeps_later_batches((self.topic_id, self.damage.as_ref()), &walk, options) {

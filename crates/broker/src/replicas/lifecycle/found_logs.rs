@@ -91,8 +91,7 @@ impl Replicas {
         let log_config = settings::log_config(&settings::topic_config(world.image, world.config, ""), world.config);
         let dir = &self.dirs[index];
         let (root, evidence, unclosed) = (dir.path.clone(), dir.evidence(), dir.unclosed_logs.clone());
-        // After such a shutdown, each recovery point is the end of its log.
-        let was_closed = dir.was_clean || unclosed.is_some();
+        let was_closed = dir.was_clean || unclosed.is_some(); // Each recovery point is then the end of its log.
         let (checkpoints, has_recovery_points) = dir.read_checkpoints();
         // Zwirn and Kafka write the recovery points before the mark, even without logs. Only they show which logs existed.
         // The file is replaced atomically, so an unreadable one shows that more than a crash has changed the directory.
@@ -114,6 +113,7 @@ impl Replicas {
             }
             let (id, is_future) = ((topic, partition), kind == DirKind::Future);
             let recovery_point = expected.remove(&id).unwrap_or(if has_recovery_points { 0 } else { -1 });
+            let evidence = if is_future { evidence } else { self.dirs[index].evidence_of(&path, partition) };
             logs.push((path, checkpoints.open_options(&id, evidence, recovery_point, world.now)));
             names.push((id, is_future));
         }
