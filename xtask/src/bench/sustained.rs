@@ -71,6 +71,7 @@ struct Leg<'a> {
 }
 
 struct Window {
+    mb_per_second: f64,
     p50_ms: f64,
     p99_ms: f64,
     cpu_s_per_gb: f64,
@@ -133,6 +134,10 @@ impl Leg<'_> {
         let all = |value: fn(&Window) -> f64| windows.iter().map(value);
         let median = |value| median_of(all(value).collect()).unwrap_or(f64::NAN);
         let mut figures = vec![
+            Figure {
+                is_more_better: true,
+                ..figure("rate of the median half minute", "MB/s", median(|w| w.mb_per_second))
+            },
             figure("p50 of the median half minute", "ms", median(|w| w.p50_ms)),
             figure("p99 of the first half minute", "ms", windows[0].p99_ms),
             figure("p99 of the median half minute", "ms", median(|w| w.p99_ms)),
@@ -154,7 +159,7 @@ impl Leg<'_> {
         let memory_mb = (1..=3).filter_map(|id| self.cluster.resident_mb(id)).max().unwrap_or(0) as f64;
         let second = number * WINDOW_SECONDS;
         println!("{second:>6}{rate:>6.1}{p50_ms:>9.2}{p99_ms:>9.2}{cpu_s_per_gb:>11.1}{memory_mb:>12}");
-        Ok(Window { p50_ms, p99_ms, cpu_s_per_gb, memory_mb })
+        Ok(Window { mb_per_second: rate, p50_ms, p99_ms, cpu_s_per_gb, memory_mb })
     }
 
     fn replay(&self) -> Result<Running, String> {

@@ -79,6 +79,7 @@ Producers write 30 MB/s in batches of 50 KB to six partitions, with three replic
 Another 4 MB/s go to a compacted topic. Two groups read the end of the log, and a consumer reads it again and again from the
 beginning at 60 MB/s. Apache Kafka first runs the load for 60 to 120 s, until two half minutes agree within 5 % in CPU.
 `--flush` sets `flush.messages=1`. The run ends with a `kill -9` of all three nodes.
+Latency counts from when a request was due, so it grows without bound in a cluster that misses the rate.
 ";
 
 const KILLED: &str = "
@@ -104,8 +105,8 @@ const LARGER: &str = "
 These limits come first at that scale. They are extrapolated from the figures above, from 100,000 partitions on six
 nodes, and from 15 idle nodes:
 
-- **Open files.** A log in use keeps one file open, or two once it has a second segment. An older segment that is read
-  stays open until the next segment begins. Idle logs need no open file. A node near its limit (`ulimit -n`) refuses
+- **Open files.** A log in use keeps one file open, or two for a few seconds after a roll. An older segment is open only
+  while it is read. Idle logs need no open file. A node near its limit (`ulimit -n`) refuses
   new clients. At the limit it refuses operations that need another file, and exits if it cannot persist its
   quorum vote.
 - **Replication peers.** An idle node spends 0.07 % of a core on each broker that it shares partitions with. A thousand
@@ -174,8 +175,11 @@ pub fn page(results: &Results, previous: &str) -> String {
 /// Formats the results of `bench sustained`.
 fn sustained(results: &Results) -> String {
     let Some((runs, date)) = results.sustained() else { return String::new() };
-    let table =
-        table_of_runs(runs, str::to_owned, &["`", "p50", "p99 ", "p99.9", "longest", "CPU", "most", "un", "from"]);
+    let table = table_of_runs(
+        runs,
+        str::to_owned,
+        &["`", "rate", "p50", "p99 ", "p99.9", "longest", "CPU", "most", "un", "from"],
+    );
     let machine = results.machine("sustained");
     format!("{SUSTAINED}\n{table}\n`cargo xtask bench sustained --write` ran on {date}.\nThe machine had {machine}.\n")
 }
