@@ -1,4 +1,4 @@
-//! What an event loop lends to its parts: its sockets and its lock on the node. The methods here send on a connection, close it
+//! The context holds an event loop's sockets and its lock on the node. The methods here send on a connection, close it
 //! or move it, and keep the node and the other threads informed.
 
 use std::io;

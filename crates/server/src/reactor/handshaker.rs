@@ -31,7 +31,7 @@ pub struct Handshaker {
     outcomes: VecDeque<Outcome>,
 }
 
-/// What a handshake asks of the other services.
+/// An action that the handshaker asks of the other services.
 pub enum Outcome {
     Run(Box<Job>),
     ClientDone { listener: Token, is_successful: bool },

@@ -30,7 +30,7 @@ use crate::supervisor::Supervisor;
 use crate::workers::{Job, JobResult, Workers};
 use crate::{clock, denial_limit};
 
-/// What the process has opened before its event loop starts.
+/// The process opens these resources before its event loop starts.
 pub struct Resources {
     /// The configuration that they were opened for.
     pub config: Arc<NodeConfig>,
