@@ -85,6 +85,8 @@ usage: cargo xtask <command>
                           compares Zwirn's CPU over TLS with that of plain text plus AES
   bench cores [--seconds N] [--rounds N] [--only kafka|zwirn] [--write]
                           measures one node's throughput with one CPU, with two, and so on
+  bench threads [--seconds N] [--rounds N] [--write]
+                          compares nodes whose threads use all CPUs with independent nodes on one CPU each
   bench queues [--seconds N] [--backlog MB] [--warm-up SECONDS] [--only kafka|zwirn]
                           share consumers: throughput, CPU, and redelivery after a consumer dies
   bench streams [--session SECONDS] [--only kafka|zwirn]

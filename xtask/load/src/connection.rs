@@ -20,17 +20,18 @@ use crate::target::PRODUCE;
 /// The in-flight limit per connection, which is the default of Kafka's producer.
 pub const IN_FLIGHT: usize = 5;
 
-/// An encoded request with one batch.
+/// An encoded request with one batch for each of its partitions.
 pub struct PreparedRequest {
     pub frame: Vec<u8>,
-    /// The batch's place in the frame.
-    pub batch: Range<usize>,
+    /// Each batch's partition, numbered among those that the node leads, and its place in the frame.
+    pub batches: Vec<(usize, Range<usize>)>,
+    /// The records of one batch.
     pub records: i32,
 }
 
 pub struct Connection {
     stream: Stream,
-    /// One request for each partition that the node leads. They are sent round-robin.
+    /// The requests cover the partitions that the node leads. They are sent round-robin.
     requests: Arc<Vec<PreparedRequest>>,
     next: usize,
     producer: Option<Producer>,
@@ -97,11 +98,12 @@ impl Connection {
     /// Returns false if no request is due, or too many are in flight.
     fn begin_request(&mut self) -> bool {
         let Some(due) = self.wanted.pop_front_if(|_| self.sent.len() < IN_FLIGHT) else { return false };
-        let partition = self.next % self.requests.len();
-        let request = &self.requests[partition];
+        let request = &self.requests[self.next % self.requests.len()];
         self.frame.clone_from(&request.frame);
         if let Some(producer) = &mut self.producer {
-            producer.stamp(&mut self.frame[request.batch.clone()], partition, request.records);
+            for (partition, place) in &request.batches {
+                producer.stamp(&mut self.frame[place.clone()], *partition, request.records);
+            }
         }
         self.sent.push_back((due, self.producer.as_ref().map_or(0, Producer::epoch)));
         (self.next, self.written) = (self.next + 1, 0);

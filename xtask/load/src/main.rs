@@ -115,6 +115,7 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
             "--partitions" => options.load.partitions = number()? as i32,
             "--replicas" => options.load.replicas = number()? as i16,
             "--batch" => options.load.batch_bytes = number()? as usize,
+            "--width" => options.load.width = number()?.max(1) as usize,
             "--acks" => options.load.acks = if value == "all" { -1 } else { number()? as i16 },
             "--topic" => options.load.topic = value.clone(),
             "--compacted" => options.load.compacted = Some(value.clone()),

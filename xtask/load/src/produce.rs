@@ -29,6 +29,8 @@ pub struct Load {
     pub acks: i16,
     /// The batch size before compression.
     pub batch_bytes: usize,
+    /// The number of partitions in each request, each with one batch.
+    pub width: usize,
     pub codec: protocol::records::Compression,
     /// The target rate, or 0 for no limit.
     pub mb_per_second: f64,
@@ -58,6 +60,7 @@ impl Default for Load {
             replicas: 3,
             acks: -1,
             batch_bytes: 16 * 1024,
+            width: 1,
             codec: protocol::records::Compression::None,
             mb_per_second: 0.0,
             warm_up: Duration::from_secs(3),
@@ -87,7 +90,7 @@ struct Run<'a> {
     producers: Vec<Connection>,
     readers: Vec<Reader>,
     /// Counted from the start of the measurement.
-    batches: u64,
+    requests: u64,
     delivered: u64,
     latencies: Latencies,
     before: Option<Before>,
@@ -116,7 +119,7 @@ pub fn run(nodes: &Nodes, load: &Load, time: Duration) -> Result<(), Failure> {
         poll,
         producers,
         readers,
-        batches: 0,
+        requests: 0,
         delivered: 0,
         latencies: Latencies::default(),
         before: None,
@@ -140,7 +143,7 @@ impl Run<'_> {
     fn go(&mut self, time: Duration) -> Result<(), Failure> {
         let mut events = Events::with_capacity(1024);
         let start = self.start;
-        let per_second = self.load.mb_per_second * 1e6 / self.load.batch_bytes as f64;
+        let per_second = self.load.mb_per_second * 1e6 / (self.load.batch_bytes * self.load.width) as f64;
         loop {
             let now = Instant::now();
             if now >= self.begins && self.before.is_none() {
@@ -172,14 +175,14 @@ impl Run<'_> {
     }
 
     fn begin_to_measure(&mut self, at: Instant) -> Result<(), Failure> {
-        (self.batches, self.delivered, self.latencies) = (0, 0, Latencies::default());
+        (self.requests, self.delivered, self.latencies) = (0, 0, Latencies::default());
         let (nodes, threads) = (self.nodes.cpu()?, self.nodes.busiest_threads()?);
         self.before = Some(Before { at, nodes, own: own_cpu()?, threads });
         self.readers.iter_mut().try_for_each(Reader::measured)
     }
 
     fn is_done(&self) -> bool {
-        let is_full = self.batches * self.load.batch_bytes as u64 >= self.load.fill_mb * 1_000_000;
+        let is_full = self.requests * (self.load.batch_bytes * self.load.width) as u64 >= self.load.fill_mb * 1_000_000;
         let has_read = self.load.behind.is_some() && self.readers.iter().all(Reader::has_caught_up);
         self.before.is_some() && (self.load.fill_mb > 0 && is_full || has_read)
     }
@@ -191,7 +194,7 @@ impl Run<'_> {
             return Ok(());
         };
         connection.is_writable |= is_writable;
-        self.batches += connection.read(&mut self.latencies, self.before.is_some())?;
+        self.requests += connection.read(&mut self.latencies, self.before.is_some())?;
         if std::mem::take(&mut connection.is_early) {
             self.begins = Instant::now() + self.load.warm_up;
         }
@@ -203,17 +206,17 @@ impl Run<'_> {
 
     fn report(&mut self, target: &Target<'_>) -> Result<(), Failure> {
         let before = self.before.take().ok_or("no time is left to measure")?;
-        if self.batches == 0 {
+        if self.requests == 0 {
             return Err("nothing was answered while it was measured".to_owned());
         }
         let seconds = before.at.elapsed().as_secs_f64();
-        let gb = self.batches as f64 * target.batch_bytes as f64 / 1e9;
+        let gb = self.requests as f64 * target.request_bytes as f64 / 1e9;
         let used = (self.nodes.cpu()? - before.nodes).as_secs_f64();
         more("produced", "MB/s", gb * 1e3 / seconds);
-        more("produced", "records/s", self.batches as f64 * target.batch_records as f64 / seconds);
+        more("produced", "records/s", self.requests as f64 * target.request_records as f64 / seconds);
         more("produced in a second of CPU", "MB", gb * 1e3 / used);
         less("CPU of all nodes", "s/GB", used / gb);
-        less("CPU of all nodes", "us/request", used * 1e6 / self.batches as f64);
+        less("CPU of all nodes", "us/request", used * 1e6 / self.requests as f64);
         less("CPU of the client", "s/GB", (own_cpu()? - before.own).as_secs_f64() / gb);
         less("share of the busiest thread of a node", "%", self.nodes.busiest_share(&before.threads)?);
         if !self.readers.is_empty() {

@@ -32,13 +32,13 @@ const RECORD_BYTES: usize = 1000;
 pub struct Target<'a> {
     nodes: &'a Nodes,
     load: &'a Load,
-    /// Requests, one for each partition that the node leads.
+    /// The requests for the partitions that each node leads.
     frames: Vec<(&'a Node, Arc<Vec<PreparedRequest>>)>,
     /// Whether the topic was created for this load and is deleted after it.
     is_ours: bool,
-    /// The batch size before compression.
-    pub batch_bytes: usize,
-    pub batch_records: usize,
+    /// The size of a request's batches before compression.
+    pub request_bytes: usize,
+    pub request_records: usize,
 }
 
 impl Target<'_> {
@@ -68,22 +68,37 @@ impl Target<'_> {
         for node in &nodes.all {
             let led =
                 topics.iter().flat_map(|(topic, leaders)| leaders.iter().map(move |(p, leader)| (topic, p, leader)));
-            let led = led.filter(|(.., leader)| **leader == node.id);
-            let its = led
-                .map(|(topic, index, _)| request(load, topic, *index, (&batch, batch_records)))
-                .collect::<Result<Vec<_>, _>>()?;
+            let led: Vec<(&str, i32)> =
+                led.filter(|(.., leader)| **leader == node.id).map(|(topic, p, _)| (*topic, *p)).collect();
+            if (1..load.width).contains(&led.len()) {
+                return Err(format!("--width {}: node {} leads only {} partitions", load.width, node.id, led.len()));
+            }
+            let partitions = |first: usize| {
+                (first..first + load.width).map(|number| number % led.len()).map(|at| (at, led[at])).collect()
+            };
+            let its = (0..led.len())
+                .step_by(load.width)
+                .map(|first| request(load, partitions(first), (&batch, batch_records)));
+            let its = its.collect::<Result<Vec<_>, _>>()?;
             if !its.is_empty() {
                 frames.push((node, Arc::new(its)));
             }
         }
-        Ok(Target { nodes, load, frames, is_ours, batch_bytes, batch_records })
+        Ok(Target {
+            nodes,
+            load,
+            frames,
+            is_ours,
+            request_bytes: batch_bytes * load.width,
+            request_records: batch_records * load.width,
+        })
     }
 
     /// Opens the producer connections, spread over the leaders. Their poll tokens start at 0.
     pub fn producers(&self, poll: &Poll) -> Result<Vec<Connection>, Failure> {
         let connection = |i: usize| {
             let (node, frames) = &self.frames[i % self.frames.len()];
-            let producer = (self.load.acks == -1).then(|| Producer::new(i, frames.len()));
+            let producer = (self.load.acks == -1).then(|| Producer::new(i, frames.len() * self.load.width));
             let stream = self.connect_producer(node, poll, i)?;
             Ok(Connection::new(stream, frames.clone(), i / self.frames.len(), producer, self.load.is_floor))
         };
@@ -190,25 +205,48 @@ fn text(record: u64, length: usize) -> Vec<u8> {
     out
 }
 
+/// Each partition comes with its number among those that the node leads.
 fn request(
     load: &Load,
-    topic: &str,
-    partition: i32,
+    partitions: Vec<(usize, (&str, i32))>,
     (batch, records): (&[u8], usize),
 ) -> Result<PreparedRequest, Failure> {
-    let prepared = |frame: Vec<u8>, trailer: usize| {
-        let end = frame.len() - trailer;
-        PreparedRequest { frame, batch: end - batch.len()..end, records: records as i32 }
+    let frame = match partitions[..] {
+        [(_, (_, partition))] if load.is_floor => floor::request(
+            if load.replicas == 1 { floor::APPEND_ALONE } else { floor::APPEND },
+            partition as u32,
+            batch,
+        ),
+        _ if load.is_floor => return Err("the floor takes one batch in each request".to_owned()),
+        _ => {
+            let data = |(_, (_, index)): &(usize, (&str, i32))| PartitionProduceData {
+                index: *index,
+                records: Some(Records::Inline(batch.into())),
+                ..Default::default()
+            };
+            let topics = partitions.chunk_by(|(_, (one, _)), (_, (other, _))| one == other).map(|of_topic| {
+                let (_, (name, _)) = of_topic[0];
+                TopicProduceData {
+                    name: name.into(),
+                    partition_data: of_topic.iter().map(data).collect(),
+                    ..Default::default()
+                }
+            });
+            let request = ProduceRequest {
+                acks: load.acks,
+                timeout_ms: 30_000,
+                topic_data: topics.collect(),
+                ..Default::default()
+            };
+            encode_request(ApiKey::Produce, PRODUCE, 1, Some(CLIENT_ID), &request).map_err(|e| e.to_string())?
+        }
     };
-    if load.is_floor {
-        let kind = if load.replicas == 1 { floor::APPEND_ALONE } else { floor::APPEND };
-        return Ok(prepared(floor::request(kind, partition as u32, batch), 0));
-    }
-    let data =
-        PartitionProduceData { index: partition, records: Some(Records::Inline(batch.into())), ..Default::default() };
-    let topic = TopicProduceData { name: topic.into(), partition_data: vec![data], ..Default::default() };
-    let request = ProduceRequest { acks: load.acks, timeout_ms: 30_000, topic_data: vec![topic], ..Default::default() };
-    let frame = encode_request(ApiKey::Produce, PRODUCE, 1, Some(CLIENT_ID), &request).map_err(|e| e.to_string())?;
-    // The empty tag sections of the partition, the topic and the request follow the batch.
-    Ok(prepared(frame, 3))
+    let mut end = 0;
+    let mut next_place = || {
+        end += frame[end..].windows(batch.len()).position(|bytes| bytes == batch).expect("the frame has each batch")
+            + batch.len();
+        end - batch.len()..end
+    };
+    let batches = partitions.iter().map(|(number, _)| (*number, next_place())).collect();
+    Ok(PreparedRequest { frame, batches, records: records as i32 })
 }

@@ -1,5 +1,5 @@
-//! `cargo xtask bench cores`: one node's throughput on one CPU, on two, and so on, and the share of Zwirn's work that holds
-//! the node's lock. The clients send precompressed batches, which the node has to decompress, so they use little CPU themselves.
+//! `cargo xtask bench cores`: one node's throughput on one CPU, on two, and so on.
+//! The clients send precompressed batches, which the node has to decompress, so they use little CPU themselves.
 
 use std::path::Path;
 use std::process::Command;
@@ -7,9 +7,7 @@ use std::thread::available_parallelism;
 
 use acceptance::cluster::{Cluster, Plan};
 use acceptance::env::{Env, Side};
-use acceptance::ports::free_ports;
 use acceptance::process;
-use acceptance::stories::http_get;
 
 use super::figures::{Figure, load, load_program};
 use super::warm_up::{Limits, WarmUp};
@@ -19,9 +17,6 @@ const USAGE: &str = "usage: cargo xtask bench cores [--seconds N] [--rounds N] [
 const LOAD: &str =
     "--nodes-are brokers --topic cores --replicas 1 --acks 1 --partitions 100 --connections 200 --warm-up 2";
 const COMPRESSED: &str = "--batch 16384 --codec gzip";
-/// The loads whose lock share is measured, with their names on the page. The less work a request is, the larger its share.
-const LOCK_LOADS: [(&str, &str); 4] =
-    [("16 KiB, gzip", COMPRESSED), ("64 KiB", "--batch 65536"), ("16 KiB", "--batch 16384"), ("1 KB", "--batch 1000")];
 
 /// One side's figures on a number of CPUs.
 pub struct CoresSample {
@@ -29,8 +24,6 @@ pub struct CoresSample {
     pub mb_per_second: f64,
     /// The part of these CPUs that the clients have used, in CPUs.
     pub client_cores: f64,
-    /// The time under the lock, as a share of the node's CPU time. Only Zwirn has it, on all CPUs.
-    pub lock_shares: Vec<(&'static str, f64)>,
 }
 
 struct Bench<'a> {
@@ -51,9 +44,8 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let mut legs = Vec::new();
     for side in sides {
         let samples = bench.measure(side)?;
-        for CoresSample { cores, mb_per_second, client_cores, lock_shares } in &samples {
+        for CoresSample { cores, mb_per_second, client_cores } in &samples {
             println!("{}, {cores} cores: {mb_per_second:.0} MB/s, {client_cores:.2} cores for clients", side.name());
-            lock_shares.iter().for_each(|(name, share)| println!("    {name}: {:.1} % under the lock", share * 100.0));
         }
         legs.push((side.name(), samples));
     }
@@ -66,23 +58,22 @@ impl Bench<'_> {
     fn measure(&self, side: Side) -> Result<Vec<CoresSample>, String> {
         let mut nodes = Vec::new();
         for cores in (0..).map(|power| 1 << power).take_while(|cores| *cores <= self.all_cores) {
-            let http = format!("127.0.0.1:{}", free_ports(1)?[0]);
-            let cluster = self.start(side, cores, &http)?;
+            let cluster = self.start(side, cores)?;
             if side == Side::Kafka {
                 // The load saturates the node's processors, so the JIT compiler gets only a part of one.
                 let limits = Limits { min_seconds: 180, max_seconds: 360 };
-                let window = || Figure::find(&self.window(&cluster, COMPRESSED)?, "CPU of all nodes", "s/GB");
+                let window = || Figure::find(&self.window(&cluster)?, "CPU of all nodes", "s/GB");
                 println!("kafka, {cores} cores, warm-up: {}", WarmUp::run(limits, self.seconds, window)?);
             }
-            nodes.push((cores, http, cluster, Vec::new()));
+            nodes.push((cores, cluster, Vec::new()));
         }
         for _ in 0..self.rounds {
             for (.., cluster, windows) in &mut nodes {
-                windows.push(self.window(cluster, COMPRESSED)?);
+                windows.push(self.window(cluster)?);
             }
         }
         let mut samples = Vec::new();
-        for (cores, http, cluster, windows) in nodes {
+        for (cores, cluster, windows) in nodes {
             let median = |name: &str, unit: &str| {
                 let all = windows.iter().map(|figures| Figure::find(figures, name, unit)).collect::<Result<_, _>>()?;
                 median_of(all).ok_or_else(|| USAGE.to_owned())
@@ -90,24 +81,13 @@ impl Bench<'_> {
             let mb_per_second = median("produced", "MB/s")?;
             let used_by_clients = median("CPU of the client", "s/GB")? * mb_per_second / 1e3;
             let client_cores = (used_by_clients - (self.all_cores - cores) as f64).max(0.0);
-            let has_lock = side == Side::Zwirn && 2 * cores > self.all_cores;
-            let lock_shares = if has_lock { self.lock_shares(&cluster, &http)? } else { Vec::new() };
             super::end(cluster)?;
-            samples.push(CoresSample { cores, mb_per_second, client_cores, lock_shares });
+            samples.push(CoresSample { cores, mb_per_second, client_cores });
         }
         Ok(samples)
     }
 
-    fn lock_shares(&self, cluster: &Cluster, http: &str) -> Result<Vec<(&'static str, f64)>, String> {
-        let times = || Ok::<_, String>((lock_seconds(http)?, cluster.cpu_seconds(1).ok_or("the node has ended")?));
-        let share = |(name, batches)| {
-            let (before, _, after) = (times()?, self.window(cluster, batches)?, times()?);
-            Ok((name, (after.0 - before.0) / (after.1 - before.1)))
-        };
-        LOCK_LOADS.into_iter().map(share).collect()
-    }
-
-    fn start(&self, side: Side, cores: usize, http: &str) -> Result<Cluster, String> {
+    fn start(&self, side: Side, cores: usize) -> Result<Cluster, String> {
         let settings = |plan: &Plan| {
             format!(
                 "process.roles=broker,controller\nlog.segment.delete.delay.ms=500\nzwirn.network.threads.min={cores}\n{}{}",
@@ -128,7 +108,7 @@ impl Bench<'_> {
             (Side::Kafka, Err(missing)) => return Err(missing.into()),
             (Side::Zwirn, _) => {
                 node.arg(&self.env.binary).arg("server");
-                cluster.start_with(1, node, &["--http-listen", http])?;
+                cluster.start_command(1, node)?;
             }
         }
         cluster.wait_for_brokers(1)?;
@@ -136,19 +116,13 @@ impl Bench<'_> {
     }
 
     /// Returns the output of `load`.
-    fn window(&self, cluster: &Cluster, batches: &str) -> Result<String, String> {
-        // A client with the usual priority would preempt the holder of the node's lock, which a remote one cannot do.
+    fn window(&self, cluster: &Cluster) -> Result<String, String> {
+        // A client with the usual priority would preempt the holder of a lock, which a remote one cannot do.
         let mut command = Command::new("chrt");
         command.args(["--idle", "0"]).arg(self.program).args(load(self.program, "produce", cluster).get_args());
-        command.args(LOAD.split(' ')).args(batches.split(' ')).args(["--seconds", &self.seconds.to_string()]);
+        command.args(LOAD.split(' ')).args(COMPRESSED.split(' ')).args(["--seconds", &self.seconds.to_string()]);
         let figures = process::output(command)?;
         super::settle(cluster)?;
         Ok(figures)
     }
-}
-
-fn lock_seconds(http: &str) -> Result<f64, String> {
-    let page = http_get(http, "/metrics")?;
-    let value = page.lines().find_map(|line| line.strip_prefix("zwirn_node_lock_held_seconds_total ")?.parse().ok());
-    value.ok_or_else(|| "the metrics lack the time under the lock".to_owned())
 }

@@ -1,6 +1,6 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `tls`, `acls`, `neighbours`, `cores`, `queues`, `scale`, `search`, `streams` and `sustained` each measure one subject in more detail.
+//! `tls`, `acls`, `neighbours`, `cores`, `threads`, `queues`, `scale`, `search`, `streams` and `sustained` each measure one subject in more detail.
 
 mod acls;
 mod client_timeouts;
@@ -18,6 +18,7 @@ mod secured;
 mod streams;
 mod sustained;
 mod table;
+mod threads;
 mod tls_cost;
 mod warm_up;
 
@@ -75,6 +76,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["acls", rest @ ..] => acls::run(root, rest),
         ["neighbours", rest @ ..] => neighbours::run(root, rest),
         ["cores", rest @ ..] => cores::run(root, rest),
+        ["threads", rest @ ..] => threads::run(root, rest),
         ["search", rest @ ..] => search::run(root, rest),
         ["queues", rest @ ..] => queues::run(root, rest),
         ["streams", rest @ ..] => streams::run(root, rest),

@@ -5,6 +5,7 @@ use std::fmt::Write;
 
 use serde_json::{Map, Value};
 
+use super::super::threads::SLEEPING_THREADS;
 use super::super::tls_cost::TlsCost;
 use super::results::{Kills, Ratio, Results};
 use super::subject::Peer;
@@ -54,12 +55,16 @@ The gain is the speed per processor that the clients left free, times all proces
 `client_cores` in [benchmarks.json](benchmarks.json) has the processors that the clients used.
 ";
 
-const LOCK: &str = "
-Threads read, decompress, validate, write and send in parallel, and take turns with the node's lock for the rest
-(`zwirn_node_lock_held_seconds_total`). The last two columns are **predictions** by Amdahl's law. Nobody has measured them.
+const THREADS: &str = "
+## Threads that share a node
 
-| batches | share of the CPU time under the lock | predicted gain on 8 cores | on 32 cores |
-|---|--:|--:|--:|
+One cluster whose nodes have a thread and a replica fetcher for each processor takes turns with independent clusters, one for each
+processor. Both get one load for each processor at full speed, from clients that run only while a processor is idle. The figures are medians of
+the rounds, and the percentages compare the shared nodes with the independent ones. The goals are 90 %, and pauses of at most 1 %
+(`zwirn_node_paused_seconds_total`). A pause includes the wait for a thread that another process has preempted.
+
+| load | MB/s | rate | bytes for each CPU second | time in pauses |
+|---|--:|--:|--:|--:|
 ";
 
 const TLS: &str = "
@@ -165,7 +170,8 @@ pub fn page(results: &Results, previous: &str) -> String {
         let _ = writeln!(out, "\nThese workloads have no complete run against a warm JVM: {}.", missing.join(", "));
     }
     let _ = write!(out, "\n{RULES}");
-    out = out + &processors(results) + &encryption(results) + &sustained(results) + &killed_broker(results);
+    out = out + &processors(results) + &shared_node(results).unwrap_or_default();
+    out = out + &encryption(results) + &sustained(results) + &killed_broker(results);
     if let Some((manual, _)) = previous.split_once(MANUAL_BEGIN).and_then(|(_, rest)| rest.split_once(MANUAL_END)) {
         let _ = writeln!(out, "\n{MANUAL_BEGIN}{manual}{MANUAL_END}");
     }
@@ -213,12 +219,32 @@ fn processors(results: &Results) -> String {
         let [kafka, zwirn] = speeds(cores).map(|figures| number(figures.map(|(speed, _)| speed)));
         let _ = writeln!(out, "| {cores} | {kafka} | {zwirn} | {gain} |");
     }
-    out += LOCK;
-    for (name, share) in results.lock_shares() {
-        let [eight, many] = [8.0, 32.0].map(|cores| times(1.0 / (share + (1.0 - share) / cores)));
-        let _ = writeln!(out, "| {name} | {:.1} % | {eight} | {many} |", share * 100.0);
-    }
     out + &format!("\n`{command}` ran on {date}.\nThe machine had {}.\n", results.machine("cores"))
+}
+
+/// Formats the results of `bench threads`.
+fn shared_node(results: &Results) -> Option<String> {
+    let (section, mut out) = (results.threads()?, THREADS.to_owned());
+    for row in section["loads"].as_array()? {
+        let figure = |at: usize| row[1][at].as_f64();
+        let [rate, efficiency, paused] = [figure(1)?, figure(2)?, figure(3)?].map(|share| share * 100.0);
+        let _ = writeln!(
+            out,
+            "| {} | {:.0} | {rate:.0} % | {efficiency:.0} % | {paused:.1} % |",
+            row[0].as_str()?,
+            figure(0)?
+        );
+    }
+    let [one, many] = [0, 1].map(|at| section["sleeping_appends_per_s"][at].as_f64());
+    let (one, many, command, date) = (one?, many?, section["command"].as_str()?, section["date"].as_str()?);
+    Some(format!(
+        "{out}\nWith a sleep of 1 ms in every append, under the replica's lock, one thread makes {one:.0} appends a second and \
+         {SLEEPING_THREADS} threads make {many:.0}, which is\n{:.1} times as many. That shows that the locks are independent, and says \
+         nothing about caches or the kernel. **Nobody has measured more\nthan two cores.** This command and `bench cores` use all \
+         processors of a larger machine.\n\n`{command}` ran on {date}.\nThe machine had {}.\n",
+        many / one,
+        results.machine("threads")
+    ))
 }
 
 /// Formats the results of `bench tls`.

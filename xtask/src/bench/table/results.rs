@@ -7,6 +7,7 @@ use acceptance::process;
 use serde_json::{Map, Value, json};
 
 use super::super::cores::CoresSample;
+use super::super::threads::SharingSample;
 use super::super::tls_cost::TlsCost;
 use super::super::{failover, figures as scale};
 use super::subject::Peer;
@@ -122,10 +123,6 @@ impl Results {
         for (side, sample) in legs.iter().flat_map(|(side, samples)| samples.iter().map(move |sample| (side, sample))) {
             self.0["cores"]["mb_per_s"][side][sample.cores.to_string()] = rounded(sample.mb_per_second);
             self.0["cores"]["client_cores"][side][sample.cores.to_string()] = rounded(sample.client_cores);
-            if !sample.lock_shares.is_empty() {
-                self.0["cores"]["lock_shares"] =
-                    sample.lock_shares.iter().map(|(name, share)| json!([name, rounded(*share)])).collect();
-            }
         }
         self.0["cores"]["command"] = json!(command);
         self.0["cores"]["date"] = json!(today()?);
@@ -138,17 +135,26 @@ impl Results {
         figure("mb_per_s").zip(figure("client_cores"))
     }
 
-    pub fn lock_shares(&self) -> impl Iterator<Item = (&str, f64)> {
-        self.0["cores"]["lock_shares"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter_map(|row| row[0].as_str().zip(row[1].as_f64()))
-    }
-
     /// Returns the command and date of the measurement.
     pub fn cores_source(&self) -> Option<(&str, &str)> {
         self.0["cores"]["command"].as_str().zip(self.0["cores"]["date"].as_str())
+    }
+
+    /// `sleeping` has the rates of sleeping appends with one thread and with many.
+    pub fn set_threads(&mut self, samples: &[SharingSample], sleeping: [f64; 2], command: &str) -> Result<(), String> {
+        self.open_section("threads")?;
+        let row = |s: &SharingSample| {
+            json!([s.name, ([s.mb_per_second, s.rate_ratio, s.efficiency_ratio, s.paused].map(rounded))])
+        };
+        self.0["threads"]["loads"] = samples.iter().map(row).collect();
+        self.0["threads"]["sleeping_appends_per_s"] = sleeping.map(rounded).into();
+        (self.0["threads"]["command"], self.0["threads"]["date"]) = (json!(command), json!(today()?));
+        Ok(())
+    }
+
+    /// Returns the section that [`Results::set_threads`] has written.
+    pub fn threads(&self) -> Option<&Value> {
+        self.0.get("threads")
     }
 
     pub fn set_tls(&mut self, cost: &TlsCost) -> Result<(), String> {

@@ -1,0 +1,215 @@
+//! `cargo xtask bench threads`: what it costs that threads share one node, and whether their locks are independent.
+//!
+//! One cluster whose nodes use all processors takes turns with one cluster for each processor, whose nodes have only that one.
+//! Both get one load for each processor.
+
+use std::path::Path;
+use std::process::Command;
+use std::thread::{available_parallelism, scope};
+use std::time::Instant;
+
+use acceptance::cluster::{Cluster, Plan};
+use acceptance::env::{Env, Side};
+use acceptance::ports::free_ports;
+use acceptance::process;
+use acceptance::stories::http_get;
+
+use super::figures::{Figure, load, load_program};
+use super::{median_of, parse_numbers, table};
+
+const USAGE: &str = "usage: cargo xtask bench threads [--seconds N] [--rounds N] [--write]";
+/// Each load's name on the page, its number of replicas and nodes, and its arguments.
+const LOADS: [(&str, usize, &str); 3] = [
+    (
+        "three replicas, 2 readers, 8 partitions of 2 KB in a request",
+        3,
+        "--acks all --readers 2 --width 8 --batch 2500",
+    ),
+    ("one replica, 2 readers, 8 partitions of 2 KB in a request", 1, "--acks all --readers 2 --width 8 --batch 2500"),
+    ("one replica, 1 KB in a request", 1, "--acks 1 --batch 1000"),
+];
+const COMMON: &str = "--partitions 96 --connections 48 --warm-up 3";
+const SLEEPING_LOAD: &str = "--replicas 1 --acks 1 --batch 100 --partitions 1000 --connections 256";
+pub const SLEEPING_THREADS: usize = 32;
+
+/// The medians of one load. The ratios compare the shared nodes with the independent ones, round by round.
+pub struct SharingSample {
+    pub name: &'static str,
+    pub mb_per_second: f64,
+    pub rate_ratio: f64,
+    /// It compares the bytes for each second of the nodes' CPU.
+    pub efficiency_ratio: f64,
+    /// The largest share of the time for which a shared node was paused.
+    pub paused: f64,
+}
+
+struct Subject {
+    cluster: Cluster,
+    /// The processors of its nodes and its clients, for `taskset`.
+    cpus: String,
+    http: Vec<String>,
+}
+
+/// The sum over the loads of one round.
+#[derive(Default)]
+struct Window {
+    mb_per_second: f64,
+    node_cores: f64,
+    paused: f64,
+}
+
+struct Bench<'a> {
+    env: &'a Env,
+    program: &'a Path,
+    seconds: u64,
+    rounds: u64,
+    cores: usize,
+}
+
+pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+    let numbers: Vec<&str> = args.iter().copied().filter(|arg| *arg != "--write").collect();
+    let (mut seconds, mut rounds) = (4, 5);
+    parse_numbers(&numbers, USAGE, &mut [("--seconds", &mut seconds), ("--rounds", &mut rounds)])?;
+    let (env, program) = (super::environment(root)?, load_program(root)?);
+    let cores = available_parallelism().map_err(|e| e.to_string())?.get();
+    let bench = Bench { env: &env, program: &program, seconds, rounds, cores };
+    let samples = LOADS.into_iter().map(|load| bench.compare(load)).collect::<Result<Vec<_>, _>>()?;
+    let sleeping = [bench.sleeping_rate(1)?, bench.sleeping_rate(SLEEPING_THREADS)?];
+    let [one, many] = sleeping;
+    println!("sleeping appends: {one:.0}/s with one thread, {many:.0}/s with {SLEEPING_THREADS}, {:.1}x", many / one);
+    let command = format!("cargo xtask bench threads {}", args.join(" "));
+    if args.contains(&"--write") {
+        table::keep(root, |results| results.set_threads(&samples, sleeping, &command))
+    } else {
+        Ok(())
+    }
+}
+
+impl Bench<'_> {
+    fn compare(&self, (name, nodes, arguments): (&'static str, usize, &str)) -> Result<SharingSample, String> {
+        let arguments = format!("{COMMON} --replicas {nodes} {arguments}");
+        let shared = [self.start(nodes, 0..self.cores, None)?];
+        let independent =
+            (0..self.cores).map(|cpu| self.start(nodes, cpu..cpu + 1, None)).collect::<Result<Vec<_>, _>>()?;
+        let mut rounds = Vec::new();
+        for round in 1..=self.rounds {
+            let (one, many) = (self.window(&shared, &arguments)?, self.window(&independent, &arguments)?);
+            println!(
+                "{name}, round {round}: shared {:.0} MB/s on {:.2} cores, {:.2} % paused; independent {:.0} MB/s on {:.2} cores",
+                one.mb_per_second,
+                one.node_cores,
+                one.paused * 100.0,
+                many.mb_per_second,
+                many.node_cores
+            );
+            let rate_ratio = one.mb_per_second / many.mb_per_second;
+            rounds.push([one.mb_per_second, rate_ratio, rate_ratio * many.node_cores / one.node_cores, one.paused]);
+        }
+        shared.into_iter().chain(independent).try_for_each(|subject| super::end(subject.cluster))?;
+        let median = |at: usize| median_of(rounds.iter().map(|round| round[at]).collect()).unwrap_or(f64::NAN);
+        let [mb_per_second, rate_ratio, efficiency_ratio, paused] = [0, 1, 2, 3].map(median);
+        println!(
+            "{name}: {:.0} % of the rate, {:.0} % of the bytes per CPU second",
+            rate_ratio * 100.0,
+            efficiency_ratio * 100.0
+        );
+        Ok(SharingSample { name, mb_per_second, rate_ratio, efficiency_ratio, paused })
+    }
+
+    /// Returns the appends a second of one node on which each of them sleeps for 1 ms.
+    fn sleeping_rate(&self, threads: usize) -> Result<f64, String> {
+        let subject = self.start(1, 0..self.cores, Some(threads))?;
+        let figures = self.load(&subject, SLEEPING_LOAD, 0)?;
+        super::end(subject.cluster)?;
+        Figure::find(&figures, "produced", "records/s")
+    }
+
+    fn start(
+        &self,
+        nodes: usize,
+        cpus: std::ops::Range<usize>,
+        sleeping_threads: Option<usize>,
+    ) -> Result<Subject, String> {
+        let threads = sleeping_threads.unwrap_or(cpus.len());
+        let cpus = format!("{}-{}", cpus.start, cpus.end - 1);
+        let settings = |plan: &Plan| {
+            format!(
+                "process.roles=broker,controller\nlog.segment.delete.delay.ms=500\nzwirn.network.threads.min={threads}\n\
+                 num.replica.fetchers={threads}\nnum.io.threads={threads}\n{}{}",
+                plan.static_voters(nodes),
+                plan.combined_listeners()
+            )
+        };
+        let mut cluster = Cluster::lay_out(self.env, &format!("threads-{cpus}-{threads}"), nodes, &settings)?;
+        let http: Vec<String> = free_ports(nodes)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
+        for (id, address) in (1..).zip(&http) {
+            cluster.format_as(self.env, Side::Zwirn, id, &[])?;
+            let mut node = Command::new("taskset");
+            node.args(["--cpu-list", &cpus]).arg(&self.env.binary).arg("server");
+            if sleeping_threads.is_some() {
+                // A sleeping thread does not look busy, so it would hand nothing over.
+                node.env("ZWIRN_SLOW_APPENDS", "1")
+                    .envs((threads > 1).then(|| ("ZWIRN_FORCE_THREADS", threads.to_string())));
+            }
+            cluster.start_with(id, node, &["--http-listen", address])?;
+        }
+        cluster.wait_for_brokers(nodes)?;
+        Ok(Subject { cluster, cpus, http })
+    }
+
+    /// Runs one load for each processor, spread over the subjects.
+    fn window(&self, subjects: &[Subject], arguments: &str) -> Result<Window, String> {
+        let (paused, outputs) = scope(|scope| {
+            let run =
+                |number: usize| scope.spawn(move || self.load(&subjects[number % subjects.len()], arguments, number));
+            let loads: Vec<_> = (0..self.cores).map(run).collect();
+            (
+                self.paused_share(&subjects[0]),
+                loads.into_iter().map(|load| load.join().expect("no load panics")).collect::<Vec<_>>(),
+            )
+        });
+        let mut window = Window { paused: paused?, ..Window::default() };
+        for figures in outputs {
+            let figures = figures?;
+            let mb_per_second = Figure::find(&figures, "produced", "MB/s")?;
+            window.mb_per_second += mb_per_second;
+            // Each load reports the CPU of its whole cluster.
+            let cluster_cores = Figure::find(&figures, "CPU of all nodes", "s/GB")? * mb_per_second / 1e3;
+            window.node_cores += cluster_cores * subjects.len() as f64 / self.cores as f64;
+        }
+        subjects.iter().try_for_each(|subject| super::settle(&subject.cluster))?;
+        Ok(window)
+    }
+
+    /// Samples the nodes after the loads' warm-up and before their end.
+    fn paused_share(&self, subject: &Subject) -> Result<f64, String> {
+        let sample_after = |seconds: f64| {
+            std::thread::sleep(std::time::Duration::from_secs_f64(seconds));
+            subject
+                .http
+                .iter()
+                .map(|address| Ok((paused_seconds(address)?, Instant::now())))
+                .collect::<Result<Vec<_>, String>>()
+        };
+        let (before, after) = (sample_after(3.5)?, sample_after(self.seconds as f64 * 0.8)?);
+        let shares =
+            before.iter().zip(after).map(|((first, at), (last, until))| (last - first) / (until - *at).as_secs_f64());
+        Ok(shares.fold(0.0, f64::max))
+    }
+
+    /// Returns the output of `load`.
+    fn load(&self, subject: &Subject, arguments: &str, number: usize) -> Result<String, String> {
+        // A client with the usual priority would preempt the holder of a lock, which a remote one cannot do.
+        let mut command = Command::new("taskset");
+        command.args(["--cpu-list", &subject.cpus, "chrt", "--idle", "0"]).arg(self.program);
+        command.args(load(self.program, "produce", &subject.cluster).get_args()).args(arguments.split(' '));
+        command.args(["--topic", &format!("threads-{number}"), "--seconds", &self.seconds.to_string()]);
+        process::output(command)
+    }
+}
+
+fn paused_seconds(http: &str) -> Result<f64, String> {
+    let page = http_get(http, "/metrics")?;
+    let value = page.lines().find_map(|line| line.strip_prefix("zwirn_node_paused_seconds_total ")?.parse().ok());
+    value.ok_or_else(|| "the metrics lack the time of the pauses".to_owned())
+}
