@@ -14,7 +14,7 @@ const HEAD: &str = "# Instructions of all three nodes for one request, by callgr
 const PATHS: [&str; 4] = ["produce", "replicate", "replicate-single", "fetch"];
 /// A different compiler alone changes the counts by this much.
 const TOLERANCE: f64 = 0.05;
-/// Only these functions count, which run under the node lock. The rest is the simulator and its disks.
+/// Only the node's functions count. The rest is the simulator and its disks.
 pub const NODE: [&str; 4] = [
     "broker::node::Node::turn",
     "broker::node::Node::link_frame",

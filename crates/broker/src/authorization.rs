@@ -2,7 +2,6 @@
 //! request, the handler checks each one here. A response does not reveal whether a resource exists unless the caller
 //! may describe it.
 
-use std::cell::Cell;
 use std::net::IpAddr;
 
 use metadata::MetadataImage;
@@ -12,7 +11,7 @@ use protocol::error::ErrorCode;
 use security::abbreviate;
 use security::acl::{AuditLine, CLUSTER_NAME, Caller, Judge, Operation, PatternType, ResourceType, Verdict};
 
-use crate::gateway::Context;
+use crate::gateway::{Context, Counter};
 use crate::limits::ClientKey;
 use crate::loggers::AUTHORIZER_LOGGER;
 
@@ -48,9 +47,9 @@ impl Context {
 /// The caller's permissions. Everything is allowed without an authorizer, and for this node itself.
 pub(crate) struct Rights<'a> {
     judged: Option<(Judge<'a>, Requester)>,
-    denials: Cell<u32>,
+    denials: Counter,
     /// The count of the whole request, which replaces `denials`.
-    request_denials: Option<&'a Cell<u32>>,
+    request_denials: Option<&'a Counter>,
 }
 
 impl<'a> Rights<'a> {
@@ -63,7 +62,7 @@ impl<'a> Rights<'a> {
             let authorizer = config.authorizer.as_ref()?;
             Some((authorizer.judge(image.map(|image| image.acls.index()), &requester.caller), requester))
         };
-        Rights { judged: requester.and_then(judge_of), denials: Cell::new(0), request_denials: None }
+        Rights { judged: requester.and_then(judge_of), denials: Counter::default(), request_denials: None }
     }
 
     pub fn of_request(image: Option<&'a MetadataImage>, config: &NodeConfig, cx: &'a Context) -> Rights<'a> {
@@ -135,8 +134,7 @@ impl<'a> Rights<'a> {
             }
         } else if is_told {
             let denials = self.request_denials.unwrap_or(&self.denials);
-            denials.set(denials.get() + 1);
-            match denials.get() {
+            match denials.increment() {
                 ..=DENIALS_LOGGED_MAX => requester.log(&verdict, operation, (kind, name)),
                 AFTER_LOGGED => tracing::info!(
                     target: AUTHORIZER_LOGGER,

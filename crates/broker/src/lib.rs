@@ -31,6 +31,7 @@ mod request_holds;
 mod settings;
 mod share_partitions;
 mod status;
+mod thread_state;
 mod topics;
 mod validations;
 mod world;
@@ -42,7 +43,7 @@ pub use gateway::{
 pub use limits::{ClientKey, Limit, MemoryBudget, MemoryShare};
 pub use links::QuorumChannel;
 pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_of_logger};
-pub use node::{HostFault, Node, OVER_LIMIT, StartError};
+pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
 pub use status::{

@@ -204,9 +204,11 @@ pub(crate) fn may_hold(own: usize, total: usize, limit: usize) -> bool {
     own <= limit.saturating_sub(total).saturating_mul(4)
 }
 
-/// The bytes of the large fetch responses of the current turn. The driver counts their memory only after the turn.
+/// The bytes of the large fetch responses of a thread's current turn. The driver counts their memory only after the turn.
 #[derive(Default)]
 pub(crate) struct TurnResponses {
+    /// Each of the other threads may be building as much.
+    pub other_threads: usize,
     at_ms: i64,
     bytes: usize,
 }
@@ -222,14 +224,14 @@ impl TurnResponses {
     #[inline]
     pub fn add(&mut self, bytes: usize, now: Now) {
         if bytes > Self::ROOM_BYTES_MIN {
-            *self = TurnResponses { at_ms: now.mono_ms, bytes: self.bytes_at(now) + bytes };
+            (self.at_ms, self.bytes) = (now.mono_ms, self.bytes_at(now) + bytes);
         }
     }
 
     /// The bytes that a consumer's next response should not exceed. `unsent_bytes` are those of earlier turns.
     #[inline]
     pub fn room(&self, unsent_bytes: usize, world: &World<'_>) -> u32 {
-        let used = unsent_bytes + self.bytes_at(world.now);
+        let used = unsent_bytes + self.bytes_at(world.now) * (1 + self.other_threads);
         if used == 0 {
             return u32::MAX;
         }

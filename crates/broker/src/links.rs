@@ -110,7 +110,7 @@ pub enum Contact {
 }
 
 /// Encodes the frame from the version, the correlation id and the client id.
-type Build = Box<dyn FnOnce(i16, i32, &str) -> Result<Vec<u8>, EncodeError> + Send>;
+type Build = Box<dyn FnOnce(i16, i32, &str) -> Result<Vec<u8>, EncodeError> + Send + Sync>;
 
 /// A request to another node.
 pub struct Outgoing {
@@ -122,16 +122,16 @@ pub struct Outgoing {
 
 impl Outgoing {
     /// The request may use any version that the codec knows.
-    pub fn new<M: Request + Send + 'static>(message: M) -> Outgoing {
+    pub fn new<M: Request + Send + Sync + 'static>(message: M) -> Outgoing {
         Outgoing::within((i16::MIN, i16::MAX), message)
     }
 
-    pub fn within<M: Request + Send + 'static>(versions: (i16, i16), message: M) -> Outgoing {
+    pub fn within<M: Request + Send + Sync + 'static>(versions: (i16, i16), message: M) -> Outgoing {
         Outgoing::for_version(versions, |_| message)
     }
 
     /// Leaves out the request's own tagged fields if the peer's version has none.
-    pub fn with_optional_tags<M: Request + Send + 'static>(
+    pub fn with_optional_tags<M: Request + Send + Sync + 'static>(
         mut message: M,
         tags: fn(&mut M) -> &mut UnknownTags,
     ) -> Outgoing {
@@ -143,7 +143,10 @@ impl Outgoing {
         })
     }
 
-    fn for_version<M: Request>((min, max): (i16, i16), message: impl FnOnce(i16) -> M + Send + 'static) -> Outgoing {
+    fn for_version<M: Request>(
+        (min, max): (i16, i16),
+        message: impl FnOnce(i16) -> M + Send + Sync + 'static,
+    ) -> Outgoing {
         let versions = (min.max(*M::VERSIONS.start()), max.min(*M::VERSIONS.end()));
         let build: Build =
             Box::new(move |version, id, client| encode_request(M::KEY, version, id, Some(client), &message(version)));
@@ -374,6 +377,12 @@ impl<P> Links<P> {
         let frame = encode_request(ApiKey::ApiVersions, 3, -1, Some(&self.client_id), &hello)
             .expect("a fixed small message fits its fields");
         effects.push(Effect::Send { link: id, frame: Frame { bytes: frame, ..Frame::default() } });
+    }
+
+    /// Returns the purpose of the request that a frame answers, if the link is up.
+    pub fn awaited(&self, id: LinkId, frame: &[u8]) -> Option<&P> {
+        let link = self.by_id.get(&id).filter(|link| matches!(link.state, State::Up))?;
+        link.in_flight.get(&i32::from_be_bytes(*frame.first_chunk()?)).map(|request| &request.pending)
     }
 
     /// Handles a frame from the peer. Returns `None` if the link consumed it, or if it was invalid and the link has

@@ -24,6 +24,12 @@ pub struct PlantedFaults {
     pub serve_damaged_ranges: Fault,
     /// Appends are written at once, under the node lock.
     pub write_under_lock: Fault,
+    /// A fetch that begins to wait misses what other threads have changed since it was planned.
+    pub watch_late: Fault,
+    /// A waiting fetch misses what other threads change while it is being checked.
+    pub ignore_changes_during_check: Fault,
+    /// A session marks a partition as idle although another thread has changed it since it was read.
+    pub forget_changes_during_read: Fault,
 }
 
 /// Test-only: each breaks one rule on purpose, to prove that a checker notices. All off in any real node.

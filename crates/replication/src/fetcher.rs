@@ -169,9 +169,14 @@ impl Fetcher {
     /// All records of the partition can be acknowledged now.
     pub fn on_written(&mut self, key: PartitionKey) {
         self.is_waiting_for_writes = false;
-        if self.delayed.get(&key) == Some(&i64::MAX) {
+        if self.awaits_write(key) {
             self.add(key);
         }
+    }
+
+    /// Whether the partition is left out until [`Fetcher::on_written`].
+    pub fn awaits_write(&self, key: PartitionKey) -> bool {
+        self.delayed.get(&key) == Some(&i64::MAX)
     }
 
     /// Whether partitions were added that the request in flight does not list.

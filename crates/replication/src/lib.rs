@@ -13,6 +13,7 @@ mod partition;
 mod read;
 mod relocation;
 mod session;
+mod session_cache;
 #[cfg(test)]
 mod tests;
 
@@ -21,4 +22,5 @@ pub use isr::{AlterOutcome, IsrChange, LaggingFollower};
 pub use leader::Follower;
 pub use partition::{AppendRefused, FollowerAppend, Partition, PartitionState, PlantedFaults, Role, Settings};
 pub use read::{Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, TimestampQuery};
-pub use session::{FetchSession, FetchSessions, MISSING_MAX, SessionEntry, SessionId};
+pub use session::{FetchSession, MISSING_MAX, SessionEntry};
+pub use session_cache::{SessionCache, SessionId, SessionOwner, SessionSize};

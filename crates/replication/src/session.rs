@@ -5,17 +5,14 @@
 //! depends on those and not on the session's size.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
-use protocol::time::Now;
 use protocol::wire::Uuid;
 
+use crate::SessionSize;
 use crate::fetcher::next_epoch;
-
-/// A session that is idle for this long may be evicted
-/// (`min.incremental.fetch.session.eviction.ms`).
-const EVICTION_MS: i64 = 120_000;
 
 /// The maximum number of partitions that do not exist in a consumer's session. Every response reports them again.
 pub const MISSING_MAX: usize = 1_000;
@@ -23,9 +20,6 @@ pub const MISSING_MAX: usize = 1_000;
 const NAME_BYTES_MAX: usize = 249;
 /// The memory of a partition in a session's maps and in the index of sessions.
 const PARTITION_BYTES: usize = 300;
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct SessionId(pub i32);
 
 /// The fetch parameters that the reader last sent for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -60,17 +54,14 @@ impl SessionEntry {
 
 #[derive(Debug)]
 pub struct FetchSession {
-    pub is_follower: bool,
-    pub uses_topic_ids: bool,
-    /// It identifies the client that has opened the session.
-    pub client: u64,
+    uses_topic_ids: bool,
     epoch_next: i32,
-    last_used_ms: i64,
     /// Each partition with its rank. Fetches read partitions in the order of their ranks.
     partitions: BTreeMap<PartitionKey, (u64, SessionEntry)>,
     /// The partitions that may have changed, by rank. Those with an unknown topic id stay here,
-    /// because every response reports their error.
-    ready: BTreeMap<u64, PartitionKey>,
+    /// because every response reports their error. Each has the value of `changes` at its last change.
+    ready: BTreeMap<u64, (PartitionKey, u64)>,
+    changes: u64,
     rank_next: u64,
     /// In a session without topic ids, the name by which each topic was requested.
     names: BTreeMap<Uuid, String>,
@@ -81,20 +72,34 @@ pub struct FetchSession {
 }
 
 impl FetchSession {
-    pub fn new(is_follower: bool, uses_topic_ids: bool) -> Self {
+    pub fn new(uses_topic_ids: bool) -> Self {
         Self {
-            is_follower,
             uses_topic_ids,
-            client: 0,
             epoch_next: 1,
-            last_used_ms: 0,
             partitions: BTreeMap::new(),
             ready: BTreeMap::new(),
+            changes: 0,
             rank_next: 0,
             names: BTreeMap::new(),
             missing: BTreeMap::new(),
             name_bytes: 0,
         }
+    }
+
+    /// Accepts an incremental fetch and advances the epoch.
+    pub fn resume(&mut self, epoch: i32, uses_topic_ids: bool) -> Result<(), ErrorCode> {
+        if self.epoch_next != epoch {
+            return Err(ErrorCode::InvalidFetchSessionEpoch);
+        }
+        if self.uses_topic_ids != uses_topic_ids {
+            return Err(ErrorCode::FetchSessionTopicIdError);
+        }
+        self.epoch_next = next_epoch(epoch);
+        Ok(())
+    }
+
+    pub fn next_epoch(&self) -> i32 {
+        self.epoch_next
     }
 
     /// Adds or updates a partition, and returns whether it is new.
@@ -111,19 +116,15 @@ impl FetchSession {
                     *known = entry;
                     known.set_sent(sent);
                 }
-                self.ready.insert(*rank, key);
+                self.ready.insert(*rank, (key, self.changes));
                 false
             }
             None => {
                 let rank = self.next_rank();
-                self.ready.insert(rank, key);
+                self.ready.insert(rank, (key, self.changes));
                 self.partitions.insert(key, (rank, entry)).is_none()
             }
         }
-    }
-
-    fn is_idle(&self, now: Now) -> bool {
-        now.mono_ms - self.last_used_ms > EVICTION_MS
     }
 
     fn next_rank(&mut self) -> u64 {
@@ -165,22 +166,36 @@ impl FetchSession {
         self.len() * PARTITION_BYTES + self.name_bytes
     }
 
+    pub fn size(&self) -> SessionSize {
+        SessionSize { partitions: self.len(), bytes: self.bytes() }
+    }
+
     /// Marks a partition as changed, so that the next fetch reads it.
     pub fn touch(&mut self, key: PartitionKey) {
         if let Some((rank, _)) = self.partitions.get(&key) {
-            self.ready.insert(*rank, key);
+            self.changes += 1;
+            self.ready.insert(*rank, (key, self.changes));
         }
+    }
+
+    /// The number of calls of [`FetchSession::touch`] that have marked a partition.
+    pub fn changes(&self) -> u64 {
+        self.changes
     }
 
     /// The partitions that may have changed, in the order in which to read them.
     pub fn ready(&self) -> Vec<(PartitionKey, SessionEntry)> {
-        self.ready.values().filter_map(|key| Some((*key, self.partitions.get(key)?.1))).collect()
+        self.ready.values().filter_map(|(key, _)| Some((*key, self.partitions.get(key)?.1))).collect()
     }
 
-    /// Marks a partition as having nothing to report until it changes or is requested again.
-    pub fn mark_idle(&mut self, key: PartitionKey) {
-        if let Some((rank, _)) = self.partitions.get(&key) {
-            self.ready.remove(rank);
+    /// Marks a partition as having nothing to report until it changes or is requested again. `seen` is the value of
+    /// [`FetchSession::changes`] from before the partition was read. Another thread may have changed it since.
+    pub fn mark_idle(&mut self, key: PartitionKey, seen: u64) {
+        if let Some((rank, _)) = self.partitions.get(&key)
+            && let Entry::Occupied(ready) = self.ready.entry(*rank)
+            && ready.get().1 <= seen
+        {
+            ready.remove();
         }
     }
 
@@ -195,10 +210,8 @@ impl FetchSession {
     pub fn move_to_back(&mut self, key: PartitionKey) {
         let to = self.next_rank();
         let Some((rank, _)) = self.partitions.get_mut(&key) else { return };
-        let was_ready = self.ready.remove(rank).is_some();
-        *rank = to;
-        if was_ready {
-            self.ready.insert(to, key);
+        if let Some(ready) = self.ready.remove(&std::mem::replace(rank, to)) {
+            self.ready.insert(to, ready);
         }
     }
 
@@ -241,13 +254,13 @@ impl FetchSession {
     // session, and closes one that grows beyond that.
     pub fn has_too_many_missing(&self, exists: impl Fn(PartitionKey) -> bool) -> bool {
         // A partition with an error is always ready.
-        let (unknown, room) = (self.ready.values().filter(|key| !exists(**key)), MISSING_MAX - self.missing.len());
+        let (unknown, room) = (self.ready.values().filter(|(key, _)| !exists(*key)), MISSING_MAX - self.missing.len());
         (self.ready.len() > room && unknown.count() > room)
             || self.missing().any(|(name, _)| name.len() > NAME_BYTES_MAX)
     }
 
     /// Moves the partitions of a deleted topic to `missing`, and returns their keys.
-    fn on_topic_deleted(&mut self, topic: Uuid) -> Vec<PartitionKey> {
+    pub fn on_topic_deleted(&mut self, topic: Uuid) -> Vec<PartitionKey> {
         let Some(name) = self.take_name(topic) else { return Vec::new() };
         let of_topic = self.partitions.range(PartitionKey::topic_range(topic));
         let lost: Vec<(PartitionKey, SessionEntry)> = of_topic.map(|(key, (_, entry))| (*key, *entry)).collect();
@@ -256,207 +269,6 @@ impl FetchSession {
             self.put_missing(&name, key.partition, *entry);
         }
         lost.into_iter().map(|(key, _)| key).collect()
-    }
-}
-
-/// All sessions of a broker. There are at most `max.incremental.fetch.session.cache.slots`.
-pub struct FetchSessions {
-    slots_max: usize,
-    sessions: BTreeMap<SessionId, FetchSession>,
-    /// Each list is sorted.
-    by_partition: BTreeMap<PartitionKey, Vec<SessionId>>,
-    /// The number of consumers' sessions, by client.
-    counts: BTreeMap<u64, usize>,
-    evicted: Vec<SessionId>,
-}
-
-impl FetchSessions {
-    pub fn new(slots_max: usize) -> Self {
-        let (sessions, by_partition, counts, evicted) = Default::default();
-        Self { slots_max, sessions, by_partition, counts, evicted }
-    }
-
-    pub fn len(&self) -> usize {
-        self.sessions.len()
-    }
-
-    pub fn is_empty(&self) -> bool {
-        self.sessions.is_empty()
-    }
-
-    /// The sum of the partition counts of all sessions.
-    pub fn partitions(&self) -> usize {
-        self.sessions.values().map(FetchSession::len).sum()
-    }
-
-    /// The memory of the sessions of consumers.
-    pub fn consumer_bytes(&self) -> usize {
-        self.sessions.values().filter(|session| !session.is_follower).map(FetchSession::bytes).sum()
-    }
-
-    /// The memory of one client's sessions, and that of all consumers' sessions.
-    pub fn bytes_of(&self, client: u64) -> (usize, usize) {
-        let consumers = self.sessions.values().filter(|session| !session.is_follower);
-        consumers.fold((0, 0), |(own, total), session| {
-            (own + if session.client == client { session.bytes() } else { 0 }, total + session.bytes())
-        })
-    }
-
-    /// Evicts consumers' idle sessions, oldest first, until `fits` accepts the result of [`FetchSessions::bytes_of`]. Returns whether
-    /// it does.
-    pub fn make_room(&mut self, client: u64, fits: impl Fn(usize, usize) -> bool, now: Now) -> bool {
-        let (mut own, mut total) = self.bytes_of(client);
-        if fits(own, total) {
-            return true;
-        }
-        let idle = self.sessions.iter().filter(|(_, session)| !session.is_follower && session.is_idle(now));
-        let mut idle: Vec<(i64, SessionId)> = idle.map(|(id, session)| (session.last_used_ms, *id)).collect();
-        idle.sort_unstable();
-        idle.into_iter().filter_map(|(_, id)| self.evict(id)).any(|session| {
-            own -= if session.client == client { session.bytes() } else { 0 };
-            total -= session.bytes();
-            fits(own, total)
-        })
-    }
-
-    /// Stores a session and returns its id, or returns the session if all slots are in use.
-    /// `random` is called until it yields a free id.
-    pub fn open(
-        &mut self,
-        mut session: FetchSession,
-        mut random: impl FnMut() -> i32,
-        now: Now,
-    ) -> Result<SessionId, Box<FetchSession>> {
-        if self.sessions.len() >= self.slots_max && self.victim(&session, now).and_then(|id| self.evict(id)).is_none() {
-            return Err(Box::new(session));
-        }
-        let id = loop {
-            let id = SessionId(random() & i32::MAX);
-            if id.0 != 0 && !self.sessions.contains_key(&id) {
-                break id;
-            }
-        };
-        session.last_used_ms = now.mono_ms;
-        for key in session.keys() {
-            self.subscribe(key, id);
-        }
-        if !session.is_follower {
-            *self.counts.entry(session.client).or_default() += 1;
-        }
-        self.sessions.insert(id, session);
-        Ok(id)
-    }
-
-    /// Rule 24: chooses the session that gives up its slot. That is an idle one or, in favour of a follower, a consumer's.
-    // DIFFERS: One client can take all of Kafka's `max.incremental.fetch.session.cache.slots`. In Zwirn, a consumer gets a slot of the
-    // client with the most sessions, if that has at least two more than its own client.
-    fn victim(&self, new: &FetchSession, now: Now) -> Option<SessionId> {
-        let oldest = |is_candidate: &dyn Fn(&FetchSession) -> bool| {
-            let candidates = self.sessions.iter().filter(|(_, session)| is_candidate(session));
-            candidates.min_by_key(|(_, session)| session.last_used_ms).map(|(id, _)| *id)
-        };
-        oldest(&|session| session.is_idle(now)).or_else(|| {
-            let (largest, count) = self.counts.iter().max_by_key(|(_, count)| **count)?;
-            let may_evict = new.is_follower || *count > self.counts.get(&new.client).map_or(1, |own| own + 1);
-            may_evict.then(|| oldest(&|session| !session.is_follower && session.client == *largest))?
-        })
-    }
-
-    fn evict(&mut self, id: SessionId) -> Option<FetchSession> {
-        self.evicted.push(id);
-        self.close(id)
-    }
-
-    /// Returns a session that was evicted, once. Nothing wakes a fetch that waits in it any more.
-    pub fn pop_evicted(&mut self) -> Option<SessionId> {
-        self.evicted.pop()
-    }
-
-    pub fn close(&mut self, id: SessionId) -> Option<FetchSession> {
-        let session = self.sessions.remove(&id)?;
-        for key in session.keys() {
-            self.unsubscribe(key, id);
-        }
-        if let Some(count) = self.counts.get_mut(&session.client).filter(|_| !session.is_follower) {
-            *count -= 1;
-            if *count == 0 {
-                self.counts.remove(&session.client);
-            }
-        }
-        Some(session)
-    }
-
-    fn subscribe(&mut self, key: PartitionKey, id: SessionId) {
-        let ids = self.by_partition.entry(key).or_default();
-        ids.insert(ids.partition_point(|other| *other < id), id);
-    }
-
-    fn unsubscribe(&mut self, key: PartitionKey, id: SessionId) {
-        if let Some(ids) = self.by_partition.get_mut(&key) {
-            if let Ok(at) = ids.binary_search(&id) {
-                ids.remove(at);
-            }
-            if ids.is_empty() {
-                self.by_partition.remove(&key);
-            }
-        }
-    }
-
-    pub fn get_mut(&mut self, id: SessionId) -> Option<&mut FetchSession> {
-        self.sessions.get_mut(&id)
-    }
-
-    /// Finds the session of an incremental fetch and advances its epoch.
-    pub fn resume(
-        &mut self,
-        id: SessionId,
-        epoch: i32,
-        uses_topic_ids: bool,
-        now: Now,
-    ) -> Result<&mut FetchSession, ErrorCode> {
-        let session = self.sessions.get_mut(&id).ok_or(ErrorCode::FetchSessionIdNotFound)?;
-        if session.epoch_next != epoch {
-            return Err(ErrorCode::InvalidFetchSessionEpoch);
-        }
-        if session.uses_topic_ids != uses_topic_ids {
-            return Err(ErrorCode::FetchSessionTopicIdError);
-        }
-        session.epoch_next = next_epoch(epoch);
-        session.last_used_ms = now.mono_ms;
-        Ok(session)
-    }
-
-    pub fn put(&mut self, id: SessionId, key: PartitionKey, entry: SessionEntry) {
-        let Some(session) = self.sessions.get_mut(&id) else { return };
-        if session.put(key, entry) {
-            self.subscribe(key, id);
-        }
-    }
-
-    /// Handles the deletion of a topic in a session without topic ids.
-    pub fn on_topic_deleted(&mut self, id: SessionId, topic: Uuid) {
-        let lost = self.sessions.get_mut(&id).map(|session| session.on_topic_deleted(topic)).unwrap_or_default();
-        for key in lost {
-            self.unsubscribe(key, id);
-        }
-    }
-
-    pub fn forget(&mut self, id: SessionId, key: PartitionKey) {
-        if let Some(session) = self.sessions.get_mut(&id) {
-            session.forget(key);
-            self.unsubscribe(key, id);
-        }
-    }
-
-    /// Marks a partition as changed, and returns the sessions that contain it.
-    pub fn touch(&mut self, key: PartitionKey) -> &[SessionId] {
-        let ids = self.by_partition.get(&key).map_or(&[][..], Vec::as_slice);
-        for id in ids {
-            if let Some(session) = self.sessions.get_mut(id) {
-                session.touch(key);
-            }
-        }
-        ids
     }
 }
 
@@ -477,22 +289,19 @@ mod tests {
     };
 
     #[test]
-    fn clients_end_up_with_equal_parts_of_the_slots() {
-        let (mut sessions, mut next_id) = (FetchSessions::new(6), 0);
-        let mut open_all = |client: u64| {
-            let open = |_: &i32| {
-                next_id += 1;
-                let session = FetchSession { client, ..FetchSession::new(false, true) };
-                sessions.open(session, || next_id, Now { mono_ms: 0, wall_ms: 0 }).is_ok()
-            };
-            (0..10).filter(open).count()
-        };
-        assert_eq!([1, 2, 3, 1, 2].map(&mut open_all), [6, 3, 2, 0, 0]);
+    fn a_partition_that_changes_during_its_read_stays_ready() {
+        let (mut session, keys) =
+            (FetchSession::new(true), [0, 1].map(|partition| PartitionKey::new(TOPIC, partition)));
+        keys.iter().for_each(|key| _ = session.put(*key, ENTRY));
+        let seen = session.changes();
+        session.touch(keys[1]);
+        keys.iter().for_each(|key| session.mark_idle(*key, seen));
+        assert_eq!(session.ready(), [(keys[1], ENTRY)]);
     }
 
     #[test]
     fn a_name_counts_as_memory_and_goes_with_its_last_partition() {
-        let mut session = FetchSession::new(false, false);
+        let mut session = FetchSession::new(false);
         (0..2).for_each(|partition| _ = session.put(PartitionKey::new(TOPIC, partition), ENTRY));
         session.name(TOPIC, "orders");
         session.forget(PartitionKey::new(TOPIC, 0));

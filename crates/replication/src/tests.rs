@@ -261,7 +261,6 @@ fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
 
 #[test]
 fn a_session_reports_only_changed_partitions() {
-    let mut sessions = FetchSessions::new(1);
     let key = PartitionKey::new(Uuid::from_random([1; 16]), 0);
     let other = PartitionKey::new(Uuid::from_random([2; 16]), 0);
     let entry = SessionEntry {
@@ -274,20 +273,17 @@ fn a_session_reports_only_changed_partitions() {
         sent_log_start: -1,
         sent_requested_start: -1,
     };
-    let mut session = FetchSession::new(true, true);
+    let mut session = FetchSession::new(true);
     session.put(key, entry);
     session.put(other, entry);
-    let id = sessions.open(session, || 5, at(0)).expect("a free slot");
-    assert_eq!(sessions.resume(id, 2, true, at(1)).err(), Some(ErrorCode::InvalidFetchSessionEpoch));
-    assert_eq!(sessions.resume(id, 1, false, at(1)).err(), Some(ErrorCode::FetchSessionTopicIdError));
-    let session = sessions.resume(id, 1, true, at(1)).expect("the next epoch");
-    session.mark_idle(key);
-    session.mark_idle(other);
+    assert_eq!(session.resume(2, true), Err(ErrorCode::InvalidFetchSessionEpoch));
+    assert_eq!(session.resume(1, false), Err(ErrorCode::FetchSessionTopicIdError));
+    assert_eq!(session.resume(1, true), Ok(()));
+    session.mark_idle(key, session.changes());
+    session.mark_idle(other, session.changes());
     assert!(session.ready().is_empty());
-    assert_eq!(sessions.touch(other), vec![id]);
-    let ready: Vec<_> = sessions.get_mut(id).expect("open").ready().into_iter().map(|(key, _)| key).collect();
-    assert_eq!(ready, vec![other]);
-    assert!(sessions.open(FetchSession::new(false, true), || 6, at(2)).is_err(), "no consumer evicts a follower");
+    session.touch(other);
+    assert_eq!(session.ready(), [(other, entry)]);
 }
 
 /// A follower discards a response if its log or epoch has changed. If that response was the only
@@ -305,7 +301,7 @@ fn a_follower_that_truncates_gets_the_high_watermark_again() {
         sent_log_start: -1,
         sent_requested_start: -1,
     };
-    let mut session = FetchSession::new(true, true);
+    let mut session = FetchSession::new(true);
     session.put(key, entry);
     let sent_after = |session: &mut FetchSession, next: SessionEntry| {
         session.record_sent(key, [20, 0, -1]);

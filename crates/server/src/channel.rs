@@ -4,13 +4,14 @@ use std::io::{self, ErrorKind, Read};
 use std::net::IpAddr;
 use std::ops::Range;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
-use broker::{ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Node};
+use broker::{Attempt, ClientKey, ConnId, ConnectionRights, Inspection, LinkId, Node};
 use mio::Token;
 use mio::net::TcpStream;
 use protocol::api::ApiKey;
 use protocol::records::Scratch;
+use protocol::time::Now;
 use storage::Payload;
 use tls::Session;
 
@@ -20,6 +21,7 @@ use crate::frame::{Budget, Delivery, FrameError, FrameReader, GROWTH_BYTES_MIN, 
 use crate::handshakes::HandshakeInput;
 use crate::logging;
 use crate::metrics::Metrics;
+use crate::node_lock::NodeLock;
 use crate::output::{Output, Progress, Staging};
 
 /// Above this much unsent output, the node stops reading from the peer until the peer reads its responses.
@@ -300,7 +302,7 @@ pub struct Intake<'a> {
 
 /// The state that `Channel::hand_on` uses.
 pub struct HandOn<'a> {
-    pub node: &'a mut Node,
+    pub node: &'a mut NodeLock,
     pub budget: &'a mut Budget,
     pub metrics: &'a mut Metrics,
     /// The number of frames passed to the node so far.
@@ -312,32 +314,63 @@ pub struct HandOn<'a> {
 fn hand_on(
     purpose: Purpose,
     (frame, inspection): (Payload<'_>, Inspection),
-    (node, metrics): (&mut Node, &mut Metrics),
+    (node, metrics): (&mut NodeLock, &mut Metrics),
     total: &mut Duration,
 ) -> Delivery {
-    let before = std::time::Instant::now();
-    let now = clock::at(before);
-    match purpose {
-        Purpose::Conn { id, peer, .. } => {
-            let is_token = node.expects_bare_token(id);
-            let is_taken = node.inspected_frame(id, frame, inspection, now);
-            let took = before.elapsed();
-            *total += took;
-            if !is_taken {
-                return Delivery::Retry;
-            }
-            let request = if is_token { &[] } else { frame.bytes() };
-            metrics.count_request(request, took, now.mono_ms);
-            logging::log_request(peer, request);
-            node.request_took(id, took.as_nanos() as u64, now);
-            let is_secret = is_token || frame.starts_with(&(ApiKey::SaslAuthenticate as i16).to_be_bytes());
-            Delivery::Taken { is_secret, wants_more: *total < READ_TIME && node.may_read(id) }
-        }
+    let (id, peer) = match purpose {
+        Purpose::Conn { id, peer, .. } => (id, peer),
         Purpose::Link { id, .. } => {
-            node.link_frame(id, frame, now);
-            Delivery::Taken { is_secret: false, wants_more: true }
+            if !(node.share() && node.step(|thread| thread.link_frame(id, frame, clock::now()))) {
+                node.link_frame(id, frame, clock::now());
+            }
+            return Delivery::Taken { is_secret: false, wants_more: true };
+        }
+    };
+    let Offer { is_taken, is_token, now, took } = offer(id, frame, inspection, node);
+    *total += took;
+    if !is_taken {
+        return Delivery::Retry;
+    }
+    let request = if is_token { &[] } else { frame.bytes() };
+    metrics.count_request(request, took, now.mono_ms);
+    logging::log_request(peer, request);
+    let is_secret = is_token || frame.starts_with(&(ApiKey::SaslAuthenticate as i16).to_be_bytes());
+    Delivery::Taken { is_secret, wants_more: *total < READ_TIME && node.may_read(id) }
+}
+
+struct Offer {
+    is_taken: bool,
+    /// The frame was a bare SASL message.
+    is_token: bool,
+    now: Now,
+    /// The wait for a pause does not count.
+    took: Duration,
+}
+
+/// Passes a request to the node, in a pause unless it is ordinary traffic.
+#[inline]
+fn offer(conn: ConnId, frame: Payload<'_>, mut inspection: Inspection, node: &mut NodeLock) -> Offer {
+    if Node::is_traffic(&frame) && node.share() {
+        let before = Instant::now();
+        let now = clock::at(before);
+        match node.step(|thread| (thread.frame(conn, frame, inspection, now), before.elapsed())) {
+            (Attempt::NeedsPause(unused), _) => inspection = unused,
+            (Attempt::Retry, took) => return Offer { is_taken: false, is_token: false, now, took },
+            (Attempt::Taken, took) => {
+                node.traffic_took(conn, took.as_nanos() as u64, now);
+                return Offer { is_taken: true, is_token: false, now, took };
+            }
         }
     }
+    node.pause();
+    let before = Instant::now();
+    let (now, is_token) = (clock::at(before), node.expects_bare_token(conn));
+    let is_taken = node.inspected_frame(conn, frame, inspection, now);
+    let took = before.elapsed();
+    if is_taken {
+        node.request_took(conn, took.as_nanos() as u64, now);
+    }
+    Offer { is_taken, is_token, now, took }
 }
 
 /// Whether a connection attempt has ended, and how.

@@ -19,8 +19,9 @@ use crate::clock;
 use crate::frame::Budget;
 use crate::load_meter::LoadMeter;
 use crate::metrics::Metrics;
+use crate::node_lock::NodeLock;
 use crate::output::{Progress, Staging};
-use crate::shared::{NodeLock, Shared, ThreadMessage};
+use crate::shared::{ThreadMessage, frame_share};
 
 const SCRATCH_BYTES: usize = 256 * 1024;
 /// Queued writes keep the scratch buffers that hold their records. The thread runs them once this many are in use.
@@ -56,7 +57,7 @@ pub struct Channels {
     dirty: Vec<Token>,
     /// Connections whose TLS handshake can continue.
     handshaking: Vec<Token>,
-    /// Other threads share the node, so this thread does as much as it can without the node lock.
+    /// Other threads share the node, so this thread does as much as it can where it delays no pause.
     pub has_company: bool,
     records: Scratch,
 }
@@ -65,13 +66,14 @@ pub struct Channels {
 pub type Pass = Vec<(Token, Result<(Received, Range<usize>), ReadEnd>)>;
 
 impl Channels {
-    pub fn new(shared: &Shared) -> Channels {
+    pub fn new(node: &mut NodeLock) -> Channels {
+        let (node, shared) = node.with_shared();
         Channels {
             all: FxHashMap::default(),
             scratches: VecDeque::new(),
             interrupted: None,
             wire: vec![0; SCRATCH_BYTES.max(Staging::BYTES)],
-            budget: Budget::new(shared.frame_bytes.clone(), shared.frame_share() / 2),
+            budget: Budget::new(shared.frame_bytes.clone(), frame_share(node.config()) / 2),
             unsent_bytes: 0,
             reported_unsent_bytes: 0,
             paused: FxHashSet::default(),
@@ -284,7 +286,7 @@ impl Channels {
                 self.paused.insert(token);
                 channel.waits_for_reader = channel.is_output_full();
                 if let (Purpose::Conn { id, .. }, false) = (channel.purpose, channel.waits_for_reader) {
-                    node.pause(id);
+                    node.pause_reading(id);
                 }
             }
             ReadEnd::Exhausted => self.reserve_frame(token, node),
@@ -357,10 +359,11 @@ impl Channels {
     #[inline]
     pub fn resume_all(&mut self, thread: usize, node: &mut NodeLock) {
         let Some(resumed) = node.take_resumed() else { return };
+        let mut shared = node.shared();
         for token in resumed.into_iter().map(|conn| Token(conn.0 as usize)) {
-            match node.shared_ref().owner(token) == thread {
+            match shared.owner(token) == thread {
                 true => self.resume(token),
-                false => node.shared().post(token, ThreadMessage::Resume(token)),
+                false => shared.post(token, ThreadMessage::Resume(token)),
             }
         }
     }

@@ -32,6 +32,7 @@ mod log_output;
 mod logging;
 mod metrics;
 mod name_cache;
+mod node_lock;
 mod output;
 mod platform;
 mod reactor;

@@ -26,12 +26,12 @@ use std::time::Duration;
 
 use broker::{Effect, Job, Node, Work};
 use metadata::config::NodeConfig;
-use mio::{Events, Poll, Token, Waker};
-use protocol::time::Now;
+use mio::{Events, Poll, Waker};
 
 use crate::dial::Target;
 use crate::load_meter::LoadMeter;
-use crate::shared::{FIRST, NodeLock, Shared, ThreadMessage, WAKER};
+use crate::node_lock::NodeLock;
+use crate::shared::{FIRST, Shared, ThreadMessage, WAKER};
 use crate::watchdog::{EventLoop, STACK_BYTES, Watchdog};
 use crate::workers::Workers;
 use crate::{clock, denial_limit, logging};
@@ -41,6 +41,8 @@ use context::Context;
 pub use services::Resources;
 use services::Services;
 
+/// A sleep needs no processor, so `cargo xtask bench threads` can show with two that appends run side by side.
+const SLOW_APPENDS: &str = "ZWIRN_SLOW_APPENDS";
 const EVENTS_MAX: usize = 1024;
 const HOUSEKEEPING_MS: i64 = 500;
 /// At shutdown, the other threads get this long to write the last responses.
@@ -53,12 +55,16 @@ pub struct Server {
 }
 
 impl Server {
-    pub fn new(node: Node, resources: Resources, placement: Placement) -> io::Result<Server> {
+    pub fn new(mut node: Node, resources: Resources, placement: Placement) -> io::Result<Server> {
+        if std::env::var_os(SLOW_APPENDS).is_some_and(|value| value == "1") {
+            tracing::warn!("every append sleeps for 1 ms; use {SLOW_APPENDS} only for benchmarks");
+            node.set_append_hook(|| std::thread::sleep(Duration::from_millis(1)));
+        }
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
         let workers = Workers::start(waker.clone(), &resources.config)?;
         let (watchdog, exited) = Watchdog::start(workers.disks.clone())?;
-        let node = NodeLock::first(Shared::new(node, waker.clone(), watchdog));
+        let node = NodeLock::first(node, Shared::new(waker.clone(), watchdog));
         let mut first = Reactor::new(Context::new(FIRST, poll, node), placement);
         first.housekeeping_ms = resources.started_ms + HOUSEKEEPING_MS;
         first.services = Some(Box::new(Services::start(&mut first.cx, resources, workers, waker)?));
@@ -123,8 +129,8 @@ impl Reactor {
         }
     }
 
-    fn run(self) {
-        let watchdog = self.cx.node.shared_ref().watchdog.clone();
+    fn run(mut self) {
+        let watchdog = self.cx.node.shared().watchdog.clone();
         watchdog.run(thread_name(self.cx.thread), Box::new(self));
     }
 
@@ -132,20 +138,24 @@ impl Reactor {
     fn start_thread(&mut self) -> io::Result<()> {
         let poll = Poll::new()?;
         let waker = Arc::new(Waker::new(poll.registry(), WAKER)?);
-        let (thread, mutex, placement) = (self.cx.node.shared_ref().threads(), self.cx.node.mutex(), self.placement);
-        let run = move || Reactor::new(Context::new(thread, poll, NodeLock::at(mutex)), placement).run();
-        std::thread::Builder::new().name(thread_name(thread)).stack_size(STACK_BYTES).spawn(run)?;
-        self.cx.node.shared().add_thread(waker);
-        Ok(())
+        let placement = self.placement;
+        self.cx.node.add_thread(waker, |cell, thread| {
+            let run = move || Reactor::new(Context::new(thread, poll, NodeLock::at(cell, thread)), placement).run();
+            std::thread::Builder::new().name(thread_name(thread)).stack_size(STACK_BYTES).spawn(run).map(drop)
+        })
     }
 
     fn timeout(&mut self) -> Duration {
         let cx = &mut self.cx;
         let services_ms = self.services.as_ref().map_or(i64::MAX, |services| services.next_deadline());
-        if cx.needs_turn || !cx.node.writes.is_empty() || !cx.node.shared().may_sleep(cx.thread) {
+        if cx.needs_turn || !cx.node.writes.is_empty() {
             return Duration::ZERO;
         }
-        let at = cx.node.shared().back_at(cx.thread, self.housekeeping_ms.min(services_ms));
+        let (node_ms, mut shared) = (cx.node.next_deadline(), cx.node.shared());
+        if !shared.may_sleep(cx.thread) {
+            return Duration::ZERO;
+        }
+        let at = shared.back_at(cx.thread, self.housekeeping_ms.min(services_ms), node_ms);
         Duration::from_millis(at.saturating_sub(clock::mono_ms()).clamp(0, HOUSEKEEPING_MS) as u64)
     }
 
@@ -171,43 +181,33 @@ impl Reactor {
         // The readable bytes have been read by now. A paused connection must not hide that its peer has died.
         cx.close_all(events.iter().filter(|event| event.is_error()).map(|event| event.token()));
         if clock::mono_ms() >= self.housekeeping_ms {
-            self.housekeeping(clock::now());
+            self.housekeeping();
         }
     }
 
     /// Runs the node's turn and carries out its effects. Their output is written after the node is unlocked.
     fn finish_turn(&mut self) {
-        let now = clock::now();
         let evicted = self.cx.channels.evict_slow_readers(self.cx.thread, &mut self.cx.node);
         self.cx.close_all(evicted);
-        // Messages come first, because they are older than the node's new effects.
-        while let Some(message) = self.cx.node.shared().next_message(self.cx.thread) {
-            self.on_message(message, now);
-        }
-        self.balance(now);
         self.cx.needs_turn = false;
-        self.cx.node.turn(now);
-        // A request's measured time includes this turn.
-        let now = clock::now();
-        while let Some(effect) = self.cx.node.next_effect() {
-            self.carry_out(effect, now);
+        self.cx.node.finish_turn();
+        while let Some(message) = self.cx.next_message() {
+            self.on_message(message);
         }
+        self.balance();
         let cx = &mut self.cx;
         if let Some(services) = &mut self.services {
-            services.after_turn(cx, now);
+            services.after_turn(cx);
         }
         if !Arc::ptr_eq(&self.config, cx.node.config()) {
             self.config = cx.node.config().clone();
             cx.node.shared().wake(FIRST);
         }
-        if let Some(levels) = cx.node.take_log_levels() {
-            logging::set_levels(&levels);
-        }
-        cx.channels.has_company = cx.node.shared_ref().threads() > 1;
+        cx.channels.has_company = cx.node.has_company();
         cx.channels.resume_all(cx.thread, &mut cx.node);
     }
 
-    fn on_message(&mut self, message: ThreadMessage, now: Now) {
+    fn on_message(&mut self, message: ThreadMessage) {
         let cx = &mut self.cx;
         match message {
             ThreadMessage::Send(token, frame) => cx.channels.send(token, frame),
@@ -216,7 +216,7 @@ impl Reactor {
             ThreadMessage::Adopt(token, channel) => cx.adopt(token, *channel),
             ThreadMessage::Reserved(token) => cx.channels.on_reserved(token),
             ThreadMessage::Resume(token) => cx.channels.resume(token),
-            ThreadMessage::Effect(effect) => self.carry_out(effect, now),
+            ThreadMessage::Effect(effect) => self.carry_out(effect),
             ThreadMessage::CloseListener(listener) => cx.close_all(cx.channels.by(listener)),
             ThreadMessage::Finish => {
                 cx.channels.write(&mut cx.metrics);
@@ -225,49 +225,35 @@ impl Reactor {
         }
     }
 
-    fn carry_out(&mut self, effect: Effect, now: Now) {
+    fn carry_out(&mut self, effect: Effect) {
         let cx = &mut self.cx;
         match (effect, &mut self.services) {
-            (Effect::Respond { conn, frame, asked }, _) => {
-                if let Some(asked) = asked {
-                    cx.metrics.answered(asked, now.mono_ms);
-                }
-                cx.send(Token(conn.0 as usize), frame);
-            }
-            (Effect::Send { link, frame }, _) => {
-                if let Some(token) = cx.node.shared_ref().links.get(&link).copied() {
-                    cx.send(token, frame);
-                }
-            }
-            (Effect::Close { conn, reason }, _) => {
-                cx.metrics.refused += u64::from(reason == broker::OVER_LIMIT);
-                cx.close(Token(conn.0 as usize), reason);
-            }
             (Effect::Run { id, work: Work::Job(Job::Write(work)) }, _) => cx.node.writes.push((id, work)),
             (Effect::Fatal { message }, _) => {
-                // The node has announced its failure to its peers. It stays locked, so that no thread uses it again.
+                // The node has announced its failure to its peers. It stays paused, so that no thread uses it again.
+                cx.node.pause();
                 cx.channels.write(&mut cx.metrics);
                 logging::end(&message)
             }
             (Effect::Connect { link, listener, host, port }, Some(services)) => {
                 services.connect(cx, link, Target { listener, host, port })
             }
-            (Effect::Disconnect { link }, Some(services)) => services.disconnect(cx, link, now),
+            (Effect::Disconnect { link }, Some(services)) => services.disconnect(cx, link, clock::now()),
             (Effect::Run { id, work }, Some(services)) => services.start_work(cx, id, work),
             (Effect::Stopped, Some(services)) => services.on_node_stopped(),
-            (effect, None) => cx.node.shared().post_to(FIRST, ThreadMessage::Effect(effect)),
+            _ => unreachable!("each effect is routed to a thread that can carry it out"),
         }
     }
 
     /// Moves connections to other threads, and starts a thread if necessary.
-    fn balance(&mut self, now: Now) {
+    fn balance(&mut self) {
         // The plan also publishes this thread's load, which the metrics need with either placement.
         let plan = std::mem::take(&mut self.is_balance_due).then(|| balancer::plan(&mut self.cx, &self.load.take()));
         if let Placement::Rotating { threads } = self.placement {
-            return balancer::rotate(&mut self.cx, threads, now.mono_ms);
+            return balancer::rotate(&mut self.cx, threads, clock::mono_ms());
         }
         let Some(plan) = plan.flatten() else { return };
-        if plan.needs_new_thread(&self.cx)
+        if plan.needs_new_thread(&mut self.cx)
             && let Err(error) = self.start_thread()
         {
             return tracing::warn!(%error, "the node cannot start another network thread");
@@ -275,7 +261,11 @@ impl Reactor {
         plan.carry_out(&mut self.cx);
     }
 
-    fn housekeeping(&mut self, now: Now) {
+    fn housekeeping(&mut self) {
+        if self.services.is_some() {
+            self.cx.node.pause();
+        }
+        let now = clock::now();
         self.housekeeping_ms = now.mono_ms + HOUSEKEEPING_MS;
         self.is_balance_due = true;
         let cx = &mut self.cx;
@@ -295,12 +285,12 @@ impl Reactor {
     /// Gives all threads a moment to write the last responses of a stopped node.
     fn drain(&mut self) {
         let Context { node, channels, metrics, .. } = &mut self.cx;
-        let others = FIRST + 1..node.shared_ref().threads();
+        let others = FIRST + 1..node.shared().threads();
         node.shared().unfinished = others.len();
         others.for_each(|thread| node.shared().post_to(thread, ThreadMessage::Finish));
         channels.write(metrics);
         for _ in 0..DRAIN_MS {
-            if node.shared_ref().unfinished == 0 {
+            if node.shared().unfinished == 0 {
                 break;
             }
             node.unlocked(|| std::thread::sleep(Duration::from_millis(1)));

@@ -1,24 +1,20 @@
-//! The state that network threads share: the node, the owner of each connection, and each thread's mailbox.
+//! The state that network threads share apart from the node: the owner of each connection, and each thread's mailbox. Its lock is held
+//! only for moments.
 //!
-//! A thread locks the node while it delivers requests and takes responses. It unlocks the node while it reads, writes
-//! to sockets and segments, encrypts or waits. One thread does everything until it is busy. It then hands connections to further threads, up to
-//! the sum of `num.network.threads` and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes
-//! no second thread for a response, and a busy node uses the spare processors.
+//! One thread does everything until it is busy. It then hands connections to further threads, up to the sum of `num.network.threads`
+//! and `num.io.threads`, as long as a processor is free. A quiet node therefore wakes no second thread for a response, and a busy
+//! node uses the spare processors.
 
 use std::collections::VecDeque;
-use std::ops::{Deref, DerefMut};
 use std::sync::Arc;
 use std::sync::atomic::AtomicUsize;
-use std::time::{Duration, Instant};
 
-use broker::{Effect, Frame, LinkId, MemoryBudget, Node, WorkId};
+use broker::{Effect, Frame, LinkId, MemoryBudget};
+use metadata::config::NodeConfig;
 use mio::{Token, Waker};
-use parking_lot::{Mutex, MutexGuard};
 use rustc_hash::FxHashMap;
-use storage::WriteWork;
 
 use crate::channel::{Channel, Purpose};
-use crate::clock;
 use crate::load_meter::LoadSample;
 use crate::metrics::Metrics;
 use crate::reservations::{Reservations, Sender};
@@ -49,12 +45,25 @@ pub enum ThreadMessage {
     Reserved(Token),
     /// The node wants requests from this paused connection again.
     Resume(Token),
-    /// Only the first thread can carry out this effect.
+    /// The receiver carries out this effect, which concerns no connection.
     Effect(Effect),
     /// The receiver closes the connections of this removed listener.
     CloseListener(Token),
     /// The node has stopped. The receiver writes its pending output and decrements [`Shared::unfinished`].
     Finish,
+}
+
+impl ThreadMessage {
+    /// The connection whose owner must get the message.
+    fn token(&self) -> Option<Token> {
+        use ThreadMessage::*;
+        match self {
+            Send(token, _) | Close(token, _) | Drop(token) | Adopt(token, _) | Reserved(token) | Resume(token) => {
+                Some(*token)
+            }
+            Effect(_) | CloseListener(_) | Finish => None,
+        }
+    }
 }
 
 /// A closed connection or link, for which the first thread's services may still have state.
@@ -81,7 +90,6 @@ struct ThreadState {
 }
 
 pub struct Shared {
-    node: Node,
     pub watchdog: Arc<Watchdog>,
     pub links: FxHashMap<LinkId, Token>,
     /// The owners of the connections that the first thread has handed over.
@@ -89,16 +97,14 @@ pub struct Shared {
     token_last: Token,
     closed: VecDeque<ClosedChannel>,
     states: Vec<ThreadState>,
-    /// These threads are woken after the node is unlocked. Before that they would only wait for the lock.
-    wakeups: Vec<Arc<Waker>>,
-    /// The processors that this process may use. A thread beyond them would preempt the holder of the lock.
+    /// The thread that has asked for these wake-ups makes them after it has unlocked the node.
+    pub wakeups: Vec<Arc<Waker>>,
+    /// The processors that this process may use. A thread beyond them would preempt the holder of a lock.
     processors: usize,
     /// The counts of the other threads, until the first thread collects them.
     pub metrics: Metrics,
     /// The number of threads that have not yet handled [`ThreadMessage::Finish`].
     pub unfinished: usize,
-    /// The time for which any thread has held the lock.
-    pub lock_held: Duration,
     /// The memory of all threads' incomplete frames, which they count without the lock.
     pub frame_bytes: Arc<AtomicUsize>,
     pub reservations: Reservations,
@@ -111,9 +117,8 @@ pub struct Transfer {
 }
 
 impl Shared {
-    pub fn new(node: Node, waker: Arc<Waker>, watchdog: Arc<Watchdog>) -> Shared {
+    pub fn new(waker: Arc<Waker>, watchdog: Arc<Watchdog>) -> Shared {
         let mut shared = Shared {
-            node,
             watchdog,
             links: FxHashMap::default(),
             owners: FxHashMap::default(),
@@ -124,7 +129,6 @@ impl Shared {
             processors: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
             metrics: Metrics::default(),
             unfinished: 0,
-            lock_held: Duration::ZERO,
             frame_bytes: Arc::default(),
             reservations: Reservations::default(),
         };
@@ -152,15 +156,8 @@ impl Shared {
         self.states.len()
     }
 
-    /// The share of the memory budget for incomplete frames.
-    pub fn frame_share(&self) -> usize {
-        let config = self.node.config();
-        let most = usize::try_from(config.queued_max_request_bytes).ok().filter(|&bytes| bytes > 0);
-        most.unwrap_or(MemoryBudget::of(config).frames())
-    }
-
-    pub fn reserve_frame(&mut self, token: Token, sender: Sender, bytes: usize) {
-        for granted in self.reservations.request(token, sender, bytes, self.frame_share()) {
+    pub fn reserve_frame(&mut self, token: Token, sender: Sender, bytes: usize, share: usize) {
+        for granted in self.reservations.request(token, sender, bytes, share) {
             self.post(granted, ThreadMessage::Reserved(granted));
         }
     }
@@ -174,9 +171,7 @@ impl Shared {
     /// Records the memory of a thread's output, and returns that of all threads.
     pub fn set_unsent_bytes(&mut self, thread: usize, bytes: usize) -> usize {
         self.states[thread].unsent_bytes = bytes;
-        let total = self.states.iter().map(|state| state.unsent_bytes).sum();
-        self.node.set_unsent_bytes(total);
-        total
+        self.states.iter().map(|state| state.unsent_bytes).sum()
     }
 
     /// The average idle fraction of all threads.
@@ -208,8 +203,8 @@ impl Shared {
         (0..self.states.len()).for_each(|thread| self.post_to(thread, message()));
     }
 
-    pub fn next_message(&mut self, thread: usize) -> Option<ThreadMessage> {
-        self.states[thread].mailbox.pop_front()
+    pub fn take_messages(&mut self, thread: usize, inbox: &mut VecDeque<ThreadMessage>) {
+        inbox.append(&mut self.states[thread].mailbox);
     }
 
     pub fn wake(&mut self, thread: usize) {
@@ -219,14 +214,21 @@ impl Shared {
         }
     }
 
-    /// Moves a connection to another thread, which also gets all later messages for it.
+    /// Moves a connection to another thread, which also gets its waiting and later messages.
     pub fn hand_over(&mut self, token: Token, channel: Channel, to: usize) {
-        assert!(self.states[self.owner(token)].mailbox.is_empty(), "a message for a moved connection would be lost");
+        let from = self.owner(token);
         match to {
             FIRST => drop(self.owners.remove(&token)),
             _ => drop(self.owners.insert(token, to)),
         }
         self.post_to(to, ThreadMessage::Adopt(token, Box::new(channel)));
+        for message in std::mem::take(&mut self.states[from].mailbox) {
+            if let ThreadMessage::CloseListener(listener) = message {
+                // The other thread may already have closed its own connections of that listener.
+                self.post_to(to, ThreadMessage::CloseListener(listener));
+            }
+            self.post_to(if message.token() == Some(token) { to } else { from }, message);
+        }
     }
 
     pub fn on_closed(&mut self, token: Token, closed: ClosedChannel) {
@@ -249,8 +251,7 @@ impl Shared {
 
     /// Returns when the thread must wake up: at its own deadline, or at the node's if no other thread wakes up in time
     /// for that.
-    pub fn back_at(&mut self, thread: usize, own_ms: i64) -> i64 {
-        let node_ms = self.node.next_deadline();
+    pub fn back_at(&mut self, thread: usize, own_ms: i64, node_ms: i64) -> i64 {
         let mut others = self.states.iter().enumerate().filter(|(other, _)| *other != thread);
         let is_met = others.any(|(_, state)| state.is_asleep && state.until_ms <= node_ms);
         let until_ms = if is_met { own_ms } else { own_ms.min(node_ms) };
@@ -263,8 +264,13 @@ impl Shared {
     }
 
     /// Decides whether a thread should hand connections to another, which may not have been started yet.
-    pub fn plan_transfer(&mut self, thread: usize, work: u64, sample: &LoadSample) -> Option<Transfer> {
-        let config = self.node.config();
+    pub fn plan_transfer(
+        &mut self,
+        thread: usize,
+        work: u64,
+        sample: &LoadSample,
+        config: &NodeConfig,
+    ) -> Option<Transfer> {
         let wanted = config.num_network_threads.saturating_add(config.num_io_threads).max(1) as usize;
         let anyway = config.zwirn_network_threads_min.max(1) as usize;
         let useful = if sample.queued > CROWDED { self.states.len() } else { self.processors };
@@ -291,95 +297,8 @@ impl Shared {
     }
 }
 
-/// A thread's lock on the node. The thread holds it except during [`NodeLock::unlocked`] and its writes.
-pub struct NodeLock {
-    mutex: &'static Mutex<Shared>,
-    held: Option<MutexGuard<'static, Shared>>,
-    locked_at: Instant,
-    /// The effects that this thread has yet to carry out. The last one comes first.
-    effects: Vec<Effect>,
-    /// The writes that this thread's turns have emitted.
-    pub writes: Vec<(WorkId, WriteWork)>,
-}
-
-impl NodeLock {
-    /// The shared state lives as long as the process.
-    pub fn first(shared: Shared) -> NodeLock {
-        NodeLock::at(Box::leak(Box::new(Mutex::new(shared))))
-    }
-
-    pub fn at(mutex: &'static Mutex<Shared>) -> NodeLock {
-        NodeLock { mutex, held: Some(mutex.lock()), locked_at: Instant::now(), effects: Vec::new(), writes: Vec::new() }
-    }
-
-    pub fn lock(&mut self) {
-        if self.held.is_none() {
-            (self.held, self.locked_at) = (Some(self.mutex.lock()), Instant::now());
-        }
-    }
-
-    pub fn unlock(&mut self) {
-        let Some(mut shared) = self.held.take() else { return };
-        shared.lock_held += self.locked_at.elapsed();
-        let wakeups = std::mem::take(&mut shared.wakeups);
-        drop(shared);
-        for waker in wakeups {
-            // If this fails, the thread still wakes up for its next housekeeping.
-            let _ = waker.wake();
-        }
-    }
-
-    /// Returns the node's effects in order, among them those that earlier ones have caused.
-    pub fn next_effect(&mut self) -> Option<Effect> {
-        if self.effects.is_empty() {
-            self.held.as_mut().expect(HELD).node.swap_effects(&mut self.effects);
-            self.effects.reverse();
-        }
-        self.effects.pop()
-    }
-
-    /// Takes the writes that this thread has to run.
-    pub fn take_writes(&mut self) -> impl Iterator<Item = (WorkId, WriteWork)> {
-        let now = clock::at(self.locked_at);
-        while let Some(write) = self.next_write(now) {
-            self.writes.push(write);
-        }
-        self.writes.drain(..)
-    }
-
-    pub fn mutex(&self) -> &'static Mutex<Shared> {
-        self.mutex
-    }
-
-    /// Runs `work` with the node unlocked.
-    pub fn unlocked<R>(&mut self, work: impl FnOnce() -> R) -> R {
-        self.unlock();
-        let done = work();
-        self.lock();
-        done
-    }
-
-    pub fn shared(&mut self) -> &mut Shared {
-        self.held.as_mut().expect(HELD)
-    }
-
-    pub fn shared_ref(&self) -> &Shared {
-        self.held.as_ref().expect(HELD)
-    }
-}
-
-const HELD: &str = "a loop uses the node only with the lock";
-
-impl Deref for NodeLock {
-    type Target = Node;
-
-    fn deref(&self) -> &Node {
-        &self.shared_ref().node
-    }
-}
-
-impl DerefMut for NodeLock {
-    fn deref_mut(&mut self) -> &mut Node {
-        &mut self.shared().node
-    }
+/// The share of the memory budget for incomplete frames.
+pub fn frame_share(config: &NodeConfig) -> usize {
+    let most = usize::try_from(config.queued_max_request_bytes).ok().filter(|&bytes| bytes > 0);
+    most.unwrap_or(MemoryBudget::of(config).frames())
 }

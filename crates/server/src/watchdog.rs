@@ -24,7 +24,7 @@ use storage::WriteWork;
 use crate::alarm::Alarm;
 use crate::client_sockets::ClientSockets;
 use crate::disk_threads::DiskThreads;
-use crate::shared::NodeLock;
+use crate::node_lock::NodeLock;
 use crate::{clock, logging};
 
 /// The watchdog replaces a thread whose write has taken this long, at the latest after twice this time.
@@ -39,7 +39,7 @@ const STALL: Duration = Duration::from_secs(3);
 pub const STACK_BYTES: usize = 8 << 20;
 
 pub trait EventLoop: Send {
-    /// Handles one batch of events with the node locked. Returns the exit code once the node has stopped.
+    /// Handles one batch of events with access to the node. Returns the exit code once the node has stopped.
     fn step(&mut self) -> Option<ExitCode>;
     fn node(&mut self) -> &mut NodeLock;
 }
@@ -117,7 +117,7 @@ impl Watchdog {
             let node = state.events.node();
             node.lock();
             for (id, output) in state.outputs.drain(..) {
-                node.done(id, output, clock::now());
+                node.on_done(id, output);
             }
             if let Some(code) = state.events.step() {
                 return self.exit.send(code).expect("the main thread waits for it");

@@ -55,6 +55,7 @@ const PLAIN_LOGS: fn(&Plan) -> bool = |plan| plan.has_records && !plan.reassignm
 const TRANSACTIONS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Transactions;
 const GROUPS: fn(&Plan) -> bool = |plan| plan.extra == Extra::Groups;
 const LOOP: fn(&Plan) -> bool = |plan| plan.extra == Extra::Loop;
+const THREADS: fn(&Plan) -> bool = |plan| plan.has_threads() && plan.has_records;
 const SHARE: fn(&Plan) -> bool = |plan| plan.extra == Extra::Share;
 
 /// The loss of a committed record shows in the producer's next batch or in a consumer's position, whichever comes first.
@@ -88,6 +89,13 @@ pub const MUTATIONS: &[Mutation] = &[
         .in_runs(PLAIN_LOGS)
         .reported_by(&[Checker::Scrub]),
     Mutation::new("write-under-lock", 1, |m| m.write_under_lock = Fault::ON).reported_by(&[Checker::Blocking]),
+    Mutation::new("watch-late", 10, |m| m.watch_late = Fault::ON).in_runs(THREADS).reported_by(&[Checker::Wakeups]),
+    Mutation::new("ignore-changes-during-check", 20, |m| m.ignore_changes_during_check = Fault::ON)
+        .in_runs(THREADS)
+        .reported_by(&[Checker::Wakeups]),
+    Mutation::new("forget-changes-during-read", 20, |m| m.forget_changes_during_read = Fault::ON)
+        .in_runs(THREADS)
+        .reported_by(&[Checker::Wakeups]),
     // About one run in a hundred has a double vote. The planted code also forgets epochs, which can split the metadata without one.
     Mutation::new("vote-not-persisted", 500, |m| m.raft.vote_not_persisted = Fault::ON)
         .starting_at(329)

@@ -138,6 +138,11 @@ impl Plan {
         (self.seed / 4 % 5 == 2).then_some((20, 60))
     }
 
+    /// Each node runs its traffic on several threads, which the seed interleaves.
+    pub fn has_threads(&self) -> bool {
+        self.seed % 5 == 3
+    }
+
     /// The value of `num.replica.fetchers`.
     pub fn replica_fetchers(&self) -> u32 {
         match self.seed % 11 {

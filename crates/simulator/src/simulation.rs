@@ -44,7 +44,7 @@ pub fn run(seed: u64, mutation: Option<&Mutation>, is_printed: bool) -> Outcome 
     let plan = Plan::of(seed);
     let nodes = if plan.replaces_brokers() { replacement::NODES } else { NODES };
     let mut world = World::new(seed, nodes, planted);
-    world.trace.is_printed = is_printed;
+    (world.trace.is_printed, world.has_threads) = (is_printed, plan.has_threads());
     world.checkers.violations.ignore(mutation.map_or(&[], |mutation| mutation.ignored));
     world.net.delay_ms = (0, 1 + world.rng.i64(0..15));
     world.flush_ms = (0, 1 + world.rng.i64(0..15));

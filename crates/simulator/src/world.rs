@@ -1,5 +1,7 @@
-//! The simulated hosts, network, clients and clock. One thread runs them, and the seed determines
+//! The simulated hosts, network, clients and clock. The seed determines
 //! the order of all events.
+
+mod threads;
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
 use std::net::IpAddr;
@@ -19,6 +21,7 @@ use crate::membership::{HEARTBEAT_MS, SESSION_MS};
 use crate::network::{CLIENT_PORT, CONTROLLER_PORT, End, INTERNAL_PORT, Item, Network, PipeId};
 use crate::plan::Plan;
 use crate::trace::Trace;
+use threads::{THREADS, Traffic};
 
 const DATA_DIR: &str = "/data";
 const METADATA_LOG: &str = "__cluster_metadata-0";
@@ -48,6 +51,8 @@ pub struct Host {
     view: String,
     /// A node that is due again at once gets its turn a millisecond later.
     not_before_ms: i64,
+    /// The events of this millisecond that wait for the network threads.
+    traffic: Vec<Traffic>,
 }
 
 impl Host {
@@ -109,6 +114,8 @@ pub struct World {
     pub trace: Trace,
     pub flush_ms: (i64, i64),
     pub planted: PlantedFaults,
+    /// Each node has several network threads.
+    pub has_threads: bool,
     /// The number of outgoing connections that nodes have closed.
     pub disconnects: usize,
     /// The number of log cleaner steps, over all nodes and restarts.
@@ -178,6 +185,7 @@ impl World {
             trace: Trace::default(),
             flush_ms: (0, 4),
             planted,
+            has_threads: false,
             disconnects: 0,
             compactions: 0,
             queue: BinaryHeap::new(),
@@ -204,6 +212,7 @@ impl World {
                 disk_hangs_until_ms: 0,
                 conn_next: 0,
                 not_before_ms: 0,
+                traffic: Vec::new(),
                 view: String::new(),
             };
             world.hosts.insert(id, host);
@@ -228,11 +237,13 @@ impl World {
     }
 
     fn delay(&mut self) -> i64 {
-        self.rng.i64(self.net.delay_ms.0..=self.net.delay_ms.1)
+        let delay_ms = self.rng.i64(self.net.delay_ms.0..=self.net.delay_ms.1);
+        self.aligned(delay_ms)
     }
 
     fn disk_delay(&mut self, id: i32) -> i64 {
         let usual = self.rng.i64(self.flush_ms.0..=self.flush_ms.1);
+        let usual = self.aligned(usual);
         let host = self.hosts.get_mut(&id).expect("a known host");
         let delay = host.slow_disk_ms.unwrap_or(usual);
         if delay >= HANGING_DISK_MS {
@@ -275,6 +286,10 @@ impl World {
         self.touched.extend(due);
         for id in std::mem::take(&mut self.touched) {
             self.turn(id);
+            if !self.hosts[&id].traffic.is_empty() {
+                self.run_threads(id);
+                self.turn(id);
+            }
         }
         self.report_impaired_nodes();
         true
@@ -333,6 +348,9 @@ impl World {
         }
         let Some(host) = self.hosts.get_mut(&id) else { return };
         if let Some(node) = &host.node {
+            if let Some(what) = node.lost_wakeup(now) {
+                self.checkers.violations.report(Checker::Wakeups, format!("on node {id}, {what}"));
+            }
             let status = node.status();
             self.checkers.leaders.check(&status, &mut self.checkers.violations);
             self.checkers.evacuations.check(node, &status, now.mono_ms, &mut self.checkers.violations);
@@ -430,6 +448,9 @@ impl World {
         let (now, output) = (self.now, job.run());
         self.compactions += usize::from(matches!(output, Output::Clean(..)));
         self.trace.event(now.mono_ms, "~done", &[node as u8]);
+        if matches!(output, Output::Write(_)) {
+            return self.submit(node, Traffic::Written(id, output));
+        }
         self.notify(node, |node| node.done(id, output, now));
         self.touched.insert(node);
     }
@@ -492,9 +513,9 @@ impl World {
         if self.net.delays(id, side, self.now.mono_ms, &mut self.rng) {
             return self.post(RETRY_MS, Event::Deliver(id, side));
         }
-        let pipe = &self.net.pipes[&id];
         if let End::Link { node, incarnation, .. } | End::Conn { node, incarnation, .. } = end {
-            let host = &self.hosts[&node];
+            self.flush_pipe(node, (id, side));
+            let (host, pipe) = (&self.hosts[&node], &self.net.pipes[&id]);
             if !host.is_powered || host.is_paused {
                 return self.post(RETRY_MS, Event::Deliver(id, side));
             }
@@ -521,7 +542,7 @@ impl World {
         self.arrive(end, item, (id, side));
     }
 
-    fn arrive(&mut self, end: End, item: Item, at: (PipeId, usize)) {
+    fn arrive(&mut self, end: End, item: Item, pipe: (PipeId, usize)) {
         let now = self.now;
         match end {
             End::Client { client } => {
@@ -536,32 +557,24 @@ impl World {
                 self.run_actions(client);
             }
             End::Link { node: id, link, .. } => {
-                if let Item::Frame(bytes) = &item {
-                    self.trace.event(now.mono_ms, "~to link", bytes);
+                match item {
+                    Item::Up => _ = self.notify(id, |node| node.link_up(link, now)),
+                    Item::Refused => _ = self.notify(id, |node| node.link_down(link, true, now)),
+                    Item::Closed => _ = self.notify(id, |node| node.link_down(link, false, now)),
+                    Item::Frame(frame) => {
+                        self.trace.event(now.mono_ms, "~to link", &frame);
+                        self.submit(id, Traffic::Response { link, frame, pipe });
+                    }
                 }
-                self.notify(id, |node| match item {
-                    Item::Up => node.link_up(link, now),
-                    Item::Refused => node.link_down(link, true, now),
-                    Item::Closed => node.link_down(link, false, now),
-                    Item::Frame(bytes) => node.link_frame(link, (&bytes).into(), now),
-                });
                 self.touched.insert(id);
             }
             End::Conn { node: id, conn, .. } => {
                 match item {
                     Item::Up | Item::Refused => {}
-                    Item::Closed => drop(self.notify(id, |node| node.closed(conn, now))),
-                    Item::Frame(bytes) => {
-                        let Some(taken) = self.notify(id, |node| node.frame(conn, (&bytes).into(), now)) else {
-                            return;
-                        };
-                        if !taken {
-                            if let Some(pipe) = self.net.pipes.get_mut(&at.0) {
-                                pipe.queues[at.1].push_front(Item::Frame(bytes));
-                            }
-                            return self.post(1, Event::Deliver(at.0, at.1));
-                        }
-                        self.trace.event(now.mono_ms, "~to node", &bytes);
+                    Item::Closed => _ = self.notify(id, |node| node.closed(conn, now)),
+                    Item::Frame(frame) => {
+                        self.trace.event(now.mono_ms, "~to node", &frame);
+                        self.submit(id, Traffic::Request { conn, frame, pipe });
                     }
                 }
                 self.touched.insert(id);
@@ -658,7 +671,10 @@ impl World {
         host.is_paused = false;
         host.not_before_ms = 0;
         match Node::start_with(host.config.clone(), Arc::new(host.disk.clone()), seed, planted, now) {
-            Ok(node) => host.node = Some(node),
+            Ok(mut node) => {
+                (1..THREADS).filter(|_| self.has_threads).for_each(|_| _ = node.add_thread());
+                host.node = Some(node);
+            }
             Err(error) => self.checkers.violation(Checker::Liveness, format!("node {id} does not start: {error}")),
         }
         self.note(&format!("start {id}"));

@@ -64,7 +64,7 @@ pub use log_dir::{
     future_dir, logs_in, parse_partition_dir, partition_dir,
 };
 pub use new_logs::{NewLog, NewLogs};
-pub use payload::Payload;
+pub use payload::{OwnedPayload, Payload};
 pub use producers::{ProducerEntry, ProducerStates};
 pub use recovery::{Evidence, OpenOptions};
 pub use search_buffers::free_search_buffers;

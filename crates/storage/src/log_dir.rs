@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::io;
 use std::path::{Path, PathBuf};
+use std::sync::{Mutex, MutexGuard};
 
 use protocol::PartitionKey;
 use protocol::time::Now;
@@ -222,7 +223,8 @@ pub struct LogDir {
     /// The logs that were offline at the last shutdown, if that shutdown closed all others.
     pub unclosed_logs: Option<Vec<(String, i32)>>,
     is_unconfirmed: bool,
-    witness: Witness,
+    /// Network threads record log ends concurrently.
+    witness: Mutex<Witness>,
     _lock: Box<dyn Send + Sync>,
 }
 
@@ -335,7 +337,7 @@ impl LogDir {
             same_boot,
             last_use: LastUse { broker_epoch, incarnations },
             unclosed_logs: partial.map(|(_, logs)| logs),
-            witness,
+            witness: Mutex::new(witness),
             _lock: lock,
         })
     }
@@ -397,7 +399,7 @@ impl LogDir {
     fn write_clean_mark(&mut self, broker_epoch: i64) -> io::Result<()> {
         let (path, bytes) = self.clean_mark(broker_epoch);
         self.disk.write_atomically(&path, &bytes)?;
-        self.witness.forget();
+        self.witness().forget();
         Ok(())
     }
 
@@ -460,7 +462,7 @@ impl LogDir {
     /// Only this process knows which logs are affected. If it ends before it has registered, the next start doubts all.
     pub fn on_records_lost(&mut self) {
         (self.clean_broker_epoch, self.same_boot) = (-1, None);
-        self.witness.forget();
+        self.witness().forget();
     }
 
     /// Any log of the directory may be missing, so no earlier registration vouches for it.
@@ -488,7 +490,7 @@ impl LogDir {
         let mut incarnations = self.same_boot.as_ref().map(|note| note.incarnations.clone()).unwrap_or_default();
         incarnations.push(incarnation);
         let note = BootNote { broker_epoch: self.intact_broker_epoch(), incarnations, logs };
-        self.witness.begin(&note)?;
+        self.witness().begin(&note)?;
         // Earlier versions kept this record inside the directory, where a copy of the directory
         // inherited it.
         let outdated = self.path.join(BOOT_ID);
@@ -497,23 +499,27 @@ impl LogDir {
 
     /// Writes the broker's new epoch to the witness.
     pub fn note_registered(&mut self, incarnation: Uuid, broker_epoch: i64) -> io::Result<()> {
-        self.witness.note_broker(broker_epoch, &[incarnation])
+        self.witness().note_broker(broker_epoch, &[incarnation])
     }
 
     /// Writes a log's end to the witness, or `None` if the log has left the directory. Call it
     /// before the records are acknowledged.
-    pub fn note_log(&mut self, key: PartitionKey, reached: Option<LogEnd>) -> io::Result<()> {
-        self.witness.note_log(key, reached)
+    pub fn note_log(&self, key: PartitionKey, reached: Option<LogEnd>) -> io::Result<()> {
+        self.witness().note_log(key, reached)
     }
 
     /// Records that a log went offline and may have lost writes. The witness stays valid for the other logs.
     pub fn note_offline_log(&mut self, key: PartitionKey) -> io::Result<()> {
-        self.witness.note_log(key, Some(LogEnd::UNKNOWN))
+        self.witness().note_log(key, Some(LogEnd::UNKNOWN))
     }
 
     /// Invalidates the witness, because writes may be lost even if the machine stays up.
     pub fn forget_notes(&mut self) {
-        self.witness.forget();
+        self.witness().forget();
+    }
+
+    fn witness(&self) -> MutexGuard<'_, Witness> {
+        self.witness.lock().expect("not poisoned")
     }
 }
 

@@ -56,3 +56,23 @@ impl<'a, T: AsRef<[u8]> + ?Sized> From<&'a mut T> for Payload<'a> {
         Payload::from(&*bytes)
     }
 }
+
+/// Bytes that outlive their caller, without a copy if they fill most of a shared buffer.
+pub struct OwnedPayload {
+    buffer: Arc<Vec<u8>>,
+    place: Range<usize>,
+}
+
+impl OwnedPayload {
+    pub fn of(payload: Payload<'_>) -> Self {
+        // A small frame must not keep a large receive buffer.
+        match payload.place().filter(|(buffer, place)| 2 * place.len() >= buffer.len()) {
+            Some((buffer, place)) => OwnedPayload { buffer: buffer.clone(), place },
+            None => OwnedPayload { buffer: Arc::new(payload.to_vec()), place: 0..payload.len() },
+        }
+    }
+
+    pub fn payload(&self) -> Payload<'_> {
+        Payload::shared(&self.buffer).slice(self.place.clone())
+    }
+}

@@ -12,7 +12,7 @@ const ORDER: &[&str] = &[
     // Components.
     "links", "status", "gateway", "authorization", "recorder", "quorum", "peers", "health", "replicas", "registration",
     "coordinators", "share_partitions", "auto_topic_creation", "request_holds", "long_responses", "can_stop", "load",
-    "forwarding", "controller",
+    "forwarding", "controller", "thread_state",
     // Handlers use components, and the node connects both.
     "handlers", "validations", "pattern_queue", "node", "lib",
 ];

@@ -23,6 +23,8 @@ const FUZZ_DUMP: &str = "crates/fuzzing/src/dump.rs";
 const FUZZ_MEMORY: &str = "crates/fuzzing/src/memory.rs";
 /// The simulator's `main` prints results and measures the run's duration.
 const SIMULATOR_MAIN: &str = "crates/simulator/src/main.rs";
+/// The simulator runs threads here, one at a time and in an order that the seed decides.
+const INTERLEAVING: &str = "crates/locks/src/interleaving.rs";
 
 const RULES: &[Rule] = &[
     Rule {
@@ -35,6 +37,7 @@ const RULES: &[Rule] = &[
         what: "a thread: logic runs on its caller's",
         allowed: &[
             REAL_DISK,
+            INTERLEAVING,
             "credentials",
             "server",
             "tools",
@@ -101,7 +104,7 @@ const RULES: &[Rule] = &[
     Rule {
         patterns: &["static mut ", "thread_local!", "lazy_static!", "LazyLock", "static ref "],
         what: "global state",
-        allowed: &["acceptance", "xtask", FUZZ_MEMORY],
+        allowed: &["acceptance", "xtask", FUZZ_MEMORY, INTERLEAVING],
     },
     Rule {
         patterns: &["fastrand::u", "fastrand::i", "fastrand::bool", "Rng::new()"],

@@ -12,6 +12,7 @@ const EDGES: &[(&str, &[&str])] = &[
     // The most expensive requests of every API, for tests and benchmarks.
     ("extremes", &["protocol"]),
     ("faults", &[]),
+    ("locks", &[]),
     ("hashing", &[]),
     ("text", &[]),
     ("security", &["hashing"]),
@@ -29,6 +30,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "broker",
         &[
             "faults",
+            "locks",
             "protocol",
             "security",
             "storage",
@@ -51,6 +53,7 @@ const EDGES: &[(&str, &[&str])] = &[
         "simulator",
         &[
             "faults",
+            "locks",
             "protocol",
             "security",
             "storage",
@@ -111,6 +114,10 @@ pub fn check(root: &Path, faults: &mut Vec<String>) -> Result<(), String> {
         let of_product = text.split("[dev-dependencies]").next().unwrap_or_default();
         if dir != "simulator" && (of_product.contains("\"planted\"") || of_product.contains("faults/planted")) {
             faults.push(format!("crates/{dir}/Cargo.toml: only tests and the simulator may enable planted faults"));
+        }
+        if dir != "simulator" && (of_product.contains("\"interleaving\"") || of_product.contains("locks/interleaving"))
+        {
+            faults.push(format!("crates/{dir}/Cargo.toml: only the simulator may enable the interleaving of threads"));
         }
         for dependency in dependencies(&text) {
             let is_member = EDGES.iter().any(|(name, _)| *name == dependency);

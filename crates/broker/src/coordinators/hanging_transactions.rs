@@ -193,10 +193,10 @@ impl Coordinators {
         }
         let mut known = std::mem::take(&mut hanging.suspects);
         // The marker of a transaction that looks open may lie in damaged bytes.
-        let is_intact = |(key, partition): &(PartitionKey, &replication::Partition)| {
-            !partition.log().has_stale_producers() && !replicas.may_regain_records(*key)
+        let is_intact = |key: PartitionKey, partition: &replication::Partition| {
+            !partition.log().has_stale_producers() && !replicas.may_regain_records(key)
         };
-        for (key, partition) in replicas.leaders().filter(is_intact) {
+        for (key, partition) in replicas.leaders().filter(|(key, partition)| is_intact(*key, partition)) {
             let leader_epoch = partition.leader_epoch();
             for (first_offset, id, entry) in partition.log().producers().open_transactions() {
                 let transaction = OpenTransaction {

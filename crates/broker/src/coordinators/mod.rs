@@ -60,7 +60,7 @@ pub(crate) use runtime::EndMarker;
 pub(crate) use share::{parse_state_request, parse_unload_request};
 pub(crate) use transactions::{CoordinatorOp, Waiting};
 pub(crate) use verification::{
-    BlockedRequest, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
+    BlockedRequest, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
 };
 
 pub(crate) struct Coordinators {
@@ -143,6 +143,14 @@ impl Coordinators {
         self.groups.runtime.on_moved(key)
             || self.transactions.runtime.on_moved(key)
             || self.share.service.runtime.on_moved(key)
+    }
+
+    /// Whether [`Coordinators::on_moved`] would do anything.
+    #[inline]
+    pub fn watches(&self, key: PartitionKey) -> bool {
+        self.groups.runtime.watches(key)
+            || self.transactions.runtime.watches(key)
+            || self.share.service.runtime.watches(key)
     }
 
     /// Called when the log data that a loading shard waits for is in memory.

@@ -138,11 +138,15 @@ impl<S: Shard, W> Runtime<S, W> {
 
     /// Called when the log end or the high watermark of any partition has advanced. Returns whether it is a shard's.
     pub fn on_moved(&mut self, key: PartitionKey) -> bool {
-        let is_shard = self.topic == Some(key.topic_id);
+        let is_shard = self.watches(key);
         if is_shard {
             self.touched.insert(key.partition);
         }
         is_shard
+    }
+
+    pub fn watches(&self, key: PartitionKey) -> bool {
+        self.topic == Some(key.topic_id)
     }
 
     pub fn is_any_loading(&self) -> bool {
@@ -327,7 +331,7 @@ impl<S: Shard, W> Runtime<S, W> {
             let led = key.and_then(|key| replicas.get(key)).filter(|p| p.is_leader());
             let skips_lost_records = self.reloading.remove(&partition);
             let known = self.shards.get(&partition).map(|s| (s.key, s.leader_epoch));
-            if known == led.map(|p| (p.key, p.leader_epoch())) {
+            if known == led.as_ref().map(|p| (p.key, p.leader_epoch())) {
                 continue;
             }
             busy = true;

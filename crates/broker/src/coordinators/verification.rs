@@ -17,7 +17,7 @@ use storage::{Guard, Verification as LogVerification};
 use super::transactions::CoordinatorOp;
 use super::{Coordinators, Outcome};
 use crate::effect::ConnId;
-use crate::gateway::Context;
+use crate::gateway::{Context, HeldRequest};
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
 
@@ -46,13 +46,6 @@ pub(crate) struct VerificationRequest {
     pub give_up_ms: i64,
 }
 
-/// The unparsed frame of a produce request.
-pub(crate) struct HeldFrame {
-    pub cx: Context,
-    pub frame: Vec<u8>,
-    pub body_at: usize,
-}
-
 /// The verification results for a transactional produce request. A partition is not listed if its log already has the
 /// transaction open, or if it needs no verification.
 #[derive(Default)]
@@ -74,7 +67,7 @@ impl VerificationResults {
 /// A produce request that waits for the coordinator. Later requests on its connection wait behind it.
 pub(crate) struct HeldProduce {
     pub conn: ConnId,
-    pub request: HeldFrame,
+    pub request: HeldRequest,
     pub verified: VerificationResults,
     pub keys: Vec<PartitionKey>,
 }

@@ -1,12 +1,11 @@
-//! Validates the batches of a produce request that would take too long under the node's lock.
+//! Validates the batches of a produce request that would take too long on a network thread.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
-use std::sync::Arc;
 
 use protocol::PartitionKey;
 use protocol::records::{BatchSummary, Rules, Scratch, ValidationError, prepare};
-use storage::Payload;
+use storage::{OwnedPayload, Payload};
 
 /// A step ends after the batch with which it has done this much work, so that other requests get their turn.
 const STEP_BYTES: usize = 8 << 20;
@@ -24,8 +23,7 @@ pub(crate) struct PendingBatch {
 }
 
 pub struct BatchValidation {
-    buffer: Arc<Vec<u8>>,
-    frame: Range<usize>,
+    frame: OwnedPayload,
     pending: VecDeque<PendingBatch>,
     pub(crate) prepared: PreparedBatches,
     /// See [`Scratch::set_allowance`].
@@ -41,16 +39,17 @@ impl BatchValidation {
         prepared: PreparedBatches,
         allowance: usize,
     ) -> Self {
-        // A small frame must not keep a large receive buffer.
-        let (buffer, frame) = match frame.place().filter(|(buffer, place)| 2 * place.len() >= buffer.len()) {
-            Some((buffer, place)) => (buffer.clone(), place),
-            None => (Arc::new(frame.to_vec()), 0..frame.len()),
-        };
-        BatchValidation { buffer, frame, pending: pending.into(), prepared, allowance, rewritten_bytes: 0 }
+        BatchValidation {
+            frame: OwnedPayload::of(frame),
+            pending: pending.into(),
+            prepared,
+            allowance,
+            rewritten_bytes: 0,
+        }
     }
 
     pub(crate) fn frame(&self) -> Payload<'_> {
-        Payload::shared(&self.buffer).slice(self.frame.clone())
+        self.frame.payload()
     }
 
     pub(crate) fn is_done(&self) -> bool {

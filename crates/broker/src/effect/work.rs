@@ -109,7 +109,7 @@ pub enum Job {
     ProveScram(Box<Answering>),
 }
 
-pub type DeadLetterEncoding = Box<dyn FnOnce() -> EncodedDeadLetters + Send>;
+pub type DeadLetterEncoding = Box<dyn FnOnce() -> EncodedDeadLetters + Send + Sync>;
 
 /// One batch for a dead-letter topic.
 pub struct EncodedDeadLetters {

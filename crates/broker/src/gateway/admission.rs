@@ -6,8 +6,10 @@
 
 use std::collections::BTreeMap;
 use std::mem::Discriminant;
+use std::sync::atomic::Ordering::Relaxed;
 
 use chronicle::{EventKind, Repeats};
+use locks::Mutex;
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
 use protocol::messages::FetchRequest;
@@ -16,7 +18,8 @@ use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
 use security::acl::{CLUSTER_NAME, Caller, Operation, ResourceType};
 
-use super::connections::DelayedClose;
+use super::connections::Connection;
+use super::flow::DelayedClose;
 use super::turns::Turns;
 use super::{Context, Destination, Gateway, Head};
 use crate::apis;
@@ -95,6 +98,16 @@ impl RequestCost {
         Ok(RequestCost { size, kept_bytes, exceeds, is_from_node })
     }
 
+    /// Returns `None` for a request that is not prompt or exceeds a limit, after measuring only its beginning.
+    #[inline]
+    fn of_prompt(head: &Head, frame: &[u8], world: &World<'_>) -> Option<RequestCost> {
+        let elements_max = PROMPT_ELEMENTS_MAX.min(world.config.zwirn_request_max_elements.unsigned_abs() as usize);
+        let size = RequestSize::of(head.key, head.version, &frame[head.body_at..], elements_max).ok()?;
+        let kept_bytes = if head.key == ApiKey::Produce { 0 } else { frame.len() };
+        let cost = RequestCost { size, kept_bytes, exceeds: None, is_from_node: false };
+        (size.elements <= elements_max && size.expanded_bytes <= EXPANDED_BYTES_MAX).then_some(cost)
+    }
+
     fn bytes(&self) -> usize {
         let is_free = self.exceeds.is_some() || self.is_from_node;
         if is_free { 0 } else { self.size.elements * ELEMENT_BYTES + self.size.expanded_bytes.max(self.kept_bytes) }
@@ -111,22 +124,12 @@ pub(super) struct Admission {
     later_nanos: u64,
     /// The requests that were not admitted, so that they are measured only once, and since when they wait.
     pub(super) delayed: BTreeMap<ConnId, (RequestCost, i64)>,
-    responses: TurnResponses,
     /// When each limit was last logged.
-    logged: Vec<(Discriminant<Limit>, i64)>,
+    logged: Mutex<Vec<(Discriminant<Limit>, i64)>>,
 }
 
 fn is_prompt(key: ApiKey, elements: usize) -> bool {
     elements <= PROMPT_ELEMENTS_MAX && apis::find(key).is_some_and(|api| api.is_prompt)
-}
-
-/// Whether the request is an ordinary producer's, which costs nothing apart from its batches.
-#[inline]
-fn is_narrow_produce(head: &Head, frame: &[u8]) -> bool {
-    const ELEMENTS_MAX: usize = 64;
-    let size = || RequestSize::of(ApiKey::Produce, head.version, &frame[head.body_at..], ELEMENTS_MAX);
-    head.key == ApiKey::Produce
-        && size().is_ok_and(|size| size.elements <= ELEMENTS_MAX && size.expanded_bytes <= SMALL_FRAME_BYTES)
 }
 
 fn is_follower_fetch(head: &Head, frame: &[u8]) -> bool {
@@ -144,8 +147,7 @@ impl Gateway {
         world: &World<'_>,
     ) -> Result<Option<RequestCost>, DecodeError> {
         let is_calm = self.admission.turns.is_idle(world.now.mono_ms) && self.admission.delayed.is_empty();
-        let has_memory = || self.connections.memory.total() == 0;
-        if is_calm && (frame.len() <= SMALL_FRAME_BYTES || (has_memory() && is_narrow_produce(head, frame))) {
+        if is_calm && frame.len() <= SMALL_FRAME_BYTES {
             self.admission.latest = Some((head.key, 0));
             return Ok(Some(RequestCost::default()));
         }
@@ -165,7 +167,7 @@ impl Gateway {
             || frame.len() > SMALL_FRAME_BYTES && is_between_nodes() && self.has_cluster_action(conn, world);
         let mut cost =
             earlier.map_or_else(|| RequestCost::of(head, frame, is_from_node(), world), |(cost, _)| Ok(cost))?;
-        cost.is_from_node |= connection.is_follower && head.key == ApiKey::Fetch;
+        cost.is_from_node |= connection.is_follower() && head.key == ApiKey::Fetch;
         let now_ms = world.now.mono_ms;
         let mut until_ms = now_ms;
         let turns = &self.admission.turns;
@@ -175,11 +177,7 @@ impl Gateway {
                 until_ms = until_ms.max(turns.wait_until_ms(client));
             }
         }
-        let limit = MemoryBudget::of(world.config).requests();
-        let (memory, is_produce) = (&self.connections.memory, head.key == ApiKey::Produce);
-        let bytes = cost.bytes() + if is_produce { frame.len() } else { 0 };
-        let lacks_memory =
-            bytes > UNCOUNTED_BYTES && memory.total() > 0 && !memory.allows(connection.client_key(), bytes, limit);
+        let lacks_memory = self.lacks_memory(connection, (head, frame), &cost, world);
         if lacks_memory {
             until_ms = until_ms.max(now_ms + RETRY_MS);
         }
@@ -195,11 +193,46 @@ impl Gateway {
         }
         if lacks_memory && earlier.is_none() {
             self.note_client_id(conn, frame);
-            self.report_limit(Some(conn), "delayed a request", Limit::Requests(limit), world.now);
+            let limit = Limit::Requests(MemoryBudget::of(world.config).requests());
+            self.report_limit(Some(conn), "delayed a request", limit, world.now);
         }
         self.admission.delayed.insert(conn, (cost, earlier.map_or(now_ms, |(_, since_ms)| since_ms)));
         self.connections.mute(conn, until_ms);
         Ok(None)
+    }
+
+    fn lacks_memory(
+        &self,
+        connection: &Connection,
+        (head, frame): (&Head, &[u8]),
+        cost: &RequestCost,
+        world: &World<'_>,
+    ) -> bool {
+        let bytes = cost.bytes() + if head.key == ApiKey::Produce { frame.len() } else { 0 };
+        let (memory, limit) = (&self.connections.memory, || MemoryBudget::of(world.config).requests());
+        bytes > UNCOUNTED_BYTES && memory.total() > 0 && !memory.allows(connection.client_key(), bytes, limit())
+    }
+
+    /// Returns the cost of a produce or fetch request that [`Gateway::admit_cost`] would neither delay, refuse nor time.
+    #[inline]
+    pub(super) fn cost_of_traffic(
+        &self,
+        (conn, connection): (ConnId, &Connection),
+        (head, frame): (&Head, &[u8]),
+        world: &World<'_>,
+    ) -> Option<RequestCost> {
+        if self.admission.delayed.contains_key(&conn) {
+            return None;
+        }
+        if frame.len() <= SMALL_FRAME_BYTES {
+            return Some(RequestCost::default());
+        }
+        let is_from_node = connection.is_follower() && head.key == ApiKey::Fetch;
+        let cost = match is_from_node {
+            true => RequestCost { is_from_node, ..RequestCost::of(head, frame, false, world).ok()? },
+            false => RequestCost::of_prompt(head, frame, world)?,
+        };
+        Some(cost).filter(|cost| cost.exceeds.is_none() && !self.lacks_memory(connection, (head, frame), cost, world))
     }
 
     pub(super) fn has_cluster_action(&self, conn: ConnId, world: &World<'_>) -> bool {
@@ -213,7 +246,7 @@ impl Gateway {
 
     /// Counts the memory of an admitted request until it is answered.
     #[inline]
-    pub fn count_cost(&mut self, cx: &Context, cost: &RequestCost) {
+    pub fn count_cost(&self, cx: &Context, cost: &RequestCost) {
         if cost.bytes() > UNCOUNTED_BYTES
             && let Destination::Client { conn, slot } = cx.reply.to
         {
@@ -222,7 +255,7 @@ impl Gateway {
     }
 
     /// Counts `bytes` more for a request until it is answered.
-    pub fn charge(&mut self, cx: &Context, bytes: usize) {
+    pub fn charge(&self, cx: &Context, bytes: usize) {
         if let Destination::Client { conn, slot } = cx.reply.to
             && bytes > UNCOUNTED_BYTES
         {
@@ -252,7 +285,7 @@ impl Gateway {
         if nanos < NEGLIGIBLE_NANOS {
             return;
         }
-        let Some(connection) = self.connections.get_mut(conn).filter(|connection| !connection.is_follower) else {
+        let Some(connection) = self.connections.get_mut(conn).filter(|connection| !connection.is_follower()) else {
             return;
         };
         let (turns, client) = (&mut self.admission.turns, connection.client_key());
@@ -263,8 +296,8 @@ impl Gateway {
 
     /// The first delayed request may start the next pause. The client whose last turn is longest ago therefore comes first, and
     /// then its oldest request.
-    pub(super) fn take_resumed_in_order(&mut self) -> Vec<ConnId> {
-        let mut resumed = std::mem::take(&mut self.connections.resumed);
+    pub(super) fn take_resumed_in_order(&self) -> Vec<ConnId> {
+        let mut resumed = self.connections.resumed.take();
         if !self.admission.delayed.is_empty() {
             resumed.sort_by_cached_key(|conn| {
                 let ((_, since_ms), connection) = (self.admission.delayed.get(conn)?, self.connections.get(*conn)?);
@@ -276,11 +309,11 @@ impl Gateway {
 
     /// Tells the log and `zwirn why` that a client has reached a limit. `action` is what the node did, such as "closed a connection".
     #[cold]
-    pub fn report_limit(&mut self, conn: Option<ConnId>, action: &str, limit: Limit, now: Now) {
+    pub fn report_limit(&self, conn: Option<ConnId>, action: &str, limit: Limit, now: Now) {
         let Some(connection) = conn.and_then(|conn| self.connections.get(conn)) else { return };
         let (user, host) = (security::abbreviate(&connection.principal.name).into_owned(), connection.peer.to_string());
         let client = connection.client_id.clone();
-        let (logged, kind) = (&mut self.admission.logged, std::mem::discriminant(&limit));
+        let (mut logged, kind) = (self.admission.logged.lock(), std::mem::discriminant(&limit));
         logged.retain(|(_, at_ms)| now.mono_ms - at_ms < LOG_INTERVAL_MS);
         if logged.iter().all(|(other, _)| *other != kind) {
             logged.push((kind, now.mono_ms));
@@ -291,14 +324,14 @@ impl Gateway {
     }
 
     /// Reports the refusal of a request.
-    pub fn report_refusal(&mut self, cx: &Context, limit: Limit, now: Now) {
+    pub fn report_refusal(&self, cx: &Context, limit: Limit, now: Now) {
         // The connection of a forwarded request is that of a broker.
         let conn = cx.reply.to.conn().filter(|_| cx.reply.to.envelope().is_none());
         self.report_limit(conn, &format!("refused the {} request", cx.reply.key.name()), limit, now);
     }
 
     /// Reads no further request from the connection, and closes it once the client has had time to get its responses.
-    pub fn close_after_refusal(&mut self, cx: &Context, reason: String, now: Now) {
+    pub fn close_after_refusal(&self, cx: &Context, reason: String, now: Now) {
         if let Some(conn) = cx.reply.to.conn() {
             let close = DelayedClose { reason, answer: None };
             self.connections.mute_and_close(conn, close, now.mono_ms + CLOSE_DELAY_MS);
@@ -308,8 +341,8 @@ impl Gateway {
     pub fn rights_of(&self, conn: ConnId, has_authorizer: bool) -> ConnectionRights {
         self.connections.get(conn).map_or_else(ConnectionRights::default, |connection| ConnectionRights {
             is_authenticated: connection.session.is_none() || self.is_authenticated(conn),
-            may_decompress: !has_authorizer || connection.may_produce,
-            is_from_node: connection.is_follower || connection.is_node,
+            may_decompress: !has_authorizer || connection.may_produce.load(Relaxed),
+            is_from_node: !connection.is_client(),
             client: connection.client_key(),
         })
     }
@@ -323,13 +356,8 @@ impl Gateway {
 
     /// The bytes that a consumer's next response should not exceed, given the memory of the unsent ones.
     #[inline]
-    pub fn response_room(&self, world: &World<'_>) -> u32 {
-        self.admission.responses.room(self.unsent_bytes, world)
-    }
-
-    #[inline]
-    pub fn count_response(&mut self, bytes: usize, now: Now) {
-        self.admission.responses.add(bytes, now);
+    pub fn response_room(&self, turn: &TurnResponses, world: &World<'_>) -> u32 {
+        turn.room(self.unsent_bytes.load(Relaxed), world)
     }
 
     pub fn waiting_request_bytes(&self) -> usize {

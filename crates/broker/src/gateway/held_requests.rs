@@ -3,8 +3,8 @@
 use super::Context;
 use crate::limits::MemoryLedger;
 
-/// The size limit of one queue, so that held requests cannot exhaust memory. One client may hold four fifths of it.
-const BYTES_MAX: usize = 5 << 20;
+/// The size limit of a queue of small requests.
+const SMALL_QUEUE_BYTES: usize = 5 << 20;
 
 /// A request's bytes, and the position of its body in them.
 #[derive(Clone, Copy)]
@@ -27,9 +27,11 @@ pub(crate) struct HeldRequest {
     pub body_at: usize,
 }
 
-/// `W` describes what a request waits for. Invariant: `bytes` holds the sizes of the frames.
-pub(crate) struct HeldRequests<W> {
-    held: Vec<(HeldRequest, W)>,
+/// `W` describes what a request waits for. One client may hold four fifths of `BYTES_MAX`.
+///
+/// Invariant: `bytes` holds the sum of the entries' sizes.
+pub(crate) struct HeldRequests<W, const BYTES_MAX: usize = SMALL_QUEUE_BYTES> {
+    held: Vec<(HeldRequest, W, usize)>,
     bytes: MemoryLedger,
 }
 
@@ -43,39 +45,45 @@ impl HeldRequest {
     }
 }
 
-impl<W> Default for HeldRequests<W> {
+impl<W, const BYTES_MAX: usize> Default for HeldRequests<W, BYTES_MAX> {
     fn default() -> Self {
         HeldRequests { held: Vec::new(), bytes: MemoryLedger::default() }
     }
 }
 
-impl<W> HeldRequests<W> {
+impl<W, const BYTES_MAX: usize> HeldRequests<W, BYTES_MAX> {
     pub fn has_capacity(&self, cx: &Context, frame: &[u8]) -> bool {
         self.bytes.allows(cx.client_key(), frame.len(), BYTES_MAX)
     }
 
     /// Holds the request, or returns `false` if its client has used up its share.
-    pub fn put(&mut self, cx: &Context, RequestFrame { frame, body_at }: RequestFrame<'_>, waits_for: W) -> bool {
-        let has_capacity = self.has_capacity(cx, frame);
+    pub fn put(&mut self, cx: &Context, frame: RequestFrame<'_>, waits_for: W) -> bool {
+        self.put_large(cx, frame, waits_for, 0)
+    }
+
+    /// Like [`HeldRequests::put`], for a condition that takes `condition_bytes` of memory.
+    pub fn put_large(&mut self, cx: &Context, frame: RequestFrame<'_>, waits_for: W, condition_bytes: usize) -> bool {
+        let bytes = frame.frame.len() + condition_bytes;
+        let has_capacity = self.bytes.allows(cx.client_key(), bytes, BYTES_MAX);
         if has_capacity {
-            self.bytes.add(cx.client_key(), frame.len());
-            self.held.push((HeldRequest::new(cx, RequestFrame { frame, body_at }), waits_for));
+            self.bytes.add(cx.client_key(), bytes);
+            self.held.push((HeldRequest::new(cx, frame), waits_for, bytes));
         }
         has_capacity
     }
 
     /// Removes and returns the requests for which `waits` returns `false`.
     pub fn take(&mut self, mut waits: impl FnMut(&HeldRequest, &mut W) -> bool) -> Vec<HeldRequest> {
-        let mut due = Vec::new();
-        for (request, mut waits_for) in std::mem::take(&mut self.held) {
-            if waits(&request, &mut waits_for) {
-                self.held.push((request, waits_for));
-            } else {
-                self.bytes.remove(request.cx.client_key(), request.frame.len());
-                due.push(request);
-            }
-        }
-        due
+        let due = self.held.extract_if(.., |(request, waits_for, _)| !waits(request, waits_for));
+        let release = |(request, _, bytes): (HeldRequest, W, usize)| {
+            self.bytes.remove(request.cx.client_key(), bytes);
+            request
+        };
+        due.map(release).collect()
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&HeldRequest, &W)> {
+        self.held.iter().map(|(request, waits_for, _)| (request, waits_for))
     }
 
     pub fn is_empty(&self) -> bool {
@@ -84,11 +92,11 @@ impl<W> HeldRequests<W> {
 
     /// Returns the earliest deadline that `due_ms` gives for a held request.
     pub fn next_deadline(&self, due_ms: impl Fn(&W) -> i64) -> i64 {
-        self.held.iter().map(|(_, waits_for)| due_ms(waits_for)).min().unwrap_or(i64::MAX)
+        self.iter().map(|(_, waits_for)| due_ms(waits_for)).min().unwrap_or(i64::MAX)
     }
 
     pub fn check(&self) {
-        assert_eq!(self.bytes.total(), self.held.iter().map(|(request, _)| request.frame.len()).sum::<usize>());
+        assert_eq!(self.bytes.total(), self.held.iter().map(|(.., bytes)| bytes).sum::<usize>());
         assert!(self.bytes.total() <= BYTES_MAX, "held requests are bounded");
     }
 }

@@ -16,7 +16,7 @@ use security::external::Verdict;
 use security::sasl::{Mechanism, Refusal, Server, Step, Users};
 use security::scram;
 
-use super::connections::DelayedClose;
+use super::flow::DelayedClose;
 use super::{Context, Destination, Gateway, Head, LogInCounts, ReplyTo};
 use crate::effect::{ConnId, Effect, Frame, Owner, Work};
 use crate::world::World;
@@ -75,7 +75,7 @@ impl Session {
     }
 
     /// Returns the reason why a request of this API is not allowed now, if any.
-    fn rejection_reason(&self, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
+    pub(super) fn rejection_reason(&self, key: ApiKey, world: &World<'_>) -> Option<&'static str> {
         let World { now, image, .. } = world;
         // DIFFERS: Kafka keeps the connections of a revoked delegation token open. Zwirn closes each one at its next
         // request.

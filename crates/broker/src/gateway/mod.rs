@@ -9,6 +9,7 @@ mod client;
 mod committers;
 mod connections;
 mod early;
+mod flow;
 mod held_requests;
 mod inspection;
 mod log_ins;
@@ -29,6 +30,7 @@ mod turns;
 use std::collections::VecDeque;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::AtomicUsize;
 
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
@@ -49,7 +51,7 @@ pub use admission::ConnectionRights;
 pub(crate) use admission::RequestCost;
 pub(crate) use admission::UNCOUNTED_BYTES;
 pub(crate) use client::Client;
-pub use connections::IN_FLIGHT_MAX;
+pub use flow::IN_FLIGHT_MAX;
 pub(crate) use held_requests::{HeldRequest, HeldRequests, RequestFrame};
 pub use inspection::Inspection;
 pub(crate) use inspection::place_in;
@@ -57,7 +59,7 @@ pub use log_ins::{LogInCounts, LogIns};
 pub use login_queue::LoginQueue;
 pub(crate) use quotas::{Kind, QuotaClient};
 pub(crate) use reply::{Destination, ListSlice, LocalId, Reply, ReplyTo, applied_offset_of};
-pub(crate) use request::{Context, Head, client_id};
+pub(crate) use request::{Context, Counter, Head, Verdict, client_id};
 pub use telemetry::ClientSeries;
 pub use traffic::{TopicTraffic, Traffic};
 
@@ -74,7 +76,7 @@ pub(crate) struct Gateway {
     token_logins: TokenLogins,
     stuck: StuckProducers,
     /// The memory of the responses that the driver has not sent yet.
-    pub unsent_bytes: usize,
+    pub unsent_bytes: AtomicUsize,
     /// Responses to this node's own requests, queued until the node collects them.
     local_answers: VecDeque<(LocalId, Vec<u8>)>,
 }
@@ -93,7 +95,7 @@ impl Gateway {
             nonces: Nonces::new([0; 32]),
             token_logins: TokenLogins::default(),
             stuck: StuckProducers::default(),
-            unsent_bytes: 0,
+            unsent_bytes: AtomicUsize::new(0),
             local_answers: VecDeque::new(),
         }
     }
@@ -155,12 +157,12 @@ impl Gateway {
         self.connections.may_read(conn)
     }
 
-    pub fn pause(&mut self, conn: ConnId) {
+    pub fn pause(&self, conn: ConnId) {
         self.connections.pause(conn);
     }
 
     #[inline]
-    pub fn take_resumed(&mut self) -> Option<Vec<ConnId>> {
+    pub fn take_resumed(&self) -> Option<Vec<ConnId>> {
         (!self.connections.resumed.is_empty()).then(|| self.take_resumed_in_order())
     }
 
@@ -206,9 +208,9 @@ impl Gateway {
     }
 
     /// Marks the connection as a follower's replication connection.
-    pub fn note_follower(&mut self, to: Destination) {
-        if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
-            connection.is_follower = true;
+    pub fn note_follower(&self, to: Destination) {
+        if let Some(connection) = to.conn().and_then(|conn| self.connections.get(conn)) {
+            connection.note_follower();
         }
     }
 

@@ -7,6 +7,7 @@ use std::net::IpAddr;
 
 use chronicle::{EventKind, STALLED_MS};
 use coordinator::{OFFSETS_TOPIC, partition_of};
+use locks::Mutex;
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
 use protocol::enums::coordinator_type;
@@ -52,7 +53,7 @@ struct Lookup {
 
 #[derive(Default)]
 pub(super) struct Observations {
-    pub events: Vec<EventKind>,
+    pub events: Mutex<Vec<EventKind>>,
     /// The members that have left without a reason, each with the time at which its connection is checked.
     departures: VecDeque<(i64, ConnId, EventKind)>,
     /// The lookups by the client's address and id.
@@ -68,11 +69,11 @@ fn cut(name: &str) -> String {
 impl Gateway {
     /// Takes the events about clients, for the recorder.
     pub fn take_events(&mut self) -> Vec<EventKind> {
-        std::mem::take(&mut self.observations.events)
+        std::mem::take(self.observations.events.get_mut())
     }
 
-    pub fn report(&mut self, event: EventKind) {
-        self.observations.events.push(event);
+    pub fn report(&self, event: EventKind) {
+        self.observations.events.lock().push(event);
     }
 
     /// Returns the client id and the address of a connection.

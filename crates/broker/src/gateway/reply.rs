@@ -1,5 +1,6 @@
 //! Responses: what a handler replies, and how the reply reaches a connection, an envelope or this node itself.
 
+use locks::Queue;
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
@@ -9,7 +10,7 @@ use protocol::refusal::{self, Refusal, RefusalParams};
 use protocol::wire::{DecodeError, EncodeError, UnknownTags};
 
 use super::Gateway;
-use super::connections::Slot;
+use super::flow::Slot;
 use crate::effect::{ConnId, Effect, Frame, Region};
 
 /// Zwirn's tagged field in EnvelopeResponse. It holds the last metadata offset that the controller had applied, as an int64.
@@ -73,6 +74,14 @@ impl ReplyTo {
     /// Encodes a response that has no file regions.
     pub fn encode(&self, message: &impl Message) -> Result<Vec<u8>, EncodeError> {
         encode_response(self.key, self.version, self.correlation_id, message).map(|(bytes, _)| bytes)
+    }
+
+    /// A malformed request closes its connection.
+    #[inline]
+    pub fn or_close(&self, handled: Result<Reply, DecodeError>) -> Reply {
+        handled.unwrap_or_else(|error| {
+            Reply::Close(format!("{} version {} request: {error}", self.key.name(), self.version))
+        })
     }
 
     /// Wraps the result of [`ReplyTo::encode`].
@@ -174,7 +183,9 @@ impl Gateway {
     pub fn send(&mut self, to: ReplyTo, reply: Reply, applied: i64, effects: &mut Vec<Effect>) {
         match (reply, to.to) {
             (Reply::Send(frame), to) => self.send_frame(to, frame, applied, effects),
-            (Reply::Nothing, Destination::Client { conn, slot }) => self.connections.answer(conn, slot, None, effects),
+            (Reply::Nothing, Destination::Client { conn, slot }) => {
+                self.connections.answer(conn, slot, None, |effect| effects.push(effect))
+            }
             (Reply::Close(reason), Destination::Client { conn, .. }) => self.close(conn, reason, effects),
             // Other clients' requests share the broker's connection.
             (Reply::Close(_), Destination::Envelope { conn, slot, correlation_id }) => {
@@ -187,9 +198,24 @@ impl Gateway {
         }
     }
 
+    /// Sends an ordinary reply outside a pause. Returns any other, which needs [`Gateway::send`].
+    #[inline]
+    pub fn try_send(&self, to: ReplyTo, reply: Reply, effects: &Queue<Effect>) -> Option<Reply> {
+        let (conn, slot, frame) = match (to.to, reply) {
+            (_, Reply::Later) => return None,
+            (Destination::Client { conn, slot }, Reply::Send(frame)) => (conn, slot, Some(frame)),
+            (Destination::Client { conn, slot }, Reply::Nothing) => (conn, slot, None),
+            (_, reply) => return Some(reply),
+        };
+        self.connections.answer(conn, slot, frame, |effect| effects.push(effect));
+        None
+    }
+
     fn send_frame(&mut self, to: Destination, frame: Frame, applied: i64, effects: &mut Vec<Effect>) {
         match to {
-            Destination::Client { conn, slot } => self.connections.answer(conn, slot, Some(frame), effects),
+            Destination::Client { conn, slot } => {
+                self.connections.answer(conn, slot, Some(frame), |effect| effects.push(effect))
+            }
             Destination::Envelope { conn, slot, correlation_id } => {
                 assert!(frame.regions.is_empty(), "no forwarded request is answered with file regions");
                 let inner = frame.bytes.get(4..).unwrap_or_default();
@@ -211,7 +237,7 @@ impl Gateway {
     ) {
         let (bytes, _) = encode_response(ApiKey::Envelope, 0, correlation_id, envelope)
             .expect("an envelope holds any frame that was itself encoded");
-        self.connections.answer(conn, slot, Some(Frame { bytes, ..Frame::default() }), effects);
+        self.connections.answer(conn, slot, Some(Frame { bytes, ..Frame::default() }), |effect| effects.push(effect));
     }
 
     /// The frame is empty if the handler has given no response.

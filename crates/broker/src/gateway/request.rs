@@ -1,8 +1,8 @@
 //! Builds a request's context from its frame: header, listener, version and quota state.
 
-use std::cell::Cell;
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU32, Ordering::Relaxed};
 
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
@@ -39,8 +39,33 @@ pub(crate) struct Context {
     /// The request lists only the next items of a response that is built in slices. This is the number of all items.
     pub slice_of: Option<usize>,
     /// The permissions that the request was denied so far.
-    pub denials: Cell<u32>,
+    pub denials: Counter,
     pub inspection: Inspection,
+}
+
+/// Only the thread that handles the request counts, but all threads see the node's held requests.
+#[derive(Debug, Default)]
+pub(crate) struct Counter(AtomicU32);
+
+impl Counter {
+    /// Returns the new count.
+    pub fn increment(&self) -> u32 {
+        self.0.fetch_add(1, Relaxed).saturating_add(1)
+    }
+}
+
+impl Clone for Counter {
+    fn clone(&self) -> Counter {
+        Counter(AtomicU32::new(self.0.load(Relaxed)))
+    }
+}
+
+/// The gateway's answer to a request that a thread offers outside a pause.
+pub(crate) enum Verdict {
+    Admitted(Context),
+    /// The request has to wait for the responses to earlier ones.
+    Wait,
+    NeedsPause,
 }
 
 impl Context {
@@ -109,10 +134,33 @@ pub(crate) fn client_id(frame: &[u8]) -> String {
 impl Gateway {
     /// Whether the connection's next request may be handled now. If not, the driver stops reading the connection and
     /// submits the request again later.
-    pub fn admits(&mut self, conn: ConnId, head: &Result<Head, DecodeError>) -> bool {
+    pub fn admits(&self, conn: ConnId, head: &Result<Head, DecodeError>) -> bool {
         let Some(connection) = self.connections.get(conn) else { return true };
-        let pipelined = head.as_ref().is_ok_and(|head| may_pipeline(head, connection));
-        self.connections.admits(conn, pipelined)
+        connection.admits(head.as_ref().is_ok_and(|head| may_pipeline(head, connection)))
+    }
+
+    /// Admits an ordinary produce or fetch request on an established connection. Everything else goes through [`Gateway::admits`],
+    /// [`Gateway::admit_cost`] and [`Gateway::take`] in a pause.
+    #[inline]
+    pub fn admit_traffic(&self, conn: ConnId, head: Head, frame: &[u8], world: &World<'_>) -> Verdict {
+        let is_established = |connection: &&Connection| {
+            connection.kind == ListenerKind::Broker
+                && connection.lookups.is_none()
+                && connection.session.as_ref().is_none_or(|session| session.rejection_reason(head.key, world).is_none())
+        };
+        let is_served = matches!(head.key, ApiKey::Produce | ApiKey::Fetch) && self.serves(&head, ListenerKind::Broker);
+        let Some(connection) = self.connections.get(conn).filter(|_| is_served).filter(is_established) else {
+            return Verdict::NeedsPause;
+        };
+        let Some(cost) = self.cost_of_traffic((conn, connection), (&head, frame), world) else {
+            return Verdict::NeedsPause;
+        };
+        if !connection.admits(may_pipeline(&head, connection)) {
+            return if self.ends_fetches(conn, &Ok(head)) { Verdict::NeedsPause } else { Verdict::Wait };
+        }
+        let cx = self.context((conn, connection), &head, frame, world);
+        self.count_cost(&cx, &cost);
+        Verdict::Admitted(cx)
     }
 
     /// Whether a request that waits for admission completes the delayed fetches on its connection.
@@ -123,27 +171,27 @@ impl Gateway {
         // DIFFERS: in Kafka, a request that a consumer sends after a Fetch on the same connection waits until the fetch
         // completes, which takes 500 ms or more without new records. Zwirn completes the fetch at once. This speeds up
         // librdkafka's search for a lost coordinator.
-        let is_follower = self.connections.get(conn).is_some_and(|connection| connection.is_follower);
+        let is_follower = self.connections.get(conn).is_some_and(|connection| connection.is_follower());
         is_follower || head.as_ref().is_ok_and(|head| head.key != ApiKey::Fetch)
     }
 
     /// While `is_held`, the connection's next requests wait for the current one, even if they could be pipelined.
-    pub fn hold_back(&mut self, to: Destination, is_held: bool) {
+    pub fn hold_back(&self, to: Destination, is_held: bool) {
         if let Some(conn) = to.conn() {
             self.connections.set_pipelined(conn, !is_held);
         }
     }
 
     /// A response that will take about `bytes` waits for appends or followers.
-    pub fn note_waiting_response(&mut self, to: Destination, bytes: usize) {
-        if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
+    pub fn note_waiting_response(&self, to: Destination, bytes: usize) {
+        if let Some(connection) = to.conn().and_then(|conn| self.connections.get(conn)) {
             connection.note_waiting_response(bytes);
         }
     }
 
-    pub fn note_produce(&mut self, to: Destination, is_authorized: bool) {
-        if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
-            connection.may_produce = is_authorized;
+    pub fn note_produce(&self, to: Destination, is_authorized: bool) {
+        if let Some(connection) = to.conn().and_then(|conn| self.connections.get(conn)) {
+            connection.may_produce.store(is_authorized, Relaxed);
         }
     }
 
@@ -153,9 +201,7 @@ impl Gateway {
             return Err(format!("{}: {why}", head.key.name()));
         }
         let Some(connection) = self.connections.get(conn) else { return Err("it is closed".to_owned()) };
-        let (kind, listener, peer) = (connection.kind, connection.listener, connection.peer);
-        let principal = Some(connection.principal.clone());
-        let is_bootstrapping = connection.lookups.is_some();
+        let (kind, is_bootstrapping) = (connection.kind, connection.lookups.is_some());
         // ApiVersions has a response for unsupported versions.
         if head.key != ApiKey::ApiVersions && !self.serves(&head, kind) {
             return Err(format!("{} version {} is not served on this listener", head.key.name(), head.version));
@@ -166,28 +212,37 @@ impl Gateway {
         if head.key == ApiKey::ApiVersions && greeting_node(frame).is_some() {
             self.connections.get_mut(conn).into_iter().for_each(|connection| connection.claims_to_be_link = true);
         }
-        let client = self.quota_client(frame, principal.as_deref()).filter(|_| !self.exempt_node(conn, world));
+        let connection = self.connections.get(conn).expect("the connection was found above");
+        Ok(self.context((conn, connection), &head, frame, world))
+    }
+
+    #[inline]
+    fn context(
+        &self,
+        (conn, connection): (ConnId, &Connection),
+        head: &Head,
+        frame: &[u8],
+        world: &World<'_>,
+    ) -> Context {
+        let client = self.quota_client(frame, Some(&connection.principal)).filter(|_| !self.exempt_node(conn, world));
         let mut throttle_ms = 0;
-        if let Some(client) = client.as_ref().filter(|_| kind == ListenerKind::Broker) {
+        if let Some(client) = client.as_ref().filter(|_| connection.kind == ListenerKind::Broker) {
             throttle_ms = self.throttle_request(conn, client, world.now);
         }
         let throttle = head.key.throttle_at(head.version).filter(|_| throttle_ms > 0).map(|at| (at, throttle_ms));
-        let slot = self.connections.take_slot(conn, head.key, throttle, world.now);
-        let slot = slot.expect("the connection was found above");
-        let reply = head.reply(Destination::Client { conn, slot });
-        Ok(Context {
-            reply,
-            kind,
-            listener: Some(listener),
-            peer,
-            principal,
+        Context {
+            reply: head.reply(Destination::Client { conn, slot: connection.take_slot(head.key, throttle, world.now) }),
+            kind: connection.kind,
+            listener: Some(connection.listener),
+            peer: connection.peer,
+            principal: Some(connection.principal.clone()),
             client,
             throttle_ms,
             has_waited: false,
             slice_of: None,
-            denials: Cell::new(0),
+            denials: Counter::default(),
             inspection: Inspection::default(),
-        })
+        }
     }
 
     /// Builds the context of a controller request without a connection of its own: one from an envelope, from a client
@@ -203,7 +258,7 @@ impl Gateway {
             throttle_ms: 0,
             has_waited: false,
             slice_of: None,
-            denials: Cell::new(0),
+            denials: Counter::default(),
             inspection: Inspection::default(),
         }
     }

@@ -1,8 +1,11 @@
 //! The memory of the large requests that wait for their responses.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
-use super::connections::Slot;
+use locks::Mutex;
+
+use super::flow::Slot;
 use crate::effect::ConnId;
 use crate::limits::{ClientKey, MemoryLedger};
 
@@ -16,45 +19,59 @@ struct Charge {
     ends_with_connection: bool,
 }
 
-/// Invariant: `ledger` holds the sum of `charges`.
+/// Invariant: `ledger` holds the sum of `by_request`.
+#[derive(Default)]
+struct Charges {
+    ledger: MemoryLedger,
+    by_request: BTreeMap<(ConnId, Slot), Charge>,
+}
+
 #[derive(Default)]
 pub(super) struct RequestMemory {
-    ledger: MemoryLedger,
-    charges: BTreeMap<(ConnId, Slot), Charge>,
+    charges: Mutex<Charges>,
+    /// The ledger's total. While it is 0, requests take no lock here.
+    total: AtomicUsize,
     /// The requests of closed connections, with the time at which they stop counting. The next survey sets that time.
     orphans: VecDeque<(Option<i64>, (ConnId, Slot))>,
 }
 
 impl RequestMemory {
     pub fn total(&self) -> usize {
-        self.ledger.total()
+        self.total.load(Relaxed)
     }
 
     /// A client that holds little may exceed the limit. It may add one request of any size while the others, apart from the largest,
     /// hold half of the memory at most. The largest decides how long its requests wait, so it must not lock anybody out.
     pub fn allows(&self, client: ClientKey, bytes: usize, limit: usize) -> bool {
-        let held = self.ledger.held_by(client);
-        self.ledger.allows(client, bytes, limit)
-            || (held <= limit / 32 && self.total() - self.ledger.largest() <= limit / 2)
-            || (held + bytes <= limit / 32 && self.total() <= 2 * limit)
+        let ledger = &self.charges.lock().ledger;
+        let held = ledger.held_by(client);
+        ledger.allows(client, bytes, limit)
+            || (held <= limit / 32 && ledger.total() - ledger.largest() <= limit / 2)
+            || (held + bytes <= limit / 32 && ledger.total() <= 2 * limit)
     }
 
-    pub fn charge(&mut self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {
-        self.charges.entry(request).or_insert(Charge { client, bytes: 0, ends_with_connection }).bytes += bytes;
-        self.ledger.add(client, bytes);
+    pub fn charge(&self, request: (ConnId, Slot), client: ClientKey, bytes: usize, ends_with_connection: bool) {
+        let Charges { ledger, by_request } = &mut *self.charges.lock();
+        by_request.entry(request).or_insert(Charge { client, bytes: 0, ends_with_connection }).bytes += bytes;
+        ledger.add(client, bytes);
+        self.total.store(ledger.total(), Relaxed);
     }
 
     #[inline]
-    pub fn release(&mut self, request: (ConnId, Slot)) {
-        if !self.charges.is_empty()
-            && let Some(charge) = self.charges.remove(&request)
-        {
-            self.ledger.remove(charge.client, charge.bytes);
+    pub fn release(&self, request: (ConnId, Slot)) {
+        if self.total() == 0 {
+            return;
+        }
+        let Charges { ledger, by_request } = &mut *self.charges.lock();
+        if let Some(charge) = by_request.remove(&request) {
+            ledger.remove(charge.client, charge.bytes);
+            self.total.store(ledger.total(), Relaxed);
         }
     }
 
     pub fn on_closed(&mut self, conn: ConnId) {
-        let of_connection = self.charges.range((conn, Slot::FIRST)..).take_while(|((of, _), _)| *of == conn);
+        let of_connection =
+            self.charges.get_mut().by_request.range((conn, Slot::FIRST)..).take_while(|((of, _), _)| *of == conn);
         let requests: Vec<_> = of_connection.map(|(request, charge)| (*request, charge.ends_with_connection)).collect();
         for (request, has_ended) in requests {
             if has_ended { self.release(request) } else { self.orphans.push_back((None, request)) }
@@ -79,7 +96,7 @@ mod tests {
     fn one_client_that_holds_everything_locks_out_no_other() {
         const LIMIT: usize = 128 << 20;
         let [heavy, second, third] = [1, 2, 3].map(|host| ClientKey::of(None, [10, 0, 0, host].into()));
-        let mut memory = RequestMemory::default();
+        let memory = RequestMemory::default();
         memory.charge((ConnId(1), Slot::FIRST), heavy, LIMIT, true);
         memory.charge((ConnId(3), Slot::FIRST), second, 100 << 10, true);
         assert!(memory.allows(second, 100 << 20, LIMIT) && !memory.allows(heavy, 1 << 20, LIMIT));

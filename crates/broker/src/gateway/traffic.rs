@@ -71,6 +71,47 @@ impl Traffic {
         }
     }
 
+    /// `appended` is `None` if the append failed.
+    pub(crate) fn count_produced(
+        &mut self,
+        topic: Uuid,
+        image: &MetadataImage,
+        appended: Option<&AppendInfo>,
+        bytes: usize,
+    ) {
+        let traffic = self.of(topic, image);
+        traffic.produced += 1;
+        match appended {
+            Some(info) if !info.is_duplicate => {
+                traffic.messages_in += (info.last_offset - info.first_offset + 1).unsigned_abs();
+                traffic.bytes_in += bytes as u64;
+            }
+            Some(_) => {}
+            None => traffic.produce_failures += 1,
+        }
+    }
+
+    pub(crate) fn count_fetched(
+        &mut self,
+        topic: Uuid,
+        image: &MetadataImage,
+        by_follower: bool,
+        (bytes, has_failed): (usize, bool),
+    ) {
+        let traffic = self.of(topic, image);
+        match by_follower {
+            true => traffic.replication_bytes_out += bytes as u64,
+            false => traffic.bytes_out += bytes as u64,
+        }
+        traffic.fetched += 1;
+        traffic.fetch_failures += u64::from(has_failed);
+    }
+
+    /// Counts bytes that were fetched from a leader.
+    pub(crate) fn count_replicated(&mut self, topic: Uuid, image: &MetadataImage, bytes: usize) {
+        self.of(topic, image).replication_bytes_in += bytes as u64;
+    }
+
     /// All unknown topics share one entry, so that clients cannot grow the map with invented ids.
     fn of(&mut self, topic: Uuid, image: &MetadataImage) -> &mut TopicTraffic {
         let known = if image.topics.contains_key(&topic) { topic } else { Uuid::ZERO };
@@ -83,34 +124,11 @@ impl Gateway {
         &self.traffic
     }
 
-    /// `appended` is `None` if the append failed.
-    pub fn count_produced(&mut self, topic: Uuid, image: &MetadataImage, appended: Option<&AppendInfo>, bytes: usize) {
-        let traffic = self.traffic.of(topic, image);
-        traffic.produced += 1;
-        match appended {
-            Some(info) if !info.is_duplicate => {
-                traffic.messages_in += (info.last_offset - info.first_offset + 1).unsigned_abs();
-                traffic.bytes_in += bytes as u64;
-            }
-            Some(_) => {}
-            None => traffic.produce_failures += 1,
+    /// Takes over a thread's counters.
+    pub fn collect_traffic(&mut self, counted: &mut Traffic) {
+        for (topic, traffic) in std::mem::take(&mut counted.topics) {
+            self.traffic.topics.entry(topic).or_default().add(&traffic);
         }
-    }
-
-    pub fn count_fetched(
-        &mut self,
-        topic: Uuid,
-        image: &MetadataImage,
-        by_follower: bool,
-        (bytes, has_failed): (usize, bool),
-    ) {
-        let traffic = self.traffic.of(topic, image);
-        match by_follower {
-            true => traffic.replication_bytes_out += bytes as u64,
-            false => traffic.bytes_out += bytes as u64,
-        }
-        traffic.fetched += 1;
-        traffic.fetch_failures += u64::from(has_failed);
     }
 
     /// `partitions` has the topic, the bytes and the failure of each partition in a ShareFetch response, sorted by topic.
@@ -130,10 +148,5 @@ impl Gateway {
             traffic.share_acknowledgements += 1;
             traffic.share_acknowledgement_failures += u64::from(of_topic.iter().any(|(_, has_failed)| *has_failed));
         }
-    }
-
-    /// Counts bytes that were fetched from a leader.
-    pub fn count_replicated(&mut self, topic: Uuid, image: &MetadataImage, bytes: usize) {
-        self.traffic.of(topic, image).replication_bytes_in += bytes as u64;
     }
 }

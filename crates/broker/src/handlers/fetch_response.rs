@@ -10,8 +10,9 @@ use protocol::messages::fetch_response::{
 use protocol::wire::{Records, Uuid};
 use replication::{Isolation, Reader};
 
+use super::DataPath;
 use crate::gateway::{Gateway, Kind, Reply};
-use crate::replicas::{FetchWait, PartitionRead, ReadyFetch, Replicas};
+use crate::replicas::{FetchWait, PartitionRead, ReadyFetch};
 use crate::topics::leader_hint;
 use crate::world::World;
 
@@ -22,21 +23,20 @@ use crate::world::World;
 pub(crate) fn respond(
     mut fetch: ReadyFetch,
     world: &World<'_>,
-    replicas: &mut Replicas,
-    gateway: &mut Gateway,
+    DataPath { replicas, gateway, thread }: &mut DataPath<'_>,
 ) -> Reply {
     let by_follower = matches!(fetch.wait.reader, Reader::Follower { .. });
     if !by_follower {
         // One append can end the waits of many consumers.
-        fetch.wait.max_bytes = fetch.wait.max_bytes.min(gateway.response_room(world));
+        fetch.wait.max_bytes = fetch.wait.max_bytes.min(gateway.response_room(&thread.responses, world));
     }
-    let result = replicas.read(&mut fetch, world);
+    let result = replicas.read(&mut fetch, &mut thread.agenda, world);
     let wait = &fetch.wait;
-    let mut response = FetchResponse { session_id: wait.session_id(), ..Default::default() };
+    let mut response = FetchResponse { session_id: wait.source.session_id(), ..Default::default() };
     let mut last_topic = None;
     for (key, read) in result.partitions {
         let bytes = read.as_ref().map_or(0, |read| read.records.len());
-        gateway.count_fetched(key.topic_id, world.image, by_follower, (bytes, read.is_err()));
+        thread.traffic.count_fetched(key.topic_id, world.image, by_follower, (bytes, read.is_err()));
         let data = match read {
             Ok(read) => partition_data(key.partition, read, wait.isolation, wait.reply.version),
             Err(code) => failed_read(key, code, (wait, gateway), &mut response.node_endpoints, world),
@@ -66,7 +66,7 @@ pub(crate) fn respond(
     }
     let reply = wait.reply.respond_with_regions(&response, result.regions);
     if !by_follower && let Reply::Send(frame) = &reply {
-        gateway.count_response(frame.bytes.len(), world.now);
+        thread.responses.add(frame.bytes.len(), world.now);
     }
     reply
 }

@@ -60,7 +60,10 @@ pub(crate) fn handle(
             let has_tag = p.unknown_tags.contains(chronicle::LOG_START_TAG);
             let asks_start = (request.replica_id >= 0 || has_tag) && p.timestamp == list_offsets_timestamp::EARLIEST;
             let key = asks_start.then(|| call.world.image.partition_key(&topic.name, id)).flatten();
-            let unknown_tags = key.map(|key| replicas.log_start_tags(key, has_tag)).unwrap_or_default();
+            let unknown_tags = key
+                .and_then(|key| replicas.get(key))
+                .map(|found| crate::replicas::log_start_tags(found.log(), has_tag))
+                .unwrap_or_default();
             partitions.push(ListOffsetsPartitionResponse { unknown_tags, ..part(id, call.version(), outcome) });
         }
         topics.push(ListOffsetsTopicResponse {

@@ -25,7 +25,9 @@ pub(crate) mod metadata;
 pub(crate) mod offset_fetch;
 pub(crate) mod offset_for_leader_epoch;
 pub(crate) mod produce;
+pub(crate) mod produce_response;
 mod produce_trouble;
+pub(crate) mod produce_verification;
 pub(crate) mod quarantine;
 pub(crate) mod quorum;
 pub(crate) mod recording;
@@ -51,9 +53,10 @@ use protocol::refusal::Refuse;
 use protocol::wire::DecodeError;
 
 use crate::authorization::Rights;
-use crate::gateway::{Context, Reply};
+use crate::gateway::{Context, Gateway, Reply};
 use crate::replicas::Replicas;
 use crate::request_holds::PartitionRef;
+use crate::thread_state::ThreadState;
 use crate::world::World;
 
 /// An error means that the request is malformed, and closes its connection.
@@ -69,6 +72,13 @@ pub(crate) struct Call<'a> {
     pub cluster_id: &'a str,
     /// The image whose ACLs count. It is `None` while they may be older than this node's start, and so revoked.
     pub acls: Option<&'a MetadataImage>,
+}
+
+/// The components that produce and fetch requests use. Several threads run these handlers at once.
+pub(crate) struct DataPath<'a> {
+    pub replicas: &'a Replicas,
+    pub gateway: &'a Gateway,
+    pub thread: &'a mut ThreadState,
 }
 
 impl<'a> Call<'a> {
@@ -112,9 +122,8 @@ impl<'a> Call<'a> {
     ) -> impl Iterator<Item = PartitionRef> {
         topics.flat_map(move |(topic, partitions)| {
             let id = self.world.image.topic_ids.get(topic);
-            let absent = partitions.filter(move |partition| {
-                id.is_none_or(|id| replicas.get(PartitionKey::new(*id, *partition)).is_none())
-            });
+            let absent = partitions
+                .filter(move |partition| id.is_none_or(|id| !replicas.contains(PartitionKey::new(*id, *partition))));
             absent.map(move |partition| PartitionRef::named(topic, partition))
         })
     }

@@ -2,33 +2,29 @@
 
 use std::collections::BTreeMap;
 
-use coordinator::Producer;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::produce_request::TopicProduceData;
-use protocol::messages::produce_response::{
-    BatchIndexAndErrorMessage, LeaderIdAndEpoch, NodeEndpoint, PartitionProduceResponse, TopicProduceResponse,
-};
+use protocol::messages::produce_response::TopicProduceResponse;
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
-use protocol::wire::Uuid;
+use protocol::wire::{DecodeError, Uuid};
 use replication::{AppendRefused, Partition};
 use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
 
-use super::{Call, Handled};
+use super::produce_response::{AppendRejection, partition_response, respond};
+use super::produce_verification::{PendingVerification, begin_verifications};
+use super::{Call, DataPath};
 use crate::authorization::Rights;
-use crate::coordinators::{
-    BlockedRequest, Coordinators, HeldFrame, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
-};
-use crate::effect::{BatchValidation, ConnId, PendingBatch, PreparedBatch, PreparedBatches};
-use crate::gateway::{Context, Gateway, Kind, Reply, RequestFrame, place_in};
+use crate::coordinators::VerificationResults;
+use crate::effect::{BatchValidation, PendingBatch, PreparedBatch, PreparedBatches};
+use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
 use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
 use crate::replicas::{AwaitedOffset, ProduceWait, Replicas};
-use crate::request_holds::{AckPolicy, PartitionRef, RequestHolds};
+use crate::request_holds::{AckPolicy, PartitionRef};
 use crate::settings;
-use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name, leader_hint};
-use crate::world::World;
+use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
 
 /// A request that needs more work than this, in decompressed bytes, goes to a worker. So does one with more bytes to check.
 const INLINE_ALLOWANCE: usize = 3 << 20;
@@ -41,11 +37,11 @@ const RESULT_BYTES: usize = 160;
 const FEW_RESULTS: usize = 3;
 
 /// The position of one partition's records in the frame.
-struct PartitionRecords {
-    topic: usize,
-    partition: i32,
-    start: usize,
-    len: usize,
+pub(super) struct PartitionRecords {
+    pub topic: usize,
+    pub partition: i32,
+    pub start: usize,
+    pub len: usize,
     inspected: Option<BatchSummary>,
     /// The result of [`prepare`], if this broker leads the partition.
     prepared: Option<PreparedBatch>,
@@ -65,19 +61,36 @@ pub(crate) struct DeferredProduce {
     pub verified: VerificationResults,
 }
 
-/// The verification that a transactional request needs before it is appended.
-struct PendingVerification {
-    conn: ConnId,
-    question: VerificationRequest,
-    verified: VerificationResults,
-    keys: Vec<PartitionKey>,
+pub(super) struct Target {
+    pub name: String,
+    pub id: Uuid,
+    /// Set if no partition of the topic can be written.
+    pub error: Option<ErrorCode>,
 }
 
-struct Target {
-    name: String,
-    id: Uuid,
-    /// Set if no partition of the topic can be written.
-    error: Option<ErrorCode>,
+/// A request that is decoded and authorized, and has appended nothing yet.
+pub(crate) struct ParsedProduce {
+    pub(super) targets: Vec<Target>,
+    pub(super) pieces: Vec<PartitionRecords>,
+    pub policy: AckPolicy,
+    /// This is set if the request's transaction has yet to be verified.
+    transactional_id: Option<String>,
+    body_at: usize,
+}
+
+impl ParsedProduce {
+    /// The partitions that may be worth waiting for.
+    pub fn partitions(&self) -> impl Iterator<Item = PartitionRef> {
+        self.pieces.iter().filter_map(|piece| piece.partition_ref(&self.targets))
+    }
+}
+
+/// The reason why a request continues in a pause. It has appended nothing.
+pub(crate) enum Obstacle {
+    /// A partition accepts no appends at the moment. The request is held, or goes on with [`proceed`].
+    Leader(Box<ParsedProduce>),
+    Verification(Box<PendingVerification>),
+    Validation(Box<DeferredProduce>, Box<BatchValidation>),
 }
 
 impl PartitionRecords {
@@ -93,48 +106,6 @@ impl PartitionRecords {
             }
             Some(_) => None,
         }
-    }
-}
-
-struct AppendRejection {
-    code: ErrorCode,
-    error: Option<ValidationError>,
-}
-
-impl AppendRejection {
-    /// Kafka returns the log start offset if the log itself rejected the batch, except with these errors
-    /// (`ReplicaManager.appendToLocalLog`).
-    fn reached_log(&self) -> bool {
-        let is_told = !matches!(
-            self.code,
-            ErrorCode::UnknownTopicOrPartition
-                | ErrorCode::UnknownTopicId
-                | ErrorCode::NotLeaderOrFollower
-                | ErrorCode::MessageTooLarge
-                | ErrorCode::RecordListTooLarge
-                | ErrorCode::CorruptMessage
-                | ErrorCode::KafkaStorageError
-                | ErrorCode::InvalidRequiredAcks
-                | ErrorCode::TransactionalIdAuthorizationFailed
-                | ErrorCode::TopicAuthorizationFailed
-                | ErrorCode::InvalidTopicException
-        );
-        is_told && self.error.as_ref().is_none_or(|error| !error.is_request_level)
-    }
-}
-
-impl AppendRejection {
-    fn at_limit(limit: Limit) -> Self {
-        let (code, message) = (ErrorCode::ThrottlingQuotaExceeded, Some(limit.to_string()));
-        AppendRejection {
-            code,
-            error: Some(ValidationError { code, message, faults: Vec::new(), is_request_level: true }),
-        }
-    }
-
-    fn before_log(code: ErrorCode) -> Self {
-        let error = ValidationError { code, message: None, faults: Vec::new(), is_request_level: true };
-        AppendRejection { code, error: Some(error) }
     }
 }
 
@@ -157,37 +128,20 @@ fn refuse_all(
     (!matches!(request.acks, -1..=1)).then_some(ErrorCode::InvalidRequiredAcks)
 }
 
-impl From<ErrorCode> for AppendRejection {
-    fn from(code: ErrorCode) -> Self {
-        AppendRejection { code, error: None }
-    }
-}
-
-/// The components that a produce request uses.
-pub(crate) struct Components<'a> {
-    pub replicas: &'a mut Replicas,
-    pub coordinators: &'a mut Coordinators,
-    pub gateway: &'a mut Gateway,
-    pub holds: &'a mut RequestHolds,
-    pub scratch: &'a mut Scratch,
-    /// The handler sets this if the node has to start a worker.
-    pub deferred: Option<(Box<DeferredProduce>, Box<BatchValidation>)>,
-}
-
 /// `progress` is set if the request has waited for the transaction coordinator or for a worker.
 pub(crate) fn handle(
     call: &Call<'_>,
     payload: Payload<'_>,
     body_at: usize,
     progress: Option<Progress>,
-    components: &mut Components<'_>,
-) -> Handled {
-    let Components { replicas, coordinators, gateway, holds, scratch, deferred } = components;
+    path: &mut DataPath<'_>,
+) -> Result<Result<Reply, Obstacle>, DecodeError> {
+    let (replicas, gateway) = (path.replicas, path.gateway);
     let (frame, rights) = (payload.bytes(), call.rights());
     let body = frame.get(body_at..).unwrap_or_default();
     let request: ProduceRequest<'_> = call.decode(body)?;
     let policy = AckPolicy { acks: request.acks, timeout_ms: request.timeout_ms };
-    let (mut targets, mut pieces) = split(call, &request, frame, &rights, replicas);
+    let (mut targets, pieces) = split(call, &request, frame, &rights, replicas);
     let refused = refuse_all(&request, &pieces, frame, &rights);
     if refused.is_some() {
         targets.iter_mut().for_each(|target| target.error = refused);
@@ -196,57 +150,60 @@ pub(crate) fn handle(
         gateway.note_produce(call.cx.reply.to, !targets.is_empty() && targets.iter().all(|t| t.error.is_none()));
     }
     let is_new = progress.is_none() && refused.is_none();
-    if is_new && !accepts_all(&targets, &pieces, replicas) {
-        let partitions = pieces.iter().filter_map(|piece| piece.partition_ref(&targets));
-        if holds.hold_for_leader(call.cx, RequestFrame { frame, body_at }, policy, partitions, replicas, &call.world) {
-            gateway.hold_back(call.cx.reply.to, true);
-            return Ok(Reply::Later);
-        }
-    }
-    let (has_waited, Progress { mut verified, mut prepared }) = (progress.is_some(), progress.unwrap_or_default());
+    let is_obstructed = is_new && !accepts_all(&targets, &pieces, replicas);
+    let transactional_id = request.transactional_id.as_deref().filter(|_| is_new).map(str::to_owned);
+    let parsed = ParsedProduce { targets, pieces, policy, transactional_id, body_at };
+    Ok(if is_obstructed {
+        Err(Obstacle::Leader(Box::new(parsed)))
+    } else {
+        proceed(call, payload, parsed, progress, path)
+    })
+}
+
+/// Verifies, validates and appends.
+pub(crate) fn proceed(
+    call: &Call<'_>,
+    payload: Payload<'_>,
+    mut request: ParsedProduce,
+    progress: Option<Progress>,
+    path: &mut DataPath<'_>,
+) -> Result<Reply, Obstacle> {
+    let frame = payload.bytes();
     // The node keeps the frame while the request waits.
-    let kept_bytes = if has_waited { 0 } else { frame.len() };
-    if let Some(id) = request.transactional_id.as_deref().filter(|_| is_new) {
-        verified = match begin_verifications(call, id, &targets, &pieces, frame, replicas) {
-            Ok(verified) => verified,
-            Err(asked) => {
-                gateway.charge(call.cx, kept_bytes);
-                let request = HeldFrame { cx: call.cx.clone(), frame: frame.to_vec(), body_at };
-                hold_produce(call, request, *asked, coordinators, gateway);
-                return Ok(Reply::Later);
-            }
-        };
+    let kept_bytes = if progress.is_some() { 0 } else { frame.len() };
+    let Progress { mut verified, mut prepared } = progress.unwrap_or_default();
+    if let Some(id) = &request.transactional_id {
+        let begun = begin_verifications(call, id, &request, frame, path.replicas);
+        verified = begun.inspect_err(|_| path.gateway.charge(call.cx, kept_bytes)).map_err(Obstacle::Verification)?;
     }
-    let pending = prepare_batches(call, (&targets, &mut pieces), frame, &mut prepared, replicas, scratch);
-    if !pending.is_empty() {
-        gateway.charge(call.cx, kept_bytes);
-        for piece in pieces {
-            let key = PartitionKey::new(targets[piece.topic].id, piece.partition);
-            prepared.extend(piece.prepared.map(|result| (key, result)));
-        }
-        gateway.hold_back(call.cx.reply.to, true);
-        let request = DeferredProduce { cx: call.cx.clone(), body_at, verified };
-        let work = BatchValidation::new(payload, pending, prepared, DECOMPRESSED_BYTES_MAX);
-        *deferred = Some((Box::new(request), Box::new(work)));
-        return Ok(Reply::Later);
+    let pending = prepare_batches(call, &mut request, frame, &mut prepared, path.replicas, &mut path.thread.scratch);
+    if pending.is_empty() {
+        return Ok(append_all(call, request, payload, &verified, path));
     }
-    Ok(append_all(call, (&targets, pieces), payload, policy, &verified, replicas, gateway))
+    path.gateway.charge(call.cx, kept_bytes);
+    for piece in request.pieces {
+        let key = PartitionKey::new(request.targets[piece.topic].id, piece.partition);
+        prepared.extend(piece.prepared.map(|result| (key, result)));
+    }
+    let deferred = DeferredProduce { cx: call.cx.clone(), body_at: request.body_at, verified };
+    let work = BatchValidation::new(payload, pending, prepared, DECOMPRESSED_BYTES_MAX);
+    Err(Obstacle::Validation(Box::new(deferred), Box::new(work)))
 }
 
 /// Validates the batches that the client may write and this broker leads, and returns those that are left for a worker. All of
 /// them are validated before the first is appended, because a request cannot wait between two appends.
 fn prepare_batches(
     call: &Call<'_>,
-    (targets, pieces): (&[Target], &mut [PartitionRecords]),
+    ParsedProduce { targets, pieces, .. }: &mut ParsedProduce,
     frame: &[u8],
     earlier: &mut PreparedBatches,
-    replicas: &mut Replicas,
+    replicas: &Replicas,
     scratch: &mut Scratch,
 ) -> Vec<PendingBatch> {
-    let mut batch_of = |piece: &PartitionRecords| {
+    let batch_of = |piece: &PartitionRecords| {
         let (key, place) =
             (PartitionKey::new(targets[piece.topic].id, piece.partition), piece.start..piece.start + piece.len);
-        let rules = settings::produce_rules(replicas.led(key)?.1, call.version(), call.world.now);
+        let rules = settings::produce_rules(&*replicas.led_config(key)?, call.version(), call.world.now);
         Some(PendingBatch { key, place, rules, summary: piece.inspected })
     };
     let (mut pending, mut scanned) = (Vec::new(), 0);
@@ -278,15 +235,13 @@ fn prepare_batches(
 
 fn append_all(
     call: &Call<'_>,
-    (targets, pieces): (&[Target], Vec<PartitionRecords>),
+    ParsedProduce { targets, pieces, policy: AckPolicy { acks, timeout_ms }, .. }: ParsedProduce,
     payload: Payload<'_>,
-    AckPolicy { acks, timeout_ms }: AckPolicy,
     verified: &VerificationResults,
-    replicas: &mut Replicas,
-    gateway: &mut Gateway,
+    path: &mut DataPath<'_>,
 ) -> Reply {
-    let frame = payload.bytes();
-    let mut response = empty_response(targets);
+    let (frame, replicas, gateway) = (payload.bytes(), path.replicas, path.gateway);
+    let mut response = empty_response(&targets);
     let (mut waiting, mut failed, mut record_errors, partitions) = (Vec::new(), None, 0, pieces.len());
     for piece in pieces {
         let (target, topic) = (&targets[piece.topic], &mut response.responses[piece.topic]);
@@ -294,9 +249,14 @@ fn append_all(
         let batch = (payload.slice(piece.start..piece.start + piece.len), piece.prepared);
         let mut result = match target.error {
             Some(code) => Err(code.into()),
-            None => append_produced(call, key, batch, acks, verified, replicas),
+            None => append_produced(call, key, batch, acks, verified, path),
         };
-        gateway.count_produced(target.id, call.world.image, result.as_ref().ok().map(|(info, _)| info), piece.len);
+        path.thread.traffic.count_produced(
+            target.id,
+            call.world.image,
+            result.as_ref().ok().map(|(info, _)| info),
+            piece.len,
+        );
         match &mut result {
             Ok(_) if acks == 0 => {}
             Ok((info, _)) => waiting.push(AwaitedOffset {
@@ -333,7 +293,7 @@ fn append_all(
     let deadline_ms = call.world.now.mono_ms + i64::from(timeout_ms).max(write_ms);
     let wait =
         ProduceWait { reply: call.cx.reply, response, listener: call.cx.listener, appended_ms: call.world.now.mono_ms };
-    let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms);
+    let done = replicas.wait_for_produced(wait, acks == -1, waiting, deadline_ms, &mut path.thread.agenda);
     done.map_or(Reply::Later, |done| respond(done, &call.world, gateway))
 }
 
@@ -348,9 +308,9 @@ fn guard_order(
     (key, batch): (PartitionKey, &[u8]),
     code: ErrorCode,
     replicas: &Replicas,
-    gateway: &mut Gateway,
+    gateway: &Gateway,
 ) {
-    let reason = match (code, replicas.get(key)) {
+    let reason = match (code, replicas.get(key).as_deref()) {
         (ErrorCode::ThrottlingQuotaExceeded, _) => {
             let limit = Limit::Producers(MemoryBudget::of(call.world.config).producers());
             gateway.report_refusal(call.cx, limit, call.world.now);
@@ -364,29 +324,9 @@ fn guard_order(
     gateway.close_after_refusal(call.cx, reason, call.world.now);
 }
 
-fn is_of_new_producer(batch: &[u8], partition: &Partition) -> bool {
+pub(super) fn is_of_new_producer(batch: &[u8], partition: &Partition) -> bool {
     let known = partition.log().producers().entries();
     BatchHeader::parse(batch).is_ok_and(|header| header.has_producer_id() && !known.contains_key(&header.producer_id))
-}
-
-fn partition_response(
-    key: PartitionKey,
-    result: Result<(AppendInfo, i64), AppendRejection>,
-    replicas: &Replicas,
-) -> PartitionProduceResponse<'static> {
-    match result {
-        Ok((info, log_start_offset)) => PartitionProduceResponse {
-            index: key.partition,
-            base_offset: info.first_offset,
-            log_append_time_ms: info.log_append_time,
-            log_start_offset,
-            ..Default::default()
-        },
-        Err(refused) => {
-            let partition = replicas.get(key).filter(|_| refused.reached_log());
-            refused_part(key.partition, refused, partition.map_or(-1, |p| p.log().log_start_offset()))
-        }
-    }
 }
 
 fn accepts_all(targets: &[Target], pieces: &[PartitionRecords], replicas: &Replicas) -> bool {
@@ -396,92 +336,10 @@ fn accepts_all(targets: &[Target], pieces: &[PartitionRecords], replicas: &Repli
 }
 
 /// Returns the producer's throttle time from the byte and request quotas. This node's own dead letters are not charged.
-fn throttle_produce(call: &Call<'_>, frame_bytes: usize, gateway: &mut Gateway) -> i32 {
+fn throttle_produce(call: &Call<'_>, frame_bytes: usize, gateway: &Gateway) -> i32 {
     let (Some(client), Some(_)) = (&call.cx.client, &call.cx.principal) else { return 0 };
     let for_bytes = gateway.throttle_bytes(Kind::Produce, call.cx.reply.to, client, frame_bytes as u64, call.world.now);
     for_bytes.max(call.cx.throttle_ms)
-}
-
-/// Returns which partitions the producer's transaction may write to, or the verification that must come first.
-fn begin_verifications(
-    call: &Call<'_>,
-    transactional_id: &str,
-    targets: &[Target],
-    pieces: &[PartitionRecords],
-    frame: &[u8],
-    replicas: &mut Replicas,
-) -> Result<VerificationResults, Box<PendingVerification>> {
-    let version = call.version();
-    let support = TransactionSupport {
-        adds: version >= ProduceRequest::TRANSACTION_V2_SINCE,
-        knows_abortable: version >= ProduceRequest::TRANSACTION_ABORTABLE_SINCE,
-    };
-    let is_off = !call.world.config.transaction_partition_verification_enable;
-    let mut verified = VerificationResults { is_off, ..Default::default() };
-    let Some(conn) = call.cx.reply.to.conn().filter(|_| support.adds || !is_off) else { return Ok(verified) };
-    let mut producer = None;
-    let (mut keys, mut partitions) = (Vec::new(), Vec::new());
-    for piece in pieces {
-        let Some(target) = targets.get(piece.topic).filter(|target| target.error.is_none()) else { continue };
-        let key = PartitionKey::new(target.id, piece.partition);
-        let bytes = frame.get(piece.start..piece.start + piece.len).unwrap_or_default();
-        // A malformed batch is rejected later.
-        let Ok(header) = BatchHeader::parse(bytes) else { continue };
-        if !header.has_producer_id() || !header.is_transactional() {
-            continue;
-        }
-        let of_batch = (header.producer_id, header.producer_epoch);
-        if *producer.get_or_insert(of_batch) != of_batch {
-            verified.partitions.insert(key, Err(ErrorCode::InvalidProducerIdMapping));
-            continue;
-        }
-        let memory = replicas.producer_memory;
-        let Some(partition) = replicas.get_mut(key) else { continue };
-        let ids = partition.log().producer_id_count();
-        // The append refuses this batch.
-        if !memory.admits(ids, || MemoryBudget::of(call.world.config).producers())
-            && is_of_new_producer(bytes, partition)
-        {
-            continue;
-        }
-        let begun = partition.begin_verification(of_batch, header.base_sequence, support.adds, call.world.now);
-        let added = partition.log().producer_id_count().saturating_sub(ids);
-        replicas.producer_memory.add(added);
-        match begun {
-            Ok(None) => {}
-            Ok(Some(guard)) => {
-                verified.partitions.insert(key, Ok(guard));
-                keys.push(key);
-                partitions.push((target.name.clone(), piece.partition));
-            }
-            Err(code) => {
-                verified.partitions.insert(key, Err(code));
-            }
-        }
-    }
-    let Some((id, epoch)) = producer.filter(|_| !keys.is_empty()) else { return Ok(verified) };
-    let question = VerificationRequest {
-        transactional_id: transactional_id.to_owned(),
-        producer: Producer { id, epoch },
-        support,
-        partitions,
-        blocked: BlockedRequest::Produce(conn),
-        give_up_ms: call.world.now.mono_ms + call.world.config.add_partitions_to_txn_retry_backoff_max_ms,
-    };
-    Err(Box::new(PendingVerification { conn, question, verified, keys }))
-}
-
-fn hold_produce(
-    call: &Call<'_>,
-    request: HeldFrame,
-    asked: PendingVerification,
-    coordinators: &mut Coordinators,
-    gateway: &mut Gateway,
-) {
-    let PendingVerification { conn, question, verified, keys } = asked;
-    gateway.hold_back(call.cx.reply.to, true);
-    let held = HeldProduce { conn, request, verified, keys };
-    coordinators.verify_produce(held, question, &call.world);
 }
 
 /// Numbers distinct keys from 0. Most requests have one key, which needs no allocation.
@@ -562,19 +420,18 @@ fn append_produced(
     (bytes, prepared): (Payload<'_>, Option<PreparedBatch>),
     acks: i16,
     verified: &VerificationResults,
-    replicas: &mut Replicas,
+    DataPath { replicas, thread, .. }: &mut DataPath<'_>,
 ) -> Result<(AppendInfo, i64), AppendRejection> {
     if let Some(Err(code)) = verified.partitions.get(&key) {
         return Err(AppendRejection::before_log(*code));
     }
     let by_id = call.version() >= TopicProduceData::TOPIC_ID_SINCE;
     let len = prepared.iter().flatten().flatten().next().map_or(bytes.len(), Vec::len);
-    let producer_memory = replicas.producer_memory;
-    let (partition, _) = replicas.writable(key, by_id, len, &call.world)?;
+    let mut partition = replicas.writable(key, by_id, len, &call.world)?;
     let prepared = prepared.ok_or(ErrorCode::NotLeaderOrFollower)?;
     let rewritten = prepared.map_err(|error| AppendRejection { code: error.code, error: Some(*error) })?;
     let (ids, limit) = (partition.log().producer_id_count(), || MemoryBudget::of(call.world.config).producers());
-    if !producer_memory.admits(ids, limit) && is_of_new_producer(&bytes, partition) {
+    if !replicas.producer_memory.admits(ids, limit) && is_of_new_producer(&bytes, &partition) {
         return Err(AppendRejection::at_limit(Limit::Producers(limit())));
     }
     let origin = AppendOrigin::Client(verified.for_partition(key));
@@ -588,86 +445,19 @@ fn append_produced(
             let log_start = partition.log().log_start_offset();
             let added = partition.log().producer_id_count().saturating_sub(ids);
             replicas.producer_memory.add(added);
-            replicas.touch(key);
+            thread.agenda.touch(key);
+            thread.on_append.into_iter().for_each(|hook| hook());
             Ok((info, log_start))
         }
         Err(AppendRefused::Code(code)) => Err(code.into()),
         Err(AppendRefused::Storage(error)) => {
-            replicas.storage_failed(error, &call.world);
+            replicas.report_failure(error);
             Err(ErrorCode::KafkaStorageError.into())
         }
     }
 }
 
-/// Builds the response, with the new leaders' addresses where the producer asked the wrong broker.
-pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -> Reply {
-    let ProduceWait { reply, listener, mut response, .. } = wait;
-    if reply.version >= ProduceResponse::NODE_ENDPOINTS_SINCE {
-        let mut endpoints: Vec<NodeEndpoint<'static>> = Vec::new();
-        for topic in &mut response.responses {
-            let id = world.image.topic_ids.get(topic.name.as_ref()).copied().unwrap_or(topic.topic_id);
-            for part in &mut topic.partition_responses {
-                if part.error_code != ErrorCode::NotLeaderOrFollower as i16 {
-                    continue;
-                }
-                let Some(hint) = leader_hint(
-                    world.image,
-                    PartitionKey::new(id, part.index),
-                    gateway.listener_name(listener, world.config),
-                ) else {
-                    continue;
-                };
-                part.current_leader =
-                    LeaderIdAndEpoch { leader_id: hint.leader, leader_epoch: hint.epoch, ..Default::default() };
-                if endpoints.iter().all(|e| e.node_id != hint.leader) {
-                    endpoints.push(NodeEndpoint {
-                        node_id: hint.leader,
-                        host: hint.host.into(),
-                        port: hint.port,
-                        rack: hint.rack.map(Into::into),
-                        ..Default::default()
-                    });
-                }
-            }
-        }
-        response.node_endpoints = endpoints;
-    }
-    let by_id = reply.version >= TopicProduceData::TOPIC_ID_SINCE;
-    for topic in &mut response.responses {
-        if by_id {
-            topic.name = "".into();
-        } else {
-            topic.topic_id = Uuid::ZERO;
-        }
-    }
-    reply.respond(&response)
-}
-
 fn empty_response(targets: &[Target]) -> ProduceResponse<'static> {
     let topic = |t: &Target| TopicProduceResponse { name: t.name.clone().into(), topic_id: t.id, ..Default::default() };
     ProduceResponse { responses: targets.iter().map(topic).collect(), ..Default::default() }
-}
-
-fn refused_part(index: i32, refused: AppendRejection, log_start_offset: i64) -> PartitionProduceResponse<'static> {
-    let mut part = PartitionProduceResponse {
-        index,
-        error_code: refused.code.into(),
-        base_offset: -1,
-        log_append_time_ms: -1,
-        log_start_offset,
-        ..Default::default()
-    };
-    if let Some(error) = refused.error {
-        part.error_message = error.message.map(Into::into);
-        part.record_errors = error
-            .faults
-            .into_iter()
-            .map(|fault| BatchIndexAndErrorMessage {
-                batch_index: fault.index,
-                batch_index_error_message: Some(fault.message.into()),
-                ..Default::default()
-            })
-            .collect();
-    }
-    part
 }

@@ -21,7 +21,7 @@ pub(super) fn report(
     frame: &[u8],
     response: &ProduceResponse<'_>,
     replicas: &Replicas,
-    gateway: &mut Gateway,
+    gateway: &Gateway,
 ) {
     gateway.name_throttled_topics(call.cx.client.as_deref(), response.responses.iter().map(|topic| &*topic.name));
     let parts =

@@ -351,7 +351,8 @@ pub(crate) fn describe_producers(
     }
     let describe = |topic: &str, partition: i32, may_read: bool| {
         let key = call.world.image.partition_key(topic, partition).filter(|_| may_read);
-        let log = key.and_then(|key| replicas.get(key)).map(|p| p.log());
+        let found = key.and_then(|key| replicas.get(key));
+        let log = found.as_ref().map(|found| found.log());
         let (code, message) = match (key, log) {
             (None, _) => match topic_name_error(topic) {
                 Some(why) => (ErrorCode::InvalidTopicException, Some(why)),

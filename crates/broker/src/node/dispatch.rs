@@ -20,18 +20,6 @@ use crate::handlers::*;
 use crate::links::Outgoing;
 use crate::pattern_queue::PatternQuery;
 
-/// Borrows the fields that a [`Call`] needs, and leaves the components free to be borrowed mutably.
-macro_rules! call {
-    ($node:expr, $cx:expr, $now:expr) => {
-        &Call {
-            cx: $cx,
-            acls: $node.knows_acls($cx.kind).then_some(&$node.image),
-            world: world!($node, $now),
-            cluster_id: &$node.cluster_id,
-        }
-    };
-}
-
 impl Node {
     /// `frame` is the request's header and body.
     pub(super) fn dispatch(&mut self, cx: &Context, payload: Payload<'_>, body_at: usize, now: Now) -> Handled {
@@ -52,18 +40,13 @@ impl Node {
             }
         }
         match cx.reply.key {
-            ApiKey::Produce => self.produce(cx, payload, body_at, None, now),
-            ApiKey::Fetch if cx.kind == ListenerKind::Broker => fetch::handle(
-                call!(self, cx, now),
-                body,
-                &mut self.replicas,
-                &mut self.gateway,
-                &mut self.effects,
-                &mut self.holds,
-            ),
+            ApiKey::Produce => self.first_thread().handle(cx, payload, body_at, None, now),
+            ApiKey::Fetch if cx.kind == ListenerKind::Broker => {
+                self.first_thread().handle(cx, payload, body_at, None, now)
+            }
             ApiKey::ApiVersions if let Some(reply) = self.answer_probe(cx, body, now) => Ok(reply),
             ApiKey::SaslAuthenticate => {
-                sasl::authenticate(call!(self, cx, now), frame, body_at, &mut self.gateway, &mut self.effects)
+                sasl::authenticate(call!(self, cx, now), frame, body_at, &mut self.gateway, self.effects.get_mut())
             }
             ApiKey::Envelope => match envelope::open(call!(self, cx, now), body, &self.gateway)? {
                 Err(refusal) => Ok(refusal),
@@ -115,7 +98,7 @@ impl Node {
 
     /// The ACLs that a node remembers from before its start may have been revoked since. A broker waits until it has published the
     /// metadata. A controller has to answer its peers as soon as it knows the quorum's high watermark.
-    fn knows_acls(&self, kind: ListenerKind) -> bool {
+    pub(super) fn knows_acls(&self, kind: ListenerKind) -> bool {
         match kind {
             ListenerKind::Broker => self.replicas.was_published(),
             ListenerKind::Controller => self.quorum.raft().high_watermark().is_some(),
@@ -150,31 +133,6 @@ impl Node {
             }
         };
         self.settle_forwarder(now);
-        handled
-    }
-
-    /// `progress` is set if the request has waited for the transaction coordinator or for a worker.
-    pub(super) fn produce(
-        &mut self,
-        cx: &Context,
-        frame: Payload<'_>,
-        body_at: usize,
-        progress: Option<produce::Progress>,
-        now: Now,
-    ) -> Handled {
-        let call = call!(self, cx, now);
-        let mut parts = produce::Components {
-            replicas: &mut self.replicas,
-            coordinators: &mut self.coordinators,
-            gateway: &mut self.gateway,
-            holds: &mut self.holds,
-            scratch: &mut self.scratch,
-            deferred: None,
-        };
-        let handled = produce::handle(call, frame, body_at, progress, &mut parts);
-        if let Some((request, work)) = parts.deferred {
-            self.validate_on_worker(request, work, now);
-        }
         handled
     }
 
@@ -279,7 +237,7 @@ impl Node {
             ApiKey::ApiVersions => {
                 let is_controller = call.world.is_active_controller;
                 let of_controller =
-                    |key| if is_controller { Some((0, i16::MAX)) } else { self.links.of_controller(key) };
+                    |key| if is_controller { Some((0, i16::MAX)) } else { self.links.lock().of_controller(key) };
                 api_versions::handle(call, body, &of_controller, gateway, &self.quorum)
             }
             ApiKey::SaslHandshake => sasl::handshake(call, body, gateway),
@@ -287,6 +245,7 @@ impl Node {
                 metadata::handle(call, body, gateway, &mut self.peers, &mut self.topic_creation, rng, holds)
             }
             ApiKey::DescribeCluster if load::requested(call, body).is_some() => {
+                self.threads.iter_mut().for_each(|thread| gateway.collect_traffic(&mut thread.0.get_mut().traffic));
                 load::handle(call, body, &mut self.load, gateway, replicas, &self.coordinators)
             }
             ApiKey::DescribeCluster if let Some(group) = share_fetch::requested_report(call, body) => {
@@ -327,7 +286,9 @@ impl Node {
             ApiKey::GetTelemetrySubscriptions => {
                 telemetry::get_telemetry_subscriptions(call, frame, body_at, gateway, rng)
             }
-            ApiKey::PushTelemetry => telemetry::push_telemetry(call, frame, body_at, gateway, &mut self.scratch),
+            ApiKey::PushTelemetry => {
+                telemetry::push_telemetry(call, frame, body_at, gateway, &mut self.threads[0].0.get_mut().scratch)
+            }
             ApiKey::DescribeQuorum => {
                 let recording = recording::handle(call, body, &condition_sources!(self), &mut self.recorder)?;
                 quorum::describe_quorum(call, body, &self.gateway, &mut self.quorum, recording)

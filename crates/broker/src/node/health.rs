@@ -25,7 +25,7 @@ impl Node {
             match outcome {
                 Outcome::Probe(target, peer, request) => {
                     let pending = (Pending::Health(target), PROBE_TIMEOUT_MS);
-                    self.links.request(&peer, request, pending, now, &mut self.effects);
+                    self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
                 }
                 Outcome::Report => self.registration.hurry(),
                 Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.dirs().disk_test(&self.config), now),
@@ -56,7 +56,7 @@ impl Node {
         }
         let reason = "the client waits for a partition that this broker cannot serve, so it has to ask another one";
         for conn in &stranded {
-            self.gateway.close(*conn, reason.to_owned(), &mut self.effects);
+            self.gateway.close(*conn, reason.to_owned(), self.effects.get_mut());
             self.forget_waiting(*conn);
         }
         self.record(EventKind::ClientsReleased { connections: stranded.len() as i64 }, now);

@@ -139,9 +139,7 @@ impl Node {
         if work.allowance == 0 {
             self.gateway.report_refusal(&cx, Limit::DecompressedBytes, now);
         }
-        self.gateway.hold_back(cx.reply.to, false);
         let progress = Progress { verified, prepared: std::mem::take(&mut work.prepared) };
-        let handled = self.produce(&cx, work.frame(), body_at, Some(progress), now);
-        self.finish(cx.reply, handled);
+        self.resume_produce(&cx, work.frame(), body_at, progress, now);
     }
 }

@@ -3,6 +3,9 @@
 //! Its driver, the server or the simulator, reports events ([`Node::frame`], [`Node::closed`], [`Node::link_frame`],
 //! …), calls [`Node::turn`] after each batch of events, and then carries out [`Node::take_effects`]. The node only
 //! connects its components: it gives each one a [`World`](crate::world::World) and passes their outcomes on.
+//!
+//! The methods with `&mut self` run in a *pause*, in which one thread has the node to itself. Between pauses, any number of threads
+//! run produce and fetch traffic at once ([`Node::thread`]).
 
 /// Borrows the fields that a `World` needs, and leaves the components free to be borrowed mutably.
 macro_rules! world {
@@ -14,6 +17,18 @@ macro_rules! world {
             broker: $node.registration.broker(),
             is_active_controller: $node.controller.is_active(),
             now: $now,
+        }
+    };
+}
+
+/// Borrows the fields that a `Call` needs, and leaves the components free to be borrowed mutably.
+macro_rules! call {
+    ($node:expr, $cx:expr, $now:expr) => {
+        &$crate::handlers::Call {
+            cx: $cx,
+            acls: $node.knows_acls($cx.kind).then_some(&$node.image),
+            world: world!($node, $now),
+            cluster_id: &$node.cluster_id,
         }
     };
 }
@@ -47,15 +62,17 @@ mod shares;
 mod start;
 mod stop;
 mod streams_topics;
+mod thread;
 mod turn_schedule;
 mod work;
 
 use std::net::IpAddr;
 use std::sync::Arc;
+use std::sync::atomic::Ordering::Relaxed;
 
+use locks::{Mutex, Padded, Queue};
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
-use protocol::records::Scratch;
 use protocol::time::Now;
 use security::Nonces;
 use storage::Payload;
@@ -66,7 +83,7 @@ use crate::controller::ActiveController;
 use crate::coordinators::Coordinators;
 use crate::effect::{ConnId, Effect, LinkId, ListenerKind};
 use crate::forwarding::Forwarder;
-use crate::gateway::{ConnectionRights, Gateway, Inspection, Reply};
+use crate::gateway::{ConnectionRights, Gateway, Reply};
 use crate::health::Health;
 use crate::limits::Limit;
 use crate::links::{Contact, Links, Purpose};
@@ -81,15 +98,18 @@ use crate::registration::Registration;
 use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
 use crate::share_partitions::SharePartitions;
+use crate::thread_state::ThreadState;
 use crate::validations::Validations;
 use outbound::{Loopback, Pending};
 use stop::Shutdown;
+use thread::Deferred;
 use turn_schedule::TurnSchedule;
 use work::Tasks;
 
 pub use overflow::OVER_LIMIT;
 pub use recording::HostFault;
 pub use start::StartError;
+pub use thread::{Attempt, NodeThread};
 
 /// A node that still has work after this many rounds continues in the next turn, so that input is not starved.
 const ROUNDS_MAX: usize = 16;
@@ -107,7 +127,7 @@ pub struct Node {
     is_replay_due: bool,
 
     gateway: Gateway,
-    links: Links<Pending>,
+    links: Mutex<Links<Pending>>,
     loopback: Loopback,
     forwarder: Forwarder,
     quorum: MetadataQuorum,
@@ -131,12 +151,11 @@ pub struct Node {
 
     tasks: Tasks,
     schedule: TurnSchedule,
-    effects: Vec<Effect>,
+    effects: Queue<Effect>,
     rng: fastrand::Rng,
-    /// The buffer that every decompression reuses.
-    scratch: Scratch,
-    /// The inspection of the frame that is being handled.
-    inspection: Inspection,
+    /// A pause uses the first one.
+    threads: Vec<Padded<Mutex<ThreadState>>>,
+    deferred: Queue<Deferred>,
     /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
     unclean_elections: u64,
     shutdown: Shutdown,
@@ -144,13 +163,50 @@ pub struct Node {
 }
 
 impl Node {
+    /// Returns the number of a further network thread. The node starts with thread 0.
+    pub fn add_thread(&mut self) -> usize {
+        let (thread, on_append) = (self.threads.len(), self.threads[0].0.get_mut().on_append);
+        self.threads.push(Padded(Mutex::new(ThreadState { on_append, ..ThreadState::default() })));
+        self.threads.iter_mut().for_each(|state| state.0.get_mut().responses.other_threads = thread);
+        thread
+    }
+
+    /// Returns a thread's access to the data path.
+    #[inline]
+    pub fn thread(&self, thread: usize) -> NodeThread<'_> {
+        NodeThread::new(self, thread, true)
+    }
+
+    /// The caller must have the node to itself.
+    #[inline]
+    fn first_thread(&self) -> NodeThread<'_> {
+        NodeThread::new(self, 0, false)
+    }
+
+    /// Whether a thread has left work that only a pause can do. The thread must then pause before it offers another frame.
+    #[inline]
+    pub fn needs_pause(&self) -> bool {
+        !self.deferred.is_empty() || self.replicas.has_notices()
+    }
+
+    /// A driver that uses [`Node::thread`] calls this first in each pause.
+    pub fn begin_pause(&mut self, now: Now) {
+        self.schedule.require_full_turn();
+        self.catch_up(now);
+    }
+
+    /// Runs `hook` in each append of a produce request, under the replica's lock. A benchmark sleeps there.
+    pub fn set_append_hook(&mut self, hook: fn()) {
+        self.threads.iter_mut().for_each(|state| state.0.get_mut().on_append = Some(hook));
+    }
+
     /// Registers a new connection. `listener` is an index into the listeners of [`Node::config`].
     pub fn accepted(&mut self, conn: ConnId, listener: usize, peer: IpAddr, now: Now) {
         self.schedule.require_full_turn();
         let kind = self.listener_kind(listener);
         let name = self.config.listeners.get(listener).map_or("", |listener| &listener.name);
         if kind == ListenerKind::Controller || name == self.config.inter_broker_listener_name {
-            self.links.on_peer_connected();
+            self.links.get_mut().on_peer_connected();
         }
         self.gateway.accepted(conn, (name, kind), peer, &world!(self, now));
     }
@@ -159,14 +215,14 @@ impl Node {
     /// calls this before the first frame, if at all.
     pub fn identified(&mut self, conn: ConnId, subject: &str) {
         if let Err(reason) = self.gateway.identified(conn, subject, &self.config) {
-            self.gateway.close(conn, reason, &mut self.effects);
+            self.gateway.close(conn, reason, self.effects.get_mut());
         }
     }
 
     /// Sets the secret that SASL nonces derive from. Until this is called, they derive from the seed.
     pub fn set_secret(&mut self, secret: [u8; 32]) {
         let mut nonces = Nonces::new(secret);
-        self.links.set_secret(nonces.split());
+        self.links.get_mut().set_secret(nonces.split());
         self.gateway.set_nonces(nonces);
     }
 
@@ -199,13 +255,13 @@ impl Node {
     }
 
     /// Reports that the driver has stopped reading the connection. [`Node::take_resumed`] names it once it may be read again.
-    pub fn pause(&mut self, conn: ConnId) {
+    pub fn pause_reading(&self, conn: ConnId) {
         self.gateway.pause(conn);
     }
 
     /// Returns the paused connections that may be read again, in the order in which the driver should read them.
     #[inline]
-    pub fn take_resumed(&mut self) -> Option<Vec<ConnId>> {
+    pub fn take_resumed(&self) -> Option<Vec<ConnId>> {
         self.gateway.take_resumed()
     }
 
@@ -219,13 +275,19 @@ impl Node {
     }
 
     /// Reports the memory of the responses that wait for their sockets. Consumers get smaller responses while it is short.
-    pub fn set_unsent_bytes(&mut self, bytes: usize) {
-        self.gateway.unsent_bytes = bytes;
+    pub fn set_unsent_bytes(&self, bytes: usize) {
+        self.gateway.unsent_bytes.store(bytes, Relaxed);
     }
 
     /// Reports the thread time of the connection's last request, which began at `now`.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
         self.gateway.request_took(conn, nanos, now);
+    }
+
+    /// Does the same for a request that [`NodeThread::frame`] has taken.
+    #[inline]
+    pub fn traffic_took(&self, conn: ConnId, nanos: u64, now: Now) {
+        self.gateway.charge_time(conn, nanos, now);
     }
 
     /// Reports that the peer closed the connection or that it broke.
@@ -250,28 +312,31 @@ impl Node {
 
     /// Whether the node fetches from a partition's leader over this link.
     pub fn follows_by(&self, link: LinkId) -> bool {
-        matches!(self.links.purpose(link), Some(Purpose::Replication(_)))
+        matches!(self.links.lock().purpose(link), Some(Purpose::Replication(_)))
     }
 
     pub fn link_up(&mut self, link: LinkId, _now: Now) {
-        self.links.up(link, &mut self.effects);
+        self.links.get_mut().up(link, self.effects.get_mut());
     }
 
     pub fn link_down(&mut self, link: LinkId, refused: bool, now: Now) {
         self.schedule.require_full_turn();
-        self.links.down(link, refused, now);
+        self.links.get_mut().down(link, refused, now);
         // Requests in the same turn must already see the broker as suspect.
         self.drain_contacts(now);
     }
 
     /// Handles a response to one of this node's requests. `frame` excludes the length prefix.
     pub fn link_frame(&mut self, link: LinkId, frame: Payload<'_>, now: Now) {
-        let answered = self.links.frame(link, &frame, now, &mut self.effects);
-        self.schedule
-            .on_event(answered.as_ref().is_some_and(|answered| matches!(answered.pending, Pending::Fetch { .. })));
+        if self.first_thread().link_frame(link, frame, now) {
+            return self.catch_up(now);
+        }
+        self.schedule.require_full_turn();
+        let answered = self.links.get_mut().frame(link, &frame, now, self.effects.get_mut());
         let Some(answered) = answered else { return };
         let body = frame.slice(answered.body_at..frame.len());
         self.on_response(answered.pending, answered.version, body, now);
+        self.catch_up(now);
     }
 
     /// Ends a batch of events: runs everything that is due and completes the delayed requests that are ready.
@@ -279,7 +344,9 @@ impl Node {
         if self.has_failed || self.has_stopped() {
             return;
         }
-        if !self.short_turn(now) {
+        let is_short = self.schedule.has_traffic()
+            && (0..self.threads.len()).all(|thread| NodeThread::new(self, thread, false).turn(now));
+        if !is_short {
             self.full_turn(now);
         }
         if cfg!(debug_assertions) {
@@ -287,29 +354,18 @@ impl Node {
         }
     }
 
-    /// Returns false if the turn has to be a full one.
-    fn short_turn(&mut self, now: Now) -> bool {
-        while self.schedule.is_short_turn(now) && self.holds.is_empty() && !self.coordinators.has_outcomes() {
-            if !self.replicas.drive_traffic(&world!(self, now)) {
-                break;
-            }
-            if !self.settle_outcomes(now) {
-                self.poll_writes(now);
-                self.schedule.add_deadline(self.replicas.traffic_deadline().min(self.gateway.next_deadline()));
-                return true;
-            }
-        }
-        false
-    }
-
     #[inline(never)]
     fn full_turn(&mut self, now: Now) {
         self.schedule.require_full_turn();
+        self.catch_up(now);
+        if let [first, others @ ..] = &mut self.threads[..] {
+            others.iter_mut().for_each(|other| first.0.get_mut().agenda.append(&mut other.0.get_mut().agenda));
+        }
         self.check_clocks(now);
         self.replay_if_due(now);
-        self.links.tick(now, &mut self.effects);
-        self.gateway.end_throttles(now, &mut self.effects);
-        self.gateway.free_stuck_producers(now, &mut self.effects);
+        self.links.get_mut().tick(now, self.effects.get_mut());
+        self.gateway.end_throttles(now, self.effects.get_mut());
+        self.gateway.free_stuck_producers(now, self.effects.get_mut());
         self.replicas.refresh_throttles(now);
         self.shares.begin_turn();
         self.quorum.tick(now);
@@ -342,7 +398,7 @@ impl Node {
     }
 
     fn drain_contacts(&mut self, now: Now) {
-        while let Some((peer, contact)) = self.links.next_contact() {
+        while let Some((peer, contact)) = self.links.get_mut().next_contact() {
             match (contact, peer.purpose) {
                 (Contact::Lost, Purpose::Watch) => self.peers.on_watch_lost(&peer, now),
                 // The controller may consider a broker dead once it has lost its connection.
@@ -358,7 +414,7 @@ impl Node {
     fn drain_failures(&mut self, now: Now) -> bool {
         let mut busy = false;
         self.drain_contacts(now);
-        while let Some((pending, failure)) = self.links.next_failed() {
+        while let Some((pending, failure)) = self.links.get_mut().next_failed() {
             busy = true;
             self.on_request_failed(pending, failure, now);
         }
@@ -370,15 +426,22 @@ impl Node {
         if self.has_failed || self.has_stopped() {
             return i64::MAX;
         }
-        self.schedule.next_deadline().unwrap_or_else(|| self.components_deadline())
+        if self.needs_pause() {
+            return i64::MIN;
+        }
+        self.schedule.next_deadline().unwrap_or_else(|| self.components_deadline()).min(self.replicas.fetch_deadline())
     }
 
     fn components_deadline(&self) -> i64 {
         if self.is_replay_due {
             return i64::MIN;
         }
-        let mut at =
-            self.links.next_deadline().min(self.quorum.raft().next_deadline()).min(self.forwarder.next_deadline());
+        let mut at = self
+            .links
+            .lock()
+            .next_deadline()
+            .min(self.quorum.raft().next_deadline())
+            .min(self.forwarder.next_deadline());
         at = at.min(self.controller.next_deadline());
         at = at.min(self.registration.next_deadline());
         at = at.min(self.replicas.next_deadline()).min(self.coordinators.next_deadline());
@@ -388,14 +451,13 @@ impl Node {
         at.min(self.long_responses.next_deadline()).min(self.shutdown_deadline())
     }
 
-    pub fn take_effects(&mut self) -> Vec<Effect> {
-        std::mem::take(&mut self.effects)
+    pub fn take_effects(&self) -> Vec<Effect> {
+        self.effects.take()
     }
 
     /// Like [`Node::take_effects`], but the node keeps the memory of the driver's empty list.
-    pub fn swap_effects(&mut self, empty: &mut Vec<Effect>) {
-        debug_assert!(empty.is_empty());
-        std::mem::swap(&mut self.effects, empty);
+    pub fn swap_effects(&self, empty: &mut Vec<Effect>) {
+        self.effects.swap(empty);
     }
 
     pub fn image(&self) -> &MetadataImage {
@@ -413,7 +475,7 @@ impl Node {
             return;
         }
         self.gateway.check();
-        self.links.check();
+        self.links.lock().check();
         self.quorum.check();
         self.peers.check(&world!(self, now));
         self.registration.check();
@@ -427,6 +489,13 @@ impl Node {
         self.controller.check(&self.quorum);
     }
 
+    /// Describes a request that waits although its answer is ready. Call it after a turn.
+    pub fn lost_wakeup(&self, now: Now) -> Option<String> {
+        self.replicas
+            .lost_wakeup(&world!(self, now))
+            .filter(|_| !self.has_failed && self.schedule.next_deadline().is_some())
+    }
+
     /// Stops the node after an invariant or the disk has failed, because its state can no longer be trusted.
     fn fail(&mut self, message: String) {
         if !self.has_failed {
@@ -434,7 +503,7 @@ impl Node {
             self.record(chronicle::EventKind::NodeFailed { error: message.clone() }, self.recorder.last_turn());
             self.has_failed = true;
             self.replicas.on_node_failed();
-            self.effects.push(Effect::Fatal { message });
+            self.effects.get_mut().push(Effect::Fatal { message });
         }
     }
 }

@@ -41,9 +41,9 @@ impl Node {
         let budget = MemoryBudget::of(&self.config);
         let shares = [
             ("requests", self.gateway.waiting_request_bytes(), budget.requests()),
-            ("responses", self.gateway.unsent_bytes, budget.responses()),
+            ("responses", self.gateway.unsent_bytes.load(std::sync::atomic::Ordering::Relaxed), budget.responses()),
             ("coordinators", self.coordinators.memory_bytes(), budget.coordinators()),
-            ("sessions", self.replicas.session_bytes(), budget.sessions()),
+            ("sessions", self.replicas.sessions().consumer_bytes(), budget.sessions()),
             ("share_sessions", self.shares.memory_bytes(), budget.share_partitions()),
             ("share_state", self.coordinators.share_state_bytes(), budget.share_state()),
             ("producers", self.replicas.producer_memory.bytes(), budget.producers()),
@@ -66,7 +66,7 @@ impl Node {
             role: if raft.is_voter() { raft.role_name() } else { "Observer" },
             vote: raft.voted_for(),
             voters: raft.voters().len(),
-            channel: self.links.quorum_channel,
+            channel: self.links.lock().quorum_channel,
             commit_latency,
             election_latency,
         }
@@ -86,6 +86,7 @@ impl Node {
     pub fn sample_load(&mut self, now: Now) {
         if self.load.poll(now.mono_ms) {
             self.coordinators.watch_lag(now);
+            self.collect_traffic();
             let (dirs, groups) = (self.replicas.dirs().measured_dirs(&self.config), self.group_status());
             self.load.add_sample(self.gateway.traffic(), dirs, groups, now.mono_ms);
         }
@@ -125,8 +126,13 @@ impl Node {
         self.coordinators.share_status()
     }
 
-    pub fn traffic(&self) -> &Traffic {
+    pub fn traffic(&mut self) -> &Traffic {
+        self.collect_traffic();
         self.gateway.traffic()
+    }
+
+    pub(super) fn collect_traffic(&mut self) {
+        self.threads.iter_mut().for_each(|thread| self.gateway.collect_traffic(&mut thread.0.get_mut().traffic));
     }
 
     /// The SASL authentication counters.

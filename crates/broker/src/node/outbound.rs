@@ -94,6 +94,14 @@ impl Loopback {
     }
 }
 
+/// Version 15 has topic ids and the replica's broker epoch. Every KRaft broker supports it.
+pub(super) fn replica_fetch(
+    request: protocol::messages::FetchRequest<'static>,
+    image: &metadata::MetadataImage,
+) -> Outgoing {
+    Outgoing::within((15, image.metadata_version().replica_fetch().max(15)), request)
+}
+
 impl Node {
     /// The request may fail before this returns.
     pub(super) fn send_to_controller(&mut self, purpose: ControllerRequest, request: Outgoing, now: Now) {
@@ -106,7 +114,13 @@ impl Node {
         if self.controller.is_active() {
             self.send_to_self(Pending::Controller(purpose), request, now);
         } else if let Some(peer) = self.controller_peer(link) {
-            self.links.request(&peer, request, (Pending::Controller(purpose), timeout_ms), now, &mut self.effects);
+            self.links.get_mut().request(
+                &peer,
+                request,
+                (Pending::Controller(purpose), timeout_ms),
+                now,
+                self.effects.get_mut(),
+            );
         } else {
             self.on_controller_failure(purpose, Failure::Disconnected, now);
         }
@@ -129,7 +143,7 @@ impl Node {
         } else if let Some(peer) = self.controller_peer(purpose) {
             let (envelope, left_ms) = (Outgoing::new(forward.envelope()), (forward.deadline_ms - now.mono_ms).max(1));
             let pending = Pending::Controller(ControllerRequest::Forward(forward));
-            self.links.request(&peer, envelope, (pending, left_ms), now, &mut self.effects);
+            self.links.get_mut().request(&peer, envelope, (pending, left_ms), now, self.effects.get_mut());
         } else {
             self.forwarder.retry_later(forward, now);
         }
@@ -165,7 +179,7 @@ impl Node {
             return self.on_request_failed(pending.0, Failure::Disconnected, now);
         };
         let peer = Peer { purpose, listener: endpoint.name.clone(), host: endpoint.host.clone(), port: endpoint.port };
-        self.links.request(&peer, request, pending, now, &mut self.effects);
+        self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
     }
 
     fn send_to_self(&mut self, pending: Pending, request: Outgoing, now: Now) {
@@ -232,7 +246,7 @@ impl Node {
             Pending::Coordinators(op) => {
                 self.coordinators.on_answer(op, version, body, &mut self.replicas, &world!(self, now));
             }
-            Pending::Fetch(id) => self.replicas.on_fetch_answer(id, version, payload, &world!(self, now)),
+            Pending::Fetch(id) => self.first_thread().on_fetch_answer(id, version, payload, now),
             Pending::Offsets { leader, key, asks_latest } => {
                 self.replicas.on_offsets_answer(leader, key, asks_latest, version, body, &world!(self, now));
             }
@@ -308,7 +322,7 @@ impl Node {
     fn on_controller_failure(&mut self, purpose: ControllerRequest, failure: Failure, now: Now) {
         // Forwarded requests have a long timeout, so a late heartbeat is the first sign that their connection is dead too.
         if failure == Failure::TimedOut && matches!(purpose, ControllerRequest::Registration(_)) {
-            self.links.close_all(Purpose::Forwarding, &mut self.effects);
+            self.links.get_mut().close_all(Purpose::Forwarding, self.effects.get_mut());
         }
         let world = &world!(self, now);
         match purpose {

@@ -1,18 +1,18 @@
 //! Carries out the components' outcomes: replies, requests to other nodes, and notifications for other components.
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
 use protocol::messages::FetchResponse;
 use protocol::time::Now;
 
 use super::Node;
-use super::outbound::{ControllerRequest, Pending};
+use super::outbound::{ControllerRequest, Pending, replica_fetch};
+use super::thread::Deferred;
 use super::work::Task;
 use crate::controller::{self, Liveness};
 use crate::coordinators::{self};
 use crate::effect::{Job, Work};
 use crate::handlers::produce::Progress;
-use crate::handlers::{digest, disasters, produce, quarantine};
+use crate::handlers::{digest, disasters, quarantine};
 use crate::links::{Contact, Outgoing, Purpose};
 use crate::pattern_queue::PatternQuery;
 use crate::registration::lifecycle::Due;
@@ -26,7 +26,7 @@ impl Node {
     /// Runs the broker's due registration and replica work, and returns whether there was any.
     pub(super) fn drive_broker(&mut self, now: Now) -> bool {
         let mut busy = self.drive_registration(now);
-        busy |= self.replicas.drive(&world!(self, now));
+        busy |= self.replicas.drive(&mut self.threads[0].0.get_mut().agenda, &world!(self, now));
         busy |= self.poll_holds(now);
         self.settle_outcomes(now) | busy
     }
@@ -35,6 +35,8 @@ impl Node {
     pub(super) fn settle_outcomes(&mut self, now: Now) -> bool {
         let mut any = false;
         loop {
+            any |= self.needs_pause();
+            self.catch_up(now);
             let Some(mut outcomes) = self.replicas.take_outcomes() else { return any };
             any = true;
             for outcome in outcomes.drain(..) {
@@ -44,23 +46,38 @@ impl Node {
         }
     }
 
-    fn settle_outcome(&mut self, outcome: replicas::Outcome, now: Now) {
-        if !outcome.is_traffic() {
-            self.schedule.require_full_turn();
+    /// Does what the data path has left for a pause.
+    #[inline]
+    pub(super) fn catch_up(&mut self, now: Now) {
+        while self.needs_pause() {
+            self.handle_deferred(now);
         }
+    }
+
+    #[inline(never)]
+    fn handle_deferred(&mut self, now: Now) {
+        self.schedule.require_full_turn();
+        self.replicas.handle_notices(&world!(self, now));
+        for deferred in self.deferred.take() {
+            match deferred {
+                Deferred::Reply(to, reply) => self.reply(to, reply),
+                Deferred::Outcome(outcome) => self.settle_outcome(outcome, now),
+                Deferred::Request(request) => self.unblock(*request, now),
+            }
+        }
+    }
+
+    fn settle_outcome(&mut self, outcome: replicas::Outcome, now: Now) {
         match outcome {
             replicas::Outcome::Run(task, job) => self.run(Task::Replicas(task), Work::Job(job), now),
             replicas::Outcome::Fail(message) => self.fail(message),
-            replicas::Outcome::ProduceDone(wait) => {
-                self.replicas.note_produce_latency(now.mono_ms - wait.appended_ms);
-                let to = wait.reply;
-                self.reply(to, produce::respond(wait, &world!(self, now), &self.gateway));
-            }
+            replicas::Outcome::ProduceDone(_)
+            | replicas::Outcome::Fetch(_)
+            | replicas::Outcome::BytesReplicated { .. } => self.first_thread().carry_out(outcome, now),
             replicas::Outcome::MarkersDone(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
             replicas::Outcome::DeleteRecordsDone(wait) => self.reply(wait.reply, wait.reply.respond(&wait.response)),
-            replicas::Outcome::Fetch(fetch) => self.answer_fetch(fetch, now),
             replicas::Outcome::FetchRefused(wait, code) => {
-                let (error_code, session_id) = (code.into(), wait.session_id());
+                let (error_code, session_id) = (code.into(), wait.source.session_id());
                 self.reply(
                     wait.reply,
                     wait.reply.respond(&FetchResponse { error_code, session_id, ..Default::default() }),
@@ -85,9 +102,9 @@ impl Node {
                 self.coordinators.on_role_changed(&topic, partition);
             }
             replicas::Outcome::UnreadyLeaders(brokers) => self.peers.set_unready_leaders(brokers),
-            replicas::Outcome::PartitionAdvanced(key) => self.on_partition_advanced(key),
-            replicas::Outcome::BytesReplicated { topic, bytes } => {
-                self.gateway.count_replicated(topic, &self.image, bytes)
+            replicas::Outcome::PartitionAdvanced(key) => {
+                self.coordinators.on_moved(key);
+                self.shares.on_partition_changed(key);
             }
             replicas::Outcome::DirectoryFailed(id) => {
                 self.registration.broker_mut().into_iter().for_each(|broker| broker.directory_failed(id));
@@ -106,33 +123,25 @@ impl Node {
         }
     }
 
-    fn on_partition_advanced(&mut self, key: PartitionKey) {
-        if self.coordinators.on_moved(key) | self.shares.on_partition_changed(key) {
-            self.schedule.require_full_turn();
-        }
-    }
-
     fn ask_for_replicas(&mut self, ask: PeerRequest, now: Now) {
-        // Version 15 has topic ids and the replica's broker epoch. Every KRaft broker supports it.
-        let versions = (15, self.image.metadata_version().replica_fetch().max(15));
         let timeout_ms = self.config.replica_socket_timeout_ms;
-        let effects = &mut self.effects;
+        let effects = self.effects.get_mut();
         match ask {
             PeerRequest::Fetch { fetcher, peer, request } => {
                 let pending = (Pending::Fetch(fetcher), timeout_ms);
-                self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+                self.links.get_mut().request(&peer, replica_fetch(request, &self.image), pending, now, effects);
             }
             PeerRequest::WakeUpFetch { peer, request } => {
                 let pending = (Pending::Ignored, timeout_ms);
-                self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+                self.links.get_mut().request(&peer, replica_fetch(request, &self.image), pending, now, effects);
             }
             PeerRequest::Probe { probe, peer, request } => {
                 let pending = (Pending::Probe(probe), replicas::LEADER_CHECK_MS);
-                self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+                self.links.get_mut().request(&peer, replica_fetch(request, &self.image), pending, now, effects);
             }
             PeerRequest::RepairFetch { id, peer, request } => {
                 let pending = (Pending::RepairFetch(id), replicas::REPAIR_FETCH_TIMEOUT_MS);
-                self.links.request(&peer, Outgoing::within(versions, request), pending, now, effects);
+                self.links.get_mut().request(&peer, replica_fetch(request, &self.image), pending, now, effects);
             }
             PeerRequest::Digest { broker, request } => {
                 self.ask_broker(
@@ -145,7 +154,7 @@ impl Node {
             }
             PeerRequest::ListOffsets { leader, key, asks_latest, peer, request } => {
                 let pending = (Pending::Offsets { leader, key, asks_latest }, timeout_ms);
-                self.links.request(&peer, Outgoing::within((4, 7), request), pending, now, effects);
+                self.links.get_mut().request(&peer, Outgoing::within((4, 7), request), pending, now, effects);
             }
             PeerRequest::AlterPartition(asked, request) => {
                 self.send_to_controller(ControllerRequest::AlterPartition(asked), Outgoing::new(request), now);
@@ -191,11 +200,9 @@ impl Node {
                     self.match_on_worker(client, PatternQuery::Subscription(query), now)
                 }
                 Outcome::Produce(held) => {
-                    self.gateway.hold_back(held.request.cx.reply.to, false);
-                    let request = held.request;
-                    let progress = Some(Progress { verified: held.verified, ..Default::default() });
-                    let handled = self.produce(&request.cx, (&request.frame).into(), request.body_at, progress, now);
-                    self.finish(request.cx.reply, handled);
+                    let (request, progress) =
+                        (held.request, Progress { verified: held.verified, ..Default::default() });
+                    self.resume_produce(&request.cx, (&request.frame).into(), request.body_at, progress, now);
                 }
                 Outcome::CommitOffsets { cx, body, verified } => {
                     self.resume_txn_offset_commit(&cx, &body, verified, now);
@@ -278,9 +285,9 @@ impl Node {
         }
         self.settle_controller(now);
         // The previous leader may be frozen, and with it every request that waits for its response.
-        self.links.close_all(Purpose::Control, &mut self.effects);
-        self.links.close_all(Purpose::Forwarding, &mut self.effects);
-        self.links.close_all(Purpose::Access, &mut self.effects);
+        self.links.get_mut().close_all(Purpose::Control, self.effects.get_mut());
+        self.links.get_mut().close_all(Purpose::Forwarding, self.effects.get_mut());
+        self.links.get_mut().close_all(Purpose::Access, self.effects.get_mut());
         // This broker's session with a new controller starts now.
         self.registration.hurry();
     }
@@ -306,9 +313,9 @@ impl Node {
             Outcome::Respond(to, frame) => self.reply(to, to.encoded(frame)),
             Outcome::Send { peer, request, token, timeout_ms } => {
                 let pending = Pending::Quorum { token, key: request.key };
-                self.links.request(&peer, request, (pending, timeout_ms), now, &mut self.effects);
+                self.links.get_mut().request(&peer, request, (pending, timeout_ms), now, self.effects.get_mut());
             }
-            Outcome::GiveUp(peer) => self.links.give_up(&peer, &mut self.effects),
+            Outcome::GiveUp(peer) => self.links.get_mut().give_up(&peer, self.effects.get_mut()),
             Outcome::PeerRejected(peer, contact) => {
                 self.peers.on_contact(&peer, contact, self.quorum.raft(), &world!(self, now));
             }
@@ -341,7 +348,7 @@ impl Node {
             match outcome {
                 peers::Outcome::Ask(peer, request, question) => {
                     let pending = (Pending::Peer(question), PEER_TIMEOUT_MS);
-                    self.links.request(&peer, request, pending, now, &mut self.effects);
+                    self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
                 }
                 peers::Outcome::Refused(node) => self.fence_if_dead(node, now),
                 peers::Outcome::Event(what) => self.record(what, now),

@@ -45,7 +45,7 @@ impl Node {
             && (now.mono_ms - since_ms >= PENDING_MS || self.overflow.pending.len() > PENDING_MAX)
         {
             self.overflow.pending.remove(&conn);
-            self.gateway.close(conn, OVER_LIMIT.to_owned(), &mut self.effects);
+            self.gateway.close(conn, OVER_LIMIT.to_owned(), self.effects.get_mut());
         }
     }
 
@@ -64,7 +64,7 @@ impl Node {
             .filter(|node| admitted.values().filter(|other| *other == node).count() < PER_NODE_MAX);
         match node {
             Some(node) => drop(admitted.insert(conn, node)),
-            None => self.gateway.close(conn, OVER_LIMIT.to_owned(), &mut self.effects),
+            None => self.gateway.close(conn, OVER_LIMIT.to_owned(), self.effects.get_mut()),
         }
         node.is_some()
     }

@@ -79,6 +79,9 @@ impl Node {
         } else if delta.is_empty() {
             return;
         }
+        if !delta.topics_deleted.is_empty() {
+            self.collect_traffic();
+        }
         self.gateway.apply_delta(&delta, &self.image);
         let has_left = |id: &i32| self.image.brokers.get(id).is_none_or(|broker| broker.fenced);
         if delta.everything || delta.brokers.iter().any(has_left) {
@@ -156,7 +159,7 @@ impl Node {
         let dynamic = settings::dynamic_configs(&self.image, &self.config);
         let config = Arc::new(self.file_config.with_dynamic(dynamic));
         let before = std::mem::replace(&mut self.config, config);
-        self.links.set_logins(&self.config);
+        self.links.get_mut().set_logins(&self.config);
         if self.replicas.is_published() && before.cordoned_log_dirs != self.config.cordoned_log_dirs {
             self.registration.hurry();
         }

@@ -108,10 +108,16 @@ impl Node {
     fn announce(&mut self, now: Now) {
         for event in self.recorder.take_announcements() {
             let value = [&self.config.node_id.to_be_bytes()[..], &event].concat();
-            for peer in self.links.connected_peers(&[Purpose::Watch, Purpose::Control]) {
+            for peer in self.links.get_mut().connected_peers(&[Purpose::Watch, Purpose::Control]) {
                 let unknown_tags = UnknownTags::one(ANNOUNCEMENT_TAG, &value);
                 let request = Outgoing::new(DescribeClusterRequest { unknown_tags, ..Default::default() });
-                self.links.request(&peer, request, (Pending::Ignored, ANNOUNCEMENT_TIMEOUT_MS), now, &mut self.effects);
+                self.links.get_mut().request(
+                    &peer,
+                    request,
+                    (Pending::Ignored, ANNOUNCEMENT_TIMEOUT_MS),
+                    now,
+                    self.effects.get_mut(),
+                );
             }
         }
     }

@@ -9,13 +9,17 @@ use storage::Payload;
 
 use super::Node;
 use super::outbound::ControllerRequest;
+use super::thread::{Attempt, BlockedRequest};
 use crate::apis;
-use crate::effect::{ConnId, ListenerKind};
+use crate::coordinators::HeldProduce;
+use crate::effect::ConnId;
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost, RequestFrame};
-use crate::handlers::{Handled, fetch_response};
+use crate::handlers::produce::{Obstacle, Progress};
+use crate::handlers::produce_verification::PendingVerification;
+use crate::handlers::{Handled, fetch, produce};
 use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
 use crate::links::Outgoing;
-use crate::replicas::ReadyFetch;
+use crate::replicas::Outcome;
 
 /// A longer request of a sliced API is never decoded as a whole.
 const UNSLICED_BYTES_MAX: usize = 256 << 10;
@@ -25,14 +29,43 @@ impl Node {
     /// `false`, the driver must submit the same frame again, before any other, once [`Node::may_read`] allows it.
     #[must_use]
     pub fn frame(&mut self, conn: ConnId, frame: Payload<'_>, now: Now) -> bool {
-        if self.gateway.take_bare_token(conn, &frame, &world!(self, now), &mut self.effects) {
+        self.inspected_frame(conn, frame, Inspection::default(), now)
+    }
+
+    /// Like [`Node::frame`], for a frame whose record batches were already inspected.
+    #[must_use]
+    pub fn inspected_frame(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
+        let attempt = self.first_thread().frame(conn, frame, inspection, now);
+        let is_taken = match attempt {
+            Attempt::Taken => true,
+            Attempt::Retry => false,
+            Attempt::NeedsPause(inspection) => self.frame_in_pause(conn, frame, inspection, now),
+        };
+        self.catch_up(now);
+        is_taken
+    }
+
+    /// Whether a request is of an API that [`NodeThread::frame`](super::NodeThread::frame) may take.
+    #[inline]
+    pub fn is_traffic(frame: &[u8]) -> bool {
+        frame
+            .first_chunk()
+            .is_some_and(|key| [ApiKey::Produce as i16, ApiKey::Fetch as i16].contains(&i16::from_be_bytes(*key)))
+    }
+
+    fn frame_in_pause(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
+        self.schedule.require_full_turn();
+        if self.refuses_over_limit(conn, frame.bytes()) {
+            return true;
+        }
+        if self.gateway.take_bare_token(conn, &frame, &world!(self, now), self.effects.get_mut()) {
             return true;
         }
         let head = Head::parse(&frame);
         let mut is_taken = self.gateway.admits(conn, &head);
         if !is_taken && self.gateway.ends_fetches(conn, &head) {
             for wait in self.replicas.take_fetches_of(conn) {
-                self.answer_fetch(wait.into(), now);
+                self.first_thread().carry_out(Outcome::Fetch(wait.into()), now);
             }
             if self.shares.is_active() && head.as_ref().is_ok_and(|head| head.key != ApiKey::ShareFetch) {
                 self.shares.hurry_fetch_of(conn, &world!(self, now));
@@ -46,11 +79,8 @@ impl Node {
             Ok(self.gateway.admit_cost(conn, (&head, &frame), &world!(self, now))?.map(|cost| (head, cost)))
         });
         match admitted {
-            Ok(Some((head, cost))) => self.take_frame(conn, (head, cost), frame, now),
-            Ok(None) => {
-                self.schedule.require_full_turn();
-                return false;
-            }
+            Ok(Some((head, cost))) => self.take_frame(conn, (head, cost), frame, inspection, now),
+            Ok(None) => return false,
             Err(error) => self.close_malformed(conn, &frame, error),
         }
         true
@@ -65,19 +95,14 @@ impl Node {
         self.close_connection(conn, format!("{part}: {error}"));
     }
 
-    /// Like [`Node::frame`], for a frame whose record batches were already inspected.
-    #[must_use]
-    pub fn inspected_frame(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
-        if self.refuses_over_limit(conn, frame.bytes()) {
-            return true;
-        }
-        self.inspection = inspection;
-        let is_taken = self.frame(conn, frame, now);
-        self.inspection = Inspection::default();
-        is_taken
-    }
-
-    fn take_frame(&mut self, conn: ConnId, (head, cost): (Head, RequestCost), payload: Payload<'_>, now: Now) {
+    fn take_frame(
+        &mut self,
+        conn: ConnId,
+        (head, cost): (Head, RequestCost),
+        payload: Payload<'_>,
+        inspection: Inspection,
+        now: Now,
+    ) {
         if self.health.is_overdue(now) {
             // The requests that arrived during a stall come before the turn that would notice it.
             self.drive_health(now);
@@ -87,11 +112,9 @@ impl Node {
             return;
         }
         let cx = match self.gateway.take(conn, head, frame, &world!(self, now)) {
-            Ok(cx) => Context { inspection: std::mem::take(&mut self.inspection), ..cx },
+            Ok(cx) => Context { inspection, ..cx },
             Err(why) => return self.close_connection(conn, why),
         };
-        self.schedule
-            .on_event(cx.kind == ListenerKind::Broker && matches!(cx.reply.key, ApiKey::Produce | ApiKey::Fetch));
         if let Some(limit) = cost.exceeds {
             let refusal = self.refuse_at_limit(&cx, &frame[body_at..], limit, now);
             return self.finish(cx.reply, refusal);
@@ -119,31 +142,101 @@ impl Node {
         }
         let handled = match self.dispatch(cx, frame, body_at, now) {
             Ok(Reply::Slice(slice)) => self.begin_long_response(cx, &frame[body_at..], Some(*slice), now),
-            Ok(Reply::Send(response)) if response.bytes.len() > SMALL_FRAME_BYTES => {
-                let bytes_max = MemoryBudget::of(&self.config).response_bytes_max();
-                match response.bytes.len() <= bytes_max || matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) {
-                    true => Ok(Reply::Send(response)),
-                    false => self.refuse_at_limit(cx, &frame[body_at..], Limit::ResponseBytes(bytes_max), now),
-                }
-            }
-            handled => handled,
+            handled => self.within_limit(cx, &frame[body_at..], handled, now),
         };
         self.finish(cx.reply, handled);
+        // The connection's next request must not overtake one that has met an obstacle.
+        self.catch_up(now);
+    }
+
+    /// Replaces a response that is too large with a refusal.
+    fn within_limit(&mut self, cx: &Context, body: &[u8], handled: Handled, now: Now) -> Handled {
+        let bytes_max = || MemoryBudget::of(&self.config).response_bytes_max();
+        match &handled {
+            _ if matches!(cx.reply.key, ApiKey::Fetch | ApiKey::ShareFetch) => handled,
+            Ok(Reply::Send(response))
+                if response.bytes.len() > SMALL_FRAME_BYTES && response.bytes.len() > bytes_max() =>
+            {
+                self.refuse_at_limit(cx, body, Limit::ResponseBytes(bytes_max()), now)
+            }
+            _ => handled,
+        }
     }
 
     pub(super) fn finish(&mut self, to: ReplyTo, handled: Handled) {
-        let close = |error| Reply::Close(format!("{} version {} request: {error}", to.key.name(), to.version));
-        self.reply(to, handled.unwrap_or_else(close));
+        self.reply(to, to.or_close(handled));
     }
 
     pub(super) fn reply(&mut self, to: ReplyTo, reply: Reply) {
-        self.gateway.send(to, reply, self.quorum.applied(), &mut self.effects);
+        self.gateway.send(to, reply, self.quorum.applied(), self.effects.get_mut());
     }
 
-    pub(super) fn answer_fetch(&mut self, fetch: ReadyFetch, now: Now) {
-        let to = fetch.wait.reply;
-        let reply = fetch_response::respond(fetch, &world!(self, now), &mut self.replicas, &mut self.gateway);
-        self.reply(to, reply);
+    /// Continues a produce request that has waited for the transaction coordinator or for a worker.
+    pub(super) fn resume_produce(
+        &mut self,
+        cx: &Context,
+        frame: Payload<'_>,
+        body_at: usize,
+        progress: Progress,
+        now: Now,
+    ) {
+        self.gateway.hold_back(cx.reply.to, false);
+        let handled = self.first_thread().handle(cx, frame, body_at, Some(progress), now);
+        self.finish(cx.reply, handled);
+        self.catch_up(now);
+    }
+
+    /// Lets a produce or fetch request wait for what it lacks, or answers it.
+    pub(super) fn unblock(&mut self, BlockedRequest { cx, frame, body_at, obstacle }: BlockedRequest, now: Now) {
+        let (frame, call) = (frame.payload(), call!(self, &cx, now));
+        let handled = match obstacle {
+            Some(obstacle) => Ok(self.unblock_produce(&cx, frame, body_at, obstacle, now)),
+            None => fetch::handle_in_pause(call, &frame[body_at..], &mut self.replicas, &mut self.holds)
+                .transpose()
+                .unwrap_or_else(|| {
+                    let mut thread = self.first_thread();
+                    let handled = fetch::handle_as_usual(call, &frame[body_at..], &mut thread.path());
+                    thread.carry_out_all(now);
+                    handled
+                }),
+        };
+        let handled = self.within_limit(&cx, &frame[body_at..], handled, now);
+        self.finish(cx.reply, handled);
+    }
+
+    fn unblock_produce(
+        &mut self,
+        cx: &Context,
+        frame: Payload<'_>,
+        body_at: usize,
+        obstacle: Obstacle,
+        now: Now,
+    ) -> Reply {
+        let call = call!(self, cx, now);
+        match obstacle {
+            Obstacle::Leader(request) => {
+                let held = RequestFrame { frame: &frame, body_at };
+                if !self.holds.hold_for_leader(
+                    cx,
+                    held,
+                    request.policy,
+                    request.partitions(),
+                    &mut self.replicas,
+                    &call.world,
+                ) {
+                    let result = produce::proceed(call, frame, *request, None, &mut self.first_thread().path());
+                    return result.unwrap_or_else(|obstacle| self.unblock_produce(cx, frame, body_at, obstacle, now));
+                }
+            }
+            Obstacle::Verification(asked) => {
+                let PendingVerification { conn, question, verified, keys } = *asked;
+                let request = HeldRequest::new(cx, RequestFrame { frame: &frame, body_at });
+                self.coordinators.verify_produce(HeldProduce { conn, request, verified, keys }, question, &call.world);
+            }
+            Obstacle::Validation(request, work) => self.validate_on_worker(request, work, now),
+        }
+        self.gateway.hold_back(cx.reply.to, true);
+        Reply::Later
     }
 
     /// Handles the early requests that waited for a published image.
@@ -182,6 +275,6 @@ impl Node {
     }
 
     fn close_connection(&mut self, conn: ConnId, reason: String) {
-        self.gateway.close(conn, reason, &mut self.effects);
+        self.gateway.close(conn, reason, self.effects.get_mut());
     }
 }

@@ -5,6 +5,7 @@ use std::path::PathBuf;
 use std::sync::Arc;
 
 use chronicle::EventKind;
+use locks::{Mutex, Queue};
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
 use protocol::records::{Batches, Scratch};
@@ -18,7 +19,7 @@ use super::work::Tasks;
 use crate::controller::ActiveController;
 use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
-use crate::gateway::{Gateway, Inspection};
+use crate::gateway::Gateway;
 use crate::health::Health;
 use crate::links::Links;
 use crate::peers::Peers;
@@ -91,10 +92,10 @@ impl Node {
         let directories = Directories { backlog: backlog.clone(), online: log_dirs, missing };
         let mut node = Node {
             gateway: Gateway::new(&config),
-            links: Links::new(&config),
+            links: Mutex::new(Links::new(&config)),
             forwarder: Default::default(),
             loopback: Default::default(),
-            effects: Vec::new(),
+            effects: Queue::default(),
             quorum: MetadataQuorum::new(quorum, bootstrap),
             image: MetadataImage::default(),
             delta: MetadataDelta::default(),
@@ -114,11 +115,11 @@ impl Node {
             load: Default::default(),
             stop_check: Default::default(),
             overflow: Default::default(),
-            schedule: super::TurnSchedule::FULL,
+            schedule: super::TurnSchedule::default(),
             unclean_elections: 0,
             recorder,
-            scratch: Scratch::default(),
-            inspection: Inspection::default(),
+            threads: vec![Default::default()],
+            deferred: Queue::default(),
             shutdown: Shutdown::No,
             has_failed: false,
             is_replay_due: false,

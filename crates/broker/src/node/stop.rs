@@ -166,7 +166,7 @@ impl Node {
             },
             Shutdown::Marks => {
                 tracing::info!(node = self.config.node_id, "stopped");
-                self.effects.push(Effect::Stopped);
+                self.effects.get_mut().push(Effect::Stopped);
                 Shutdown::Done
             }
             same @ (Shutdown::No | Shutdown::Quorum | Shutdown::Done) => same,

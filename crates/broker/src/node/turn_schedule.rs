@@ -1,49 +1,65 @@
 //! Decides whether a turn drives every component or only the partitions.
 //!
 //! Produce and fetch traffic causes thousands of turns a second, and concerns only the replicas. Such a *short turn* skips
-//! all other components. Every other event makes the next turn a full one, and so does any deadline. A full turn also
-//! follows each short turn within [`SHORT_TURNS_MS`], so work that traffic causes elsewhere is never lost.
+//! all other components and needs no pause. Every other event makes the next turn a full one, and so does any deadline. A full turn
+//! also follows each short turn within [`SHORT_TURNS_MS`], so work that traffic causes elsewhere is never lost.
+
+use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 use protocol::time::Now;
 
 /// The longest run of short turns.
 const SHORT_TURNS_MS: i64 = 20;
 
+#[derive(Default)]
 pub(super) struct TurnSchedule {
     /// The earliest deadline of all components after the last full turn. It is `None` after any event other than traffic.
     deadline_ms: Option<i64>,
-    short_until_ms: i64,
+    short_until_ms: AtomicI64,
     /// There has been traffic since the last full turn.
-    has_traffic: bool,
+    has_traffic: AtomicBool,
 }
 
 impl TurnSchedule {
-    pub const FULL: TurnSchedule = TurnSchedule { deadline_ms: None, short_until_ms: i64::MIN, has_traffic: false };
-
     pub fn after_full_turn(deadline_ms: i64, now: Now) -> TurnSchedule {
-        let short_until_ms = deadline_ms.min(now.mono_ms + SHORT_TURNS_MS);
-        TurnSchedule { deadline_ms: Some(deadline_ms), short_until_ms, has_traffic: false }
+        let short_until_ms = AtomicI64::new(deadline_ms.min(now.mono_ms + SHORT_TURNS_MS));
+        TurnSchedule { deadline_ms: Some(deadline_ms), short_until_ms, has_traffic: AtomicBool::new(false) }
     }
 
-    pub fn on_event(&mut self, is_traffic: bool) {
-        if is_traffic { self.has_traffic = true } else { self.require_full_turn() }
+    #[inline]
+    pub fn on_traffic(&self) {
+        // A store would take the cache line away from all other threads.
+        if !self.has_traffic() {
+            self.has_traffic.store(true, Relaxed);
+        }
+    }
+
+    #[inline]
+    pub fn has_traffic(&self) -> bool {
+        self.has_traffic.load(Relaxed)
     }
 
     pub fn require_full_turn(&mut self) {
-        *self = TurnSchedule::FULL;
+        self.deadline_ms = None;
     }
 
-    pub fn is_short_turn(&self, now: Now) -> bool {
-        self.has_traffic && now.mono_ms < self.short_until_ms
+    #[inline]
+    pub fn is_full_turn_due(&self, now: Now) -> bool {
+        self.next_deadline().is_none_or(|deadline_ms| deadline_ms <= now.mono_ms)
     }
 
-    /// A short turn has set a timer.
-    pub fn add_deadline(&mut self, deadline_ms: i64) {
-        self.short_until_ms = self.short_until_ms.min(deadline_ms);
+    /// Traffic has set a timer.
+    #[inline]
+    pub fn add_deadline(&self, deadline_ms: i64) {
+        if deadline_ms < self.short_until_ms.load(Relaxed) {
+            self.short_until_ms.fetch_min(deadline_ms, Relaxed);
+        }
     }
 
     /// Returns `None` if the components have to be asked.
+    #[inline]
     pub fn next_deadline(&self) -> Option<i64> {
-        self.deadline_ms.map(|deadline_ms| if self.has_traffic { self.short_until_ms } else { deadline_ms })
+        self.deadline_ms
+            .map(|deadline_ms| if self.has_traffic() { self.short_until_ms.load(Relaxed) } else { deadline_ms })
     }
 }

@@ -92,7 +92,7 @@ impl Node {
     pub(super) fn run(&mut self, task: Task, work: Work, now: Now) {
         self.tasks.next += 1;
         self.tasks.running.insert(self.tasks.next, (task, now.mono_ms));
-        self.effects.push(Owner::Task(self.tasks.next).run(work));
+        self.effects.get_mut().push(Owner::Task(self.tasks.next).run(work));
     }
 
     pub(super) fn flush(&mut self, task: Task, work: FlushWork, now: Now) {
@@ -101,10 +101,16 @@ impl Node {
 
     /// The work of an [`Effect::Run`](crate::Effect::Run) has ended.
     pub fn done(&mut self, id: WorkId, output: Output, now: Now) {
-        if !matches!(id.0, Owner::Write(_)) {
-            self.schedule.require_full_turn();
+        let declined = self.first_thread().done(id, output, now);
+        if let Some(output) = declined {
+            self.done_in_pause(id, output, now);
         }
-        let (world, effects) = (&world!(self, now), &mut self.effects);
+        self.catch_up(now);
+    }
+
+    fn done_in_pause(&mut self, id: WorkId, output: Output, now: Now) {
+        self.schedule.require_full_turn();
+        let (world, effects) = (&world!(self, now), self.effects.get_mut());
         match (id.0, output) {
             (Owner::Task(number), output) => self.on_task_done(number, output, now),
             (Owner::Write(id), Output::Write(output)) => self.on_written(id, output, now),
@@ -117,43 +123,35 @@ impl Node {
                     self.reply(to, to.respond(&response));
                 }
             }
-            (Owner::Link(link), Output::ScramProof(proof)) => self.links.answered(link, *proof, now, effects),
-            (Owner::Link(link), Output::LoginMessage(next)) => self.links.login_produced(link, next, now, effects),
+            (Owner::Link(link), Output::ScramProof(proof)) => self.links.get_mut().answered(link, *proof, now, effects),
+            (Owner::Link(link), Output::LoginMessage(next)) => {
+                self.links.get_mut().login_produced(link, next, now, effects)
+            }
             _ => unreachable!("the driver returns the output of the work that it was given"),
         }
     }
 
     /// Takes queued writes before the turn would emit them as [`Effect::Run`](crate::Effect::Run). A driver that runs
     /// them first needs only one turn for a produce request.
-    pub fn next_write(&mut self, now: Now) -> Option<(WorkId, WriteWork)> {
+    pub fn next_write(&self, now: Now) -> Option<(WorkId, WriteWork)> {
         let (id, work) = self.replicas.next_write(now).filter(|_| !self.has_failed)?;
         Some((WorkId(Owner::Write(id)), work))
     }
 
     pub(super) fn poll_writes(&mut self, now: Now) {
         while let Some((id, work)) = self.next_write(now) {
-            self.effects.push(id.0.run(Work::Job(Job::Write(work))));
+            self.effects.get_mut().push(id.0.run(Work::Job(Job::Write(work))));
         }
     }
 
-    fn on_written(&mut self, id: WriteId, output: WriteOutput, now: Now) {
-        let began_ms = self.replicas.on_write_done(id, output.space, &world!(self, now));
-        if let Some(ms) = self.recorder.slowness(began_ms, now)
-            && let Some((key, _)) = output.logs.first()
-        {
-            let topic = self.replicas.get(*key).map(|partition| format!("{}-{}", partition.topic, key.partition));
-            self.record(EventKind::SlowDisk { what: topic.unwrap_or("the metadata log".to_owned()), ms }, now);
+    fn on_written(&mut self, id: WriteId, mut output: WriteOutput, now: Now) {
+        if output.logs.iter().any(|(_, result)| result.is_err()) {
+            self.replicas.retry_writes(id, now);
         }
-        for (key, result) in output.logs {
-            if result.is_err() {
-                self.replicas.retry_writes(id, now);
-            }
-            self.schedule.on_event(key.topic_id != raft::METADATA_TOPIC_ID && result.is_ok());
-            match key.topic_id == raft::METADATA_TOPIC_ID {
-                true => self.quorum.on_log_written(result),
-                false => self.replicas.on_log_written(id, key, result, &world!(self, now)),
-            }
-        }
+        // The key stays in the output, because a slow write is reported under its first log.
+        let of_quorum = output.logs.iter_mut().filter(|(key, _)| key.topic_id == raft::METADATA_TOPIC_ID);
+        of_quorum.for_each(|(_, result)| self.quorum.on_log_written(std::mem::replace(result, Ok(()))));
+        self.first_thread().on_written(id, output, now);
     }
 
     fn on_task_done(&mut self, number: u64, output: Output, now: Now) {

@@ -26,9 +26,10 @@ impl Replicas {
             .table
             .values()
             .filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
-        let mut out: Vec<EventKind> = led.clone().filter_map(under_min_isr).take(CONDITIONS_MAX).collect();
-        out.extend(led.clone().filter_map(blocking_transaction).take(CONDITIONS_MAX));
-        out.extend(led.clone().map(partition_end).take(CONDITIONS_MAX));
+        let mut out: Vec<EventKind> =
+            led.clone().filter_map(|replica| under_min_isr(&replica)).take(CONDITIONS_MAX).collect();
+        out.extend(led.clone().filter_map(|replica| blocking_transaction(&replica)).take(CONDITIONS_MAX));
+        out.extend(led.clone().map(|replica| partition_end(&replica)).take(CONDITIONS_MAX));
         out.extend((led.count() > CONDITIONS_MAX).then_some(EventKind::ReportTruncated { has_more_groups: false }));
         let is_wanted = |key: &PartitionKey| self.get(*key).is_some_and(|partition| query.has_topic(&partition.topic));
         let leaderless = self.leaderless_log_ends().map(|report| report.partition).filter(is_wanted);
@@ -41,7 +42,7 @@ impl Replicas {
         out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
         let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));
         let replicas = self.table.values().filter(|replica| query.has_topic(&replica.partition.topic));
-        out.extend(replicas.flat_map(|replica| throttled_moves(replica, rates, world)).take(CONDITIONS_MAX));
+        out.extend(replicas.flat_map(|replica| throttled_moves(&replica, rates, world)).take(CONDITIONS_MAX));
         let [leader, follower, _] = rates.map(|limit| limit.map(|limit| limit.bytes_per_s));
         if (leader, follower) != (None, None) {
             let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
@@ -52,7 +53,7 @@ impl Replicas {
 
     /// `rates` are this broker's limits as a leader and as a follower.
     fn idle_throttle(&self, topic: &Topic, rates: (Option<i64>, Option<i64>)) -> Option<EventKind> {
-        let replicas = self.table.of_topic(topic.id).map(Replica::throttled);
+        let replicas = self.table.of_topic(topic.id).map(|replica| replica.throttled());
         let limits = replicas
             .flat_map(|throttled| [rates.0.filter(|_| throttled.leading), rates.1.filter(|_| throttled.following)]);
         let bytes_per_s = limits.flatten().min()?;

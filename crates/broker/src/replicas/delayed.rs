@@ -1,68 +1,124 @@
 //! Connects the purgatory to the partitions: each turn checks the requests whose partitions have changed or whose time is up.
+//!
+//! A change comes before its touch, and a request begins to wait before it looks again. Whichever of two threads is later
+//! therefore sees the other's step, and no request waits for a change that has already happened.
 
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use replication::SessionId;
 
-use super::{AwaitedOffset, DeleteWait, FetchWait, Outcome, ReadOwner, Replicas, World};
+use super::agenda::{reuse, take_distinct};
+use super::following::fetchers::FetchInputs;
+use super::{Agenda, AwaitedOffset, DeleteWait, FetchWait, Notice, Outcome, ReadOwner, Replicas, World};
 use crate::effect::ConnId;
 
 impl Replicas {
-    /// Checks the requests that wait for the partitions that changed in this turn. Each fetch is checked once.
-    pub(super) fn settle_touched(&mut self, world: &World<'_>) -> bool {
-        let Some(mut touched) = self.purgatory.take_touched() else { return false };
-        let mut fetches = Vec::new();
+    /// Does the work on a thread's agenda, and returns the earliest timer that this has set. Each fetch is checked once.
+    pub fn settle(&self, agenda: &mut Agenda, world: &World<'_>) -> i64 {
+        self.settle_touched(agenda, world);
+        let mut deadline_ms = i64::MAX;
+        if !agenda.fetchers.is_empty() {
+            let inputs = FetchInputs { table: &self.table, throttles: &self.throttles, pacer: &self.pacer };
+            let mut fetchers = take_distinct(&mut agenda.fetchers);
+            for id in fetchers.drain(..) {
+                let due_ms = self.fetchers.poll_one(id, inputs, world, &mut agenda.outcomes);
+                due_ms.map_or_else(
+                    || self.notices.push(Notice::FetcherHasNews),
+                    |due_ms| deadline_ms = deadline_ms.min(due_ms),
+                );
+            }
+            reuse(&mut agenda.fetchers, fetchers);
+        }
+        self.expire_fetches(agenda, world);
+        deadline_ms.min(self.purgatory.next_produce_deadline()).min(self.pacer.next_deadline())
+    }
+
+    fn settle_touched(&self, agenda: &mut Agenda, world: &World<'_>) {
+        let mut touched = take_distinct(&mut agenda.touched);
         for key in touched.drain(..) {
-            let mut replica = self.table.get_mut(key);
-            if let Some(replica) = &mut replica {
-                self.flushes.note_growth(replica, world.now);
+            agenda.outcomes.push(Outcome::PartitionAdvanced(key));
+            let replica = self.table.get(key);
+            if replica.as_ref().is_some_and(|replica| replica.needs_flush_schedule()) {
+                self.notices.push(Notice::FlushWanted(key));
             }
-            self.dirs.record_log_end(key, replica.as_deref());
-            self.outcomes.push(Outcome::PartitionAdvanced(key));
-            self.purgatory.settle_produces(key, &self.table, || self.handovers.is_checking(key), &mut self.outcomes);
+            let partition = replica.as_ref().map(|replica| &replica.partition).ok_or_else(|| self.table.absence(key));
+            self.purgatory.settle_produces(key, partition, self.handovers.is_checking(key), &mut agenda.outcomes);
+            drop(replica);
             if self.purgatory.has_waiting_deletes(key) {
-                self.purgatory.settle_deletes(key, self.low_watermark(key, world), &mut self.outcomes);
+                self.purgatory.settle_deletes(key, self.low_watermark(key, world), &mut agenda.outcomes);
             }
-            fetches.extend(
-                self.sessions.touch(key).iter().filter_map(|session| self.purgatory.fetches().of_session(*session)),
-            );
-            self.purgatory.fetches().touch(key, &mut fetches);
+            self.sessions.touch(key, &mut agenda.wakeups);
         }
-        self.purgatory.reuse_touched(touched);
-        fetches.sort_unstable();
-        fetches.dedup();
-        for id in fetches {
-            self.recheck_fetch(id, world);
+        reuse(&mut agenda.touched, touched);
+        let mut fetches = take_distinct(&mut agenda.wakeups.fetches);
+        fetches.drain(..).for_each(|id| self.recheck_fetch(id, agenda, world));
+        reuse(&mut agenda.wakeups.fetches, fetches);
+    }
+
+    /// Checks the requests that wait for the partitions which a pause or the agenda has changed. Returns whether there were any.
+    pub(super) fn settle_in_pause(&mut self, agenda: &mut Agenda, world: &World<'_>) -> bool {
+        for key in self.purgatory.take_touched() {
+            self.note_growth(key, world.now);
+            self.dirs.record_log_end(key, self.table.get(key).as_deref());
+            agenda.touch(key);
         }
+        // A full turn polls all fetchers.
+        agenda.fetchers.clear();
+        if !agenda.has_work() {
+            return false;
+        }
+        self.settle_touched(agenda, world);
+        self.outcomes.append(&mut agenda.outcomes);
         true
     }
 
-    pub(super) fn expire_waits(&mut self, world: &World<'_>) {
-        if self.purgatory.next_deadline() > world.now.mono_ms {
-            return;
-        }
+    pub(super) fn expire_waits(&mut self, agenda: &mut Agenda, world: &World<'_>) {
         self.purgatory.expire_produces(world.now, &mut self.outcomes);
         self.purgatory.expire_deletes(world.now, &mut self.outcomes);
-        for id in self.purgatory.fetches().due(world.now) {
-            self.on_fetch_due(id, world);
-        }
+        self.expire_fetches(agenda, world);
+        self.outcomes.append(&mut agenda.outcomes);
+        self.check_cold_fetches(world);
+    }
+
+    /// Describes a request or a follower that waits although its condition is met. Call it after a turn.
+    pub fn lost_wakeup(&self, world: &World<'_>) -> Option<String> {
+        let mut overlooked = None;
+        self.purgatory
+            .fetches()
+            .for_each_warm(|wait| overlooked = overlooked.or(self.overlooked_partition(wait, world)));
+        self.table.partitions().filter(|_| self.is_published).find_map(|partition| {
+            let what = match partition.key {
+                key if overlooked == Some(key) => "a fetch",
+                key if !self.handovers.is_checking(key) && self.purgatory.has_overdue_produce(&partition) => {
+                    "a produce request"
+                }
+                _ if self.fetchers.has_overlooked(&partition) => "the follower",
+                _ => return None,
+            };
+            Some(format!("{what} waits for {}-{}, which is ready", partition.topic, partition.key.partition))
+        })
     }
 
     /// Takes the connection's waiting fetches, to be answered with the data available now.
     pub fn take_fetches_of(&mut self, conn: ConnId) -> Vec<FetchWait> {
-        let waiting = self.purgatory.fetches().of_connection(conn);
-        waiting.into_iter().filter_map(|id| self.purgatory.fetches().remove_unless_cold(id)).collect()
+        let waiting = self.purgatory.fetches_mut().of_connection(conn);
+        waiting.into_iter().filter_map(|id| self.take_fetch(id)).collect()
     }
 
     /// Takes the waiting fetch of a session that its client is closing from another connection.
-    pub fn take_fetch_in(&mut self, session: SessionId) -> Option<FetchWait> {
-        self.purgatory.fetches().of_session(session).and_then(|id| self.purgatory.fetches().remove_unless_cold(id))
+    pub fn take_fetch_in(&self, session: SessionId, world: &World<'_>) -> Option<FetchWait> {
+        self.take_fetch(self.sessions.waiting_in(session, world)?)
+    }
+
+    /// A fetch that waits for a disk read stays, because the read completes soon.
+    fn take_fetch(&self, id: u64) -> Option<FetchWait> {
+        self.purgatory.fetches().take(id).inspect(|wait| self.end_wait(id, wait))
     }
 
     /// Removes a fetch, and cancels its reads that have not begun.
     pub(super) fn drop_fetch(&mut self, id: u64) -> Option<FetchWait> {
         self.cancel_reads(ReadOwner::Fetch(id));
-        self.purgatory.fetches().remove(id)
+        self.purgatory.fetches().remove(id).inspect(|wait| self.sessions.unwatch(id, &wait.source))
     }
 
     /// Ends all waiting requests, because this broker no longer leads any partition.
@@ -72,14 +128,14 @@ impl Replicas {
             self.purgatory.fail_produces(*key, &mut self.outcomes);
         }
         self.purgatory.fail_deletes(&mut self.outcomes);
-        for id in self.purgatory.fetches().all() {
+        for id in self.purgatory.fetches_mut().all() {
             let wait = self.drop_fetch(id);
             self.outcomes.extend(wait.map(|wait| Outcome::Fetch(wait.into())));
         }
     }
 
     pub fn forget_connection(&mut self, conn: ConnId) {
-        for id in self.purgatory.fetches().of_connection(conn) {
+        for id in self.purgatory.fetches_mut().of_connection(conn) {
             self.drop_fetch(id);
         }
         self.cancel_reads(ReadOwner::Connection(conn));

@@ -11,7 +11,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{Partition, Reader};
 
-use super::Replicas;
+use super::{FetchWait, Replicas};
 use crate::effect::ConnId;
 use crate::health::PeerHealth;
 use crate::world::World;
@@ -35,7 +35,7 @@ impl Replicas {
     /// it takes over, so an overdue fetch shows that sooner than the probes do.
     pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {
         let is_overdue =
-            |id: &i32| self.fetch_ends_ms.get(id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
+            |id: &i32| self.fetch_ends_ms.lock().get(id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
         let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
         let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
         self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
@@ -95,12 +95,12 @@ impl Replicas {
         // A replaced leader that knows its successor has a better answer for its producers (rule 19).
         let led = keys.iter().filter(|key| !self.handovers.is_checking(**key));
         let mut stranded: BTreeSet<ConnId> = led.flat_map(|key| self.purgatory.producers_of(*key)).collect();
-        for wait in self.purgatory.fetches().iter().filter(|wait| matches!(wait.reader, Reader::Consumer { .. })) {
-            let session = wait.source.session(&mut self.sessions);
-            if session.is_some_and(|session| session.keys().any(|key| keys.contains(&key))) {
+        let reads_any = |wait: &FetchWait| wait.source.inspect(|session| session.keys().any(|key| keys.contains(&key)));
+        self.purgatory.fetches().for_each(|wait| {
+            if matches!(wait.reader, Reader::Consumer { .. }) && reads_any(wait) == Some(true) {
                 stranded.extend(wait.reply.to.conn());
             }
-        }
+        });
         stranded
     }
 }

@@ -4,7 +4,10 @@
 //! [`Replicas`] receives the cluster state with each call ([`World`]) and returns actions for the node ([`Outcome`]).
 //! It produces the content of responses and does not handle connections. A produce request begins in `produce.rs`, and a
 //! fetch in `fetch`.
+//!
+//! Several threads run that traffic at once, through the methods with `&self`. The methods with `&mut self` run in a pause.
 
+mod agenda;
 mod conditions;
 mod delayed;
 mod dirs;
@@ -27,6 +30,7 @@ mod upkeep;
 use std::collections::BTreeMap;
 use std::io;
 
+use locks::{Mutex, Queue, ReadGuard};
 use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
 use protocol::PartitionKey;
@@ -34,7 +38,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionResponse, AssignReplicasToDirsResponse};
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use replication::{FetchSessions, Partition};
+use replication::Partition;
 use storage::{FlushWork, StorageError};
 
 use crate::effect::{Job, Output};
@@ -43,9 +47,10 @@ use crate::health::PeerHealth;
 use crate::planted::PlantedFaults;
 use crate::random::random_uuid;
 use crate::world::World;
+use agenda::Notice;
 use dirs::LogDirs;
 use fetch::cold_reads::{ColdReads, ReadPart};
-use following::fetchers::Fetchers;
+use following::fetchers::{FetchInputs, Fetchers};
 use leading::handover::Handovers;
 use leading::isr::IsrUpdates;
 use leading::producer_memory::ProducerMemory;
@@ -70,21 +75,19 @@ use upkeep::retention::RetentionSchedule;
 use upkeep::rollback::RollbackGuard;
 use upkeep::scrub::{Scrub, ScrubStep};
 
+pub(crate) use agenda::{Agenda, reuse};
 pub(crate) use dirs::Directories;
 pub(crate) use fetch::cold_reads::{ReadOwner, ReadResults, Reader};
 pub(crate) use fetch::fetch_plan::ReadyFetch;
 pub(crate) use fetch::read_queue::ReadQuery;
 pub(crate) use fetch::reading::PartitionRead;
+pub(crate) use fetch::sessions::{FetchSource, Sessions};
 pub(crate) use following::fetchers::FetcherId;
+pub(crate) use following::responses::log_start_tags;
 pub(crate) use leading::handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
-pub(crate) use purgatory::{
-    AwaitedOffset, DeleteWait, FetchSource, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait,
-};
+pub(crate) use purgatory::{AwaitedOffset, DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
 pub(crate) use repair::sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
-
-/// A list that has grown beyond this is freed after its use.
-const REUSED_ENTRIES_MAX: usize = 256;
 
 /// The purpose of a job that a worker runs for the replicas.
 pub(crate) enum Task {
@@ -136,7 +139,7 @@ pub(crate) struct Replicas {
 
     // Requests.
     purgatory: Purgatory,
-    sessions: FetchSessions,
+    sessions: Sessions,
     reads: ColdReads,
     pub producer_memory: ProducerMemory,
 
@@ -149,7 +152,7 @@ pub(crate) struct Replicas {
     peers: PeerHealth,
     /// The time at which the wait of each follower's latest fetch ends. With several fetchers another wait may end later, so the
     /// follower can look overdue too early, but never too late.
-    fetch_ends_ms: BTreeMap<i32, i64>,
+    fetch_ends_ms: Mutex<BTreeMap<i32, i64>>,
 
     // The life cycle of logs.
     unclaimed: UnclaimedLogs,
@@ -175,6 +178,7 @@ pub(crate) struct Replicas {
 
     /// The pending actions for [`Replicas::take_outcomes`].
     outcomes: Vec<Outcome>,
+    notices: Queue<Notice>,
     /// I/O errors that could not be handled where they occurred.
     failures: Vec<StorageError>,
     /// The metadata has been published, and this broker serves its partitions.
@@ -195,7 +199,7 @@ impl Replicas {
             table: ReplicaTable::default(),
             dirs,
             purgatory: Purgatory::default(),
-            sessions: FetchSessions::new(config.max_incremental_fetch_session_cache_slots.max(0) as usize),
+            sessions: Sessions::new(config, rng.clone().fork()),
             reads: ColdReads::default(),
             producer_memory: ProducerMemory::default(),
             fetchers: Fetchers::new(config),
@@ -204,7 +208,7 @@ impl Replicas {
             throttles: Throttles::new(config),
             pacer: Pacer::default(),
             peers: PeerHealth::default(),
-            fetch_ends_ms: BTreeMap::new(),
+            fetch_ends_ms: Mutex::default(),
             unclaimed: UnclaimedLogs::default(),
             new: NewReplicas::default(),
             futures: FutureReplicas::new(config),
@@ -222,6 +226,7 @@ impl Replicas {
             comparisons: Comparisons::default(),
             quarantine: Ledger::default(),
             outcomes: Vec::new(),
+            notices: Queue::default(),
             failures: Vec::new(),
             is_published: false,
             was_published: false,
@@ -235,11 +240,19 @@ impl Replicas {
         &self.dirs
     }
 
-    pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, &Partition)> {
+    pub fn sessions(&self) -> &Sessions {
+        &self.sessions
+    }
+
+    pub fn contains(&self, key: PartitionKey) -> bool {
+        self.table.contains(key)
+    }
+
+    pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, ReadGuard<'_, Partition>)> {
         self.table.leaders()
     }
 
-    pub fn get(&self, key: PartitionKey) -> Option<&Partition> {
+    pub fn get(&self, key: PartitionKey) -> Option<ReadGuard<'_, Partition>> {
         self.table.partition(key)
     }
 
@@ -255,7 +268,7 @@ impl Replicas {
     }
 
     pub fn count_producers(&mut self) {
-        self.producer_memory = ProducerMemory::count(self.table.values().map(|replica| &replica.partition));
+        self.producer_memory = ProducerMemory::count(self.table.partitions());
     }
 
     /// Marks a partition as changed, so that its waiting requests are checked again.
@@ -310,10 +323,39 @@ impl Replicas {
         (!self.outcomes.is_empty()).then(|| std::mem::take(&mut self.outcomes))
     }
 
-    /// Takes the emptied list back, which saves an allocation for each request.
+    /// Takes the emptied list back, which saves an allocation for each turn.
     pub fn reuse_outcomes(&mut self, empty: Vec<Outcome>) {
-        if self.outcomes.is_empty() && empty.capacity() <= REUSED_ENTRIES_MAX {
-            self.outcomes = empty;
+        reuse(&mut self.outcomes, empty);
+    }
+
+    #[inline]
+    pub fn has_notices(&self) -> bool {
+        !self.notices.is_empty()
+    }
+
+    /// An earlier notice may have removed the replica that a later one is about.
+    pub fn handle_notices(&mut self, world: &World<'_>) {
+        for notice in self.notices.take() {
+            match notice {
+                Notice::Outcome(outcome) => self.outcomes.push(outcome),
+                Notice::StorageFailed(error) => self.storage_failed(error, world),
+                Notice::CheckDamage(key) => self.check_damage(key, world),
+                Notice::FlushWanted(key) => self.note_growth(key, world.now),
+                Notice::SpaceMeasured(dir) => self.on_space_measured(dir, world),
+                Notice::FutureBehind(key) => self.futures.hurry(key, world.now),
+                Notice::ReviewIsr(key) => self.isr.review(key),
+                Notice::ColdFetch(wait, reads) => self.load_fetch(*wait, reads, world),
+                Notice::RefuseFetch(id, code) => {
+                    let wait = self.drop_fetch(id);
+                    self.outcomes.extend(wait.map(|wait| Outcome::FetchRefused(wait, code)));
+                }
+                Notice::Truncate(key, truncation) => self.truncate(key, truncation, world),
+                Notice::AskOffset { leader, key, asks_latest } => self.ask_offset(leader, key, asks_latest, world),
+                Notice::LogStartMoved(key) => self.on_log_start_moved(key, world.now),
+                Notice::Refilled(key) if self.table.end_refilling(key) => self.report_directory(key),
+                Notice::RetentionPaused(topic, tags) => self.follow_pause(topic, &tags, world),
+                Notice::Refilled(_) | Notice::FetcherHasNews => {}
+            }
         }
     }
 
@@ -354,7 +396,7 @@ impl Replicas {
     }
 
     /// Runs everything that is due, and returns whether there was any work.
-    pub fn drive(&mut self, world: &World<'_>) -> bool {
+    pub fn drive(&mut self, agenda: &mut Agenda, world: &World<'_>) -> bool {
         if !self.is_published {
             return false;
         }
@@ -367,36 +409,31 @@ impl Replicas {
         self.poll_range_repairs(world);
         self.poll_repairs(world);
         self.poll_replays(world);
-        self.pacer.poll(&mut self.purgatory, world, &mut self.outcomes);
-        let mut busy = self.settle_touched(world);
-        self.fetchers.poll(&self.table, &mut self.throttles, &self.pacer, world, &mut self.outcomes);
+        self.pacer.poll(&mut agenda.latency, &mut self.purgatory, world, &mut self.outcomes);
+        let mut busy = self.settle_in_pause(agenda, world);
+        let inputs = FetchInputs { table: &self.table, throttles: &self.throttles, pacer: &self.pacer };
+        self.fetchers.poll(inputs, world, &mut self.outcomes);
         self.fetchers.drop_unused();
         self.handovers.poll(&self.peers, world, &mut self.purgatory, &mut self.outcomes);
-        busy |= self.isr.poll(&mut self.table, &mut self.sessions, &self.peers, world, &mut self.outcomes);
+        busy |= self.isr.poll(&mut self.table, &self.sessions, &self.peers, world, &mut self.outcomes);
         self.flushes.poll(&mut self.table, world.now, &mut self.outcomes);
-        self.expire_waits(world);
+        self.expire_waits(agenda, world);
         self.poll_upkeep(world);
         self.poll_cleaner(world);
         self.poll_moves(world);
         busy | self.assignments.poll(world, &mut self.outcomes)
     }
 
-    /// Runs the part of [`Replicas::drive`] that produce and fetch traffic needs. Returns false, and does nothing, if the rest
-    /// has urgent work too.
-    pub fn drive_traffic(&mut self, world: &World<'_>) -> bool {
-        if !self.is_published || !self.failures.is_empty() || self.isr.has_candidates() {
-            return false;
-        }
-        self.settle_touched(world);
-        self.fetchers.poll(&self.table, &mut self.throttles, &self.pacer, world, &mut self.outcomes);
-        self.flushes.poll(&mut self.table, world.now, &mut self.outcomes);
-        true
+    /// Whether [`Replicas::settle`] is enough for now, without [`Replicas::drive`].
+    #[inline]
+    pub fn is_steady(&self) -> bool {
+        self.is_published && self.failures.is_empty() && !self.isr.has_candidates()
     }
 
-    /// The earliest of the timers that traffic sets.
-    pub fn traffic_deadline(&self) -> i64 {
-        let at = self.fetchers.next_deadline().min(self.purgatory.next_deadline());
-        at.min(self.flushes.next_deadline()).min(self.pacer.next_deadline())
+    /// The time at which [`Replicas::settle`] has to answer a waiting fetch. [`Replicas::next_deadline`] leaves it out.
+    #[inline]
+    pub fn fetch_deadline(&self) -> i64 {
+        self.purgatory.fetches().next_deadline()
     }
 
     /// Schedules a flush if the partition's log needs one.

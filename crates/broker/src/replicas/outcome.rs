@@ -120,20 +120,6 @@ pub(crate) enum Outcome {
     ReportChanged,
 }
 
-impl Outcome {
-    /// Whether produce and fetch traffic causes it, and no component but the gateway and the links is concerned.
-    pub fn is_traffic(&self) -> bool {
-        matches!(
-            self,
-            Outcome::ProduceDone(_)
-                | Outcome::Fetch(_)
-                | Outcome::PartitionAdvanced(_)
-                | Outcome::BytesReplicated { .. }
-                | Outcome::Send(PeerRequest::Fetch { .. })
-        )
-    }
-}
-
 /// Returns the address of a broker's inter-broker listener.
 pub(super) fn broker_peer(broker: i32, purpose: Purpose, world: &World<'_>) -> Option<Peer> {
     let endpoint = world.image.brokers.get(&broker)?.endpoint(&world.config.inter_broker_listener_name)?;

@@ -8,8 +8,10 @@
 //! copy while it delays producers, unless `zwirn.copy.pacing.enable` is false.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use chronicle::EventKind;
+use locks::{Guard, Mutex};
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
 use replication::{Partition, Reader};
@@ -46,8 +48,34 @@ pub(super) struct Chunk {
     pub bytes: usize,
 }
 
+/// The times that produce requests have waited for their followers or their flush.
+#[derive(Default)]
+pub(crate) struct LatencySum {
+    requests: u32,
+    sum_ms: i64,
+}
+
+impl LatencySum {
+    pub fn add(&mut self, ms: i64) {
+        self.requests += 1;
+        self.sum_ms += ms.min(SAMPLE_MAX_MS);
+    }
+
+    pub fn append(&mut self, other: &mut LatencySum) {
+        let LatencySum { requests, sum_ms } = std::mem::take(other);
+        (self.requests, self.sum_ms) = (self.requests + requests, self.sum_ms + sum_ms);
+    }
+}
+
 #[derive(Default)]
 pub(crate) struct Pacer {
+    budget: Mutex<CopyBudget>,
+    /// While this is false, the budget holds nothing back and traffic does not lock it.
+    is_active: AtomicBool,
+}
+
+#[derive(Default)]
+struct CopyBudget {
     /// The limit in bytes per second, or `None` without one.
     limit: Option<f64>,
     /// The bytes that may be copied now. Copies pause while this is negative.
@@ -70,49 +98,102 @@ pub(crate) struct Pacer {
 #[derive(Default)]
 struct Window {
     start_ms: i64,
-    requests: u32,
-    latency_sum_ms: i64,
+    latency: LatencySum,
     copied_bytes: usize,
     was_held: bool,
 }
 
 impl Pacer {
+    #[inline]
+    fn active(&self) -> Option<Guard<'_, CopyBudget>> {
+        self.is_active.load(Relaxed).then(|| self.budget.lock())
+    }
+
+    fn activate(&self) -> Guard<'_, CopyBudget> {
+        self.is_active.store(true, Relaxed);
+        self.budget.lock()
+    }
+
     /// Whether the copies to or from a broker must pause.
+    #[inline]
     pub fn holds(&self, peer: i32, now_ms: i64) -> bool {
-        self.is_holding && self.served_ms.get(&peer).is_some_and(|at_ms| now_ms - at_ms < HOLD_MAX_MS)
+        self.active().is_some_and(|budget| budget.holds(peer, now_ms))
     }
 
     /// Whether a leader must withhold the records that a reader asks for at an offset.
     #[inline]
     pub fn holds_fetch(&self, partition: &Partition, fetch: (Reader, i64), world: &World<'_>) -> bool {
-        self.is_holding && copier(partition, fetch, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
+        self.is_active.load(Relaxed)
+            && copier(partition, fetch, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
     }
 
     /// Counts the records that a leader has read for a fetch.
     #[inline]
-    pub fn on_sent(&mut self, partition: &Partition, fetch: (Reader, i64), bytes: usize, world: &World<'_>) {
+    pub fn on_sent(&self, partition: &Partition, fetch: (Reader, i64), bytes: usize, world: &World<'_>) {
         if let Some(id) = copier(partition, fetch, world).filter(|_| bytes > 0) {
             let chunk = Chunk { offset: fetch.1, end: partition.high_watermark(), bytes };
-            self.on_chunk((id, partition.key), chunk, world.config, world.now.mono_ms);
+            self.activate().on_chunk((id, partition.key), chunk, world.config, world.now.mono_ms);
         }
     }
 
     /// Counts the records that a follower has appended, and returns how long it should pause the partition.
-    pub(super) fn on_received(&mut self, partition: &Partition, chunk: Chunk, world: &World<'_>) -> i64 {
-        self.paused.remove(&partition.key);
+    pub(super) fn on_received(&self, partition: &Partition, chunk: Chunk, world: &World<'_>) -> i64 {
+        if let Some(mut budget) = self.active() {
+            budget.paused.remove(&partition.key);
+        }
         let is_copy = partition.log().end_offset() < chunk.end && is_copy(partition, world.config.node_id, world);
         let Some(leader) = partition.leader().filter(|_| is_copy && chunk.bytes > 0) else { return 0 };
-        self.on_chunk((leader, partition.key), chunk, world.config, world.now.mono_ms);
-        if !self.is_holding {
+        let mut budget = self.activate();
+        budget.on_chunk((leader, partition.key), chunk, world.config, world.now.mono_ms);
+        if !budget.is_holding {
             return 0;
         }
-        self.paused.insert(partition.key);
-        (self.next_deadline() - world.now.mono_ms).clamp(1, RECHECK_MS)
+        budget.paused.insert(partition.key);
+        (budget.next_deadline() - world.now.mono_ms).clamp(1, RECHECK_MS)
     }
 
     /// Whether this broker has paused the fetching of its own new replica.
     pub fn is_paused(&self, key: PartitionKey) -> bool {
-        self.paused.contains(&key)
+        self.active().is_some_and(|budget| budget.paused.contains(&key))
+    }
+
+    #[inline]
+    pub fn next_deadline(&self) -> i64 {
+        self.active().map_or(i64::MAX, |budget| budget.next_deadline())
+    }
+
+    pub fn status(&self) -> CopyStatus {
+        let budget = self.budget.lock();
+        CopyStatus { limit: budget.limit.map(|limit| limit as u64), ..budget.status }
+    }
+
+    pub(super) fn poll(
+        &mut self,
+        latency: &mut LatencySum,
+        purgatory: &mut Purgatory,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let (budget, now_ms) = (self.budget.get_mut(), world.now.mono_ms);
+        budget.window.latency.append(latency);
+        if budget.is_window_over(now_ms) {
+            outcomes.extend(budget.end_window(rate_min(world.config), now_ms).map(Outcome::Event));
+        }
+        if budget.is_holding || !budget.copies.is_empty() {
+            let was_holding = budget.is_holding;
+            budget.refill(now_ms);
+            if was_holding && !budget.is_holding {
+                // The fetches that wait for these partitions can have records now.
+                purgatory.touch_all(budget.copies.keys().map(|(_, key)| *key));
+            }
+        }
+        *self.is_active.get_mut() = budget.is_holding || !budget.copies.is_empty();
+    }
+}
+
+impl CopyBudget {
+    fn holds(&self, peer: i32, now_ms: i64) -> bool {
+        self.is_holding && self.served_ms.get(&peer).is_some_and(|at_ms| now_ms - at_ms < HOLD_MAX_MS)
     }
 
     fn on_chunk(&mut self, (peer, key): (i32, PartitionKey), chunk: Chunk, config: &NodeConfig, now_ms: i64) {
@@ -149,7 +230,7 @@ impl Pacer {
     }
 
     fn is_window_over(&self, now_ms: i64) -> bool {
-        now_ms - self.window.start_ms >= if self.window.requests > 0 { WINDOW_MS } else { IDLE_WINDOW_MS }
+        now_ms - self.window.start_ms >= if self.window.latency.requests > 0 { WINDOW_MS } else { IDLE_WINDOW_MS }
     }
 
     /// Adjusts the baseline or the limit, and returns an event if the limit has fallen to the minimum.
@@ -157,7 +238,7 @@ impl Pacer {
         let window = std::mem::replace(&mut self.window, Window { start_ms: now_ms, ..Window::default() });
         self.copies.retain(|_, (_, at_ms)| now_ms - *at_ms < EXPIRY_MS);
         self.served_ms.retain(|_, at_ms| now_ms - *at_ms < EXPIRY_MS);
-        self.has_producers = window.requests > 0;
+        self.has_producers = window.latency.requests > 0;
         let is_copying = window.copied_bytes > 0 || self.is_holding;
         let was_held = window.was_held || self.is_holding;
         if self.copies.is_empty() {
@@ -168,7 +249,7 @@ impl Pacer {
             self.limit = self.limit.map(|limit| if was_held { limit * 4.0 } else { limit });
             return None;
         }
-        let latency_ms = window.latency_sum_ms as f64 / f64::from(window.requests);
+        let latency_ms = window.latency.sum_ms as f64 / f64::from(window.latency.requests);
         // Latency that remains at the minimum rate has another cause, so it counts towards the baseline.
         let is_at_minimum = self.limit.is_some_and(|limit| limit <= rate_min);
         if !is_copying || is_at_minimum {
@@ -191,35 +272,10 @@ impl Pacer {
         })
     }
 
-    pub fn next_deadline(&self) -> i64 {
+    fn next_deadline(&self) -> i64 {
         match self.limit.filter(|_| self.is_holding) {
             Some(limit) => self.refilled_ms + ((-self.budget * 1_000.0 / limit).ceil() as i64).clamp(1, WINDOW_MS),
             None => i64::MAX,
-        }
-    }
-
-    pub fn status(&self) -> CopyStatus {
-        CopyStatus { limit: self.limit.map(|limit| limit as u64), ..self.status }
-    }
-
-    /// Takes the time that a produce request has waited for its followers or its flush.
-    pub fn note_produce_latency(&mut self, ms: i64) {
-        self.window.requests += 1;
-        self.window.latency_sum_ms += ms.min(SAMPLE_MAX_MS);
-    }
-
-    pub(super) fn poll(&mut self, purgatory: &mut Purgatory, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
-        let now_ms = world.now.mono_ms;
-        if self.is_window_over(now_ms) {
-            outcomes.extend(self.end_window(rate_min(world.config), now_ms).map(Outcome::Event));
-        }
-        if self.is_holding || !self.copies.is_empty() {
-            let was_holding = self.is_holding;
-            self.refill(now_ms);
-            if was_holding && !self.is_holding {
-                // The fetches that wait for these partitions can have records now.
-                purgatory.touch_all(self.copies.keys().map(|(_, key)| *key));
-            }
         }
     }
 }
@@ -263,12 +319,11 @@ mod tests {
         let text = "process.roles=broker\nnode.id=1\ncontroller.listener.names=C\ncontroller.quorum.voters=2@h:1\n\
                     listeners=PLAINTEXT://h:2\nlistener.security.protocol.map=PLAINTEXT:PLAINTEXT,C:PLAINTEXT\n";
         let (config, _) = NodeConfig::from_text(text, "test", &[]).unwrap();
-        let (mut pacer, mut offsets) = (Pacer::default(), vec![0; 250]);
+        let (mut pacer, mut offsets) = (CopyBudget::default(), vec![0; 250]);
         for now_ms in -10_000..60_000 {
             let offset = offsets[offsets.len() - 1];
             if let Some(ms) = latency((offset - offsets[offsets.len() - 250]) * 4 / MB) {
-                (pacer.window.requests, pacer.window.latency_sum_ms) =
-                    (pacer.window.requests + 1, pacer.window.latency_sum_ms + ms);
+                pacer.window.latency.add(ms);
             }
             pacer.window.start_ms = pacer.window.start_ms.min(now_ms);
             if pacer.is_window_over(now_ms) {

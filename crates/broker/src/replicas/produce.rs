@@ -5,6 +5,7 @@
 
 use std::io;
 
+use locks::{ReadGuard, WriteGuard};
 use metadata::config::TopicConfig;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
@@ -12,7 +13,7 @@ use protocol::time::Now;
 use replication::Partition;
 use storage::{StorageError, WriteWork};
 
-use super::{AwaitedOffset, HoldReason, MarkerWait, ProduceWait, Replicas, World};
+use super::{Agenda, AwaitedOffset, HoldReason, MarkerWait, Notice, ProduceWait, Replicas, World};
 use crate::effect::WriteId;
 
 impl Replicas {
@@ -33,15 +34,26 @@ impl Replicas {
         }
     }
 
-    /// Returns the partition and its topic's configuration if clients may append `len` bytes to it on this broker.
+    /// Returns the configuration of a partition that this broker leads and serves.
+    pub fn led_config(&self, key: PartitionKey) -> Option<ReadGuard<'_, TopicConfig>> {
+        let replica = self.table.get(key).filter(|replica| self.is_published && replica.partition.is_leader())?;
+        Some(ReadGuard::map(replica, |replica| replica.topic_config()))
+    }
+
+    /// Locks a partition. A caller that changes it must touch it.
+    pub fn visit(&self, key: PartitionKey) -> Option<WriteGuard<'_, Partition>> {
+        self.table.visit(key).map(|replica| WriteGuard::map(replica, |replica| &mut replica.partition))
+    }
+
+    /// Locks a partition if clients may append `len` bytes to it on this broker.
     pub fn writable(
-        &mut self,
+        &self,
         key: PartitionKey,
         by_id: bool,
         len: usize,
         world: &World<'_>,
-    ) -> Result<(&mut Partition, &TopicConfig), ErrorCode> {
-        let Some(replica) = self.table.get(key) else { return Err(self.missing(key, by_id, world.image)) };
+    ) -> Result<WriteGuard<'_, Partition>, ErrorCode> {
+        let Some(replica) = self.table.visit(key) else { return Err(self.missing(key, by_id, world.image)) };
         if !self.is_published || !replica.partition.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
@@ -50,18 +62,24 @@ impl Replicas {
             self.dirs.notice_full(&error, world.now);
             return Err(ErrorCode::KafkaStorageError);
         }
-        self.led(key).ok_or(ErrorCode::NotLeaderOrFollower)
+        Ok(WriteGuard::map(replica, |replica| &mut replica.partition))
+    }
+
+    /// The next pause handles the error.
+    pub fn report_failure(&self, error: StorageError) {
+        self.notices.push(Notice::StorageFailed(error));
     }
 
     /// Returns the request if it does not have to wait.
     pub fn wait_for_produced(
-        &mut self,
+        &self,
         wait: ProduceWait,
         for_followers: bool,
         waiting: Vec<AwaitedOffset>,
         deadline_ms: i64,
+        agenda: &mut Agenda,
     ) -> Option<ProduceWait> {
-        self.purgatory.wait_for_produced(wait, for_followers, waiting, deadline_ms, &self.table)
+        self.purgatory.wait_for_produced(wait, for_followers, waiting, deadline_ms, &self.table, agenda)
     }
 
     pub fn wait_for_marked(
@@ -74,49 +92,51 @@ impl Replicas {
     }
 
     #[inline]
-    pub fn next_write(&mut self, now: Now) -> Option<(WriteId, WriteWork)> {
+    pub fn next_write(&self, now: Now) -> Option<(WriteId, WriteWork)> {
         self.dirs.next_write(now)
     }
 
     /// The work has ended, and [`Replicas::on_log_written`] follows for each of its logs. Returns when it began.
-    pub fn on_write_done(&mut self, id: WriteId, space: Option<(u64, u64)>, world: &World<'_>) -> i64 {
+    pub fn on_write_done(&self, id: WriteId, space: Option<(u64, u64)>) -> i64 {
         let (began_ms, has_measured) = self.dirs.on_write_done(id, space);
         if has_measured {
-            self.on_space_measured(id.dir, world);
+            self.notices.push(Notice::SpaceMeasured(id.dir));
         }
         began_ms
     }
 
-    pub fn retry_writes(&mut self, id: WriteId, now: Now) {
+    pub fn retry_writes(&self, id: WriteId, now: Now) {
         self.dirs.retry_writes(id, now);
     }
 
-    pub fn on_log_written(&mut self, id: WriteId, key: PartitionKey, result: io::Result<()>, world: &World<'_>) {
-        let Some(replica) = self.table.get_mut(key) else { return };
-        let noted = match replica.future.as_mut().filter(|future| future.dir == id.dir) {
+    pub fn on_log_written(&self, dir: usize, key: PartitionKey, result: io::Result<()>, agenda: &mut Agenda, now: Now) {
+        let Some(mut replica) = self.table.visit(key) else { return };
+        let noted = match replica.future.as_mut().filter(|future| future.dir == dir) {
             Some(future) => future.log.on_written(),
-            None => replica.partition.on_written(world.now),
+            None => replica.partition.on_written(now),
         };
-        let failure = match (result, replica.log_in(id.dir)) {
-            (Err(error), Some(log)) => Some(StorageError { path: log.dir().to_owned(), error }),
-            _ => noted.err(),
-        };
+        // No other thread may acknowledge the records before the witness has them.
+        self.dirs.record_written_end(&replica);
+        match (result, replica.log_in(dir)) {
+            (Err(error), Some(log)) => self.report_failure(StorageError { path: log.dir().to_owned(), error }),
+            _ => noted.err().into_iter().for_each(|error| self.report_failure(error)),
+        }
         let log = replica.partition.log();
         if log.has_blocked_writes() && replica.partition.is_leader() {
             let written_end = log.written_end();
-            self.purgatory.resolve_produces(key, &mut self.outcomes, |end| {
+            self.purgatory.resolve_produces(key, &mut agenda.outcomes, |end| {
                 (end > written_end).then_some(ErrorCode::KafkaStorageError)
             });
         }
-        self.purgatory.touch(key);
-        self.futures.hurry(key, world.now);
-        self.fetchers.resume_if_ackable(&replica.partition);
-        if let Some(error) = failure {
-            self.storage_failed(error, world);
+        if replica.future.is_some() {
+            self.notices.push(Notice::FutureBehind(key));
         }
-    }
-
-    pub fn note_produce_latency(&mut self, ms: i64) {
-        self.pacer.note_produce_latency(ms);
+        let fetcher = self.fetchers.waiting_for(&replica.partition);
+        drop(replica);
+        agenda.touch(key);
+        if let Some(id) = fetcher {
+            self.fetchers.on_ackable(id, key);
+            agenda.fetchers.push(id);
+        }
     }
 }

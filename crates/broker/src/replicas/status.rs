@@ -8,7 +8,7 @@ use metadata::controller::{CapacityReport, LogEnd, LogEndReport, LossReport};
 use protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use protocol::wire::Uuid;
 
-use super::{Replica, Replicas};
+use super::Replicas;
 use crate::status::{BrokerStatus, ScrubStatus};
 use crate::world::{BrokerState, World};
 
@@ -22,10 +22,11 @@ pub(crate) struct ReplicaSizes<'a> {
 impl Replicas {
     /// Returns this component's part of the broker's status.
     pub fn status(&self, broker: BrokerState, config: &NodeConfig) -> BrokerStatus {
+        let (fetch_sessions, fetch_session_partitions) = self.sessions.counts();
         BrokerStatus {
             state: broker.state,
             epoch: broker.epoch,
-            partitions: self.table.values().map(Replica::status).collect(),
+            partitions: self.table.values().map(|replica| replica.status()).collect(),
             cleaner: self.cleaner.status(),
             copies: self.pacer.status(),
             quarantine: self.quarantine_status(),
@@ -40,8 +41,8 @@ impl Replicas {
             cordoned_dirs: config.log_dirs.iter().filter(|dir| config.is_cordoned(dir)).count(),
             dirs: self.dirs.status(config).collect(),
             waiting: self.purgatory.status(),
-            fetch_sessions: self.sessions.len(),
-            fetch_session_partitions: self.sessions.partitions(),
+            fetch_sessions,
+            fetch_session_partitions,
             shares: Default::default(),
         }
     }
@@ -93,7 +94,7 @@ impl Replicas {
 
     /// Rule 17: the controller compares these log ends when no replica is known to be complete.
     pub fn leaderless_log_ends(&self) -> impl Iterator<Item = LogEndReport> {
-        self.table.values().map(|replica| &replica.partition).filter(|p| p.leader().is_none()).map(|p| {
+        self.table.partitions().filter(|p| p.leader().is_none()).map(|p| {
             let ((_, _, epoch), offset) = (p.fetch_position(), p.log().plausible_end());
             let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
             LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }

@@ -1,6 +1,9 @@
 //! Replication throttles (KIP-73) limit how fast followers catch up, on both the leader and the follower. In-sync
 //! replicas are never throttled, so that a throttle cannot shrink an ISR.
 
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+
+use locks::Mutex;
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use protocol::time::Now;
@@ -48,17 +51,17 @@ fn names_replica(list: &str, partition: i32, broker: i32) -> bool {
 struct Side {
     /// `None` without a limit.
     limit: Option<f64>,
-    rate: Rate,
+    rate: Mutex<Rate>,
 }
 
 impl Side {
-    fn wait_ms(&mut self, now: Now) -> i64 {
-        self.limit.map_or(0, |limit| self.rate.wait_ms(limit.max(f64::MIN_POSITIVE), now.mono_ms))
+    fn wait_ms(&self, now: Now) -> i64 {
+        self.limit.map_or(0, |limit| self.rate.lock().wait_ms(limit.max(f64::MIN_POSITIVE), now.mono_ms))
     }
 
-    fn record(&mut self, bytes: u64, now: Now) {
+    fn record(&self, bytes: u64, now: Now) {
         if self.limit.is_some() {
-            self.rate.record(bytes as f64, now.mono_ms);
+            self.rate.lock().record(bytes as f64, now.mono_ms);
         }
     }
 }
@@ -69,7 +72,7 @@ pub(crate) struct Throttles {
     /// The throttle for moves between this broker's log directories (KIP-113).
     dirs: Side,
     /// This is cached as of the last event, because some of its readers have no clock.
-    leader_is_exceeded: bool,
+    leader_is_exceeded: AtomicBool,
 }
 
 impl Throttles {
@@ -79,8 +82,13 @@ impl Throttles {
             config.alter_log_dirs_replication_quota_window_num,
             config.alter_log_dirs_replication_quota_window_size_seconds,
         );
-        let side = |window| Side { limit: None, rate: Rate::over_elapsed(window) };
-        Self { leader: side(window), follower: side(window), dirs: side(of_dirs), leader_is_exceeded: false }
+        let side = |window| Side { limit: None, rate: Mutex::new(Rate::over_elapsed(window)) };
+        Self {
+            leader: side(window),
+            follower: side(window),
+            dirs: side(of_dirs),
+            leader_is_exceeded: AtomicBool::new(false),
+        }
     }
 
     /// Reads the rates from the dynamic configuration only. This broker's value overrides the cluster default.
@@ -93,37 +101,33 @@ impl Throttles {
         self.leader.limit = read(LEADER_RATE);
         self.follower.limit = read(FOLLOWER_RATE);
         self.dirs.limit = read(DIR_RATE);
-        self.leader_is_exceeded &= self.leader.limit.is_some();
-    }
-
-    pub fn limits_leader(&self) -> bool {
-        self.leader.limit.is_some()
+        *self.leader_is_exceeded.get_mut() &= self.leader.limit.is_some();
     }
 
     /// Brings `leader_is_exceeded` up to date.
-    pub fn refresh(&mut self, now: Now) {
+    pub fn refresh(&self, now: Now) {
         if self.leader.limit.is_some() {
-            self.leader_is_exceeded = self.leader.wait_ms(now) > 0;
+            self.leader_is_exceeded.store(self.leader.wait_ms(now) > 0, Relaxed);
         }
     }
 
     pub fn leader_is_exceeded(&self) -> bool {
-        self.leader_is_exceeded
+        self.leader_is_exceeded.load(Relaxed)
     }
 
-    pub fn sent(&mut self, bytes: u64, now: Now) {
+    pub fn sent(&self, bytes: u64, now: Now) {
         self.leader.record(bytes, now);
         self.refresh(now);
     }
 
     /// Records the bytes that a follower received, and returns how long it should pause.
-    pub fn received(&mut self, bytes: usize, now: Now) -> i64 {
+    pub fn received(&self, bytes: usize, now: Now) -> i64 {
         self.follower.record(bytes as u64, now);
         self.follower.wait_ms(now).min(RECHECK_MS)
     }
 
     /// Returns whether paused followers must keep waiting.
-    pub fn follower_is_exceeded(&mut self, now: Now) -> bool {
+    pub fn follower_is_exceeded(&self, now: Now) -> bool {
         self.follower.wait_ms(now) > 0
     }
 

@@ -16,8 +16,7 @@ use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
 use protocol::time::Now;
 
 use crate::effect::{ConnId, ListenerKind};
-use crate::gateway::{Context, HeldRequest, RequestFrame};
-use crate::limits::{ClientKey, MemoryLedger};
+use crate::gateway::{Context, HeldRequest, HeldRequests, RequestFrame};
 use crate::replicas::{HoldReason, Replicas};
 use crate::world::World;
 use barrier::{BARRIER_MS, MetadataBarrier, Ticket};
@@ -27,7 +26,7 @@ const HOLD_MS: i64 = 2_000;
 const STALE_METADATA_HOLD_MS: i64 = 250;
 /// After a hold that ended in a refusal, the produce requests behind it are refused without another wait for this long.
 const EXEMPTION_MS: i64 = 1_000;
-/// One client may hold four fifths of this. A request beyond its client's share is handled at once.
+/// A request beyond its client's share is handled at once.
 const HELD_BYTES_MAX: usize = 80 << 20;
 /// A request waits for at most this many of its partitions.
 const PARTITIONS_MAX: usize = 10_000;
@@ -61,20 +60,16 @@ struct Hold {
     ticket: Ticket,
     since_ms: i64,
     timeout_ms: i64,
-    /// The memory of the request and of `partitions`.
-    bytes: usize,
-    client: ClientKey,
 }
 
 /// A connection and a partition. `None` stands for all partitions that the metadata do not show.
 type Exemption = (ConnId, Option<PartitionKey>);
 
-/// Invariants: a connection has at most one held produce request; `bytes` is the sum over the holds; `exemption_ends` lists
+/// Invariants: a connection has at most one held produce request; `exemption_ends` lists
 /// `exemptions` in the order in which they end.
 #[derive(Default)]
 pub(crate) struct RequestHolds {
-    held: Vec<(Hold, HeldRequest)>,
-    bytes: MemoryLedger,
+    held: HeldRequests<Hold, HELD_BYTES_MAX>,
     deadline_ms: Option<i64>,
     exemptions: BTreeSet<Exemption>,
     exemption_ends: VecDeque<(i64, Exemption)>,
@@ -115,8 +110,8 @@ impl RequestHolds {
     /// The connections whose held produce request waits for one of these partitions.
     pub fn producers_of(&self, keys: &BTreeSet<PartitionKey>, world: &World<'_>) -> Vec<ConnId> {
         let is_wanted = |partition: &PartitionRef| known_key(partition, world).is_some_and(|key| keys.contains(&key));
-        let held = self.held.iter().filter(|(hold, _)| hold.partitions.iter().any(is_wanted));
-        held.filter_map(|(_, request)| producer_conn(request)).collect()
+        let held = self.held.iter().filter(|(_, hold)| hold.partitions.iter().any(is_wanted));
+        held.filter_map(|(request, _)| producer_conn(request)).collect()
     }
 
     /// Holds a produce request if one of `partitions` is worth waiting for. Returns whether it did.
@@ -228,19 +223,7 @@ impl RequestHolds {
             cx.reply.to.conn().filter(|_| cx.kind == ListenerKind::Broker && !cx.has_waited && timeout_ms > 0)?;
         self.barrier.advance(world.offset, world.now);
         let (ticket, since_ms) = (self.barrier.next_ticket(), world.now.mono_ms);
-        Some((
-            conn,
-            Hold {
-                need,
-                partitions: Vec::new(),
-                cursor: 0,
-                ticket,
-                since_ms,
-                timeout_ms,
-                bytes: 0,
-                client: cx.client_key(),
-            },
-        ))
+        Some((conn, Hold { need, partitions: Vec::new(), cursor: 0, ticket, since_ms, timeout_ms }))
     }
 
     /// `waits` pairs each partition with the time for which the request may wait for it.
@@ -254,22 +237,18 @@ impl RequestHolds {
     ) -> bool {
         let Some(until_ms) = waits.first().map(|(limit_ms, _)| hold.until_ms(*limit_ms)) else { return false };
         hold.partitions = waits.into_iter().map(|(_, partition)| partition).collect();
-        hold.bytes = frame.frame.len() + hold.partitions.iter().map(PartitionRef::bytes).sum::<usize>();
-        if !self.bytes.allows(hold.client, hold.bytes, HELD_BYTES_MAX) {
+        let (bytes, ticket) = (hold.partitions.iter().map(PartitionRef::bytes).sum(), hold.ticket);
+        let is_unknown = |partition| known_key(partition, world).is_none();
+        let needs_barrier =
+            !world.is_active_controller && (hold.need == Need::Assignment || hold.partitions.iter().any(is_unknown));
+        if !self.held.put_large(&Context { has_waited: true, ..cx.clone() }, frame, hold, bytes) {
             return false;
         }
-        let is_unknown = |partition| known_key(partition, world).is_none();
-        if !world.is_active_controller && (hold.need == Need::Assignment || hold.partitions.iter().any(is_unknown)) {
-            self.barrier.request(hold.ticket);
+        if needs_barrier {
+            self.barrier.request(ticket);
         }
-        self.bytes.add(hold.client, hold.bytes);
-        self.push(hold, HeldRequest::new(&Context { has_waited: true, ..cx.clone() }, frame), until_ms);
-        true
-    }
-
-    fn push(&mut self, hold: Hold, request: HeldRequest, until_ms: i64) {
         self.deadline_ms = Some(self.next_deadline().min(until_ms));
-        self.held.push((hold, request));
+        true
     }
 
     /// Returns how long after its arrival the request may wait for this partition.
@@ -329,22 +308,22 @@ impl RequestHolds {
     /// Returns the requests whose wait is over.
     #[cold]
     pub fn release(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<HeldRequest> {
-        let mut released = Vec::new();
         self.deadline_ms = None;
-        for (mut hold, request) in std::mem::take(&mut self.held) {
-            if let Some(until_ms) = self.deadline_ms(&mut hold, replicas, world) {
-                self.push(hold, request, until_ms);
-                continue;
+        let mut held = std::mem::take(&mut self.held);
+        let released = held.take(|request, hold| {
+            if let Some(until_ms) = self.deadline_ms(hold, replicas, world) {
+                self.deadline_ms = Some(self.next_deadline().min(until_ms));
+                return true;
             }
-            self.bytes.remove(hold.client, hold.bytes);
-            if let Some(conn) = producer_conn(&request) {
+            if let Some(conn) = producer_conn(request) {
                 let keys = hold.partitions.iter().map(|partition| known_key(partition, world));
                 for key in keys.filter(|key| key.is_none_or(|key| replicas.led(key).is_none())) {
                     self.exempt((conn, key), world.now);
                 }
             }
-            released.push(request);
-        }
+            false
+        });
+        self.held = held;
         released
     }
 
@@ -361,10 +340,10 @@ impl RequestHolds {
     }
 
     pub fn check(&self) {
-        let producers: Vec<ConnId> = self.held.iter().filter_map(|(_, request)| producer_conn(request)).collect();
+        let producers: Vec<ConnId> = self.held.iter().filter_map(|(request, _)| producer_conn(request)).collect();
         let distinct: BTreeSet<&ConnId> = producers.iter().collect();
         assert_eq!(distinct.len(), producers.len(), "a connection has at most one held produce request");
-        assert_eq!(self.bytes.total(), self.held.iter().map(|(hold, _)| hold.bytes).sum::<usize>());
+        self.held.check();
         assert_eq!(self.exemptions.len(), self.exemption_ends.len(), "each exemption has its end");
     }
 }

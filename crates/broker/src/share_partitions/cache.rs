@@ -189,7 +189,7 @@ impl SharePartitions {
 
     /// Applies `share.auto.offset.reset`.
     fn reset_start(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
-        let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get(key.0)) else { return };
+        let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
         let Stage::Resetting(stored) = &cached.stage else { return };
         let (stored, reset) = (stored.clone(), self.groups[&key.1].settings.offset_reset);
         let found = match reset {
@@ -274,7 +274,7 @@ impl SharePartitions {
     /// Checks the leadership, and runs what is due.
     pub(super) fn poll_partition(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
         let Some(cached) = self.partitions.get_mut(&key) else { return };
-        let epoch = replicas.leader_for_reads(key.0, world.image).map(Partition::leader_epoch);
+        let epoch = replicas.leader_for_reads(key.0, world.image).map(|partition| partition.leader_epoch());
         // Another broker may have led in an epoch that this one has not seen.
         match epoch {
             Ok(epoch) if epoch - cached.leader_epoch <= 1 => cached.leader_epoch = epoch,

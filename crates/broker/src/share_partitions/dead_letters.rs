@@ -188,7 +188,7 @@ impl SharePartitions {
     fn read_originals(&mut self, key: CacheKey, replicas: &mut Replicas, world: &World<'_>) {
         self.finish_step(key);
         let Some(target) = self.target_or_fail(key, world) else { return };
-        let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get(key.0)) else { return };
+        let (Some(cached), Some(partition)) = (self.partitions.get_mut(&key), replicas.get_mut(key.0)) else { return };
         let (queue, log) = (&mut cached.dead_letters, partition.log());
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.

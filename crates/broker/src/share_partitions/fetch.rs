@@ -241,7 +241,7 @@ impl SharePartitions {
                 && !self.partitions.contains_key(&key)
                 && let Some(partition) = replicas.get(part.key).filter(|_| allowance.add_partition(self, world))
             {
-                self.load(key, partition, self.client_of(key.1, &fetch.session.member), world);
+                self.load(key, &partition, self.client_of(key.1, &fetch.session.member), world);
                 supply = Ok(Supply::Loading);
             }
             part.bytes = 0;

@@ -61,8 +61,7 @@ impl SharePartitions {
     // DIFFERS: a Kafka leader that was replaced while it was cut off or frozen delivers records that its successor's consumers have
     // accepted. Zwirn's delivers only under a lease of 1 s, which each write of the group's state renews.
     pub(super) fn holds_lease(&self, key: CacheKey, replicas: &Replicas, world: &World<'_>) -> bool {
-        let is_held = |partition| self.partitions[&key].lease.is_held(partition, world.now.mono_ms);
-        replicas.get(key.0).is_some_and(is_held)
+        replicas.get(key.0).is_some_and(|partition| self.partitions[&key].lease.is_held(&partition, world.now.mono_ms))
     }
 
     /// Returns the time until which a fetch waits for the partition whose turn it is. A share coordinator that hangs delays the other

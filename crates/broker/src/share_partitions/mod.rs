@@ -173,10 +173,15 @@ impl SharePartitions {
         std::mem::take(&mut self.outcomes)
     }
 
-    /// A partition's log, high watermark or role may have changed. Returns whether any share partition has work.
-    pub fn on_partition_changed(&mut self, partition: PartitionKey) -> bool {
+    /// Marks the share partitions of a partition whose log or high watermark has moved.
+    pub fn on_partition_changed(&mut self, partition: PartitionKey) {
         self.due.extend(self.partitions.range((partition, 0)..=(partition, GroupId::MAX)).map(|(key, _)| *key));
-        !self.due.is_empty()
+    }
+
+    /// Whether [`SharePartitions::on_partition_changed`] would do anything.
+    #[inline]
+    pub fn watches(&self, partition: PartitionKey) -> bool {
+        self.partitions.range((partition, 0)..=(partition, GroupId::MAX)).next().is_some()
     }
 
     pub fn apply_delta(&mut self, delta: &MetadataDelta, world: &World<'_>) {

@@ -149,7 +149,7 @@ impl LogReader {
         let count = |partition: &Partition| {
             partition.log().bytes_from(offset, partition.readable_end(self.isolation), None, enough)
         };
-        replicas.get(key).map_or(0, count)
+        replicas.get(key).map_or(0, |partition| count(&partition))
     }
 
     /// Returns the window's batches from `offset` on, if it has that offset.
@@ -200,6 +200,7 @@ fn read_latest(
             is_marker: batch.is_control,
         });
     }
+    drop(partition);
     let Some(end) = batches.last().map(|last| last.offsets.end) else { return Ok(None) };
     let offset = wanted.start;
     let request = ReadRequest {
@@ -274,8 +275,10 @@ impl SharePartitions {
             let Some(offset) = state.next_offset().filter(|offset| *offset < end) else {
                 return Ok(ReadProgress::Nothing);
             };
+            let window = reader.window_at(offset, &partition);
+            drop(partition);
             let latest;
-            let (plan, batches) = match reader.window_at(offset, partition) {
+            let (plan, batches) = match window {
                 Some(found) => found,
                 None if reader.is_busy() => return Ok(ReadProgress::Reading),
                 None => {

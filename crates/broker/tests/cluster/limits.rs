@@ -519,7 +519,7 @@ fn delayed_requests_resume_with_the_least_busy_client_and_connection() {
     });
     let later = protocol::time::Now { mono_ms: cluster.now.mono_ms + 100, ..cluster.now };
     let node = cluster.node(1).unwrap();
-    [slow, sibling, other].into_iter().for_each(|conn| node.pause(conn));
+    [slow, sibling, other].into_iter().for_each(|conn| node.pause_reading(conn));
     node.turn(later);
     assert_eq!(node.take_resumed(), Some(vec![other, sibling, slow]));
 }

@@ -9,8 +9,9 @@ use mio::Token;
 use super::Channels;
 use crate::channel::{Channel, Purpose, Reservation};
 use crate::clock;
+use crate::node_lock::NodeLock;
 use crate::reservations::Sender;
-use crate::shared::NodeLock;
+use crate::shared::frame_share;
 
 /// A frame has stalled if it has made no progress at this many checks, which are half a second apart.
 const STALLED_CHECKS: u8 = 4;
@@ -27,7 +28,8 @@ impl Channels {
             Purpose::Conn { .. } => Sender::Client(channel.client),
         };
         channel.reservation = Reservation::Waiting;
-        node.shared().reserve_frame(token, sender, channel.reader.announced());
+        let share = frame_share(node.config());
+        node.shared().reserve_frame(token, sender, channel.reader.announced(), share);
     }
 
     pub fn on_reserved(&mut self, token: Token) {
@@ -39,7 +41,7 @@ impl Channels {
 
     /// Returns the connections that have to give up their stalled frames, because others wait for that memory.
     pub fn evict_slow_senders(&mut self, node: &mut NodeLock) -> Vec<Token> {
-        let share = node.shared_ref().frame_share();
+        let share = frame_share(node.config());
         self.budget.scarce_from = share / 2;
         let mut evicted = Vec::new();
         for (token, channel) in &mut self.all {
@@ -64,9 +66,14 @@ impl Channels {
             return Vec::new();
         }
         self.reported_unsent_bytes = self.unsent_bytes;
-        let total = node.shared().set_unsent_bytes(thread, self.unsent_bytes);
+        let (total, threads) = {
+            let (node, mut shared) = node.with_shared();
+            let total = shared.set_unsent_bytes(thread, self.unsent_bytes);
+            node.set_unsent_bytes(total);
+            (total, shared.threads())
+        };
         let limit = MemoryBudget::of(node.config()).responses();
-        if total <= limit || self.unsent_bytes <= limit / node.shared_ref().threads() {
+        if total <= limit || self.unsent_bytes <= limit / threads {
             return Vec::new();
         }
         let blocked = self.all.iter().filter(|(_, channel)| channel.write_blocked && channel.output.memory() > 0);

@@ -159,7 +159,7 @@ pub struct Facts {
     pub receive_bytes: usize,
     pub idle: f64,
     pub idle_nanos: f64,
-    pub lock_held: Duration,
+    pub lock_times: crate::node_lock::LockTimes,
     /// The growth of this node's metadata log, in records.
     pub metadata_per_second: Option<f64>,
     /// By listener.

@@ -215,8 +215,10 @@ fn network(page: &mut Page, facts: &Facts) {
             page.value(name, &labels, ending.not_after);
         }
     }
-    let help = "Time for which a network thread has held the node's lock. More cores do not help once it grows by 1 s a second.";
-    page.counter("zwirn_node_lock_held_seconds_total", help, facts.lock_held.as_secs_f64());
+    let help = "Time for which one network thread has had the node to itself. A node with a single thread counts all its work.";
+    page.counter("zwirn_node_lock_held_seconds_total", help, facts.lock_times.exclusive.as_secs_f64());
+    let help = "Time for which all network threads but one have had to stop. More cores do not help once it grows by 1 s a second.";
+    page.counter("zwirn_node_paused_seconds_total", help, facts.lock_times.paused.as_secs_f64());
     page.counter("zwirn_received_bytes_total", "Bytes read from sockets.", metrics.bytes_in);
     page.counter("zwirn_sent_bytes_total", "Bytes written to sockets.", metrics.bytes_out);
 }

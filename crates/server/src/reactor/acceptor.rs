@@ -55,7 +55,7 @@ impl Acceptor {
         sockets: Vec<TcpListener>,
         now_ms: i64,
     ) -> io::Result<Acceptor> {
-        let mut listening = ListenerSet::new(cx.node.shared_ref().watchdog.sockets.clone());
+        let mut listening = ListenerSet::new(cx.node.shared().watchdog.sockets.clone());
         for (listener, socket) in config.listeners.iter().zip(sockets) {
             listening.add(listener.clone(), socket, cx.node.shared().new_token(), cx.poll.registry())?;
         }
@@ -142,7 +142,7 @@ impl Acceptor {
         let mut channel = Channel::new(stream, purpose, frame_max, clock::mono_ms());
         channel.encryption = encryption;
         if !self.listening.open[at].listener.kind_is_controller {
-            let sockets = &cx.node.shared_ref().watchdog.sockets;
+            let sockets = cx.node.shared().watchdog.sockets.clone();
             channel.registration = Some(sockets.register(&channel.stream, SocketKind::Connection));
         }
         cx.channels.insert(token, channel);

@@ -44,12 +44,17 @@ pub struct Plan {
 pub fn plan(cx: &mut Context, sample: &LoadSample) -> Option<Plan> {
     let works = cx.channels.take_work();
     let work = works.iter().map(|(_, work)| work).sum();
-    Some(Plan { transfer: cx.node.shared().plan_transfer(cx.thread, work, sample)?, works })
+    let (node, mut shared) = cx.node.with_shared();
+    Some(Plan { transfer: shared.plan_transfer(cx.thread, work, sample, node.config())?, works })
 }
 
 impl Plan {
-    pub fn needs_new_thread(&self, cx: &Context) -> bool {
-        self.transfer.to == cx.node.shared_ref().threads()
+    /// If this returns true, the node is paused, so no other thread starts the same one.
+    pub fn needs_new_thread(&self, cx: &mut Context) -> bool {
+        if self.transfer.to == cx.node.shared().threads() {
+            cx.node.pause();
+        }
+        self.transfer.to == cx.node.shared().threads()
     }
 
     /// Moves the busiest connections that fit into the transfer.

@@ -1,10 +1,11 @@
-//! The context holds an event loop's sockets and its lock on the node. The methods here send on a connection, close it
-//! or move it, and keep the node and the other threads informed.
+//! The context holds an event loop's sockets and its lock on the node. The methods here route the node's effects, close a
+//! connection or move it, and keep the node and the other threads informed.
 
+use std::collections::VecDeque;
 use std::io;
 use std::net::Shutdown;
 
-use broker::{Frame, HostFault, LinkId};
+use broker::{Effect, HostFault, Job, LinkId, Node, Work};
 use mio::net::TcpStream;
 use mio::{Interest, Poll, Token};
 use storage::checkpoint::has_too_many_files;
@@ -12,7 +13,8 @@ use storage::checkpoint::has_too_many_files;
 use crate::channel::{Channel, Purpose, ReadEnd};
 use crate::channels::{Channels, Pass};
 use crate::metrics::Metrics;
-use crate::shared::{ClosedChannel, NodeLock, ThreadMessage};
+use crate::node_lock::NodeLock;
+use crate::shared::{ClosedChannel, FIRST, ThreadMessage};
 use crate::{clock, platform};
 
 pub struct Context {
@@ -24,12 +26,16 @@ pub struct Context {
     pub metrics: Metrics,
     /// The node got an event after its turn, so the loop must not sleep.
     pub needs_turn: bool,
+    /// This list is empty between calls, and keeps its memory.
+    effects: Vec<Effect>,
+    /// The messages that this thread has taken and has yet to handle.
+    inbox: VecDeque<ThreadMessage>,
 }
 
 impl Context {
-    pub fn new(thread: usize, poll: Poll, node: NodeLock) -> Context {
-        let channels = Channels::new(node.shared_ref());
-        Context { thread, poll, node, channels, metrics: Metrics::default(), needs_turn: false }
+    pub fn new(thread: usize, poll: Poll, mut node: NodeLock) -> Context {
+        let (channels, (effects, inbox)) = (Channels::new(&mut node), Default::default());
+        Context { thread, poll, node, channels, metrics: Metrics::default(), needs_turn: false, effects, inbox }
     }
 
     pub fn register(&self, stream: &mut TcpStream, token: Token) -> io::Result<()> {
@@ -51,19 +57,53 @@ impl Context {
         }
     }
 
-    /// Queues a frame on whichever thread has the connection.
-    pub fn send(&mut self, token: Token, frame: Frame) {
-        match self.node.shared_ref().owner(token) == self.thread {
-            true => self.channels.send(token, frame),
-            false => self.node.shared().post(token, ThreadMessage::Send(token, frame)),
+    /// Returns this thread's next message. When it has none, it first routes the node's effects, among them those that earlier
+    /// messages have caused.
+    pub fn next_message(&mut self) -> Option<ThreadMessage> {
+        if self.inbox.is_empty() {
+            self.route_effects(Node::swap_effects);
+        }
+        self.inbox.pop_front()
+    }
+
+    /// Effects are taken and posted under one lock, behind all older messages. Each connection therefore gets its own in order,
+    /// whichever threads route them.
+    pub fn route_effects(&mut self, take: impl FnOnce(&Node, &mut Vec<Effect>)) {
+        let (node, mut shared) = self.node.with_shared();
+        shared.take_messages(self.thread, &mut self.inbox);
+        take(node, &mut self.effects);
+        let now_ms = if self.effects.is_empty() { 0 } else { clock::mono_ms() };
+        for effect in self.effects.drain(..) {
+            let (thread, message) = match effect {
+                Effect::Respond { conn, frame, asked } => {
+                    asked.into_iter().for_each(|asked| self.metrics.answered(asked, now_ms));
+                    let token = Token(conn.0 as usize);
+                    (shared.owner(token), ThreadMessage::Send(token, frame))
+                }
+                Effect::Send { link, frame } => {
+                    let Some(&token) = shared.links.get(&link) else { continue };
+                    (shared.owner(token), ThreadMessage::Send(token, frame))
+                }
+                Effect::Close { conn, reason } => {
+                    self.metrics.refused += u64::from(reason == broker::OVER_LIMIT);
+                    let token = Token(conn.0 as usize);
+                    (shared.owner(token), ThreadMessage::Close(token, reason))
+                }
+                Effect::Run { work: Work::Job(Job::Write(_)), .. } | Effect::Fatal { .. } => {
+                    (self.thread, ThreadMessage::Effect(effect))
+                }
+                effect => (FIRST, ThreadMessage::Effect(effect)),
+            };
+            match message {
+                message if thread != self.thread => shared.post_to(thread, message),
+                ThreadMessage::Send(token, frame) if self.inbox.is_empty() => self.channels.send(token, frame),
+                message => self.inbox.push_back(message),
+            }
         }
     }
 
-    /// Closes a connection at the node's request, on whichever thread has it.
+    /// Closes a connection of this thread at the node's request.
     pub fn close(&mut self, token: Token, reason: String) {
-        if self.node.shared_ref().owner(token) != self.thread {
-            return self.node.shared().post(token, ThreadMessage::Close(token, reason));
-        }
         // Responses to earlier requests still go out if the socket takes them.
         self.channels.write_one(token, &mut self.metrics);
         self.on_closed(token, Some(reason));
@@ -87,20 +127,24 @@ impl Context {
     /// Cleans up a connection of this thread that either side has closed. The first thread logs the complaint.
     pub fn on_closed(&mut self, token: Token, complaint: Option<String>) {
         let Some(purpose) = self.channels.remove(token).map(|channel| channel.purpose) else { return };
+        // The first thread and the node must learn of it together.
+        self.node.pause();
         self.node.shared().on_closed(token, ClosedChannel { purpose, complaint });
         match purpose {
             Purpose::Conn { id, .. } => self.node.closed(id, clock::now()),
-            Purpose::Link { id, .. } => match self.node.shared().links.remove(&id) {
-                Some(_) => self.node.link_down(id, false, clock::now()),
-                // The node has already given the link up.
-                None => return,
-            },
+            Purpose::Link { id, .. } => {
+                // The node may already have given the link up.
+                if self.node.shared().links.remove(&id).is_some() {
+                    self.node.link_down(id, false, clock::now());
+                }
+            }
         }
         self.needs_turn = true;
     }
 
     /// Moves a connection to another thread, and returns false if it cannot move now.
     pub fn hand_over(&mut self, token: Token, to: usize) -> bool {
+        assert!(self.inbox.is_empty(), "a message for a moved connection would be lost");
         let Some(mut channel) = self.channels.give(token) else { return false };
         // The new thread gets no events unless the socket leaves this poll first.
         if let Err(error) = self.poll.registry().deregister(&mut channel.stream) {

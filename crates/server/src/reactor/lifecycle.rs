@@ -35,7 +35,8 @@ impl Lifecycle {
         self.status_at_ms
     }
 
-    pub fn maybe_announce_start(&mut self, node: &Node, now_ms: i64) {
+    pub fn maybe_announce_start(&mut self, node: &Node) {
+        let now_ms = if self.status_at_ms == i64::MAX { return } else { clock::mono_ms() };
         if now_ms < self.status_at_ms {
             return;
         }

@@ -110,7 +110,7 @@ impl Logins {
     ) {
         let now = clock::now();
         // The external service may have outlasted the link. The failure is still worth logging.
-        let token = cx.node.shared_ref().links.get(&link).copied();
+        let token = cx.node.shared().links.get(&link).copied();
         let address = token.and_then(|token| cx.channels.get(token)?.stream.peer_addr().ok());
         let ip = address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
         if let Err(why) = &next

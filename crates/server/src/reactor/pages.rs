@@ -84,6 +84,8 @@ impl Pages {
         if self.open.is_empty() {
             return;
         }
+        // A status is consistent only while no other thread changes the replicas.
+        cx.node.pause();
         for route in std::mem::take(&mut self.open) {
             match route {
                 Route::Health => self.reply(route, Reply::text(200, "ok\n")),
@@ -115,20 +117,21 @@ impl Pages {
     }
 
     /// Samples counters at regular intervals, so that rates do not depend on scrapes.
-    pub fn note_growth(&mut self, cx: &Context, now_ms: i64) {
+    pub fn note_growth(&mut self, cx: &mut Context, now_ms: i64) {
         self.growth.note(cx.node.quorum_status().log_end as f64, now_ms);
-        self.idle_time.add(cx.node.shared_ref().idle(), now_ms);
+        self.idle_time.add(cx.node.shared().idle(), now_ms);
     }
 
     /// Only copies values, because requests wait while this runs.
-    fn facts(&self, cx: &Context, sources: &Sources<'_>) -> Facts {
+    fn facts(&self, cx: &mut Context, sources: &Sources<'_>) -> Facts {
         let listeners = sources.listeners.open.iter().map(|open| ListenerFacts {
             name: open.listener.name.clone(),
             open: open.connections,
             taken: open.taken,
             taken_per_second: open.taken_growth.per_second(),
         });
-        let now = clock::now();
+        let links = cx.node.shared().links.len();
+        let (idle, now) = (cx.node.shared().idle(), clock::now());
         Facts {
             node: cx.node.status(),
             traffic: cx.node.traffic().clone(),
@@ -138,10 +141,10 @@ impl Pages {
             share_coordinator: cx.node.share_coordinator_status(),
             metrics: cx.metrics.clone(),
             listeners: listeners.collect(),
-            links: cx.node.shared_ref().links.len(),
+            links,
             receive_bytes: cx.channels.receive_bytes(),
-            idle: cx.node.shared_ref().idle(),
-            lock_held: cx.node.shared_ref().lock_held,
+            idle,
+            lock_times: cx.node.times(),
             idle_nanos: self.idle_time.nanos,
             metadata_per_second: self.growth.per_second(),
             certificates: sources.keys.expiries().map(|(name, ending)| (name.to_owned(), ending.clone())).collect(),

@@ -98,6 +98,7 @@ impl Services {
         }
         if self.acceptor.has_backlog() {
             // The limits must not count closed connections, and the node finds a listener by its index in the configuration.
+            cx.node.pause();
             self.catch_up(cx);
             self.acceptor.accept_all(cx, self.handshaker.keys());
         }
@@ -110,12 +111,12 @@ impl Services {
         }
     }
 
-    pub fn after_turn(&mut self, cx: &mut Context, now: Now) {
+    pub fn after_turn(&mut self, cx: &mut Context) {
         self.catch_up(cx);
         let sources =
             Sources { lifecycle: &self.lifecycle, listeners: self.acceptor.listeners(), keys: self.handshaker.keys() };
         self.pages.answer(cx, &self.workers, &sources);
-        self.lifecycle.maybe_announce_start(&cx.node, now.mono_ms);
+        self.lifecycle.maybe_announce_start(&cx.node);
     }
 
     pub fn housekeeping(&mut self, cx: &mut Context, now: Now) {
@@ -168,11 +169,10 @@ impl Services {
         for done in self.workers.take_results() {
             match done {
                 JobResult::Node { id, output, took } => {
-                    let now = clock::now();
                     if matches!(output, Output::Flush(_)) {
-                        cx.metrics.flushed(took, now.mono_ms);
+                        cx.metrics.flushed(took, clock::mono_ms());
                     }
-                    cx.node.done(id, output, now);
+                    cx.node.on_done(id, output);
                 }
                 JobResult::PageMade { page } => self.pages.on_metrics_page(page),
                 JobResult::Listening { listener, result } => self.acceptor.on_listening(cx, listener, result),
@@ -210,7 +210,7 @@ impl Services {
 
     /// Applies the closed connections and the configuration changes that any thread has seen.
     fn catch_up(&mut self, cx: &mut Context) {
-        while let Some(closed) = cx.node.shared().next_closed() {
+        while let Some(closed) = { cx.node.shared().next_closed() } {
             self.on_closed(cx, closed);
         }
         if !Arc::ptr_eq(&self.config, cx.node.config()) {

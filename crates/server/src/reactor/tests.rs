@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Instant;
 
 use broker::{ConnId, Frame, LinkId, Output};
+use mio::Token;
 use protocol::api::ApiKey;
 use protocol::wire::Uuid;
 use storage::mem::MemDisk;
@@ -52,9 +53,10 @@ impl Fixture {
         };
         let mut first = Server::new(node, resources, Placement::ByLoad).unwrap().first;
         let poll = Poll::new().unwrap();
-        first.cx.node.shared().add_thread(Arc::new(Waker::new(poll.registry(), WAKER).unwrap()));
+        let (waker, mut cell) = (Arc::new(Waker::new(poll.registry(), WAKER).unwrap()), None);
+        first.cx.node.add_thread(waker, |shared, _| Ok::<_, ()>(cell = Some(shared))).unwrap();
         first.cx.node.unlock();
-        let second = Reactor::new(Context::new(SECOND, poll, NodeLock::at(first.cx.node.mutex())), Placement::ByLoad);
+        let second = Reactor::new(Context::new(SECOND, poll, NodeLock::at(cell.unwrap(), SECOND)), Placement::ByLoad);
         let mut fixture = Fixture { loops: [first, second], address };
         // Without housekeeping, only the test moves connections.
         fixture.loops.iter_mut().for_each(|reactor| reactor.housekeeping_ms = i64::MAX);
@@ -62,7 +64,7 @@ impl Fixture {
         fixture
     }
 
-    /// Gives the node's lock to a loop.
+    /// Lets one loop use the node. The other one must not hold it, because a pause would wait for it.
     fn on(&mut self, thread: usize) -> &mut Reactor {
         self.loops[1 - thread].cx.node.unlock();
         self.loops[thread].cx.node.lock();
@@ -76,7 +78,7 @@ impl Fixture {
             for thread in threads {
                 let reactor = self.on(*thread);
                 for (id, work) in reactor.cx.node.take_writes().collect::<Vec<_>>() {
-                    reactor.cx.node.done(id, Output::Write(work.run()), clock::now());
+                    reactor.cx.node.on_done(id, Output::Write(work.run()));
                 }
                 reactor.finish_turn();
                 reactor.handle_events(POLL);
@@ -115,6 +117,12 @@ impl Fixture {
             fixture.on(thread).handle_events(POLL);
             fixture.on(thread).cx.metrics.bytes_in >= expected
         });
+    }
+
+    /// Lets a loop carry out an effect as if the node had emitted it.
+    fn emit(&mut self, thread: usize, effect: Effect) {
+        self.on(thread).cx.route_effects(|_, effects| effects.push(effect));
+        self.on(thread).finish_turn();
     }
 
     #[track_caller]
@@ -191,6 +199,16 @@ fn responses_keep_their_order_across_mailboxes_and_a_hand_over() {
 }
 
 #[test]
+fn a_response_in_the_mailbox_follows_its_connection() {
+    let mut fixture = Fixture::start("");
+    let (mut client, token) = fixture.connect(SECOND);
+    fixture.submit(SECOND, &mut client, &api_versions(1));
+    fixture.on(FIRST).finish_turn();
+    assert!(fixture.on(SECOND).cx.hand_over(token, FIRST));
+    fixture.expect_responses(&mut client, &[1]);
+}
+
+#[test]
 fn a_paused_connection_resumes_when_another_loop_completes_its_request() {
     let mut fixture = Fixture::start("");
     let (mut client, token) = fixture.connect(SECOND);
@@ -206,7 +224,7 @@ fn a_paused_connection_resumes_when_another_loop_completes_its_request() {
 fn a_client_that_does_not_read_is_held_back_on_either_loop() {
     let mut fixture = Fixture::start("socket.send.buffer.bytes=262144");
     let (mut client, token) = fixture.connect(FIRST);
-    fixture.on(FIRST).cx.send(token, Frame { bytes: framed(&vec![0; 24 << 20]), ..Frame::default() });
+    fixture.on(FIRST).cx.channels.send(token, Frame { bytes: framed(&vec![0; 24 << 20]), ..Frame::default() });
     fixture.submit(FIRST, &mut client, &api_versions(1));
     fixture.hand_over(token, FIRST);
     let second = fixture.on(SECOND);
@@ -236,9 +254,9 @@ fn a_refusal_on_the_second_loop_is_counted() {
     let mut fixture = Fixture::start("");
     let (_client, token) = fixture.connect(SECOND);
     let close = Effect::Close { conn: ConnId(token.0 as u64), reason: broker::OVER_LIMIT.to_owned() };
-    fixture.on(SECOND).carry_out(close, clock::now());
-    fixture.on(SECOND).housekeeping(clock::now());
-    fixture.on(FIRST).housekeeping(clock::now());
+    fixture.emit(SECOND, close);
+    fixture.on(SECOND).housekeeping();
+    fixture.on(FIRST).housekeeping();
     let metrics = &fixture.on(FIRST).cx.metrics;
     assert_eq!((metrics.refused, metrics.closed), (1, 1));
 }
@@ -249,7 +267,7 @@ fn a_link_closes_if_it_is_disconnected_on_its_way_to_the_first_loop() {
     let (socket, link) = (TcpListener::bind("127.0.0.1:0").unwrap(), LinkId(u64::MAX));
     let port = socket.local_addr().unwrap().port();
     let connect = Effect::Connect { link, listener: "PLAINTEXT".into(), host: "127.0.0.1".into(), port };
-    fixture.on(SECOND).carry_out(connect, clock::now());
+    fixture.emit(SECOND, connect);
     fixture.run_until(BOTH, |fixture| {
         let mut channels = fixture.on(FIRST).cx.channels.iter();
         channels.any(|(_, channel)| matches!(channel.purpose, Purpose::Link { id, connected: true } if id == link))
@@ -257,7 +275,7 @@ fn a_link_closes_if_it_is_disconnected_on_its_way_to_the_first_loop() {
     let mut peer = Peer::new(socket.accept().unwrap().0);
     let token = fixture.on(FIRST).cx.node.shared().links[&link];
     fixture.hand_over(token, FIRST);
-    fixture.on(SECOND).carry_out(Effect::Disconnect { link }, clock::now());
+    fixture.emit(SECOND, Effect::Disconnect { link });
     fixture.hand_over(token, SECOND);
     fixture.run_until(BOTH, |_| peer.is_closed());
 }

@@ -33,6 +33,8 @@ pub enum Checker {
     Share,
     Starvation,
     Transactions,
+    /// A request waits although its answer is ready.
+    Wakeups,
 }
 
 impl Checker {

@@ -10,6 +10,7 @@ use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;
 
 use chronicle::{EventKind, Repeats};
+use locks::Mutex;
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
 use metadata::controller::{Bucket, MutationQuota};
@@ -18,7 +19,7 @@ use protocol::api::ApiKey;
 use protocol::time::Now;
 use security::Principal;
 
-use super::connections::DelayedClose;
+use super::flow::DelayedClose;
 use super::request::client_id;
 use super::{Context, Destination, Gateway};
 use crate::effect::{ConnId, Effect};
@@ -34,6 +35,15 @@ pub(crate) struct QuotaClient {
     user: String,
     /// The client id.
     id: String,
+}
+
+/// The quota state of one connection. It is used only while quotas exist.
+#[derive(Default)]
+pub(super) struct QuotaUse {
+    /// The sender of the last request.
+    client: Option<Arc<QuotaClient>>,
+    /// Whether a consumer has sent a Fetch and a ShareFetch.
+    has_fetched: [bool; 2],
 }
 
 /// The limit on tracked rates of one kind. Idle rates are evicted first. Beyond the limit, the further clients of a user with many
@@ -59,12 +69,12 @@ pub(crate) enum Kind {
 /// The limits of one quota key and the measured rates.
 struct Meter<K> {
     limits: Limits,
-    rates: Sensors<K, Rate>,
+    rates: Mutex<Sensors<K, Rate>>,
 }
 
 impl<K> Default for Meter<K> {
     fn default() -> Self {
-        Self { limits: Limits::default(), rates: Sensors::default() }
+        Self { limits: Limits::default(), rates: Mutex::default() }
     }
 }
 
@@ -149,7 +159,7 @@ impl Quotas {
         self.mutation_limits = Limits::of_key(&image.quotas, CONTROLLER_MUTATION_RATE);
         for meter in [&mut self.produce, &mut self.fetch, &mut self.request] {
             if meter.limits.is_empty() {
-                meter.rates.all.clear();
+                meter.rates.get_mut().all.clear();
             }
         }
         // A bucket's size derives from its rate, so no bucket outlives the last limit.
@@ -177,21 +187,22 @@ impl Quotas {
         !self.request.limits.is_empty()
     }
 
-    fn meter(&mut self, kind: Kind) -> &mut Meter<Scope> {
+    fn meter(&self, kind: Kind) -> &Meter<Scope> {
         match kind {
-            Kind::Produce => &mut self.produce,
-            Kind::Fetch => &mut self.fetch,
-            Kind::Request => &mut self.request,
+            Kind::Produce => &self.produce,
+            Kind::Fetch => &self.fetch,
+            Kind::Request => &self.request,
         }
     }
 
     /// Records `value` for the client and returns its throttle time.
-    fn record(&mut self, kind: Kind, client: &QuotaClient, value: f64, now: Now) -> i64 {
+    fn record(&self, kind: Kind, client: &QuotaClient, value: f64, now: Now) -> i64 {
         let window = self.window;
         let meter = self.meter(kind);
         let Some((limit, scope)) = meter.limits.resolve(&client.user, &client.id) else { return 0 };
-        let scope = meter.rates.tracked(scope, &client.user, now.mono_ms, |rate| rate.is_quiet(now.mono_ms));
-        let rate = meter.rates.all.entry(scope).or_insert_with(|| Rate::new(window));
+        let mut rates = meter.rates.lock();
+        let scope = rates.tracked(scope, &client.user, now.mono_ms, |rate| rate.is_quiet(now.mono_ms));
+        let rate = rates.all.entry(scope).or_insert_with(|| Rate::new(window));
         if value > 0.0 {
             rate.record(value, now.mono_ms);
         }
@@ -276,11 +287,17 @@ impl Gateway {
     /// only afterwards and throttles the client's next request.
     pub fn request_took(&mut self, conn: ConnId, nanos: u64, now: Now) {
         self.count_time(conn, nanos, now);
+        self.charge_time(conn, nanos, now);
+    }
+
+    /// Does the same for a request of [`Gateway::admit_traffic`], which only its quota counts.
+    #[inline]
+    pub fn charge_time(&self, conn: ConnId, nanos: u64, now: Now) {
         if !self.quotas.limits_requests() {
             return;
         }
-        let Some(connection) = self.connections.get(conn).filter(|c| !c.is_follower) else { return };
-        let Some(client) = connection.client.clone() else { return };
+        let Some(connection) = self.connections.get(conn).filter(|c| !c.is_follower()) else { return };
+        let Some(client) = connection.quota.lock().client.clone() else { return };
         // The unit is one percent of a thread's second.
         let share = nanos as f64 * 100.0 / 1e9;
         self.quotas.record(Kind::Request, &client, share, now);
@@ -295,19 +312,23 @@ impl Gateway {
     /// Returns whether the connection comes from a node, and if so ends the charging of its time.
     // DIFFERS: Kafka charges a broker's dead letters to the client quotas of the brokers' user. Zwirn's nodes have no quotas, because a
     // throttle would lose the dead letters of all groups.
-    pub(super) fn exempt_node(&mut self, conn: ConnId, world: &World<'_>) -> bool {
+    pub(super) fn exempt_node(&self, conn: ConnId, world: &World<'_>) -> bool {
         let is_node = self.connections.get(conn).is_some_and(|connection| {
             (connection.is_node || connection.claims_to_be_link) && self.has_cluster_action(conn, world)
         });
-        self.connections.get_mut(conn).filter(|_| is_node).into_iter().for_each(|connection| connection.client = None);
+        self.connections
+            .get(conn)
+            .filter(|_| is_node)
+            .into_iter()
+            .for_each(|connection| connection.quota.lock().client = None);
         is_node
     }
 
     /// Returns the throttle time from the request quota and mutes the connection for that long.
-    pub(super) fn throttle_request(&mut self, conn: ConnId, client: &Arc<QuotaClient>, now: Now) -> i32 {
-        let Some(connection) = self.connections.get_mut(conn) else { return 0 };
-        connection.client = Some(client.clone());
-        if connection.is_follower || !self.quotas.limits_requests() {
+    pub(super) fn throttle_request(&self, conn: ConnId, client: &Arc<QuotaClient>, now: Now) -> i32 {
+        let Some(connection) = self.connections.get(conn) else { return 0 };
+        connection.quota.lock().client = Some(client.clone());
+        if connection.is_follower() || !self.quotas.limits_requests() {
             return 0;
         }
         let wait_ms = self.quotas.record(Kind::Request, client, 0.0, now);
@@ -316,17 +337,17 @@ impl Gateway {
     }
 
     /// Records produced or fetched bytes, mutes the connection if they exceed the quota, and returns the throttle time.
-    pub fn throttle_bytes(&mut self, kind: Kind, to: Destination, client: &QuotaClient, bytes: u64, now: Now) -> i32 {
+    pub fn throttle_bytes(&self, kind: Kind, to: Destination, client: &QuotaClient, bytes: u64, now: Now) -> i32 {
         let wait_ms = self.quotas.record(kind, client, bytes as f64, now);
         self.report_delay(kind, client, wait_ms);
         to.conn().map_or(0, |conn| self.mute(conn, wait_ms, now))
     }
 
     /// Returns the client if this is its connection's first fetch of this API under a quota. Connecting again must not end a throttle.
-    pub fn client_of_first_fetch<'a>(&mut self, cx: &'a Context) -> Option<&'a QuotaClient> {
+    pub fn client_of_first_fetch<'a>(&self, cx: &'a Context) -> Option<&'a QuotaClient> {
         let client = cx.client.as_deref()?;
-        let connection = self.connections.get_mut(cx.reply.to.conn()?)?;
-        let has_fetched = &mut connection.has_fetched[usize::from(cx.reply.key == ApiKey::ShareFetch)];
+        let connection = self.connections.get(cx.reply.to.conn()?)?;
+        let has_fetched = &mut connection.quota.lock().has_fetched[usize::from(cx.reply.key == ApiKey::ShareFetch)];
         (!std::mem::replace(has_fetched, true)).then_some(client)
     }
 
@@ -338,7 +359,7 @@ impl Gateway {
         wait_ms
     }
 
-    fn report_delay(&mut self, kind: Kind, client: &QuotaClient, ms_max: i64) {
+    fn report_delay(&self, kind: Kind, client: &QuotaClient, ms_max: i64) {
         if ms_max > 0 {
             let quota = match kind {
                 Kind::Produce => "produce",
@@ -360,11 +381,11 @@ impl Gateway {
     /// Adds the topics of the current request to the reports of its delay. Both its quotas may have delayed it.
     #[cold]
     pub fn name_throttled_topics<'a>(
-        &mut self,
+        &self,
         sender: Option<&QuotaClient>,
         names: impl Iterator<Item = &'a str> + Clone,
     ) {
-        for event in self.observations.events.iter_mut().rev().take(2) {
+        for event in self.observations.events.lock().iter_mut().rev().take(2) {
             if let EventKind::Throttled { user, client, topics, .. } = event
                 && topics.is_empty()
                 && sender.is_some_and(|sender| sender.user == *user && sender.id == *client)
@@ -394,7 +415,7 @@ impl Gateway {
     }
 
     /// Mutes the connection for `wait_ms` and returns the throttle time for the response.
-    pub fn mute(&mut self, conn: ConnId, wait_ms: i64, now: Now) -> i32 {
+    pub fn mute(&self, conn: ConnId, wait_ms: i64, now: Now) -> i32 {
         if wait_ms > 0 {
             self.connections.mute(conn, now.mono_ms.saturating_add(wait_ms));
         }
@@ -417,7 +438,7 @@ impl Gateway {
     pub fn end_throttles(&mut self, now: Now, effects: &mut Vec<Effect>) {
         while let Some((conn, DelayedClose { reason, answer })) = self.connections.unmute(now.mono_ms) {
             if let Some((slot, frame)) = answer {
-                self.connections.answer(conn, slot, Some(frame), effects);
+                self.connections.answer(conn, slot, Some(frame), |effect| effects.push(effect));
             }
             self.close(conn, reason, effects);
         }

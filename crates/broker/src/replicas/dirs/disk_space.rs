@@ -1,9 +1,11 @@
 //! Free disk space. The broker refuses client records before a disk is completely full. It asks the controller to hand
 //! the partitions of a full directory to other in-sync replicas, and keeps serving reads of those that have none.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::path::Path;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+use locks::Mutex;
 use protocol::time::Now;
 use storage::{Disk, LogDir};
 
@@ -56,99 +58,103 @@ impl DirSpace {
     }
 }
 
-#[derive(Default)]
 pub(crate) struct DiskSpace {
     /// The measurements by directory index.
-    dirs: BTreeMap<usize, DirSpace>,
-    noticed_ms: Option<i64>,
-    measure_ms: i64,
+    dirs: Vec<Mutex<DirSpace>>,
+    noticed_ms: Mutex<Option<i64>>,
+    measure_ms: AtomicI64,
     /// The full directories that have been reported to the recorder.
     reported: BTreeSet<usize>,
 }
 
 impl DiskSpace {
     pub fn new(disk: &dyn Disk, dirs: &[LogDir]) -> DiskSpace {
-        let mut space = DiskSpace::default();
-        for (index, dir) in dirs.iter().enumerate() {
-            let of_dir = space.dirs.entry(index).or_default();
-            of_dir.device = disk.device(&dir.path);
+        let measure = |dir: &LogDir| {
+            let mut space = DirSpace { device: disk.device(&dir.path), ..DirSpace::default() };
             // If the free space is unknown, writes are attempted.
-            of_dir.update(disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX)), 0);
-        }
-        space
+            space.update(disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX)), 0);
+            Mutex::new(space)
+        };
+        let (noticed_ms, measure_ms, reported) = Default::default();
+        DiskSpace { dirs: dirs.iter().map(measure).collect(), noticed_ms, measure_ms, reported }
+    }
+
+    fn of(&self, index: usize) -> DirSpace {
+        *self.dirs[index].lock()
     }
 
     pub fn device(&self, index: usize) -> Option<u64> {
-        self.dirs.get(&index)?.device
+        self.of(index).device
     }
 
     /// The last measurement of a directory, or zeros if it has failed.
     pub fn free_and_total(&self, index: usize) -> (u64, u64) {
-        self.dirs.get(&index).filter(|space| space.total < u64::MAX).map_or((0, 0), |space| (space.free, space.total))
+        Some(self.of(index)).filter(|space| space.total < u64::MAX).map_or((0, 0), |space| (space.free, space.total))
     }
 
     /// Returns whether a directory can take `len` more bytes of client records.
-    pub fn has_space(&mut self, index: usize, len: usize) -> bool {
-        let (space, len) = (self.dirs.entry(index).or_default(), len as u64);
+    pub fn has_space(&self, index: usize, len: usize) -> bool {
+        let (mut space, len) = (self.dirs[index].lock(), len as u64);
         let fits = len <= space.budget;
-        space.budget -= if fits { len } else { 0 };
-        if !fits {
-            self.refused(index, len);
+        if fits {
+            space.budget -= len
+        } else {
+            self.refuse(&mut space, len)
         }
         fits
     }
 
     /// Returns whether the error should be logged again.
-    pub fn should_log(&mut self, now: Now) -> bool {
-        let should_log = self.noticed_ms.is_none_or(|at| now.mono_ms - at >= FULL_NOTICE_MS);
+    pub fn should_log(&self, now: Now) -> bool {
+        let mut noticed_ms = self.noticed_ms.lock();
+        let should_log = noticed_ms.is_none_or(|at| now.mono_ms - at >= FULL_NOTICE_MS);
         if should_log {
-            self.noticed_ms = Some(now.mono_ms);
+            *noticed_ms = Some(now.mono_ms);
         }
         should_log
     }
 
-    fn refused(&mut self, index: usize, len: u64) {
-        let space = self.dirs.entry(index).or_default();
+    fn refuse(&self, space: &mut DirSpace, len: u64) {
         if space.refused == 0 {
-            self.measure_ms = i64::MIN;
+            self.measure_ms.store(i64::MIN, Relaxed);
         }
         space.refused = space.refused.max(len).max(1);
     }
 
     pub fn is_full(&self, index: usize) -> bool {
-        self.dirs.get(&index).is_some_and(|space| space.refused > 0)
+        self.of(index).refused > 0
     }
 
     pub fn next_deadline(&self) -> i64 {
-        if self.dirs.values().any(|space| space.refused > 0) { self.measure_ms } else { i64::MAX }
+        if (0..self.dirs.len()).any(|index| self.is_full(index)) { self.measure_ms.load(Relaxed) } else { i64::MAX }
     }
 
     pub fn status(&self, index: usize, path: &Path) -> DirStatus {
-        let space = self.dirs.get(&index).copied().unwrap_or_default();
+        let space = self.of(index);
         let (free_bytes, total_bytes) = (space.free, space.total);
         DirStatus { path: path.to_owned(), free_bytes, total_bytes, is_full: space.refused > 0 }
     }
 
     pub fn on_write_failed(&mut self, index: usize) {
-        self.refused(index, FAILED_WRITE_BYTES);
+        self.refuse(&mut self.dirs[index].lock(), FAILED_WRITE_BYTES);
     }
 
     /// Returns whether the periodic measurement is due, and if so schedules the next one.
     pub fn is_measurement_due(&mut self, now: Now) -> bool {
-        let is_due = now.mono_ms >= self.measure_ms;
+        let is_due = now.mono_ms >= *self.measure_ms.get_mut();
         if is_due {
-            self.measure_ms = now.mono_ms + MEASURE_MS;
+            *self.measure_ms.get_mut() = now.mono_ms + MEASURE_MS;
         }
         is_due
     }
 
-    pub fn on_measured(&mut self, index: usize, space: (u64, u64), queued: u64) {
-        self.dirs.entry(index).or_default().update(space, queued);
+    pub fn on_measured(&self, index: usize, space: (u64, u64), queued: u64) {
+        self.dirs[index].lock().update(space, queued);
     }
 
     /// The bytes that a directory's quarantine should give up.
     pub fn shortfall(&self, index: usize) -> u64 {
-        self.dirs[&index].shortfall()
+        self.of(index).shortfall()
     }
 
     pub fn replace_reported(&mut self, full: BTreeSet<usize>) -> BTreeSet<usize> {

@@ -181,21 +181,20 @@ impl LogDirs {
 
     /// Returns work for a directory that has queued writes.
     #[inline]
-    pub fn next_write(&mut self, now: Now) -> Option<(WriteId, WriteWork)> {
-        let dir = self.queues.iter_mut().position(|queue| queue.poll_ready(now))?;
-        Some(self.queues[dir].begin(dir, now))
+    pub fn next_write(&self, now: Now) -> Option<(WriteId, WriteWork)> {
+        self.queues.iter().enumerate().find_map(|(dir, queue)| queue.poll(dir, now))
     }
 
     /// Returns when the work began, and whether it has made the periodic measurement. `space` is the free and the total bytes.
     #[inline]
-    pub fn on_write_done(&mut self, id: WriteId, space: Option<(u64, u64)>) -> (i64, bool) {
+    pub fn on_write_done(&self, id: WriteId, space: Option<(u64, u64)>) -> (i64, bool) {
         let (began_ms, is_periodic) = self.queues[id.dir].end(id.number);
         let Some(space) = space else { return (began_ms, false) };
         self.space.on_measured(id.dir, space, self.writes(id.dir).queued_bytes());
         (began_ms, is_periodic)
     }
 
-    pub fn retry_writes(&mut self, id: WriteId, now: Now) {
+    pub fn retry_writes(&self, id: WriteId, now: Now) {
         self.queues[id.dir].retry_later(now);
     }
 
@@ -211,14 +210,14 @@ impl LogDirs {
 
     /// Takes `len` bytes from a directory's budget for records. If they do not fit, the directory counts as full.
     #[inline]
-    pub fn reserve_space(&mut self, index: usize, len: usize) -> bool {
+    pub fn reserve_space(&self, index: usize, len: usize) -> bool {
         self.space.has_space(index, len)
     }
 
     /// DIFFERS: Kafka takes a full log directory offline, or stops if it is the only one, and the disk is still full
     /// after a restart. Zwirn refuses client appends while some free space remains, moves leaderships to other in-sync
     /// replicas and keeps everything else running. It uses space that retention or topic deletion frees at once.
-    pub fn notice_full(&mut self, error: &dyn fmt::Display, now: Now) {
+    pub fn notice_full(&self, error: &dyn fmt::Display, now: Now) {
         if self.space.should_log(now) {
             tracing::error!(%error, "the disk is full: nothing is appended until topics are deleted or retention has run");
         }
@@ -308,12 +307,26 @@ impl LogDirs {
     /// Records the log's end before any write is acknowledged, so that the next start knows what must have survived a
     /// kill.
     #[inline]
-    pub(super) fn record_log_end(&mut self, key: PartitionKey, replica: Option<&Replica>) {
-        for (index, dir) in self.dirs.iter_mut().enumerate() {
-            let reached = replica.filter(|replica| replica.dir() == index).map(|r| LogEnd::of(r.partition.log()));
-            if let Err(error) = dir.note_log(key, reached) {
-                tracing::warn!(dir = %dir.path.display(), %error, "log ends cannot be recorded; a crash will be treated as a power loss");
-            }
+    pub(super) fn record_written_end(&self, replica: &Replica) {
+        self.note_log(replica.dir(), replica.partition.key, Some(LogEnd::of(replica.partition.log())));
+    }
+
+    /// Does the same for a replica that may have been truncated, moved or removed.
+    pub(super) fn record_log_end(&self, key: PartitionKey, replica: Option<&Replica>) {
+        for index in 0..self.dirs.len() {
+            self.note_log(
+                index,
+                key,
+                replica.filter(|replica| replica.dir() == index).map(|r| LogEnd::of(r.partition.log())),
+            );
+        }
+    }
+
+    #[inline]
+    fn note_log(&self, index: usize, key: PartitionKey, reached: Option<LogEnd>) {
+        if let Err(error) = self.dirs[index].note_log(key, reached) {
+            let dir = self.dirs[index].path.display();
+            tracing::warn!(%dir, %error, "log ends cannot be recorded; a crash will be treated as a power loss");
         }
     }
 

@@ -54,7 +54,7 @@ impl LogDirs {
         tells_cordons: bool,
         config: &NodeConfig,
     ) -> Vec<DescribeLogDirsResult<'static>> {
-        let mut results = Vec::new();
+        let (mut results, replicas) = (Vec::new(), table.iter().collect::<Vec<_>>());
         for (index, dir) in self.dirs.iter().enumerate() {
             if !config.log_dirs.contains(&dir.path) {
                 continue;
@@ -64,7 +64,7 @@ impl LogDirs {
                 continue;
             }
             let mut topics: BTreeMap<&str, Vec<DescribeLogDirsPartition>> = BTreeMap::new();
-            for (key, replica) in table.iter() {
+            for (key, replica) in &replicas {
                 let partition = &replica.partition;
                 let copy = replica.future.as_ref().filter(|future| future.dir == index).map(|future| &future.log);
                 let Some(log) = copy.or(Some(partition.log()).filter(|_| replica.dir() == index)) else { continue };

@@ -2,7 +2,9 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+use locks::Mutex;
 use protocol::time::Now;
 use storage::{DirectoryWrites, WriteWork};
 
@@ -14,6 +16,12 @@ const RETRY_MS: i64 = 250;
 /// The writes of one log directory.
 pub(super) struct DirectoryQueue {
     writes: Arc<DirectoryWrites>,
+    state: Mutex<QueueState>,
+    /// The time at which the queue has work even without new writes. Every turn reads it, and only the holder of `state` sets it.
+    due_ms: AtomicI64,
+}
+
+struct QueueState {
     /// The start time of each running work, by its number.
     running: BTreeMap<u64, i64>,
     next: u64,
@@ -31,17 +39,20 @@ enum Measurement {
 
 impl DirectoryQueue {
     pub fn new(writes: Arc<DirectoryWrites>) -> Self {
-        DirectoryQueue { writes, running: BTreeMap::new(), next: 0, measurement: Measurement::Done, retry_ms: i64::MAX }
+        let state =
+            QueueState { running: BTreeMap::new(), next: 0, measurement: Measurement::Done, retry_ms: i64::MAX };
+        DirectoryQueue { writes, state: Mutex::new(state), due_ms: AtomicI64::new(i64::MAX) }
     }
 
     pub fn measure(&mut self) {
-        if self.measurement == Measurement::Done {
-            self.measurement = Measurement::Wanted;
+        let state = self.state.get_mut();
+        if state.measurement == Measurement::Done {
+            (state.measurement, *self.due_ms.get_mut()) = (Measurement::Wanted, i64::MIN);
         }
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.retry_ms
+        self.state.lock().retry_ms
     }
 
     pub fn writes(&self) -> &Arc<DirectoryWrites> {
@@ -49,46 +60,52 @@ impl DirectoryQueue {
     }
 
     pub fn delay_ms(&self, now: Now) -> i64 {
-        self.running.first_key_value().map_or(0, |(_, began_ms)| now.mono_ms - began_ms)
+        self.state.lock().running.first_key_value().map_or(0, |(_, began_ms)| now.mono_ms - began_ms)
     }
 
     pub fn is_busy(&self) -> bool {
-        !self.running.is_empty() || self.writes.has_work()
+        !self.state.lock().running.is_empty() || self.writes.has_work()
     }
 
-    /// Queues the failed writes again once their backoff has ended, and returns whether there is work.
+    /// Begins the queued writes, and the failed ones once their backoff has ended.
     #[inline]
-    pub fn poll_ready(&mut self, now: Now) -> bool {
-        if self.retry_ms <= now.mono_ms {
-            self.retry_ms = i64::MAX;
+    pub fn poll(&self, dir: usize, now: Now) -> Option<(WriteId, WriteWork)> {
+        if !self.writes.has_work() && now.mono_ms < self.due_ms.load(Relaxed) {
+            return None;
+        }
+        let mut state = self.state.lock();
+        if state.retry_ms <= now.mono_ms {
+            state.retry_ms = i64::MAX;
             self.writes.retry();
         }
-        self.writes.has_work() || self.measurement == Measurement::Wanted
-    }
-
-    #[inline]
-    pub fn begin(&mut self, dir: usize, now: Now) -> (WriteId, WriteWork) {
-        let (number, measures) = (self.next, self.measurement == Measurement::Wanted);
-        self.next += 1;
-        self.running.insert(number, now.mono_ms);
-        if measures {
-            self.measurement = Measurement::Running(number);
+        self.due_ms.store(state.retry_ms, Relaxed);
+        let (number, measures) = (state.next, state.measurement == Measurement::Wanted);
+        if !self.writes.has_work() && !measures {
+            return None;
         }
-        (WriteId { dir, number }, self.writes.take_work(measures))
+        state.next += 1;
+        state.running.insert(number, now.mono_ms);
+        if measures {
+            state.measurement = Measurement::Running(number);
+        }
+        Some((WriteId { dir, number }, self.writes.take_work(measures)))
     }
 
     /// Returns when the work began, and whether it was to measure the free space.
     #[inline]
-    pub fn end(&mut self, number: u64) -> (i64, bool) {
-        let began_ms = self.running.remove(&number).expect("the work was running");
-        let measures = self.measurement == Measurement::Running(number);
+    pub fn end(&self, number: u64) -> (i64, bool) {
+        let mut state = self.state.lock();
+        let began_ms = state.running.remove(&number).expect("the work was running");
+        let measures = state.measurement == Measurement::Running(number);
         if measures {
-            self.measurement = Measurement::Done;
+            state.measurement = Measurement::Done;
         }
         (began_ms, measures)
     }
 
-    pub fn retry_later(&mut self, now: Now) {
-        self.retry_ms = self.retry_ms.min(now.mono_ms + RETRY_MS);
+    pub fn retry_later(&self, now: Now) {
+        let mut state = self.state.lock();
+        state.retry_ms = state.retry_ms.min(now.mono_ms + RETRY_MS);
+        self.due_ms.fetch_min(state.retry_ms, Relaxed);
     }
 }

@@ -180,7 +180,7 @@ impl ColdReads {
     ) -> (u64, BTreeMap<usize, Vec<(PartitionKey, T)>>) {
         let mut parts: BTreeMap<usize, Vec<_>> = BTreeMap::new();
         for (key, item) in items {
-            parts.entry(table[&key].dir()).or_default().push((key, item));
+            parts.entry(table.dir_of(key)).or_default().push((key, item));
         }
         let id = self.next;
         self.next += 1;
@@ -314,10 +314,10 @@ impl Replicas {
         let log = self.table.get_mut(key).filter(|_| self.is_published)?.partition.log_mut();
         let result = log.finish_read(read);
         self.check_damage(key, world);
-        Some(result.map_err(|error: OutOfRange| self.on_read_failure(key, error.into(), world)))
+        Some(result.map_err(|error: OutOfRange| self.on_read_failure(key, error.into())))
     }
 }
 
 fn prepare_reads(queries: ReadQueries, table: &ReplicaTable) -> Vec<(PartitionKey, ColdRead)> {
-    queries.into_iter().filter_map(|(key, query)| Some((key, query.into_read(table.partition(key)?)?))).collect()
+    queries.into_iter().filter_map(|(key, query)| Some((key, query.into_read(&*table.partition(key)?)?))).collect()
 }

@@ -3,18 +3,20 @@
 
 use metadata::image::Topic;
 use protocol::PartitionKey;
-use replication::{Isolation, Partition, ReadRequest, Reader, SessionEntry};
+use replication::{FetchSession, Isolation, Partition, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
 use storage::{LoadedRecords, ReadAnswer};
 
 use super::cold_reads::{ReadOwner, ReadResults, STALLED_READ_MS};
 use super::read_queue::{ReadQueries, ReadQuery};
+use super::reading::SentState;
 use crate::authorization::Requester;
-use crate::replicas::purgatory::FetchWait;
-use crate::replicas::{Outcome, Replica, Replicas, World};
+use crate::replicas::{Agenda, FetchWait, Notice, Outcome, Replica, Replicas, World};
 
 /// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
 const RECHECK_MS: i64 = 50;
+/// After this many repeated reads, a fetch waits for its deadline or for the next change.
+const REREADS_MAX: u8 = 3;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::replicas) enum Action {
@@ -39,6 +41,8 @@ pub(in crate::replicas) struct PlannedPartition {
     pub key: PartitionKey,
     pub entry: SessionEntry,
     pub action: Action,
+    /// [`Replicas::read`] sets this, unless the response is full before it gets here.
+    pub sent: Option<SentState>,
 }
 
 pub(in crate::replicas) struct FetchPlan {
@@ -46,6 +50,8 @@ pub(in crate::replicas) struct FetchPlan {
     pub partitions: Vec<PlannedPartition>,
     /// The response must report an error, a redirect or the end of the session, whether or not there are records.
     is_urgent: bool,
+    /// The session's count of changes before the partitions were looked at.
+    pub changes: u64,
 }
 
 /// A fetch that is to be answered now.
@@ -64,24 +70,50 @@ impl From<FetchWait> for ReadyFetch {
 impl Replicas {
     /// Returns the fetch if it can be answered at once. Otherwise it waits for records, or for a worker to read them
     /// into memory.
-    pub fn begin_fetch(&mut self, wait: FetchWait, world: &World<'_>) -> Option<ReadyFetch> {
+    pub fn begin_fetch(&self, wait: FetchWait, agenda: &mut Agenda, world: &World<'_>) -> Option<ReadyFetch> {
         let plan = self.plan_fetch(&wait, world);
         if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
             return self.load_or_answer(wait, plan, world);
         }
-        self.purgatory.fetches().add(wait);
+        let (id, may_be_stale) = self.park(wait, plan.changes, None);
+        if may_be_stale && agenda.has_company && !self.planted.watch_late.is_on() {
+            agenda.wakeups.fetches.push(id);
+        }
         None
     }
 
-    fn load_or_answer(&mut self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
+    /// Lets a fetch wait. Returns its id, and whether another thread may have changed one of its partitions since it was planned.
+    fn park(&self, wait: FetchWait, changes: u64, cold_check_ms: Option<i64>) -> (u64, bool) {
+        let id = self.purgatory.fetches().begin(&wait, cold_check_ms);
+        let is_stale = self.sessions.watch(id, &wait.source, changes);
+        (id, self.purgatory.fetches().put_back(id, wait) | is_stale)
+    }
+
+    /// Ends the wait of a fetch that this thread has taken out.
+    pub(in crate::replicas) fn end_wait(&self, id: u64, wait: &FetchWait) {
+        self.purgatory.fetches().remove(id);
+        self.sessions.unwatch(id, &wait.source);
+    }
+
+    fn load_or_answer(&self, wait: FetchWait, plan: FetchPlan, world: &World<'_>) -> Option<ReadyFetch> {
         let reads = self.cold_reads(&wait, &plan, world);
         if reads.is_empty() {
             return Some(ReadyFetch { wait, plan: Some(plan) });
         }
-        let client = wait.requester.as_ref().map(Requester::client_key);
-        let id = self.purgatory.fetches().add_cold(wait, world.now.mono_ms + STALLED_READ_MS);
-        self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
+        self.notices.push(Notice::ColdFetch(Box::new(wait), reads));
         None
+    }
+
+    /// Lets a fetch wait until workers have read its records.
+    pub(in crate::replicas) fn load_fetch(&mut self, wait: FetchWait, mut reads: ReadQueries, world: &World<'_>) {
+        // An earlier notice may have taken a replica offline.
+        reads.retain(|(key, _)| self.table.contains(*key));
+        if reads.is_empty() {
+            return self.outcomes.push(Outcome::Fetch(wait.into()));
+        }
+        let client = wait.requester.as_ref().map(Requester::client_key);
+        let (id, _) = self.park(wait, 0, Some(world.now.mono_ms + STALLED_READ_MS));
+        self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
     }
 
     /// The workers of one directory have read the records of a waiting fetch.
@@ -92,74 +124,113 @@ impl Replicas {
         is_last: bool,
         world: &World<'_>,
     ) {
-        let Some(wait) = self.purgatory.fetches().get_mut(id) else { return };
+        let Some(wait) = self.purgatory.fetches_mut().get_mut(id) else { return };
         wait.loaded.extend(results.into_iter().filter_map(|(key, result)| match result {
             Ok(ReadAnswer::Records(records)) => Some((key, Ok(records))),
             Ok(_) => None,
             Err(code) => Some((key, Err(code))),
         }));
-        let Some(mut wait) = is_last.then(|| self.purgatory.fetches().warmed(id)).flatten() else { return };
+        let Some(mut wait) = is_last.then(|| self.purgatory.fetches().remove(id)).flatten() else { return };
+        self.sessions.unwatch(id, &wait.source);
         let plan = self.plan_fetch(&wait, world);
         // The count was an estimate. An empty response would make the reader ask again at once.
-        let is_ready = self.has_enough(&wait, &plan) && self.has_news_in_memory(&wait, &plan);
-        if wait.deadline_ms <= world.now.mono_ms || is_ready {
+        let has_enough = self.has_enough(&wait, &plan);
+        if wait.deadline_ms <= world.now.mono_ms || (has_enough && self.has_news_in_memory(&wait, &plan)) {
             return self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
+        }
+        // A repair or a compaction may have overtaken the read, and no further change has to follow.
+        let is_unread = |part: &PlannedPartition| {
+            part.action == Action::Cold
+                && self.get(part.key).is_some_and(|p| loaded_for(&p, &part.entry, &wait).is_none())
+        };
+        if has_enough && wait.rereads < REREADS_MAX && plan.partitions.iter().any(is_unread) {
+            let reads = self.cold_reads(&wait, &plan, world);
+            return self.load_fetch(FetchWait { rereads: wait.rereads + 1, ..wait }, reads, world);
         }
         // The fetch keeps the positions to count from, and reads again once there is enough.
         for records in wait.loaded.values_mut().flatten() {
             (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
             records.aborted = Vec::new();
         }
-        self.purgatory.fetches().add(wait);
+        self.park(wait, plan.changes, None);
     }
 
     /// A partition of a waiting fetch has changed.
-    pub(in crate::replicas) fn recheck_fetch(&mut self, id: u64, world: &World<'_>) {
-        if self.purgatory.fetches().is_cold(id) {
-            return;
-        }
+    pub(in crate::replicas) fn recheck_fetch(&self, id: u64, agenda: &mut Agenda, world: &World<'_>) {
         let Some(wait) = self.purgatory.fetches().take(id) else { return };
         let plan = self.plan_fetch(&wait, world);
         if self.has_enough(&wait, &plan) {
-            self.purgatory.fetches().untrack(id, &wait);
-            let ready = self.load_or_answer(wait, plan, world);
-            self.outcomes.extend(ready.map(Outcome::Fetch));
-        } else {
-            self.purgatory.fetches().put_back(id, wait);
+            self.end_wait(id, &wait);
+            agenda.outcomes.extend(self.load_or_answer(wait, plan, world).map(Outcome::Fetch));
+        } else if self.purgatory.fetches().put_back(id, wait) && !self.planted.ignore_changes_during_check.is_on() {
+            agenda.wakeups.fetches.push(id);
         }
     }
 
-    /// A fetch has reached its deadline. One that waits for a disk is answered only if that disk is stalled, and if it has something
-    /// else to return.
-    pub(in crate::replicas) fn on_fetch_due(&mut self, id: u64, world: &World<'_>) {
-        let is_cold = self.purgatory.fetches().is_cold(id);
-        let Some(wait) = self.purgatory.fetches().take(id) else { return };
-        let plan = self.plan_fetch(&wait, world);
-        let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
-        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.table[&part.key].dir(), true, world.now);
-        let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
-        if is_cold && (is_progressing() || !self.has_news_in_memory(&wait, &plan)) {
-            return self.purgatory.fetches().postpone(id, wait, world.now.mono_ms + RECHECK_MS);
+    /// Answers the fetches that have waited for records until their deadline.
+    #[inline]
+    pub(in crate::replicas) fn expire_fetches(&self, agenda: &mut Agenda, world: &World<'_>) {
+        while self.purgatory.fetches().next_deadline() <= world.now.mono_ms
+            && let Some((id, wait)) = self.purgatory.fetches().remove_due(world.now)
+        {
+            self.sessions.unwatch(id, &wait.source);
+            let plan = self.plan_fetch(&wait, world);
+            agenda.outcomes.extend(self.load_or_answer(wait, plan, world).map(Outcome::Fetch));
         }
-        self.purgatory.fetches().untrack(id, &wait);
-        let ready = if is_cold {
+    }
+
+    /// A fetch that waits for a disk is answered only if that disk is stalled, and if it has something else to return.
+    pub(in crate::replicas) fn check_cold_fetches(&mut self, world: &World<'_>) {
+        while let Some((id, wait)) = self.purgatory.fetches_mut().take_cold(world.now, world.now.mono_ms + RECHECK_MS) {
+            let plan = self.plan_fetch(&wait, world);
+            let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
+            let is_stalled =
+                |part: &PlannedPartition| self.reads.is_stalled(self.table.dir_of(part.key), true, world.now);
+            let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
+            if is_progressing() || !self.has_news_in_memory(&wait, &plan) {
+                _ = self.purgatory.fetches().put_back(id, wait);
+                continue;
+            }
+            self.end_wait(id, &wait);
             self.cancel_reads(ReadOwner::Fetch(id));
-            Some(ReadyFetch { wait, plan: Some(plan) })
-        } else {
-            self.load_or_answer(wait, plan, world)
-        };
-        self.outcomes.extend(ready.map(Outcome::Fetch));
+            self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
+        }
     }
 
-    pub(in crate::replicas) fn plan_fetch(&mut self, wait: &FetchWait, world: &World<'_>) -> FetchPlan {
-        let Some(session) = wait.source.session(&mut self.sessions) else {
-            return FetchPlan { partitions: Vec::new(), is_urgent: true };
+    /// Returns a partition whose records should have ended a fetch's wait. It asks all partitions, not only those that the session
+    /// knows to have changed.
+    pub(in crate::replicas) fn overlooked_partition(
+        &self,
+        wait: &FetchWait,
+        world: &World<'_>,
+    ) -> Option<PartitionKey> {
+        let entries =
+            |session: &FetchSession| session.keys().filter_map(|key| Some((key, *session.entry(key)?))).collect();
+        let entries: Vec<_> = wait
+            .source
+            .inspect(entries)
+            .filter(|_| wait.min_bytes == 1 && wait.loaded.is_empty() && wait.rereads < REREADS_MAX)?;
+        let has_records = |(key, entry): &(PartitionKey, SessionEntry)| {
+            // The end of a throttle wakes nobody.
+            let Some(replica) = self.table.get(*key).filter(|replica| !replica.throttled().leading) else {
+                return false;
+            };
+            let request = read_request(entry, wait.isolation, entry.bytes_max, false);
+            !self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world)
+                && (1..u64::MAX).contains(&replica.partition.readable_bytes(&request, wait.reader, None, 1))
         };
-        let (ready, has_missing) = (session.ready(), session.is_empty() || session.missing().next().is_some());
+        entries.into_iter().find(has_records).map(|(key, _)| key)
+    }
+
+    pub(in crate::replicas) fn plan_fetch(&self, wait: &FetchWait, world: &World<'_>) -> FetchPlan {
+        let snapshot = |session: &FetchSession| {
+            (session.ready(), session.changes(), session.is_empty() || session.missing().next().is_some())
+        };
+        let (ready, changes, has_missing) = wait.source.inspect(snapshot).unwrap_or((Vec::new(), 0, true));
         let rights = wait.rights(world);
         let may_read = |topic: &Topic| rights.may(Operation::Read, ResourceType::Topic, &topic.name);
         let plan = |(key, entry): (PartitionKey, SessionEntry)| {
-            let action = match self.table.get(key) {
+            let action = match self.table.get(key).as_deref() {
                 _ if !rights.are_all() && !world.image.topics.get(&key.topic_id).is_none_or(may_read) => Action::Deny,
                 None => Action::Absent,
                 Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
@@ -171,7 +242,7 @@ impl Replicas {
                     None => read_action(&replica.partition, &entry, wait, world),
                 },
             };
-            PlannedPartition { key, entry, action }
+            PlannedPartition { key, entry, action, sent: None }
         };
         let mut partitions: Vec<PlannedPartition> = ready.into_iter().map(plan).collect();
         let has_refusal =
@@ -180,7 +251,7 @@ impl Replicas {
             // Kafka lists the partitions that do not exist last.
             partitions.sort_by_key(|part| world.image.partition(part.key.topic_id, part.key.partition).is_none());
         }
-        FetchPlan { partitions, is_urgent: has_missing || has_refusal }
+        FetchPlan { partitions, is_urgent: has_missing || has_refusal, changes }
     }
 
     /// Returns an undamaged replica in the consumer's rack, unless this broker is in that rack.
@@ -202,8 +273,8 @@ impl Replicas {
 
     fn is_throttled(&self, replica: &Replica, reader: Reader) -> bool {
         let Reader::Follower { id, .. } = reader else { return false };
-        self.throttles.leader_is_exceeded()
-            && replica.throttled().leading
+        replica.throttled().leading
+            && self.throttles.leader_is_exceeded()
             && !replica.partition.state().isr.contains(&id)
     }
 
@@ -211,8 +282,7 @@ impl Replicas {
         let (mut reads, mut left) = (Vec::new(), u64::from(wait.max_bytes.max(1)));
         let mut has_news = None;
         for part in plan.partitions.iter().filter(|part| part.action == Action::Cold) {
-            let replica = &self.table[&part.key];
-            if self.reads.is_stalled(replica.dir(), wait.requester.is_some(), world.now)
+            if self.reads.is_stalled(self.table.dir_of(part.key), wait.requester.is_some(), world.now)
                 && *has_news.get_or_insert_with(|| self.has_news_in_memory(wait, plan))
             {
                 continue;
@@ -252,7 +322,7 @@ impl Replicas {
         let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max, false);
         match wait.loaded.get(&part.key) {
             Some(Err(_)) => u64::MAX,
-            _ => partition.readable_bytes(&request, wait.reader, loaded_for(partition, &part.entry, wait), enough),
+            _ => partition.readable_bytes(&request, wait.reader, loaded_for(&partition, &part.entry, wait), enough),
         }
     }
 }

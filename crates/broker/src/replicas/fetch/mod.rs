@@ -3,7 +3,8 @@
 
 pub(super) mod cold_reads;
 pub(super) mod fetch_plan;
-pub(super) mod fetch_sessions;
 pub(super) mod read_queue;
 pub(super) mod reading;
+mod session_update;
+pub(super) mod sessions;
 pub(super) mod share_reads;

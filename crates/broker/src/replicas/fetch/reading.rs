@@ -1,20 +1,23 @@
-//! Reads the partitions in a fetch's plan, and records in the session what was sent.
+//! Begins a fetch in its session, reads the partitions in its plan, and records in the session what was sent.
 
 use std::collections::BTreeMap;
 
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::wire::{Records, UnknownTags, Uuid};
-use replication::{ReadFailure, ReadResult, Reader, RecordSource, SessionEntry};
+use replication::{
+    FetchSession, Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, SessionEntry, SessionOwner,
+};
 use security::acl::{Operation, ResourceType};
 use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 
-use super::fetch_plan::{Action, PlannedPartition, ReadyFetch, read_request};
+use super::fetch_plan::{Action, FetchPlan, PlannedPartition, ReadyFetch, read_request};
 use crate::effect::Region;
-use crate::replicas::following::responses::{COMPACTED_END_TAG, EPOCHS_TAG, encode_epochs};
-use crate::replicas::purgatory::{FetchSource, FetchWait};
-use crate::replicas::{Outcome, Replicas, World};
+use crate::gateway::Context;
+use crate::replicas::following::responses::{COMPACTED_END_TAG, EPOCHS_TAG, encode_epochs, log_start_tags};
+use crate::replicas::{Agenda, FetchSource, FetchWait, Notice, Outcome, Replica, Replicas, World};
 
 /// The content of a fetch response.
 #[derive(Default)]
@@ -53,44 +56,136 @@ impl PartitionRead {
     }
 }
 
+/// What a response has told its reader about a partition.
+#[derive(Clone, Copy)]
+pub(in crate::replicas) struct SentState {
+    offsets: [i64; 3],
+    has_records: bool,
+    /// The partition has nothing more to report. One with records or an error stays ready until its reader moves on, so that a
+    /// repeated fetch gets them again.
+    is_idle: bool,
+}
+
+impl SentState {
+    fn of(read: &Result<PartitionRead, ErrorCode>) -> SentState {
+        let Ok(read) = read else { return SentState { offsets: [-1; 3], has_records: false, is_idle: false } };
+        let has_records = !read.records.is_empty();
+        SentState { offsets: read.offsets(), has_records, is_idle: !has_records && !read.has_more }
+    }
+}
+
 impl Replicas {
-    pub fn read(&mut self, fetch: &mut ReadyFetch, world: &World<'_>) -> FetchResult {
-        let plan = fetch.plan.take().unwrap_or_else(|| self.plan_fetch(&fetch.wait, world));
+    /// Returns the partitions that a request reads, and whether its response is a full one.
+    pub fn fetch_source(
+        &self,
+        request: &FetchRequest<'_>,
+        reader: Reader,
+        cx: &Context,
+        world: &World<'_>,
+    ) -> Result<(FetchSource, bool), ErrorCode> {
+        let owner = match reader {
+            Reader::Follower { id, .. } => {
+                if world.image.brokers.contains_key(&id) {
+                    self.fetch_ends_ms.lock().insert(id, world.now.mono_ms + i64::from(request.max_wait_ms.max(0)));
+                }
+                SessionOwner::Follower
+            }
+            // Only a new session needs the client.
+            Reader::Consumer { .. } if request.session_epoch != 0 => SessionOwner::Consumer(0),
+            Reader::Consumer { .. } => SessionOwner::Consumer(cx.client_key().number()),
+        };
+        let mut orphans = Vec::new();
+        let source = self.sessions.begin((request, cx.reply.version), owner, world, &mut orphans);
+        orphans.into_iter().for_each(|(id, code)| self.notices.push(Notice::RefuseFetch(id, code)));
+        source
+    }
+
+    /// Rule 3: a follower's fetch offset reports its log end.
+    pub fn note_follower(&self, request: &FetchRequest<'_>, reader: Reader, agenda: &mut Agenda, world: &World<'_>) {
+        for topic in &request.topics {
+            for p in &topic.partitions {
+                let Some(mut replica) = self.table.visit(PartitionKey::new(topic.topic_id, p.partition)) else {
+                    continue;
+                };
+                let read = ReadRequest {
+                    offset: p.fetch_offset,
+                    bytes_max: 0,
+                    whole_first: false,
+                    isolation: Isolation::LogEnd,
+                    leader_epoch: p.current_leader_epoch,
+                    last_fetched_epoch: p.last_fetched_epoch,
+                };
+                self.note_fetch(&mut replica, &read, reader, p.log_start_offset, agenda, world);
+            }
+        }
+    }
+
+    fn note_fetch(
+        &self,
+        Replica { partition, .. }: &mut Replica,
+        read: &ReadRequest,
+        reader: Reader,
+        log_start: i64,
+        agenda: &mut Agenda,
+        world: &World<'_>,
+    ) {
+        let (Reader::Follower { id, broker_epoch }, key) = (reader, partition.key) else { return };
+        let moved = partition.on_follower_fetch(read, id, log_start, broker_epoch, world.now);
+        if moved || self.purgatory.has_waiting_deletes(key) {
+            agenda.touch(key);
+        }
+        if partition.might_expand(id) {
+            self.notices.push(Notice::ReviewIsr(key));
+        }
+        // A follower that has lost its oldest segments keeps its start, so its start shows what was deleted.
+        if partition.log().unconfirmed_offsets().is_some_and(|offsets| offsets.start < log_start) {
+            let failure = partition.move_log_start(|log| log.confirm_start(log_start, world.now)).err();
+            self.notices.extend([Notice::CheckDamage(key)].into_iter().chain(failure.map(Notice::StorageFailed)));
+        }
+    }
+
+    pub fn read(&self, fetch: &mut ReadyFetch, agenda: &mut Agenda, world: &World<'_>) -> FetchResult {
+        let mut plan = fetch.plan.take().unwrap_or_else(|| self.plan_fetch(&fetch.wait, world));
         let mut loaded = std::mem::take(&mut fetch.wait.loaded);
         let (wait, mut result) = (&fetch.wait, FetchResult::default());
-        for part in &plan.partitions {
+        for part in &mut plan.partitions {
             if result.bytes >= u64::from(wait.max_bytes.max(1)) && !wait.is_full {
                 break;
             }
-            let read = self.read_partition(part, loaded.remove(&part.key), wait, &mut result, world);
-            if read.is_ok() {
-                self.note_early_follower(part, wait, world);
-            }
-            self.note_sent(part.key, read.as_ref().ok(), wait);
+            let read = self.read_partition(part, loaded.remove(&part.key), wait, &mut result, agenda, world);
+            part.sent = Some(SentState::of(&read));
             if wait.is_full || read.as_ref().map_or(true, |read| read.is_news(&part.entry)) {
                 result.partitions.push((part.key, read));
             }
         }
+        if self.planted.forget_changes_during_read.is_on() {
+            plan.changes = u64::MAX;
+        }
+        wait.source.update(|session| note_sent(session, &plan));
         if wait.reply.version < FetchTopic::TOPIC_ID_SINCE {
-            self.add_names(wait, &mut result, world);
+            // Only the session has the names.
+            if wait.source.inspect(|session| add_names(session, wait, &mut result, world)).is_none() {
+                return FetchResult::default();
+            }
         }
         result
     }
 
     fn read_partition(
-        &mut self,
-        &PlannedPartition { key, ref entry, action }: &PlannedPartition,
+        &self,
+        &PlannedPartition { key, ref entry, action, .. }: &PlannedPartition,
         loaded: Option<Result<LoadedRecords, ErrorCode>>,
         wait: &FetchWait,
         result: &mut FetchResult,
+        agenda: &mut Agenda,
         world: &World<'_>,
     ) -> Result<PartitionRead, ErrorCode> {
         let loaded = loaded.filter(|_| action == Action::Loaded).transpose()?;
-        let replica = match self.table.get_mut(key) {
-            _ if action == Action::Deny => return Err(ErrorCode::TopicAuthorizationFailed),
-            None => return Err(self.missing(key, wait.reply.version >= FetchTopic::TOPIC_ID_SINCE, world.image)),
-            Some(replica) => replica,
-        };
+        if action == Action::Deny {
+            return Err(ErrorCode::TopicAuthorizationFailed);
+        }
+        let by_id = wait.reply.version >= FetchTopic::TOPIC_ID_SINCE;
+        let mut replica = self.table.visit(key).ok_or_else(|| self.missing(key, by_id, world.image))?;
         let is_withheld = matches!(action, Action::Throttle | Action::Redirect(_))
             // An earlier partition of this response may have used up the budget for copies.
             || self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world);
@@ -104,48 +199,68 @@ impl Replicas {
         };
         let mut state = match replica.partition.read(&request, wait.reader, source) {
             Ok(state) => state,
-            Err(ReadFailure::Code(ErrorCode::OffsetOutOfRange)) => {
-                return Err(self.on_out_of_range(key, entry.offset, wait));
-            }
-            Err(failure) => return Err(self.on_read_failure(key, failure, world)),
-        };
-        let is_empty = state.plan.is_none() && state.diverging.is_none();
-        let has_more =
-            is_withheld || (is_empty && replica.partition.readable_bytes(&request, wait.reader, None, 1) > 0);
-        let records = match state.plan.take().map(|plan| records_of(plan, &mut result.regions)) {
-            None => Records::EMPTY,
-            Some(Ok(records)) => records,
-            Some(Err(error)) => {
-                self.failures.push(StorageError { path: replica.partition.log().dir().to_owned(), error });
-                return Err(ErrorCode::KafkaStorageError);
+            Err(failure) => {
+                drop(replica);
+                return Err(match failure {
+                    ReadFailure::Code(ErrorCode::OffsetOutOfRange) => self.on_out_of_range(key, entry.offset, wait),
+                    failure => self.on_read_failure(key, failure),
+                });
             }
         };
-        result.bytes += records.len() as u64;
-        if !records.is_empty() && replica.throttled().leading && self.throttles.limits_leader() {
-            self.throttles.sent(records.len() as u64, world.now);
+        let (plan, partition) = (state.plan.take(), &replica.partition);
+        let is_empty = plan.is_none() && state.diverging.is_none();
+        let has_more = is_withheld || (is_empty && partition.readable_bytes(&request, wait.reader, None, 1) > 0);
+        let bytes = plan.as_ref().map_or(0, |plan| plan.len as usize);
+        if bytes > 0 && replica.throttled().leading {
+            self.throttles.sent(bytes as u64, world.now);
         }
-        self.pacer.on_sent(&replica.partition, (wait.reader, entry.offset), records.len(), world);
+        self.pacer.on_sent(partition, (wait.reader, entry.offset), bytes, world);
+        let (mut tags, mut requested_start) = (UnknownTags::default(), -1);
+        if let Reader::Follower { id, .. } = wait.reader {
+            (tags, requested_start) = self.tags_for_follower(&replica, entry, bytes > 0);
+            // A follower that fetched before this broker knew of its leadership does not have to fetch again to be counted.
+            if partition.is_position_unknown(id) {
+                let position = read_request(entry, wait.isolation, 0, false);
+                self.note_fetch(&mut replica, &position, wait.reader, entry.log_start, agenda, world);
+            }
+        }
+        // Only a pause shortens or replaces a file, so the bytes stay in place without the replica's lock.
+        drop(replica);
+        let records = plan.map_or(Ok(Records::EMPTY), |plan| records_of(plan, &mut result.regions));
+        let records = records.map_err(|error| self.on_unreadable_file(key, error))?;
+        result.bytes += records.len() as u64;
         let preferred_replica = if let Action::Redirect(id) = action { Some(id) } else { None };
-        let is_follower = matches!(wait.reader, Reader::Follower { .. });
-        let compacted_end = replica.partition.log().compacted_end().filter(|end| is_follower && entry.offset < *end);
-        let is_copied = is_follower && !records.is_empty();
-        let epochs =
-            if is_copied { encode_epochs(replica.partition.log().epochs_for_copy(entry.offset)) } else { None };
-        let requested_start = replica.partition.log().requested_start().filter(|_| is_follower).unwrap_or(-1);
-        let is_news = entry.log_start < state.log_start || entry.sent_requested_start != requested_start;
-        let tags =
-            if requested_start >= 0 && is_news { self.log_start_tags(key, false) } else { UnknownTags::default() };
-        let tags = if is_follower { self.rollback.add_pause_tag(key.topic_id, tags) } else { tags };
-        let tags = if let Some(end) = compacted_end { tags.and(COMPACTED_END_TAG, &end.to_be_bytes()) } else { tags };
-        let tags = if let Some(epochs) = epochs { tags.and(EPOCHS_TAG, &epochs) } else { tags };
         Ok(PartitionRead { state, records, preferred_replica, tags, requested_start, has_more })
+    }
+
+    /// Returns Zwirn's tagged fields, and the log start that delete-records has asked for.
+    fn tags_for_follower(&self, replica: &Replica, entry: &SessionEntry, has_records: bool) -> (UnknownTags, i64) {
+        let log = replica.partition.log();
+        let requested_start = log.requested_start().unwrap_or(-1);
+        let is_news = entry.log_start < log.log_start_offset() || entry.sent_requested_start != requested_start;
+        let tags = if requested_start >= 0 && is_news { log_start_tags(log, false) } else { UnknownTags::default() };
+        let mut tags = self.rollback.add_pause_tag(replica.partition.key.topic_id, tags);
+        if let Some(end) = log.compacted_end().filter(|end| entry.offset < *end) {
+            tags = tags.and(COMPACTED_END_TAG, &end.to_be_bytes());
+        }
+        if has_records && let Some(epochs) = encode_epochs(log.epochs_for_copy(entry.offset)) {
+            tags = tags.and(EPOCHS_TAG, &epochs);
+        }
+        (tags, requested_start)
+    }
+
+    #[cold]
+    pub(super) fn on_unreadable_file(&self, key: PartitionKey, error: std::io::Error) -> ErrorCode {
+        let path = self.get(key).map(|partition| partition.log().dir().to_owned()).unwrap_or_default();
+        self.on_read_failure(key, ReadFailure::Storage(StorageError { path, error }))
     }
 
     /// Returns the error for an offset outside the log, and reports a consumer that has fallen behind its start.
     #[cold]
     #[inline(never)]
-    fn on_out_of_range(&mut self, key: PartitionKey, offset: i64, wait: &FetchWait) -> ErrorCode {
-        let Some(log) = self.get(key).map(|partition| partition.log()) else { return ErrorCode::OffsetOutOfRange };
+    fn on_out_of_range(&self, key: PartitionKey, offset: i64, wait: &FetchWait) -> ErrorCode {
+        let Some(partition) = self.get(key) else { return ErrorCode::OffsetOutOfRange };
+        let log = partition.log();
         // DIFFERS: A Kafka leader that was replaced while it was cut off or frozen answers OFFSET_OUT_OF_RANGE to a
         // reader of its successor's records, which then resets its position. Zwirn sends that reader to the current
         // leader.
@@ -157,72 +272,53 @@ impl Replicas {
             && !matches!(wait.reader, Reader::Follower { .. })
             && (0..log_start).contains(&offset)
         {
-            self.outcomes.push(Outcome::ConsumerOvertaken { conn, key, offset, log_start });
+            self.notices.push(Notice::Outcome(Outcome::ConsumerOvertaken { conn, key, offset, log_start }));
         }
         ErrorCode::OffsetOutOfRange
     }
 
     #[cold]
-    pub(in crate::replicas) fn on_read_failure(
-        &mut self,
-        key: PartitionKey,
-        failure: ReadFailure,
-        world: &World<'_>,
-    ) -> ErrorCode {
+    pub(in crate::replicas) fn on_read_failure(&self, key: PartitionKey, failure: ReadFailure) -> ErrorCode {
         match failure {
             ReadFailure::Code(ErrorCode::CorruptMessage) => {
-                self.check_damage(key, world);
+                self.notices.push(Notice::CheckDamage(key));
                 // A retriable error makes the reader get the records after the repair, or from another replica.
                 let is_retriable = self.awaits_repair(key);
                 if is_retriable { ErrorCode::KafkaStorageError } else { ErrorCode::CorruptMessage }
             }
             ReadFailure::Code(code) => code,
             ReadFailure::Storage(error) => {
-                self.failures.push(error);
+                self.notices.push(Notice::StorageFailed(error));
                 ErrorCode::KafkaStorageError
             }
         }
     }
+}
 
-    /// A follower that fetched before this broker knew of its leadership does not have to fetch again to be counted.
-    fn note_early_follower(&mut self, part: &PlannedPartition, wait: &FetchWait, world: &World<'_>) {
-        if let Reader::Follower { id, broker_epoch } = wait.reader
-            && self.get(part.key).is_some_and(|partition| partition.is_position_unknown(id))
-        {
-            let read = read_request(&part.entry, wait.isolation, 0, false);
-            self.note_fetch(part.key, &read, id, part.entry.log_start, broker_epoch, world);
-        }
-    }
-
-    /// `read` is `None` after an error. A partition with records or an error stays ready until its reader moves on, so
-    /// that a repeated fetch gets them again.
-    fn note_sent(&mut self, key: PartitionKey, read: Option<&PartitionRead>, wait: &FetchWait) {
-        let FetchSource::Session(id) = wait.source else { return };
-        let Some(session) = self.sessions.get_mut(id) else { return };
-        let Some(read) = read else { return session.record_sent(key, [-1; 3]) };
-        session.record_sent(key, read.offsets());
-        if !read.records.is_empty() {
+fn note_sent(session: &mut FetchSession, plan: &FetchPlan) {
+    for (key, sent) in plan.partitions.iter().filter_map(|part| Some((part.key, part.sent?))) {
+        session.record_sent(key, sent.offsets);
+        if sent.has_records {
             session.move_to_back(key);
-        } else if !read.has_more {
-            session.mark_idle(key);
+        } else if sent.is_idle {
+            session.mark_idle(key, plan.changes);
         }
     }
+}
 
-    fn add_names(&mut self, wait: &FetchWait, result: &mut FetchResult, world: &World<'_>) {
-        let Some(session) = wait.source.session(&mut self.sessions) else { return };
-        for (key, _) in &result.partitions {
-            result
-                .names
-                .entry(key.topic_id)
-                .or_insert_with(|| session.name_of(key.topic_id).unwrap_or_default().to_owned());
-        }
-        let rights = wait.rights(world);
-        result.unknown.extend(session.missing().map(|(name, partition)| {
-            let may_read = rights.may(Operation::Read, ResourceType::Topic, name);
-            let code = if may_read { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::TopicAuthorizationFailed };
-            (name.to_owned(), partition, code)
-        }));
+fn add_names(session: &FetchSession, wait: &FetchWait, result: &mut FetchResult, world: &World<'_>) {
+    for (key, _) in &result.partitions {
+        result
+            .names
+            .entry(key.topic_id)
+            .or_insert_with(|| session.name_of(key.topic_id).unwrap_or_default().to_owned());
     }
+    let rights = wait.rights(world);
+    result.unknown.extend(session.missing().map(|(name, partition)| {
+        let may_read = rights.may(Operation::Read, ResourceType::Topic, name);
+        let code = if may_read { ErrorCode::UnknownTopicOrPartition } else { ErrorCode::TopicAuthorizationFailed };
+        (name.to_owned(), partition, code)
+    }));
 }
 
 /// Copies a short range, and leaves a long one in its file for sendfile.

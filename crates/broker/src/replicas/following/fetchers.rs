@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use locks::{Guard, Mutex};
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
 use replication::{FetchPosition, Fetcher, Limits, Partition};
@@ -37,11 +38,21 @@ impl FetcherId {
     }
 }
 
+/// The parts of the replicas that decide what a fetcher asks for.
+#[derive(Clone, Copy)]
+pub(in crate::replicas) struct FetchInputs<'a> {
+    pub table: &'a ReplicaTable,
+    pub throttles: &'a Throttles,
+    pub pacer: &'a Pacer,
+}
+
+/// Each fetcher has its own lock. Its holder locks replicas, so the holder of a replica must not lock a fetcher.
+///
 /// Invariant: a follower that may fetch is in exactly one fetcher, the one that [`Fetchers::id_of`] names.
 pub(in crate::replicas) struct Fetchers {
     local: i32,
     per_leader: u32,
-    all: BTreeMap<FetcherId, Fetcher>,
+    all: BTreeMap<FetcherId, Mutex<Fetcher>>,
     /// After a change of `per_leader`, a partition stays with its old fetcher until the fetch in flight has ended. Otherwise the
     /// leader could get its positions in the wrong order over two links, and keep the older one.
     moving: BTreeMap<PartitionKey, FetcherId>,
@@ -60,16 +71,19 @@ impl Fetchers {
     pub fn on_config(&mut self, config: &NodeConfig) {
         let per_leader = fetchers_per_leader(config);
         if std::mem::replace(&mut self.per_leader, per_leader) != per_leader {
-            let placed = self.all.iter().flat_map(|(id, fetcher)| fetcher.partitions().map(|key| (key, *id)));
+            let placed =
+                self.all.iter_mut().flat_map(|(id, fetcher)| fetcher.get_mut().partitions().map(|key| (key, *id)));
             self.moving = placed.filter(|(key, id)| FetcherId::by_hash(id.leader, *key, per_leader) != *id).collect();
         }
     }
 
     #[cold]
     fn finish_moves(&mut self) {
-        let is_idle = |_: &PartitionKey, id: &mut FetcherId| !self.all.get(id).is_some_and(Fetcher::is_in_flight);
+        let is_idle = |_: &PartitionKey, id: &mut FetcherId| {
+            !self.all.get(id).is_some_and(|fetcher| fetcher.lock().is_in_flight())
+        };
         for (key, old) in self.moving.extract_if(.., is_idle).collect::<Vec<_>>() {
-            self.all.entry(old).and_modify(|fetcher| fetcher.remove(key));
+            self.all.entry(old).and_modify(|fetcher| fetcher.get_mut().remove(key));
             self.add(old.leader, key);
         }
     }
@@ -82,12 +96,16 @@ impl Fetchers {
 
     #[inline]
     fn fetcher_of(&mut self, leader: i32, key: PartitionKey) -> Option<&mut Fetcher> {
-        self.all.get_mut(&self.id_of(leader, key))
+        self.all.get_mut(&self.id_of(leader, key)).map(Mutex::get_mut)
     }
 
     /// Adds a partition, or ends its backoff.
     pub fn add(&mut self, leader: i32, key: PartitionKey) {
-        self.all.entry(self.id_of(leader, key)).or_insert_with(|| Fetcher::new(self.local)).add(key);
+        self.all
+            .entry(self.id_of(leader, key))
+            .or_insert_with(|| Mutex::new(Fetcher::new(self.local)))
+            .get_mut()
+            .add(key);
     }
 
     /// Like [`Fetchers::add`], but it starts no fetcher, because the broker may be stopping.
@@ -111,35 +129,48 @@ impl Fetchers {
     }
 
     pub fn remove_everywhere(&mut self, key: PartitionKey) {
-        self.all.values_mut().for_each(|fetcher| fetcher.remove(key));
+        self.all.values_mut().for_each(|fetcher| fetcher.get_mut().remove(key));
         self.moving.remove(&key);
     }
 
     /// Adds a follower to its fetcher or removes it, as its availability requires.
     pub fn sync(&mut self, key: PartitionKey, table: &ReplicaTable) {
-        let Some(leader) = table.partition(key).and_then(Partition::followed_leader) else { return };
+        let Some(leader) = table.partition(key).and_then(|partition| partition.followed_leader()) else { return };
         if table.may_fetch(key) { self.add(leader, key) } else { self.remove(leader, key) }
     }
 
-    /// A follower fetches again once it can acknowledge all that it has.
+    /// Returns a follower's fetcher if the follower can acknowledge all that it has, and so may fetch again.
     #[inline]
-    pub fn resume_if_ackable(&mut self, partition: &Partition) {
-        if let Some(leader) = partition.followed_leader()
-            && partition.log().ackable_end() == partition.log().end_offset()
-            && let Some(fetcher) = self.fetcher_of(leader, partition.key)
-        {
-            fetcher.on_written(partition.key);
-        }
+    pub fn waiting_for(&self, partition: &Partition) -> Option<FetcherId> {
+        let leader = partition.followed_leader()?;
+        (partition.log().ackable_end() == partition.log().end_offset()).then(|| self.id_of(leader, partition.key))
+    }
+
+    #[inline]
+    pub fn on_ackable(&self, id: FetcherId, key: PartitionKey) {
+        self.lock(id).into_iter().for_each(|mut fetcher| fetcher.on_written(key));
+    }
+
+    /// Whether a follower's fetcher still waits for writes that have ended.
+    pub fn has_overlooked(&self, partition: &Partition) -> bool {
+        self.waiting_for(partition)
+            .and_then(|id| self.lock(id))
+            .is_some_and(|fetcher| fetcher.awaits_write(partition.key))
+    }
+
+    #[inline]
+    pub fn lock(&self, id: FetcherId) -> Option<Guard<'_, Fetcher>> {
+        self.all.get(&id).map(Mutex::lock)
     }
 
     /// Ends the backoff of all fetchers of a leader.
     pub fn reset_backoff(&mut self, leader: i32) {
         let ids = FetcherId { leader, index: 0 }..=FetcherId { leader, index: u8::MAX };
-        self.all.range_mut(ids).for_each(|(_, fetcher)| fetcher.reset_backoff());
+        self.all.range_mut(ids).for_each(|(_, fetcher)| fetcher.get_mut().reset_backoff());
     }
 
     pub fn drop_unused(&mut self) {
-        self.all.retain(|_, fetcher| !fetcher.is_empty() || fetcher.is_in_flight());
+        self.all.retain(|_, fetcher| !fetcher.get_mut().is_empty() || fetcher.get_mut().is_in_flight());
     }
 
     pub fn clear(&mut self) {
@@ -149,30 +180,43 @@ impl Fetchers {
 
     #[inline]
     pub fn next_deadline(&self) -> i64 {
-        self.all.values().map(Fetcher::next_deadline).fold(i64::MAX, i64::min)
+        self.all.values().map(|fetcher| fetcher.lock().next_deadline()).fold(i64::MAX, i64::min)
     }
 
     /// Sends the fetches that are due. All fetchers share the throttle and the pacer's budget.
-    pub fn poll(
-        &mut self,
-        table: &ReplicaTable,
-        throttles: &mut Throttles,
-        pacer: &Pacer,
-        world: &World<'_>,
-        outcomes: &mut Vec<Outcome>,
-    ) {
+    pub fn poll(&mut self, limits: FetchInputs<'_>, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
         if !self.moving.is_empty() {
             self.finish_moves();
         }
         for (id, fetcher) in &mut self.all {
-            if fetcher.next_deadline() <= world.now.mono_ms {
-                send_fetch(*id, fetcher, table, throttles, pacer, world, outcomes);
+            if fetcher.get_mut().next_deadline() <= world.now.mono_ms {
+                send_fetch(*id, fetcher.get_mut(), limits, world, outcomes);
             }
         }
     }
 
+    /// Sends a fetcher's next fetch if it is due, and returns when to look again. Returns `None` if only [`Fetchers::poll`] can
+    /// continue.
+    #[inline]
+    pub fn poll_one(
+        &self,
+        id: FetcherId,
+        limits: FetchInputs<'_>,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Option<i64> {
+        let Some(mut fetcher) = self.lock(id) else { return Some(i64::MAX) };
+        if fetcher.next_deadline() <= world.now.mono_ms {
+            if fetcher.is_in_flight() || !self.moving.is_empty() {
+                return None;
+            }
+            send_fetch(id, &mut fetcher, limits, world, outcomes);
+        }
+        Some(fetcher.next_deadline())
+    }
+
     pub fn on_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
-        let Some(fetcher) = self.all.get_mut(&id) else { return };
+        let Some(fetcher) = self.all.get_mut(&id).map(Mutex::get_mut) else { return };
         let wait_ms = match failure {
             Failure::Refused | Failure::Disconnected => REFUSED_BACKOFF_MS,
             Failure::TimedOut | Failure::UnsupportedVersion => world.config.replica_fetch_backoff_ms,
@@ -181,19 +225,9 @@ impl Fetchers {
         fetcher.on_failure(world.now.mono_ms + wait_ms);
     }
 
-    /// Takes a fetcher out while its response is applied. The caller must then call [`Fetchers::put_back`].
-    #[inline]
-    pub fn take(&mut self, id: FetcherId) -> Option<Fetcher> {
-        self.all.remove(&id)
-    }
-
-    #[inline]
-    pub fn put_back(&mut self, id: FetcherId, fetcher: Fetcher) {
-        self.all.insert(id, fetcher);
-    }
-
     pub fn check(&self, table: &ReplicaTable) {
         for (id, fetcher) in &self.all {
+            let fetcher = fetcher.lock();
             let follows =
                 |key| table.partition(key).is_some_and(|partition| partition.followed_leader() == Some(id.leader));
             assert!(fetcher.partitions().all(follows), "a fetcher has only the followers of its leader");
@@ -201,7 +235,7 @@ impl Fetchers {
         }
         let followers =
             table.iter().filter(|(key, r)| r.partition.followed_leader().is_some() && table.may_fetch(**key));
-        let fetched: usize = self.all.values().map(|fetcher| fetcher.partitions().count()).sum();
+        let fetched: usize = self.all.values().map(|fetcher| fetcher.lock().partitions().count()).sum();
         assert_eq!(fetched, followers.count(), "each follower that may fetch is in a fetcher");
     }
 }
@@ -209,9 +243,7 @@ impl Fetchers {
 fn send_fetch(
     id: FetcherId,
     fetcher: &mut Fetcher,
-    table: &ReplicaTable,
-    throttles: &mut Throttles,
-    pacer: &Pacer,
+    FetchInputs { table, throttles, pacer }: FetchInputs<'_>,
     world: &World<'_>,
     outcomes: &mut Vec<Outcome>,
 ) {
@@ -242,7 +274,7 @@ fn send_fetch(
         return;
     }
     let mut position = |key: PartitionKey| {
-        let partition = &table.get(key)?.partition;
+        let partition = table.partition(key)?;
         if partition.log().ackable_end() < partition.log().end_offset() {
             return None;
         }
@@ -268,7 +300,7 @@ mod tests {
     }
 
     fn layout(fetchers: &Fetchers) -> Vec<Vec<i32>> {
-        fetchers.all.values().map(|fetcher| fetcher.partitions().map(|key| key.partition).collect()).collect()
+        fetchers.all.values().map(|fetcher| fetcher.lock().partitions().map(|key| key.partition).collect()).collect()
     }
 
     #[test]

@@ -8,14 +8,14 @@ use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::{Records, UnknownTags};
-use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend};
+use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Partition};
 use storage::quarantine::Reason;
-use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Payload, Truncation};
+use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Log, Payload, Truncation};
 
 use super::fetchers::FetcherId;
 use crate::links::Failure;
 use crate::replicas::pacing::Chunk;
-use crate::replicas::{Outcome, PeerRequest, Replicas, World};
+use crate::replicas::{Agenda, Notice, Outcome, PeerRequest, Replica, Replicas, World};
 
 /// Metadata reaches brokers at different times, so a follower retries soon after a metadata mismatch.
 const METADATA_BACKOFF_MS: i64 = 20;
@@ -53,45 +53,41 @@ fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
     tags.get(LOG_START_TAG).and_then(|bytes| LeaderStart::from_tag(offset, bytes))
 }
 
-/// The steps that a fetch response calls for. They begin once its fetcher has been put back.
-#[derive(Default)]
-struct FollowUps {
-    truncations: Vec<(PartitionKey, Truncation)>,
-    /// The arguments for [`Replicas::ask_offset`].
-    queries: Vec<(PartitionKey, bool)>,
+/// Returns the tagged fields that explain a log start. If delete-records alone explains it, only a tool needs them.
+pub(crate) fn log_start_tags(log: &Log, is_for_tool: bool) -> UnknownTags {
+    let start = log.start_as_leader().or(is_for_tool.then(|| LeaderStart::requested(log.log_start_offset())));
+    start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
 }
 
 impl Replicas {
-    /// Returns the tagged fields that explain a log start. If delete-records alone explains it, only a tool needs them.
-    pub fn log_start_tags(&self, key: PartitionKey, is_for_tool: bool) -> UnknownTags {
-        let start = self.get(key).map(|partition| partition.log()).and_then(|log| {
-            log.start_as_leader().or(is_for_tool.then(|| LeaderStart::requested(log.log_start_offset())))
-        });
-        start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
-    }
-
     pub fn on_fetch_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
         self.fetchers.on_failure(id, failure, world);
     }
 
-    pub fn on_fetch_answer(&mut self, id: FetcherId, version: i16, body: Payload<'_>, world: &World<'_>) {
-        let Some(mut fetcher) = self.fetchers.take(id) else { return };
+    pub fn on_fetch_answer(
+        &self,
+        id: FetcherId,
+        version: i16,
+        body: Payload<'_>,
+        agenda: &mut Agenda,
+        world: &World<'_>,
+    ) {
+        let Some(mut fetcher) = self.fetchers.lock(id) else { return };
+        agenda.fetchers.push(id);
         let leader = id.leader;
         let response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
             Ok(response) => response,
             Err(error) => {
                 tracing::warn!(leader, %error, "a fetch response cannot be read");
-                fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
-                self.fetchers.put_back(id, fetcher);
-                return;
+                return fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
             }
         };
-        let (mut next, mut is_denied) = (FollowUps::default(), false);
+        let mut is_denied = false;
         let outcome = fetcher.on_response(&response, &mut |part| {
             is_denied |= part.data.error_code == ErrorCode::TopicAuthorizationFailed as i16;
             let bytes = part.data.records.as_ref().map_or(0, Records::len);
-            self.outcomes.push(Outcome::BytesReplicated { topic: part.key.topic_id, bytes });
-            self.on_fetched(part, body, &mut next, world)
+            agenda.outcomes.push(Outcome::BytesReplicated { topic: part.key.topic_id, bytes });
+            self.on_fetched(leader, part, body, agenda, world)
         });
         if let Err(code) = outcome {
             tracing::debug!(leader, error = code.name(), "the fetch session is reset");
@@ -105,32 +101,26 @@ impl Replicas {
                 fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
             }
         }
-        self.fetchers.put_back(id, fetcher);
-        for (key, truncation) in next.truncations {
-            self.truncate(key, truncation, world);
-        }
         if is_denied {
-            self.outcomes.extend(id.peer(world).map(Outcome::FetchDenied));
-        }
-        for (key, asks_latest) in next.queries {
-            self.ask_offset(leader, key, asks_latest, world);
+            self.notices.extend(id.peer(world).map(|peer| Notice::Outcome(Outcome::FetchDenied(peer))));
         }
     }
 
     fn on_fetched(
-        &mut self,
+        &self,
+        leader: i32,
         part: FetchResult<'_>,
         body: Payload<'_>,
-        next: &mut FollowUps,
+        agenda: &mut Agenda,
         world: &World<'_>,
     ) -> FetcherOutcome {
         let FetchResult { key, position: asked, data } = part;
         let later = |ms: i64| FetcherOutcome::Backoff { until_ms: world.now.mono_ms + ms };
         let backoff_ms = world.config.replica_fetch_backoff_ms;
-        if !data.unknown_tags.is_empty() {
-            self.follow_pause(key.topic_id, &data.unknown_tags, world);
+        if self.rollback.is_new_pause(key.topic_id, &data.unknown_tags) {
+            self.notices.push(Notice::RetentionPaused(key.topic_id, data.unknown_tags.clone()));
         }
-        let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
+        let Some(mut replica) = self.table.visit(key) else { return FetcherOutcome::Unchanged };
         let (dir, is_congested) = (replica.dir(), replica.is_congested());
         let partition = &mut replica.partition;
         if asked.leader_epoch != partition.leader_epoch() || asked.offset != partition.log().end_offset() {
@@ -140,14 +130,14 @@ impl Replicas {
         match ErrorCode::from_i16(data.error_code) {
             ErrorCode::None => {}
             ErrorCode::OffsetOutOfRange => {
-                next.queries.push((key, true));
+                self.notices.push(Notice::AskOffset { leader, key, asks_latest: true });
                 return later(world.config.request_timeout_ms);
             }
             error => return later(backoff_after(error, &partition.topic, key.partition, backoff_ms)),
         }
         if data.diverging_epoch.epoch >= 0 && data.diverging_epoch.end_offset >= 0 {
             let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
-            return self.on_divergence(key, asked, ends, next, world);
+            return self.on_divergence(partition, asked, ends, world);
         }
         let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
         if is_congested && !records.is_empty() {
@@ -169,64 +159,60 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
-        let epochs = tagged_epochs(&data.unknown_tags);
-        self.failures.extend(epochs.and_then(|all| partition.log_mut().adopt_epoch_starts(asked.offset, &all).err()));
+        if let Some(epochs) = tagged_epochs(&data.unknown_tags)
+            && let Err(error) = partition.log_mut().adopt_epoch_starts(asked.offset, &epochs)
+        {
+            self.report_failure(error);
+        }
         if partition.log().lacks_epoch_at(data.log_start_offset) {
-            next.queries.push((key, false));
+            self.notices.push(Notice::AskOffset { leader, key, asks_latest: false });
         }
         if lacks_start {
-            self.check_damage(key, world);
+            self.notices.push(Notice::CheckDamage(key));
         }
         let fed = match fed {
             Ok(fed) => fed,
-            Err(error) => return self.on_append_error(key, asked.offset, error, next, world),
+            Err(error) => return self.on_append_error(partition, asked.offset, error, world),
         };
         if fed.log_start_moved {
-            self.on_log_start_moved(key, world.now);
+            self.notices.push(Notice::LogStartMoved(key));
+        }
+        if fed.appended || fed.high_watermark_moved {
+            agenda.touch(key);
         }
         let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
-        self.on_appended(key, chunk, &fed, world)
+        self.on_appended(&mut replica, chunk, &fed, world)
     }
 
     fn on_append_error(
-        &mut self,
-        key: PartitionKey,
+        &self,
+        partition: &Partition,
         offset: i64,
         error: AppendError,
-        next: &mut FollowUps,
         world: &World<'_>,
     ) -> FetcherOutcome {
         match error {
             AppendError::Storage(error) => return self.fail_fetch(error, world),
             // The log's last batch is suspect, and ends in the middle of one of the leader's.
-            AppendError::Unexpected { expected, got } if got < expected && self.ends_in_hole(key, expected) => {
-                next.truncations.push((key, Truncation::To(got, Reason::Damaged)));
+            AppendError::Unexpected { expected, got } if got < expected && ends_in_hole(partition.log(), expected) => {
+                self.notices.push(Notice::Truncate(partition.key, Truncation::To(got, Reason::Damaged)));
             }
             error => {
-                let topic = self.get(key).map(|partition| &*partition.topic);
-                tracing::error!(topic, partition = key.partition, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
+                tracing::error!(topic = partition.topic, partition = partition.key.partition, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
             }
         }
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
-    fn ends_in_hole(&self, key: PartitionKey, end: i64) -> bool {
-        let log = self.get(key).map(|partition| partition.log()).filter(|log| log.end_offset() == end);
-        log.and_then(|log| log.damage()).is_some_and(|damage| damage.overlaps(&(end - 1..end)))
-    }
-
     /// Decides when a partition whose fetched records were appended is fetched again.
     fn on_appended(
-        &mut self,
-        key: PartitionKey,
+        &self,
+        replica: &mut Replica,
         chunk: Chunk,
         fed: &FollowerAppend,
         world: &World<'_>,
     ) -> FetcherOutcome {
-        let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
-        if fed.appended || fed.high_watermark_moved {
-            self.purgatory.touch(key);
-        }
+        let key = replica.partition.key;
         let throttle_ms =
             if replica.throttled().following { self.throttles.received(chunk.bytes, world.now) } else { 0 };
         let has_caught_up = replica.update_lag(chunk.end, throttle_ms > 0);
@@ -239,29 +225,27 @@ impl Replicas {
         // The high watermark of a restarted leader can be far behind its log end, and a full response leaves out its records.
         let has_all = has_caught_up && chunk.end >= chunk.offset;
         if has_all && replica.partition.log_mut().on_caught_up(world.now) {
-            self.check_damage(key, world);
+            self.notices.push(Notice::CheckDamage(key));
         }
         if needs_flush {
             // The next fetch offset acknowledges these records, so fetching resumes only after the flush.
             return FetcherOutcome::Backoff { until_ms: i64::MAX };
         }
-        if has_caught_up && self.table.end_refilling(key) {
-            self.report_directory(key);
+        if has_caught_up && self.table.is_refilling(key) {
+            self.notices.push(Notice::Refilled(key));
         }
         // The leader learns of a new log start from our next fetch.
         if fed.appended || fed.log_start_moved { FetcherOutcome::Moved } else { FetcherOutcome::Unchanged }
     }
 
     fn on_divergence(
-        &mut self,
-        key: PartitionKey,
+        &self,
+        partition: &mut Partition,
         asked: FetchPosition,
         ends: EpochEnd,
-        next: &mut FollowUps,
         world: &World<'_>,
     ) -> FetcherOutcome {
-        let Some(replica) = self.table.get_mut(key) else { return FetcherOutcome::Unchanged };
-        let partition = &mut replica.partition;
+        let key = partition.key;
         match partition.log_mut().adopt_epoch_if_empty(ends) {
             Ok(true) => return FetcherOutcome::Moved,
             Ok(false) => {}
@@ -269,15 +253,13 @@ impl Replicas {
         }
         tracing::info!(topic = %partition.topic, partition = key.partition, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
         let to = partition.divergence_point(ends);
-        // The truncation ends the backoff. It begins once the fetcher is back in its map.
-        let truncation = Truncation::To(to, partition.divergence_reason(to));
-        next.truncations.push((key, truncation));
+        // The truncation ends the backoff.
+        self.notices.push(Notice::Truncate(key, Truncation::To(to, partition.divergence_reason(to))));
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
-    /// Defers the failure until the fetcher is back in its map.
-    fn fail_fetch(&mut self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
-        self.failures.push(error);
+    fn fail_fetch(&self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
+        self.report_failure(error);
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
 
@@ -291,7 +273,7 @@ impl Replicas {
         world: &World<'_>,
     ) {
         let Some(peer) = self.fetchers.id_of(leader, key).peer(world) else { return self.on_offsets_failure(key) };
-        let Some(partition) = self.get(key) else { return };
+        let Some(partition) = self.table.partition(key) else { return };
         let asked = ListOffsetsPartition {
             partition_index: key.partition,
             current_leader_epoch: partition.leader_epoch(),
@@ -355,6 +337,10 @@ impl Replicas {
             self.resume_fetching(leader, key);
         }
     }
+}
+
+fn ends_in_hole(log: &Log, end: i64) -> bool {
+    log.end_offset() == end && log.damage().is_some_and(|damage| damage.overlaps(&(end - 1..end)))
 }
 
 /// Returns whether the error means that the leader and this broker have different metadata. The next update resolves

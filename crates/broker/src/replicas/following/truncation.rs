@@ -45,7 +45,7 @@ impl Replicas {
     /// Puts the replica back into service, and applies what has happened to it meanwhile.
     pub(in crate::replicas) fn on_truncated(&mut self, key: PartitionKey, work: TruncationWork, world: &World<'_>) {
         let before = self.table.take_back(key);
-        let replica = &self.table[&key];
+        let replica = self.table.get_mut(key).expect("it is back");
         let (name, dir) = ((replica.partition.topic.clone(), key.partition), replica.dir());
         self.new.release_name(&name);
         self.checkpoints.resume(dir, world.now);

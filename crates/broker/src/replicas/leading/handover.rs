@@ -128,7 +128,7 @@ impl Handovers {
     /// Returns whether every batch from before the pause is committed or cannot be committed by this broker.
     pub fn poll_drain(&mut self, table: &ReplicaTable) -> bool {
         self.drain_offsets.retain(|(key, end)| {
-            let partition = table.get(*key).map(|replica| &replica.partition);
+            let partition = table.partition(*key);
             partition.is_some_and(|p| p.is_replicated(*end).is_none() && !p.is_under_min_isr())
         });
         self.drain_offsets.is_empty()
@@ -167,7 +167,7 @@ impl Handovers {
 
     /// A producer has written to a follower. The leader's answer shows which of the two has stale metadata.
     pub fn check_leader(&mut self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) {
-        let Some(leader) = table.partition(key).and_then(Partition::followed_leader) else { return };
+        let Some(leader) = table.partition(key).and_then(|partition| partition.followed_leader()) else { return };
         let Some(state) = world.image.partition(key.topic_id, key.partition).filter(|state| state.leader == leader)
         else {
             return;
@@ -197,13 +197,13 @@ impl Handovers {
                     LeaderCheck { since_ms: check.since_ms, ..LeaderCheck::new(state, check.last_epoch, world.now) };
             }
         } else {
-            let is_replaced = |p: &&Partition| p.is_leader() && p.leader_epoch() < state.leader_epoch;
-            let Some(partition) = table.partition(key).filter(is_replaced).filter(|_| is_led_elsewhere) else { return };
+            let is_replaced = |p: &Partition| p.is_leader() && p.leader_epoch() < state.leader_epoch;
+            let Some(partition) = table.partition(key).filter(|p| is_led_elsewhere && is_replaced(p)) else { return };
             let log = partition.log();
             let last_epoch = log.epochs().epoch_at(log.end_offset() - 1).filter(|epoch| *epoch >= 0);
             let last_epoch = last_epoch.unwrap_or(partition.leader_epoch());
             // The high watermark may have moved earlier in this turn.
-            purgatory.settle_produces(key, table, || false, outcomes);
+            purgatory.settle_produces(key, table.partition(key).as_deref().ok_or(table.absence(key)), false, outcomes);
             self.checks.insert(key, LeaderCheck::new(state, Some(last_epoch), world.now));
         }
         self.due_ms = Some(world.now.mono_ms);

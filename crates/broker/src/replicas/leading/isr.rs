@@ -9,9 +9,10 @@ use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
 use protocol::time::Now;
-use replication::{AlterOutcome, FetchSessions, IsrChange, LaggingFollower, Partition};
+use replication::{AlterOutcome, IsrChange, LaggingFollower, Partition};
 
 use crate::health::PeerHealth;
+use crate::replicas::fetch::sessions::Sessions;
 use crate::replicas::health::is_kept_out;
 use crate::replicas::periodic::Periodic;
 use crate::replicas::{Outcome, PeerRequest, Purgatory, ReplicaTable, World};
@@ -105,7 +106,7 @@ impl IsrUpdates {
         self.candidates
             .iter()
             .filter_map(|key| table.partition(*key))
-            .map(Partition::isr_retry_ms)
+            .map(|partition| partition.isr_retry_ms())
             .fold(i64::MAX, i64::min)
     }
 
@@ -113,7 +114,7 @@ impl IsrUpdates {
     pub fn poll(
         &mut self,
         table: &mut ReplicaTable,
-        sessions: &mut FetchSessions,
+        sessions: &Sessions,
         peers: &PeerHealth,
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
@@ -143,7 +144,7 @@ impl IsrUpdates {
                 |id: i32| image.brokers.get(&id).is_some_and(|b| !b.has_online(state.and_then(|p| p.directory_of(id))));
             if replica.partition.discard_stale_positions(is_offline, world.now) {
                 // An incremental fetch omits an idle partition. The session's next response restores the position.
-                sessions.touch(key);
+                sessions.touch(key, &mut Default::default());
             }
             let Some(change) = replica.partition.poll_isr(&broker_epoch, world.now) else {
                 if replica.partition.isr_retry_ms() < i64::MAX {
@@ -180,11 +181,11 @@ impl IsrUpdates {
     }
 
     /// Discards the positions of the followers outside the ISR. Only those that still fetch get one again and are proposed.
-    fn retry_refused_followers(&mut self, table: &mut ReplicaTable, sessions: &mut FetchSessions, world: &World<'_>) {
+    fn retry_refused_followers(&mut self, table: &mut ReplicaTable, sessions: &Sessions, world: &World<'_>) {
         for key in std::mem::take(&mut self.refused) {
             if table.partition_mut(key).is_some_and(|partition| partition.discard_stale_positions(|_| true, world.now))
             {
-                sessions.touch(key);
+                sessions.touch(key, &mut Default::default());
             }
         }
     }
@@ -245,7 +246,13 @@ mod tests {
         let (mut isr, mut table) = (IsrUpdates::new(&config, at(0)), table(&config, &[&[1, 2], &[1], &[1, 3]]));
         let poll = |isr: &mut IsrUpdates, table: &mut ReplicaTable, ms| {
             let (world, mut outcomes) = (world(&image, &config, ms), Vec::new());
-            isr.poll(table, &mut FetchSessions::new(0), &PeerHealth::default(), &world, &mut outcomes);
+            isr.poll(
+                table,
+                &Sessions::new(world.config, fastrand::Rng::with_seed(0)),
+                &PeerHealth::default(),
+                &world,
+                &mut outcomes,
+            );
             match outcomes.pop() {
                 Some(Outcome::Send(PeerRequest::AlterPartition(asked, _))) => asked,
                 _ => Vec::new(),

@@ -226,7 +226,7 @@ impl Replicas {
     }
 
     /// Stops serving the replica and leaves its log on disk.
-    pub(in crate::replicas) fn detach_replica(&mut self, key: PartitionKey) -> Option<Box<Replica>> {
+    pub(in crate::replicas) fn detach_replica(&mut self, key: PartitionKey) -> Option<Replica> {
         let replica = self.table.remove(key)?;
         self.futures.forget(key);
         self.update_damage_report(key);

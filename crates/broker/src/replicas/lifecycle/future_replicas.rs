@@ -162,7 +162,10 @@ impl Replicas {
         if key.is_some_and(|key| self.table.is_offline(key)) {
             return ErrorCode::KafkaStorageError;
         }
-        let Some((key, replica)) = key.and_then(|key| Some((key, self.table.get(key)?))) else {
+        let dirs_of = |key| {
+            self.table.get(key).map(|replica| (key, replica.dir(), replica.future.as_ref().map(|future| future.dir)))
+        };
+        let Some((key, current, target)) = key.and_then(dirs_of) else {
             // The replica may be created soon.
             self.futures.prefer(topic, partition, dir);
             return match key.is_some_and(|key| world.image.partition(key.topic_id, key.partition).is_some()) {
@@ -171,8 +174,7 @@ impl Replicas {
             };
         };
         self.futures.take_preferred(topic, partition);
-        let current = replica.dir();
-        match replica.future.as_ref().map(|future| future.dir) {
+        match target {
             Some(to) if to == dir => return ErrorCode::None,
             Some(_) => self.cancel_move(key, world),
             None => {}

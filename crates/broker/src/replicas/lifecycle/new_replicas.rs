@@ -182,7 +182,7 @@ impl Replicas {
     fn count_replicas(&self) -> Vec<usize> {
         let mut counts = vec![0; self.dirs.len()];
         let of_replica = |replica: &Replica| [Some(replica.dir()), replica.future.as_ref().map(|future| future.dir)];
-        let there = self.table.values().flat_map(of_replica).flatten();
+        let there = self.table.values().flat_map(|replica| of_replica(&replica)).flatten();
         for dir in there.chain(self.new.being_created.values().copied()) {
             counts[dir] += 1;
         }

@@ -40,29 +40,23 @@ impl Purgatory {
     }
 
     pub fn settle_deletes(
-        &mut self,
+        &self,
         key: PartitionKey,
         low_watermark: Result<i64, ErrorCode>,
         outcomes: &mut Vec<Outcome>,
     ) {
         let outcome =
             |offset| low_watermark.map_or_else(|code| Some(Err(code)), |low| (low >= offset).then_some(Ok(low)));
-        for wait in self.deletes.settle(key, outcome) {
-            outcomes.push(Outcome::DeleteRecordsDone(wait));
-        }
+        self.deletes.settle(key, outcome, |wait| outcomes.push(Outcome::DeleteRecordsDone(wait)));
     }
 
     pub fn expire_deletes(&mut self, now: Now, outcomes: &mut Vec<Outcome>) {
-        for wait in self.deletes.expire(now) {
-            outcomes.push(Outcome::DeleteRecordsDone(wait));
-        }
+        self.deletes.expire(now, |wait| outcomes.push(Outcome::DeleteRecordsDone(wait)));
     }
 
     pub fn fail_deletes(&mut self, outcomes: &mut Vec<Outcome>) {
         for key in self.deletes.keys() {
-            for wait in self.deletes.settle(key, |_| Some(Err(ErrorCode::NotLeaderOrFollower))) {
-                outcomes.push(Outcome::DeleteRecordsDone(wait));
-            }
+            self.settle_deletes(key, Err(ErrorCode::NotLeaderOrFollower), outcomes);
         }
     }
 

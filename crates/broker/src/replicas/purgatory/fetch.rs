@@ -1,34 +1,23 @@
-//! Delayed fetches, indexed by the sessions and partitions whose changes may complete them.
+//! The waiting fetches and their timers. `fetch/sessions.rs` knows which of them a partition's change concerns.
+//!
+//! A thread takes a fetch out to check it. If a partition changes meanwhile, that thread learns of it when it puts the fetch back.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, Ordering::Relaxed};
 
+use locks::Mutex;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use replication::{FetchSession, FetchSessions, Isolation, Reader, SessionId};
+use replication::{Isolation, Reader};
 use storage::LoadedRecords;
 
 use crate::authorization::{Requester, Rights};
 use crate::effect::ConnId;
 use crate::gateway::{QuotaClient, ReplyTo};
+use crate::replicas::FetchSource;
 use crate::world::World;
-
-pub(crate) enum FetchSource {
-    Session(SessionId),
-    /// A request without a session.
-    Own(Box<FetchSession>),
-}
-
-impl FetchSource {
-    /// Returns `None` if the session was evicted.
-    pub fn session<'a>(&'a self, sessions: &'a mut FetchSessions) -> Option<&'a FetchSession> {
-        match self {
-            FetchSource::Session(id) => sessions.get_mut(*id).map(|session| &*session),
-            FetchSource::Own(session) => Some(session),
-        }
-    }
-}
 
 pub(crate) struct FetchWait {
     pub reply: ReplyTo,
@@ -50,177 +39,188 @@ pub(crate) struct FetchWait {
     pub client: Option<Arc<QuotaClient>>,
     /// The results of workers' reads for this fetch.
     pub loaded: BTreeMap<PartitionKey, Result<LoadedRecords, ErrorCode>>,
+    /// The number of reads that were repeated because the log had changed meanwhile.
+    pub rereads: u8,
 }
 
 impl FetchWait {
     pub fn rights<'a>(&self, world: &World<'a>) -> Rights<'a> {
         Rights::of(world.image, world.config, self.requester.clone())
     }
-
-    /// Returns 0 for a request without a session.
-    pub fn session_id(&self) -> i32 {
-        match self.source {
-            FetchSource::Session(id) => id.0,
-            FetchSource::Own(_) => 0,
-        }
-    }
 }
 
-/// Invariant: `by_session`, `by_partition` and `by_connection` refer only to existing waits.
+struct Entry {
+    /// This is `None` while a thread has taken the fetch out.
+    wait: Option<FetchWait>,
+    conn: Option<ConnId>,
+    due_ms: i64,
+    /// The fetch waits for a disk read. Only a pause uses it.
+    is_cold: bool,
+    /// A partition has changed while the fetch was out.
+    is_touched: bool,
+}
+
+/// Invariant: each entry has one timer, in `cold_checks` if it is cold and otherwise in `deadlines`.
 #[derive(Default)]
-pub(crate) struct FetchWaits {
+struct Registry {
     next: u64,
-    waits: BTreeMap<u64, FetchWait>,
-    by_session: BTreeMap<SessionId, u64>,
-    by_partition: BTreeMap<PartitionKey, BTreeSet<u64>>,
-    /// This has the waits with ids below `indexed_end`. Most waits end before anybody asks for a connection's, and never get here.
+    entries: BTreeMap<u64, Entry>,
+    /// This has the entries with ids below `indexed_end`. Most waits end before anybody asks for a connection's, and never get here.
     by_connection: BTreeSet<(Option<ConnId>, u64)>,
     indexed_end: u64,
     deadlines: BTreeSet<(i64, u64)>,
-    /// The fetches that wait for a disk read, with their original deadlines.
-    cold: BTreeMap<u64, i64>,
+    cold_checks: BTreeSet<(i64, u64)>,
+}
+
+impl Registry {
+    fn timers(&mut self, is_cold: bool) -> &mut BTreeSet<(i64, u64)> {
+        if is_cold { &mut self.cold_checks } else { &mut self.deadlines }
+    }
+
+    fn remove(&mut self, id: u64) -> Option<Entry> {
+        let entry = self.entries.remove(&id)?;
+        self.timers(entry.is_cold).remove(&(entry.due_ms, id));
+        if id < self.indexed_end {
+            self.by_connection.remove(&(entry.conn, id));
+        }
+        Some(entry)
+    }
+}
+
+fn first_ms(timers: &BTreeSet<(i64, u64)>) -> i64 {
+    timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
+}
+
+pub(crate) struct FetchWaits {
+    registry: Mutex<Registry>,
+    /// The first of the registry's deadlines, which every turn reads.
+    deadline_ms: AtomicI64,
+}
+
+impl Default for FetchWaits {
+    fn default() -> Self {
+        FetchWaits { registry: Mutex::default(), deadline_ms: AtomicI64::new(i64::MAX) }
+    }
 }
 
 impl FetchWaits {
     pub fn len(&self) -> usize {
-        self.waits.len()
+        self.registry.lock().entries.len()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = &FetchWait> {
-        self.waits.values()
+    pub fn for_each(&self, inspect: impl FnMut(&FetchWait)) {
+        self.registry.lock().entries.values().filter_map(|entry| entry.wait.as_ref()).for_each(inspect);
     }
 
+    pub fn for_each_warm(&self, inspect: impl FnMut(&FetchWait)) {
+        let registry = self.registry.lock();
+        registry
+            .entries
+            .values()
+            .filter(|entry| !entry.is_cold)
+            .filter_map(|entry| entry.wait.as_ref())
+            .for_each(inspect);
+    }
+
+    #[inline]
     pub fn next_deadline(&self) -> i64 {
-        self.deadlines.first().map_or(i64::MAX, |(at, _)| *at)
+        self.deadline_ms.load(Relaxed)
     }
 
-    pub fn add(&mut self, wait: FetchWait) -> u64 {
-        let id = self.next;
-        self.next += 1;
-        match &wait.source {
-            FetchSource::Session(session) => {
-                self.by_session.insert(*session, id);
-            }
-            FetchSource::Own(session) => {
-                for key in session.keys() {
-                    self.by_partition.entry(key).or_default().insert(id);
-                }
-            }
+    pub fn next_cold_check_ms(&self) -> i64 {
+        first_ms(&self.registry.lock().cold_checks)
+    }
+
+    #[inline]
+    fn change<R>(&self, change: impl FnOnce(&mut Registry) -> R) -> R {
+        let mut registry = self.registry.lock();
+        let result = change(&mut registry);
+        let deadline_ms = first_ms(&registry.deadlines);
+        if deadline_ms != self.next_deadline() {
+            self.deadline_ms.store(deadline_ms, Relaxed);
         }
-        self.deadlines.insert((wait.deadline_ms, id));
-        self.waits.insert(id, wait);
-        id
+        result
     }
 
-    /// Adds a fetch that cannot be evaluated until a disk read completes. It is due at `check_ms` instead of its deadline.
-    pub fn add_cold(&mut self, wait: FetchWait, check_ms: i64) -> u64 {
-        let deadline_ms = wait.deadline_ms;
-        let id = self.add(FetchWait { deadline_ms: check_ms, ..wait });
-        self.cold.insert(id, deadline_ms);
-        id
+    /// Returns the id of a new wait, which counts as taken out. A fetch that waits for a disk read is due at `cold_check_ms` instead
+    /// of its deadline.
+    pub fn begin(&self, wait: &FetchWait, cold_check_ms: Option<i64>) -> u64 {
+        let (due_ms, is_cold) = (cold_check_ms.unwrap_or(wait.deadline_ms), cold_check_ms.is_some());
+        self.change(|registry| {
+            let id = registry.next;
+            registry.next += 1;
+            registry.timers(is_cold).insert((due_ms, id));
+            registry
+                .entries
+                .insert(id, Entry { wait: None, conn: wait.reply.to.conn(), due_ms, is_cold, is_touched: false });
+            id
+        })
     }
 
-    /// Like [`FetchWaits::put_back`], with a new time at which the wait is due.
-    pub fn postpone(&mut self, id: u64, wait: FetchWait, check_ms: i64) {
-        self.deadlines.remove(&(wait.deadline_ms, id));
-        self.deadlines.insert((check_ms, id));
-        self.waits.insert(id, FetchWait { deadline_ms: check_ms, ..wait });
+    /// Takes a fetch out to check it, unless it waits for a disk or another thread has it. The caller must then call
+    /// [`FetchWaits::put_back`] or [`FetchWaits::remove`].
+    pub fn take(&self, id: u64) -> Option<FetchWait> {
+        let mut registry = self.registry.lock();
+        let entry = registry.entries.get_mut(&id).filter(|entry| !entry.is_cold)?;
+        entry.is_touched = entry.wait.is_none();
+        entry.wait.take()
+    }
+
+    /// Returns whether the fetch has to be checked again.
+    #[must_use]
+    pub fn put_back(&self, id: u64, wait: FetchWait) -> bool {
+        let mut registry = self.registry.lock();
+        let entry = registry.entries.get_mut(&id).expect("only its holder ends a fetch that is out");
+        entry.wait = Some(wait);
+        std::mem::take(&mut entry.is_touched)
+    }
+
+    /// Ends a wait. Outside a pause, the caller must have taken the fetch out.
+    pub fn remove(&self, id: u64) -> Option<FetchWait> {
+        self.change(|registry| registry.remove(id))?.wait
+    }
+
+    /// Ends the wait of a fetch that has reached its deadline.
+    pub fn remove_due(&self, now: Now) -> Option<(u64, FetchWait)> {
+        self.change(|registry| {
+            let mut due = registry.deadlines.iter().take_while(|(at_ms, _)| *at_ms <= now.mono_ms);
+            let (_, id) = *due.find(|(_, id)| registry.entries[id].wait.is_some())?;
+            Some((id, registry.remove(id)?.wait?))
+        })
     }
 
     pub fn get_mut(&mut self, id: u64) -> Option<&mut FetchWait> {
-        self.waits.get_mut(&id)
+        self.registry.get_mut().entries.get_mut(&id)?.wait.as_mut()
     }
 
-    pub fn is_cold(&self, id: u64) -> bool {
-        self.cold.contains_key(&id)
+    /// Takes a cold fetch out that is due, and sets its next check.
+    pub fn take_cold(&mut self, now: Now, next_check_ms: i64) -> Option<(u64, FetchWait)> {
+        let registry = self.registry.get_mut();
+        let (_, id) = registry.cold_checks.first().copied().filter(|(at_ms, _)| *at_ms <= now.mono_ms)?;
+        registry.cold_checks.pop_first();
+        registry.cold_checks.insert((next_check_ms, id));
+        let entry = registry.entries.get_mut(&id)?;
+        entry.due_ms = next_check_ms;
+        Some((id, entry.wait.take()?))
     }
 
-    /// Removes a fetch whose disk read has completed. Returns `None` if it was dropped meanwhile.
-    pub fn warmed(&mut self, id: u64) -> Option<FetchWait> {
-        let deadline_ms = self.cold.get(&id).copied()?;
-        self.remove(id).map(|wait| FetchWait { deadline_ms, ..wait })
-    }
-
-    pub fn remove(&mut self, id: u64) -> Option<FetchWait> {
-        let wait = self.waits.remove(&id)?;
-        self.untrack(id, &wait);
-        Some(wait)
-    }
-
-    /// Takes a wait out for evaluation. The caller must then call [`FetchWaits::put_back`] or [`FetchWaits::untrack`].
-    pub fn take(&mut self, id: u64) -> Option<FetchWait> {
-        self.waits.remove(&id)
-    }
-
-    pub fn put_back(&mut self, id: u64, wait: FetchWait) {
-        self.waits.insert(id, wait);
-    }
-
-    pub fn untrack(&mut self, id: u64, wait: &FetchWait) {
-        if id < self.indexed_end {
-            self.by_connection.remove(&(wait.reply.to.conn(), id));
-        }
-        self.cold.remove(&id);
-        self.deadlines.remove(&(wait.deadline_ms, id));
-        match &wait.source {
-            FetchSource::Session(session) => {
-                if self.by_session.get(session) == Some(&id) {
-                    self.by_session.remove(session);
-                }
-            }
-            FetchSource::Own(session) => {
-                for key in session.keys() {
-                    if let Some(ids) = self.by_partition.get_mut(&key) {
-                        ids.remove(&id);
-                        if ids.is_empty() {
-                            self.by_partition.remove(&key);
-                        }
-                    }
-                }
-            }
-        }
-    }
-
-    pub fn of_session(&self, session: SessionId) -> Option<u64> {
-        self.by_session.get(&session).copied()
-    }
-
-    /// Marks a partition as changed in the sessionless fetches that wait for it, and adds those to `touched`.
-    pub fn touch(&mut self, key: PartitionKey, touched: &mut Vec<u64>) {
-        let Some(ids) = self.by_partition.get(&key) else { return };
-        for id in ids {
-            if let Some(FetchWait { source: FetchSource::Own(session), .. }) = self.waits.get_mut(id) {
-                session.touch(key);
-            }
-            touched.push(*id);
-        }
-    }
-
-    pub fn due(&self, now: Now) -> Vec<u64> {
-        self.deadlines.iter().take_while(|(at, _)| *at <= now.mono_ms).map(|(_, id)| *id).collect()
-    }
-
-    pub fn all(&self) -> Vec<u64> {
-        self.waits.keys().copied().collect()
+    pub fn all(&mut self) -> Vec<u64> {
+        self.registry.get_mut().entries.keys().copied().collect()
     }
 
     pub fn of_connection(&mut self, conn: ConnId) -> Vec<u64> {
-        let new = self.waits.range(std::mem::replace(&mut self.indexed_end, self.next)..);
-        self.by_connection.extend(new.map(|(id, wait)| (wait.reply.to.conn(), *id)));
-        self.by_connection.range((Some(conn), 0)..=(Some(conn), u64::MAX)).map(|(_, id)| *id).collect()
+        let Registry { next, entries, by_connection, indexed_end, .. } = self.registry.get_mut();
+        let new = entries.range(std::mem::replace(indexed_end, *next)..);
+        by_connection.extend(new.map(|(id, entry)| (entry.conn, *id)));
+        by_connection.range((Some(conn), 0)..=(Some(conn), u64::MAX)).map(|(_, id)| *id).collect()
     }
 
     pub fn check(&self) {
-        let ids = self.by_session.values().chain(self.by_partition.values().flatten()).chain(self.cold.keys());
-        let mut ids = ids.chain(self.by_connection.iter().map(|(_, id)| id));
-        assert!(ids.all(|id| self.waits.contains_key(id)), "the indexes name only waiting fetches");
-        assert_eq!(self.deadlines.len(), self.waits.len(), "each fetch has one deadline");
-        let indexed = self.waits.range(..self.indexed_end).count();
-        assert_eq!(self.by_connection.len(), indexed, "a closed connection finds its fetches without a scan");
-    }
-
-    /// Takes a fetch to answer it now. A fetch that waits for a disk read stays, because the read completes soon.
-    pub fn remove_unless_cold(&mut self, id: u64) -> Option<FetchWait> {
-        if self.is_cold(id) { None } else { self.remove(id) }
+        let Registry { entries, by_connection, indexed_end, deadlines, cold_checks, .. } = &*self.registry.lock();
+        assert!(entries.values().all(|entry| entry.wait.is_some()), "no fetch is out during a pause");
+        assert_eq!(deadlines.len() + cold_checks.len(), entries.len(), "each fetch has one timer");
+        assert_eq!(self.next_deadline(), first_ms(deadlines));
+        let indexed = entries.range(..indexed_end).count();
+        assert_eq!(by_connection.len(), indexed, "a closed connection finds its fetches without a scan");
     }
 }

@@ -5,14 +5,13 @@ mod fetch;
 mod produce;
 mod waits;
 
-use super::REUSED_ENTRIES_MAX;
 use crate::status::Waiting;
 use fetch::FetchWaits;
 use protocol::PartitionKey;
 use waits::{Delayed, Waits};
 
 pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};
-pub(crate) use fetch::{FetchSource, FetchWait};
+pub(crate) use fetch::FetchWait;
 pub(crate) use produce::{MarkerWait, ProduceWait};
 pub(crate) use waits::AwaitedOffset;
 
@@ -26,8 +25,7 @@ pub(super) struct Purgatory {
     markers: Waits<MarkerWait>,
     deletes: Waits<DeleteWait>,
     fetches: FetchWaits,
-    /// Partitions whose log, high watermark or role has changed since the waiting requests were last checked.
-    /// A key may be listed more than once.
+    /// The partitions that a pause has changed. Traffic lists its own in an [`Agenda`](super::Agenda).
     touched: Vec<PartitionKey>,
 }
 
@@ -42,34 +40,30 @@ impl Purgatory {
         self.touched.extend(keys);
     }
 
-    /// Takes the changed partitions, in order and each once.
-    #[inline]
-    pub fn take_touched(&mut self) -> Option<Vec<PartitionKey>> {
-        if self.touched.is_empty() {
-            return None;
-        }
-        let mut touched = std::mem::take(&mut self.touched);
-        touched.sort_unstable();
-        touched.dedup();
-        Some(touched)
-    }
-
-    /// Takes the emptied list back, which saves an allocation for each request.
-    #[inline]
-    pub fn reuse_touched(&mut self, empty: Vec<PartitionKey>) {
-        if self.touched.is_empty() && empty.capacity() <= REUSED_ENTRIES_MAX {
-            self.touched = empty;
-        }
+    pub fn take_touched(&mut self) -> Vec<PartitionKey> {
+        super::agenda::take_distinct(&mut self.touched)
     }
 
     /// The waiting fetches. Their plans decide when they end (`fetch/fetch_plan.rs`).
-    pub fn fetches(&mut self) -> &mut FetchWaits {
+    pub fn fetches(&self) -> &FetchWaits {
+        &self.fetches
+    }
+
+    pub fn fetches_mut(&mut self) -> &mut FetchWaits {
         &mut self.fetches
     }
 
+    /// The next timeout that needs a pause. Any thread ends the fetches that wait for records.
     pub fn next_deadline(&self) -> i64 {
-        let produces = self.produces.next_deadline().min(self.flushed_produces.next_deadline());
-        produces.min(self.fetches.next_deadline()).min(self.deletes.next_deadline()).min(self.markers.next_deadline())
+        self.next_produce_deadline()
+            .min(self.fetches.next_cold_check_ms())
+            .min(self.deletes.next_deadline())
+            .min(self.markers.next_deadline())
+    }
+
+    #[inline]
+    pub fn next_produce_deadline(&self) -> i64 {
+        self.produces.next_deadline().min(self.flushed_produces.next_deadline())
     }
 
     pub fn status(&self) -> Waiting {

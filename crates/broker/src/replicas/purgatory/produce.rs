@@ -10,7 +10,7 @@ use replication::Partition;
 use super::{AwaitedOffset, Delayed, Purgatory};
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
-use crate::replicas::{Outcome, ReplicaTable};
+use crate::replicas::{Agenda, Outcome, ReplicaTable};
 
 pub(crate) struct ProduceWait {
     pub reply: ReplyTo,
@@ -69,23 +69,25 @@ impl Purgatory {
     /// is with a duplicate batch.
     #[inline]
     pub fn wait_for_produced(
-        &mut self,
+        &self,
         wait: ProduceWait,
         for_followers: bool,
         mut waiting: Vec<AwaitedOffset>,
         deadline_ms: i64,
         table: &ReplicaTable,
+        agenda: &mut Agenda,
     ) -> Option<ProduceWait> {
         let (is_there, waits): (fn(&Partition, i64) -> _, _) = match for_followers {
-            true => (Partition::is_replicated, &mut self.produces),
-            false => (Partition::flush_outcome, &mut self.flushed_produces),
+            true => (Partition::is_replicated, &self.produces),
+            false => (Partition::flush_outcome, &self.flushed_produces),
         };
-        waiting
-            .retain(|part| table.partition(part.key).is_none_or(|p| is_there(p, part.offset) != Some(ErrorCode::None)));
+        waiting.retain(|part| {
+            table.partition(part.key).is_none_or(|p| is_there(&p, part.offset) != Some(ErrorCode::None))
+        });
         if waiting.is_empty() {
             return Some(wait);
         }
-        self.touched.extend(waiting.iter().map(|part| part.key));
+        agenda.touched.extend(waiting.iter().map(|part| part.key));
         waits.add(wait, &waiting, deadline_ms);
         None
     }
@@ -109,48 +111,39 @@ impl Purgatory {
     }
 
     pub fn expire_produces(&mut self, now: Now, outcomes: &mut Vec<Outcome>) {
-        let unflushed = self.flushed_produces.expire(now);
-        for wait in self.produces.expire(now).into_iter().chain(unflushed) {
-            outcomes.push(Outcome::ProduceDone(wait));
+        for waits in [&mut self.produces, &mut self.flushed_produces] {
+            waits.expire(now, |wait| outcomes.push(Outcome::ProduceDone(wait)));
         }
-        for wait in self.markers.expire(now) {
-            outcomes.push(Outcome::MarkersDone(wait));
-        }
+        self.markers.expire(now, |wait| outcomes.push(Outcome::MarkersDone(wait)));
     }
 
-    /// Releases the responses whose last batch this partition has now written or replicated. During a handover, the successor
-    /// decides the result of the produce requests (rule 19).
+    /// Releases the responses whose last batch this partition has now written or replicated. `partition` has the error if this
+    /// broker has no such replica. During a handover, the successor decides the result of the produce requests (rule 19).
     #[inline]
     pub fn settle_produces(
-        &mut self,
+        &self,
         key: PartitionKey,
-        table: &ReplicaTable,
-        is_in_handover: impl FnOnce() -> bool,
+        partition: Result<&Partition, ErrorCode>,
+        is_in_handover: bool,
         outcomes: &mut Vec<Outcome>,
     ) {
-        if !self.has_waiting_produces(key) && !self.markers.is_awaited(key) {
+        let replicated = |end: i64| partition.map_or_else(Some, |partition| partition.is_replicated(end));
+        self.markers.settle(key, replicated, |wait| outcomes.push(Outcome::MarkersDone(wait)));
+        if is_in_handover {
             return;
         }
-        let partition = table.partition(key);
-        let absence = table.absence(key);
-        let outcome = |end: i64| match partition {
-            Some(partition) => partition.is_replicated(end),
-            None => Some(absence),
-        };
-        for wait in self.markers.settle(key, outcome) {
-            outcomes.push(Outcome::MarkersDone(wait));
-        }
-        if is_in_handover() {
-            return;
-        }
-        let produces = self.produces.settle(key, outcome);
-        let flushed = self.flushed_produces.settle(key, |end| match partition {
-            Some(partition) => partition.flush_outcome(end),
-            None => Some(absence),
-        });
-        for wait in produces.into_iter().chain(flushed) {
-            outcomes.push(Outcome::ProduceDone(wait));
-        }
+        let flushed = |end: i64| partition.map_or_else(Some, |partition| partition.flush_outcome(end));
+        self.produces.settle(key, replicated, |wait| outcomes.push(Outcome::ProduceDone(wait)));
+        self.flushed_produces.settle(key, flushed, |wait| outcomes.push(Outcome::ProduceDone(wait)));
+    }
+
+    /// Whether a request still waits for the partition although its result is known.
+    pub fn has_overdue_produce(&self, partition: &Partition) -> bool {
+        let (key, mut is_overdue) = (partition.key, false);
+        self.markers.for_each_of(key, |_, end| is_overdue |= partition.is_replicated(end).is_some());
+        self.produces.for_each_of(key, |_, end| is_overdue |= partition.is_replicated(end).is_some());
+        self.flushed_produces.for_each_of(key, |_, end| is_overdue |= partition.flush_outcome(end).is_some());
+        is_overdue
     }
 
     pub fn has_waiting_produces(&self, key: PartitionKey) -> bool {
@@ -159,13 +152,13 @@ impl Purgatory {
 
     /// Ends the wait of each batch for whose end offset `result` returns a code.
     pub fn resolve_produces(
-        &mut self,
+        &self,
         key: PartitionKey,
         outcomes: &mut Vec<Outcome>,
         result: impl Fn(i64) -> Option<ErrorCode>,
     ) {
-        for waits in [&mut self.flushed_produces, &mut self.produces] {
-            outcomes.extend(waits.settle(key, &result).into_iter().map(Outcome::ProduceDone));
+        for waits in [&self.flushed_produces, &self.produces] {
+            waits.settle(key, &result, |wait| outcomes.push(Outcome::ProduceDone(wait)));
         }
     }
 
@@ -173,12 +166,16 @@ impl Purgatory {
     pub fn fail_produces(&mut self, key: PartitionKey, outcomes: &mut Vec<Outcome>) {
         let result = |_| Some(ErrorCode::NotLeaderOrFollower);
         self.resolve_produces(key, outcomes, result);
-        outcomes.extend(self.markers.settle(key, result).into_iter().map(Outcome::MarkersDone));
+        self.markers.settle(key, result, |wait| outcomes.push(Outcome::MarkersDone(wait)));
     }
 
     /// The connections on which a produce request waits for this partition.
-    pub fn producers_of(&self, key: PartitionKey) -> impl Iterator<Item = ConnId> {
-        self.produces.of(key).chain(self.flushed_produces.of(key)).filter_map(|wait| wait.reply.to.conn())
+    pub fn producers_of(&self, key: PartitionKey) -> Vec<ConnId> {
+        let mut producers = Vec::new();
+        for waits in [&self.produces, &self.flushed_produces] {
+            waits.for_each_of(key, |wait, _| producers.extend(wait.reply.to.conn()));
+        }
+        producers
     }
 }
 
@@ -191,21 +188,20 @@ mod tests {
     use protocol::messages::produce_response::TopicProduceResponse;
 
     /// A request with acks=all waits until 100 ms for the first record of two partitions. The second has a silent follower.
-    fn waiting_request() -> (Purgatory, ReplicaTable) {
-        let (mut purgatory, mut table) = (Purgatory::default(), table(&config(""), &[&[1], &[1, 2]]));
+    fn waiting_request() -> Purgatory {
+        let (purgatory, mut table) = (Purgatory::default(), table(&config(""), &[&[1], &[1, 2]]));
         let reply = ReplyTo { to: Destination::Local(LocalId(0)), key: ApiKey::Produce, version: 9, correlation_id: 0 };
         let topic = TopicProduceResponse { partition_responses: vec![Default::default(); 2], ..Default::default() };
         let response = ProduceResponse { responses: vec![topic], ..Default::default() };
         let parts = [0, 1].map(|index| AwaitedOffset { key: key(index as i32), at: (0, index), offset: 1 });
         let wait = ProduceWait { reply, response, listener: None, appended_ms: 0 };
-        assert!(purgatory.wait_for_produced(wait, true, parts.into(), 100, &table).is_none());
-        let mut outcomes = Vec::new();
-        for key in purgatory.take_touched().expect("both are checked") {
-            append(&mut table, key.partition);
-            purgatory.settle_produces(key, &table, || false, &mut outcomes);
+        let (mut agenda, mut outcomes) = (Agenda::default(), Vec::new());
+        assert!(purgatory.wait_for_produced(wait, true, parts.into(), 100, &table, &mut agenda).is_none());
+        for key in agenda.touched {
+            purgatory.settle_produces(key, Ok(&append(&mut table, key.partition).partition), false, &mut outcomes);
         }
         assert!(outcomes.is_empty());
-        (purgatory, table)
+        purgatory
     }
 
     fn codes(outcomes: &[Outcome]) -> Vec<ErrorCode> {
@@ -215,7 +211,7 @@ mod tests {
 
     #[test]
     fn only_the_unreplicated_partition_times_out() {
-        let ((mut purgatory, _), mut outcomes) = (waiting_request(), Vec::new());
+        let (mut purgatory, mut outcomes) = (waiting_request(), Vec::new());
         purgatory.expire_produces(at(100), &mut outcomes);
         purgatory.fail_produces(key(1), &mut outcomes);
         assert_eq!(codes(&outcomes), [ErrorCode::None, ErrorCode::RequestTimedOut]);
@@ -223,12 +219,10 @@ mod tests {
 
     #[test]
     fn an_offline_replica_fails_its_batch_unless_a_successor_is_being_asked() {
-        let ((mut purgatory, mut table), mut outcomes) = (waiting_request(), Vec::new());
-        table.remove(key(1));
-        table.set_offline(key(1));
-        purgatory.settle_produces(key(1), &table, || true, &mut outcomes);
+        let (purgatory, mut outcomes) = (waiting_request(), Vec::new());
+        purgatory.settle_produces(key(1), Err(ErrorCode::KafkaStorageError), true, &mut outcomes);
         assert!(outcomes.is_empty());
-        purgatory.settle_produces(key(1), &table, || false, &mut outcomes);
+        purgatory.settle_produces(key(1), Err(ErrorCode::KafkaStorageError), false, &mut outcomes);
         assert_eq!(codes(&outcomes), [ErrorCode::None, ErrorCode::KafkaStorageError]);
         assert_eq!(purgatory.next_deadline(), i64::MAX);
     }

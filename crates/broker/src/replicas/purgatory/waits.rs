@@ -1,7 +1,9 @@
-//! Requests that wait until each of their partitions reaches an offset, or until they time out.
+//! Requests that wait until each of their partitions reaches an offset, or until they time out. Any thread may complete them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 
+use locks::{Mutex, Striped};
 use protocol::PartitionKey;
 use protocol::time::Now;
 use rustc_hash::FxHashMap;
@@ -23,123 +25,134 @@ pub(crate) struct AwaitedOffset {
     pub offset: i64,
 }
 
+/// Only its parts refer to a wait, so the last part takes the answer.
 struct Wait<A> {
-    answer: A,
-    parts_left: usize,
+    answer: Mutex<A>,
     deadline_ms: i64,
 }
 
 /// One partition of a waiting request.
-#[derive(Clone, Copy, Debug)]
-struct Part {
-    wait: u64,
+struct Part<A> {
+    wait: Arc<Wait<A>>,
     /// The part's position in the response. For a produce request, these are the topic and partition indexes.
     at: (usize, usize),
     /// The offset that releases it.
     offset: i64,
 }
 
-/// Invariants: each part refers to an existing wait, and each wait has `parts_left` parts.
+/// Invariants: `count` is the number of waits; no wait has a deadline before `deadline_ms`.
 pub(crate) struct Waits<A> {
-    next: u64,
-    waits: FxHashMap<u64, Wait<A>>,
-    by_partition: FxHashMap<PartitionKey, Vec<Part>>,
-    deadlines: BTreeSet<(i64, u64)>,
+    by_partition: Striped<FxHashMap<PartitionKey, Vec<Part<A>>>>,
+    count: AtomicUsize,
+    /// Timeouts are rare, so a completed wait leaves its deadline here until [`Waits::expire`] looks for the next one.
+    deadline_ms: AtomicI64,
 }
 
 impl<A> Default for Waits<A> {
     fn default() -> Self {
-        Self { next: 0, waits: FxHashMap::default(), by_partition: FxHashMap::default(), deadlines: BTreeSet::new() }
+        Self { by_partition: Striped::default(), count: AtomicUsize::new(0), deadline_ms: AtomicI64::new(i64::MAX) }
     }
 }
 
 impl<A: Delayed> Waits<A> {
+    #[inline]
     pub fn next_deadline(&self) -> i64 {
-        self.deadlines.first().map_or(i64::MAX, |(at, _)| *at)
+        if self.len() == 0 { i64::MAX } else { self.deadline_ms.load(Relaxed) }
     }
 
+    #[inline]
     pub fn len(&self) -> usize {
-        self.waits.len()
+        self.count.load(Relaxed)
     }
 
     /// Returns whether any request waits for this partition.
+    #[inline]
     pub fn is_awaited(&self, key: PartitionKey) -> bool {
-        self.by_partition.contains_key(&key)
+        self.len() > 0 && self.by_partition.lock(key).contains_key(&key)
     }
 
-    /// The requests that wait for this partition.
-    pub fn of(&self, key: PartitionKey) -> impl Iterator<Item = &A> {
-        self.by_partition.get(&key).into_iter().flatten().map(|part| &self.waits[&part.wait].answer)
+    /// Passes each request that waits for this partition to `inspect`, with the offset that it waits for.
+    pub fn for_each_of(&self, key: PartitionKey, mut inspect: impl FnMut(&A, i64)) {
+        let stripe = self.by_partition.lock(key);
+        stripe.get(&key).into_iter().flatten().for_each(|part| inspect(&part.wait.answer.lock(), part.offset));
     }
 
     pub fn keys(&self) -> Vec<PartitionKey> {
-        let mut keys: Vec<PartitionKey> = self.by_partition.keys().copied().collect();
+        let mut keys = Vec::new();
+        self.by_partition.iter().for_each(|stripe| keys.extend(stripe.keys()));
         keys.sort_unstable();
         keys
     }
 
-    pub fn add(&mut self, answer: A, parts: &[AwaitedOffset], deadline_ms: i64) {
-        let id = self.next;
-        self.next += 1;
-        for AwaitedOffset { key, at, offset } in parts {
-            self.by_partition.entry(*key).or_default().push(Part { wait: id, at: *at, offset: *offset });
+    /// The caller must touch the partitions afterwards, because another thread may have advanced them since it looked.
+    pub fn add(&self, answer: A, parts: &[AwaitedOffset], deadline_ms: i64) {
+        assert!(!parts.is_empty(), "a request without parts would never end");
+        self.count.fetch_add(1, Relaxed);
+        if deadline_ms < self.deadline_ms.load(Relaxed) {
+            self.deadline_ms.fetch_min(deadline_ms, Relaxed);
         }
-        self.deadlines.insert((deadline_ms, id));
-        self.waits.insert(id, Wait { answer, parts_left: parts.len(), deadline_ms });
+        // `repeat_n` gives the original to the last part, so this thread keeps no reference.
+        let waits = std::iter::repeat_n(Arc::new(Wait { answer: Mutex::new(answer), deadline_ms }), parts.len());
+        for (&AwaitedOffset { key, at, offset }, wait) in parts.iter().zip(waits) {
+            self.by_partition.lock(key).entry(key).or_default().push(Part { wait, at, offset });
+        }
     }
 
     /// Checks the parts that wait for a partition. `outcome` returns the result for an offset, or `None` to keep
-    /// waiting.
-    pub fn settle(&mut self, key: PartitionKey, mut outcome: impl FnMut(i64) -> Option<A::End>) -> Vec<A> {
-        let Some(parts) = self.by_partition.get_mut(&key) else { return Vec::new() };
-        let mut done = Vec::new();
-        parts.retain(|part| {
-            let Some(end) = outcome(part.offset) else { return true };
-            let wait = self.waits.get_mut(&part.wait).expect("parts name waits");
-            wait.answer.end(part.at, end);
-            wait.parts_left -= 1;
-            if wait.parts_left == 0 {
-                self.deadlines.remove(&(wait.deadline_ms, part.wait));
-                done.extend(self.waits.remove(&part.wait).map(|wait| wait.answer));
-            }
-            false
-        });
-        if parts.is_empty() {
-            self.by_partition.remove(&key);
+    /// waiting. `on_done` gets the requests that are complete.
+    #[inline]
+    pub fn settle(&self, key: PartitionKey, outcome: impl Fn(i64) -> Option<A::End>, mut on_done: impl FnMut(A)) {
+        if self.len() == 0 {
+            return;
         }
-        done
+        let mut stripe = self.by_partition.lock(key);
+        let Some(parts) = stripe.get_mut(&key) else { return };
+        let ends =
+            |part: &mut Part<A>| outcome(part.offset).map(|end| part.wait.answer.lock().end(part.at, end)).is_some();
+        parts.extract_if(.., ends).filter_map(|part| self.release(part)).for_each(&mut on_done);
+        if parts.is_empty() {
+            stripe.remove(&key);
+        }
     }
 
-    /// Returns the expired requests, with their unfinished parts marked as timed out.
-    pub fn expire(&mut self, now: Now) -> Vec<A> {
-        let mut late = BTreeSet::new();
-        while let Some((at, id)) = self.deadlines.first().copied() {
-            if at > now.mono_ms {
-                break;
-            }
-            self.deadlines.pop_first();
-            late.insert(id);
+    fn release(&self, part: Part<A>) -> Option<A> {
+        let wait = Arc::into_inner(part.wait)?;
+        self.count.fetch_sub(1, Relaxed);
+        Some(wait.answer.into_inner())
+    }
+
+    /// Passes the expired requests to `on_done`, with their unfinished parts marked as timed out.
+    pub fn expire(&mut self, now: Now, mut on_done: impl FnMut(A)) {
+        if self.next_deadline() > now.mono_ms {
+            return;
         }
-        if late.is_empty() {
-            return Vec::new();
-        }
-        for parts in self.by_partition.values_mut() {
-            for part in parts.iter().filter(|p| late.contains(&p.wait)) {
-                if let Some(wait) = self.waits.get_mut(&part.wait) {
-                    wait.answer.time_out(part.at);
+        let mut next_ms = i64::MAX;
+        for mut stripe in self.by_partition.iter() {
+            stripe.retain(|_, parts| {
+                for part in parts.extract_if(.., |part| part.wait.deadline_ms <= now.mono_ms) {
+                    part.wait.answer.lock().time_out(part.at);
+                    self.release(part).into_iter().for_each(&mut on_done);
                 }
-            }
-            parts.retain(|p| !late.contains(&p.wait));
+                next_ms = parts.iter().map(|part| part.wait.deadline_ms).fold(next_ms, i64::min);
+                !parts.is_empty()
+            });
         }
-        self.by_partition.retain(|_, parts| !parts.is_empty());
-        late.iter().filter_map(|id| self.waits.remove(id)).map(|wait| wait.answer).collect()
+        *self.deadline_ms.get_mut() = next_ms;
     }
 
     pub fn check(&self) {
-        let mut parts: BTreeMap<u64, usize> = BTreeMap::new();
-        self.by_partition.values().flatten().for_each(|part| *parts.entry(part.wait).or_default() += 1);
-        let expected = self.waits.iter().map(|(id, wait)| (*id, wait.parts_left));
-        assert_eq!(parts, expected.collect(), "each request waits for as many parts as it has left");
-        assert_eq!(self.deadlines.len(), self.waits.len(), "each request has one deadline");
+        if self.len() == 0 {
+            return;
+        }
+        let mut waits = Vec::new();
+        for stripe in self.by_partition.iter() {
+            for part in stripe.values().flatten() {
+                assert!(self.next_deadline() <= part.wait.deadline_ms, "no timeout is late");
+                waits.push(Arc::as_ptr(&part.wait));
+            }
+        }
+        waits.sort_unstable();
+        waits.dedup();
+        assert_eq!(waits.len(), self.len(), "each waiting request has a part");
     }
 }

@@ -186,7 +186,7 @@ impl Replicas {
         offsets: Range<i64>,
         world: &World<'_>,
     ) {
-        let Some(log) = self.get(key).map(Partition::log) else { return };
+        let Some(log) = self.table.log(key) else { return };
         let mut offsets = offsets.start.max(0)..offsets.end.min(log.end_offset());
         let state = &mut self.comparisons;
         if let Some(earlier) = state.repairs.get(&key) {
@@ -223,7 +223,7 @@ impl Replicas {
     fn forget_divergences(&mut self, world: &World<'_>) {
         let Comparisons { divergences, repairs, .. } = &mut self.comparisons;
         divergences.retain(|key, divergence| {
-            let Some(partition) = self.table.get(*key).map(|replica| &replica.partition) else { return false };
+            let Some(partition) = self.table.partition(*key) else { return false };
             let is_compared = repairs.contains_key(key) || (partition.is_leader() && world.config.zwirn_scrub_enable);
             let has_peer = |id: &i32| *id != world.config.node_id && partition.state().replicas.contains(id);
             is_compared
@@ -237,7 +237,7 @@ impl Replicas {
             let is_same =
                 |p: &Partition| (p.leader_epoch(), p.log().config().compact) == (run.leader_epoch, run.is_compacted);
             let is_wanted = !run.is_cancelled && (run.is_after_repair || world.config.zwirn_scrub_enable);
-            !(run.is_waiting || (is_wanted && self.get(run.key).is_some_and(is_same)))
+            !(run.is_waiting || (is_wanted && self.get(run.key).is_some_and(|p| is_same(&p))))
         });
         if is_outdated {
             self.comparisons.run = None;
@@ -248,7 +248,7 @@ impl Replicas {
         let (mut queue, mut total_bytes) = (VecDeque::new(), 0);
         for (key, partition) in self.leaders().filter(|(_, partition)| has_something_to_compare(partition)) {
             total_bytes += (partition.log().size_bytes() + FILE_COST_BYTES) * partition.state().isr.len() as u64;
-            queue.extend(self.comparisons.is_due(key, partition, world).then_some(key));
+            queue.extend(self.comparisons.is_due(key, &partition, world).then_some(key));
         }
         // A broker that restarts often must not always begin with the same partitions.
         queue.rotate_left((world.now.wall_ms as u64 % queue.len().max(1) as u64) as usize);
@@ -258,10 +258,10 @@ impl Replicas {
     }
 
     fn begin_background_comparison(&mut self, key: PartitionKey, world: &World<'_>) {
-        let is_ready = |p: &&Partition| p.is_leader() && has_something_to_compare(p) && !p.log().knows_of_damage();
-        if let Some(partition) = self.get(key).filter(is_ready) {
+        let is_ready = |p: &Partition| p.is_leader() && has_something_to_compare(p) && !p.log().knows_of_damage();
+        if let Some(partition) = self.table.partition(key).filter(|p| is_ready(p)) {
             let offsets = partition.log().log_start_offset()..partition.last_stable_offset();
-            self.comparisons.run = Some(new_run(key, partition, offsets, world));
+            self.comparisons.run = Some(new_run(key, &partition, offsets, world));
         }
     }
 
@@ -269,7 +269,7 @@ impl Replicas {
         let state = &mut self.comparisons;
         let Some(check) = state.repairs.get_mut(&key) else { return };
         check.due_ms = world.now.mono_ms + RETRY_MS;
-        let Some(partition) = self.table.get(key).map(|replica| &replica.partition) else {
+        let Some(partition) = self.table.partition_mut(key) else {
             return state.repairs.retain(|other, _| *other != key || self.table.is_lent(key));
         };
         let (isr, stable) = (&partition.state().isr, partition.last_stable_offset());
@@ -354,11 +354,12 @@ impl Replicas {
         task: ComparisonTask,
         world: &World<'_>,
     ) -> Result<(), DigestRefusal> {
-        let is_in_sync = |partition: &&Partition| {
+        let is_in_sync = |partition: &Partition| {
             partition.leader_epoch() == request.leader_epoch && partition.state().isr.contains(&world.config.node_id)
         };
-        let partition = self.get(PartitionKey::new(request.topic_id, request.partition)).filter(|_| self.is_published);
-        let partition = partition.filter(is_in_sync).ok_or(DigestRefusal::NotReady)?;
+        let partition =
+            self.table.partition(PartitionKey::new(request.topic_id, request.partition)).filter(|_| self.is_published);
+        let partition = partition.filter(|p| is_in_sync(p)).ok_or(DigestRefusal::NotReady)?;
         let read = partition.log().plan_digest(request.query, partition.high_watermark())?;
         self.outcomes.push(Outcome::Run(Task::Compare(task), Job::Digest(Box::new(read))));
         Ok(())
@@ -436,7 +437,7 @@ impl Replicas {
         if !report.differences.is_empty() {
             return self.report_difference(&run, &report, world);
         }
-        let Some(partition) = self.table.get(run.key).map(|replica| &replica.partition) else { return };
+        let Some(partition) = self.table.partition_mut(run.key) else { return };
         let (topic, replicas) = (&partition.topic, &partition.state().replicas);
         // The comparison after a repair may cover only a part of the log, and the leader's next one covers all of it.
         let is_decisive = is_complete && !(run.is_after_repair && partition.is_leader());

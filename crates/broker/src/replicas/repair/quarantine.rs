@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use chronicle::EventKind;
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
+use locks::ReadGuard;
 use metadata::MetadataDelta;
 use protocol::PartitionKey;
 use protocol::wire::Uuid;
@@ -221,8 +222,8 @@ impl Replicas {
         })
     }
 
-    fn intact_log(&self, key: PartitionKey) -> Option<&Log> {
-        self.get(key).map(|partition| partition.log()).filter(|log| log.damage().is_none())
+    fn intact_log(&self, key: PartitionKey) -> Option<ReadGuard<'_, Log>> {
+        self.table.log(key).filter(|log| log.damage().is_none())
     }
 
     /// The entries from which a repair may take batches that no log has. A compacted log has none, because an entry can hold

@@ -131,13 +131,10 @@ impl Replicas {
 
     /// Called after a read has met damage. Returns whether a repair is likely to succeed soon, so that the reader should
     /// try again. The partition is touched when that changes.
-    pub fn awaits_repair(&mut self, key: PartitionKey) -> bool {
+    pub fn awaits_repair(&self, key: PartitionKey) -> bool {
         let Some(partition) = self.get(key) else { return false };
         let (has_suspects, has_holes) = (partition.log().has_suspects(), partition.log().damage().is_some());
         let can_copy = partition.state().replicas.len() > 1;
-        if has_suspects {
-            self.scrub.add_suspect(key);
-        }
         let is_quiet = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS;
         has_holes || (can_copy && (has_suspects || self.range_repairs.of(key).any(is_quiet)))
     }
@@ -145,7 +142,7 @@ impl Replicas {
     /// Whether the log has damage that another replica may still repair, however long that takes.
     pub fn may_regain_records(&self, key: PartitionKey) -> bool {
         let is_open = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS || retry.is_inconclusive;
-        let log = self.get(key).map(|partition| partition.log());
+        let log = self.table.log(key);
         log.is_some_and(|log| log.damage().is_some() || log.has_suspects()) || self.range_repairs.of(key).any(is_open)
     }
 
@@ -164,12 +161,12 @@ impl Replicas {
             retry.due_ms = world.now.mono_ms + backoff_ms(0);
             return self.range_repairs.reschedule();
         }
-        let found = self.get(key).and_then(|partition| Some((partition, partition.log().damaged_range(id)?.clone())));
-        let Some((partition, range)) = found else { return self.remove_range(key, id) };
+        let found = self.table.log(key).and_then(|log| Some((log.log_start_offset(), log.damaged_range(id)?.clone())));
+        let Some((log_start, range)) = found else { return self.remove_range(key, id) };
         let remaining = sources_of(key, world).into_iter().rev().collect();
         let mut round = Round {
             key,
-            copy: RangeCopy::new(&range, partition.log().log_start_offset()),
+            copy: RangeCopy::new(&range, log_start),
             range,
             source: -1,
             remaining,
@@ -208,8 +205,8 @@ impl Replicas {
     }
 
     /// Returns the log of the round's range, unless the range has gone or changed meanwhile.
-    fn log_of_round(&self, round: &Round) -> Option<&Log> {
-        let log = self.get(round.key).filter(|_| self.is_published)?.log();
+    fn log_of_round(&mut self, round: &Round) -> Option<&Log> {
+        let log = self.table.partition_mut(round.key).filter(|_| self.is_published)?.log();
         log.damaged_range(round.range.id()).is_some_and(|range| range.is_same(&round.range)).then_some(log)
     }
 
@@ -303,7 +300,7 @@ impl Replicas {
 
     fn on_range_repaired(&mut self, round: &Round, times: StoredTimes, world: &World<'_>) {
         let Round { key, range, source, .. } = round;
-        if let Some(replica) = self.get(*key) {
+        if let Some(replica) = self.table.partition(*key) {
             let (topic, partition, source) = (replica.topic.clone(), key.partition, *source);
             let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
             tracing::warn!(

@@ -133,7 +133,7 @@ impl Replicas {
             self.replays.add(key, world.now);
         }
         self.update_damage_report(key);
-        let Some(replica) = self.get(key).filter(|_| !self.repairs.all.contains_key(&key)) else { return };
+        let Some(replica) = self.table.partition(key).filter(|_| !self.repairs.all.contains_key(&key)) else { return };
         let Some(damage) = replica.log().damage() else { return };
         let (problem, topic, partition) = (damage.problem.clone(), replica.topic.clone(), key.partition);
         tracing::error!(
@@ -181,7 +181,11 @@ impl Replicas {
             self.note_growth(key, world.now);
             match begun {
                 Ok(Some(mut work)) => {
-                    self.table[&key].future.iter().for_each(|future| work.add_copy(&future.log));
+                    self.table
+                        .get_mut(key)
+                        .iter()
+                        .flat_map(|replica| &replica.future)
+                        .for_each(|future| work.add_copy(&future.log));
                     self.repairs.get(key).work = Some(work);
                 }
                 Ok(None) => return self.repairs.restart(key, world.now.mono_ms + BUSY_MS),

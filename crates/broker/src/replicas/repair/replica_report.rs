@@ -46,7 +46,7 @@ impl Replicas {
     }
 
     fn damage_of(&self, key: PartitionKey) -> Option<Impairment> {
-        match self.get(key).map(|partition| partition.log()) {
+        match self.table.log(key) {
             Some(log) if log.damage().is_some() => Some(Impairment::DamagedLog),
             Some(log) => {
                 let has_ranges = log.damaged_ranges().next().is_some() || log.unreadable_segments().next().is_some();

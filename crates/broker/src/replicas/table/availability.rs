@@ -123,10 +123,14 @@ impl ReplicaTable {
         std::mem::replace(&mut self.restrictions.full, full)
     }
 
-    /// The follower has caught up. Returns whether that has ended [`Availability::Refilling`].
     #[inline]
+    pub fn is_refilling(&self, key: PartitionKey) -> bool {
+        self.restrictions.refilling.contains(&key)
+    }
+
+    /// The follower has caught up. Returns whether that has ended [`Availability::Refilling`].
     pub fn end_refilling(&mut self, key: PartitionKey) -> bool {
-        !self.restrictions.refilling.is_empty() && self.restrictions.refilling.remove(&key)
+        self.restrictions.refilling.remove(&key)
     }
 
     pub fn availability(&self, key: PartitionKey) -> Availability {
@@ -137,7 +141,7 @@ impl ReplicaTable {
                 false => Availability::Absent,
             };
         };
-        let target = replica.future.as_ref().filter(|future| future.is_announced).map(|future| future.dir);
+        let target = replica.read().future.as_ref().filter(|future| future.is_announced).map(|future| future.dir);
         let is_refilling = self.restrictions.refilling.contains(&key);
         match (self.restrictions.full.get(&key), target) {
             (Some(_), Some(target)) => Availability::Full(Assignment::Target(target)),
@@ -165,7 +169,7 @@ impl ReplicaTable {
 
     pub fn directory_to_report(&self, key: PartitionKey, dirs: &LogDirs) -> Option<Uuid> {
         Some(match self.availability(key).assignment()? {
-            Assignment::Own => dirs[self.open.get(&key)?.dir()].id,
+            Assignment::Own => dirs[self.get(key)?.dir()].id,
             Assignment::Target(dir) => dirs[dir].id,
             Assignment::Lost => DIRECTORY_LOST,
         })

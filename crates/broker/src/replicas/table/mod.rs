@@ -5,22 +5,25 @@ mod replica;
 
 use std::collections::BTreeMap;
 use std::io;
-use std::ops::Index;
 
+use locks::{ReadGuard, RwLock, WriteGuard};
 use protocol::PartitionKey;
 use protocol::wire::Uuid;
 use replication::Partition;
-use storage::Truncation;
+use storage::{Log, Truncation};
 
 use availability::Restrictions;
 pub(super) use replica::Replica;
 
+/// Each open replica has its own lock, and a thread holds one replica at a time unless the node is paused. Only a pause changes
+/// the table itself.
+///
 /// Invariant: a replica is open, lent or offline, and never two of these.
 #[derive(Default)]
 pub(super) struct ReplicaTable {
-    open: BTreeMap<PartitionKey, Box<Replica>>,
+    open: BTreeMap<PartitionKey, Box<RwLock<Replica>>>,
     /// The replicas whose logs workers are truncating. Lookups and iterators leave them out.
-    lent: BTreeMap<PartitionKey, (Box<Replica>, PendingTruncation)>,
+    lent: BTreeMap<PartitionKey, (Box<RwLock<Replica>>, PendingTruncation)>,
     restrictions: Restrictions,
 }
 
@@ -36,18 +39,33 @@ pub(super) struct PendingTruncation {
 
 impl ReplicaTable {
     #[inline]
-    pub fn get(&self, key: PartitionKey) -> Option<&Replica> {
-        self.open.get(&key).map(Box::as_ref)
+    pub fn get(&self, key: PartitionKey) -> Option<ReadGuard<'_, Replica>> {
+        self.open.get(&key).map(|replica| replica.read())
+    }
+
+    /// Locks a replica for a change outside a pause.
+    #[inline]
+    pub fn visit(&self, key: PartitionKey) -> Option<WriteGuard<'_, Replica>> {
+        self.open.get(&key).map(|replica| replica.write())
+    }
+
+    /// The index of an open replica's directory.
+    pub fn dir_of(&self, key: PartitionKey) -> usize {
+        self.open[&key].read().dir()
     }
 
     #[inline]
     pub fn get_mut(&mut self, key: PartitionKey) -> Option<&mut Replica> {
-        self.open.get_mut(&key).map(Box::as_mut)
+        self.open.get_mut(&key).map(|replica| replica.get_mut())
     }
 
     #[inline]
-    pub fn partition(&self, key: PartitionKey) -> Option<&Partition> {
-        self.get(key).map(|replica| &replica.partition)
+    pub fn partition(&self, key: PartitionKey) -> Option<ReadGuard<'_, Partition>> {
+        self.get(key).map(partition_of)
+    }
+
+    pub fn log(&self, key: PartitionKey) -> Option<ReadGuard<'_, Log>> {
+        self.partition(key).map(|partition| ReadGuard::map(partition, Partition::log))
     }
 
     #[inline]
@@ -67,38 +85,41 @@ impl ReplicaTable {
         self.open.keys()
     }
 
-    pub fn values(&self) -> impl Iterator<Item = &Replica> + Clone {
-        self.open.values().map(Box::as_ref)
+    pub fn values(&self) -> impl Iterator<Item = ReadGuard<'_, Replica>> + Clone {
+        self.open.values().map(|replica| replica.read())
     }
 
     pub fn values_mut(&mut self) -> impl Iterator<Item = &mut Replica> {
-        self.open.values_mut().map(Box::as_mut)
+        self.open.values_mut().map(|replica| replica.get_mut())
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&PartitionKey, &Replica)> {
-        self.open.iter().map(|(key, replica)| (key, &**replica))
+    pub fn iter(&self) -> impl Iterator<Item = (&PartitionKey, ReadGuard<'_, Replica>)> {
+        self.open.iter().map(|(key, replica)| (key, replica.read()))
     }
 
     pub fn iter_mut(&mut self) -> impl Iterator<Item = (&PartitionKey, &mut Replica)> {
-        self.open.iter_mut().map(|(key, replica)| (key, &mut **replica))
+        self.open.iter_mut().map(|(key, replica)| (key, replica.get_mut()))
     }
 
-    pub fn of_topic(&self, topic: Uuid) -> impl Iterator<Item = &Replica> {
-        self.open.range(PartitionKey::topic_range(topic)).map(|(_, replica)| &**replica)
+    pub fn of_topic(&self, topic: Uuid) -> impl Iterator<Item = ReadGuard<'_, Replica>> {
+        self.open.range(PartitionKey::topic_range(topic)).map(|(_, replica)| replica.read())
     }
 
-    pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, &Partition)> {
-        let leaders = self.open.iter().filter(|(_, replica)| replica.partition.is_leader());
-        leaders.map(|(key, replica)| (*key, &replica.partition))
+    pub fn partitions(&self) -> impl Iterator<Item = ReadGuard<'_, Partition>> {
+        self.values().map(partition_of)
+    }
+
+    pub fn leaders(&self) -> impl Iterator<Item = (PartitionKey, ReadGuard<'_, Partition>)> {
+        self.partitions().filter(|partition| partition.is_leader()).map(|partition| (partition.key, partition))
     }
 
     pub fn insert(&mut self, replica: Replica) {
-        self.open.insert(replica.partition.key, Box::new(replica));
+        self.open.insert(replica.partition.key, Box::new(RwLock::new(replica)));
     }
 
     /// Removes an open replica with its restrictions, and cancels its queued writes.
-    pub fn remove(&mut self, key: PartitionKey) -> Option<Box<Replica>> {
-        let mut replica = self.open.remove(&key)?;
+    pub fn remove(&mut self, key: PartitionKey) -> Option<Replica> {
+        let mut replica = self.open.remove(&key)?.into_inner();
         replica.partition.log_mut().cancel_writes();
         replica.future.iter_mut().for_each(|future| future.log.cancel_writes());
         self.clear_restrictions(key);
@@ -106,8 +127,8 @@ impl ReplicaTable {
     }
 
     /// Takes the open replicas, so that their logs can be closed.
-    pub fn take_all(&mut self) -> impl Iterator<Item = Box<Replica>> + use<> {
-        std::mem::take(&mut self.open).into_values()
+    pub fn take_all(&mut self) -> impl Iterator<Item = Replica> + use<> {
+        std::mem::take(&mut self.open).into_values().map(|replica| replica.into_inner())
     }
 
     /// Takes an open replica out of service until [`ReplicaTable::take_back`].
@@ -126,8 +147,8 @@ impl ReplicaTable {
         self.lent.contains_key(&key)
     }
 
-    pub fn lent(&self) -> impl Iterator<Item = (&PartitionKey, &Replica)> {
-        self.lent.iter().map(|(key, (replica, _))| (key, &**replica))
+    pub fn lent(&self) -> impl Iterator<Item = (&PartitionKey, ReadGuard<'_, Replica>)> {
+        self.lent.iter().map(|(key, (replica, _))| (key, replica.read()))
     }
 
     pub fn pending_truncation(&mut self, key: PartitionKey) -> Option<&mut PendingTruncation> {
@@ -136,16 +157,12 @@ impl ReplicaTable {
 
     pub fn check(&self) {
         self.check_availability();
-        self.values().for_each(Replica::check);
+        self.values().for_each(|replica| replica.check());
     }
 }
 
-impl Index<&PartitionKey> for ReplicaTable {
-    type Output = Replica;
-
-    fn index(&self, key: &PartitionKey) -> &Replica {
-        &self.open[key]
-    }
+fn partition_of(replica: ReadGuard<'_, Replica>) -> ReadGuard<'_, Partition> {
+    ReadGuard::map(replica, |replica| &replica.partition)
 }
 
 #[cfg(test)]

@@ -119,17 +119,30 @@ impl Replica {
         segments > self.flushed_segments || self.partition.log().needs_flush()
     }
 
+    /// Whether [`Replica::wants_flush`] or [`Replica::start_flush_timer`] would start something now.
+    #[inline]
+    pub fn needs_flush_schedule(&self) -> bool {
+        let log = self.partition.log();
+        let is_wanted = log.segment_count() > self.flushed_segments || log.needs_flush();
+        (is_wanted && !self.is_flushing && !log.is_rolling()) || self.lacks_flush_timer()
+    }
+
+    #[inline]
+    fn lacks_flush_timer(&self) -> bool {
+        let log = self.partition.log();
+        self.topic_config.flush_ms != i64::MAX && !self.is_flush_due && log.recovery_point() < log.end_offset()
+    }
+
     /// Returns the time at which `flush.ms` requires a flush, unless a timer already runs.
     #[inline]
     pub fn start_flush_timer(&mut self, now: Now) -> Option<i64> {
         // DIFFERS: Kafka enforces a topic's `flush.ms` only if `log.flush.scheduler.interval.ms` is also set. Zwirn
         // always enforces it.
-        let (flush_ms, log) = (self.topic_config.flush_ms, self.partition.log());
-        if flush_ms == i64::MAX || self.is_flush_due || log.recovery_point() >= log.end_offset() {
+        if !self.lacks_flush_timer() {
             return None;
         }
         self.is_flush_due = true;
-        Some(now.mono_ms.saturating_add(flush_ms))
+        Some(now.mono_ms.saturating_add(self.topic_config.flush_ms))
     }
 
     pub fn on_flush_timer(&mut self) {

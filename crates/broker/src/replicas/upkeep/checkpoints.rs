@@ -123,26 +123,28 @@ pub(super) struct OffsetSources<'a> {
 }
 
 impl OffsetSources<'_> {
-    /// Returns all logs of a directory with their partition names and high watermarks. This includes unclaimed logs,
+    /// Passes on all logs of a directory with their partition names and high watermarks. This includes unclaimed logs,
     /// because no log is claimed before the metadata is replayed.
-    fn logs_in(&self, dir: usize) -> impl Iterator<Item = ((&str, i32), &Log, i64)> {
-        let claimed = self.table.iter().filter_map(move |(key, replica)| {
-            let name = (replica.partition.topic.as_str(), key.partition);
-            replica.log_in(dir).map(|log| (name, log, replica.partition.high_watermark()))
-        });
-        let found = self.unclaimed.iter().filter(move |(_, found)| found.dir == dir);
-        claimed.chain(found.map(|(name, found)| ((name.0.as_str(), name.1), &found.log, found.high_watermark)))
+    fn for_each_log(&self, index: usize, mut add: impl FnMut((&str, i32), &Log, i64)) {
+        for (key, replica) in self.table.iter() {
+            if let Some(log) = replica.log_in(index) {
+                add((&replica.partition.topic, key.partition), log, replica.partition.high_watermark());
+            }
+        }
+        for ((topic, partition), found) in self.unclaimed.iter().filter(|(_, found)| found.dir == index) {
+            add((topic, *partition), &found.log, found.high_watermark);
+        }
     }
 
     pub fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> i64) -> Vec<(PathBuf, Vec<u8>)> {
         let mut out = Checkpoints::<OffsetLines>::default();
-        for (name, log, high_watermark) in self.logs_in(index) {
+        self.for_each_log(index, |name, log, high_watermark| {
             out.high_watermarks.push(name, high_watermark.min(log.end_offset()));
             out.recovery_points.push(name, recovery_point(log));
             log.cleaned_upto().into_iter().for_each(|offset| out.cleaned.push(name, offset));
             log.epochs_checksum().into_iter().for_each(|checksum| out.epochs_checksums.push(name, checksum));
             log.start_checkpoint().into_iter().for_each(|offset| out.log_starts.push(name, offset));
-        }
+        });
         for ((topic, partition), log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
             out.recovery_points.push((topic, *partition), log.recovery_point.max(0));
             log.log_start.into_iter().for_each(|offset| out.log_starts.push((topic, *partition), offset));
@@ -153,11 +155,11 @@ impl OffsetSources<'_> {
     /// Covers everything in [`OffsetSources::offset_files`], and costs an idle broker far less.
     pub fn offsets_hash(&self, index: usize) -> u64 {
         let mut hasher = DefaultHasher::new();
-        for (name, log, high_watermark) in self.logs_in(index) {
+        self.for_each_log(index, |name, log, high_watermark| {
             let (start, epochs) = (log.start_checkpoint(), log.epochs_checksum());
             (name, high_watermark.min(log.end_offset()), log.recovery_point(), log.cleaned_upto(), start, epochs)
                 .hash(&mut hasher);
-        }
+        });
         for (name, log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
             (name, log.recovery_point, log.log_start).hash(&mut hasher);
         }

@@ -148,7 +148,7 @@ impl Cleaner {
     pub fn report_suspended_size_retention(&self, table: &ReplicaTable, now: Now) {
         for replica in table.values().filter(|replica| replica.topic_config().cleanup_policy.compact) {
             let (partition, bytes) = (&replica.partition, replica.partition.log().size_bytes());
-            if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.is_paused(replica, now) {
+            if partition.log().size_limit().is_some_and(|limit| bytes > limit) && self.is_paused(&replica, now) {
                 tracing::warn!(topic = %partition.topic, partition = partition.key.partition, bytes, "the log exceeds retention.bytes, which does not apply while its compaction is paused; see docs/self-healing.md");
             }
         }
@@ -269,7 +269,10 @@ mod tests {
         let (mut cleaner, mut table) = (Cleaner::new(&config, at(0)), table(&config, &[&[1], &[1]]));
         for until_ms in [200_000, 400_000, BACKOFF_MAX_MS] {
             cleaner.rest(key(0), at(0));
-            assert_eq!([until_ms - 1, until_ms].map(|ms| cleaner.is_paused(&table[&key(0)], at(ms))), [true, false]);
+            assert_eq!(
+                [until_ms - 1, until_ms].map(|ms| cleaner.is_paused(&table.get(key(0)).unwrap(), at(ms))),
+                [true, false]
+            );
         }
         assert!(!cleaner.is_paused(append(&mut table, 1), at(0)));
     }

@@ -54,7 +54,11 @@ impl Replicas {
         }
         if replica.on_flushed(upto) {
             self.purgatory.touch(key);
-            self.fetchers.resume_if_ackable(&replica.partition);
+            self.fetchers.waiting_for(&replica.partition).into_iter().for_each(|id| self.fetchers.on_ackable(id, key));
+        }
+        // Traffic does not ask for a flush while one is running.
+        if replica.wants_flush() {
+            self.flushes.request(key);
         }
     }
 
@@ -290,8 +294,9 @@ impl Replicas {
     /// Saves a directory's known damage and the position of its pass.
     pub(super) fn save_scrub(&mut self, dir: usize) {
         let unreadable = self.damage_reports().filter_map(|(key, _)| self.get(key));
-        let unreadable = unreadable.flat_map(|p| p.log().unreadable_segments().map(|segment| (p.key, segment)));
-        let damaged = self.damaged_segments().chain(unreadable).filter(|(key, _)| self.table[key].dir() == dir);
+        let unreadable =
+            unreadable.flat_map(|p| p.log().unreadable_segments().map(|segment| (p.key, segment)).collect::<Vec<_>>());
+        let damaged = self.damaged_segments().chain(unreadable).filter(|(key, _)| self.table.dir_of(*key) == dir);
         self.scrub.save(dir, damaged.collect(), &self.dirs);
     }
 
@@ -341,7 +346,7 @@ impl Replicas {
     /// Only a missing file is handled like a reader's error. An unreadable sector that no reader needs must not take the
     /// whole directory offline.
     pub(super) fn on_scrub_error(&mut self, key: PartitionKey, segment: i64, error: io::Error) {
-        let Some(partition) = self.get(key) else { return };
+        let Some(partition) = self.table.partition(key) else { return };
         let (topic, path) = (partition.topic.clone(), partition.log().segment_path(segment));
         if error.kind() == io::ErrorKind::NotFound {
             return self.failures.push(StorageError { path, error });

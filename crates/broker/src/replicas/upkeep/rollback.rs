@@ -129,6 +129,12 @@ impl RollbackGuard {
         }
     }
 
+    /// Whether a leader's tags tell of a pause that this broker does not have.
+    #[inline]
+    pub fn is_new_pause(&self, topic: Uuid, tags: &UnknownTags) -> bool {
+        !tags.is_empty() && tags.get(PAUSE_TAG).is_some() && !self.held.contains_key(&topic)
+    }
+
     pub fn held_count(&self) -> usize {
         self.held.len()
     }

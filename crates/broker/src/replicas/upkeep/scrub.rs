@@ -152,7 +152,7 @@ impl Scrub {
         if self.dirs[dir].is_step_running {
             return None;
         }
-        let key = self.suspects.iter().copied().find(|key| table[key].dir() == dir)?;
+        let key = self.suspects.iter().copied().find(|key| table.dir_of(*key) == dir)?;
         let partition = table.partition_mut(key).expect("found above");
         let end = partition.scrub_end();
         let Some(check) = partition.log_mut().plan_suspect_check(end, STEP_BYTES) else {
@@ -264,9 +264,10 @@ impl Scrub {
     }
 
     fn measure_directory(&mut self, dir: usize, table: &ReplicaTable, now: Now) {
-        let logs = table.values().filter(|replica| replica.dir() == dir).map(|replica| replica.partition.log());
+        let cost = |log: &storage::Log| log.size_bytes() + log.segment_count() as u64 * FILE_COST_BYTES;
+        let replicas = table.values().filter(|replica| replica.dir() == dir);
         let state = &mut self.dirs[dir];
-        state.total_bytes = logs.map(|log| log.size_bytes() + log.segment_count() as u64 * FILE_COST_BYTES).sum();
+        state.total_bytes = replicas.map(|replica| cost(replica.partition.log())).sum();
         state.saved_ms = now.mono_ms;
     }
 

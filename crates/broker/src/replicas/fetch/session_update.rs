@@ -1,0 +1,103 @@
+//! Applies a Fetch request to its session. Versions without topic ids need the names resolved, and again with each request.
+
+use metadata::MetadataImage;
+use protocol::PartitionKey;
+use protocol::messages::FetchRequest;
+use protocol::messages::fetch_request::FetchPartition;
+use protocol::wire::Uuid;
+use replication::{FetchSession, SessionEntry};
+
+/// A change of a session's partitions.
+#[derive(Clone, Copy)]
+pub(super) enum Membership {
+    Joined,
+    Left,
+}
+
+/// Applies an incremental request, and passes each partition that joins or leaves the session to `report`.
+pub(super) fn apply(
+    session: &mut FetchSession,
+    request: &FetchRequest<'_>,
+    by_id: bool,
+    image: &MetadataImage,
+    report: &mut impl FnMut(PartitionKey, Membership),
+) {
+    for topic in &request.forgotten_topics_data {
+        let id = if by_id { Some(topic.topic_id) } else { image.topic_ids.get(topic.topic.as_ref()).copied() };
+        for partition in &topic.partitions {
+            if let Some(key) =
+                id.map(|id| PartitionKey::new(id, *partition)).filter(|key| session.entry(*key).is_some())
+            {
+                session.forget(key);
+                report(key, Membership::Left);
+            }
+            if !by_id {
+                session.forget_missing(&topic.topic, *partition);
+            }
+        }
+    }
+    if !by_id {
+        renew_names(session, image, report);
+    }
+    add_partitions(session, request, by_id, image, report);
+}
+
+pub(super) fn add_partitions(
+    session: &mut FetchSession,
+    request: &FetchRequest<'_>,
+    by_id: bool,
+    image: &MetadataImage,
+    report: &mut impl FnMut(PartitionKey, Membership),
+) {
+    for topic in request.topics.iter().filter(|topic| !topic.partitions.is_empty()) {
+        let id = if by_id { Some(topic.topic_id) } else { image.topic_ids.get(topic.topic.as_ref()).copied() };
+        for asked in &topic.partitions {
+            match id.map(|id| PartitionKey::new(id, asked.partition)) {
+                Some(key) if session.put(key, entry_of(asked)) => report(key, Membership::Joined),
+                Some(_) => {}
+                None => session.put_missing(&topic.topic, asked.partition, entry_of(asked)),
+            }
+        }
+        if let Some(id) = id.filter(|_| !by_id) {
+            session.name(id, &topic.topic);
+        }
+    }
+}
+
+fn entry_of(asked: &FetchPartition) -> SessionEntry {
+    SessionEntry {
+        offset: asked.fetch_offset,
+        log_start: asked.log_start_offset,
+        // DIFFERS: Kafka answers a Fetch request with a negative `partition_max_bytes` with
+        // UNKNOWN_SERVER_ERROR. Zwirn treats the value as 0.
+        bytes_max: asked.partition_max_bytes.max(0).unsigned_abs(),
+        // Any negative epoch means that there is none.
+        leader_epoch: asked.current_leader_epoch.max(-1),
+        last_fetched_epoch: asked.last_fetched_epoch,
+        sent_high_watermark: -1,
+        sent_log_start: -1,
+        sent_requested_start: -1,
+    }
+}
+
+/// Topics may have been deleted, created or recreated with a new id.
+fn renew_names(session: &mut FetchSession, image: &MetadataImage, report: &mut impl FnMut(PartitionKey, Membership)) {
+    let is_same = |(topic, name): &(Uuid, &str)| image.topic_ids.get(*name) == Some(topic);
+    let gone: Vec<Uuid> = session.names().filter(|named| !is_same(named)).map(|(topic, _)| topic).collect();
+    for topic in gone {
+        session.on_topic_deleted(topic).into_iter().for_each(|key| report(key, Membership::Left));
+    }
+    let created: Vec<(String, PartitionKey)> = session
+        .missing()
+        .filter_map(|(name, partition)| {
+            Some((name.to_owned(), PartitionKey::new(*image.topic_ids.get(name)?, partition)))
+        })
+        .collect();
+    for (name, key) in created {
+        let Some(entry) = session.forget_missing(&name, key.partition) else { continue };
+        if session.put(key, entry) {
+            report(key, Membership::Joined);
+        }
+        session.name(key.topic_id, &name);
+    }
+}
