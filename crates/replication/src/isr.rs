@@ -146,10 +146,11 @@ impl Partition {
         eligible && reached && near
     }
 
-    /// Whether this replica leads and the follower is outside the ISR. This cheap check runs after
-    /// each fetch.
+    /// Whether a follower outside the ISR has reached the high watermark. This cheap check runs after each fetch.
     pub fn might_expand(&self, id: i32) -> bool {
-        self.is_leader() && !self.state.isr.contains(&id)
+        let Role::Leader(leader) = &self.role else { return false };
+        let has_reached = || leader.follower(id).is_some_and(|follower| follower.log_end >= self.high_watermark);
+        !self.state.isr.contains(&id) && (has_reached() || self.settings.planted.join_isr_without_catching_up.is_on())
     }
 
     /// Rule 9. Returns whether delayed requests should be checked again.

@@ -105,6 +105,8 @@ pub struct Shared {
     pub metrics: Metrics,
     /// The number of threads that have not yet handled [`ThreadMessage::Finish`].
     pub unfinished: usize,
+    /// A thread is about to end the process, so the node's later effects are dropped.
+    pub has_failed: bool,
     /// The memory of all threads' incomplete frames, which they count without the lock.
     pub frame_bytes: Arc<AtomicUsize>,
     pub reservations: Reservations,
@@ -129,6 +131,7 @@ impl Shared {
             processors: std::thread::available_parallelism().map_or(usize::MAX, usize::from),
             metrics: Metrics::default(),
             unfinished: 0,
+            has_failed: false,
             frame_bytes: Arc::default(),
             reservations: Reservations::default(),
         };

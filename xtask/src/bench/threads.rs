@@ -144,8 +144,8 @@ impl Bench<'_> {
         let http: Vec<String> = free_ports(nodes)?.iter().map(|port| format!("127.0.0.1:{port}")).collect();
         for (id, address) in (1..).zip(&http) {
             cluster.format_as(self.env, Side::Zwirn, id, &[])?;
-            let mut node = Command::new("taskset");
-            node.args(["--cpu-list", &cpus]).arg(&self.env.binary).arg("server");
+            let mut node = pinned(&cpus, &self.env.binary);
+            node.arg("server");
             if sleeping_threads.is_some() {
                 // A sleeping thread does not look busy, so it would hand nothing over.
                 node.env("ZWIRN_SLOW_APPENDS", "1")
@@ -199,13 +199,18 @@ impl Bench<'_> {
 
     /// Returns the output of `load`.
     fn load(&self, subject: &Subject, arguments: &str, number: usize) -> Result<String, String> {
-        // A client with the usual priority would preempt the holder of a lock, which a remote one cannot do.
-        let mut command = Command::new("taskset");
-        command.args(["--cpu-list", &subject.cpus, "chrt", "--idle", "0"]).arg(self.program);
+        let mut command = pinned(&subject.cpus, self.program);
         command.args(load(self.program, "produce", &subject.cluster).get_args()).args(arguments.split(' '));
         command.args(["--topic", &format!("threads-{number}"), "--seconds", &self.seconds.to_string()]);
         process::output(command)
     }
+}
+
+/// Under the batch policy, a woken node and a woken client do not preempt each other. Remote ones cannot do so either.
+fn pinned(cpus: &str, program: &Path) -> Command {
+    let mut command = Command::new("taskset");
+    command.args(["--cpu-list", cpus, "chrt", "--batch", "0"]).arg(program);
+    command
 }
 
 fn paused_seconds(http: &str) -> Result<f64, String> {

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use protocol::PartitionKey;
 use protocol::time::Now;
+use protocol::wire::Uuid;
 
 use super::probe::Probe;
 
@@ -45,6 +46,10 @@ impl LostLeaderships {
 
     pub fn on_applied(&mut self, applied: i64) {
         self.own.retain(|_, (offset, _)| *offset > applied);
+    }
+
+    pub fn any_own(&self, topic_id: Uuid) -> bool {
+        self.own.keys().any(|key| key.topic_id == topic_id)
     }
 
     /// The partitions that this broker believes to lead although it has been replaced.

@@ -285,6 +285,11 @@ impl Health {
         (is_needed && !self.planted.keep_clients_waiting.is_on()).then_some(Outcome::ReleaseClients { lost })
     }
 
+    /// Whether a peer knows of a successor that leads a partition of the topic in place of this broker.
+    pub fn has_lost_leadership(&self, topic_id: Uuid) -> bool {
+        self.leaderships.any_own(topic_id)
+    }
+
     /// Returns `None` if this node does not take part.
     pub fn answer(&self, probe: Probe, disk_delays: &[(Uuid, i64)], world: &World<'_>) -> Option<Answer> {
         let complaint = self.observations.iter().find(|o| o.broker == probe.sender && o.symptom == Symptom::Silent);

@@ -34,7 +34,10 @@ impl Node {
                 Outcome::ReleaseClients { lost } => self.release_clients(&lost, now),
             }
         }
-        self.coordinators.set_may_be_replaced(self.replicas.may_be_replaced(TRANSACTIONS_TOPIC, &world!(self, now)));
+        let world = world!(self, now);
+        let is_lost =
+            world.image.topic(TRANSACTIONS_TOPIC).is_some_and(|topic| self.health.has_lost_leadership(topic.id));
+        self.coordinators.set_may_be_replaced(is_lost || self.replicas.may_be_replaced(TRANSACTIONS_TOPIC, &world));
     }
 
     /// The wait of the oldest write in each log directory that an acknowledgement depends on.

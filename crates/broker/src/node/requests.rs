@@ -39,7 +39,7 @@ impl Node {
         let is_taken = match attempt {
             Attempt::Taken => true,
             Attempt::Retry => false,
-            Attempt::NeedsPause(inspection) => self.frame_in_pause(conn, frame, inspection, now),
+            Attempt::NeedsPause(inspection) => self.serve_in_pause(conn, frame, inspection, now),
         };
         self.catch_up(now);
         is_taken
@@ -53,7 +53,7 @@ impl Node {
             .is_some_and(|key| [ApiKey::Produce as i16, ApiKey::Fetch as i16].contains(&i16::from_be_bytes(*key)))
     }
 
-    fn frame_in_pause(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
+    fn serve_in_pause(&mut self, conn: ConnId, frame: Payload<'_>, inspection: Inspection, now: Now) -> bool {
         self.schedule.require_full_turn();
         if self.refuses_over_limit(conn, frame.bytes()) {
             return true;

@@ -31,6 +31,7 @@ pub enum Attempt {
 }
 
 /// Work that a thread leaves for the next pause.
+#[expect(clippy::large_enum_variant, reason = "the queue is short, and empty after each pause")]
 pub(super) enum Deferred {
     Reply(ReplyTo, Reply),
     Outcome(Outcome),
@@ -194,7 +195,10 @@ impl<'a> NodeThread<'a> {
         let node = self.node;
         let is_calm =
             self.may_begin() && node.replicas.is_steady() && node.holds.is_empty() && !node.coordinators.has_outcomes();
-        if !is_calm || node.schedule.is_full_turn_due(now) {
+        // The thread does its own work before a routine full turn, which would otherwise do it while the others wait.
+        let is_due = node.schedule.is_full_turn_due(now);
+        let is_routine = || self.state.agenda.has_company && !node.schedule.is_component_due(now);
+        if !is_calm || (is_due && !is_routine()) {
             return false;
         }
         let mut has_work = self.state.agenda.has_work() || node.replicas.fetch_deadline() <= now.mono_ms;
@@ -204,7 +208,7 @@ impl<'a> NodeThread<'a> {
             self.carry_out_all(now);
             has_work = self.state.agenda.has_work();
         }
-        if node.needs_pause() {
+        if is_due || node.needs_pause() {
             return false;
         }
         while let Some((id, work)) = node.next_write(now) {

@@ -48,6 +48,11 @@ impl TurnSchedule {
         self.next_deadline().is_none_or(|deadline_ms| deadline_ms <= now.mono_ms)
     }
 
+    /// Whether a full turn is due for another reason than traffic.
+    pub fn is_component_due(&self, now: Now) -> bool {
+        self.deadline_ms.is_none_or(|deadline_ms| deadline_ms <= now.mono_ms)
+    }
+
     /// Traffic has set a timer.
     #[inline]
     pub fn add_deadline(&self, deadline_ms: i64) {

@@ -103,12 +103,12 @@ impl Node {
     pub fn done(&mut self, id: WorkId, output: Output, now: Now) {
         let declined = self.first_thread().done(id, output, now);
         if let Some(output) = declined {
-            self.done_in_pause(id, output, now);
+            self.finish_in_pause(id, output, now);
         }
         self.catch_up(now);
     }
 
-    fn done_in_pause(&mut self, id: WorkId, output: Output, now: Now) {
+    fn finish_in_pause(&mut self, id: WorkId, output: Output, now: Now) {
         self.schedule.require_full_turn();
         let (world, effects) = (&world!(self, now), self.effects.get_mut());
         match (id.0, output) {

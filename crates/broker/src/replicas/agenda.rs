@@ -69,6 +69,7 @@ pub(crate) fn reuse<T>(list: &mut Vec<T>, empty: Vec<T>) {
     }
 }
 
+#[expect(clippy::large_enum_variant, reason = "the queue is short, and empty after each pause")]
 pub(super) enum Notice {
     Outcome(Outcome),
     StorageFailed(StorageError),

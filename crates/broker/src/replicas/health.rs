@@ -35,7 +35,7 @@ impl Replicas {
     /// it takes over, so an overdue fetch shows that sooner than the probes do.
     pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {
         let is_overdue =
-            |id: &i32| self.fetch_ends_ms.lock().get(id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
+            |id: &i32| self.sessions.fetch_end_ms(*id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
         let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
         let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
         self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))

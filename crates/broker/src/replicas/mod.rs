@@ -27,10 +27,9 @@ mod table;
 mod throttles;
 mod upkeep;
 
-use std::collections::BTreeMap;
 use std::io;
 
-use locks::{Mutex, Queue, ReadGuard};
+use locks::{Queue, ReadGuard};
 use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
 use protocol::PartitionKey;
@@ -150,9 +149,6 @@ pub(crate) struct Replicas {
     throttles: Throttles,
     pacer: Pacer,
     peers: PeerHealth,
-    /// The time at which the wait of each follower's latest fetch ends. With several fetchers another wait may end later, so the
-    /// follower can look overdue too early, but never too late.
-    fetch_ends_ms: Mutex<BTreeMap<i32, i64>>,
 
     // The life cycle of logs.
     unclaimed: UnclaimedLogs,
@@ -208,7 +204,6 @@ impl Replicas {
             throttles: Throttles::new(config),
             pacer: Pacer::default(),
             peers: PeerHealth::default(),
-            fetch_ends_ms: Mutex::default(),
             unclaimed: UnclaimedLogs::default(),
             new: NewReplicas::default(),
             futures: FutureReplicas::new(config),

@@ -74,6 +74,10 @@ impl Context {
         take(node, &mut self.effects);
         let now_ms = if self.effects.is_empty() { 0 } else { clock::mono_ms() };
         for effect in self.effects.drain(..) {
+            if shared.has_failed {
+                break;
+            }
+            shared.has_failed = matches!(effect, Effect::Fatal { .. });
             let (thread, message) = match effect {
                 Effect::Respond { conn, frame, asked } => {
                     asked.into_iter().for_each(|asked| self.metrics.answered(asked, now_ms));

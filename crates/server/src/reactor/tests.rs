@@ -54,7 +54,11 @@ impl Fixture {
         let mut first = Server::new(node, resources, Placement::ByLoad).unwrap().first;
         let poll = Poll::new().unwrap();
         let (waker, mut cell) = (Arc::new(Waker::new(poll.registry(), WAKER).unwrap()), None);
-        first.cx.node.add_thread(waker, |shared, _| Ok::<_, ()>(cell = Some(shared))).unwrap();
+        let start = |shared, _| {
+            cell = Some(shared);
+            Ok::<_, ()>(())
+        };
+        first.cx.node.add_thread(waker, start).unwrap();
         first.cx.node.unlock();
         let second = Reactor::new(Context::new(SECOND, poll, NodeLock::at(cell.unwrap(), SECOND)), Placement::ByLoad);
         let mut fixture = Fixture { loops: [first, second], address };

@@ -59,7 +59,7 @@ const THREADS: &str = "
 ## Threads that share a node
 
 One cluster whose nodes have a thread and a replica fetcher for each processor takes turns with independent clusters, one for each
-processor. Both get one load for each processor at full speed, from clients that run only while a processor is idle. The figures are medians of
+processor. Both get one load for each processor at full speed, and all processes run under `SCHED_BATCH`. The figures are medians of
 the rounds, and the percentages compare the shared nodes with the independent ones. The goals are 90 %, and pauses of at most 1 %
 (`zwirn_node_paused_seconds_total`). A pause includes the wait for a thread that another process has preempted.
 

@@ -86,7 +86,7 @@ impl Replicas {
         let owner = match reader {
             Reader::Follower { id, .. } => {
                 if world.image.brokers.contains_key(&id) {
-                    self.fetch_ends_ms.lock().insert(id, world.now.mono_ms + i64::from(request.max_wait_ms.max(0)));
+                    self.sessions.on_follower_fetch(id, world.now.mono_ms + i64::from(request.max_wait_ms.max(0)));
                 }
                 SessionOwner::Follower
             }

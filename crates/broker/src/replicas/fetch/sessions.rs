@@ -101,12 +101,27 @@ pub(crate) type Orphan = (u64, ErrorCode);
 pub(crate) struct Sessions {
     cache: Mutex<SessionCache<Arc<CachedSession>>>,
     index: Striped<FxHashMap<PartitionKey, Watchers>>,
+    /// The time at which the wait of each follower's latest fetch ends. With several fetchers another wait may end later, so the
+    /// follower can look overdue too early, but never too late.
+    fetch_ends_ms: Mutex<FxHashMap<i32, i64>>,
 }
 
 impl Sessions {
     pub fn new(config: &NodeConfig, rng: fastrand::Rng) -> Sessions {
         let slots_max = config.max_incremental_fetch_session_cache_slots.max(0) as usize;
-        Sessions { cache: Mutex::new(SessionCache::new(slots_max, rng)), index: Striped::default() }
+        Sessions {
+            cache: Mutex::new(SessionCache::new(slots_max, rng)),
+            index: Striped::default(),
+            fetch_ends_ms: Mutex::default(),
+        }
+    }
+
+    pub fn on_follower_fetch(&self, follower: i32, end_ms: i64) {
+        self.fetch_ends_ms.lock().insert(follower, end_ms);
+    }
+
+    pub fn fetch_end_ms(&self, follower: i32) -> Option<i64> {
+        self.fetch_ends_ms.lock().get(&follower).copied()
     }
 
     /// The number of sessions, and the sum of their partition counts.

@@ -5,6 +5,7 @@ use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
+use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
 use protocol::wire::{Records, UnknownTags};
@@ -147,7 +148,9 @@ impl Replicas {
             self.dirs.notice_full(&"there is no free space for the leader's records", world.now);
             return later(backoff_ms);
         }
-        let lacks_start = partition.log_mut().lower_start_if_empty(data.log_start_offset);
+        if partition.log_mut().lower_start_if_empty(data.log_start_offset) {
+            self.notices.push(Notice::CheckDamage(key));
+        }
         let start = tagged_start(data.log_start_offset, &data.unknown_tags);
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
@@ -159,17 +162,7 @@ impl Replicas {
             asked.leader_epoch,
             world.now,
         );
-        if let Some(epochs) = tagged_epochs(&data.unknown_tags)
-            && let Err(error) = partition.log_mut().adopt_epoch_starts(asked.offset, &epochs)
-        {
-            self.report_failure(error);
-        }
-        if partition.log().lacks_epoch_at(data.log_start_offset) {
-            self.notices.push(Notice::AskOffset { leader, key, asks_latest: false });
-        }
-        if lacks_start {
-            self.notices.push(Notice::CheckDamage(key));
-        }
+        self.adopt_epochs(leader, partition, asked.offset, data);
         let fed = match fed {
             Ok(fed) => fed,
             Err(error) => return self.on_append_error(partition, asked.offset, error, world),
@@ -182,6 +175,18 @@ impl Replicas {
         }
         let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
         self.on_appended(&mut replica, chunk, &fed, world)
+    }
+
+    /// Takes the epochs that the leader has sent with the records at `offset`, and asks for the first one if that is missing.
+    fn adopt_epochs(&self, leader: i32, partition: &mut Partition, offset: i64, data: &PartitionData<'_>) {
+        if let Some(epochs) = tagged_epochs(&data.unknown_tags)
+            && let Err(error) = partition.log_mut().adopt_epoch_starts(offset, &epochs)
+        {
+            self.report_failure(error);
+        }
+        if partition.log().lacks_epoch_at(data.log_start_offset) {
+            self.notices.push(Notice::AskOffset { leader, key: partition.key, asks_latest: false });
+        }
     }
 
     fn on_append_error(

@@ -119,11 +119,11 @@ impl Replica {
         segments > self.flushed_segments || self.partition.log().needs_flush()
     }
 
-    /// Whether [`Replica::wants_flush`] or [`Replica::start_flush_timer`] would start something now.
+    /// Whether [`Replica::wants_flush`] or [`Replica::start_flush_timer`] would change something now.
     #[inline]
     pub fn needs_flush_schedule(&self) -> bool {
         let log = self.partition.log();
-        let is_wanted = log.segment_count() > self.flushed_segments || log.needs_flush();
+        let is_wanted = log.segment_count() != self.flushed_segments || log.needs_flush();
         (is_wanted && !self.is_flushing && !log.is_rolling()) || self.lacks_flush_timer()
     }
 
