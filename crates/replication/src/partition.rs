@@ -14,6 +14,8 @@ use crate::leader::Leader;
 
 /// A leader refuses appends while its log directory has this many times the queue at which the broker slows producers down.
 const CONGESTION_MAX: u64 = 4;
+/// An append time that is further ahead of the clock shows that the clock was set back.
+const APPEND_TIME_LEAD_MS: i64 = 10_000;
 
 /// Deliberate bugs with which the simulator tests its checkers. All are off in a real node.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -89,6 +91,8 @@ pub struct Partition {
     /// The offsets in the leader's last response. A follower's own follow them as the records are written.
     leader_high_watermark: i64,
     leader_log_start: LeaderStart,
+    /// The latest `LogAppendTime` that this process has assigned, or -1.
+    append_time_ms: i64,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) settings: Settings,
@@ -122,6 +126,7 @@ impl Partition {
             high_watermark,
             leader_high_watermark: -1,
             leader_log_start: LeaderStart::requested(-1),
+            append_time_ms: -1,
             state,
             role: Role::Idle,
             settings,
@@ -292,11 +297,17 @@ impl Partition {
             AppendOrigin::Client(_) if planted.accept_duplicates.is_on() => AppendOrigin::Internal,
             origin => origin,
         };
+        // Threads read the clock before they wait for the partition, so a later append can bring an earlier time.
+        let is_overtaken = (1..=APPEND_TIME_LEAD_MS).contains(&(self.append_time_ms - now.wall_ms));
+        let now = if is_overtaken { Now { wall_ms: self.append_time_ms, ..now } } else { now };
         let info = self.log.append_as_leader(batch, self.state.leader_epoch, origin, now).map_err(|e| match e {
             AppendError::Refused(code) => AppendRefused::Code(code),
             AppendError::Storage(error) => AppendRefused::Storage(error),
             AppendError::Corrupt(_) | AppendError::Unexpected { .. } => AppendRefused::Code(ErrorCode::CorruptMessage),
         })?;
+        if info.log_append_time >= 0 && !info.is_duplicate {
+            self.append_time_ms = info.log_append_time;
+        }
         self.maybe_advance();
         Ok(info)
     }

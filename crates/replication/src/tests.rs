@@ -107,6 +107,21 @@ fn the_high_watermark_waits_for_the_whole_isr() {
 }
 
 #[test]
+fn append_times_keep_their_order_unless_the_clock_was_set_back() {
+    let mut one = replica(1, 1);
+    one.apply(state(1, 0, 0, &[1]), at(0)).expect("a memory disk");
+    one.log_mut()
+        .update_config(LogConfig { timestamp_type: storage::TimestampType::LogAppendTime, ..LogConfig::default() });
+    for (clock_ms, expected_ms) in [(5, 5), (3, 5), (6, 6), (-60_000, -60_000)] {
+        let Ok(info) = one.append_as_leader(&batch("a"), AppendOrigin::Client(Verification::Open), true, at(clock_ms))
+        else {
+            panic!("the leader refuses a batch")
+        };
+        assert_eq!(info.log_append_time, at(expected_ms).wall_ms);
+    }
+}
+
+#[test]
 fn nothing_is_committed_under_min_isr() {
     let mut one = replica(1, 2);
     one.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");

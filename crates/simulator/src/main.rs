@@ -302,27 +302,23 @@ fn run_many(from: u64, count: u64) -> bool {
     failed.is_empty()
 }
 
+/// A run ends at its first violation, so one that another checker reports proves nothing, and the search goes on.
 fn is_detected(name: &str) -> bool {
     let mutation = mutations::find(name).expect("the name was checked while parsing");
-    let mut detected = None;
-    let mut tried = 0;
+    let (mut tried, mut is_detected) = (0, false);
     run_seeds(mutation.candidate_seeds(), Some(name), |_, passed, line| {
-        tried += usize::from(detected.is_none());
-        if !passed && detected.is_none() {
-            detected = Some(line.to_owned());
+        tried += 1;
+        if !passed && !is_detected {
+            is_detected = mutation.checkers.iter().any(|checker| line.contains(&checker.tag()));
+            let verdict = if is_detected { "detected" } else { "another checker fired" };
+            println!("{name}: {verdict} in run {tried} of {}, {line}", mutation.seeds);
         }
-        !passed
+        is_detected
     });
-    let Some(line) = detected else {
-        println!("{name}: NOT detected in {} runs", mutation.seeds);
-        return false;
-    };
-    let is_expected = mutation.checkers.iter().any(|checker| line.contains(&checker.tag()));
-    match is_expected {
-        true => println!("{name}: detected in run {tried} of {}, {line}", mutation.seeds),
-        false => println!("{name}: expected a report of {:?}, but ANOTHER checker fired: {line}", mutation.checkers),
+    if !is_detected {
+        println!("{name}: NOT detected by {:?} in {} runs", mutation.checkers, mutation.seeds);
     }
-    is_expected
+    is_detected
 }
 
 fn seconds(duration: Duration) -> f64 {

@@ -350,9 +350,8 @@ impl Log {
         let (mut batch, mut log_append_time, mut restamped) = (batch, -1, Vec::new());
         if self.config.timestamp_type == TimestampType::LogAppendTime && !header.is_control() {
             restamped.extend_from_slice(&batch);
-            log_append_time = self.append_time(now);
-            set_log_append_time(&mut restamped, log_append_time);
-            batch = Payload::from(&restamped);
+            set_log_append_time(&mut restamped, now.wall_ms);
+            (batch, log_append_time) = (Payload::from(&restamped), now.wall_ms);
         }
         let mut head: [u8; HEADER_LEN] = *batch.first_chunk().ok_or(AppendError::Refused(ErrorCode::CorruptMessage))?;
         set_base_offset(&mut head, self.next_offset);
@@ -366,16 +365,6 @@ impl Log {
             max_timestamp: header.max_timestamp,
             is_duplicate: false,
         })
-    }
-
-    /// Threads read the clock before they wait for the log, so a later append can bring an earlier time. A timestamp that is
-    /// more than a second ahead comes from another clock, and does not count.
-    fn append_time(&self, now: Now) -> i64 {
-        let latest = self.segments.values().rev().take(2).find_map(|segment| segment.max_timestamp);
-        latest
-            .map(|stamp| stamp.timestamp)
-            .filter(|ms| (now.wall_ms..=now.wall_ms + 1_000).contains(ms))
-            .unwrap_or(now.wall_ms)
     }
 
     /// Checks a batch against the state of its producer.

@@ -218,19 +218,6 @@ fn a_log_that_starts_over_within_a_batch_accepts_the_whole_batch() {
 
 /// Other records follow the damaged batch, and a reader must not get them in its place.
 #[test]
-fn append_times_keep_their_order_unless_the_clock_was_set_back() {
-    let disk = MemDisk::new();
-    disk.create_dir_all(Path::new(DIR)).expect("memory");
-    let config = LogConfig { timestamp_type: crate::TimestampType::LogAppendTime, ..LogConfig::default() };
-    let mut log = open(&disk, &config, Evidence::CleanShutdown);
-    for (sequence, (clock_ms, expected_ms)) in (0..).zip([(5, 5), (3, 5), (6, 6), (-60_000, -60_000)]) {
-        let now = Now { wall_ms: NOW.wall_ms + clock_ms, ..NOW };
-        let info = log.append_as_leader(&batch(7, sequence, 1, 10), 0, CLIENT, now).expect("in order");
-        assert_eq!(info.log_append_time - NOW.wall_ms, expected_ms);
-    }
-}
-
-#[test]
 fn a_damaged_batch_is_not_skipped() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
