@@ -56,7 +56,7 @@ impl PartitionRead {
     }
 }
 
-/// What a response has told its reader about a partition.
+/// The state of a partition that the last response sent to the reader.
 #[derive(Clone, Copy)]
 pub(in crate::replicas) struct SentState {
     offsets: [i64; 3],
