@@ -1,11 +1,12 @@
 //! Reports what is wrong with the partitions of this broker, for `zwirn why`.
 
 use chronicle::{EventKind, Query};
+use metadata::controller::{LogEnd, LogEndReport};
 use metadata::image::{Partition, Topic};
 use protocol::PartitionKey;
 
 use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
-use super::{Replica, Replicas, World};
+use super::{LogDirs, Repair, Replica, ReplicaTable, World};
 use crate::settings::dynamic_configs;
 
 /// A response has at most this many conditions of each kind.
@@ -13,56 +14,60 @@ const CONDITIONS_MAX: usize = 5_000;
 /// At most this many of a partition's producers are examined.
 const PRODUCERS_MAX: usize = 100;
 
-impl Replicas {
-    /// The node calls this every few seconds.
-    pub fn sample_high_watermarks(&mut self) {
-        for replica in self.table.values_mut() {
-            replica.sample_high_watermark();
-        }
-    }
-
-    pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
-        let led = self
-            .table
-            .values()
-            .filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
-        let mut out: Vec<EventKind> =
-            led.clone().filter_map(|replica| under_min_isr(&replica)).take(CONDITIONS_MAX).collect();
-        out.extend(led.clone().filter_map(|replica| blocking_transaction(&replica)).take(CONDITIONS_MAX));
-        out.extend(led.clone().map(|replica| partition_end(&replica)).take(CONDITIONS_MAX));
-        out.extend((led.count() > CONDITIONS_MAX).then_some(EventKind::ReportTruncated { has_more_groups: false }));
-        let is_wanted = |key: &PartitionKey| self.get(*key).is_some_and(|partition| query.has_topic(&partition.topic));
-        let leaderless = self.leaderless_log_ends().map(|report| report.partition).filter(is_wanted);
-        out.extend(leaderless.filter_map(|key| no_leader(key, world)).take(CONDITIONS_MAX));
+pub(super) fn conditions(
+    query: &Query,
+    table: &ReplicaTable,
+    dirs: &LogDirs,
+    repair: &Repair,
+    world: &World<'_>,
+) -> Vec<EventKind> {
+    let led =
+        table.values().filter(|replica| replica.partition.is_leader() && query.has_topic(&replica.partition.topic));
+    let mut out: Vec<EventKind> =
+        led.clone().filter_map(|replica| under_min_isr(&replica)).take(CONDITIONS_MAX).collect();
+    out.extend(led.clone().filter_map(|replica| blocking_transaction(&replica)).take(CONDITIONS_MAX));
+    out.extend(led.clone().map(|replica| partition_end(&replica)).take(CONDITIONS_MAX));
+    out.extend((led.count() > CONDITIONS_MAX).then_some(EventKind::ReportTruncated { has_more_groups: false }));
+    let is_wanted =
+        |key: &PartitionKey| table.partition(*key).is_some_and(|partition| query.has_topic(&partition.topic));
+    let leaderless = leaderless_log_ends(table).map(|report| report.partition).filter(is_wanted);
+    out.extend(leaderless.filter_map(|key| no_leader(key, world)).take(CONDITIONS_MAX));
+    let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
+    out.extend(topics.flat_map(|topic| offline_partitions(topic, world)).take(CONDITIONS_MAX));
+    let count = dirs.offline_count() as i32;
+    out.extend((count > 0).then_some(EventKind::DirectoriesOffline { count }));
+    let damaged = repair.damage_reports(table).map(|(key, _)| key).filter(is_wanted);
+    out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
+    let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));
+    let replicas = table.values().filter(|replica| query.has_topic(&replica.partition.topic));
+    out.extend(replicas.flat_map(|replica| throttled_moves(&replica, rates, world)).take(CONDITIONS_MAX));
+    let [leader, follower, _] = rates.map(|limit| limit.map(|limit| limit.bytes_per_s));
+    if (leader, follower) != (None, None) {
         let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
-        out.extend(topics.flat_map(|topic| offline_partitions(topic, world)).take(CONDITIONS_MAX));
-        let count = self.dirs.offline_count() as i32;
-        out.extend((count > 0).then_some(EventKind::DirectoriesOffline { count }));
-        let damaged = self.damage_reports().map(|(key, _)| key).filter(is_wanted);
-        out.extend(damaged.filter_map(|key| damaged_replica(key, world)).take(CONDITIONS_MAX));
-        let rates = [LEADER_RATE, FOLLOWER_RATE, DIR_RATE].map(|key| RateLimit::of(key, world));
-        let replicas = self.table.values().filter(|replica| query.has_topic(&replica.partition.topic));
-        out.extend(replicas.flat_map(|replica| throttled_moves(&replica, rates, world)).take(CONDITIONS_MAX));
-        let [leader, follower, _] = rates.map(|limit| limit.map(|limit| limit.bytes_per_s));
-        if (leader, follower) != (None, None) {
-            let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
-            out.extend(topics.filter_map(|topic| self.idle_throttle(topic, (leader, follower))).take(CONDITIONS_MAX));
-        }
-        out
+        out.extend(topics.filter_map(|topic| idle_throttle(topic, (leader, follower), table)).take(CONDITIONS_MAX));
     }
+    out
+}
 
-    /// `rates` are this broker's limits as a leader and as a follower.
-    fn idle_throttle(&self, topic: &Topic, rates: (Option<i64>, Option<i64>)) -> Option<EventKind> {
-        let replicas = self.table.of_topic(topic.id).map(|replica| replica.throttled());
-        let limits = replicas
-            .flat_map(|throttled| [rates.0.filter(|_| throttled.leading), rates.1.filter(|_| throttled.following)]);
-        let bytes_per_s = limits.flatten().min()?;
-        let partitions = topic.partitions.values();
-        let out_of_sync =
-            partitions.clone().map(|p| p.replicas.len().saturating_sub(p.isr.len())).sum::<usize>() as i32;
-        let is_idle = !partitions.clone().any(|partition| partition.is_reassigning());
-        is_idle.then(|| EventKind::IdleThrottle { topic: topic.name.clone(), bytes_per_s, out_of_sync })
-    }
+/// `rates` are this broker's limits as a leader and as a follower.
+fn idle_throttle(topic: &Topic, rates: (Option<i64>, Option<i64>), table: &ReplicaTable) -> Option<EventKind> {
+    let replicas = table.of_topic(topic.id).map(|replica| replica.throttled());
+    let limits =
+        replicas.flat_map(|throttled| [rates.0.filter(|_| throttled.leading), rates.1.filter(|_| throttled.following)]);
+    let bytes_per_s = limits.flatten().min()?;
+    let partitions = topic.partitions.values();
+    let out_of_sync = partitions.clone().map(|p| p.replicas.len().saturating_sub(p.isr.len())).sum::<usize>() as i32;
+    let is_idle = !partitions.clone().any(|partition| partition.is_reassigning());
+    is_idle.then(|| EventKind::IdleThrottle { topic: topic.name.clone(), bytes_per_s, out_of_sync })
+}
+
+/// Rule 17: the controller compares these log ends when no replica is known to be complete.
+pub(super) fn leaderless_log_ends(table: &ReplicaTable) -> impl Iterator<Item = LogEndReport> {
+    table.partitions().filter(|p| p.leader().is_none()).map(|p| {
+        let ((_, _, epoch), offset) = (p.fetch_position(), p.log().plausible_end());
+        let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
+        LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }
+    })
 }
 
 /// A throttle that is set for this broker.

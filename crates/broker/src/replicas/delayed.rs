@@ -6,11 +6,19 @@
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use replication::SessionId;
+use storage::ReadAnswer;
 
 use super::agenda::{reuse, take_distinct};
+use super::fetch::cold_reads::{ReadResults, STALLED_READ_MS};
+use super::fetch::fetch_plan::LoadedFetch;
+use super::fetch::read_queue::ReadQueries;
 use super::following::fetchers::FetchInputs;
 use super::{Agenda, AwaitedOffset, DeleteWait, FetchWait, Notice, Outcome, ReadOwner, Replicas, World};
+use crate::authorization::Requester;
 use crate::effect::ConnId;
+
+/// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
+const RECHECK_MS: i64 = 50;
 
 impl Replicas {
     /// Does the work on a thread's agenda, and returns the earliest timer that this has set. Each fetch is checked once.
@@ -29,7 +37,9 @@ impl Replicas {
             }
             reuse(&mut agenda.fetchers, fetchers);
         }
-        self.expire_fetches(agenda, world);
+        if self.fetch_deadline() <= world.now.mono_ms {
+            self.planner().expire_fetches(agenda, world);
+        }
         deadline_ms.min(self.purgatory.next_produce_deadline()).min(self.pacer.next_deadline())
     }
 
@@ -51,14 +61,14 @@ impl Replicas {
         }
         reuse(&mut agenda.touched, touched);
         let mut fetches = take_distinct(&mut agenda.wakeups.fetches);
-        fetches.drain(..).for_each(|id| self.recheck_fetch(id, agenda, world));
+        fetches.drain(..).for_each(|id| self.planner().recheck_fetch(id, agenda, world));
         reuse(&mut agenda.wakeups.fetches, fetches);
     }
 
     /// Checks the requests that wait for the partitions which a pause or the agenda has changed. Returns whether there were any.
     pub(super) fn settle_in_pause(&mut self, agenda: &mut Agenda, world: &World<'_>) -> bool {
         for key in self.purgatory.take_touched() {
-            self.note_growth(key, world.now);
+            self.upkeep.note_growth(key, &mut self.table, world.now);
             self.dirs.record_log_end(key, self.table.get(key).as_deref());
             agenda.touch(key);
         }
@@ -75,7 +85,7 @@ impl Replicas {
     pub(super) fn expire_waits(&mut self, agenda: &mut Agenda, world: &World<'_>) {
         self.purgatory.expire_produces(world.now, &mut self.outcomes);
         self.purgatory.expire_deletes(world.now, &mut self.outcomes);
-        self.expire_fetches(agenda, world);
+        self.planner().expire_fetches(agenda, world);
         self.outcomes.append(&mut agenda.outcomes);
         self.check_cold_fetches(world);
     }
@@ -85,8 +95,8 @@ impl Replicas {
         let mut overlooked = None;
         self.purgatory
             .fetches()
-            .for_each_warm(|wait| overlooked = overlooked.or(self.overlooked_partition(wait, world)));
-        self.table.partitions().filter(|_| self.is_published).find_map(|partition| {
+            .for_each_warm(|wait| overlooked = overlooked.or(self.planner().overlooked_partition(wait, world)));
+        self.table.partitions().filter(|_| self.service.is_published()).find_map(|partition| {
             let what = match partition.key {
                 key if overlooked == Some(key) => "a fetch",
                 key if !self.handovers.is_checking(key) && self.purgatory.has_overdue_produce(&partition) => {
@@ -112,7 +122,7 @@ impl Replicas {
 
     /// A fetch that waits for a disk read stays, because the read completes soon.
     fn take_fetch(&self, id: u64) -> Option<FetchWait> {
-        self.purgatory.fetches().take(id).inspect(|wait| self.end_wait(id, wait))
+        self.purgatory.fetches().take(id).inspect(|wait| self.planner().end_wait(id, wait))
     }
 
     /// Removes a fetch, and cancels its reads that have not begun.
@@ -143,12 +153,50 @@ impl Replicas {
 
     /// Returns the smallest log start offset among the partition's replicas on active brokers.
     pub fn low_watermark(&self, key: PartitionKey, world: &World<'_>) -> Result<i64, ErrorCode> {
-        let partition = self.get(key).filter(|_| self.is_published);
+        let partition = self.get(key).filter(|_| self.service.is_published());
         let low = partition.and_then(|p| p.low_watermark(|id| world.image.is_active_broker(id)));
         low.ok_or(ErrorCode::NotLeaderOrFollower)
     }
 
     pub fn wait_for_deleted(&mut self, wait: DeleteWait, waiting: &[AwaitedOffset], deadline_ms: i64) {
         self.purgatory.wait_for_deleted(wait, waiting, deadline_ms);
+    }
+
+    /// Lets a fetch wait until workers have read its records.
+    pub(super) fn load_fetch(&mut self, wait: FetchWait, mut reads: ReadQueries, world: &World<'_>) {
+        // An earlier notice may have taken a replica offline.
+        reads.retain(|(key, _)| self.table.contains(*key));
+        if reads.is_empty() {
+            return self.outcomes.push(Outcome::Fetch(wait.into()));
+        }
+        let client = wait.requester.as_ref().map(Requester::client_key);
+        let (id, _) = self.planner().park(wait, 0, Some(world.now.mono_ms + STALLED_READ_MS));
+        self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
+    }
+
+    /// The workers of one directory have read the records of a waiting fetch.
+    pub(super) fn on_fetch_loaded(&mut self, id: u64, results: ReadResults, is_last: bool, world: &World<'_>) {
+        let Some(wait) = self.purgatory.fetches_mut().get_mut(id) else { return };
+        wait.loaded.extend(results.into_iter().filter_map(|(key, result)| match result {
+            Ok(ReadAnswer::Records(records)) => Some((key, Ok(records))),
+            Ok(_) => None,
+            Err(code) => Some((key, Err(code))),
+        }));
+        if !is_last {
+            return;
+        }
+        match self.planner().resume_fetch(id, world) {
+            Some(LoadedFetch::Ready(fetch)) => self.outcomes.push(Outcome::Fetch(fetch)),
+            Some(LoadedFetch::Reread(wait, reads)) => self.load_fetch(wait, reads, world),
+            None => {}
+        }
+    }
+
+    fn check_cold_fetches(&mut self, world: &World<'_>) {
+        while let Some((id, wait)) = self.purgatory.fetches_mut().take_cold(world.now, world.now.mono_ms + RECHECK_MS) {
+            let Some(fetch) = self.planner().check_cold_fetch(id, wait, world) else { continue };
+            self.cancel_reads(ReadOwner::Fetch(id));
+            self.outcomes.push(Outcome::Fetch(fetch));
+        }
     }
 }

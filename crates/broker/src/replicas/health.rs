@@ -11,7 +11,8 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::{Partition, Reader};
 
-use super::{FetchWait, Replicas};
+use super::leading::handover::Handovers;
+use super::{FetchWait, LogDirs, Purgatory, ReplicaTable, Sessions};
 use crate::effect::ConnId;
 use crate::health::PeerHealth;
 use crate::world::World;
@@ -30,77 +31,73 @@ fn is_evacuated(peers: &PeerHealth, id: i32, state: &image::Partition) -> bool {
     peers.evacuated.iter().any(|(broker, scope)| *broker == id && scope.covers(id, state))
 }
 
-impl Replicas {
-    /// Whether another broker may lead one of this broker's partitions of a topic by now. A successor stops fetching before
-    /// it takes over, so an overdue fetch shows that sooner than the probes do.
-    pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {
-        let is_overdue =
-            |id: &i32| self.sessions.fetch_end_ms(*id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
-        let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
-        let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
-        self.peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
-    }
+/// Whether another broker may lead one of this broker's partitions of a topic by now. A successor stops fetching before
+/// it takes over, so an overdue fetch shows that sooner than the probes do.
+pub(super) fn may_be_replaced(topic: &str, sessions: &Sessions, peers: &PeerHealth, world: &World<'_>) -> bool {
+    let is_overdue = |id: &i32| sessions.fetch_end_ms(*id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
+    let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
+    let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
+    peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))
+}
 
-    pub fn set_peer_health(&mut self, peers: PeerHealth) {
-        if peers.evacuated != self.peers.evacuated {
-            // An idle partition gets no fetch that would let its follower join.
-            let leaders: Vec<PartitionKey> = self.leaders().map(|(key, _)| key).collect();
-            self.isr.review_all(leaders);
+/// Returns the wait of the oldest write in each log directory. `flushes` has the running flushes with their start
+/// times. One counts only if `flush.messages` makes a replicated partition wait for it.
+pub(super) fn disk_delays(
+    flushes: impl Iterator<Item = (PartitionKey, i64)>,
+    config: &NodeConfig,
+    table: &ReplicaTable,
+    dirs: &LogDirs,
+    now: Now,
+) -> Vec<(Uuid, i64)> {
+    let mut delays = (0..dirs.len()).map(|dir| dirs.write_delay_ms(dir, now)).collect::<Vec<i64>>();
+    for (key, began_ms) in flushes {
+        let Some(replica) = table.get(key) else { continue };
+        if replica.partition.log().needs_flush() && replica.partition.state().replicas.len() > 1 {
+            delays[replica.dir()] = delays[replica.dir()].max(now.mono_ms - began_ms);
         }
-        self.peers = peers;
-        self.handovers.hurry();
     }
+    dirs.online(config).map(|dir| (dirs[dir].id, delays[dir])).collect()
+}
 
-    /// Returns the wait of the oldest write in each log directory. `flushes` has the running flushes with their start
-    /// times. One counts only if `flush.messages` makes a replicated partition wait for it.
-    pub fn disk_delays(
-        &self,
-        flushes: impl Iterator<Item = (PartitionKey, i64)>,
-        config: &NodeConfig,
-        now: Now,
-    ) -> Vec<(Uuid, i64)> {
-        let mut delays = (0..self.dirs.len()).map(|dir| self.dirs.write_delay_ms(dir, now)).collect::<Vec<i64>>();
-        for (key, began_ms) in flushes {
-            let Some(replica) = self.table.get(key) else { continue };
-            if replica.partition.log().needs_flush() && replica.partition.state().replicas.len() > 1 {
-                delays[replica.dir()] = delays[replica.dir()].max(now.mono_ms - began_ms);
-            }
+/// Whether this broker's replica is unlikely to get or commit further records, while another one may.
+fn is_stranded(partition: &Partition, peers: &PeerHealth, world: &World<'_>) -> bool {
+    let (local, isr, out_of_touch) = (world.config.node_id, &partition.state().isr, &peers.out_of_touch);
+    let Some(leader) = partition.followed_leader() else {
+        return partition.is_leader()
+            && isr.len() > 1
+            && isr.iter().all(|id| *id == local || out_of_touch.contains(id));
+    };
+    // A consumer may read from a follower (KIP-392), and returns to the leader when its connection closes.
+    let state = world.image.partition(partition.key.topic_id, partition.key.partition);
+    out_of_touch.contains(&leader) || (!isr.contains(&local) && state.is_some_and(|p| is_evacuated(peers, local, p)))
+}
+
+/// Returns the partitions for which clients wait in vain. This broker has been replaced as the leader of those in `lost`,
+/// but its metadata do not show that yet.
+pub(super) fn stranded_partitions(
+    lost: &BTreeSet<PartitionKey>,
+    table: &ReplicaTable,
+    peers: &PeerHealth,
+    world: &World<'_>,
+) -> BTreeSet<PartitionKey> {
+    let stranded = table.iter().filter(|(key, r)| lost.contains(key) || is_stranded(&r.partition, peers, world));
+    stranded.map(|(key, _)| *key).collect()
+}
+
+/// Returns the connections on which a produce request or a consumer's fetch waits for one of these partitions.
+pub(super) fn waiting_clients(
+    keys: &BTreeSet<PartitionKey>,
+    purgatory: &mut Purgatory,
+    handovers: &Handovers,
+) -> BTreeSet<ConnId> {
+    // A replaced leader that knows its successor has a better answer for its producers (rule 19).
+    let led = keys.iter().filter(|key| !handovers.is_checking(**key));
+    let mut stranded: BTreeSet<ConnId> = led.flat_map(|key| purgatory.producers_of(*key)).collect();
+    let reads_any = |wait: &FetchWait| wait.source.inspect(|session| session.keys().any(|key| keys.contains(&key)));
+    purgatory.fetches().for_each(|wait| {
+        if matches!(wait.reader, Reader::Consumer { .. }) && reads_any(wait) == Some(true) {
+            stranded.extend(wait.reply.to.conn());
         }
-        self.dirs.online(config).map(|dir| (self.dirs[dir].id, delays[dir])).collect()
-    }
-
-    /// Whether this broker's replica is unlikely to get or commit further records, while another one may.
-    fn is_stranded(&self, partition: &Partition, world: &World<'_>) -> bool {
-        let (local, isr, out_of_touch) = (world.config.node_id, &partition.state().isr, &self.peers.out_of_touch);
-        let Some(leader) = partition.followed_leader() else {
-            return partition.is_leader()
-                && isr.len() > 1
-                && isr.iter().all(|id| *id == local || out_of_touch.contains(id));
-        };
-        // A consumer may read from a follower (KIP-392), and returns to the leader when its connection closes.
-        let state = world.image.partition(partition.key.topic_id, partition.key.partition);
-        out_of_touch.contains(&leader)
-            || (!isr.contains(&local) && state.is_some_and(|p| is_evacuated(&self.peers, local, p)))
-    }
-
-    /// Returns the partitions for which clients wait in vain. This broker has been replaced as the leader of those in `lost`,
-    /// but its metadata do not show that yet.
-    pub fn stranded_partitions(&self, lost: &BTreeSet<PartitionKey>, world: &World<'_>) -> BTreeSet<PartitionKey> {
-        let stranded = self.table.iter().filter(|(key, r)| lost.contains(key) || self.is_stranded(&r.partition, world));
-        stranded.map(|(key, _)| *key).collect()
-    }
-
-    /// Returns the connections on which a produce request or a consumer's fetch waits for one of these partitions.
-    pub fn waiting_clients(&mut self, keys: &BTreeSet<PartitionKey>) -> BTreeSet<ConnId> {
-        // A replaced leader that knows its successor has a better answer for its producers (rule 19).
-        let led = keys.iter().filter(|key| !self.handovers.is_checking(**key));
-        let mut stranded: BTreeSet<ConnId> = led.flat_map(|key| self.purgatory.producers_of(*key)).collect();
-        let reads_any = |wait: &FetchWait| wait.source.inspect(|session| session.keys().any(|key| keys.contains(&key)));
-        self.purgatory.fetches().for_each(|wait| {
-            if matches!(wait.reader, Reader::Consumer { .. }) && reads_any(wait) == Some(true) {
-                stranded.extend(wait.reply.to.conn());
-            }
-        });
-        stranded
-    }
+    });
+    stranded
 }

@@ -8,6 +8,7 @@
 //! Several threads run that traffic at once, through the methods with `&self`. The methods with `&mut self` run in a pause.
 
 mod agenda;
+mod background;
 mod conditions;
 mod delayed;
 mod dirs;
@@ -22,12 +23,11 @@ mod periodic;
 mod produce;
 mod purgatory;
 mod repair;
+mod service;
 mod status;
 mod table;
 mod throttles;
 mod upkeep;
-
-use std::io;
 
 use locks::{Queue, ReadGuard};
 use metadata::MetadataImage;
@@ -40,7 +40,7 @@ use protocol::wire::Uuid;
 use replication::Partition;
 use storage::{FlushWork, StorageError};
 
-use crate::effect::{Job, Output};
+use crate::effect::Output;
 use crate::gateway::ReplyTo;
 use crate::health::PeerHealth;
 use crate::planted::PlantedFaults;
@@ -57,22 +57,16 @@ use lifecycle::assignments::Assignments;
 use lifecycle::future_replicas::FutureReplicas;
 use lifecycle::new_replicas::NewReplicas;
 use lifecycle::unclaimed::{UnclaimedLog, UnclaimedLogs};
+use lifecycle::{closing, lifecycle_context};
 use pacing::Pacer;
 use purgatory::Purgatory;
-use repair::comparison::Comparisons;
-use repair::quarantine::Ledger;
-use repair::ranges::RangeRepairs;
-use repair::rebuilds::Repairs;
-use repair::replays::Replays;
-use repair::replica_report::DamageList;
+use repair::{Repair, repair_context};
+use service::ServiceState;
 use table::{Replica, ReplicaTable};
 use throttles::Throttles;
-use upkeep::checkpoints::CheckpointWriter;
-use upkeep::cleaner::{CleanId, Cleaner};
-use upkeep::flushes::FlushSchedule;
-use upkeep::retention::RetentionSchedule;
-use upkeep::rollback::RollbackGuard;
-use upkeep::scrub::{Scrub, ScrubStep};
+use upkeep::Upkeep;
+use upkeep::cleaner::CleanId;
+use upkeep::scrub::ScrubStep;
 
 pub(crate) use agenda::{Agenda, reuse};
 pub(crate) use dirs::Directories;
@@ -156,33 +150,16 @@ pub(crate) struct Replicas {
     futures: FutureReplicas,
     assignments: Assignments,
 
-    // Upkeep.
-    flushes: FlushSchedule,
-    checkpoints: CheckpointWriter,
-    retention: RetentionSchedule,
-    rollback: RollbackGuard,
-    cleaner: Cleaner,
-    scrub: Scrub,
-
-    // Repair.
-    damage_list: DamageList,
-    repairs: Repairs,
-    range_repairs: RangeRepairs,
-    replays: Replays,
-    comparisons: Comparisons,
-    quarantine: Ledger,
+    // Background work.
+    upkeep: Upkeep,
+    repair: Repair,
 
     /// The pending actions for [`Replicas::take_outcomes`].
     outcomes: Vec<Outcome>,
     notices: Queue<Notice>,
     /// I/O errors that could not be handled where they occurred.
     failures: Vec<StorageError>,
-    /// The metadata has been published, and this broker serves its partitions.
-    is_published: bool,
-    /// The metadata has been published. Unlike `is_published`, this stays set during shutdown.
-    was_published: bool,
-    /// The node is stopping because of a failure.
-    has_failed: bool,
+    service: ServiceState,
     rng: fastrand::Rng,
     planted: PlantedFaults,
 }
@@ -190,7 +167,7 @@ pub(crate) struct Replicas {
 impl Replicas {
     pub fn new(config: &NodeConfig, dirs: Directories, rng: fastrand::Rng, planted: PlantedFaults, now: Now) -> Self {
         let dirs = LogDirs::new(config, dirs);
-        let scrub = Scrub::new(dirs.len(), planted.scrub_ignores_epochs);
+        let upkeep = Upkeep::new(config, dirs.len(), &planted, now);
         Self {
             table: ReplicaTable::default(),
             dirs,
@@ -208,24 +185,12 @@ impl Replicas {
             new: NewReplicas::default(),
             futures: FutureReplicas::new(config),
             assignments: Assignments::default(),
-            flushes: FlushSchedule::default(),
-            checkpoints: CheckpointWriter::new(config, now),
-            retention: RetentionSchedule::new(config, now),
-            rollback: RollbackGuard::default(),
-            cleaner: Cleaner::new(config, now),
-            scrub,
-            damage_list: DamageList::default(),
-            repairs: Repairs::default(),
-            range_repairs: RangeRepairs::default(),
-            replays: Replays::default(),
-            comparisons: Comparisons::default(),
-            quarantine: Ledger::default(),
+            upkeep,
+            repair: Repair::default(),
             outcomes: Vec::new(),
             notices: Queue::default(),
             failures: Vec::new(),
-            is_published: false,
-            was_published: false,
-            has_failed: false,
+            service: ServiceState::default(),
             rng,
             planted,
         }
@@ -258,7 +223,7 @@ impl Replicas {
 
     /// Returns a partition that this broker leads and serves, and its topic's configuration.
     pub fn led(&mut self, key: PartitionKey) -> Option<(&mut Partition, &TopicConfig)> {
-        let replica = self.table.get_mut(key).filter(|r| self.is_published && r.partition.is_leader())?;
+        let replica = self.table.get_mut(key).filter(|r| self.service.is_published() && r.partition.is_leader())?;
         Some(replica.partition_and_config())
     }
 
@@ -282,36 +247,32 @@ impl Replicas {
     }
 
     pub fn is_published(&self) -> bool {
-        self.is_published
+        self.service.is_published()
     }
 
     /// This stays true during shutdown, when the node still has valid metadata.
     pub fn was_published(&self) -> bool {
-        self.was_published
+        self.service.was_published()
     }
 
     /// Starts serving after the first metadata publication. Logs that are still unclaimed are strays.
     pub fn on_published(&mut self, world: &World<'_>) {
-        if !self.is_published {
-            (self.is_published, self.was_published) = (true, true);
-            self.set_strays_aside(world);
-            self.scrub.start(&mut self.table, world.now);
+        if !self.service.is_published() {
+            self.service.begin();
+            self.unclaimed.set_strays_aside(&mut self.new, &mut lifecycle_context!(self), world);
+            self.upkeep.scrub_mut().start(&mut self.table, world.now);
         }
     }
 
     /// Discards the recorded log ends, which cannot be trusted after the node has failed.
     pub fn on_node_failed(&mut self) {
-        self.has_failed = true;
+        self.service.set_failed();
         self.dirs.forget_notes();
     }
 
     fn fail(&mut self, message: String) {
-        self.has_failed = true;
+        self.service.set_failed();
         self.outcomes.push(Outcome::Fail(message));
-    }
-
-    fn flush(&mut self, of: FlushOf, work: FlushWork) {
-        self.outcomes.push(Outcome::Run(Task::Flush(of), Job::Flush(work)));
     }
 
     pub fn take_outcomes(&mut self) -> Option<Vec<Outcome>> {
@@ -335,7 +296,7 @@ impl Replicas {
                 Notice::Outcome(outcome) => self.outcomes.push(outcome),
                 Notice::StorageFailed(error) => self.storage_failed(error, world),
                 Notice::CheckDamage(key) => self.check_damage(key, world),
-                Notice::FlushWanted(key) => self.note_growth(key, world.now),
+                Notice::FlushWanted(key) => self.upkeep.note_growth(key, &mut self.table, world.now),
                 Notice::SpaceMeasured(dir) => self.on_space_measured(dir, world),
                 Notice::FutureBehind(key) => self.futures.hurry(key, world.now),
                 Notice::ReviewIsr(key) => self.isr.review(key),
@@ -345,7 +306,15 @@ impl Replicas {
                     self.outcomes.extend(wait.map(|wait| Outcome::FetchRefused(wait, code)));
                 }
                 Notice::Truncate(key, truncation) => self.truncate(key, truncation, world),
-                Notice::AskOffset { leader, key, asks_latest } => self.ask_offset(leader, key, asks_latest, world),
+                Notice::AskOffset { leader, key, asks_latest } => self.fetchers.ask_offset(
+                    leader,
+                    key,
+                    asks_latest,
+                    &self.table,
+                    &mut self.purgatory,
+                    &mut self.outcomes,
+                    world,
+                ),
                 Notice::LogStartMoved(key) => self.on_log_start_moved(key, world.now),
                 Notice::Refilled(key) if self.table.end_refilling(key) => self.report_directory(key),
                 Notice::RetentionPaused(topic, tags) => self.follow_pause(topic, &tags, world),
@@ -363,36 +332,44 @@ impl Replicas {
                 self.outcomes.push(Outcome::QuarantineRead(reply, result))
             }
             (Task::Truncate(key), Output::Truncate(work)) => self.on_truncated(key, *work, world),
-            (Task::Clean(id), Output::Clean(work, result)) => self.cleaned(id, work, result, world),
+            (Task::Clean(id), Output::Clean(work, result)) => self.on_cleaner_step(id, work, result, world),
             (Task::CreateLogs, Output::Logs(logs)) => self.logs_made(logs, world),
-            (Task::Scrub(step), Output::Scrub(results)) => self.on_scrubbed(step, results, world),
-            (Task::Compare(task), output) => self.on_comparison_work(task, output, world),
-            (Task::Patch, Output::Patch(result)) => self.on_patched(*result, world),
-            (Task::Rebuild(key), Output::Rebuild(work, step)) => self.on_rebuild_step(key, work, step, world),
-            (Task::ReadForRepair(reply, key), Output::ReadForRepair(answer)) => {
-                self.on_read_for_repair(reply, key, answer.map(|answer| *answer), world)
+            (Task::Scrub(step), Output::Scrub(results)) => {
+                self.repair.on_scrubbed(step, results, &self.planted, &mut repair_context!(self), world)
             }
-            (Task::QuarantineKept, Output::Quarantined(entries)) => self.on_kept_segments_moved(entries, world),
-            (Task::ListStrays(reply, ids), Output::Strays(result)) => self.on_strays_listed(reply, &ids, result),
-            (Task::Replay(key), Output::Replay(replay, step)) => self.on_replay_step(key, replay, step, world),
+            (Task::Compare(task), output) => {
+                self.repair.on_comparison_work(task, output, &mut repair_context!(self), world)
+            }
+            (Task::Patch, Output::Patch(result)) => self.repair.on_patched(*result, &mut repair_context!(self), world),
+            (Task::Rebuild(key), Output::Rebuild(work, step)) => self.on_rebuild_step(key, work, step, world),
+            (Task::ReadForRepair(reply, key), Output::ReadForRepair(answer)) => self.repair.on_read_for_repair(
+                reply,
+                key,
+                answer.map(|answer| *answer),
+                &mut repair_context!(self),
+                world,
+            ),
+            (Task::QuarantineKept, Output::Quarantined(entries)) => self.repair.ledger_mut().on_kept_segments_moved(
+                entries,
+                &mut self.table,
+                &self.dirs,
+                self.service,
+                &mut self.outcomes,
+                world,
+            ),
+            (Task::ListStrays(reply, ids), Output::Strays(result)) => {
+                self.new.report_strays(reply, &ids, result, &mut self.outcomes)
+            }
+            (Task::Replay(key), Output::Replay(replay, step)) => {
+                self.repair.on_replay_step(key, replay, step, &mut repair_context!(self), world)
+            }
             _ => unreachable!("the driver returns the output of the job that it was given"),
-        }
-    }
-
-    fn flushed(&mut self, of: FlushOf, result: io::Result<()>, world: &World<'_>) {
-        match of {
-            FlushOf::Partition { key, upto } => self.on_partition_flushed(key, upto, result, world),
-            FlushOf::FutureReplica { key, upto } => self.on_copy_flushed(key, upto, result, world),
-            FlushOf::Quarantine(key) => self.on_truncation_prepared(key, result, world),
-            FlushOf::Checkpoints(dir) => self.on_checkpoints_written(dir, result, world),
-            FlushOf::Closing(dir) => self.on_closed(dir, result, world),
-            FlushOf::Mark(dir) => self.dirs.on_marked(dir, result),
         }
     }
 
     /// Runs everything that is due, and returns whether there was any work.
     pub fn drive(&mut self, agenda: &mut Agenda, world: &World<'_>) -> bool {
-        if !self.is_published {
+        if !self.service.is_published() {
             return false;
         }
         self.dirs.poll_space(world.config, world.now);
@@ -400,10 +377,7 @@ impl Replicas {
             let failures = std::mem::take(&mut self.failures);
             self.handle_failures(failures, world);
         }
-        self.poll_scrub(world);
-        self.poll_range_repairs(world);
         self.poll_repairs(world);
-        self.poll_replays(world);
         self.pacer.poll(&mut agenda.latency, &mut self.purgatory, world, &mut self.outcomes);
         let mut busy = self.settle_in_pause(agenda, world);
         let inputs = FetchInputs { table: &self.table, throttles: &self.throttles, pacer: &self.pacer };
@@ -411,7 +385,7 @@ impl Replicas {
         self.fetchers.drop_unused();
         self.handovers.poll(&self.peers, world, &mut self.purgatory, &mut self.outcomes);
         busy |= self.isr.poll(&mut self.table, &self.sessions, &self.peers, world, &mut self.outcomes);
-        self.flushes.poll(&mut self.table, world.now, &mut self.outcomes);
+        self.upkeep.poll_flushes(&mut self.table, &mut self.outcomes, world.now);
         self.expire_waits(agenda, world);
         self.poll_upkeep(world);
         self.poll_cleaner(world);
@@ -422,7 +396,7 @@ impl Replicas {
     /// Whether [`Replicas::settle`] is enough for now, without [`Replicas::drive`].
     #[inline]
     pub fn is_steady(&self) -> bool {
-        self.is_published && self.failures.is_empty() && !self.isr.has_candidates()
+        self.service.is_published() && self.failures.is_empty() && !self.isr.has_candidates()
     }
 
     /// The time at which [`Replicas::settle`] has to answer a waiting fetch. [`Replicas::next_deadline`] leaves it out.
@@ -431,23 +405,14 @@ impl Replicas {
         self.purgatory.fetches().next_deadline()
     }
 
-    /// Schedules a flush if the partition's log needs one.
-    pub fn note_growth(&mut self, key: PartitionKey, now: Now) {
-        if let Some(replica) = self.table.get_mut(key) {
-            self.flushes.note_growth(replica, now);
-        }
-    }
-
     pub fn next_deadline(&self) -> i64 {
         let mut at = self.dirs.next_retry_ms().min(self.purgatory.next_deadline());
-        at = at.min(self.flushes.next_deadline());
-        if self.is_published {
-            at = at.min(self.checkpoints.next_deadline()).min(self.retention.next_deadline());
-            at = at.min(self.cleaner.next_deadline()).min(self.dirs.space().next_deadline());
+        at = at.min(self.upkeep.next_flush_ms());
+        if self.service.is_published() {
+            at = at.min(self.upkeep.next_deadline()).min(self.dirs.space().next_deadline());
             at = at.min(self.futures.next_deadline()).min(self.assignments.next_deadline());
             at = at.min(self.handovers.next_deadline()).min(self.isr.next_deadline());
-            at = at.min(self.repairs.next_deadline()).min(self.replays.next_deadline());
-            at = at.min(self.scrub.next_deadline()).min(self.range_repairs.next_deadline());
+            at = at.min(self.repair.next_deadline());
             at = at.min(self.pacer.next_deadline());
             at = at.min(self.fetchers.next_deadline());
         }
@@ -461,17 +426,6 @@ impl Replicas {
 
     pub fn refresh_throttles(&mut self, now: Now) {
         self.throttles.refresh(now);
-    }
-
-    /// Returns the error for a partition that this broker does not serve.
-    pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage) -> ErrorCode {
-        match (image.partition(key.topic_id, key.partition).is_some(), by_id) {
-            (true, _) => self.table.absence(key),
-            // Before the first publication this broker cannot know what exists, so the client should try another one.
-            (false, _) if !self.is_published => ErrorCode::NotLeaderOrFollower,
-            (false, true) if !image.topics.contains_key(&key.topic_id) => ErrorCode::UnknownTopicId,
-            (false, _) => ErrorCode::UnknownTopicOrPartition,
-        }
     }
 
     pub fn note_registered(&mut self, incarnation: Uuid, broker_epoch: i64) {
@@ -510,10 +464,10 @@ impl Replicas {
 
     pub fn check(&self) {
         self.purgatory.check();
-        self.cleaner.check();
-        self.quarantine.check();
+        self.upkeep.check();
+        self.repair.ledger().check();
         // A stopping broker has handed its logs to workers.
-        if !self.is_published {
+        if !self.service.is_published() {
             return;
         }
         self.handovers.check(|key| self.get(key).is_some_and(|partition| partition.is_leader()));
@@ -524,7 +478,60 @@ impl Replicas {
             "no replica is served from a failed directory"
         );
         let moving = self.table.iter().filter(|(_, replica)| replica.future.is_some()).map(|(key, _)| key);
-        assert!(moving.eq(self.futures.due.keys()), "exactly the future replicas are scheduled");
+        assert!(moving.eq(self.futures.keys()), "exactly the future replicas are scheduled");
+    }
+
+    pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage) -> ErrorCode {
+        self.table.missing(key, by_id, image, self.service)
+    }
+
+    pub fn begin_drain(&mut self, now: Now) {
+        self.handovers.begin_drain(&self.table, now);
+    }
+
+    pub fn poll_drain(&mut self) -> bool {
+        self.handovers.poll_drain(&self.table)
+    }
+
+    pub fn has_unresolved_batches(&self) -> bool {
+        self.handovers.has_unresolved_batches(&self.purgatory)
+    }
+
+    /// Stops serving requests and writing to replicas.
+    pub fn end_service(&mut self) {
+        self.fail_waits();
+        self.fetchers.clear();
+        self.service.end();
+    }
+
+    /// Hands all logs to workers. Returns the checkpoints to write once the logs are closed.
+    pub fn close_logs(&mut self, world: &World<'_>) -> Vec<(usize, FlushWork)> {
+        let dirs: Vec<usize> = self.dirs.online(world.config).collect();
+        for dir in &dirs {
+            if self.upkeep.scrub_mut().note_position(*dir, &self.table) {
+                self.repair.save_scrub(*dir, &self.table, &self.dirs, self.upkeep.scrub_mut());
+            }
+        }
+        let checkpoints = dirs
+            .iter()
+            .map(|dir| {
+                (*dir, self.upkeep.last_checkpoints(*dir, &self.table, &self.dirs, &self.unclaimed, self.service))
+            })
+            .collect();
+        closing::close_all(&mut self.table, &self.dirs, &mut self.unclaimed, &mut self.outcomes);
+        checkpoints
+    }
+
+    pub fn write_last_checkpoints(&mut self, checkpoints: Vec<(usize, FlushWork)>) {
+        closing::write_last_checkpoints(checkpoints, &self.dirs, &mut self.outcomes)
+    }
+
+    pub fn write_marks(&mut self, world: &World<'_>) {
+        closing::write_marks(&self.dirs, &mut self.outcomes, world)
+    }
+
+    pub fn note_start(&mut self, incarnation: Uuid) {
+        self.unclaimed.note_start(incarnation, &mut self.dirs)
     }
 }
 

@@ -7,13 +7,14 @@ use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
 use protocol::wire::Uuid;
+use storage::FlushWork;
 use storage::compare::{Digest, DigestRefusal};
 
-use super::Task;
 use super::fetch::cold_reads::Reader;
 use super::fetch::fetch_plan::ReadyFetch;
 use super::leading::handover::Probe;
 use super::purgatory::{DeleteWait, FetchWait, MarkerWait, ProduceWait};
+use super::{FlushOf, Task};
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};
 use crate::links::{Peer, Purpose};
@@ -118,6 +119,12 @@ pub(crate) enum Outcome {
     WantsFence(bool),
     /// The next heartbeat has another replica report.
     ReportChanged,
+}
+
+impl Outcome {
+    pub(super) fn flush(of: FlushOf, work: FlushWork) -> Outcome {
+        Outcome::Run(Task::Flush(of), Job::Flush(work))
+    }
 }
 
 /// Returns the address of a broker's inter-broker listener.

@@ -25,18 +25,19 @@ impl Replicas {
 
     /// Returns why a request should wait before its append.
     pub fn hold_reason(&self, key: PartitionKey, world: &World<'_>) -> Option<HoldReason> {
-        self.handovers.hold_reason(key, &self.table, world).filter(|_| self.is_published)
+        self.handovers.hold_reason(key, &self.table, world).filter(|_| self.service.is_published())
     }
 
     pub fn check_leader(&mut self, key: PartitionKey, world: &World<'_>) {
-        if self.is_published {
+        if self.service.is_published() {
             self.handovers.check_leader(key, &self.table, world);
         }
     }
 
     /// Returns the configuration of a partition that this broker leads and serves.
     pub fn led_config(&self, key: PartitionKey) -> Option<ReadGuard<'_, TopicConfig>> {
-        let replica = self.table.get(key).filter(|replica| self.is_published && replica.partition.is_leader())?;
+        let replica =
+            self.table.get(key).filter(|replica| self.service.is_published() && replica.partition.is_leader())?;
         Some(ReadGuard::map(replica, |replica| replica.topic_config()))
     }
 
@@ -54,7 +55,7 @@ impl Replicas {
         world: &World<'_>,
     ) -> Result<WriteGuard<'_, Partition>, ErrorCode> {
         let Some(replica) = self.table.visit(key) else { return Err(self.missing(key, by_id, world.image)) };
-        if !self.is_published || !replica.partition.is_leader() {
+        if !self.service.is_published() || !replica.partition.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
         }
         if !self.dirs.reserve_space(replica.dir(), len) {

@@ -1,15 +1,24 @@
 //! Describes the replicas and their directories for the metrics, the registration and the heartbeats.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use chronicle::quarantine::EntryInfo;
+use chronicle::{EventKind, Query};
+use metadata::MetadataImage;
 use metadata::config::NodeConfig;
-use metadata::controller::{CapacityReport, LogEnd, LogEndReport, LossReport};
+use metadata::controller::{
+    CapacityReport, DamagedPeers, Impairment, LogEndReport, LogInventory, LossReport, ReplicaReport,
+};
+use protocol::PartitionKey;
 use protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
+use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use super::Replicas;
-use crate::status::{BrokerStatus, ScrubStatus};
+use super::{Replicas, conditions, health};
+use crate::effect::ConnId;
+use crate::health::PeerHealth;
+use crate::status::BrokerStatus;
 use crate::world::{BrokerState, World};
 
 /// The bytes of the replicas' segments.
@@ -27,14 +36,14 @@ impl Replicas {
             state: broker.state,
             epoch: broker.epoch,
             partitions: self.table.values().map(|replica| replica.status()).collect(),
-            cleaner: self.cleaner.status(),
+            cleaner: self.upkeep.cleaner_status(),
             copies: self.pacer.status(),
-            quarantine: self.quarantine_status(),
+            quarantine: self.repair.ledger().status(&self.dirs),
             isr_changes: self.isr.counts(),
             offline_dirs: self.dirs.offline_count(),
-            damaged_replicas: self.damaged_replicas(),
-            topics_with_paused_retention: self.rollback.held_count(),
-            scrub: self.scrub_status(),
+            damaged_replicas: self.damage_reports().count(),
+            topics_with_paused_retention: self.upkeep.rollback().held_count(),
+            scrub: self.repair.scrub_status(&self.table, self.upkeep.scrub()),
             offline_replicas: self.table.offline().len(),
             topics_waited_for: Vec::new(),
             streams_rebalances: 0,
@@ -44,15 +53,6 @@ impl Replicas {
             fetch_sessions,
             fetch_session_partitions,
             shares: Default::default(),
-        }
-    }
-
-    fn scrub_status(&self) -> ScrubStatus {
-        ScrubStatus {
-            damaged_ranges: self.damaged_segments().count(),
-            comparisons: self.comparisons.completed(),
-            divergent_partitions: self.comparisons.divergent_partitions(),
-            ..self.scrub.status()
         }
     }
 
@@ -70,7 +70,7 @@ impl Replicas {
     /// Returns the cordoned directories (KIP-1066). The result is `None` before the first metadata publication, when
     /// the setting is unknown, and below metadata.version 4.3-IV0.
     pub fn cordoned_dirs(&self, world: &World<'_>) -> Option<Vec<Uuid>> {
-        let is_told = self.is_published && world.image.metadata_version().has_cordoned_directories();
+        let is_told = self.service.is_published() && world.image.metadata_version().has_cordoned_directories();
         let dirs = self.dirs.online(world.config).map(|index| &self.dirs[index]);
         is_told.then(|| dirs.filter(|dir| world.config.is_cordoned(&dir.path)).map(|dir| dir.id).collect())
     }
@@ -92,12 +92,89 @@ impl Replicas {
         self.dirs.describe(&self.table, wanted, tells_cordons, config)
     }
 
-    /// Rule 17: the controller compares these log ends when no replica is known to be complete.
     pub fn leaderless_log_ends(&self) -> impl Iterator<Item = LogEndReport> {
-        self.table.partitions().filter(|p| p.leader().is_none()).map(|p| {
-            let ((_, _, epoch), offset) = (p.fetch_position(), p.log().plausible_end());
-            let (end, deleted_end) = (LogEnd { epoch, offset }, p.log().user_deleted_end());
-            LogEndReport { partition: p.key, leader_epoch: p.leader_epoch(), end, deleted_end }
-        })
+        conditions::leaderless_log_ends(&self.table)
+    }
+
+    /// The node calls this every few seconds.
+    pub fn sample_high_watermarks(&mut self) {
+        for replica in self.table.values_mut() {
+            replica.sample_high_watermark();
+        }
+    }
+
+    pub fn set_peer_health(&mut self, peers: PeerHealth) {
+        if peers.evacuated != self.peers.evacuated {
+            // An idle partition gets no fetch that would let its follower join.
+            let leaders: Vec<PartitionKey> = self.leaders().map(|(key, _)| key).collect();
+            self.isr.review_all(leaders);
+        }
+        self.peers = peers;
+        self.handovers.hurry();
+    }
+
+    pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
+        conditions::conditions(query, &self.table, &self.dirs, &self.repair, world)
+    }
+
+    pub fn may_be_replaced(&self, topic: &str, world: &World<'_>) -> bool {
+        health::may_be_replaced(topic, &self.sessions, &self.peers, world)
+    }
+
+    pub fn disk_delays(
+        &self,
+        flushes: impl Iterator<Item = (PartitionKey, i64)>,
+        config: &NodeConfig,
+        now: Now,
+    ) -> Vec<(Uuid, i64)> {
+        health::disk_delays(flushes, config, &self.table, &self.dirs, now)
+    }
+
+    pub fn stranded_partitions(&self, lost: &BTreeSet<PartitionKey>, world: &World<'_>) -> BTreeSet<PartitionKey> {
+        health::stranded_partitions(lost, &self.table, &self.peers, world)
+    }
+
+    pub fn waiting_clients(&mut self, keys: &BTreeSet<PartitionKey>) -> BTreeSet<ConnId> {
+        health::waiting_clients(keys, &mut self.purgatory, &self.handovers)
+    }
+
+    pub fn is_creating_log(&self, key: PartitionKey, image: &MetadataImage) -> bool {
+        self.new.is_creating_log(key, image)
+    }
+
+    pub fn logs_being_created(&self) -> impl Iterator<Item = (&str, i32)> {
+        self.new.logs_being_created()
+    }
+
+    pub fn quarantine_lacks_directory(&self, config: &metadata::config::NodeConfig) -> bool {
+        self.repair.ledger().lacks_directory(config, &self.dirs)
+    }
+
+    pub fn quarantined<'a>(&'a self, from_id: i64, world: &'a World<'a>) -> impl Iterator<Item = EntryInfo> {
+        self.repair.ledger().list(from_id, &self.table, &self.dirs, world)
+    }
+
+    pub fn may_regain_records(&self, key: PartitionKey) -> bool {
+        self.repair.may_regain_records(key, &self.table)
+    }
+
+    pub fn damaged_peers(&self) -> &DamagedPeers {
+        self.repair.damaged_peers()
+    }
+
+    pub fn damage_reports(&self) -> impl Iterator<Item = (PartitionKey, Impairment)> {
+        self.repair.damage_reports(&self.table)
+    }
+
+    pub fn replica_report(&self) -> ReplicaReport {
+        self.repair.replica_report(&self.table)
+    }
+
+    pub fn applied_offset(&self) -> i64 {
+        self.upkeep.rollback().applied_offset()
+    }
+
+    pub fn log_inventory(&self) -> Option<LogInventory> {
+        self.upkeep.rollback().log_inventory(&self.unclaimed, &self.new, self.service)
     }
 }

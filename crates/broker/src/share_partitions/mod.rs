@@ -266,7 +266,7 @@ impl SharePartitions {
     ) -> u64 {
         let (id, owner) =
             (self.begin_operation(key, kind), ReadOwner::SharePartition(self.partitions[&key].generation));
-        replicas.read_in_turn((key.0, query), Reader::SharePartition(id), (client, owner), world.now);
+        replicas.read_in_turn(key.0, query, Reader::SharePartition(id), client, owner, world.now);
         id
     }
 

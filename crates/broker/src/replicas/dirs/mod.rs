@@ -37,6 +37,12 @@ pub(crate) struct Directories {
     pub missing: Vec<PathBuf>,
 }
 
+/// An error that has to take the directory with this index offline.
+pub(super) struct DirFailure {
+    pub dir: usize,
+    pub why: String,
+}
+
 /// A log that cannot be used until the node restarts.
 pub(crate) struct OfflineLog {
     /// Index into the node's log directories.

@@ -6,14 +6,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
-use storage::{ColdRead, OutOfRange, ReadAnswer};
+use storage::{ColdRead, ReadAnswer};
 
-use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, Turn};
+use super::read_queue::{ReadQueries, ReadQueue, ReadStep, Turn};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
 use crate::limits::{ClientKey, MemoryBudget};
 use crate::replicas::lifecycle::future_replicas::CopyId;
-use crate::replicas::{Outcome, ReplicaTable, Replicas, Task, World};
+use crate::replicas::{Outcome, ReplicaTable, Task, World};
 
 /// A directory counts as stalled once its oldest read has run for this long, and three times as long as its slowest recent one.
 /// Otherwise a slow disk's reads would always be given up.
@@ -64,9 +64,16 @@ pub(crate) struct ReadPart {
 }
 
 /// The client in whose turn a read runs.
-struct ReadClient {
-    client: ClientKey,
-    owner: Option<ReadOwner>,
+pub(super) struct ReadClient {
+    pub client: ClientKey,
+    pub owner: Option<ReadOwner>,
+}
+
+/// The results with which an operation resumes. Only a fetch resumes before its last part has ended.
+pub(in crate::replicas) struct Completion {
+    pub then: Continuation,
+    pub results: ReadResults,
+    pub is_last: bool,
 }
 
 struct Operation {
@@ -105,12 +112,14 @@ impl ColdReads {
         self.slowest.get(&dir).filter(|(_, ended_ms)| now.mono_ms - ended_ms < RECENT_MS).map_or(0, |(ms, _)| *ms)
     }
 
-    fn end_part(&mut self, part: &ReadPart, now: Now) {
+    /// Records the part's duration, and takes its partitions. [`ColdReads::add_results`] follows.
+    pub fn end_part(&mut self, part: &mut ReadPart, now: Now) -> Vec<PartitionKey> {
         self.running.remove(&(part.dir, part.began_ms, part.operation));
         let ms = now.mono_ms - part.began_ms;
         if ms > self.slowest_ms(part.dir, now) / 2 {
             self.slowest.insert(part.dir, (ms, now.mono_ms));
         }
+        std::mem::take(&mut part.keys)
     }
 
     /// Reads without waiting for any client's turn, and resumes `then` when all reads have completed. There must be at least one.
@@ -154,7 +163,7 @@ impl ColdReads {
         }
     }
 
-    fn queue_reads(
+    pub(super) fn queue_reads(
         &mut self,
         queries: ReadQueries,
         then: Continuation,
@@ -235,86 +244,48 @@ impl ColdReads {
     pub fn count_indexes(&mut self, table: &ReplicaTable) {
         self.index_bytes = table.values().map(|replica| replica.partition.log().sealed_index_bytes()).sum();
     }
-}
 
-impl Replicas {
-    /// Reads for the node itself. [`Outcome::Read`] follows when everything has been read.
-    pub fn read_for(&mut self, reads: Vec<(PartitionKey, ColdRead)>, reader: Reader, now: Now) {
-        self.reads.read_first(reads, Continuation::Other(reader), &self.table, now, &mut self.outcomes);
-    }
-
-    /// Searches at least one partition by timestamp. [`Outcome::Read`] follows.
-    pub fn search_for(&mut self, queries: Vec<(PartitionKey, Option<i64>)>, cx: &Context, body: &[u8], now: Now) {
-        let then = Continuation::Other(Reader::Offsets { cx: cx.clone(), body: body.to_vec() });
-        let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
-        let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
-        self.reads.queue_reads(queries, then, client, &self.table, now, &mut self.outcomes);
-    }
-
-    /// Reads one partition in a client's turn. [`Outcome::Read`] follows, without a result if the read is canceled.
-    pub fn read_in_turn(
+    /// Adds the results of a part to its operation, and begins the next steps in its directory.
+    pub fn add_results(
         &mut self,
-        query: (PartitionKey, ReadQuery),
-        reader: Reader,
-        (client, owner): (ClientKey, ReadOwner),
-        now: Now,
-    ) {
-        let client = ReadClient { client, owner: Some(owner) };
-        self.reads.queue_reads(vec![query], Continuation::Other(reader), client, &self.table, now, &mut self.outcomes);
-    }
-
-    pub fn cancel_reads(&mut self, owner: ReadOwner) {
-        self.reads.cancel(owner, &mut self.outcomes);
-    }
-
-    pub(in crate::replicas) fn on_cold_reads(&mut self, part: ReadPart, reads: Vec<ColdRead>, world: &World<'_>) {
-        self.reads.end_part(&part, world.now);
-        let finish = |(key, read)| Some((key, self.finish_read(key, read, world)?));
-        let results: ReadResults = part.keys.into_iter().zip(reads).filter_map(finish).collect();
+        part: ReadPart,
+        mut results: ReadResults,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) -> Option<Completion> {
         // The next steps find the indexes that this one has loaded.
         if let Some(turn) = part.turn {
-            self.reads.queues.entry(part.dir).or_default().end_step(turn);
-            self.reads.begin_steps(part.dir, &self.table, world.now, &mut self.outcomes);
+            self.queues.entry(part.dir).or_default().end_step(turn);
+            self.begin_steps(part.dir, table, world.now, outcomes);
         }
-        let mut operation = self.reads.operations.remove(&part.operation).expect("it waits for this part");
+        let mut operation = self.operations.remove(&part.operation).expect("it waits for this part");
         operation.parts_left -= 1;
-        match operation.then {
-            Continuation::Fetch(id) => self.on_fetch_loaded(id, results, operation.parts_left == 0, world),
-            _ => operation.results.extend(results),
-        }
+        operation.results.append(&mut results);
         if operation.parts_left > 0 {
-            self.reads.operations.insert(part.operation, operation);
-            return;
+            let partial = match operation.then {
+                Continuation::Fetch(id) => Some(Completion {
+                    then: Continuation::Fetch(id),
+                    results: std::mem::take(&mut operation.results),
+                    is_last: false,
+                }),
+                _ => None,
+            };
+            self.operations.insert(part.operation, operation);
+            return partial;
         }
         if let Some(owner) = operation.owner {
-            self.reads.by_owner.remove(&(owner, part.operation));
+            self.by_owner.remove(&(owner, part.operation));
         }
-        match operation.then {
-            Continuation::Fetch(_) => {}
-            Continuation::Retention => {
-                let read = operation.results.into_iter().filter(|(_, result)| result.is_ok());
-                self.retain(&read.map(|(key, _)| key).collect::<Vec<_>>(), world);
-            }
-            Continuation::Copy(id) => self.on_copy_read(id, operation.results.into_values().next(), world),
-            Continuation::Other(reader) => self.outcomes.push(Outcome::Read(reader, operation.results)),
-        }
+        Some(Completion { then: operation.then, results: operation.results, is_last: true })
     }
 
-    fn finish_read(
-        &mut self,
-        key: PartitionKey,
-        mut read: ColdRead,
-        world: &World<'_>,
-    ) -> Option<Result<ReadAnswer, ErrorCode>> {
-        match self.reads.index_bytes + read.index_bytes() {
-            bytes if bytes <= MemoryBudget::of(world.config).indexes() => self.reads.index_bytes = bytes,
+    /// Drops the indexes that a read has loaded if they exceed the memory budget.
+    pub fn limit_indexes(&mut self, read: &mut ColdRead, world: &World<'_>) {
+        match self.index_bytes + read.index_bytes() {
+            bytes if bytes <= MemoryBudget::of(world.config).indexes() => self.index_bytes = bytes,
             _ => read.drop_indexes(),
         }
-        // The logs of a stopping broker take no more writes, not even of rebuilt indexes.
-        let log = self.table.get_mut(key).filter(|_| self.is_published)?.partition.log_mut();
-        let result = log.finish_read(read);
-        self.check_damage(key, world);
-        Some(result.map_err(|error: OutOfRange| self.on_read_failure(key, error.into())))
     }
 }
 

@@ -1,20 +1,22 @@
 //! Plans a fetch: one walk over its session decides what happens to each partition. The plan then answers whether a
-//! worker must read first, whether the fetch waits, and what [`Replicas::read`] reads.
+//! worker must read first, whether the fetch waits, and what `FetchReader::read` reads.
 
+use locks::Queue;
+use metadata::controller::DamagedPeers;
 use metadata::image::Topic;
 use protocol::PartitionKey;
 use replication::{FetchSession, Isolation, Partition, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
-use storage::{LoadedRecords, ReadAnswer};
+use storage::LoadedRecords;
 
-use super::cold_reads::{ReadOwner, ReadResults, STALLED_READ_MS};
+use super::cold_reads::ColdReads;
 use super::read_queue::{ReadQueries, ReadQuery};
 use super::reading::SentState;
-use crate::authorization::Requester;
-use crate::replicas::{Agenda, FetchWait, Notice, Outcome, Replica, Replicas, World};
+use crate::planted::PlantedFaults;
+use crate::replicas::pacing::Pacer;
+use crate::replicas::throttles::Throttles;
+use crate::replicas::{Agenda, FetchWait, Notice, Outcome, Purgatory, Replica, ReplicaTable, Sessions, World};
 
-/// A fetch that waits for a stalled disk checks this often whether its other partitions have records.
-const RECHECK_MS: i64 = 50;
 /// After this many repeated reads, a fetch waits for its deadline or for the next change.
 const REREADS_MAX: u8 = 3;
 
@@ -41,7 +43,7 @@ pub(in crate::replicas) struct PlannedPartition {
     pub key: PartitionKey,
     pub entry: SessionEntry,
     pub action: Action,
-    /// [`Replicas::read`] sets this, unless the response is full before it gets here.
+    /// `FetchReader::read` sets this, unless the response is full before it gets here.
     pub sent: Option<SentState>,
 }
 
@@ -67,9 +69,29 @@ impl From<FetchWait> for ReadyFetch {
     }
 }
 
-impl Replicas {
+/// The next step of a fetch whose reads have ended.
+pub(in crate::replicas) enum LoadedFetch {
+    Ready(ReadyFetch),
+    Reread(FetchWait, ReadQueries),
+}
+
+/// Decides whether a fetch is answered, waits for records or waits for a disk. Several threads may plan at once.
+pub(in crate::replicas) struct FetchPlanner<'a> {
+    pub table: &'a ReplicaTable,
+    pub purgatory: &'a Purgatory,
+    pub sessions: &'a Sessions,
+    pub reads: &'a ColdReads,
+    pub throttles: &'a Throttles,
+    pub pacer: &'a Pacer,
+    pub damaged_peers: &'a DamagedPeers,
+    pub planted: &'a PlantedFaults,
+    pub notices: &'a Queue<Notice>,
+}
+
+impl FetchPlanner<'_> {
     /// Returns the fetch if it can be answered at once. Otherwise it waits for records, or for a worker to read them
     /// into memory.
+    #[inline]
     pub fn begin_fetch(&self, wait: FetchWait, agenda: &mut Agenda, world: &World<'_>) -> Option<ReadyFetch> {
         let plan = self.plan_fetch(&wait, world);
         if wait.deadline_ms <= world.now.mono_ms || self.has_enough(&wait, &plan) {
@@ -83,14 +105,14 @@ impl Replicas {
     }
 
     /// Lets a fetch wait. Returns its id, and whether another thread may have changed one of its partitions since it was planned.
-    fn park(&self, wait: FetchWait, changes: u64, cold_check_ms: Option<i64>) -> (u64, bool) {
+    pub fn park(&self, wait: FetchWait, changes: u64, cold_check_ms: Option<i64>) -> (u64, bool) {
         let id = self.purgatory.fetches().begin(&wait, cold_check_ms);
         let is_stale = self.sessions.watch(id, &wait.source, changes);
         (id, self.purgatory.fetches().put_back(id, wait) | is_stale)
     }
 
     /// Ends the wait of a fetch that this thread has taken out.
-    pub(in crate::replicas) fn end_wait(&self, id: u64, wait: &FetchWait) {
+    pub fn end_wait(&self, id: u64, wait: &FetchWait) {
         self.purgatory.fetches().remove(id);
         self.sessions.unwatch(id, &wait.source);
     }
@@ -104,59 +126,8 @@ impl Replicas {
         None
     }
 
-    /// Lets a fetch wait until workers have read its records.
-    pub(in crate::replicas) fn load_fetch(&mut self, wait: FetchWait, mut reads: ReadQueries, world: &World<'_>) {
-        // An earlier notice may have taken a replica offline.
-        reads.retain(|(key, _)| self.table.contains(*key));
-        if reads.is_empty() {
-            return self.outcomes.push(Outcome::Fetch(wait.into()));
-        }
-        let client = wait.requester.as_ref().map(Requester::client_key);
-        let (id, _) = self.park(wait, 0, Some(world.now.mono_ms + STALLED_READ_MS));
-        self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
-    }
-
-    /// The workers of one directory have read the records of a waiting fetch.
-    pub(in crate::replicas) fn on_fetch_loaded(
-        &mut self,
-        id: u64,
-        results: ReadResults,
-        is_last: bool,
-        world: &World<'_>,
-    ) {
-        let Some(wait) = self.purgatory.fetches_mut().get_mut(id) else { return };
-        wait.loaded.extend(results.into_iter().filter_map(|(key, result)| match result {
-            Ok(ReadAnswer::Records(records)) => Some((key, Ok(records))),
-            Ok(_) => None,
-            Err(code) => Some((key, Err(code))),
-        }));
-        let Some(mut wait) = is_last.then(|| self.purgatory.fetches().remove(id)).flatten() else { return };
-        self.sessions.unwatch(id, &wait.source);
-        let plan = self.plan_fetch(&wait, world);
-        // The count was an estimate. An empty response would make the reader ask again at once.
-        let has_enough = self.has_enough(&wait, &plan);
-        if wait.deadline_ms <= world.now.mono_ms || (has_enough && self.has_news_in_memory(&wait, &plan)) {
-            return self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
-        }
-        // A repair or a compaction may have overtaken the read, and no further change has to follow.
-        let is_unread = |part: &PlannedPartition| {
-            part.action == Action::Cold
-                && self.get(part.key).is_some_and(|p| loaded_for(&p, &part.entry, &wait).is_none())
-        };
-        if has_enough && wait.rereads < REREADS_MAX && plan.partitions.iter().any(is_unread) {
-            let reads = self.cold_reads(&wait, &plan, world);
-            return self.load_fetch(FetchWait { rereads: wait.rereads + 1, ..wait }, reads, world);
-        }
-        // The fetch keeps the positions to count from, and reads again once there is enough.
-        for records in wait.loaded.values_mut().flatten() {
-            (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
-            records.aborted = Vec::new();
-        }
-        self.park(wait, plan.changes, None);
-    }
-
     /// A partition of a waiting fetch has changed.
-    pub(in crate::replicas) fn recheck_fetch(&self, id: u64, agenda: &mut Agenda, world: &World<'_>) {
+    pub fn recheck_fetch(&self, id: u64, agenda: &mut Agenda, world: &World<'_>) {
         let Some(wait) = self.purgatory.fetches().take(id) else { return };
         let plan = self.plan_fetch(&wait, world);
         if self.has_enough(&wait, &plan) {
@@ -169,7 +140,7 @@ impl Replicas {
 
     /// Answers the fetches that have waited for records until their deadline.
     #[inline]
-    pub(in crate::replicas) fn expire_fetches(&self, agenda: &mut Agenda, world: &World<'_>) {
+    pub fn expire_fetches(&self, agenda: &mut Agenda, world: &World<'_>) {
         while self.purgatory.fetches().next_deadline() <= world.now.mono_ms
             && let Some((id, wait)) = self.purgatory.fetches().remove_due(world.now)
         {
@@ -179,31 +150,9 @@ impl Replicas {
         }
     }
 
-    /// A fetch that waits for a disk is answered only if that disk is stalled, and if it has something else to return.
-    pub(in crate::replicas) fn check_cold_fetches(&mut self, world: &World<'_>) {
-        while let Some((id, wait)) = self.purgatory.fetches_mut().take_cold(world.now, world.now.mono_ms + RECHECK_MS) {
-            let plan = self.plan_fetch(&wait, world);
-            let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
-            let is_stalled =
-                |part: &PlannedPartition| self.reads.is_stalled(self.table.dir_of(part.key), true, world.now);
-            let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
-            if is_progressing() || !self.has_news_in_memory(&wait, &plan) {
-                _ = self.purgatory.fetches().put_back(id, wait);
-                continue;
-            }
-            self.end_wait(id, &wait);
-            self.cancel_reads(ReadOwner::Fetch(id));
-            self.outcomes.push(Outcome::Fetch(ReadyFetch { wait, plan: Some(plan) }));
-        }
-    }
-
     /// Returns a partition whose records should have ended a fetch's wait. It asks all partitions, not only those that the session
     /// knows to have changed.
-    pub(in crate::replicas) fn overlooked_partition(
-        &self,
-        wait: &FetchWait,
-        world: &World<'_>,
-    ) -> Option<PartitionKey> {
+    pub fn overlooked_partition(&self, wait: &FetchWait, world: &World<'_>) -> Option<PartitionKey> {
         let entries =
             |session: &FetchSession| session.keys().filter_map(|key| Some((key, *session.entry(key)?))).collect();
         let entries: Vec<_> = wait
@@ -222,7 +171,7 @@ impl Replicas {
         entries.into_iter().find(has_records).map(|(key, _)| key)
     }
 
-    pub(in crate::replicas) fn plan_fetch(&self, wait: &FetchWait, world: &World<'_>) -> FetchPlan {
+    pub fn plan_fetch(&self, wait: &FetchWait, world: &World<'_>) -> FetchPlan {
         let snapshot = |session: &FetchSession| {
             (session.ready(), session.changes(), session.is_empty() || session.missing().next().is_some())
         };
@@ -264,7 +213,7 @@ impl Replicas {
     ) -> Option<i32> {
         let rack = wait.rack.as_deref()?;
         let is_near = |id| world.image.brokers.get(&id).is_some_and(|b| !b.fenced && b.rack.as_deref() == Some(rack));
-        let is_damaged = |id| self.damaged_peers().0.contains(&(partition.key, id));
+        let is_damaged = |id| self.damaged_peers.0.contains(&(partition.key, id));
         if is_near(world.config.node_id) && !is_damaged(world.config.node_id) {
             return None;
         }
@@ -318,12 +267,54 @@ impl Replicas {
 
     /// An error counts as enough.
     fn readable_bytes(&self, part: &PlannedPartition, wait: &FetchWait, enough: u64) -> u64 {
-        let Some(partition) = self.get(part.key) else { return u64::MAX };
+        let Some(partition) = self.table.partition(part.key) else { return u64::MAX };
         let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max, false);
         match wait.loaded.get(&part.key) {
             Some(Err(_)) => u64::MAX,
             _ => partition.readable_bytes(&request, wait.reader, loaded_for(&partition, &part.entry, wait), enough),
         }
+    }
+
+    /// All reads of a fetch have ended. Returns `None` if it is gone, or if it waits for more records.
+    pub fn resume_fetch(&self, id: u64, world: &World<'_>) -> Option<LoadedFetch> {
+        let mut wait = self.purgatory.fetches().remove(id)?;
+        self.sessions.unwatch(id, &wait.source);
+        let plan = self.plan_fetch(&wait, world);
+        // The count was an estimate. An empty response would make the reader ask again at once.
+        let has_enough = self.has_enough(&wait, &plan);
+        if wait.deadline_ms <= world.now.mono_ms || (has_enough && self.has_news_in_memory(&wait, &plan)) {
+            return Some(LoadedFetch::Ready(ReadyFetch { wait, plan: Some(plan) }));
+        }
+        // A repair or a compaction may have overtaken the read, and no further change has to follow.
+        let is_unread = |part: &PlannedPartition| {
+            part.action == Action::Cold
+                && self.table.partition(part.key).is_some_and(|p| loaded_for(&p, &part.entry, &wait).is_none())
+        };
+        if has_enough && wait.rereads < REREADS_MAX && plan.partitions.iter().any(is_unread) {
+            let reads = self.cold_reads(&wait, &plan, world);
+            return Some(LoadedFetch::Reread(FetchWait { rereads: wait.rereads + 1, ..wait }, reads));
+        }
+        // The fetch keeps the positions to count from, and reads again once there is enough.
+        for records in wait.loaded.values_mut().flatten() {
+            (records.plan.len, records.plan.loaded, records.plan.file) = (0, None, None);
+            records.aborted = Vec::new();
+        }
+        self.park(wait, plan.changes, None);
+        None
+    }
+
+    /// A fetch that waits for a disk is answered only if that disk is stalled, and if it has something else to return.
+    pub fn check_cold_fetch(&self, id: u64, wait: FetchWait, world: &World<'_>) -> Option<ReadyFetch> {
+        let plan = self.plan_fetch(&wait, world);
+        let cold = || plan.partitions.iter().filter(|part| part.action == Action::Cold);
+        let is_stalled = |part: &PlannedPartition| self.reads.is_stalled(self.table.dir_of(part.key), true, world.now);
+        let is_progressing = || wait.requester.is_some() && cold().next().is_some() && !cold().any(is_stalled);
+        if is_progressing() || !self.has_news_in_memory(&wait, &plan) {
+            _ = self.purgatory.fetches().put_back(id, wait);
+            return None;
+        }
+        self.end_wait(id, &wait);
+        Some(ReadyFetch { wait, plan: Some(plan) })
     }
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use locks::Queue;
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
@@ -16,8 +17,16 @@ use storage::{COPY_BYTES_MAX, LoadedRecords, ReadPlan, StorageError};
 use super::fetch_plan::{Action, FetchPlan, PlannedPartition, ReadyFetch, read_request};
 use crate::effect::Region;
 use crate::gateway::Context;
+use crate::health::PeerHealth;
+use crate::planted::PlantedFaults;
 use crate::replicas::following::responses::{COMPACTED_END_TAG, EPOCHS_TAG, encode_epochs, log_start_tags};
-use crate::replicas::{Agenda, FetchSource, FetchWait, Notice, Outcome, Replica, Replicas, World};
+use crate::replicas::pacing::Pacer;
+use crate::replicas::throttles::Throttles;
+use crate::replicas::upkeep::rollback::RollbackGuard;
+use crate::replicas::{
+    Agenda, FetchSource, FetchWait, Notice, Outcome, Purgatory, Repair, Replica, ReplicaTable, ServiceState, Sessions,
+    World,
+};
 
 /// The content of a fetch response.
 #[derive(Default)]
@@ -74,33 +83,23 @@ impl SentState {
     }
 }
 
-impl Replicas {
-    /// Returns the partitions that a request reads, and whether its response is a full one.
-    pub fn fetch_source(
-        &self,
-        request: &FetchRequest<'_>,
-        reader: Reader,
-        cx: &Context,
-        world: &World<'_>,
-    ) -> Result<(FetchSource, bool), ErrorCode> {
-        let owner = match reader {
-            Reader::Follower { id, .. } => {
-                if world.image.brokers.contains_key(&id) {
-                    self.sessions.on_follower_fetch(id, world.now.mono_ms + i64::from(request.max_wait_ms.max(0)));
-                }
-                SessionOwner::Follower
-            }
-            // Only a new session needs the client.
-            Reader::Consumer { .. } if request.session_epoch != 0 => SessionOwner::Consumer(0),
-            Reader::Consumer { .. } => SessionOwner::Consumer(cx.client_key().number()),
-        };
-        let mut orphans = Vec::new();
-        let source = self.sessions.begin((request, cx.reply.version), owner, world, &mut orphans);
-        orphans.into_iter().for_each(|(id, code)| self.notices.push(Notice::RefuseFetch(id, code)));
-        source
-    }
+/// Reads a fetch's partitions, and records a follower's position. Several threads may read at once.
+pub(in crate::replicas) struct FetchReader<'a> {
+    pub table: &'a ReplicaTable,
+    pub purgatory: &'a Purgatory,
+    pub throttles: &'a Throttles,
+    pub pacer: &'a Pacer,
+    pub peers: &'a PeerHealth,
+    pub rollback: &'a RollbackGuard,
+    pub repair: &'a Repair,
+    pub service: ServiceState,
+    pub planted: &'a PlantedFaults,
+    pub notices: &'a Queue<Notice>,
+}
 
+impl FetchReader<'_> {
     /// Rule 3: a follower's fetch offset reports its log end.
+    #[inline]
     pub fn note_follower(&self, request: &FetchRequest<'_>, reader: Reader, agenda: &mut Agenda, world: &World<'_>) {
         for topic in &request.topics {
             for p in &topic.partitions {
@@ -144,8 +143,14 @@ impl Replicas {
         }
     }
 
-    pub fn read(&self, fetch: &mut ReadyFetch, agenda: &mut Agenda, world: &World<'_>) -> FetchResult {
-        let mut plan = fetch.plan.take().unwrap_or_else(|| self.plan_fetch(&fetch.wait, world));
+    #[inline]
+    pub fn read(
+        &self,
+        fetch: &mut ReadyFetch,
+        mut plan: FetchPlan,
+        agenda: &mut Agenda,
+        world: &World<'_>,
+    ) -> FetchResult {
         let mut loaded = std::mem::take(&mut fetch.wait.loaded);
         let (wait, mut result) = (&fetch.wait, FetchResult::default());
         for part in &mut plan.partitions {
@@ -185,7 +190,8 @@ impl Replicas {
             return Err(ErrorCode::TopicAuthorizationFailed);
         }
         let by_id = wait.reply.version >= FetchTopic::TOPIC_ID_SINCE;
-        let mut replica = self.table.visit(key).ok_or_else(|| self.missing(key, by_id, world.image))?;
+        let mut replica =
+            self.table.visit(key).ok_or_else(|| self.table.missing(key, by_id, world.image, self.service))?;
         let is_withheld = matches!(action, Action::Throttle | Action::Redirect(_))
             // An earlier partition of this response may have used up the budget for copies.
             || self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world);
@@ -250,8 +256,8 @@ impl Replicas {
     }
 
     #[cold]
-    pub(super) fn on_unreadable_file(&self, key: PartitionKey, error: std::io::Error) -> ErrorCode {
-        let path = self.get(key).map(|partition| partition.log().dir().to_owned()).unwrap_or_default();
+    pub fn on_unreadable_file(&self, key: PartitionKey, error: std::io::Error) -> ErrorCode {
+        let path = self.table.partition(key).map(|partition| partition.log().dir().to_owned()).unwrap_or_default();
         self.on_read_failure(key, ReadFailure::Storage(StorageError { path, error }))
     }
 
@@ -259,7 +265,7 @@ impl Replicas {
     #[cold]
     #[inline(never)]
     fn on_out_of_range(&self, key: PartitionKey, offset: i64, wait: &FetchWait) -> ErrorCode {
-        let Some(partition) = self.get(key) else { return ErrorCode::OffsetOutOfRange };
+        let Some(partition) = self.table.partition(key) else { return ErrorCode::OffsetOutOfRange };
         let log = partition.log();
         // DIFFERS: A Kafka leader that was replaced while it was cut off or frozen answers OFFSET_OUT_OF_RANGE to a
         // reader of its successor's records, which then resets its position. Zwirn sends that reader to the current
@@ -278,12 +284,12 @@ impl Replicas {
     }
 
     #[cold]
-    pub(in crate::replicas) fn on_read_failure(&self, key: PartitionKey, failure: ReadFailure) -> ErrorCode {
+    pub fn on_read_failure(&self, key: PartitionKey, failure: ReadFailure) -> ErrorCode {
         match failure {
             ReadFailure::Code(ErrorCode::CorruptMessage) => {
                 self.notices.push(Notice::CheckDamage(key));
                 // A retriable error makes the reader get the records after the repair, or from another replica.
-                let is_retriable = self.awaits_repair(key);
+                let is_retriable = self.repair.awaits_repair(key, self.table);
                 if is_retriable { ErrorCode::KafkaStorageError } else { ErrorCode::CorruptMessage }
             }
             ReadFailure::Code(code) => code,
@@ -293,6 +299,32 @@ impl Replicas {
             }
         }
     }
+}
+
+/// Returns the partitions that a request reads, and whether its response is a full one.
+pub(in crate::replicas) fn fetch_source(
+    request: &FetchRequest<'_>,
+    reader: Reader,
+    cx: &Context,
+    sessions: &Sessions,
+    notices: &Queue<Notice>,
+    world: &World<'_>,
+) -> Result<(FetchSource, bool), ErrorCode> {
+    let owner = match reader {
+        Reader::Follower { id, .. } => {
+            if world.image.brokers.contains_key(&id) {
+                sessions.on_follower_fetch(id, world.now.mono_ms + i64::from(request.max_wait_ms.max(0)));
+            }
+            SessionOwner::Follower
+        }
+        // Only a new session needs the client.
+        Reader::Consumer { .. } if request.session_epoch != 0 => SessionOwner::Consumer(0),
+        Reader::Consumer { .. } => SessionOwner::Consumer(cx.client_key().number()),
+    };
+    let mut orphans = Vec::new();
+    let source = sessions.begin((request, cx.reply.version), owner, world, &mut orphans);
+    orphans.into_iter().for_each(|(id, code)| notices.push(Notice::RefuseFetch(id, code)));
+    source
 }
 
 fn note_sent(session: &mut FetchSession, plan: &FetchPlan) {

@@ -1,22 +1,25 @@
 //! Applies a leader's responses to this broker's followers (rules 12 to 15).
 
 use chronicle::LOG_START_TAG;
+use locks::Queue;
 use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
-use protocol::messages::{FetchResponse, ListOffsetsRequest, ListOffsetsResponse};
+use protocol::messages::list_offsets_response::ListOffsetsPartitionResponse;
+use protocol::messages::{FetchResponse, ListOffsetsRequest};
 use protocol::wire::{Records, UnknownTags};
 use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Partition};
 use storage::quarantine::Reason;
-use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Log, Payload, Truncation};
+use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Log, Payload, StorageError, Truncation};
 
-use super::fetchers::FetcherId;
-use crate::links::Failure;
-use crate::replicas::pacing::Chunk;
-use crate::replicas::{Agenda, Notice, Outcome, PeerRequest, Replica, Replicas, World};
+use super::fetchers::{FetcherId, Fetchers};
+use crate::replicas::pacing::{Chunk, Pacer};
+use crate::replicas::throttles::Throttles;
+use crate::replicas::upkeep::rollback::RollbackGuard;
+use crate::replicas::{Agenda, LogDirs, Notice, Outcome, PeerRequest, Purgatory, Replica, ReplicaTable, World};
 
 /// Metadata reaches brokers at different times, so a follower retries soon after a metadata mismatch.
 const METADATA_BACKOFF_MS: i64 = 20;
@@ -60,11 +63,26 @@ pub(crate) fn log_start_tags(log: &Log, is_for_tool: bool) -> UnknownTags {
     start.map(|start| UnknownTags::one(LOG_START_TAG, &start.to_tag())).unwrap_or_default()
 }
 
-impl Replicas {
-    pub fn on_fetch_failure(&mut self, id: FetcherId, failure: Failure, world: &World<'_>) {
-        self.fetchers.on_failure(id, failure, world);
-    }
+/// A follower's ListOffsets request for the end or the start of its leader's log.
+pub(in crate::replicas) struct OffsetQuery {
+    pub leader: i32,
+    pub key: PartitionKey,
+    pub asks_latest: bool,
+}
 
+/// Appends the records of a fetch response. Work that needs a pause becomes a [`Notice`].
+pub(in crate::replicas) struct ResponseHandler<'a> {
+    pub table: &'a ReplicaTable,
+    pub dirs: &'a LogDirs,
+    pub fetchers: &'a Fetchers,
+    pub throttles: &'a Throttles,
+    pub pacer: &'a Pacer,
+    pub rollback: &'a RollbackGuard,
+    pub notices: &'a Queue<Notice>,
+}
+
+impl ResponseHandler<'_> {
+    #[inline]
     pub fn on_fetch_answer(
         &self,
         id: FetcherId,
@@ -182,7 +200,7 @@ impl Replicas {
         if let Some(epochs) = tagged_epochs(&data.unknown_tags)
             && let Err(error) = partition.log_mut().adopt_epoch_starts(offset, &epochs)
         {
-            self.report_failure(error);
+            self.notices.push(Notice::StorageFailed(error));
         }
         if partition.log().lacks_epoch_at(data.log_start_offset) {
             self.notices.push(Notice::AskOffset { leader, key: partition.key, asks_latest: false });
@@ -264,21 +282,27 @@ impl Replicas {
     }
 
     fn fail_fetch(&self, error: storage::StorageError, world: &World<'_>) -> FetcherOutcome {
-        self.report_failure(error);
+        self.notices.push(Notice::StorageFailed(error));
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
     }
+}
 
-    // Rule 15: the local log end is outside the leader's log.
-
-    pub(in crate::replicas) fn ask_offset(
+impl Fetchers {
+    /// Rule 15: the local log end is outside the leader's log.
+    pub fn ask_offset(
         &mut self,
         leader: i32,
         key: PartitionKey,
         asks_latest: bool,
+        table: &ReplicaTable,
+        purgatory: &mut Purgatory,
+        outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
     ) {
-        let Some(peer) = self.fetchers.id_of(leader, key).peer(world) else { return self.on_offsets_failure(key) };
-        let Some(partition) = self.table.partition(key) else { return };
+        let Some(peer) = self.id_of(leader, key).peer(world) else {
+            return self.on_offsets_failure(key, table, purgatory);
+        };
+        let Some(partition) = table.partition(key) else { return };
         let asked = ListOffsetsPartition {
             partition_index: key.partition,
             current_leader_epoch: partition.leader_epoch(),
@@ -289,57 +313,52 @@ impl Replicas {
             ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
         let request =
             ListOffsetsRequest { replica_id: world.config.node_id, topics: vec![topic], ..Default::default() };
-        self.outcomes.push(Outcome::Send(PeerRequest::ListOffsets { leader, key, asks_latest, peer, request }));
+        outcomes.push(Outcome::Send(PeerRequest::ListOffsets { leader, key, asks_latest, peer, request }));
     }
 
-    pub fn on_offsets_answer(
+    /// Returns the truncation that the leader's offset requires.
+    pub fn on_leader_offset(
         &mut self,
-        leader: i32,
-        key: PartitionKey,
-        asks_latest: bool,
-        version: i16,
-        body: &[u8],
+        OffsetQuery { leader, key, asks_latest }: OffsetQuery,
+        part: &ListOffsetsPartitionResponse,
+        table: &mut ReplicaTable,
+        purgatory: &mut Purgatory,
+        failures: &mut Vec<StorageError>,
+        outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
-    ) {
-        let response: Option<ListOffsetsResponse<'_>> = decode_all(body, version).ok();
-        let part = response.as_ref().and_then(|r| r.topics.first()).and_then(|t| t.partitions.first());
-        let Some(part) = part.filter(|p| p.error_code == 0 && p.partition_index == key.partition && p.offset >= 0)
-        else {
-            return self.on_offsets_failure(key);
-        };
-        let Some(replica) = self.table.get_mut(key).filter(|r| r.partition.followed_leader() == Some(leader)) else {
-            return;
-        };
+    ) -> Option<Truncation> {
+        let replica = table.get_mut(key).filter(|r| r.partition.followed_leader() == Some(leader))?;
         let end = replica.partition.log().end_offset();
         if asks_latest && part.offset < end {
             // An unclean election chose a leader with a shorter log.
             tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
             let reason = replica.partition.divergence_reason(part.offset);
-            self.truncate(key, Truncation::To(part.offset, reason), world);
+            return Some(Truncation::To(part.offset, reason));
         } else if asks_latest {
-            self.ask_offset(leader, key, false, world);
+            self.ask_offset(leader, key, false, table, purgatory, outcomes, world);
         } else if part.offset > end {
             tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
             let start = tagged_start(part.offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(part.offset));
-            self.truncate(key, Truncation::StartOver(start), world);
+            return Some(Truncation::StartOver(start));
         } else {
             let first = EpochEntry { epoch: part.leader_epoch, start_offset: part.offset };
-            self.failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
-            self.resume_fetching(leader, key);
+            failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
+            self.resume_fetching(leader, key, table, purgatory);
         }
+        None
     }
 
-    pub(in crate::replicas) fn resume_fetching(&mut self, leader: i32, key: PartitionKey) {
-        self.purgatory.touch(key);
-        if self.table.may_fetch(key) {
-            self.fetchers.resume(leader, key);
+    fn resume_fetching(&mut self, leader: i32, key: PartitionKey, table: &ReplicaTable, purgatory: &mut Purgatory) {
+        purgatory.touch(key);
+        if table.may_fetch(key) {
+            self.resume(leader, key);
         }
     }
 
     /// Resumes fetching a partition that was paused for the ListOffsets request.
-    pub fn on_offsets_failure(&mut self, key: PartitionKey) {
-        if let Some(leader) = self.get(key).and_then(|p| p.followed_leader()) {
-            self.resume_fetching(leader, key);
+    pub fn on_offsets_failure(&mut self, key: PartitionKey, table: &ReplicaTable, purgatory: &mut Purgatory) {
+        if let Some(leader) = table.partition(key).and_then(|p| p.followed_leader()) {
+            self.resume_fetching(leader, key, table, purgatory);
         }
     }
 }

@@ -1,19 +1,23 @@
-//! Applies the metadata image to this broker's replicas.
+//! Applies the metadata image to this broker's replicas, and puts logs into service when workers have created or truncated them.
 
 use std::collections::BTreeSet;
-use std::path::{Path, PathBuf};
-use std::sync::Arc;
 
-use metadata::config::TopicConfig;
+use metadata::config::{NodeConfig, TopicConfig};
 use metadata::{ConfigResource, MetadataDelta, image};
 use protocol::PartitionKey;
-use protocol::wire::Uuid;
+use protocol::wire::{UnknownTags, Uuid};
 use replication::{Partition, PartitionState, Settings};
-use storage::disposal::{self, Deletion};
-use storage::{Log, LogConfig, StorageError, StrayKind, StrayLog};
+use storage::checkpoint::is_full;
+use storage::disposal::Deletion;
+use storage::{Log, LogConfig, NewLog, StorageError, StrayKind, Truncation, TruncationWork};
 
+use super::new_replicas::Placement;
+use super::{found_logs, lifecycle_context, offline_logs, removal};
+use crate::gateway::ReplyTo;
+use crate::replicas::following::truncation::{self, TruncationResult};
+use crate::replicas::table::PendingTruncation;
 use crate::replicas::throttles::ThrottleState;
-use crate::replicas::{Outcome, Replica, Replicas, UnclaimedLog, World, random_uuid};
+use crate::replicas::{Outcome, Replica, Replicas, UnclaimedLog, World};
 use crate::settings;
 
 impl Replicas {
@@ -54,7 +58,7 @@ impl Replicas {
 
     /// Applies deletions first, and then the current state of each changed partition.
     pub fn apply_topics(&mut self, delta: &MetadataDelta, world: &World<'_>) {
-        self.drop_quarantine_of_deleted_topics(delta, world);
+        self.repair.ledger_mut().drop_deleted_topics(delta, &self.dirs, self.service, world);
         let deleted = delta
             .topics_deleted
             .iter()
@@ -67,9 +71,10 @@ impl Replicas {
             self.remove_replica(key, Deletion::TopicDeleted, world);
         }
         // The first delta also contains old deletions.
-        let is_news = self.was_published;
-        self.release_offline_logs(
+        let is_news = self.service.was_published();
+        offline_logs::release_offline_logs(
             &|name| is_news && delta.topics_deleted.iter().any(|(_, topic)| topic.name == name),
+            &mut lifecycle_context!(self),
             world,
         );
         self.new.forget();
@@ -97,7 +102,17 @@ impl Replicas {
     ) -> Result<(), StorageError> {
         let is_new = !self.table.contains(key);
         if is_new {
-            if self.may_be_offline(key, topic, state, world) || self.hold_offline(key, topic, state, world) {
+            if offline_logs::may_be_offline(key, topic, state, &self.table, &self.dirs, &self.unclaimed, world)
+                || offline_logs::hold_offline(
+                    key,
+                    topic,
+                    state,
+                    &self.unclaimed,
+                    self.service,
+                    &mut lifecycle_context!(self),
+                    world,
+                )
+            {
                 self.table.set_offline(key);
                 return Ok(());
             }
@@ -115,16 +130,9 @@ impl Replicas {
         }
         self.futures.hurry(key, world.now);
         let replica = self.table.get_mut(key).expect("opened above");
-        let committed = PartitionState {
-            replicas: state.replicas.clone(),
-            isr: state.isr.clone(),
-            leader: state.has_leader().then_some(state.leader),
-            leader_epoch: state.leader_epoch,
-            partition_epoch: state.partition_epoch,
-        };
         let before = replica.partition.followed_leader();
         let isr = replica.partition.state().isr.len();
-        let changed = replica.partition.apply(committed, world.now)?;
+        let changed = replica.partition.apply(committed_state(state), world.now)?;
         if replica.partition.is_leader() && !changed {
             self.isr.count(isr, replica.partition.state().isr.len());
         }
@@ -157,11 +165,13 @@ impl Replicas {
         state: &image::Partition,
         world: &World<'_>,
     ) -> Result<bool, StorageError> {
-        let topic_config = self.config_of(topic, world);
+        let topic_config = self.new.config_of(topic, world);
         let log_config = self.log_config(key, &topic_config, world);
-        let (claimed, copy) = self.claim(key, topic, state, world)?;
+        let (claimed, copy) =
+            self.unclaimed.claim(key, topic, state, &mut self.new, &mut lifecycle_context!(self), world)?;
         let Some(UnclaimedLog { mut log, dir, high_watermark, .. }) = claimed else {
-            self.make_log(key, topic, state, log_config, world);
+            let placement = Placement { table: &self.table, dirs: &self.dirs, service: self.service };
+            self.new.make_log(key, topic, state, log_config, &mut self.futures, placement, world);
             return Ok(false);
         };
         if log.topic_id().is_none() {
@@ -173,31 +183,23 @@ impl Replicas {
         }
         log.check_against_metadata(state.leader_epoch);
         if log.check_for_lost_end(self.unclaimed.is_incomplete(key)) {
-            self.checkpoints.hurry(world.now);
+            self.upkeep.hurry_checkpoints(world.now);
         }
         let settings = self.partition_settings(&topic_config, world);
         let partition = Partition::new(key, topic.to_owned(), world.config.node_id, log, high_watermark, settings);
         let throttled = ThrottleState::of(world.image, world.config, topic, key.partition);
         self.table.insert(Replica::new(partition, dir, topic_config, throttled));
         if let Some(copy) = copy {
-            self.resume_move(key, copy, state, world);
+            let result = self.futures.resume_move(key, copy, state, &mut lifecycle_context!(self), world);
+            self.handle_failures(result.err(), world);
         }
         Ok(true)
-    }
-
-    /// Caches the last configuration, because partitions that arrive or change together usually have the same.
-    fn config_of(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
-        let (last, own) = (&mut self.new.config, world.image.topic_configs(topic));
-        if last.as_ref().is_none_or(|(of_last, _)| of_last.as_ref() != own) {
-            *last = Some((own.cloned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
-        }
-        last.as_ref().expect("set above").1.clone()
     }
 
     fn log_config(&self, key: PartitionKey, topic: &TopicConfig, world: &World<'_>) -> LogConfig {
         let mut config = settings::log_config(topic, world.config);
         // A follower then also keeps what its leader's retention deletes.
-        config.delete &= !self.rollback.holds(key.topic_id);
+        config.delete &= !self.upkeep.rollback().holds(key.topic_id);
         if self.planted.ignore_flush_messages.is_on() {
             config.flush_messages = i64::MAX;
         }
@@ -212,7 +214,7 @@ impl Replicas {
         }
     }
 
-    pub(in crate::replicas) fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
+    fn remove_replica(&mut self, key: PartitionKey, reason: Deletion, world: &World<'_>) {
         let Some(replica) = self.detach_replica(key) else {
             // A replica that a worker has is removed when it returns.
             return self.table.clear_restrictions(key);
@@ -229,51 +231,12 @@ impl Replicas {
     pub(in crate::replicas) fn detach_replica(&mut self, key: PartitionKey) -> Option<Replica> {
         let replica = self.table.remove(key)?;
         self.futures.forget(key);
-        self.update_damage_report(key);
+        self.repair.update_damage_report(key, &self.table, &mut self.outcomes);
         self.fetchers.remove_everywhere(key);
         self.purgatory.touch(key);
         self.outcomes
             .push(Outcome::RoleChanged { topic: replica.partition.topic.to_owned(), partition: key.partition });
         Some(replica)
-    }
-
-    /// Renames the log's directory now, and removes it after the delay.
-    pub(in crate::replicas) fn delete_log(&mut self, mut log: Log, reason: Deletion, delay_ms: i64, world: &World<'_>) {
-        log.cancel_cleaning();
-        self.dirs.forget_log(&log);
-        self.on_quarantined(log.take_quarantined(), world);
-        // A new topic with this name must not inherit the log's checkpoint entries.
-        self.checkpoints.hurry(world.now);
-        let id = random_uuid(&mut self.rng);
-        if let Err(error) = self.dirs.delete_log(log.dir(), reason, id, world.now.mono_ms + delay_ms) {
-            self.failures.push(StorageError { path: log.dir().to_owned(), error });
-        }
-    }
-
-    pub(in crate::replicas) fn set_log_aside(&mut self, log: Log, kind: StrayKind, reason: &str) {
-        self.dirs.forget_log(&log);
-        log.save_start_for_adoption();
-        self.quarantine.stray_topics.extend(log.topic_id().or((log.size_bytes() > 0).then_some(Uuid::ZERO)));
-        let Some(path) = self.set_dir_aside(log.dir(), kind, reason) else { return };
-        let name = path.file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
-        if let Some((topic, partition, _)) = name {
-            let topic_id = log.topic_id().unwrap_or(Uuid::ZERO);
-            let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(-1), log.size_bytes());
-            let is_blank = log.end_offset() == 0;
-            self.new.note_stray(
-                StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind },
-                self.dirs.disk(),
-            );
-        }
-    }
-
-    /// Returns the directory's new path.
-    pub(in crate::replicas) fn set_dir_aside(&mut self, dir: &Path, kind: StrayKind, reason: &str) -> Option<PathBuf> {
-        kind.save(self.dirs.disk(), dir);
-        let to = disposal::set_aside(&**self.dirs.disk(), dir, random_uuid(&mut self.rng));
-        let to = to.map_err(|error| self.failures.push(StorageError { path: dir.to_owned(), error })).ok()?;
-        tracing::warn!(dir = %to.display(), reason, "the log is renamed to -stray and kept; delete it if you do not need its records");
-        Some(to)
     }
 
     /// `all` is set if this broker's own settings have changed, or if any setting may have.
@@ -289,7 +252,7 @@ impl Replicas {
         }
         if all {
             self.throttles.update(world.image, world.config);
-            self.cleaner.on_config(world.config);
+            self.upkeep.on_config(world.config);
             self.fetchers.on_config(world.config);
         }
         let keys: Vec<PartitionKey> = self
@@ -301,18 +264,14 @@ impl Replicas {
         self.configure_replicas(keys, world);
     }
 
-    pub(in crate::replicas) fn configure_replicas(
-        &mut self,
-        keys: impl IntoIterator<Item = PartitionKey>,
-        world: &World<'_>,
-    ) {
-        self.new.config = None;
+    fn configure_replicas(&mut self, keys: impl IntoIterator<Item = PartitionKey>, world: &World<'_>) {
+        self.new.forget_config();
         keys.into_iter().for_each(|key| self.configure_replica(key, world));
     }
 
     fn configure_replica(&mut self, key: PartitionKey, world: &World<'_>) {
         let Some(topic) = self.get(key).map(|p| p.topic.clone()) else { return };
-        let config = self.config_of(&topic, world);
+        let config = self.new.config_of(&topic, world);
         let log_config = self.log_config(key, &config, world);
         let partition_settings = self.partition_settings(&config, world);
         let throttled = ThrottleState::of(world.image, world.config, &topic, key.partition);
@@ -326,8 +285,7 @@ impl Replicas {
         if delta.brokers.is_empty() && !delta.everything {
             return;
         }
-        self.repairs.hurry();
-        self.range_repairs.hurry();
+        self.repair.hurry();
         for id in &delta.brokers {
             self.fetchers.reset_backoff(*id);
         }
@@ -341,19 +299,161 @@ impl Replicas {
         self.purgatory.touch_deletes();
     }
 
-    /// Queues an assignment for each replica that the metadata places in the wrong log directory.
+    #[cold]
+    pub(in crate::replicas) fn follow_pause(&mut self, topic: Uuid, tags: &UnknownTags, world: &World<'_>) {
+        if self.upkeep.rollback_mut().adopt_pause(topic, tags, world) {
+            self.upkeep.hurry_checkpoints(world.now);
+            let keys: Vec<_> = self.table.of_topic(topic).map(|replica| replica.partition.key).collect();
+            self.configure_replicas(keys, world);
+        }
+    }
+
+    fn delete_log(&mut self, log: Log, reason: Deletion, delay_ms: i64, world: &World<'_>) {
+        removal::delete_log(log, reason, delay_ms, &mut lifecycle_context!(self), world)
+    }
+
     pub fn find_unassigned(&mut self, world: &World<'_>) {
-        if !world.image.metadata_version().has_directories() {
+        self.assignments.find_unassigned(&self.table, &self.dirs, world)
+    }
+
+    pub(in crate::replicas) fn logs_made(&mut self, made: Vec<(NewLog, Result<Log, StorageError>)>, world: &World<'_>) {
+        // The node is stopping. The next start finds the empty logs.
+        if !self.service.is_published() {
             return;
         }
+        for (new, log) in made {
+            self.log_made(new, log, world);
+        }
+        self.make_logs(world);
+    }
+
+    fn log_made(&mut self, new: NewLog, log: Result<Log, StorageError>, world: &World<'_>) {
+        let name = (new.topic, new.partition);
+        let Some(dir) = self.new.release_name(&name) else { return };
+        let key = PartitionKey::new(new.topic_id, new.partition);
         let local = world.config.node_id;
-        for key in self.table.keys() {
-            let Some(dir) = self.table.directory_to_report(*key, &self.dirs) else { continue };
-            let known =
-                world.image.partition(key.topic_id, key.partition).and_then(|partition| partition.directory_of(local));
-            if known.is_some_and(|known| known != dir) {
-                self.assignments.want(*key, dir);
+        let is_wanted = world.image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&local));
+        match log {
+            _ if !self.dirs.is_online(dir) => {}
+            Ok(mut log) if is_wanted => {
+                self.new.forget_stray(key);
+                self.on_quarantined(log.take_quarantined(), world);
+                let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
+                self.unclaimed.add(name.clone(), found);
+            }
+            Ok(log) if log.size_bytes() > 0 => removal::set_log_aside(
+                log,
+                StrayKind::Other,
+                "the metadata no longer assigns the adopted log to this broker",
+                &mut self.new,
+                &mut lifecycle_context!(self),
+            ),
+            Ok(log) if world.image.topics.contains_key(&key.topic_id) => {
+                self.delete_log(log, Deletion::Reassigned, 0, world)
+            }
+            Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
+            Err(error) => {
+                if is_wanted && is_full(&error.error) {
+                    self.table.set_without_space(key);
+                    self.outcomes.push(Outcome::ReportChanged);
+                } else if is_wanted {
+                    self.table.set_offline(key);
+                }
+                return self.storage_failed(error, world);
             }
         }
+        // The name may belong to a new topic by now.
+        if let Some(key) = world.image.partition_key(&name.0, name.1) {
+            self.apply_partitions([key], world);
+        }
+    }
+
+    pub(in crate::replicas) fn truncate(&mut self, key: PartitionKey, truncation: Truncation, world: &World<'_>) {
+        if self.repair.is_patching(key) {
+            return;
+        }
+        let finished = truncation::begin(
+            key,
+            truncation,
+            &mut self.table,
+            &mut self.fetchers,
+            &mut self.new,
+            &mut self.outcomes,
+            world,
+        );
+        if let Some((work, before)) = finished {
+            self.finish_truncation(key, *work, &before, world);
+        }
+    }
+
+    fn finish_truncation(
+        &mut self,
+        key: PartitionKey,
+        work: TruncationWork,
+        before: &PendingTruncation,
+        world: &World<'_>,
+    ) {
+        let TruncationResult { end_offset, entries, failure } =
+            truncation::finish(key, work, before, &mut self.table, &mut self.fetchers, &mut self.outcomes);
+        self.handle_failures(failure, world);
+        self.on_quarantined(entries, world);
+        self.purgatory.touch(key);
+        if end_offset < before.recovery_point {
+            // The recovery point on disk is too high now.
+            self.upkeep.hurry_checkpoints(world.now);
+        }
+    }
+
+    /// Puts the replica back into service, and applies what has happened to it meanwhile.
+    pub(in crate::replicas) fn on_truncated(&mut self, key: PartitionKey, work: TruncationWork, world: &World<'_>) {
+        let before = self.table.take_back(key);
+        let replica = self.table.get_mut(key).expect("it is back");
+        let (name, dir) = ((replica.partition.topic.clone(), key.partition), replica.dir());
+        self.new.release_name(&name);
+        self.upkeep.resume_checkpoints(dir, world.now);
+        let leader = replica.partition.followed_leader();
+        self.fetchers.sync(key, &self.table);
+        if let Some(leader) = leader {
+            self.fetchers.back_off(leader, key, world.now.mono_ms + world.config.replica_fetch_backoff_ms);
+        }
+        self.finish_truncation(key, work, &before, world);
+        if let Some((upto, result)) = before.flushed {
+            self.on_partition_flushed(key, upto, result, world);
+        }
+        if !self.dirs.is_online(dir) {
+            self.detach_replica(key);
+            self.table.set_offline(key);
+        }
+        if !self.service.is_published() {
+            return;
+        }
+        if world.image.partition(key.topic_id, key.partition).is_none() {
+            self.remove_replica(key, Deletion::TopicDeleted, world);
+        }
+        self.configure_replicas([key], world);
+        self.apply_partitions(world.image.partition_key(&name.0, name.1), world);
+        self.make_logs(world);
+    }
+
+    pub(in crate::replicas) fn report_directory(&mut self, key: PartitionKey) {
+        self.assignments.report_directory(key, &self.table, &self.dirs)
+    }
+
+    pub fn list_strays(&mut self, reply: ReplyTo, config: &NodeConfig) -> Result<(), String> {
+        found_logs::list_strays(reply, config, &self.dirs, &mut self.outcomes)
+    }
+
+    fn make_logs(&mut self, world: &World<'_>) {
+        self.new.make_logs(&self.dirs, &mut self.outcomes, world)
+    }
+}
+
+fn committed_state(state: &image::Partition) -> PartitionState {
+    PartitionState {
+        replicas: state.replicas.clone(),
+        isr: state.isr.clone(),
+        leader: state.has_leader().then_some(state.leader),
+        leader_epoch: state.leader_epoch,
+        partition_epoch: state.partition_epoch,
     }
 }

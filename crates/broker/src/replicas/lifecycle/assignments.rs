@@ -10,7 +10,7 @@ use protocol::messages::{AssignReplicasToDirsRequest, AssignReplicasToDirsRespon
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use crate::replicas::{Outcome, PeerRequest, World};
+use crate::replicas::{LogDirs, Outcome, PeerRequest, ReplicaTable, World};
 
 /// `AssignReplicasToDirsRequest.MAX_ASSIGNMENTS_PER_REQUEST`
 const PER_REQUEST_MAX: usize = 2_250;
@@ -20,7 +20,7 @@ const BACKOFF_MAX_MS: i64 = 10_000;
 
 /// Invariant: at most one request is in flight.
 #[derive(Default)]
-pub(crate) struct Assignments {
+pub(in crate::replicas) struct Assignments {
     wanted: BTreeMap<PartitionKey, Uuid>,
     in_flight: bool,
     failures: u32,
@@ -115,6 +115,28 @@ impl Assignments {
 
     pub fn on_failure(&mut self, world: &World<'_>) {
         self.ended(true, world.now);
+    }
+
+    /// Queues an assignment for each replica that the metadata places in the wrong log directory.
+    pub fn find_unassigned(&mut self, table: &ReplicaTable, dirs: &LogDirs, world: &World<'_>) {
+        if !world.image.metadata_version().has_directories() {
+            return;
+        }
+        let local = world.config.node_id;
+        for key in table.keys() {
+            let Some(dir) = table.directory_to_report(*key, dirs) else { continue };
+            let known =
+                world.image.partition(key.topic_id, key.partition).and_then(|partition| partition.directory_of(local));
+            if known.is_some_and(|known| known != dir) {
+                self.want(*key, dir);
+            }
+        }
+    }
+
+    pub fn report_directory(&mut self, key: PartitionKey, table: &ReplicaTable, dirs: &LogDirs) {
+        if let Some(dir) = table.directory_to_report(key, dirs) {
+            self.want(key, dir);
+        }
     }
 }
 

@@ -7,15 +7,15 @@
 //! controller for that long is fenced anyway, so other brokers lead the failed partitions.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt;
+use std::{fmt, io};
 
 use chronicle::EventKind;
-use metadata::image;
 use protocol::PartitionKey;
-use storage::StorageError;
 use storage::checkpoint::{has_too_many_files, is_full};
+use storage::{DirKind, StorageError};
 
-use super::offline_logs::can_start_empty;
+use super::{lifecycle_context, offline_logs};
+use crate::replicas::dirs::OfflineLog;
 use crate::replicas::table::availability::{can_report_lost, is_served_elsewhere};
 use crate::replicas::{Outcome, Replicas, World};
 
@@ -44,8 +44,8 @@ impl Replicas {
         let (path, id) = (self.dirs[index].path.clone(), self.dirs[index].id);
         let is_last = self.dirs.online(world.config).all(|other| other == index);
         // Before metadata.version 3.7 a broker cannot report which of its replicas are offline.
-        let can_tell = !self.is_published || world.image.metadata_version().has_directories();
-        if path == world.config.metadata_log_dir || is_last || !can_tell || self.has_failed {
+        let can_tell = !self.service.is_published() || world.image.metadata_version().has_directories();
+        if path == world.config.metadata_log_dir || is_last || !can_tell || self.service.has_failed() {
             return self.fail(format!("log.dirs: {}: {why}", path.display()));
         }
         let lost: Vec<PartitionKey> =
@@ -61,7 +61,7 @@ impl Replicas {
             self.detach_replica(*key);
             self.table.set_offline(*key);
         }
-        self.drop_moves_into(index);
+        self.futures.drop_moves_into(index, &mut self.table, &self.dirs, &mut self.assignments);
         self.unclaimed.drop_dir(index);
         self.outcomes.push(Outcome::DirectoryFailed(id));
         // The controller handles the replicas that it has assigned to this directory. The others are reported here.
@@ -74,36 +74,23 @@ impl Replicas {
         }
     }
 
-    /// Returns whether a replica's log may be in an offline directory. Such a replica must not start empty in another
-    /// directory, because it could be elected on the strength of the lost log.
-    pub(in crate::replicas) fn may_be_offline(
-        &self,
-        key: PartitionKey,
-        topic: &str,
-        state: &image::Partition,
-        world: &World<'_>,
-    ) -> bool {
-        if self.dirs.offline_count() == 0 || self.has_found(key, topic, state, world) {
-            return false;
-        }
-        let local = world.config.node_id;
-        match state.directory_of(local).filter(|id| !id.is_reserved()) {
-            Some(id) => self.dirs.online(world.config).all(|index| self.dirs[index].id != id),
-            // Its directory is unknown. It may be the last good copy, unless the partition was only just created.
-            None => !can_start_empty(key, state, world) && (self.table.is_offline(key) || state.partition_epoch > 0),
-        }
-    }
-
     /// The backlog may have deleted files.
     pub fn on_backlog_done(&mut self) {
-        if self.is_published {
+        if self.service.is_published() {
             self.dirs.measure_short_dirs();
         }
     }
 
     pub(in crate::replicas) fn on_space_measured(&mut self, index: usize, world: &World<'_>) {
-        if self.is_published && self.dirs.is_online(index) {
-            self.reclaim_quarantine_space(index, self.dirs.space().shortfall(index), world);
+        if self.service.is_published() && self.dirs.is_online(index) {
+            self.repair.reclaim_quarantine_space(
+                index,
+                self.dirs.space().shortfall(index),
+                &self.table,
+                &self.dirs,
+                &mut self.outcomes,
+                world,
+            );
             self.update_full_replicas(world);
         }
     }
@@ -112,24 +99,18 @@ impl Replicas {
     fn update_full_replicas(&mut self, world: &World<'_>) {
         let Some(dirs) = self.dirs.review_full_dirs(world.config, &mut self.outcomes) else { return };
         // Any other controller takes a single replica out of the ISR only if it is lost, and leaves the decision to the broker.
-        let uses_lost = self.damage_list.are_reports_ignored() && can_report_lost(world);
+        let uses_lost = self.repair.are_reports_ignored() && can_report_lost(world);
         let in_full = self.table.iter().chain(self.table.lent()).filter(|(_, replica)| dirs.contains(&replica.dir()));
         let full: BTreeMap<PartitionKey, bool> =
             in_full.map(|(key, _)| (*key, uses_lost && is_served_elsewhere(*key, world))).collect();
         // Apache Kafka leaders keep waiting for a recently in-sync replica unless its broker is fenced. A fence is also the only
         // request that such a controller understands before metadata.version 3.7. It must not cost any partition its leader.
-        let needs_fence = full.len() >= self.table.len() || (self.damage_list.are_reports_ignored() && !uses_lost);
+        let needs_fence = full.len() >= self.table.len() || (self.repair.are_reports_ignored() && !uses_lost);
         let wants_fence =
             !full.is_empty() && needs_fence && self.table.keys().all(|key| is_served_elsewhere(*key, world));
         self.outcomes.push(Outcome::WantsFence(wants_fence));
         if self.set_full_replicas(full) {
             self.outcomes.push(Outcome::ReportChanged);
-        }
-    }
-
-    pub(in crate::replicas) fn report_directory(&mut self, key: PartitionKey) {
-        if let Some(dir) = self.table.directory_to_report(key, &self.dirs) {
-            self.assignments.want(key, dir);
         }
     }
 
@@ -151,9 +132,106 @@ impl Replicas {
         has_changed
     }
 
-    pub(in crate::replicas) fn handle_failures(&mut self, errors: Vec<StorageError>, world: &World<'_>) {
+    pub(in crate::replicas) fn handle_failures(
+        &mut self,
+        errors: impl IntoIterator<Item = StorageError>,
+        world: &World<'_>,
+    ) {
         for error in errors {
             self.storage_failed(error, world);
         }
+    }
+
+    pub(in crate::replicas) fn on_closed(&mut self, dir: usize, result: io::Result<()>, world: &World<'_>) {
+        match result {
+            Ok(()) => {}
+            Err(error) if !is_full(&error) => self.directory_failed(dir, &error, world),
+            Err(error) => self.dirs.set_unclosed(dir, &error),
+        }
+    }
+
+    /// A directory whose logs cannot be opened goes offline. The node fails to start if it is the last directory or
+    /// holds the metadata log.
+    pub fn load_all_logs(&mut self, world: &World<'_>) -> Result<(), StorageError> {
+        for index in 0..self.dirs.len() {
+            let Err(error) = self.unclaimed.load_checked(index, &mut self.dirs, &mut self.outcomes, world) else {
+                continue;
+            };
+            self.dirs[index].restore_clean_mark();
+            let is_metadata = self.dirs[index].path == world.config.metadata_log_dir;
+            if is_metadata || self.dirs.online(world.config).all(|other| other == index) {
+                self.dirs.restore_clean_marks();
+                return Err(error);
+            }
+            self.directory_failed(index, &error, world);
+        }
+        let found = || self.unclaimed.values();
+        let bytes: u64 = found().map(|u| u.log.size_bytes()).sum();
+        tracing::info!(logs = found().count(), bytes, "logs are loaded");
+        self.repair.ledger_mut().load(&self.dirs, &mut self.new, &mut self.outcomes, world);
+        self.upkeep.scrub_mut().load(&self.dirs);
+        Ok(())
+    }
+
+    /// Confines an error to the partition whose file it concerns, and returns whether that was possible.
+    pub(in crate::replicas) fn confine_failure(&mut self, dir: usize, error: &StorageError, world: &World<'_>) -> bool {
+        let name = error.path.strip_prefix(&self.dirs[dir].path).ok().and_then(|below| below.iter().next());
+        let Some((topic, partition, kind)) = name.and_then(|name| storage::parse_partition_dir(name.to_str()?)) else {
+            return false;
+        };
+        let key = world.image.partition_key(&topic, partition);
+        let state = key.and_then(|key| world.image.partition(key.topic_id, key.partition));
+        let is_removed = state.is_none_or(|state| !state.replicas.contains(&world.config.node_id))
+            && key.is_none_or(|key| !self.table.contains(key));
+        // A worker may still use a log whose directory its removal has renamed.
+        if is_removed && self.service.was_published() && error.error.kind() == std::io::ErrorKind::NotFound {
+            return true;
+        }
+        if !storage::concerns_one_file(&error.error) || !self.dirs[dir].is_healthy() {
+            return false;
+        }
+        match (key.and_then(|key| Some((key, self.table.get_mut(key)?))), kind) {
+            (Some((key, replica)), DirKind::Replica | DirKind::Future) if replica.dir() == dir => {
+                let log = replica.partition.log_mut();
+                if log.forget_missing_segments() || log.explains_error(&error.error) {
+                    self.check_damage(key, world);
+                } else if can_report_lost(world) || !is_served_elsewhere(key, world) {
+                    self.take_offline(key, error, world);
+                } else {
+                    // The controller elects another replica only if this broker stops.
+                    return false;
+                }
+            }
+            (Some((key, _)), DirKind::Future) => {
+                tracing::error!(topic, partition, %error, "the copy in another log directory has failed");
+                self.futures.cancel_move(key, &mut lifecycle_context!(self), world);
+            }
+            _ => tracing::error!(topic, partition, %error, "the files of a log that is not in use cannot be changed"),
+        }
+        true
+    }
+
+    fn take_offline(&mut self, key: PartitionKey, error: &StorageError, world: &World<'_>) {
+        let Some(mut replica) = self.detach_replica(key) else { return };
+        replica.partition.log_mut().cancel_cleaning();
+        let log = replica.partition.log();
+        let offline = OfflineLog {
+            dir: replica.dir(),
+            path: log.dir().to_owned(),
+            topic_id: Some(key.topic_id),
+            is_future: false,
+            log_start: log.start_checkpoint(),
+            recovery_point: log.recovery_point(),
+        };
+        // If this fails, all recorded log ends are discarded.
+        let _ = self.dirs[replica.dir()].note_offline_log(key);
+        offline_logs::add_offline_log(
+            (replica.partition.topic.clone(), key.partition),
+            offline,
+            error,
+            &mut self.dirs,
+            &mut self.outcomes,
+        );
+        self.apply_partitions([key], world);
     }
 }

@@ -1,27 +1,30 @@
 //! Replicas whose logs do not exist yet. Workers create the logs, and requests wait for them in `request_holds`.
 
 use std::collections::BTreeMap;
+use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use chronicle::disasters::StrayInfo;
 use metadata::config::TopicConfig;
 use metadata::{MetadataImage, image};
 use protocol::PartitionKey;
 use protocol::wire::Uuid;
-use storage::checkpoint::is_full;
-use storage::disposal::Deletion;
-use storage::{DiskRef, Log, LogConfig, NewLog, NewLogs, StorageError, StrayKind, StrayLog};
+use storage::{DiskRef, LogConfig, NewLog, NewLogs, StrayKind, StrayLog};
 
+use super::future_replicas::FutureReplicas;
 use super::offline_logs::can_start_empty;
 use crate::effect::Job;
-use crate::replicas::{Outcome, Replica, Replicas, Task, UnclaimedLog, World};
+use crate::gateway::ReplyTo;
+use crate::replicas::{LogDirs, Outcome, Replica, ReplicaTable, ServiceState, Task, World};
+use crate::settings;
 
 /// The number of logs in one job. It is small, so that the first of thousands of logs can be used soon.
 const LOGS_PER_WORKER: usize = 32;
 
 /// Invariant: every name in `being_created` has its log in `wanted` or with a worker.
 #[derive(Default)]
-pub(crate) struct NewReplicas {
+pub(in crate::replicas) struct NewReplicas {
     wanted: Vec<NewLog>,
     /// The chosen directory, by topic and partition.
     being_created: BTreeMap<(String, i32), usize>,
@@ -32,7 +35,14 @@ pub(crate) struct NewReplicas {
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The own settings of the topic that was configured last, and the configuration that results from them.
-    pub config: Option<(Option<BTreeMap<String, String>>, Arc<TopicConfig>)>,
+    config: Option<(Option<BTreeMap<String, String>>, Arc<TopicConfig>)>,
+}
+
+/// The parts of the replicas that decide the directory of a new log.
+pub(in crate::replicas) struct Placement<'a> {
+    pub table: &'a ReplicaTable,
+    pub dirs: &'a LogDirs,
+    pub service: ServiceState,
 }
 
 impl NewReplicas {
@@ -41,8 +51,17 @@ impl NewReplicas {
         self.being_created.insert(name, dir);
     }
 
-    pub fn release_name(&mut self, name: &(String, i32)) {
-        self.being_created.remove(name);
+    /// Returns the directory that the name was reserved in.
+    pub fn release_name(&mut self, name: &(String, i32)) -> Option<usize> {
+        self.being_created.remove(name)
+    }
+
+    pub fn forget_stray(&mut self, key: PartitionKey) {
+        self.strays.remove(&key);
+    }
+
+    pub fn forget_config(&mut self) {
+        self.config = None;
     }
 
     pub fn note_stray(&mut self, stray: StrayLog, disk: &DiskRef) {
@@ -71,48 +90,47 @@ impl NewReplicas {
         self.counts.clear();
         self.config = None;
     }
-}
 
-fn warn_of_stray(path: &Path) {
-    tracing::warn!(stray = %path.display(), "the replica starts empty beside a stray log of its partition; if no other replica has those records, see docs/disasters.md");
-}
-
-impl Replicas {
     pub fn is_creating_log(&self, key: PartitionKey, image: &MetadataImage) -> bool {
         image
             .topics
             .get(&key.topic_id)
-            .is_some_and(|topic| self.new.being_created.contains_key(&(topic.name.clone(), key.partition)))
+            .is_some_and(|topic| self.being_created.contains_key(&(topic.name.clone(), key.partition)))
     }
 
     /// Returns the topic and partition of each log that a worker is creating.
     pub fn logs_being_created(&self) -> impl Iterator<Item = (&str, i32)> {
-        self.new.being_created.keys().map(|(topic, partition)| (topic.as_str(), *partition))
+        self.being_created.keys().map(|(topic, partition)| (topic.as_str(), *partition))
     }
 
     /// Queues the log's creation; the partition is applied again once the log exists. If a log for an earlier topic
     /// with the same name is being created, that one finishes first.
-    pub(in crate::replicas) fn make_log(
+    pub fn make_log(
         &mut self,
         key: PartitionKey,
         topic: &str,
         state: &image::Partition,
         config: LogConfig,
+        futures: &mut FutureReplicas,
+        placement: Placement<'_>,
         world: &World<'_>,
     ) {
+        let Placement { table, dirs, service } = placement;
         let name = (topic.to_owned(), key.partition);
-        if self.new.being_created.contains_key(&name) {
+        if self.being_created.contains_key(&name) {
             return;
         }
-        let stray_dir = self.stray_to_open(key, state, world);
-        if let (None, Some(stray)) = (stray_dir, self.new.strays_without_id.get(&name)) {
+        let stray_dir = self.stray_to_open(key, state, dirs, service, world);
+        if let (None, Some(stray)) = (stray_dir, self.strays_without_id.get(&name)) {
             warn_of_stray(stray);
         }
-        let dir = stray_dir.unwrap_or_else(|| self.choose_dir(topic, key.partition, state, world));
-        self.new.being_created.insert(name, dir);
+        let dir = stray_dir.unwrap_or_else(|| {
+            self.choose_dir(futures.take_preferred(topic, key.partition), state, table, dirs, world)
+        });
+        self.being_created.insert(name, dir);
         // An adoption, a restore and a recovery leave the partition like this.
         let adopts = state.has_forgotten_leadership() || stray_dir.is_some();
-        let parent = self.dirs[dir].path.clone();
+        let parent = dirs[dir].path.clone();
         let new = NewLog {
             parent,
             topic: topic.to_owned(),
@@ -121,57 +139,71 @@ impl Replicas {
             config,
             adopts,
         };
-        self.new.wanted.push(new);
+        self.wanted.push(new);
     }
 
     /// Returns the directory of the stray log that becomes the replica. Metadata that has come back counts on an orphaned log, but a
     /// new partition or replica does not.
-    fn stray_to_open(&mut self, key: PartitionKey, state: &image::Partition, world: &World<'_>) -> Option<usize> {
-        let stray = self.new.strays.get(&key)?;
+    fn stray_to_open(
+        &mut self,
+        key: PartitionKey,
+        state: &image::Partition,
+        dirs: &LogDirs,
+        service: ServiceState,
+        world: &World<'_>,
+    ) -> Option<usize> {
+        let stray = self.strays.get(&key)?;
         // At a start, a replica that is being added may already have been in sync, and so may have the last copy.
         let is_added = state.adding.contains(&world.config.node_id);
         let is_new = state.partition_epoch == 0
             || state.was_added_after(stray.leader_epoch)
-            || (is_added && (self.was_published || can_start_empty(key, state, world)));
+            || (is_added && (service.was_published() || can_start_empty(key, state, world)));
         if state.has_forgotten_leadership() || (stray.kind == StrayKind::Orphaned && !is_new) {
-            return self.dirs.online(world.config).find(|dir| stray.path.parent() == Some(&self.dirs[*dir].path));
+            return dirs.online(world.config).find(|dir| stray.path.parent() == Some(&dirs[*dir].path));
         }
         if stray.bytes > 0 {
             warn_of_stray(&stray.path);
         }
-        StrayKind::Other.save(self.dirs.disk(), &stray.path);
+        StrayKind::Other.save(dirs.disk(), &stray.path);
         None
     }
 
     /// Chooses the preferred directory, else the one that the controller assigned, else the one with the fewest
     /// replicas among those with free space.
-    fn choose_dir(&mut self, topic: &str, partition: i32, state: &image::Partition, world: &World<'_>) -> usize {
-        let preferred = self.futures.take_preferred(topic, partition).filter(|index| self.dirs.is_online(*index));
+    fn choose_dir(
+        &mut self,
+        preferred: Option<usize>,
+        state: &image::Partition,
+        table: &ReplicaTable,
+        dirs: &LogDirs,
+        world: &World<'_>,
+    ) -> usize {
+        let preferred = preferred.filter(|index| dirs.is_online(*index));
         let assigned = state.directory_of(world.config.node_id);
-        let known = assigned.and_then(|id| self.dirs.online(world.config).find(|index| self.dirs[*index].id == id));
+        let known = assigned.and_then(|id| dirs.online(world.config).find(|index| dirs[*index].id == id));
         // A mount would hide the only copy. A tool that prefers a directory cannot see that.
         let is_sole = state.replicas.len() <= state.removing.len() + 1;
-        let is_safe = |index: &usize| !is_sole || self.dirs[*index].unconfirmed_mark().is_none();
+        let is_safe = |index: &usize| !is_sole || dirs[*index].unconfirmed_mark().is_none();
         if let Some(index) = preferred.filter(is_safe).or(known) {
             return index;
         }
         // All directories may have been cordoned since the controller placed the replica here.
-        let is_open = |index: &usize| !world.config.is_cordoned(&self.dirs[*index].path);
-        let mut open: Vec<usize> = self.dirs.online(world.config).filter(is_open).collect();
+        let is_open = |index: &usize| !world.config.is_cordoned(&dirs[*index].path);
+        let mut open: Vec<usize> = dirs.online(world.config).filter(is_open).collect();
         if open.is_empty() {
-            open = self.dirs.online(world.config).collect();
+            open = dirs.online(world.config).collect();
         }
-        let is_confirmed = |index: &usize| is_safe(index) && !self.dirs.space().is_full(*index);
+        let is_confirmed = |index: &usize| is_safe(index) && !dirs.space().is_full(*index);
         if is_sole && open.iter().any(is_confirmed) {
             open.retain(is_confirmed);
         }
-        if open.len() > 1 && self.new.counts.is_empty() {
-            self.new.counts = self.count_replicas();
+        if open.len() > 1 && self.counts.is_empty() {
+            self.counts = self.count_replicas(table, dirs);
         }
-        let counts = &mut self.new.counts;
+        let counts = &mut self.counts;
         let index = open
             .into_iter()
-            .min_by_key(|index| (self.dirs.space().is_full(*index), counts.get(*index).copied()))
+            .min_by_key(|index| (dirs.space().is_full(*index), counts.get(*index).copied()))
             .unwrap_or(0);
         if let Some(count) = counts.get_mut(index) {
             *count += 1;
@@ -179,74 +211,51 @@ impl Replicas {
         index
     }
 
-    fn count_replicas(&self) -> Vec<usize> {
-        let mut counts = vec![0; self.dirs.len()];
+    fn count_replicas(&self, table: &ReplicaTable, dirs: &LogDirs) -> Vec<usize> {
+        let mut counts = vec![0; dirs.len()];
         let of_replica = |replica: &Replica| [Some(replica.dir()), replica.future.as_ref().map(|future| future.dir)];
-        let there = self.table.values().flat_map(|replica| of_replica(&replica)).flatten();
-        for dir in there.chain(self.new.being_created.values().copied()) {
+        let there = table.values().flat_map(|replica| of_replica(&replica)).flatten();
+        for dir in there.chain(self.being_created.values().copied()) {
             counts[dir] += 1;
         }
         counts
     }
 
     /// Hands the queued logs to workers.
-    pub(in crate::replicas) fn make_logs(&mut self, world: &World<'_>) {
-        self.new.wanted.sort_by(|a, b| a.parent.cmp(&b.parent));
-        let mut wanted = std::mem::take(&mut self.new.wanted).into_iter().peekable();
+    pub fn make_logs(&mut self, dirs: &LogDirs, outcomes: &mut Vec<Outcome>, world: &World<'_>) {
+        self.wanted.sort_by(|a, b| a.parent.cmp(&b.parent));
+        let mut wanted = std::mem::take(&mut self.wanted).into_iter().peekable();
         while let Some(dir) = wanted.peek().map(|new| new.parent.clone()) {
             let logs = std::iter::from_fn(|| wanted.next_if(|new| new.parent == dir)).take(LOGS_PER_WORKER).collect();
-            let work = Box::new(NewLogs::new(self.dirs.disk().clone(), logs, world.now));
-            self.outcomes.push(Outcome::Run(Task::CreateLogs, Job::CreateLogs(work)));
+            let work = Box::new(NewLogs::new(dirs.disk().clone(), logs, world.now));
+            outcomes.push(Outcome::Run(Task::CreateLogs, Job::CreateLogs(work)));
         }
     }
 
-    pub(in crate::replicas) fn logs_made(&mut self, made: Vec<(NewLog, Result<Log, StorageError>)>, world: &World<'_>) {
-        // The node is stopping. The next start finds the empty logs.
-        if !self.is_published {
-            return;
+    /// Caches the last configuration, because partitions that arrive or change together usually have the same.
+    pub fn config_of(&mut self, topic: &str, world: &World<'_>) -> Arc<TopicConfig> {
+        let (last, own) = (&mut self.config, world.image.topic_configs(topic));
+        if last.as_ref().is_none_or(|(of_last, _)| of_last.as_ref() != own) {
+            *last = Some((own.cloned(), Arc::new(settings::topic_config(world.image, world.config, topic))));
         }
-        for (new, log) in made {
-            self.log_made(new, log, world);
-        }
-        self.make_logs(world);
+        last.as_ref().expect("set above").1.clone()
     }
 
-    fn log_made(&mut self, new: NewLog, log: Result<Log, StorageError>, world: &World<'_>) {
-        let name = (new.topic, new.partition);
-        let Some(dir) = self.new.being_created.remove(&name) else { return };
-        let key = PartitionKey::new(new.topic_id, new.partition);
-        let local = world.config.node_id;
-        let is_wanted = world.image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&local));
-        match log {
-            _ if !self.dirs.is_online(dir) => {}
-            Ok(mut log) if is_wanted => {
-                self.new.strays.remove(&key);
-                self.on_quarantined(log.take_quarantined(), world);
-                let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
-                self.unclaimed.add(name.clone(), found);
-            }
-            Ok(log) if log.size_bytes() > 0 => self.set_log_aside(
-                log,
-                StrayKind::Other,
-                "the metadata no longer assigns the adopted log to this broker",
-            ),
-            Ok(log) if world.image.topics.contains_key(&key.topic_id) => {
-                self.delete_log(log, Deletion::Reassigned, 0, world)
-            }
-            Ok(log) => self.delete_log(log, Deletion::TopicDeleted, 0, world),
-            Err(error) => {
-                if is_wanted && is_full(&error.error) {
-                    self.table.set_without_space(key);
-                    self.outcomes.push(Outcome::ReportChanged);
-                } else if is_wanted {
-                    self.table.set_offline(key);
-                }
-                return self.storage_failed(error, world);
-            }
-        }
-        // The name may belong to a new topic by now.
-        if let Some(key) = world.image.partition_key(&name.0, name.1) {
-            self.apply_partitions([key], world);
-        }
+    pub fn report_strays(
+        &mut self,
+        reply: ReplyTo,
+        ids: &[Uuid],
+        result: io::Result<Vec<(usize, StrayLog)>>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        self.on_strays_listed(result.iter().flatten().map(|(_, stray)| stray.clone()));
+        let describe = |(dir, StrayLog { topic, topic_id, partition, leader_epoch, bytes, .. }): (usize, StrayLog)| {
+            StrayInfo { topic, topic_id, partition, directory: ids[dir], leader_epoch, bytes }
+        };
+        outcomes.push(Outcome::Strays(reply, result.map(|strays| strays.into_iter().map(describe).collect())));
     }
+}
+
+fn warn_of_stray(path: &Path) {
+    tracing::warn!(stray = %path.display(), "the replica starts empty beside a stray log of its partition; if no other replica has those records, see docs/disasters.md");
 }

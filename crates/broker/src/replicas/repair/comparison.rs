@@ -17,10 +17,11 @@ use replication::Partition;
 use storage::compare::{Comparison, ComparisonPlan, Digest, DigestRead, DigestRefusal, DigestRequest, Report};
 use storage::scrub::FILE_COST_BYTES;
 
+use super::RepairContext;
 use crate::effect::{Job, Output};
 use crate::gateway::ReplyTo;
-use crate::replicas::upkeep::scrub::{pass_interval_ms, step_interval_ms};
-use crate::replicas::{Outcome, PeerRequest, Replicas, Task, World};
+use crate::replicas::upkeep::scrub::{Scrub, pass_interval_ms, step_interval_ms};
+use crate::replicas::{Outcome, PeerRequest, ReplicaTable, Task, World};
 
 /// This many keys take about 40 MB.
 const KEYS_MAX: usize = 1 << 20;
@@ -164,66 +165,54 @@ impl Comparisons {
         let pause_ms = last.map_or(0, |last| 2 * (at_ms - last.at_ms)).max(pass_interval_ms(world.config));
         self.history.insert(run.key, LastComparison { membership, end_offset: run.end_offset, at_ms, pause_ms });
     }
-}
 
-fn membership(key: PartitionKey, world: &World<'_>) -> Membership {
-    let Some(state) = world.image.partition(key.topic_id, key.partition) else { return (-1, -1) };
-    let brokers = state.isr.iter().filter_map(|id| world.image.brokers.get(id));
-    (state.partition_epoch, brokers.fold(0, |sum, broker| broker.epoch.wrapping_add(sum)))
-}
-
-fn has_something_to_compare(partition: &Partition) -> bool {
-    partition.state().isr.len() > 1 && partition.log().log_start_offset() < partition.last_stable_offset()
-}
-
-impl Replicas {
     /// Compares offsets that a repair has rewritten with the other in-sync replicas, as soon as this one is in sync. It then
     /// logs that the replica is repaired, reports the difference, or says that no replica could be compared. A compacted
     /// log is compared as a whole.
-    pub(in crate::replicas) fn compare_after_repair(
+    pub fn compare_after_repair(
         &mut self,
         key: PartitionKey,
         offsets: Range<i64>,
+        table: &ReplicaTable,
+        scrub: &mut Scrub,
         world: &World<'_>,
     ) {
-        let Some(log) = self.table.log(key) else { return };
+        let Some(log) = table.log(key) else { return };
         let mut offsets = offsets.start.max(0)..offsets.end.min(log.end_offset());
-        let state = &mut self.comparisons;
-        if let Some(earlier) = state.repairs.get(&key) {
+        if let Some(earlier) = self.repairs.get(&key) {
             offsets = offsets.start.min(earlier.offsets.start)..offsets.end.max(earlier.offsets.end);
         }
-        state.repairs.insert(key, RepairCheck { offsets, due_ms: world.now.mono_ms, attempts: 0 });
-        state.run.iter_mut().filter(|run| run.key == key).for_each(|run| run.is_cancelled = true);
-        self.scrub.wake();
+        self.repairs.insert(key, RepairCheck { offsets, due_ms: world.now.mono_ms, attempts: 0 });
+        self.run.iter_mut().filter(|run| run.key == key).for_each(|run| run.is_cancelled = true);
+        scrub.wake();
     }
 
     /// Returns the time at which there is work again.
-    pub(in crate::replicas) fn drive_comparisons(&mut self, world: &World<'_>) -> i64 {
+    pub fn poll(&mut self, cx: &mut RepairContext<'_>, world: &World<'_>) -> i64 {
         let now_ms = world.now.mono_ms;
-        self.comparisons.round_begun_ms.get_or_insert(now_ms);
-        self.forget_divergences(world);
+        self.round_begun_ms.get_or_insert(now_ms);
+        self.forget_divergences(cx.table, world);
         loop {
-            self.drop_outdated_run(world);
-            let state = &self.comparisons;
-            let step_ms = state.next_step_ms(world.config);
-            let repair = state.next_repair();
+            self.drop_outdated_run(cx.table, world);
+            let step_ms = self.next_step_ms(world.config);
+            let repair = self.next_repair();
             match repair {
-                Some((key, due_ms)) if due_ms <= now_ms => self.begin_repair_check(key, world),
+                Some((key, due_ms)) if due_ms <= now_ms => self.begin_repair_check(key, cx.table, world),
                 _ if step_ms > now_ms => return repair.map_or(step_ms, |(_, due_ms)| due_ms.min(step_ms)),
-                _ if state.run.is_some() => self.request_digest(world),
-                _ => match self.comparisons.queue.pop_front() {
-                    Some(key) => self.begin_background_comparison(key, world),
-                    None => self.begin_comparison_round(world),
+                _ if self.run.is_some() => self.request_digest(cx, world),
+                _ => match self.queue.pop_front() {
+                    Some(key) => self.begin_background_comparison(key, cx.table, world),
+                    None => self.begin_round(cx.table, world),
                 },
             }
         }
     }
 
     /// The gauge counts a partition only while this broker keeps comparing it and the offsets are in its log.
-    fn forget_divergences(&mut self, world: &World<'_>) {
-        let Comparisons { divergences, repairs, .. } = &mut self.comparisons;
+    fn forget_divergences(&mut self, table: &ReplicaTable, world: &World<'_>) {
+        let Comparisons { divergences, repairs, .. } = self;
         divergences.retain(|key, divergence| {
-            let Some(partition) = self.table.partition(*key) else { return false };
+            let Some(partition) = table.partition(*key) else { return false };
             let is_compared = repairs.contains_key(key) || (partition.is_leader() && world.config.zwirn_scrub_enable);
             let has_peer = |id: &i32| *id != world.config.node_id && partition.state().replicas.contains(id);
             is_compared
@@ -232,77 +221,75 @@ impl Replicas {
         });
     }
 
-    fn drop_outdated_run(&mut self, world: &World<'_>) {
-        let is_outdated = self.comparisons.run.as_ref().is_some_and(|run| {
+    fn drop_outdated_run(&mut self, table: &ReplicaTable, world: &World<'_>) {
+        let is_outdated = self.run.as_ref().is_some_and(|run| {
             let is_same =
                 |p: &Partition| (p.leader_epoch(), p.log().config().compact) == (run.leader_epoch, run.is_compacted);
             let is_wanted = !run.is_cancelled && (run.is_after_repair || world.config.zwirn_scrub_enable);
-            !(run.is_waiting || (is_wanted && self.get(run.key).is_some_and(|p| is_same(&p))))
+            !(run.is_waiting || (is_wanted && table.partition(run.key).is_some_and(|p| is_same(&p))))
         });
         if is_outdated {
-            self.comparisons.run = None;
+            self.run = None;
         }
     }
 
-    fn begin_comparison_round(&mut self, world: &World<'_>) {
+    fn begin_round(&mut self, table: &ReplicaTable, world: &World<'_>) {
         let (mut queue, mut total_bytes) = (VecDeque::new(), 0);
-        for (key, partition) in self.leaders().filter(|(_, partition)| has_something_to_compare(partition)) {
+        for (key, partition) in table.leaders().filter(|(_, partition)| has_something_to_compare(partition)) {
             total_bytes += (partition.log().size_bytes() + FILE_COST_BYTES) * partition.state().isr.len() as u64;
-            queue.extend(self.comparisons.is_due(key, &partition, world).then_some(key));
+            queue.extend(self.is_due(key, &partition, world).then_some(key));
         }
         // A broker that restarts often must not always begin with the same partitions.
         queue.rotate_left((world.now.wall_ms as u64 % queue.len().max(1) as u64) as usize);
-        let state = &mut self.comparisons;
-        state.history.retain(|key, _| self.table.get(*key).is_some_and(|replica| replica.partition.is_leader()));
-        (state.queue, state.total_bytes, state.round_begun_ms) = (queue, total_bytes, Some(world.now.mono_ms));
+        self.history.retain(|key, _| table.get(*key).is_some_and(|replica| replica.partition.is_leader()));
+        (self.queue, self.total_bytes, self.round_begun_ms) = (queue, total_bytes, Some(world.now.mono_ms));
     }
 
-    fn begin_background_comparison(&mut self, key: PartitionKey, world: &World<'_>) {
+    fn begin_background_comparison(&mut self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) {
         let is_ready = |p: &Partition| p.is_leader() && has_something_to_compare(p) && !p.log().knows_of_damage();
-        if let Some(partition) = self.table.partition(key).filter(|p| is_ready(p)) {
+        if let Some(partition) = table.partition(key).filter(|p| is_ready(p)) {
             let offsets = partition.log().log_start_offset()..partition.last_stable_offset();
-            self.comparisons.run = Some(new_run(key, &partition, offsets, world));
+            self.run = Some(new_run(key, &partition, offsets, world));
         }
     }
 
-    fn begin_repair_check(&mut self, key: PartitionKey, world: &World<'_>) {
-        let state = &mut self.comparisons;
-        let Some(check) = state.repairs.get_mut(&key) else { return };
+    fn begin_repair_check(&mut self, key: PartitionKey, table: &mut ReplicaTable, world: &World<'_>) {
+        let Some(check) = self.repairs.get_mut(&key) else { return };
         check.due_ms = world.now.mono_ms + RETRY_MS;
-        let Some(partition) = self.table.partition_mut(key) else {
-            return state.repairs.retain(|other, _| *other != key || self.table.is_lent(key));
+        let Some(partition) = table.partition_mut(key) else {
+            return self.repairs.retain(|other, _| *other != key || table.is_lent(key));
         };
         let (isr, stable) = (&partition.state().isr, partition.last_stable_offset());
         let end = check.offsets.end.min(partition.log().end_offset());
         if partition.state().replicas.len() == 1 {
-            self.give_up_repair_check(key, "the partition has no other replica");
+            self.give_up_repair_check(key, "the partition has no other replica", table);
         } else if !isr.contains(&world.config.node_id) {
             // The replica is catching up, which takes as long as it needs.
         } else if isr.len() == 1 {
-            self.retry_repair_check(key, "no other replica is in sync", world);
+            self.retry_repair_check(key, "no other replica is in sync", table, world);
         } else if partition.high_watermark() < end {
-            self.retry_repair_check(key, "the offsets are not committed", world);
+            self.retry_repair_check(key, "the offsets are not committed", table, world);
         } else if stable < end {
-            self.retry_repair_check(key, "a transaction is still open among the offsets", world);
+            self.retry_repair_check(key, "a transaction is still open among the offsets", table, world);
         } else {
             let run = new_run(key, partition, check.offsets.start..end, world);
-            let interrupted = state.run.replace(Run { is_after_repair: true, ..run });
-            state.queue.extend(interrupted.map(|run| run.key));
+            let interrupted = self.run.replace(Run { is_after_repair: true, ..run });
+            self.queue.extend(interrupted.map(|run| run.key));
         }
     }
 
-    fn retry_repair_check(&mut self, key: PartitionKey, reason: &str, world: &World<'_>) {
-        let Some(check) = self.comparisons.repairs.get_mut(&key) else { return };
+    fn retry_repair_check(&mut self, key: PartitionKey, reason: &str, table: &ReplicaTable, world: &World<'_>) {
+        let Some(check) = self.repairs.get_mut(&key) else { return };
         check.due_ms = world.now.mono_ms + (RETRY_MS << check.attempts).min(REPAIR_BACKOFF_MAX_MS);
         check.attempts += 1;
         if check.attempts >= REPAIR_ATTEMPTS_MAX {
-            self.give_up_repair_check(key, reason);
+            self.give_up_repair_check(key, reason, table);
         }
     }
 
-    fn give_up_repair_check(&mut self, key: PartitionKey, reason: &str) {
-        self.comparisons.repairs.remove(&key);
-        let Some(partition) = self.get(key) else { return };
+    fn give_up_repair_check(&mut self, key: PartitionKey, reason: &str, table: &ReplicaTable) {
+        self.repairs.remove(&key);
+        let Some(partition) = table.partition(key) else { return };
         tracing::warn!(
             topic = %partition.topic,
             partition = key.partition,
@@ -311,94 +298,73 @@ impl Replicas {
         );
     }
 
-    fn request_digest(&mut self, world: &World<'_>) {
-        let state = &mut self.comparisons;
-        let Some(run) = &mut state.run else { return };
+    fn request_digest(&mut self, cx: &mut RepairContext<'_>, world: &World<'_>) {
+        let Some(run) = &mut self.run else { return };
         let Some((broker, query)) = run.comparison.as_ref().and_then(|comparison| comparison.next_query()) else {
-            return self.end_comparison(world);
+            return self.end_comparison(cx.table, cx.outcomes, world);
         };
         run.is_waiting = true;
-        state.last_step = Step { begun_ms: world.now.mono_ms, took_ms: 0, cost_bytes: 0 };
+        self.last_step = Step { begun_ms: world.now.mono_ms, took_ms: 0, cost_bytes: 0 };
         let PartitionKey { topic_id, partition } = run.key;
         let (leader_epoch, is_after_repair) = (run.leader_epoch, run.is_after_repair);
         let request = DigestRequest { topic_id, partition, leader_epoch, is_after_repair, query };
         if broker != world.config.node_id {
             let unknown_tags = UnknownTags::one(chronicle::DIGEST_TAG, &request.encode());
             let request = DescribeClusterRequest { unknown_tags, ..Default::default() };
-            self.outcomes.push(Outcome::Send(PeerRequest::Digest { broker, request }));
-        } else if let Err(refusal) = self.read_digest(&request, ComparisonTask::OwnDigest, world) {
-            self.on_digest(Err(refusal), world);
+            cx.outcomes.push(Outcome::Send(PeerRequest::Digest { broker, request }));
+        } else if let Err(refusal) = read_digest(&request, ComparisonTask::OwnDigest, cx, world) {
+            self.on_digest(Err(refusal), cx.upkeep.scrub_mut(), cx.outcomes, world);
         }
     }
 
-    /// Has a worker read a digest for another broker. [`Outcome::Digest`] brings the result.
-    pub fn serve_digest(
+    pub fn on_work_done(
         &mut self,
-        request: &DigestRequest,
-        reply: ReplyTo,
-        world: &World<'_>,
-    ) -> Result<(), DigestRefusal> {
-        if !world.config.zwirn_scrub_enable && !request.is_after_repair {
-            return Err(DigestRefusal::Unsupported);
-        }
-        self.read_digest(
-            request,
-            ComparisonTask::PeerDigest(PartitionKey::new(request.topic_id, request.partition), reply),
-            world,
-        )
-    }
-
-    fn read_digest(
-        &mut self,
-        request: &DigestRequest,
         task: ComparisonTask,
+        output: Output,
+        cx: &mut RepairContext<'_>,
         world: &World<'_>,
-    ) -> Result<(), DigestRefusal> {
-        let is_in_sync = |partition: &Partition| {
-            partition.leader_epoch() == request.leader_epoch && partition.state().isr.contains(&world.config.node_id)
-        };
-        let partition =
-            self.table.partition(PartitionKey::new(request.topic_id, request.partition)).filter(|_| self.is_published);
-        let partition = partition.filter(|p| is_in_sync(p)).ok_or(DigestRefusal::NotReady)?;
-        let read = partition.log().plan_digest(request.query, partition.high_watermark())?;
-        self.outcomes.push(Outcome::Run(Task::Compare(task), Job::Digest(Box::new(read))));
-        Ok(())
-    }
-
-    fn finish_digest(&self, key: PartitionKey, read: DigestRead) -> Result<Digest, DigestRefusal> {
-        self.get(key).ok_or(DigestRefusal::NotReady)?.log().finish_digest(read)
-    }
-
-    pub(in crate::replicas) fn on_comparison_work(&mut self, task: ComparisonTask, output: Output, world: &World<'_>) {
-        match (task, output, &mut self.comparisons.run) {
+    ) {
+        match (task, output, &mut self.run) {
             (ComparisonTask::PeerDigest(key, reply), Output::Digest(read), _) => {
-                self.outcomes.push(Outcome::Digest(reply, Box::new(self.finish_digest(key, *read))));
+                cx.outcomes.push(Outcome::Digest(reply, Box::new(finish_digest(key, *read, cx.table))));
             }
             (ComparisonTask::OwnDigest, Output::Digest(read), Some(run)) => {
                 let key = run.key;
-                self.on_digest(self.finish_digest(key, *read), world);
+                self.on_digest(finish_digest(key, *read, cx.table), cx.upkeep.scrub_mut(), cx.outcomes, world);
             }
             (ComparisonTask::Merge, Output::Merge(comparison), Some(run)) => {
                 (run.comparison, run.is_waiting) = (Some(comparison), false);
-                self.scrub.wake();
+                cx.upkeep.scrub_mut().wake();
             }
             _ => unreachable!("a run stays until its work is done"),
         }
     }
 
     /// `answer` is the version and body of the response, or `None` if the request failed.
-    pub fn on_peer_digest(&mut self, answer: Option<(i16, &[u8])>, world: &World<'_>) {
+    pub fn on_peer_digest(
+        &mut self,
+        answer: Option<(i16, &[u8])>,
+        scrub: &mut Scrub,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
         let result = answer.ok_or(DigestRefusal::NotReady).and_then(|(version, body)| {
             let response: DescribeClusterResponse<'_> =
                 decode_all(body, version).map_err(|_| DigestRefusal::Unsupported)?;
             Digest::decode_response(response.unknown_tags.get(chronicle::DIGEST_TAG).ok_or(DigestRefusal::Unsupported)?)
         });
-        self.on_digest(result, world);
+        self.on_digest(result, scrub, outcomes, world);
     }
 
-    fn on_digest(&mut self, result: Result<Digest, DigestRefusal>, world: &World<'_>) {
-        self.scrub.wake();
-        let Comparisons { run: Some(run), last_step, .. } = &mut self.comparisons else { return };
+    fn on_digest(
+        &mut self,
+        result: Result<Digest, DigestRefusal>,
+        scrub: &mut Scrub,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        scrub.wake();
+        let Comparisons { run: Some(run), last_step, .. } = self else { return };
         let Some((broker, query)) = run.comparison.as_ref().and_then(|comparison| comparison.next_query()) else {
             return;
         };
@@ -417,12 +383,11 @@ impl Replicas {
                 comparison.on_unreadable(None, "");
             }
         }
-        self.outcomes.push(Outcome::Run(Task::Compare(ComparisonTask::Merge), Job::Merge(comparison)));
+        outcomes.push(Outcome::Run(Task::Compare(ComparisonTask::Merge), Job::Merge(comparison)));
     }
 
-    fn end_comparison(&mut self, world: &World<'_>) {
-        let state = &mut self.comparisons;
-        let Some(mut run) = state.run.take() else { return };
+    fn end_comparison(&mut self, table: &mut ReplicaTable, outcomes: &mut Vec<Outcome>, world: &World<'_>) {
+        let Some(mut run) = self.run.take() else { return };
         let Some(mut report) = run.comparison.take().map(|comparison| comparison.into_report()) else { return };
         // A broker's digests say whether its log has a cleaner offset.
         report.rule_out_compaction();
@@ -430,20 +395,20 @@ impl Replicas {
         let was_read = |id: &i32| run.brokers.contains(id) && run.refusals.iter().all(|(other, _)| other != id);
         report.differences.retain(|d| d.brokers.iter().any(was_read) && d.others.iter().any(was_read));
         let is_complete = was_read(&world.config.node_id) && run.brokers.len() > run.refusals.len() + 1;
-        state.completed += u64::from(is_complete);
+        self.completed += u64::from(is_complete);
         if !run.is_after_repair {
-            state.record(&run, world);
+            self.record(&run, world);
         }
         if !report.differences.is_empty() {
-            return self.report_difference(&run, &report, world);
+            return self.report_difference(&run, &report, table, outcomes, world);
         }
-        let Some(partition) = self.table.partition_mut(run.key) else { return };
+        let Some(partition) = table.partition_mut(run.key) else { return };
         let (topic, replicas) = (&partition.topic, &partition.state().replicas);
         // The comparison after a repair may cover only a part of the log, and the leader's next one covers all of it.
         let is_decisive = is_complete && !(run.is_after_repair && partition.is_leader());
         let was_compared = |known: &Divergence| known.brokers.iter().filter(|id| replicas.contains(id)).all(was_read);
-        if is_decisive && state.divergences.get(&run.key).is_some_and(was_compared) {
-            state.divergences.remove(&run.key);
+        if is_decisive && self.divergences.get(&run.key).is_some_and(was_compared) {
+            self.divergences.remove(&run.key);
             tracing::info!(%topic, partition = run.key.partition, "the replicas have the same committed records again");
         }
         let unsupported = run.refusals.iter().filter(|(_, refusal)| *refusal == DigestRefusal::Unsupported).count();
@@ -451,26 +416,33 @@ impl Replicas {
             return;
         }
         if is_complete {
-            state.repairs.remove(&run.key);
+            self.repairs.remove(&run.key);
             tracing::info!(%topic, partition = run.key.partition, "the replica is repaired");
         } else if unsupported + 1 == run.brokers.len() {
-            self.give_up_repair_check(run.key, "the other in-sync replicas run Apache Kafka or give no digests");
+            self.give_up_repair_check(run.key, "the other in-sync replicas run Apache Kafka or give no digests", table);
         } else {
-            self.retry_repair_check(run.key, "the replicas are damaged or do not answer", world);
+            self.retry_repair_check(run.key, "the replicas are damaged or do not answer", table, world);
         }
     }
 
-    fn report_difference(&mut self, run: &Run, report: &Report, world: &World<'_>) {
-        let (state, all) = (&mut self.comparisons, &report.differences);
-        if let Some(check) = state.repairs.get_mut(&run.key).filter(|_| run.is_after_repair) {
+    fn report_difference(
+        &mut self,
+        run: &Run,
+        report: &Report,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        let all = &report.differences;
+        if let Some(check) = self.repairs.get_mut(&run.key).filter(|_| run.is_after_repair) {
             check.due_ms = world.now.mono_ms + pass_interval_ms(world.config).saturating_mul(RECHECK_INTERVALS);
         }
         let is_involved = |id: &i32| all.iter().any(|d| d.brokers.contains(id) || d.others.contains(id));
         let brokers = run.brokers.iter().copied().filter(is_involved).collect();
         let first_offset = all.first().map_or(0, |difference| difference.offsets.start);
         let end_offset = all.iter().map(|difference| difference.offsets.end).max().unwrap_or(0);
-        let is_news = state.divergences.insert(run.key, Divergence { brokers, end_offset }).is_none();
-        let Some(replica) = self.table.get(run.key).filter(|_| is_news) else { return };
+        let is_news = self.divergences.insert(run.key, Divergence { brokers, end_offset }).is_none();
+        let Some(replica) = table.get(run.key).filter(|_| is_news) else { return };
         let mut named: Vec<String> = all.iter().take(NAMED_DIFFERENCES_MAX).map(ToString::to_string).collect();
         named.extend((all.len() > named.len()).then(|| format!("{} more ranges differ", all.len() - named.len())));
         let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.partition, end_offset - 1);
@@ -484,8 +456,59 @@ impl Replicas {
             "the replicas have different committed records, and the broker changes none of them. Run zwirn verify, then stop the broker with the wrong replica, create an empty file zwirn-damage in the partition's directory and start it; see docs/repair.md"
         );
         let event = EventKind::ReplicasDiffer { topic, partition, first_offset, last_offset, difference };
-        self.outcomes.push(Outcome::Event(event));
+        outcomes.push(Outcome::Event(event));
     }
+}
+
+fn membership(key: PartitionKey, world: &World<'_>) -> Membership {
+    let Some(state) = world.image.partition(key.topic_id, key.partition) else { return (-1, -1) };
+    let brokers = state.isr.iter().filter_map(|id| world.image.brokers.get(id));
+    (state.partition_epoch, brokers.fold(0, |sum, broker| broker.epoch.wrapping_add(sum)))
+}
+
+fn has_something_to_compare(partition: &Partition) -> bool {
+    partition.state().isr.len() > 1 && partition.log().log_start_offset() < partition.last_stable_offset()
+}
+
+/// Has a worker read a digest for another broker. [`Outcome::Digest`] brings the result.
+pub(in crate::replicas) fn serve_digest(
+    request: &DigestRequest,
+    reply: ReplyTo,
+    cx: &mut RepairContext<'_>,
+    world: &World<'_>,
+) -> Result<(), DigestRefusal> {
+    if !world.config.zwirn_scrub_enable && !request.is_after_repair {
+        return Err(DigestRefusal::Unsupported);
+    }
+    read_digest(
+        request,
+        ComparisonTask::PeerDigest(PartitionKey::new(request.topic_id, request.partition), reply),
+        cx,
+        world,
+    )
+}
+
+fn read_digest(
+    request: &DigestRequest,
+    task: ComparisonTask,
+    cx: &mut RepairContext<'_>,
+    world: &World<'_>,
+) -> Result<(), DigestRefusal> {
+    let is_in_sync = |partition: &Partition| {
+        partition.leader_epoch() == request.leader_epoch && partition.state().isr.contains(&world.config.node_id)
+    };
+    let partition = cx
+        .table
+        .partition(PartitionKey::new(request.topic_id, request.partition))
+        .filter(|_| cx.service.is_published());
+    let partition = partition.filter(|p| is_in_sync(p)).ok_or(DigestRefusal::NotReady)?;
+    let read = partition.log().plan_digest(request.query, partition.high_watermark())?;
+    cx.outcomes.push(Outcome::Run(Task::Compare(task), Job::Digest(Box::new(read))));
+    Ok(())
+}
+
+fn finish_digest(key: PartitionKey, read: DigestRead, table: &ReplicaTable) -> Result<Digest, DigestRefusal> {
+    table.partition(key).ok_or(DigestRefusal::NotReady)?.log().finish_digest(read)
 }
 
 fn new_run(key: PartitionKey, partition: &Partition, offsets: Range<i64>, world: &World<'_>) -> Run {

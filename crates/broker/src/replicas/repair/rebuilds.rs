@@ -19,9 +19,15 @@ use storage::rebuild::{
     SourceSelection,
 };
 
-use super::sources::{CLEANER_HOLD_MS, NOT_SERVED, RepairId, Response, is_in_sync, sources_of};
+use super::RepairContext;
+use super::comparison::Comparisons;
+use super::quarantine::Ledger;
+use super::replays::Replays;
+use super::replica_report::DamageList;
+use super::sources::{self, CLEANER_HOLD_MS, NOT_SERVED, RepairFetch, RepairId, Response, is_in_sync, sources_of};
 use crate::effect::Job;
-use crate::replicas::{Outcome, Replicas, Task, World};
+use crate::replicas::upkeep::scrub::Scrub;
+use crate::replicas::{Outcome, ReplicaTable, ServiceState, Task, World};
 
 /// Each running rebuild holds a few megabytes.
 const RUNNING_MAX: usize = 4;
@@ -45,14 +51,14 @@ pub(in crate::replicas) fn backoff_ms(failures: u32) -> i64 {
 
 /// Invariant: a running repair waits for exactly one response or job, and is removed only when that has come.
 #[derive(Default)]
-pub(in crate::replicas) struct Repairs {
-    all: BTreeMap<PartitionKey, Repair>,
+pub(in crate::replicas) struct Rebuilds {
+    all: BTreeMap<PartitionKey, RebuildState>,
     /// The earliest start of a repair that is not running.
     due_ms: Option<i64>,
 }
 
 #[derive(Default)]
-struct Repair {
+struct RebuildState {
     /// This is `None` while it runs.
     due_ms: Option<i64>,
     /// A broker has come or gone during the running attempt.
@@ -76,7 +82,14 @@ struct Repair {
     is_imperfect: bool,
 }
 
-impl Repairs {
+/// A rebuild that is ready for [`Rebuilds::begin_attempt`].
+pub(in crate::replicas) struct DueRebuild {
+    pub key: PartitionKey,
+    /// A new pass resets the cleaner's offset, so the caller has to write the checkpoints first.
+    pub is_new_pass: bool,
+}
+
+impl Rebuilds {
     pub fn next_deadline(&self) -> i64 {
         self.due_ms.unwrap_or(i64::MAX)
     }
@@ -102,7 +115,7 @@ impl Repairs {
             self.all.values().filter_map(|repair| repair.due_ms).min().filter(|_| self.running() < RUNNING_MAX);
     }
 
-    fn get(&mut self, key: PartitionKey) -> &mut Repair {
+    fn get(&mut self, key: PartitionKey) -> &mut RebuildState {
         self.all.get_mut(&key).expect("a running repair stays")
     }
 
@@ -113,27 +126,27 @@ impl Repairs {
         repair.due_ms = Some(due_ms);
         self.reschedule();
     }
-}
-
-impl Replicas {
-    /// The number of replicas that wait for either kind of repair.
-    pub(in crate::replicas) fn damaged_replicas(&self) -> usize {
-        self.damage_reports().count()
-    }
 
     /// Schedules the repair of a replica, if its log knows of damage.
-    pub(in crate::replicas) fn check_damage(&mut self, key: PartitionKey, world: &World<'_>) {
-        let Some(replica) = self.table.get_mut(key) else { return };
+    pub fn check_damage(
+        &mut self,
+        key: PartitionKey,
+        damage_list: &mut DamageList,
+        replays: &mut Replays,
+        cx: &mut RepairContext<'_>,
+        world: &World<'_>,
+    ) {
+        let Some(replica) = cx.table.get_mut(key) else { return };
         let log = replica.partition.log_mut();
         if log.has_suspects() {
-            self.scrub.add_suspect(key);
+            cx.upkeep.scrub_mut().add_suspect(key);
         }
         log.trim_damage();
         if log.has_stale_producers() {
-            self.replays.add(key, world.now);
+            replays.add(key, world.now);
         }
-        self.update_damage_report(key);
-        let Some(replica) = self.table.partition(key).filter(|_| !self.repairs.all.contains_key(&key)) else { return };
+        damage_list.update(key, cx.table, cx.outcomes);
+        let Some(replica) = cx.table.partition(key).filter(|_| !self.all.contains_key(&key)) else { return };
         let Some(damage) = replica.log().damage() else { return };
         let (problem, topic, partition) = (damage.problem.clone(), replica.topic.clone(), key.partition);
         tracing::error!(
@@ -142,83 +155,101 @@ impl Replicas {
             problem,
             "the replica is damaged; it serves what is intact and rebuilds the rest from the other replicas"
         );
-        self.outcomes.push(Outcome::Event(EventKind::ReplicaDamaged { topic, partition, problem }));
-        self.repairs.all.insert(key, Repair { due_ms: Some(world.now.mono_ms), ..Repair::default() });
-        self.repairs.reschedule();
+        cx.outcomes.push(Outcome::Event(EventKind::ReplicaDamaged { topic, partition, problem }));
+        self.all.insert(key, RebuildState { due_ms: Some(world.now.mono_ms), ..RebuildState::default() });
+        self.reschedule();
     }
 
-    #[inline]
-    pub(in crate::replicas) fn poll_repairs(&mut self, world: &World<'_>) {
-        while world.now.mono_ms >= self.repairs.next_deadline() {
-            self.begin_due_repair(world);
-        }
-    }
-
-    #[cold]
-    fn begin_due_repair(&mut self, world: &World<'_>) {
-        let waiting = self.repairs.all.iter().filter_map(|(key, repair)| Some((repair.due_ms?, *key)));
+    /// Prepares the rebuild that is due first. Returns `None` if it has ended or has to wait.
+    pub fn prepare_due(
+        &mut self,
+        damage_list: &mut DamageList,
+        replays: &mut Replays,
+        comparisons: &mut Comparisons,
+        ledger: &Ledger,
+        cx: &mut RepairContext<'_>,
+        world: &World<'_>,
+    ) -> Option<DueRebuild> {
+        let waiting = self.all.iter().filter_map(|(key, repair)| Some((repair.due_ms?, *key)));
         let (_, key) = waiting.min().expect("one is due");
         // A rebuild would confirm a raised log end, with which the replica would then win the election.
-        let awaits_election =
-            self.get(key).is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
-        if awaits_election || self.table.is_lent(key) {
-            return self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
+        let awaits_election = cx
+            .table
+            .partition(key)
+            .is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
+        if awaits_election || cx.table.is_lent(key) {
+            self.restart(key, world.now.mono_ms + BUSY_MS);
+            return None;
         }
-        let quarantine = self.salvageable_entries(key);
-        let log = self.table.get_mut(key).map(|replica| replica.partition.log_mut());
-        let Some(log) = log.filter(|log| log.damage().is_some()) else { return self.end_repair(key, world) };
-        let repair = self.repairs.get(key);
+        let quarantine = ledger.salvageable_entries(key, cx.table, cx.dirs);
+        let log = cx.table.get_mut(key).map(|replica| replica.partition.log_mut());
+        let Some(log) = log.filter(|log| log.damage().is_some()) else {
+            self.end_repair(key, damage_list, replays, comparisons, cx, world);
+            return None;
+        };
+        let repair = self.get(key);
         // The sources' cleaners may have run since their last answer.
         let is_outdated = |work: &mut Box<Rebuild>| {
             !log.is_rebuilt_by(work)
                 || (work.is_compacted() && world.now.mono_ms - repair.answered_ms > CLEANER_HOLD_MS / 2)
         };
         repair.work.take_if(is_outdated).into_iter().for_each(|work| work.discard());
-        if repair.work.is_none() {
+        let is_new_pass = repair.work.is_none();
+        if is_new_pass {
             let begun = log.begin_rebuild(&mut repair.scope, &quarantine, world.now);
             repair.begun_ms = world.now.mono_ms;
             repair.sources.on_new_pass();
-            self.note_growth(key, world.now);
+            cx.upkeep.note_growth(key, cx.table, world.now);
             match begun {
                 Ok(Some(mut work)) => {
-                    self.table
+                    cx.table
                         .get_mut(key)
                         .iter()
                         .flat_map(|replica| &replica.future)
                         .for_each(|future| work.add_copy(&future.log));
-                    self.repairs.get(key).work = Some(work);
+                    self.get(key).work = Some(work);
                 }
-                Ok(None) => return self.repairs.restart(key, world.now.mono_ms + BUSY_MS),
+                Ok(None) => {
+                    self.restart(key, world.now.mono_ms + BUSY_MS);
+                    return None;
+                }
                 Err(error) => {
-                    self.failures.push(error);
-                    return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
+                    cx.failures.push(error);
+                    self.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
+                    return None;
                 }
             }
-            // The rebuild has reset the cleaner's offset.
-            self.write_checkpoints();
         }
-        let repair = self.repairs.get(key);
-        repair.sources.begin_attempt(sources_of(key, world));
-        repair.due_ms = None;
-        self.repairs.reschedule();
-        self.advance_rebuild(key, world);
+        Some(DueRebuild { key, is_new_pass })
     }
 
     /// Returns the log that a rebuild still describes. If there is none, the repair starts again.
-    fn rebuilt_log(&mut self, key: PartitionKey, now: Now) -> Option<&mut Log> {
-        let log = self.table.get_mut(key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
-        let work = self.repairs.get(key).work.as_ref();
+    fn rebuilt_log<'a>(
+        &mut self,
+        key: PartitionKey,
+        table: &'a mut ReplicaTable,
+        service: ServiceState,
+        now: Now,
+    ) -> Option<&'a mut Log> {
+        let log = table.get_mut(key).filter(|_| service.is_published()).map(|replica| replica.partition.log_mut());
+        let work = self.get(key).work.as_ref();
         let log = log.filter(|log| log.damage().is_some() && work.is_some_and(|work| log.is_rebuilt_by(work)));
         if log.is_none() {
-            self.repairs.restart(key, now.mono_ms + BUSY_MS);
+            self.restart(key, now.mono_ms + BUSY_MS);
         }
         log
     }
 
     /// Asks the next source, or has a worker run a step that needs none.
-    fn advance_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
-        let lags = self.get(key).is_some_and(|p| p.leader_high_watermark() > p.log().end_offset());
-        let repair = self.repairs.get(key);
+    fn advance_rebuild(
+        &mut self,
+        key: PartitionKey,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        let lags = table.partition(key).is_some_and(|p| p.leader_high_watermark() > p.log().end_offset());
+        let repair = self.get(key);
         let work = repair.work.as_ref().expect("a running repair has its work between two steps");
         if let Some(offset) = work.wanted_offset().filter(|at| *at > repair.furthest && repair.failures < QUIET_ROUNDS)
         {
@@ -227,41 +258,50 @@ impl Replicas {
         match repair.sources.next_step(work) {
             // The request would stop the source's cleaner, and its answer would be refused.
             NextStep::Ask { source, .. } if lags && work.is_compacted() && !repair.sources.has_supplied(source) => {
-                self.on_source_unavailable(key, IS_AHEAD.to_owned(), world)
+                self.on_source_unavailable(key, IS_AHEAD.to_owned(), table, outcomes, world)
             }
             NextStep::Ask { source, offset } => {
-                if !self.fetch_for_repair(RepairId::Rebuild(key), (key, source), (offset, STEP_BYTES), world) {
-                    self.on_source_unavailable(key, "is down".to_owned(), world);
+                let fetch = RepairFetch { key, source, fetch_offset: offset, max_bytes: STEP_BYTES };
+                if !sources::fetch_for_repair(RepairId::Rebuild(key), fetch, outcomes, world) {
+                    self.on_source_unavailable(key, "is down".to_owned(), table, outcomes, world);
                 }
             }
-            NextStep::Run(input) => self.run_step_of(key, input),
-            NextStep::Blocked(offset) => self.on_rebuild_blocked(key, offset..offset + 1, world),
+            NextStep::Run(input) => self.run_step_of(key, input, outcomes),
+            NextStep::Blocked(offset) => self.on_rebuild_blocked(key, offset..offset + 1, table, outcomes, world),
         }
     }
 
-    fn on_source_unavailable(&mut self, key: PartitionKey, why: String, world: &World<'_>) {
-        self.repairs.get(key).sources.on_unavailable(why);
-        self.advance_rebuild(key, world);
+    fn on_source_unavailable(
+        &mut self,
+        key: PartitionKey,
+        why: String,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        self.get(key).sources.on_unavailable(why);
+        self.advance_rebuild(key, table, outcomes, world);
     }
 
-    fn run_step_of(&mut self, key: PartitionKey, input: RebuildInput) {
-        let mut work = self.repairs.get(key).work.take().expect("a running repair has its work between two steps");
+    fn run_step_of(&mut self, key: PartitionKey, input: RebuildInput, outcomes: &mut Vec<Outcome>) {
+        let mut work = self.get(key).work.take().expect("a running repair has its work between two steps");
         work.set_input(input);
-        self.outcomes.push(Outcome::Run(Task::Rebuild(key), Job::Rebuild(work)));
+        outcomes.push(Outcome::Run(Task::Rebuild(key), Job::Rebuild(work)));
     }
 
-    pub(in crate::replicas) fn on_rebuild_fetched(
+    pub fn on_rebuild_fetched(
         &mut self,
         key: PartitionKey,
         response: Result<Response, String>,
+        cx: &mut RepairContext<'_>,
         world: &World<'_>,
     ) {
-        if self.rebuilt_log(key, world.now).is_none() {
+        if self.rebuilt_log(key, cx.table, cx.service, world.now).is_none() {
             return;
         }
-        let repair = self.repairs.get(key);
+        let repair = self.get(key);
         let (source, wanted) = (repair.sources.current(), repair.work.as_ref().and_then(|work| work.wanted_offset()));
-        let follower = self.get(key).and_then(|partition| partition.follower_offsets(source));
+        let follower = cx.table.partition(key).and_then(|partition| partition.follower_offsets(source));
         let response = match response {
             Ok(response) if response.report.is_some() || !response.batches.is_empty() => Ok(response),
             Err(why) if why != NOT_SERVED => Err(why),
@@ -271,22 +311,23 @@ impl Replicas {
         };
         let Response { batches, report, high_watermark, log_start } = match response {
             Ok(response) => response,
-            Err(why) => return self.on_source_unavailable(key, why, world),
+            Err(why) => return self.on_source_unavailable(key, why, cx.table, cx.outcomes, world),
         };
-        let committed_end = self.end_of(key).unwrap_or(0).min(high_watermark);
+        let committed_end = cx.table.partition(key).map_or(0, |p| p.high_watermark()).min(high_watermark);
         let requested = report.and_then(|report| report.user_deleted_end);
-        let deleted_end = self.get_mut(key).map_or(0, |p| p.log_mut().explained_start(log_start, requested, world.now));
+        let deleted_end =
+            cx.table.partition_mut(key).map_or(0, |p| p.log_mut().explained_start(log_start, requested, world.now));
         let report = report.unwrap_or(SourceReport {
             log_end: high_watermark,
             confirmed_end: high_watermark,
             ..SourceReport::default()
         });
-        let is_covered = self.get(key).is_some_and(|p| p.log().covers_compaction_of(&report));
-        let repair = self.repairs.get(key);
+        let is_covered = cx.table.partition(key).is_some_and(|p| p.log().covers_compaction_of(&report));
+        let repair = self.get(key);
         (repair.answered_ms, repair.deleted_end) = (world.now.mono_ms, repair.deleted_end.max(deleted_end));
         let work = repair.work.as_mut().expect("it describes the log");
         if work.is_compacted() && !is_covered && !repair.sources.has_supplied(source) {
-            return self.on_source_unavailable(key, IS_AHEAD.to_owned(), world);
+            return self.on_source_unavailable(key, IS_AHEAD.to_owned(), cx.table, cx.outcomes, world);
         }
         match repair.sources.on_answer(
             work,
@@ -294,13 +335,20 @@ impl Replicas {
             &report,
         ) {
             AnswerVerdict::Use => {}
-            AnswerVerdict::Skip => return self.advance_rebuild(key, world),
+            AnswerVerdict::Skip => return self.advance_rebuild(key, cx.table, cx.outcomes, world),
             verdict @ (AnswerVerdict::Restart | AnswerVerdict::Fail) => {
                 let offsets = work.offsets();
                 repair.scope.cancellations = Cancellations::default();
-                self.repairs.restart(key, world.now.mono_ms + BUSY_MS);
+                self.restart(key, world.now.mono_ms + BUSY_MS);
                 if verdict == AnswerVerdict::Fail {
-                    self.on_rebuild_failed(key, offsets, "the other replicas fail in turn".to_owned(), world.now);
+                    self.on_rebuild_failed(
+                        key,
+                        offsets,
+                        "the other replicas fail in turn".to_owned(),
+                        cx.table,
+                        cx.outcomes,
+                        world.now,
+                    );
                 }
                 return;
             }
@@ -308,71 +356,102 @@ impl Replicas {
         // A replica outside the ISR may have missed an unclean election.
         let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
         let matched_end = follower.map_or(-1, |log| log.end);
-        self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end, matched_end });
+        self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end, matched_end }, cx.outcomes);
     }
 
-    pub(in crate::replicas) fn on_rebuild_step(
+    /// Returns whether the step has changed the log's records.
+    pub fn on_step(
         &mut self,
         key: PartitionKey,
-        mut work: Box<Rebuild>,
+        work: Box<Rebuild>,
         step: io::Result<RebuildStep>,
+        damage_list: &mut DamageList,
+        replays: &mut Replays,
+        cx: &mut RepairContext<'_>,
         world: &World<'_>,
-    ) {
-        self.on_quarantined(work.take_quarantined(), world);
+    ) -> bool {
         let (offsets, now_ms) = (work.offsets(), world.now.mono_ms);
-        self.repairs.get(key).work = Some(work);
-        let Some(log) = self.rebuilt_log(key, world.now) else { return };
+        self.get(key).work = Some(work);
+        let Some(log) = self.rebuilt_log(key, cx.table, cx.service, world.now) else { return false };
         match step {
-            Ok(RebuildStep::Advanced) => self.advance_rebuild(key, world),
+            Ok(RebuildStep::Advanced) => self.advance_rebuild(key, cx.table, cx.outcomes, world),
             Ok(RebuildStep::SourceLacks(until)) => {
-                self.repairs.get(key).sources.on_lacks(until);
-                self.advance_rebuild(key, world);
+                self.get(key).sources.on_lacks(until);
+                self.advance_rebuild(key, cx.table, cx.outcomes, world);
             }
-            Ok(RebuildStep::SourceDiverges) => {
-                self.on_source_unavailable(key, "has batches of other leader epochs there".to_owned(), world)
-            }
+            Ok(RebuildStep::SourceDiverges) => self.on_source_unavailable(
+                key,
+                "has batches of other leader epochs there".to_owned(),
+                cx.table,
+                cx.outcomes,
+                world,
+            ),
             Ok(RebuildStep::SourceIsCompacted) => {
-                self.repairs.get(key).scope.is_compacted = true;
-                self.repairs.restart(key, now_ms);
+                self.get(key).scope.is_compacted = true;
+                self.restart(key, now_ms);
             }
             Ok(RebuildStep::CancelsRecords(cancellations)) => {
-                self.repairs.get(key).scope.cancellations = cancellations;
-                self.repairs.restart(key, now_ms);
+                self.get(key).scope.cancellations = cancellations;
+                self.restart(key, now_ms);
             }
             Ok(RebuildStep::MoreDamage(offsets)) => {
                 log.widen_damage(offsets);
-                self.repairs.restart(key, now_ms + BUSY_MS);
+                self.restart(key, now_ms + BUSY_MS);
             }
-            Ok(RebuildStep::Blocked(offsets)) => self.on_rebuild_blocked(key, offsets, world),
-            Ok(RebuildStep::Complete) => self.swap_in_rebuild(key, world),
+            Ok(RebuildStep::Blocked(offsets)) => self.on_rebuild_blocked(key, offsets, cx.table, cx.outcomes, world),
+            Ok(RebuildStep::Complete) => return self.swap_in_rebuild(key, damage_list, replays, cx, world),
             Err(error) => {
-                self.on_repair_error(key, &error, world);
-                self.repairs.restart(key, now_ms);
-                self.on_rebuild_failed(key, offsets, error.to_string(), world.now);
+                self.on_repair_error(key, &error, damage_list, replays, cx, world);
+                self.restart(key, now_ms);
+                self.on_rebuild_failed(key, offsets, error.to_string(), cx.table, cx.outcomes, world.now);
             }
         }
+        false
     }
 
     /// A segment that has vanished is a further hole. No other error of a repair takes anything offline, because it may
     /// concern only new files, or a sector that no reader needs.
-    pub(in crate::replicas) fn on_repair_error(&mut self, key: PartitionKey, error: &io::Error, world: &World<'_>) {
+    pub fn on_repair_error(
+        &mut self,
+        key: PartitionKey,
+        error: &io::Error,
+        damage_list: &mut DamageList,
+        replays: &mut Replays,
+        cx: &mut RepairContext<'_>,
+        world: &World<'_>,
+    ) {
         let partition =
-            self.table.get_mut(key).filter(|_| self.is_published && error.kind() == io::ErrorKind::NotFound);
+            cx.table.get_mut(key).filter(|_| cx.service.is_published() && error.kind() == io::ErrorKind::NotFound);
         if partition.is_some_and(|replica| replica.partition.log_mut().forget_missing_segments()) {
-            self.check_damage(key, world);
+            self.check_damage(key, damage_list, replays, cx, world);
         }
     }
 
-    fn on_rebuild_blocked(&mut self, key: PartitionKey, offsets: Range<i64>, world: &World<'_>) {
-        let repair = self.repairs.get(key);
+    fn on_rebuild_blocked(
+        &mut self,
+        key: PartitionKey,
+        offsets: Range<i64>,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        let repair = self.get(key);
         let reasons = repair.sources.reasons();
         let offsets = repair.work.as_ref().map_or(offsets.clone(), |work| work.hole_at(offsets.start));
-        self.on_rebuild_failed(key, offsets, reasons, world.now);
+        self.on_rebuild_failed(key, offsets, reasons, table, outcomes, world.now);
     }
 
     /// The first retries continue where the rebuild has stopped. Later ones begin with another damaged place, if there is one.
-    fn on_rebuild_failed(&mut self, key: PartitionKey, offsets: Range<i64>, reasons: String, now: Now) {
-        let repair = self.repairs.get(key);
+    fn on_rebuild_failed(
+        &mut self,
+        key: PartitionKey,
+        offsets: Range<i64>,
+        reasons: String,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        now: Now,
+    ) {
+        let repair = self.get(key);
         let mut pause_ms = backoff_ms(repair.failures);
         repair.failures = repair.failures.saturating_add(1);
         let failures = repair.failures;
@@ -388,8 +467,8 @@ impl Replicas {
         let is_news =
             failures >= QUIET_ROUNDS && repair.reported.len() < REPORTS_MAX && !repair.reported.contains(&reasons);
         repair.reported.extend(is_news.then(|| reasons.clone()));
-        self.repairs.reschedule();
-        let Some(topic) = self.get(key).filter(|_| is_news).map(|p| p.topic.clone()) else { return };
+        self.reschedule();
+        let Some(topic) = table.partition(key).filter(|_| is_news).map(|p| p.topic.clone()) else { return };
         let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
         tracing::error!(
             topic,
@@ -400,43 +479,41 @@ impl Replicas {
             "the replica cannot be rebuilt yet; it keeps what it has and keeps trying. See docs/repair.md"
         );
         let event = EventKind::RangeUnrepaired { topic, partition, first_offset, last_offset, reasons };
-        self.outcomes.push(Outcome::Event(event));
+        outcomes.push(Outcome::Event(event));
     }
 
-    fn swap_in_rebuild(&mut self, key: PartitionKey, world: &World<'_>) {
-        let (repair, replica) = (self.repairs.get(key), self.table.get_mut(key).expect("the caller has checked it"));
+    /// Returns whether the log's records have changed.
+    fn swap_in_rebuild(
+        &mut self,
+        key: PartitionKey,
+        damage_list: &mut DamageList,
+        replays: &mut Replays,
+        cx: &mut RepairContext<'_>,
+        world: &World<'_>,
+    ) -> bool {
+        let (repair, replica) = (self.get(key), cx.table.get_mut(key).expect("the caller has checked it"));
         let work = repair.work.take().expect("the caller has put it back");
         let (offsets, topic) = (work.offsets(), replica.partition.topic.clone());
         let unconfirmed = replica.partition.log().unconfirmed_offsets();
         let is_changed = match replica.partition.swap_in_rebuild(&work, repair.deleted_end, world.now) {
             Ok(is_changed) => is_changed,
             Err(error) => {
-                self.failures.push(error);
-                return self.repairs.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
+                cx.failures.push(error);
+                self.restart(key, world.now.mono_ms + BACKOFF_MIN_MS);
+                return false;
             }
         };
         replica.on_rebuilt(is_changed);
         // After any other pass with lost offsets, the log still has their holes.
         let is_pending = !work.is_giving_up() && replica.partition.log().damage().is_some_and(|d| d.overlaps(&offsets));
-        let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
-        match is_changed {
-            _ if is_pending => {}
-            true => tracing::warn!(
-                topic,
-                partition,
-                first_offset,
-                last_offset,
-                "the rebuilt segments are swapped in; check the disk"
-            ),
-            false => {
-                tracing::info!(topic, partition, first_offset, last_offset, "the rebuild has found nothing to change")
-            }
+        if !is_pending {
+            log_swap(&topic, key, &offsets, is_changed);
         }
         let log_start = replica.partition.log().log_start_offset();
         if unconfirmed.is_some_and(|offsets| log_start > offsets.start.max(repair.deleted_end)) {
             tracing::warn!(
                 topic,
-                partition,
+                partition = key.partition,
                 log_start,
                 "no replica has the offsets below the log start, or knows whether they were deleted or lost"
             );
@@ -447,21 +524,25 @@ impl Replicas {
         (repair.failures, repair.scope.cancellations, repair.scope.log_end) = (0, Cancellations::default(), None);
         repair.sources.on_swapped_in();
         if work.is_giving_up() {
-            self.report_losses(key, &topic, &work);
+            self.report_losses(key, &topic, &work, cx.upkeep.scrub_mut(), cx.outcomes);
         }
-        self.report_doubts(key, &topic, &work);
-        self.repairs.restart(key, world.now.mono_ms);
-        self.purgatory.touch(key);
-        self.update_damage_report(key);
-        self.replays.add(key, world.now);
-        if is_changed {
-            self.restart_move(key, world);
-            self.on_records_restored(key, true, world);
-        }
+        self.report_doubts(key, &topic, &work, cx.upkeep.scrub_mut(), cx.outcomes);
+        self.restart(key, world.now.mono_ms);
+        cx.purgatory.touch(key);
+        damage_list.update(key, cx.table, cx.outcomes);
+        replays.add(key, world.now);
+        is_changed
     }
 
-    fn report_losses(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
-        let (repair, partition) = (self.repairs.get(key), key.partition);
+    fn report_losses(
+        &mut self,
+        key: PartitionKey,
+        topic: &str,
+        work: &Rebuild,
+        scrub: &mut Scrub,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let (repair, partition) = (self.get(key), key.partition);
         for lost in work.lost_offsets().iter().filter(|lost| lost.end > repair.deleted_end) {
             let (first_offset, last_offset) = (lost.start.max(repair.deleted_end), lost.end - 1);
             tracing::error!(
@@ -472,8 +553,8 @@ impl Replicas {
                 "no replica has these offsets, so their records are lost unless compaction had removed them; readers now skip them"
             );
             let event = EventKind::RecordsLost { topic: topic.to_owned(), partition, first_offset, last_offset };
-            self.outcomes.push(Outcome::Event(event));
-            self.scrub.counters().ranges_lost += 1;
+            outcomes.push(Outcome::Event(event));
+            scrub.counters().ranges_lost += 1;
             repair.is_imperfect = true;
         }
         for (producer_id, first_offset, kind) in work.decided_transactions() {
@@ -489,8 +570,15 @@ impl Replicas {
         }
     }
 
-    fn report_doubts(&mut self, key: PartitionKey, topic: &str, work: &Rebuild) {
-        let repair = self.repairs.get(key);
+    fn report_doubts(
+        &mut self,
+        key: PartitionKey,
+        topic: &str,
+        work: &Rebuild,
+        scrub: &mut Scrub,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let repair = self.get(key);
         let Some(offsets) = work.doubtful_offsets().filter(|offsets| offsets.end > repair.deleted_end) else { return };
         let (partition, first_offset, last_offset) =
             (key.partition, offsets.start.max(repair.deleted_end), offsets.end - 1);
@@ -502,8 +590,8 @@ impl Replicas {
             "no replica of the compacted log was complete, so these offsets may hold deleted keys or aborted records again. See docs/repair.md"
         );
         repair.is_imperfect = true;
-        self.scrub.counters().ranges_in_doubt += 1;
-        self.outcomes.push(Outcome::Event(EventKind::RecordsInDoubt {
+        scrub.counters().ranges_in_doubt += 1;
+        outcomes.push(Outcome::Event(EventKind::RecordsInDoubt {
             topic: topic.to_owned(),
             partition,
             first_offset,
@@ -512,22 +600,53 @@ impl Replicas {
     }
 
     /// The log has no damage left, or is gone.
-    fn end_repair(&mut self, key: PartitionKey, world: &World<'_>) {
-        self.repairs.restart(key, 0);
-        let repair = self.repairs.all.remove(&key).expect("it was due");
-        self.repairs.reschedule();
-        self.purgatory.touch(key);
-        self.update_damage_report(key);
-        self.replays.hurry(world.now);
-        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.is_imperfect && self.table.contains(key)) {
-            self.compare_after_repair(key, offsets, world);
+    fn end_repair(
+        &mut self,
+        key: PartitionKey,
+        damage_list: &mut DamageList,
+        replays: &mut Replays,
+        comparisons: &mut Comparisons,
+        cx: &mut RepairContext<'_>,
+        world: &World<'_>,
+    ) {
+        self.restart(key, 0);
+        let repair = self.all.remove(&key).expect("it was due");
+        self.reschedule();
+        cx.purgatory.touch(key);
+        damage_list.update(key, cx.table, cx.outcomes);
+        replays.hurry(world.now);
+        if let Some(offsets) = repair.rebuilt.filter(|_| !repair.is_imperfect && cx.table.contains(key)) {
+            comparisons.compare_after_repair(key, offsets, cx.table, cx.upkeep.scrub_mut(), world);
         }
     }
 
-    /// Has everything that was built from the damaged bytes built again.
-    pub(in crate::replicas) fn on_records_restored(&mut self, key: PartitionKey, is_rebuilt: bool, world: &World<'_>) {
-        self.replays.add(key, world.now);
-        self.replays.hurry(world.now);
-        self.outcomes.push(Outcome::RecordsRestored { key, is_rebuilt });
+    pub fn begin_attempt(
+        &mut self,
+        key: PartitionKey,
+        table: &ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        let repair = self.get(key);
+        repair.sources.begin_attempt(sources_of(key, world));
+        repair.due_ms = None;
+        self.reschedule();
+        self.advance_rebuild(key, table, outcomes, world);
+    }
+}
+
+fn log_swap(topic: &str, key: PartitionKey, offsets: &Range<i64>, is_changed: bool) {
+    let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
+    match is_changed {
+        true => tracing::warn!(
+            topic,
+            partition,
+            first_offset,
+            last_offset,
+            "the rebuilt segments are swapped in; check the disk"
+        ),
+        false => {
+            tracing::info!(topic, partition, first_offset, last_offset, "the rebuild has found nothing to change")
+        }
     }
 }

@@ -7,8 +7,11 @@ use protocol::PartitionKey;
 use protocol::time::Now;
 use storage::rebuild::{ProducerReplay, ReplayStep};
 
+use super::RepairContext;
+use super::rebuilds::Rebuilds;
+use super::replica_report::DamageList;
 use crate::effect::Job;
-use crate::replicas::{Outcome, Replicas, Task, World};
+use crate::replicas::{Outcome, Task, World};
 
 /// A replay that has met unwritten appends continues after this time.
 const UNWRITTEN_MS: i64 = 20;
@@ -43,71 +46,95 @@ impl Replays {
     fn schedule(&mut self, at_ms: i64) {
         self.due_ms = Some(at_ms).filter(|_| !self.is_running && !self.stale.is_empty());
     }
-}
 
-impl Replicas {
     #[inline]
-    pub(in crate::replicas) fn poll_replays(&mut self, world: &World<'_>) {
-        if world.now.mono_ms >= self.replays.next_deadline() {
-            self.begin_replay(world.now);
+    pub fn poll(&mut self, cx: &mut RepairContext<'_>, world: &World<'_>) {
+        if world.now.mono_ms >= self.next_deadline() {
+            self.begin_replay(cx, world.now);
         }
     }
 
     #[cold]
-    fn begin_replay(&mut self, now: Now) {
-        if let Some((key, replay)) = self.replays.paused.take() {
-            return self.continue_replay(key, replay, ReplayStep::Unwritten, now);
+    fn begin_replay(&mut self, cx: &mut RepairContext<'_>, now: Now) {
+        if let Some((key, replay)) = self.paused.take() {
+            return self.continue_replay(key, replay, ReplayStep::Unwritten, cx, now);
         }
-        let is_stale =
-            |key: &PartitionKey| self.table.get(*key).is_some_and(|r| r.partition.log().has_stale_producers());
-        self.replays.stale.retain(|key| is_stale(key) || self.table.is_lent(*key));
-        let (later, earlier): (Vec<_>, Vec<_>) =
-            self.replays.stale.iter().partition(|key| Some(**key) > self.replays.last);
-        match later.into_iter().chain(earlier).find_map(|key| Some((key, self.get(key)?.log().begin_replay(now)?))) {
-            Some((key, replay)) => self.run_replay(key, replay),
-            None => self.replays.schedule(now.mono_ms + RETRY_MS),
+        let is_stale = |key: &PartitionKey| cx.table.get(*key).is_some_and(|r| r.partition.log().has_stale_producers());
+        self.stale.retain(|key| is_stale(key) || cx.table.is_lent(*key));
+        let (later, earlier): (Vec<_>, Vec<_>) = self.stale.iter().partition(|key| Some(**key) > self.last);
+        match later
+            .into_iter()
+            .chain(earlier)
+            .find_map(|key| Some((key, cx.table.partition(key)?.log().begin_replay(now)?)))
+        {
+            Some((key, replay)) => self.run_replay(key, replay, cx.outcomes),
+            None => self.schedule(now.mono_ms + RETRY_MS),
         }
     }
 
-    fn run_replay(&mut self, key: PartitionKey, replay: Box<ProducerReplay>) {
-        (self.replays.is_running, self.replays.due_ms, self.replays.last) = (true, None, Some(key));
-        self.outcomes.push(Outcome::Run(Task::Replay(key), Job::Replay(replay)));
+    fn run_replay(&mut self, key: PartitionKey, replay: Box<ProducerReplay>, outcomes: &mut Vec<Outcome>) {
+        (self.is_running, self.due_ms, self.last) = (true, None, Some(key));
+        outcomes.push(Outcome::Run(Task::Replay(key), Job::Replay(replay)));
     }
 
-    pub(in crate::replicas) fn on_replay_step(
+    pub fn on_replay_step(
         &mut self,
         key: PartitionKey,
         replay: Box<ProducerReplay>,
         step: io::Result<ReplayStep>,
+        damage_list: &mut DamageList,
+        rebuilds: &mut Rebuilds,
+        cx: &mut RepairContext<'_>,
         world: &World<'_>,
     ) {
-        self.replays.is_running = false;
+        self.is_running = false;
         match step {
             Ok(ReplayStep::Unwritten) => {
-                self.replays.paused = Some((key, replay));
-                self.replays.schedule(world.now.mono_ms + UNWRITTEN_MS);
+                self.paused = Some((key, replay));
+                self.schedule(world.now.mono_ms + UNWRITTEN_MS);
             }
             Ok(step) => {
-                self.continue_replay(key, replay, step, world.now);
-                self.check_damage(key, world);
+                self.continue_replay(key, replay, step, cx, world.now);
+                rebuilds.check_damage(key, damage_list, self, cx, world);
             }
             Err(error) => {
                 tracing::warn!(dir = %replay.path().display(), %error, "the producer state cannot be built again yet");
-                self.on_repair_error(key, &error, world);
-                self.replays.schedule(world.now.mono_ms + RETRY_MS);
+                rebuilds.on_repair_error(key, &error, damage_list, self, cx, world);
+                self.schedule(world.now.mono_ms + RETRY_MS);
             }
         }
     }
 
-    fn continue_replay(&mut self, key: PartitionKey, mut replay: Box<ProducerReplay>, step: ReplayStep, now: Now) {
-        let log = self.table.get_mut(key).filter(|_| self.is_published).map(|replica| replica.partition.log_mut());
+    fn continue_replay(
+        &mut self,
+        key: PartitionKey,
+        mut replay: Box<ProducerReplay>,
+        step: ReplayStep,
+        cx: &mut RepairContext<'_>,
+        now: Now,
+    ) {
+        let log =
+            cx.table.get_mut(key).filter(|_| cx.service.is_published()).map(|replica| replica.partition.log_mut());
         match log.map_or(Ok(false), |log| log.continue_replay(&mut replay, step)) {
-            Ok(true) => return self.run_replay(key, replay),
+            Ok(true) => return self.run_replay(key, replay, cx.outcomes),
             Ok(false) => {}
-            Err(error) => self.failures.push(error),
+            Err(error) => cx.failures.push(error),
         }
         // The last stable offset may have moved.
-        self.purgatory.touch(key);
-        self.replays.schedule(now.mono_ms + if matches!(step, ReplayStep::Damaged(_)) { RETRY_MS } else { 0 });
+        cx.purgatory.touch(key);
+        self.schedule(now.mono_ms + if matches!(step, ReplayStep::Damaged(_)) { RETRY_MS } else { 0 });
+    }
+
+    /// Has everything that was built from the damaged bytes built again.
+    pub fn on_records_restored(
+        &mut self,
+        key: PartitionKey,
+        is_rebuilt: bool,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) {
+        self.add(key, world.now);
+        self.hurry(world.now);
+        outcomes.push(Outcome::RecordsRestored { key, is_rebuilt });
     }
 }

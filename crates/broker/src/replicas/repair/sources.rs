@@ -16,11 +16,12 @@ use protocol::wire::{Records, UnknownTags};
 use storage::EpochEnd;
 use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceReport};
 
+use super::RepairContext;
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};
 use crate::links::Purpose;
 use crate::replicas::outcome::broker_peer;
-use crate::replicas::{Outcome, PeerRequest, Replicas, Task, World};
+use crate::replicas::{Outcome, PeerRequest, Repair, Task, World};
 
 /// The replica id of a repair's fetch. Kafka calls it the debugging consumer, and treats it like any other.
 pub(crate) const REPAIR_REPLICA_ID: i32 = -2;
@@ -101,81 +102,65 @@ pub(in crate::replicas) fn is_in_sync(key: PartitionKey, source: i32, world: &Wo
     world.image.partition(key.topic_id, key.partition).is_some_and(|state| state.isr.contains(&source))
 }
 
-impl Replicas {
-    /// Returns false if the source is down.
-    pub(in crate::replicas) fn fetch_for_repair(
-        &mut self,
-        id: RepairId,
-        (key, source): (PartitionKey, i32),
-        (fetch_offset, max_bytes): (i64, u64),
-        world: &World<'_>,
-    ) -> bool {
-        let is_alive = world.image.brokers.get(&source).is_some_and(|broker| !broker.fenced);
-        let Some(peer) = broker_peer(source, Purpose::Repair, world).filter(|_| is_alive) else { return false };
-        let max_bytes = max_bytes.min(STEP_BYTES) as i32;
-        let partition = FetchPartition {
-            partition: key.partition,
-            fetch_offset,
-            partition_max_bytes: max_bytes,
-            ..Default::default()
-        };
-        let request = FetchRequest {
-            replica_state: ReplicaState { replica_id: REPAIR_REPLICA_ID, ..Default::default() },
-            session_epoch: -1,
-            max_bytes,
-            topics: vec![FetchTopic { topic_id: key.topic_id, partitions: vec![partition], ..Default::default() }],
-            unknown_tags: UnknownTags::one(REPAIR_TAG, &[u8::from(matches!(id, RepairId::Rebuild(_)))]),
-            ..Default::default()
-        };
-        self.outcomes.push(Outcome::Send(PeerRequest::RepairFetch { id, peer, request }));
-        true
-    }
+/// The batches that a repair asks the broker `source` for.
+pub(in crate::replicas) struct RepairFetch {
+    pub key: PartitionKey,
+    pub source: i32,
+    pub fetch_offset: i64,
+    pub max_bytes: u64,
+}
 
-    pub fn on_repair_fetched(&mut self, id: RepairId, answer: Option<(i16, &[u8])>, world: &World<'_>) {
-        match id {
-            RepairId::Range => self.on_range_fetched(parse_response(answer), world),
-            RepairId::Rebuild(key) => self.on_rebuild_fetched(key, parse_response(answer), world),
-        }
-    }
-
+impl Repair {
     /// Serves a broker's fetch. Returns `None` unless it has the tagged field.
     #[cold]
-    pub fn serve_repair(&mut self, request: &FetchRequest<'_>, reply: ReplyTo, world: &World<'_>) -> Option<Reply> {
+    pub fn serve_repair(
+        &mut self,
+        request: &FetchRequest<'_>,
+        reply: ReplyTo,
+        cx: &mut RepairContext<'_>,
+        world: &World<'_>,
+    ) -> Option<Reply> {
         let is_rebuild = request.unknown_tags.get(REPAIR_TAG)? == [1];
         let topic = request.topics.first()?;
         let asked = topic.partitions.first()?;
         let key = PartitionKey::new(topic.topic_id, asked.partition);
-        let quarantine = self.salvageable_entries(key);
-        let Some(replica) = self.table.get_mut(key).filter(|_| self.is_published) else {
-            return Some(respond(reply, key, Err(self.missing(key, true, world.image))));
+        let quarantine = self.ledger.salvageable_entries(key, cx.table, cx.dirs);
+        let Some(replica) = cx.table.get_mut(key).filter(|_| cx.service.is_published()) else {
+            return Some(respond(reply, key, Err(cx.table.missing(key, true, world.image, cx.service))));
         };
         let partition = &mut replica.partition;
         if is_rebuild {
             partition.log_mut().cancel_cleaning();
-            self.cleaner.hold(key, world.now.mono_ms + CLEANER_HOLD_MS);
+            cx.upkeep.hold_cleaner(key, world.now.mono_ms + CLEANER_HOLD_MS);
         }
         let wanted = (asked.fetch_offset, (asked.partition_max_bytes.max(1) as u64).min(STEP_BYTES) as usize);
         let read = partition.log().read_for_repair(wanted, partition.high_watermark(), &quarantine);
-        self.outcomes.push(Outcome::Run(Task::ReadForRepair(reply, key), Job::ReadForRepair(read)));
+        cx.outcomes.push(Outcome::Run(Task::ReadForRepair(reply, key), Job::ReadForRepair(read)));
         Some(Reply::Later)
     }
 
     /// The other replica tries again after an error.
-    pub(in crate::replicas) fn on_read_for_repair(
+    pub fn on_read_for_repair(
         &mut self,
         reply: ReplyTo,
         key: PartitionKey,
         answer: io::Result<SourceAnswer>,
+        cx: &mut RepairContext<'_>,
         world: &World<'_>,
     ) {
-        let answer = answer.inspect_err(|error| self.on_repair_error(key, error, world)).ok();
-        let is_current = |answer: &SourceAnswer| self.get(key).is_some_and(|p| p.log().still_has_answer(answer));
+        let answer = answer
+            .inspect_err(|error| {
+                self.rebuilds.on_repair_error(key, error, &mut self.damage_list, &mut self.replays, cx, world)
+            })
+            .ok();
+        let is_current =
+            |answer: &SourceAnswer| cx.table.partition(key).is_some_and(|p| p.log().still_has_answer(answer));
         let mut answer = answer.filter(is_current).ok_or(ErrorCode::KafkaStorageError);
         // This log may only stand in for a complete one on a disk that is not mounted.
-        if self.dirs.unconfirmed_mark().is_some() && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
+        if cx.dirs.unconfirmed_mark().is_some() && answer.as_ref().is_ok_and(SourceAnswer::is_beyond_log) {
             answer = Err(ErrorCode::LogDirNotFound);
         }
-        if let (Ok(answer), Some(replica)) = (&mut answer, self.table.get(key)) {
+        if let (Ok(answer), Some(replica)) = (&mut answer, cx.table.get(key)) {
             answer.report.rebuilds = replica.rebuilds();
             // A follower that lags has copied gaps from its leader.
             let end_offset = replica.partition.leader_high_watermark();
@@ -183,8 +168,32 @@ impl Replicas {
                 answer.report.cleanable_end = Some(EpochEnd { epoch: -1, end_offset });
             }
         }
-        self.outcomes.push(Outcome::Respond(reply, respond(reply, key, answer)));
+        cx.outcomes.push(Outcome::Respond(reply, respond(reply, key, answer)));
     }
+}
+
+/// Returns false if the source is down.
+pub(in crate::replicas) fn fetch_for_repair(
+    id: RepairId,
+    RepairFetch { key, source, fetch_offset, max_bytes }: RepairFetch,
+    outcomes: &mut Vec<Outcome>,
+    world: &World<'_>,
+) -> bool {
+    let is_alive = world.image.brokers.get(&source).is_some_and(|broker| !broker.fenced);
+    let Some(peer) = broker_peer(source, Purpose::Repair, world).filter(|_| is_alive) else { return false };
+    let max_bytes = max_bytes.min(STEP_BYTES) as i32;
+    let partition =
+        FetchPartition { partition: key.partition, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
+    let request = FetchRequest {
+        replica_state: ReplicaState { replica_id: REPAIR_REPLICA_ID, ..Default::default() },
+        session_epoch: -1,
+        max_bytes,
+        topics: vec![FetchTopic { topic_id: key.topic_id, partitions: vec![partition], ..Default::default() }],
+        unknown_tags: UnknownTags::one(REPAIR_TAG, &[u8::from(matches!(id, RepairId::Rebuild(_)))]),
+        ..Default::default()
+    };
+    outcomes.push(Outcome::Send(PeerRequest::RepairFetch { id, peer, request }));
+    true
 }
 
 fn respond(reply: ReplyTo, key: PartitionKey, answer: Result<SourceAnswer, ErrorCode>) -> Reply {

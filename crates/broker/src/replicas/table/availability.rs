@@ -15,12 +15,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use metadata::MetadataImage;
 use metadata::image::{self, DIRECTORY_LOST};
 use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 
-use crate::replicas::{LogDirs, ReplicaTable, World};
+use crate::replicas::{LogDirs, ReplicaTable, ServiceState, World};
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(in crate::replicas) enum Availability {
@@ -200,6 +201,17 @@ impl ReplicaTable {
         assert!(offline.iter().all(|key| !self.open.contains_key(key)), "no replica is both served and offline");
         let is_open = |key: &PartitionKey| self.open.contains_key(key) || self.lent.contains_key(key);
         assert!(refilling.iter().chain(full.keys()).all(is_open), "only an open replica is refilling or full");
+    }
+
+    /// Returns the error for a partition that this broker does not serve.
+    pub fn missing(&self, key: PartitionKey, by_id: bool, image: &MetadataImage, service: ServiceState) -> ErrorCode {
+        match (image.partition(key.topic_id, key.partition).is_some(), by_id) {
+            (true, _) => self.absence(key),
+            // Before the first publication this broker cannot know what exists, so the client should try another one.
+            (false, _) if !service.is_published() => ErrorCode::NotLeaderOrFollower,
+            (false, true) if !image.topics.contains_key(&key.topic_id) => ErrorCode::UnknownTopicId,
+            (false, _) => ErrorCode::UnknownTopicOrPartition,
+        }
     }
 }
 

@@ -1,5 +1,5 @@
-//! Background work: flushes, checkpoints, retention, compaction and the scrub. Each has a type with its own schedule. This file
-//! polls them, and passes their results to the other parts of [`Replicas`].
+//! Background work: flushes, checkpoints, retention, compaction and the scrub. Each has a type with its own schedule. [`Upkeep`]
+//! owns them, and returns storage failures to its caller.
 
 pub(super) mod checkpoints;
 pub(super) mod cleaner;
@@ -8,269 +8,301 @@ pub(super) mod retention;
 pub(super) mod rollback;
 pub(super) mod scrub;
 
-use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 
-use chronicle::EventKind;
-use metadata::config::TopicConfig;
+use metadata::MetadataDelta;
+use metadata::config::NodeConfig;
 use protocol::PartitionKey;
 use protocol::time::Now;
 use storage::checkpoint::{has_too_many_files, is_full};
-use storage::scrub::CheckResult;
 use storage::{CleanStep, CleanWork, FlushWork, Log, RewrittenGroup, StorageError};
 
+use super::dirs::{DirFailure, LogDirs};
+use super::lifecycle::unclaimed::UnclaimedLogs;
+use super::repair::quarantine::Ledger;
+use super::table::ReplicaTable;
+use super::{FlushOf, Outcome, ServiceState, Task, World};
 use crate::effect::Job;
-use crate::replicas::fetch::cold_reads::Continuation;
-use crate::replicas::{FlushOf, Outcome, Replicas, Task, World};
-use checkpoints::{Content, OffsetSources};
-use cleaner::CleanId;
-use scrub::ScrubStep;
+use crate::planted::PlantedFaults;
+use crate::status::CleanerStatus;
+use checkpoints::{CheckpointWriter, Content, OffsetSources};
+use cleaner::{CleanId, Cleaner};
+use flushes::FlushSchedule;
+use retention::RetentionSchedule;
+use rollback::RollbackGuard;
+use scrub::Scrub;
 
-impl Replicas {
-    pub(super) fn on_partition_flushed(
+pub(super) struct Upkeep {
+    flushes: FlushSchedule,
+    checkpoints: CheckpointWriter,
+    retention: RetentionSchedule,
+    rollback: RollbackGuard,
+    cleaner: Cleaner,
+    scrub: Scrub,
+}
+
+/// The work that a step of the cleaner leaves to the caller, in this order.
+#[derive(Default)]
+#[must_use]
+pub(super) struct CleanerResult {
+    pub needs_checkpoints: bool,
+    pub damaged: Option<PartitionKey>,
+    pub failure: Option<StorageError>,
+}
+
+#[must_use]
+pub(super) struct RetentionResult {
+    /// Retention has changed these logs.
+    pub changed: Vec<PartitionKey>,
+    pub failed: Vec<StorageError>,
+}
+
+impl Upkeep {
+    pub fn new(config: &NodeConfig, dirs: usize, planted: &PlantedFaults, now: Now) -> Self {
+        Self {
+            flushes: FlushSchedule::default(),
+            checkpoints: CheckpointWriter::new(config, now),
+            retention: RetentionSchedule::new(config, now),
+            rollback: RollbackGuard::default(),
+            cleaner: Cleaner::new(config, now),
+            scrub: Scrub::new(dirs, planted.scrub_ignores_epochs),
+        }
+    }
+
+    pub fn rollback(&self) -> &RollbackGuard {
+        &self.rollback
+    }
+
+    pub fn rollback_mut(&mut self) -> &mut RollbackGuard {
+        &mut self.rollback
+    }
+
+    pub fn scrub(&self) -> &Scrub {
+        &self.scrub
+    }
+
+    pub fn scrub_mut(&mut self) -> &mut Scrub {
+        &mut self.scrub
+    }
+
+    /// This leaves out [`Upkeep::next_flush_ms`], which also counts while the broker does not serve.
+    #[inline]
+    pub fn next_deadline(&self) -> i64 {
+        let at = self.checkpoints.next_deadline().min(self.retention.next_deadline());
+        at.min(self.cleaner.next_deadline()).min(self.scrub.next_deadline())
+    }
+
+    pub fn next_flush_ms(&self) -> i64 {
+        self.flushes.next_deadline()
+    }
+
+    pub fn request_flush(&mut self, key: PartitionKey) {
+        self.flushes.request(key);
+    }
+
+    pub fn are_checkpoints_due(&mut self, now: Now) -> bool {
+        self.checkpoints.is_due(now)
+    }
+
+    pub fn hurry_checkpoints(&mut self, now: Now) {
+        self.checkpoints.hurry(now);
+    }
+
+    pub fn resume_checkpoints(&mut self, dir: usize, now: Now) {
+        self.checkpoints.resume(dir, now);
+    }
+
+    pub fn is_retention_due(&mut self, now: Now) -> bool {
+        self.retention.is_due(now)
+    }
+
+    pub fn hold_cleaner(&mut self, key: PartitionKey, until_ms: i64) {
+        self.cleaner.hold(key, until_ms);
+    }
+
+    pub fn cleaner_status(&self) -> CleanerStatus {
+        self.cleaner.status()
+    }
+
+    pub fn on_config(&mut self, config: &NodeConfig) {
+        self.cleaner.on_config(config);
+    }
+
+    pub fn check(&self) {
+        self.cleaner.check();
+    }
+
+    /// Does the periodic work on all logs that follows the checkpoints, and returns its failures.
+    pub fn maintain_logs(
         &mut self,
-        key: PartitionKey,
-        upto: i64,
-        result: io::Result<()>,
+        table: &mut ReplicaTable,
+        dirs: &mut LogDirs,
+        ledger: &mut Ledger,
+        outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
-    ) {
-        if let Some(pending) = self.table.pending_truncation(key) {
-            pending.flushed = Some((upto, result));
-            return;
-        }
-        // The result is irrelevant for a replica that is deleted or offline.
-        let Some(replica) = self.table.get_mut(key) else { return };
-        if let Err(error) = result {
-            let (dir, error) = (replica.dir(), StorageError { path: replica.partition.log().dir().to_owned(), error });
-            // Data that the kernel failed to write may be lost, and a second fsync would not report that.
-            if !self.confine_failure(dir, &error, world) || self.table.contains(key) {
-                self.directory_failed(
-                    dir,
-                    &format!("{} cannot be flushed: {}", error.path.display(), error.error),
-                    world,
-                );
-            }
-            return;
-        }
-        if replica.on_flushed(upto) {
-            self.purgatory.touch(key);
-            self.fetchers.waiting_for(&replica.partition).into_iter().for_each(|id| self.fetchers.on_ackable(id, key));
-        }
-        // Traffic does not ask for a flush while one is running.
-        if replica.wants_flush() {
-            self.flushes.request(key);
-        }
-    }
-
-    /// Runs the periodic tasks that are due.
-    pub(super) fn poll_upkeep(&mut self, world: &World<'_>) {
-        if self.checkpoints.is_due(world.now) {
-            self.write_checkpoints();
-            self.maintain_quarantine(world);
-            self.scrub.collect_suspects(&self.table);
-            self.flushes.flush_largest_tails(&self.table, self.dirs.len());
-            self.finish_deletions(world);
-            self.reads.count_indexes(&self.table);
-            storage::free_search_buffers();
-            self.reopen_replicas(world);
-        }
-        if self.retention.is_due(world.now) {
-            self.report_held_retention(world);
-            self.apply_retention(|_| true, world);
-            self.cleaner.report_suspended_size_retention(&self.table, world.now);
-        }
-        self.retention.poll_producers(&mut self.table, world.now);
-    }
-
-    fn finish_deletions(&mut self, world: &World<'_>) {
-        if let Some(due_ms) = self.dirs.finish_deletions(world.now) {
+    ) -> Vec<StorageError> {
+        self.scrub.collect_suspects(table);
+        self.flushes.flush_largest_tails(table, dirs.len());
+        if let Some(due_ms) = dirs.finish_deletions(world.now) {
             self.checkpoints.run_by(due_ms, world.now);
         }
         let (mut failed, mut entries) = (Vec::new(), Vec::new());
-        for replica in self.table.values_mut() {
+        for replica in table.values_mut() {
             entries.extend(replica.partition.log_mut().take_quarantined());
             entries.extend(replica.future.iter_mut().flat_map(|future| future.log.take_quarantined()));
             failed.extend(replica.partition.tick(world.now).err());
             failed.extend(replica.future.as_mut().and_then(|future| future.log.poll(world.now).err()));
         }
-        self.on_quarantined(entries, world);
-        self.handle_failures(failed, world);
-    }
-
-    // Checkpoints.
-
-    fn offset_sources(&self) -> OffsetSources<'_> {
-        OffsetSources { table: &self.table, unclaimed: &self.unclaimed, dirs: &self.dirs }
-    }
-
-    /// Covers everything in [`Replicas::retention_files`].
-    fn retention_hash(&self, index: usize) -> u64 {
-        let mut hasher = DefaultHasher::new();
-        self.retention_in(index).map(|topics| topics.for_each(|topic| topic.hash(&mut hasher))).hash(&mut hasher);
-        self.rollback.applied.hash(&mut hasher);
-        hasher.finish()
+        ledger.on_quarantined(entries, dirs, outcomes, world);
+        failed
     }
 
     /// A start within the first segment survives a kill only once it is in the checkpoint.
-    pub fn on_log_start_moved(&mut self, key: PartitionKey, now: Now) {
-        if self.get(key).is_some_and(|p| p.log().log_start_offset() > p.log().first_segment_base()) {
+    pub fn on_log_start_moved(&mut self, key: PartitionKey, table: &ReplicaTable, now: Now) {
+        if table.partition(key).is_some_and(|p| p.log().log_start_offset() > p.log().first_segment_base()) {
             self.checkpoints.hurry(now);
         }
     }
 
     /// A worker writes the files, because an fsync of a small file takes as long as a thousand appends.
-    pub(super) fn write_checkpoints(&mut self) {
-        for index in 0..self.dirs.len() {
-            let lacks_log = self.table.lent().any(|(_, replica)| replica.dir() == index);
-            if !self.dirs.is_online(index) || self.checkpoints.is_writing(index) || lacks_log {
+    pub fn write_checkpoints(
+        &mut self,
+        table: &ReplicaTable,
+        dirs: &LogDirs,
+        unclaimed: &UnclaimedLogs,
+        service: ServiceState,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let sources = OffsetSources { table, unclaimed, dirs };
+        for index in 0..dirs.len() {
+            let lacks_log = table.lent().any(|(_, replica)| replica.dir() == index);
+            if !dirs.is_online(index) || self.checkpoints.is_writing(index) || lacks_log {
                 self.checkpoints.postpone(index);
                 continue;
             }
-            let (offsets, retention) = (self.offset_sources().offsets_hash(index), self.retention_hash(index));
+            let (offsets, retention) =
+                (sources.offsets_hash(index), self.rollback.retention_hash(index, table, service));
             let mut files = Vec::new();
             if self.checkpoints.update_hash(index, Content::Offsets, offsets) {
-                files = self.offset_sources().offset_files(index, Log::recovery_point);
+                files = sources.offset_files(index, Log::recovery_point);
             }
             if self.checkpoints.update_hash(index, Content::Retention, retention) {
-                files.extend(self.retention_files(index));
+                files.extend(self.rollback.retention_files(index, table, dirs, &self.checkpoints, service));
             }
             if let Some(changed) = self.checkpoints.begin(index, files) {
-                let work = FlushWork::checkpoint(self.dirs.disk().clone(), &self.dirs[index], changed);
-                self.flush(FlushOf::Checkpoints(index), work);
+                let work = FlushWork::checkpoint(dirs.disk().clone(), &dirs[index], changed);
+                outcomes.push(Outcome::flush(FlushOf::Checkpoints(index), work));
             }
         }
     }
 
-    pub(super) fn on_checkpoints_written(&mut self, index: usize, result: io::Result<()>, world: &World<'_>) {
-        let dir = &self.dirs[index].path;
+    pub fn on_checkpoints_written(
+        &mut self,
+        index: usize,
+        result: io::Result<()>,
+        dirs: &mut LogDirs,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) -> Result<(), DirFailure> {
+        let dir = &dirs[index].path;
         self.checkpoints.end(index, dir, result.is_ok());
         self.checkpoints.resume(index, world.now);
-        let Err(error) = result else { return };
+        let Err(error) = result else { return Ok(()) };
         let why = format!("{}: checkpoints cannot be written: {error}", dir.display());
         match is_full(&error) {
-            _ if has_too_many_files(&error) => self.dirs.notice_too_many_files(&why, world.now, &mut self.outcomes),
-            true => self.dirs.notice_full(&why, world.now),
-            false => self.directory_failed(index, &why, world),
+            _ if has_too_many_files(&error) => dirs.notice_too_many_files(&why, world.now, outcomes),
+            true => dirs.notice_full(&why, world.now),
+            false => return Err(DirFailure { dir: index, why }),
         }
+        Ok(())
     }
 
     /// Builds the checkpoints that are valid once the directory's logs are closed.
-    pub(super) fn last_checkpoints(&mut self, index: usize) -> FlushWork {
-        let mut files = self.offset_sources().offset_files(index, Log::written_end);
-        files.extend(self.retention_files(index));
+    pub fn last_checkpoints(
+        &mut self,
+        index: usize,
+        table: &ReplicaTable,
+        dirs: &LogDirs,
+        unclaimed: &UnclaimedLogs,
+        service: ServiceState,
+    ) -> FlushWork {
+        let sources = OffsetSources { table, unclaimed, dirs };
+        let mut files = sources.offset_files(index, Log::written_end);
+        files.extend(self.rollback.retention_files(index, table, dirs, &self.checkpoints, service));
         let changed = self.checkpoints.changed_files(files);
-        FlushWork::checkpoint(self.dirs.disk().clone(), &self.dirs[index], changed)
+        FlushWork::checkpoint(dirs.disk().clone(), &dirs[index], changed)
     }
-
-    // Retention.
 
     pub fn on_clock_jump(&mut self, ms: i64, now: Now) {
         self.retention.on_clock_jump(ms, now);
     }
 
-    /// Kafka applies retention to compacted logs whenever its cleaner is idle.
-    pub(super) fn apply_retention_to_compacted(&mut self, world: &World<'_>) {
-        self.apply_retention(|topic| topic.cleanup_policy.compact && topic.cleanup_policy.delete, world);
-    }
-
-    pub(super) fn apply_retention(&mut self, which: impl Fn(&TopicConfig) -> bool, world: &World<'_>) {
-        let of_them = self.table.iter().filter(|(_, replica)| which(replica.topic_config()));
-        let mut keys: Vec<PartitionKey> = of_them.map(|(key, _)| *key).collect();
-        let unread = self.retain_later(&keys, world);
-        keys.retain(|key| unread.binary_search(key).is_err());
-        self.retain(&keys, world);
-    }
-
-    /// Has a worker read the oldest segments whose age must be confirmed. Returns their logs, in order.
-    fn retain_later(&mut self, keys: &[PartitionKey], world: &World<'_>) -> Vec<PartitionKey> {
-        let unread = |key: &PartitionKey| Some((*key, self.get_mut(*key)?.log_mut().cold_retention(world.now)?));
-        let reads: Vec<_> = keys.iter().filter_map(unread).collect();
-        let later = reads.iter().map(|(key, _)| *key).collect();
-        // Each log has its own operation, so that none waits for another's disk.
-        for read in reads {
-            self.reads.read_first(vec![read], Continuation::Retention, &self.table, world.now, &mut self.outcomes);
-        }
-        later
-    }
-
-    pub(super) fn retain(&mut self, keys: &[PartitionKey], world: &World<'_>) {
-        let mut changed = Vec::new();
-        let mut failed = Vec::new();
-        for key in keys {
-            match self.retention.apply(*key, &mut self.table, &self.cleaner, world.now, &mut self.outcomes) {
-                Ok(true) => changed.push(*key),
-                Ok(false) => {}
-                Err(error) => failed.push(error),
-            }
-        }
-        self.purgatory.touch_all(changed.iter().copied());
-        // The leader needs each follower's log start for DeleteRecords and for rack-aware reads.
-        changed.iter().for_each(|key| self.fetchers.sync(*key, &self.table));
-        self.handle_failures(failed, world);
-        // The next segment may have expired too.
-        self.retain_later(&changed, world);
-    }
-
-    // Compaction.
-
     /// Starts passes while a log needs one and a cleaner thread is free.
-    pub(super) fn poll_cleaner(&mut self, world: &World<'_>) {
+    /// Returns whether the cleaner has looked for a log and found none.
+    #[inline]
+    pub fn poll_cleaner(
+        &mut self,
+        table: &mut ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) -> Result<bool, StorageError> {
         while world.now.mono_ms >= self.cleaner.next_deadline() {
-            match self.cleaner.next_pass(&mut self.table, &self.rollback, world) {
-                Ok(Some((id, work))) => self.clean(id, work),
-                Ok(None) => return self.apply_retention_to_compacted(world),
-                Err(error) => return self.storage_failed(error, world),
-            }
+            let Some((id, work)) = self.cleaner.next_pass(table, &self.rollback, world)? else { return Ok(true) };
+            run_cleaner_step(id, work, outcomes);
             // After a crash, the stored high watermark shows whether a truncation takes records that this pass has seen.
             self.checkpoints.hurry(world.now);
         }
-    }
-
-    fn clean(&mut self, id: CleanId, work: Box<CleanWork>) {
-        self.outcomes.push(Outcome::Run(Task::Clean(id), Job::Clean(work)));
+        Ok(false)
     }
 
     /// A worker has finished one step of a pass.
-    pub(super) fn cleaned(
+    pub fn on_cleaner_step(
         &mut self,
         id: CleanId,
         mut work: Box<CleanWork>,
         result: io::Result<CleanStep>,
+        table: &mut ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
-    ) {
-        let Some(key) = self.cleaner.on_step(id, &mut self.table, world) else { return };
+    ) -> CleanerResult {
+        let mut follow_up = CleanerResult::default();
+        let Some(key) = self.cleaner.on_step(id, table, world) else { return follow_up };
         match result {
-            Ok(CleanStep::Rewritten(new)) => match self.swap_in(key, &mut work, &new, world) {
-                Ok(true) => return self.clean(id, work),
+            Ok(CleanStep::Rewritten(new)) => match self.swap_in(key, &mut work, &new, table, world) {
+                Ok(true) => {
+                    run_cleaner_step(id, work, outcomes);
+                    return follow_up;
+                }
                 Ok(false) => {}
-                Err(error) => self.storage_failed(error, world),
+                Err(error) => follow_up.failure = Some(error),
             },
             Ok(CleanStep::Finished { end_offset }) => {
-                if let Some(replica) = self.table.get_mut(key)
+                if let Some(replica) = table.get_mut(key)
                     && self.cleaner.on_finished(id, replica, &work, end_offset, world.now)
                 {
-                    self.write_checkpoints();
+                    follow_up.needs_checkpoints = true;
                 }
             }
             Ok(CleanStep::Cancelled) => {}
             Err(error) => {
                 self.cleaner.on_failed(key, &work, &error, world.now);
-                if let Some(replica) = self.table.get_mut(key) {
+                if let Some(replica) = table.get_mut(key) {
                     let log = replica.partition.log_mut();
                     log.cancel_cleaning();
                     // The other replicas go on compacting, and drop tombstones that readers of this one still need.
                     if let Some(damaged) = storage::DamagedSegment::behind(&error) {
                         log.note_damage(damaged.base, "cannot be compacted");
-                        self.check_damage(key, world);
+                        follow_up.damaged = Some(key);
                     }
                 }
                 // Only operating system errors count as storage failures. Corrupt records leave the directory online.
                 if error.raw_os_error().is_some() || error.kind() == io::ErrorKind::NotFound {
-                    self.storage_failed(StorageError { path: work.dir().to_owned(), error }, world);
+                    follow_up.failure = Some(StorageError { path: work.dir().to_owned(), error });
                 }
             }
         }
         self.cleaner.end_pass(id, world.now);
+        follow_up
     }
 
     fn swap_in(
@@ -278,88 +310,67 @@ impl Replicas {
         key: PartitionKey,
         work: &mut CleanWork,
         new: &RewrittenGroup,
+        table: &mut ReplicaTable,
         world: &World<'_>,
     ) -> Result<bool, StorageError> {
-        let Some(replica) = self.table.get_mut(key) else {
+        let Some(replica) = table.get_mut(key) else {
             work.forget(new);
             return Ok(false);
         };
         let swapped = replica.partition.log_mut().swap_in(work, new, world.now)?;
-        self.note_growth(key, world.now);
+        self.note_growth(key, table, world.now);
         Ok(swapped)
     }
 
-    // The scrub.
-
-    /// Saves a directory's known damage and the position of its pass.
-    pub(super) fn save_scrub(&mut self, dir: usize) {
-        let unreadable = self.damage_reports().filter_map(|(key, _)| self.get(key));
-        let unreadable =
-            unreadable.flat_map(|p| p.log().unreadable_segments().map(|segment| (p.key, segment)).collect::<Vec<_>>());
-        let damaged = self.damaged_segments().chain(unreadable).filter(|(key, _)| self.table.dir_of(*key) == dir);
-        self.scrub.save(dir, damaged.collect(), &self.dirs);
+    pub fn delete_expired(
+        &mut self,
+        keys: &[PartitionKey],
+        table: &mut ReplicaTable,
+        outcomes: &mut Vec<Outcome>,
+        world: &World<'_>,
+    ) -> RetentionResult {
+        let mut changed = Vec::new();
+        let mut failed = Vec::new();
+        for key in keys {
+            match self.retention.apply(*key, table, &self.cleaner, world.now, outcomes) {
+                Ok(true) => changed.push(*key),
+                Ok(false) => {}
+                Err(error) => failed.push(error),
+            }
+        }
+        RetentionResult { changed, failed }
     }
 
-    #[inline]
-    pub(super) fn poll_scrub(&mut self, world: &World<'_>) {
-        if world.now.mono_ms >= self.scrub.next_deadline() {
-            self.drive_scrub(world);
+    pub fn report_suspended_size_retention(&mut self, table: &ReplicaTable, now: Now) {
+        self.cleaner.report_suspended_size_retention(table, now);
+    }
+
+    pub fn poll_producers(&mut self, table: &mut ReplicaTable, now: Now) {
+        self.retention.poll_producers(table, now);
+    }
+
+    pub fn poll_flushes(&mut self, table: &mut ReplicaTable, outcomes: &mut Vec<Outcome>, now: Now) {
+        self.flushes.poll(table, now, outcomes);
+    }
+
+    /// Schedules a flush if the partition's log needs one.
+    pub fn note_growth(&mut self, key: PartitionKey, table: &mut ReplicaTable, now: Now) {
+        if let Some(replica) = table.get_mut(key) {
+            self.flushes.note_growth(replica, now);
         }
     }
 
-    #[cold]
-    fn drive_scrub(&mut self, world: &World<'_>) {
-        let comparisons_due_ms = self.drive_comparisons(world);
-        self.scrub.begin_poll(comparisons_due_ms, &self.table);
-        for dir in 0..self.dirs.len() {
-            if !self.dirs.is_online(dir) {
-                continue;
-            }
-            while let Some(key) = self.scrub.poll_suspects(dir, &mut self.table, world.now, &mut self.outcomes) {
-                self.purgatory.touch(key);
-                self.check_damage(key, world);
-            }
-            if self.scrub.poll_pass(dir, &mut self.table, world, &mut self.outcomes) {
-                self.save_scrub(dir);
-            }
-        }
+    pub fn review_retention(
+        &mut self,
+        delta: &MetadataDelta,
+        time: Option<i64>,
+        service: ServiceState,
+        world: &World<'_>,
+    ) {
+        self.rollback.review_retention(delta, time, &mut self.checkpoints, service, world)
     }
+}
 
-    pub(super) fn on_scrubbed(&mut self, step: ScrubStep, results: Vec<CheckResult>, world: &World<'_>) {
-        let (dir, keys) = self.scrub.end_step(step, world.now);
-        for (key, result) in keys.into_iter().zip(results) {
-            let Some(replica) = self.table.get_mut(key).filter(|_| self.is_published) else { continue };
-            self.scrub.counters().bytes += result.bytes();
-            let segment = result.segment();
-            match replica.partition.log_mut().on_checked(result) {
-                Ok(ranges) if ranges.is_empty() => self.update_damage_report(key),
-                Ok(ranges) => self.on_ranges_found(key, &ranges, world),
-                Err(error) => {
-                    self.on_scrub_error(key, segment, error);
-                    self.update_damage_report(key);
-                    self.save_scrub(dir);
-                }
-            }
-        }
-    }
-
-    /// Only a missing file is handled like a reader's error. An unreadable sector that no reader needs must not take the
-    /// whole directory offline.
-    pub(super) fn on_scrub_error(&mut self, key: PartitionKey, segment: i64, error: io::Error) {
-        let Some(partition) = self.table.partition(key) else { return };
-        let (topic, path) = (partition.topic.clone(), partition.log().segment_path(segment));
-        if error.kind() == io::ErrorKind::NotFound {
-            return self.failures.push(StorageError { path, error });
-        }
-        let (partition, file, error) = (key.partition, path.display().to_string(), error.to_string());
-        tracing::error!(
-            topic,
-            partition,
-            file,
-            error,
-            "the scrub cannot read the segment and skips it; check the disk"
-        );
-        self.scrub.counters().read_errors += 1;
-        self.outcomes.push(Outcome::Event(EventKind::SegmentUnreadable { topic, partition, file, error }));
-    }
+fn run_cleaner_step(id: CleanId, work: Box<CleanWork>, outcomes: &mut Vec<Outcome>) {
+    outcomes.push(Outcome::Run(Task::Clean(id), Job::Clean(work)));
 }

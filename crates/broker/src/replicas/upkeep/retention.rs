@@ -7,9 +7,10 @@ use protocol::time::Now;
 use storage::{Log, StorageError};
 
 use super::cleaner::Cleaner;
+use crate::replicas::fetch::cold_reads::{ColdReads, Continuation};
 use crate::replicas::periodic::Periodic;
 use crate::replicas::table::availability::Availability;
-use crate::replicas::{Outcome, ReplicaTable};
+use crate::replicas::{Outcome, ReplicaTable, World};
 
 /// For this long after a jump of the clock, retention tells apart the records that expire only because of it.
 const JUMP_WATCH_MS: i64 = 60 * 60_000;
@@ -105,4 +106,22 @@ impl RetentionSchedule {
         }
         Ok(has_deleted)
     }
+}
+
+/// Has a worker read the oldest segments whose age must be confirmed. Returns their logs, in order.
+pub(in crate::replicas) fn read_oldest_segments(
+    keys: &[PartitionKey],
+    table: &mut ReplicaTable,
+    cold_reads: &mut ColdReads,
+    outcomes: &mut Vec<Outcome>,
+    world: &World<'_>,
+) -> Vec<PartitionKey> {
+    let unread = |key: &PartitionKey| Some((*key, table.partition_mut(*key)?.log_mut().cold_retention(world.now)?));
+    let reads: Vec<_> = keys.iter().filter_map(unread).collect();
+    let later = reads.iter().map(|(key, _)| *key).collect();
+    // Each log has its own operation, so that none waits for another's disk.
+    for read in reads {
+        cold_reads.read_first(vec![read], Continuation::Retention, table, world.now, outcomes);
+    }
+    later
 }

@@ -8,6 +8,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::{self, Write};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io;
 use std::path::{Path, PathBuf};
 
@@ -19,7 +20,10 @@ use protocol::records::crc32c;
 use protocol::wire::{UnknownTags, Uuid};
 use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
 
-use crate::replicas::{Replicas, World};
+use super::checkpoints::CheckpointWriter;
+use crate::replicas::lifecycle::new_replicas::NewReplicas;
+use crate::replicas::repair::quarantine::Ledger;
+use crate::replicas::{LogDirs, ReplicaTable, ServiceState, UnclaimedLogs, World};
 use crate::settings;
 
 const FILE_BYTES_MAX: usize = 64 << 20;
@@ -95,7 +99,7 @@ pub(in crate::replicas) struct RollbackGuard {
     /// The stored settings. They are present from the start until the first publication outside a restore.
     before: Option<BTreeMap<Uuid, Retention>>,
     /// The metadata offset at which this broker last applied a change, and the append time of that batch.
-    pub applied: (i64, Option<i64>),
+    applied: (i64, Option<i64>),
     has_lost_metadata: bool,
     is_restoring: bool,
     /// The start has found a [`PAUSE_FILE`] that is not empty.
@@ -138,6 +142,233 @@ impl RollbackGuard {
     pub fn held_count(&self) -> usize {
         self.held.len()
     }
+
+    /// Call this once the logs are loaded. `has_history` checks a stored [`RollbackGuard::applied`] against this node's metadata log.
+    pub fn load(
+        &mut self,
+        config: &NodeConfig,
+        mut has_history: impl FnMut(i64, Option<i64>) -> bool,
+        dirs: &LogDirs,
+        unclaimed: &UnclaimedLogs,
+        new_replicas: &NewReplicas,
+        ledger: &Ledger,
+    ) {
+        let paths: Vec<PathBuf> = dirs.online(config).map(|index| dirs[index].path.join(RETENTION_FILE)).collect();
+        let read = |path: &Path| match dirs.disk().read_head(path, FILE_BYTES_MAX) {
+            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
+            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
+            Err(_) => UNREADABLE.to_owned(),
+        };
+        let texts: Vec<String> = paths.iter().map(|path| read(path)).collect();
+        let lines = || texts.iter().flat_map(|text| text.lines());
+        let stored =
+            |kind| lines().filter_map(parse_line).filter(move |line| line.2 == kind).map(|line| (line.0, line.1));
+        self.held = stored(LineKind::Held).collect();
+        // The settings from before a pause are unknown.
+        let before_pause = stored(LineKind::Held).map(|(topic, _)| (topic, Retention::UNLIMITED));
+        let found = unclaimed.values().filter_map(|found| found.log.topic_id());
+        let topics: BTreeSet<Uuid> = found.chain(ledger.stray_topics().iter().copied()).collect();
+        // So are those whose lines are damaged.
+        let had_pause = paths.iter().any(|path| !read(&path.with_file_name(PAUSE_FILE)).is_empty());
+        let is_damaged = |text: &String| {
+            let has_end = text.lines().any(|line| line.starts_with(OFFSET_PREFIX));
+            let is_expected = had_pause || text.lines().any(|line| line != UNCONFIRMED_LINE);
+            !text.lines().all(is_valid_line) || (is_expected && !has_end)
+        };
+        let mut unknown: BTreeMap<Uuid, Retention> = BTreeMap::new();
+        for (path, _) in paths.iter().zip(&texts).filter(|(_, text)| is_damaged(text)) {
+            tracing::warn!(file = %path.display(), "the file is damaged; if the metadata was lost or restored, retention pauses for the topics that it no longer lists");
+            unknown.extend(topics.iter().map(|topic| (*topic, Retention::UNLIMITED)));
+        }
+        lines().filter_map(parse_line).for_each(|(topic, ..)| _ = unknown.remove(&topic));
+        self.before = Some(unknown.clone().into_iter().chain(stored(LineKind::Applied)).chain(before_pause).collect());
+        // The topic ids of offline logs and of some strays are unknown.
+        let may_be_here =
+            |topic: &Uuid| topics.contains(topic) || topics.contains(&Uuid::ZERO) || !dirs.offline_logs().is_empty();
+        self.missing = stored(LineKind::Missing).filter(|(topic, _)| may_be_here(topic)).collect();
+        self.missing.extend(unknown.into_iter().filter(|_| had_pause));
+        self.had_pause = had_pause;
+        let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
+        let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
+        let is_current = !is_marked
+            && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
+        if is_current
+            || (unclaimed.is_empty() && dirs.offline_logs().is_empty() && new_replicas.strays().next().is_none())
+        {
+            return;
+        }
+        self.on_metadata_lost(is_marked, config, dirs);
+    }
+
+    /// Makes the next start treat the metadata as lost, unless this process compares the settings first.
+    pub fn mark_metadata_unconfirmed(&mut self, config: &NodeConfig, dirs: &LogDirs) {
+        self.before.get_or_insert_default();
+        for index in dirs.online(config) {
+            let path = dirs[index].path.join(RETENTION_FILE);
+            let stored = match dirs.disk().read_head(&path, FILE_BYTES_MAX) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => UNREADABLE.into(),
+                stored => stored.unwrap_or_default(),
+            };
+            // A disk that cannot take this change reports that with its next write.
+            let _ = dirs.disk().write_atomically(&path, &[UNCONFIRMED_LINE.as_bytes(), b"\n", &stored].concat());
+        }
+    }
+
+    /// The metadata offset of the last change that the replicas have applied.
+    pub fn applied_offset(&self) -> i64 {
+        self.applied.0
+    }
+
+    /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
+    pub fn log_inventory(
+        &self,
+        unclaimed: &UnclaimedLogs,
+        new_replicas: &NewReplicas,
+        service: ServiceState,
+    ) -> Option<LogInventory> {
+        let logs = unclaimed.iter().map(|((_, number), found)| (*number, &found.log));
+        let summaries = logs.filter_map(|(number, log)| {
+            Some(LogSummary {
+                partition: PartitionKey::new(log.topic_id()?, number),
+                leader_epoch: log.latest_epoch().unwrap_or(-1),
+                producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
+            })
+        });
+        if !self.has_lost_metadata || service.was_published() {
+            return None;
+        }
+        let mut summaries: Vec<LogSummary> = summaries.collect();
+        let known: BTreeSet<_> = summaries.iter().map(|log| log.partition).collect();
+        let strays = new_replicas.strays().map(|stray| LogSummary {
+            partition: PartitionKey::new(stray.topic_id, stray.partition),
+            leader_epoch: stray.leader_epoch,
+            producer_id: -1,
+        });
+        summaries.extend(strays.filter(|stray| !known.contains(&stray.partition)));
+        Some(LogInventory(summaries))
+    }
+
+    /// Call this before the replicas apply a delta. `time` is the append time of the delta's last batch.
+    pub fn review_retention(
+        &mut self,
+        delta: &MetadataDelta,
+        time: Option<i64>,
+        checkpoints: &mut CheckpointWriter,
+        service: ServiceState,
+        world: &World<'_>,
+    ) {
+        let was_restoring = std::mem::replace(&mut self.is_restoring, world.image.is_restoring());
+        // Any change of the settings is the operator's decision.
+        if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
+            self.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
+            if service.was_published() {
+                checkpoints.hurry(world.now);
+            }
+        }
+        self.applied = (world.offset, time);
+        if self.is_restoring {
+            return;
+        }
+        if let Some(before) = self.before.take().filter(|_| was_restoring || self.has_lost_metadata) {
+            self.missing.extend(before);
+        }
+        let is_here = |topic: &Uuid| {
+            let mut partitions = world.image.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.values());
+            partitions.any(|partition| partition.replicas.contains(&world.config.node_id))
+        };
+        let held_before = self.held.len();
+        for (topic, before) in self.missing.extract_if(.., |topic, _| is_here(topic)) {
+            let stricter = Retention::in_image(topic, world).filter(|now| now.deletes_more_than(before));
+            self.held.extend(stricter.map(|now| (topic, now)));
+        }
+        if self.held.len() > held_before {
+            self.report_held_retention(world);
+        }
+    }
+
+    /// A new or emptied replica remembers no settings, and would delete the records that its leader keeps.
+    /// Returns whether the pause is new.
+    pub fn adopt_pause(&mut self, topic: Uuid, tags: &UnknownTags, world: &World<'_>) -> bool {
+        let Some(held) = tags.get(PAUSE_TAG).filter(|_| !self.held.contains_key(&topic)) else { return false };
+        // Other settings mean that the operator has ended the pause.
+        let Some(now) = Retention::in_image(topic, world).filter(|now| now.to_string().as_bytes() == held) else {
+            return false;
+        };
+        self.held.insert(topic, now);
+        true
+    }
+
+    /// Names the topics whose retention is paused.
+    pub fn report_held_retention(&self, world: &World<'_>) {
+        for topic in self.held.keys().filter_map(|id| world.image.topics.get(id)) {
+            tracing::error!(
+                topic = %topic.name,
+                "the topic's retention and compaction are paused, because its settings delete more than those that this broker or its leader remembers. Change retention.ms, retention.bytes or cleanup.policy; see docs/disasters.md"
+            );
+        }
+    }
+
+    /// The topics of a directory with their settings, for its checkpoints. The stored ones stay until they are reviewed.
+    /// A topic can be listed several times, and its last entry counts.
+    fn retention_in(
+        &self,
+        dir: usize,
+        table: &ReplicaTable,
+        service: ServiceState,
+    ) -> Option<impl Iterator<Item = (Uuid, (Retention, LineKind))>> {
+        let kind = |topic| if self.held.contains_key(&topic) { LineKind::Held } else { LineKind::Applied };
+        let replicas = table.iter().filter(move |(_, replica)| replica.dir() == dir);
+        let topics = replicas
+            .map(move |(key, replica)| (key.topic_id, (Retention::of(replica.topic_config()), kind(key.topic_id))));
+        let offline = table.offline().filter_map(|key| self.held.get_key_value(&key.topic_id));
+        let topics = offline.map(|(topic, held)| (*topic, (*held, LineKind::Held))).chain(topics);
+        let missing = self.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
+        (service.was_published() && self.before.is_none()).then(|| topics.chain(missing))
+    }
+
+    /// The directory's [`RETENTION_FILE`], and its [`PAUSE_FILE`] if it has ever needed one.
+    pub fn retention_files(
+        &self,
+        dir: usize,
+        table: &ReplicaTable,
+        dirs: &LogDirs,
+        checkpoints: &CheckpointWriter,
+        service: ServiceState,
+    ) -> Vec<(PathBuf, Vec<u8>)> {
+        let Some(topics) = self.retention_in(dir, table, service).map(BTreeMap::from_iter) else { return Vec::new() };
+        let is_paused = topics.values().any(|(_, kind)| *kind != LineKind::Applied);
+        let mut text = String::new();
+        for (topic, (retention, kind)) in topics {
+            let _ = writeln!(text, "{}", format_line((topic, retention, kind)));
+        }
+        let (offset, time) = self.applied;
+        let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");
+        text.extend(time.map(|time| format!("{TIME_PREFIX}{time}\n")));
+        let [path, pause_path] = [RETENTION_FILE, PAUSE_FILE].map(|name| dirs[dir].path.join(name));
+        let has_pause_file = is_paused || self.had_pause || checkpoints.has_written(&pause_path);
+        let pause = has_pause_file.then(|| (pause_path, if is_paused { b"paused\n".to_vec() } else { Vec::new() }));
+        pause.into_iter().chain([(path, text.into_bytes())]).collect()
+    }
+
+    fn on_metadata_lost(&mut self, is_marked: bool, config: &NodeConfig, dirs: &LogDirs) {
+        tracing::warn!(
+            "this broker's copy of the metadata is missing or older than its logs, or has another history, so the broker cannot tell whether the controllers have lost any"
+        );
+        self.has_lost_metadata = true;
+        if !is_marked {
+            self.mark_metadata_unconfirmed(config, dirs);
+        }
+    }
+
+    /// Covers everything in [`RollbackGuard::retention_files`].
+    pub fn retention_hash(&self, index: usize, table: &ReplicaTable, service: ServiceState) -> u64 {
+        let mut hasher = DefaultHasher::new();
+        self.retention_in(index, table, service)
+            .map(|topics| topics.for_each(|topic| topic.hash(&mut hasher)))
+            .hash(&mut hasher);
+        self.applied.hash(&mut hasher);
+        hasher.finish()
+    }
 }
 
 fn parse_line(line: &str) -> Option<(Uuid, Retention, LineKind)> {
@@ -161,196 +392,4 @@ fn is_valid_line(line: &str) -> bool {
         || line.starts_with(OFFSET_PREFIX)
         || line.starts_with(TIME_PREFIX)
         || parse_line(line).is_some()
-}
-
-impl Replicas {
-    /// Call this once the logs are loaded. `has_history` checks a stored [`RollbackGuard::applied`] against this node's metadata log.
-    pub fn load_retention(&mut self, config: &NodeConfig, mut has_history: impl FnMut(i64, Option<i64>) -> bool) {
-        let paths: Vec<PathBuf> =
-            self.dirs.online(config).map(|index| self.dirs[index].path.join(RETENTION_FILE)).collect();
-        let read = |path: &Path| match self.dirs.disk().read_head(path, FILE_BYTES_MAX) {
-            Ok(bytes) => String::from_utf8_lossy(&bytes).into_owned(),
-            Err(error) if error.kind() == io::ErrorKind::NotFound => String::new(),
-            Err(_) => UNREADABLE.to_owned(),
-        };
-        let texts: Vec<String> = paths.iter().map(|path| read(path)).collect();
-        let lines = || texts.iter().flat_map(|text| text.lines());
-        let stored =
-            |kind| lines().filter_map(parse_line).filter(move |line| line.2 == kind).map(|line| (line.0, line.1));
-        self.rollback.held = stored(LineKind::Held).collect();
-        // The settings from before a pause are unknown.
-        let before_pause = stored(LineKind::Held).map(|(topic, _)| (topic, Retention::UNLIMITED));
-        let found = self.unclaimed.values().filter_map(|found| found.log.topic_id());
-        let topics: BTreeSet<Uuid> = found.chain(self.quarantine.stray_topics.iter().copied()).collect();
-        // So are those whose lines are damaged.
-        let had_pause = paths.iter().any(|path| !read(&path.with_file_name(PAUSE_FILE)).is_empty());
-        let is_damaged = |text: &String| {
-            let has_end = text.lines().any(|line| line.starts_with(OFFSET_PREFIX));
-            let is_expected = had_pause || text.lines().any(|line| line != UNCONFIRMED_LINE);
-            !text.lines().all(is_valid_line) || (is_expected && !has_end)
-        };
-        let mut unknown: BTreeMap<Uuid, Retention> = BTreeMap::new();
-        for (path, _) in paths.iter().zip(&texts).filter(|(_, text)| is_damaged(text)) {
-            tracing::warn!(file = %path.display(), "the file is damaged; if the metadata was lost or restored, retention pauses for the topics that it no longer lists");
-            unknown.extend(topics.iter().map(|topic| (*topic, Retention::UNLIMITED)));
-        }
-        lines().filter_map(parse_line).for_each(|(topic, ..)| _ = unknown.remove(&topic));
-        self.rollback.before =
-            Some(unknown.clone().into_iter().chain(stored(LineKind::Applied)).chain(before_pause).collect());
-        // The topic ids of offline logs and of some strays are unknown.
-        let may_be_here = |topic: &Uuid| {
-            topics.contains(topic) || topics.contains(&Uuid::ZERO) || !self.dirs.offline_logs().is_empty()
-        };
-        self.rollback.missing = stored(LineKind::Missing).filter(|(topic, _)| may_be_here(topic)).collect();
-        self.rollback.missing.extend(unknown.into_iter().filter(|_| had_pause));
-        self.rollback.had_pause = had_pause;
-        let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
-        let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
-        let is_current = !is_marked
-            && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
-        if is_current
-            || (self.unclaimed.is_empty() && self.dirs.offline_logs().is_empty() && self.new.strays().next().is_none())
-        {
-            return;
-        }
-        tracing::warn!(
-            "this broker's copy of the metadata is missing or older than its logs, or has another history, so the broker cannot tell whether the controllers have lost any"
-        );
-        self.rollback.has_lost_metadata = true;
-        if !is_marked {
-            self.mark_metadata_unconfirmed(config);
-        }
-    }
-
-    /// Makes the next start treat the metadata as lost, unless this process compares the settings first.
-    pub fn mark_metadata_unconfirmed(&mut self, config: &NodeConfig) {
-        self.rollback.before.get_or_insert_default();
-        for index in self.dirs.online(config) {
-            let path = self.dirs[index].path.join(RETENTION_FILE);
-            let stored = match self.dirs.disk().read_head(&path, FILE_BYTES_MAX) {
-                Err(error) if error.kind() != io::ErrorKind::NotFound => UNREADABLE.into(),
-                stored => stored.unwrap_or_default(),
-            };
-            // A disk that cannot take this change reports that with its next write.
-            let _ = self.dirs.disk().write_atomically(&path, &[UNCONFIRMED_LINE.as_bytes(), b"\n", &stored].concat());
-        }
-    }
-
-    /// The metadata offset of the last change that the replicas have applied.
-    pub fn applied_offset(&self) -> i64 {
-        self.rollback.applied.0
-    }
-
-    /// Describes the logs for the registration, if the broker has started without a current copy of the metadata.
-    pub fn log_inventory(&self) -> Option<LogInventory> {
-        let logs = self.unclaimed.iter().map(|((_, number), found)| (*number, &found.log));
-        let summaries = logs.filter_map(|(number, log)| {
-            Some(LogSummary {
-                partition: PartitionKey::new(log.topic_id()?, number),
-                leader_epoch: log.latest_epoch().unwrap_or(-1),
-                producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
-            })
-        });
-        if !self.rollback.has_lost_metadata || self.was_published {
-            return None;
-        }
-        let mut summaries: Vec<LogSummary> = summaries.collect();
-        let known: BTreeSet<_> = summaries.iter().map(|log| log.partition).collect();
-        let strays = self.new.strays().map(|stray| LogSummary {
-            partition: PartitionKey::new(stray.topic_id, stray.partition),
-            leader_epoch: stray.leader_epoch,
-            producer_id: -1,
-        });
-        summaries.extend(strays.filter(|stray| !known.contains(&stray.partition)));
-        Some(LogInventory(summaries))
-    }
-
-    /// Call this before the replicas apply a delta. `time` is the append time of the delta's last batch.
-    pub fn review_retention(&mut self, delta: &MetadataDelta, time: Option<i64>, world: &World<'_>) {
-        let guard = &mut self.rollback;
-        let was_restoring = std::mem::replace(&mut guard.is_restoring, world.image.is_restoring());
-        // Any change of the settings is the operator's decision.
-        if delta.everything || !delta.configs.is_empty() || !delta.topics_deleted.is_empty() {
-            guard.held.retain(|topic, held| Retention::in_image(*topic, world) == Some(*held));
-            if self.was_published {
-                self.checkpoints.hurry(world.now);
-            }
-        }
-        guard.applied = (world.offset, time);
-        if guard.is_restoring {
-            return;
-        }
-        if let Some(before) = guard.before.take().filter(|_| was_restoring || guard.has_lost_metadata) {
-            guard.missing.extend(before);
-        }
-        let is_here = |topic: &Uuid| {
-            let mut partitions = world.image.topics.get(topic).into_iter().flat_map(|topic| topic.partitions.values());
-            partitions.any(|partition| partition.replicas.contains(&world.config.node_id))
-        };
-        let held_before = guard.held.len();
-        for (topic, before) in guard.missing.extract_if(.., |topic, _| is_here(topic)) {
-            let stricter = Retention::in_image(topic, world).filter(|now| now.deletes_more_than(before));
-            guard.held.extend(stricter.map(|now| (topic, now)));
-        }
-        if guard.held.len() > held_before {
-            self.report_held_retention(world);
-        }
-    }
-
-    /// A new or emptied replica remembers no settings, and would delete the records that its leader keeps.
-    #[cold]
-    pub(in crate::replicas) fn follow_pause(&mut self, topic: Uuid, tags: &UnknownTags, world: &World<'_>) {
-        let Some(held) = tags.get(PAUSE_TAG).filter(|_| !self.rollback.held.contains_key(&topic)) else { return };
-        // Other settings mean that the operator has ended the pause.
-        let Some(now) = Retention::in_image(topic, world).filter(|now| now.to_string().as_bytes() == held) else {
-            return;
-        };
-        self.rollback.held.insert(topic, now);
-        self.checkpoints.hurry(world.now);
-        let keys: Vec<_> = self.table.of_topic(topic).map(|replica| replica.partition.key).collect();
-        self.configure_replicas(keys, world);
-    }
-
-    /// Names the topics whose retention is paused.
-    pub(in crate::replicas) fn report_held_retention(&self, world: &World<'_>) {
-        for topic in self.rollback.held.keys().filter_map(|id| world.image.topics.get(id)) {
-            tracing::error!(
-                topic = %topic.name,
-                "the topic's retention and compaction are paused, because its settings delete more than those that this broker or its leader remembers. Change retention.ms, retention.bytes or cleanup.policy; see docs/disasters.md"
-            );
-        }
-    }
-
-    /// The topics of a directory with their settings, for its checkpoints. The stored ones stay until they are reviewed.
-    /// A topic can be listed several times, and its last entry counts.
-    pub(in crate::replicas) fn retention_in(
-        &self,
-        dir: usize,
-    ) -> Option<impl Iterator<Item = (Uuid, (Retention, LineKind))>> {
-        let kind = |topic| if self.rollback.held.contains_key(&topic) { LineKind::Held } else { LineKind::Applied };
-        let replicas = self.table.iter().filter(move |(_, replica)| replica.dir() == dir);
-        let topics = replicas
-            .map(move |(key, replica)| (key.topic_id, (Retention::of(replica.topic_config()), kind(key.topic_id))));
-        let offline = self.table.offline().filter_map(|key| self.rollback.held.get_key_value(&key.topic_id));
-        let topics = offline.map(|(topic, held)| (*topic, (*held, LineKind::Held))).chain(topics);
-        let missing = self.rollback.missing.iter().map(|(topic, before)| (*topic, (*before, LineKind::Missing)));
-        (self.was_published && self.rollback.before.is_none()).then(|| topics.chain(missing))
-    }
-
-    /// The directory's [`RETENTION_FILE`], and its [`PAUSE_FILE`] if it has ever needed one.
-    pub(in crate::replicas) fn retention_files(&self, dir: usize) -> Vec<(PathBuf, Vec<u8>)> {
-        let Some(topics) = self.retention_in(dir).map(BTreeMap::from_iter) else { return Vec::new() };
-        let is_paused = topics.values().any(|(_, kind)| *kind != LineKind::Applied);
-        let mut text = String::new();
-        for (topic, (retention, kind)) in topics {
-            let _ = writeln!(text, "{}", format_line((topic, retention, kind)));
-        }
-        let (offset, time) = self.rollback.applied;
-        let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");
-        text.extend(time.map(|time| format!("{TIME_PREFIX}{time}\n")));
-        let [path, pause_path] = [RETENTION_FILE, PAUSE_FILE].map(|name| self.dirs[dir].path.join(name));
-        let has_pause_file = is_paused || self.rollback.had_pause || self.checkpoints.has_written(&pause_path);
-        let pause = has_pause_file.then(|| (pause_path, if is_paused { b"paused\n".to_vec() } else { Vec::new() }));
-        pause.into_iter().chain([(path, text.into_bytes())]).collect()
-    }
 }

@@ -4,14 +4,16 @@
 //! the background, and repairs what it finds from another replica.
 
 use std::collections::{BTreeSet, VecDeque};
+use std::io;
 
+use chronicle::EventKind;
 use faults::Fault;
 use metadata::config::NodeConfig;
 use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use storage::scrub::{FILE_COST_BYTES, SegmentCheck};
-use storage::{Disk, checkpoint};
+use storage::{Disk, StorageError, checkpoint};
 
 use crate::effect::Job;
 use crate::replicas::{LogDirs, Outcome, ReplicaTable, Task, World};
@@ -203,7 +205,7 @@ impl Scrub {
         self.wake();
     }
 
-    /// Notices reads that failed without a call of `Replicas::check_damage`, and changed settings.
+    /// Notices reads that failed without a call of `Repair::check_damage`, and changed settings.
     pub fn collect_suspects(&mut self, table: &ReplicaTable) {
         let suspects = table.iter().filter(|(_, replica)| replica.partition.log().has_suspects());
         self.suspects.extend(suspects.map(|(key, _)| *key));
@@ -318,6 +320,34 @@ impl Scrub {
             let _ = Disk::replace_later(&**dirs.disk(), &dirs[dir].path.join(FILE), text.into_bytes());
             self.dirs[dir].lines = lines;
         }
+    }
+
+    /// Only a missing file is handled like a reader's error. An unreadable sector that no reader needs must not take the
+    /// whole directory offline.
+    pub fn on_read_error(
+        &mut self,
+        key: PartitionKey,
+        segment: i64,
+        error: io::Error,
+        table: &ReplicaTable,
+        failures: &mut Vec<StorageError>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let Some(partition) = table.partition(key) else { return };
+        let (topic, path) = (partition.topic.clone(), partition.log().segment_path(segment));
+        if error.kind() == io::ErrorKind::NotFound {
+            return failures.push(StorageError { path, error });
+        }
+        let (partition, file, error) = (key.partition, path.display().to_string(), error.to_string());
+        tracing::error!(
+            topic,
+            partition,
+            file,
+            error,
+            "the scrub cannot read the segment and skips it; check the disk"
+        );
+        self.counters().read_errors += 1;
+        outcomes.push(Outcome::Event(EventKind::SegmentUnreadable { topic, partition, file, error }));
     }
 }
 
