@@ -10,7 +10,7 @@ use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
 use crate::gateway::{Gateway, Reply};
-use crate::replicas::{AwaitedOffset, DeleteWait, NO_LOW_WATERMARK, Replicas};
+use crate::replicas::{AwaitedOffset, DeleteWait, NO_LOW_WATERMARK, Replicas, ResponsePosition};
 use crate::request_holds::RequestHolds;
 use crate::topics::INTERNAL_TOPICS;
 
@@ -39,7 +39,7 @@ pub(crate) fn handle(
         let is_allowed = call.authorize(Operation::Delete, ResourceType::Topic, &topic.name);
         for wanted in &topic.partitions {
             let index = wanted.partition_index;
-            let at = (topics.len(), partitions.len());
+            let at = ResponsePosition { outer: topics.len(), inner: partitions.len() };
             let deleted = match is_allowed {
                 true => delete_records(call, &topic.name, index, wanted.offset, replicas, &mut moves),
                 false => Err(ErrorCode::TopicAuthorizationFailed),

@@ -21,7 +21,7 @@ use crate::coordinators::VerificationResults;
 use crate::effect::{BatchValidation, PendingBatch, PreparedBatch, PreparedBatches};
 use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
 use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
-use crate::replicas::{AwaitedOffset, ProduceWait, Replicas};
+use crate::replicas::{AwaitedOffset, ProduceWait, Replicas, ResponsePosition};
 use crate::request_holds::{AckPolicy, PartitionRef};
 use crate::settings;
 use crate::topics::{INTERNAL_TOPICS, is_valid_topic_name};
@@ -261,7 +261,7 @@ fn append_all(
             Ok(_) if acks == 0 => {}
             Ok((info, _)) => waiting.push(AwaitedOffset {
                 key,
-                at: (piece.topic, topic.partition_responses.len()),
+                at: ResponsePosition { outer: piece.topic, inner: topic.partition_responses.len() },
                 offset: info.last_offset + 1,
             }),
             Err(refused) => {

@@ -11,7 +11,7 @@ use protocol::messages::{WriteTxnMarkersRequest, WriteTxnMarkersResponse};
 use super::{Call, Handled};
 use crate::coordinators::{Coordinators, EndMarker};
 use crate::gateway::Reply;
-use crate::replicas::{AwaitedOffset, MarkerWait, Replicas};
+use crate::replicas::{AwaitedOffset, MarkerWait, Replicas, ResponsePosition};
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -39,7 +39,11 @@ pub(crate) fn handle(
                 let ended = coordinators.end_transaction(place_in, &end, replicas, &world);
                 let code = match ended {
                     Ok((key, end_offset)) => {
-                        waiting.push(AwaitedOffset { key, at: (index, place), offset: end_offset });
+                        waiting.push(AwaitedOffset {
+                            key,
+                            at: ResponsePosition { outer: index, inner: place },
+                            offset: end_offset,
+                        });
                         ErrorCode::None
                     }
                     Err(code) => code,

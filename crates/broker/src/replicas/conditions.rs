@@ -44,16 +44,22 @@ pub(super) fn conditions(
     let [leader, follower, _] = rates.map(|limit| limit.map(|limit| limit.bytes_per_s));
     if (leader, follower) != (None, None) {
         let topics = world.image.topics.values().filter(|topic| query.has_topic(&topic.name));
-        out.extend(topics.filter_map(|topic| idle_throttle(topic, (leader, follower), table)).take(CONDITIONS_MAX));
+        out.extend(topics.filter_map(|topic| idle_throttle(topic, leader, follower, table)).take(CONDITIONS_MAX));
     }
     out
 }
 
-/// `rates` are this broker's limits as a leader and as a follower.
-fn idle_throttle(topic: &Topic, rates: (Option<i64>, Option<i64>), table: &ReplicaTable) -> Option<EventKind> {
+/// The rates are this broker's limits as a leader and as a follower.
+fn idle_throttle(
+    topic: &Topic,
+    leader_rate: Option<i64>,
+    follower_rate: Option<i64>,
+    table: &ReplicaTable,
+) -> Option<EventKind> {
     let replicas = table.of_topic(topic.id).map(|replica| replica.throttled());
-    let limits =
-        replicas.flat_map(|throttled| [rates.0.filter(|_| throttled.leading), rates.1.filter(|_| throttled.following)]);
+    let limits = replicas.flat_map(|throttled| {
+        [leader_rate.filter(|_| throttled.leading), follower_rate.filter(|_| throttled.following)]
+    });
     let bytes_per_s = limits.flatten().min()?;
     let partitions = topic.partitions.values();
     let out_of_sync = partitions.clone().map(|p| p.replicas.len().saturating_sub(p.isr.len())).sum::<usize>() as i32;

@@ -79,7 +79,9 @@ pub(crate) use following::fetchers::FetcherId;
 pub(crate) use following::responses::log_start_tags;
 pub(crate) use leading::handover::{HoldReason, LEADER_CHECK_MS, Probe};
 pub(crate) use outcome::{Outcome, PeerRequest};
-pub(crate) use purgatory::{AwaitedOffset, DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait};
+pub(crate) use purgatory::{
+    AwaitedOffset, DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait, ResponsePosition,
+};
 pub(crate) use repair::sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
 
 /// The purpose of a job that a worker runs for the replicas.

@@ -122,17 +122,17 @@ impl Pacer {
 
     /// Whether a leader must withhold the records that a reader asks for at an offset.
     #[inline]
-    pub fn holds_fetch(&self, partition: &Partition, fetch: (Reader, i64), world: &World<'_>) -> bool {
+    pub fn holds_fetch(&self, partition: &Partition, reader: Reader, offset: i64, world: &World<'_>) -> bool {
         self.is_active.load(Relaxed)
-            && copier(partition, fetch, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
+            && copier(partition, reader, offset, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
     }
 
     /// Counts the records that a leader has read for a fetch.
     #[inline]
-    pub fn on_sent(&self, partition: &Partition, fetch: (Reader, i64), bytes: usize, world: &World<'_>) {
-        if let Some(id) = copier(partition, fetch, world).filter(|_| bytes > 0) {
-            let chunk = Chunk { offset: fetch.1, end: partition.high_watermark(), bytes };
-            self.activate().on_chunk((id, partition.key), chunk, world.config, world.now.mono_ms);
+    pub fn on_sent(&self, partition: &Partition, reader: Reader, offset: i64, bytes: usize, world: &World<'_>) {
+        if let Some(id) = copier(partition, reader, offset, world).filter(|_| bytes > 0) {
+            let chunk = Chunk { offset, end: partition.high_watermark(), bytes };
+            self.activate().on_chunk(id, partition.key, chunk, world.config, world.now.mono_ms);
         }
     }
 
@@ -144,7 +144,7 @@ impl Pacer {
         let is_copy = partition.log().end_offset() < chunk.end && is_copy(partition, world.config.node_id, world);
         let Some(leader) = partition.leader().filter(|_| is_copy && chunk.bytes > 0) else { return 0 };
         let mut budget = self.activate();
-        budget.on_chunk((leader, partition.key), chunk, world.config, world.now.mono_ms);
+        budget.on_chunk(leader, partition.key, chunk, world.config, world.now.mono_ms);
         if !budget.is_holding {
             return 0;
         }
@@ -196,7 +196,7 @@ impl CopyBudget {
         self.is_holding && self.served_ms.get(&peer).is_some_and(|at_ms| now_ms - at_ms < HOLD_MAX_MS)
     }
 
-    fn on_chunk(&mut self, (peer, key): (i32, PartitionKey), chunk: Chunk, config: &NodeConfig, now_ms: i64) {
+    fn on_chunk(&mut self, peer: i32, key: PartitionKey, chunk: Chunk, config: &NodeConfig, now_ms: i64) {
         if self.copies.is_empty() {
             self.limit = self.has_producers.then(|| START_FACTOR * rate_min(config));
             (self.budget, self.refilled_ms) = (0.0, now_ms);
@@ -286,7 +286,7 @@ fn rate_min(config: &NodeConfig) -> f64 {
 
 /// Returns the reader of a fetch at an offset if it is a copy.
 #[inline]
-fn copier(partition: &Partition, (reader, offset): (Reader, i64), world: &World<'_>) -> Option<i32> {
+fn copier(partition: &Partition, reader: Reader, offset: i64, world: &World<'_>) -> Option<i32> {
     let Reader::Follower { id, .. } = reader else { return None };
     (offset < partition.high_watermark() && is_copy(partition, id, world)).then_some(id)
 }
@@ -333,7 +333,7 @@ mod tests {
             let is_sent = now_ms >= 0 && !pacer.holds(2, now_ms);
             if is_sent {
                 let chunk = Chunk { offset, end: 100_000 * MB + growth * MB * now_ms / 1_000, bytes: MB as usize };
-                pacer.on_chunk((2, PartitionKey::new(Uuid::ZERO, 0)), chunk, &config, now_ms);
+                pacer.on_chunk(2, PartitionKey::new(Uuid::ZERO, 0), chunk, &config, now_ms);
             }
             offsets.push(offset + if is_sent { MB } else { 0 });
         }

@@ -46,8 +46,8 @@ impl DirSpace {
     }
 
     /// `queued` bytes have been accepted and are not written yet.
-    fn update(&mut self, space: (u64, u64), queued: u64) {
-        (self.free, self.total) = space;
+    fn update(&mut self, free: u64, total: u64, queued: u64) {
+        (self.free, self.total) = (free, total);
         let reserve = reserve(self.total);
         self.budget = self.free.saturating_sub(reserve + queued);
         if self.free <= reserve {
@@ -72,7 +72,8 @@ impl DiskSpace {
         let measure = |dir: &LogDir| {
             let mut space = DirSpace { device: disk.device(&dir.path), ..DirSpace::default() };
             // If the free space is unknown, writes are attempted.
-            space.update(disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX)), 0);
+            let (free, total) = disk.space(&dir.path).unwrap_or((u64::MAX, u64::MAX));
+            space.update(free, total, 0);
             Mutex::new(space)
         };
         let (noticed_ms, measure_ms, reported) = Default::default();
@@ -148,8 +149,8 @@ impl DiskSpace {
         is_due
     }
 
-    pub fn on_measured(&self, index: usize, space: (u64, u64), queued: u64) {
-        self.dirs[index].lock().update(space, queued);
+    pub fn on_measured(&self, index: usize, free: u64, total: u64, queued: u64) {
+        self.dirs[index].lock().update(free, total, queued);
     }
 
     /// The bytes that a directory's quarantine should give up.

@@ -37,6 +37,9 @@ pub(crate) struct Directories {
     pub missing: Vec<PathBuf>,
 }
 
+/// The topic name and the partition in the name of a log's directory. Topics with different ids may share it.
+pub(crate) type LogName = (String, i32);
+
 /// An error that has to take the directory with this index offline.
 pub(super) struct DirFailure {
     pub dir: usize,
@@ -70,7 +73,7 @@ pub(crate) struct LogDirs {
     /// Configured directories that could not be opened at startup.
     missing: Vec<PathBuf>,
     /// Logs that are offline in a working directory, by topic and partition.
-    offline_logs: BTreeMap<(String, i32), OfflineLog>,
+    offline_logs: BTreeMap<LogName, OfflineLog>,
     /// The directories that were too full for the last writes of a shutdown.
     unclosed: BTreeSet<usize>,
     /// The directories of deleted logs, and when to remove them.
@@ -149,18 +152,15 @@ impl LogDirs {
         self.pending_deletions.retain(|(_, pending)| !pending.path().starts_with(&self.dirs[index].path));
     }
 
-    pub fn offline_logs(&self) -> &BTreeMap<(String, i32), OfflineLog> {
+    pub fn offline_logs(&self) -> &BTreeMap<LogName, OfflineLog> {
         &self.offline_logs
     }
 
-    pub fn add_offline_log(&mut self, name: (String, i32), log: OfflineLog) {
+    pub fn add_offline_log(&mut self, name: LogName, log: OfflineLog) {
         self.offline_logs.insert(name, log);
     }
 
-    pub fn take_offline_logs(
-        &mut self,
-        is_wanted: impl Fn(&(String, i32)) -> bool,
-    ) -> Vec<((String, i32), OfflineLog)> {
+    pub fn take_offline_logs(&mut self, is_wanted: impl Fn(&LogName) -> bool) -> Vec<(LogName, OfflineLog)> {
         self.offline_logs.extract_if(.., |name, _| is_wanted(name)).collect()
     }
 
@@ -195,8 +195,8 @@ impl LogDirs {
     #[inline]
     pub fn on_write_done(&self, id: WriteId, space: Option<(u64, u64)>) -> (i64, bool) {
         let (began_ms, is_periodic) = self.queues[id.dir].end(id.number);
-        let Some(space) = space else { return (began_ms, false) };
-        self.space.on_measured(id.dir, space, self.writes(id.dir).queued_bytes());
+        let Some((free, total)) = space else { return (began_ms, false) };
+        self.space.on_measured(id.dir, free, total, self.writes(id.dir).queued_bytes());
         (began_ms, is_periodic)
     }
 
@@ -426,10 +426,10 @@ mod tests {
     fn a_full_directory_is_reported_once_and_recovers_with_a_margin() {
         let (mut dirs, config, mut outcomes) = (log_dirs(), config(""), Vec::new());
         // This disk has a reserve of 1,000 bytes.
-        dirs.space.on_measured(1, (1_500, 100_000), 100);
+        dirs.space.on_measured(1, 1_500, 100_000, 100);
         assert_eq!([300, 200].map(|len| dirs.reserve_space(1, len)), [true, false], "queued bytes count as used");
         for (free, full) in [(1_500, Some(vec![1])), (2_200, Some(vec![1])), (2_201, Some(vec![])), (2_201, None)] {
-            dirs.space.on_measured(1, (free, 100_000), 0);
+            dirs.space.on_measured(1, free, 100_000, 0);
             assert_eq!(dirs.review_full_dirs(&config, &mut outcomes).map(Vec::from_iter), full);
         }
         assert!(matches!(outcomes[..], [Outcome::Event(EventKind::DirectoryFull { .. })]));

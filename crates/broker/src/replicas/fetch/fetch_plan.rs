@@ -165,7 +165,7 @@ impl FetchPlanner<'_> {
                 return false;
             };
             let request = read_request(entry, wait.isolation, entry.bytes_max, false);
-            !self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world)
+            !self.pacer.holds_fetch(&replica.partition, wait.reader, entry.offset, world)
                 && (1..u64::MAX).contains(&replica.partition.readable_bytes(&request, wait.reader, None, 1))
         };
         entries.into_iter().find(has_records).map(|(key, _)| key)
@@ -183,7 +183,7 @@ impl FetchPlanner<'_> {
                 _ if !rights.are_all() && !world.image.topics.get(&key.topic_id).is_none_or(may_read) => Action::Deny,
                 None => Action::Absent,
                 Some(replica) if self.is_throttled(replica, wait.reader) => Action::Throttle,
-                Some(replica) if self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world) => {
+                Some(replica) if self.pacer.holds_fetch(&replica.partition, wait.reader, entry.offset, world) => {
                     Action::Throttle
                 }
                 Some(replica) => match self.nearer_replica(&replica.partition, &entry, wait, world) {

@@ -194,7 +194,7 @@ impl FetchReader<'_> {
             self.table.visit(key).ok_or_else(|| self.table.missing(key, by_id, world.image, self.service))?;
         let is_withheld = matches!(action, Action::Throttle | Action::Redirect(_))
             // An earlier partition of this response may have used up the budget for copies.
-            || self.pacer.holds_fetch(&replica.partition, (wait.reader, entry.offset), world);
+            || self.pacer.holds_fetch(&replica.partition, wait.reader, entry.offset, world);
         let left = u64::from(wait.max_bytes).saturating_sub(result.bytes) as u32;
         let bytes_max = if is_withheld { 0 } else { entry.bytes_max.min(left) };
         let request = read_request(entry, wait.isolation, bytes_max, result.bytes == 0 && !is_withheld);
@@ -220,7 +220,7 @@ impl FetchReader<'_> {
         if bytes > 0 && replica.throttled().leading {
             self.throttles.sent(bytes as u64, world.now);
         }
-        self.pacer.on_sent(partition, (wait.reader, entry.offset), bytes, world);
+        self.pacer.on_sent(partition, wait.reader, entry.offset, bytes, world);
         let (mut tags, mut requested_start) = (UnknownTags::default(), -1);
         if let Reader::Follower { id, .. } = wait.reader {
             (tags, requested_start) = self.tags_for_follower(&replica, entry, bytes > 0);
@@ -322,7 +322,7 @@ pub(in crate::replicas) fn fetch_source(
         Reader::Consumer { .. } => SessionOwner::Consumer(cx.client_key().number()),
     };
     let mut orphans = Vec::new();
-    let source = sessions.begin((request, cx.reply.version), owner, world, &mut orphans);
+    let source = sessions.begin(request, cx.reply.version, owner, world, &mut orphans);
     orphans.into_iter().for_each(|(id, code)| notices.push(Notice::RefuseFetch(id, code)));
     source
 }

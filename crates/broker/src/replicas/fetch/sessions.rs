@@ -136,7 +136,8 @@ impl Sessions {
     /// Rule 24: finds or creates the request's session and applies the request to it. The flag says whether the response is a full one.
     pub fn begin(
         &self,
-        (request, version): (&FetchRequest<'_>, i16),
+        request: &FetchRequest<'_>,
+        version: i16,
         owner: SessionOwner,
         world: &World<'_>,
         orphans: &mut Vec<Orphan>,

@@ -15,7 +15,7 @@ use super::new_replicas::NewReplicas;
 use super::{LifecycleContext, offline_logs, removal};
 use crate::effect::Job;
 use crate::gateway::ReplyTo;
-use crate::replicas::dirs::OfflineLog;
+use crate::replicas::dirs::{LogName, OfflineLog};
 use crate::replicas::table::availability::is_served_elsewhere;
 use crate::replicas::{LogDirs, Outcome, Task, UnclaimedLog, UnclaimedLogs, World};
 use crate::settings;
@@ -63,7 +63,7 @@ impl UnclaimedLogs {
     }
 
     /// Notes that one log may lack acknowledged records (rule 16).
-    fn on_records_lost(&mut self, index: usize, name: (String, i32), dirs: &mut LogDirs) {
+    fn on_records_lost(&mut self, index: usize, name: LogName, dirs: &mut LogDirs) {
         dirs[index].on_records_lost();
         self.note_incomplete_name(name);
     }
@@ -258,7 +258,7 @@ impl UnclaimedLogs {
     /// Keeps a log as unclaimed or as offline. Returns an error that concerns the whole directory.
     fn on_log_opened(
         &mut self,
-        id: (String, i32),
+        id: LogName,
         stored: StoredLog,
         result: Result<Box<Log>, StorageError>,
         dirs: &mut LogDirs,

@@ -18,7 +18,7 @@ use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
 use super::assignments::Assignments;
 use super::{LifecycleContext, removal};
-use crate::replicas::dirs::DirFailure;
+use crate::replicas::dirs::{DirFailure, LogName};
 use crate::replicas::fetch::cold_reads::{ColdReads, Continuation};
 use crate::replicas::throttles::Throttles;
 use crate::replicas::{FlushOf, LogDirs, Outcome, Purgatory, ReplicaTable, UnclaimedLog, World, random_uuid};
@@ -82,7 +82,7 @@ pub(in crate::replicas) struct FutureReplicas {
     /// The limit on concurrent reads (`num.replica.alter.log.dirs.threads`).
     reads_max: usize,
     /// The preferred directories of replicas that do not exist yet.
-    preferred: BTreeMap<(String, i32), usize>,
+    preferred: BTreeMap<LogName, usize>,
 }
 
 /// The state of a copy compared with its original.

@@ -16,6 +16,7 @@ use super::future_replicas::FutureReplicas;
 use super::offline_logs::can_start_empty;
 use crate::effect::Job;
 use crate::gateway::ReplyTo;
+use crate::replicas::dirs::LogName;
 use crate::replicas::{LogDirs, Outcome, Replica, ReplicaTable, ServiceState, Task, World};
 use crate::settings;
 
@@ -27,11 +28,11 @@ const LOGS_PER_WORKER: usize = 32;
 pub(in crate::replicas) struct NewReplicas {
     wanted: Vec<NewLog>,
     /// The chosen directory, by topic and partition.
-    being_created: BTreeMap<(String, i32), usize>,
+    being_created: BTreeMap<LogName, usize>,
     /// Each partition's most complete stray log that is not outdated.
     strays: BTreeMap<PartitionKey, StrayLog>,
     /// The strays that have no topic id, by topic and partition.
-    strays_without_id: BTreeMap<(String, i32), PathBuf>,
+    strays_without_id: BTreeMap<LogName, PathBuf>,
     /// The number of replicas in each directory. It is computed only when a directory has to be chosen.
     counts: Vec<usize>,
     /// The own settings of the topic that was configured last, and the configuration that results from them.
@@ -47,12 +48,12 @@ pub(in crate::replicas) struct Placement<'a> {
 
 impl NewReplicas {
     /// No log with this name is created until [`NewReplicas::release_name`].
-    pub fn reserve_name(&mut self, name: (String, i32), dir: usize) {
+    pub fn reserve_name(&mut self, name: LogName, dir: usize) {
         self.being_created.insert(name, dir);
     }
 
     /// Returns the directory that the name was reserved in.
-    pub fn release_name(&mut self, name: &(String, i32)) -> Option<usize> {
+    pub fn release_name(&mut self, name: &LogName) -> Option<usize> {
         self.being_created.remove(name)
     }
 

@@ -13,7 +13,7 @@ use storage::disposal::Deletion;
 use storage::{StorageError, StrayLog};
 
 use super::{LifecycleContext, removal};
-use crate::replicas::dirs::OfflineLog;
+use crate::replicas::dirs::{LogName, OfflineLog};
 use crate::replicas::table::availability::{can_report_lost, is_served_elsewhere};
 use crate::replicas::{LogDirs, Outcome, ReplicaTable, ServiceState, UnclaimedLog, UnclaimedLogs, World, random_uuid};
 
@@ -25,7 +25,7 @@ fn is_misspelt(found: Uuid, expected: Uuid) -> bool {
 }
 
 pub(in crate::replicas) fn add_offline_log(
-    name: (String, i32),
+    name: LogName,
     log: OfflineLog,
     error: &StorageError,
     dirs: &mut LogDirs,
@@ -118,7 +118,7 @@ pub(in crate::replicas) fn release_offline_logs(
     cx: &mut LifecycleContext<'_>,
     world: &World<'_>,
 ) {
-    let is_released = |(topic, partition): &(String, i32)| {
+    let is_released = |(topic, partition): &LogName| {
         let state = world
             .image
             .partition_key(topic, *partition)

@@ -9,6 +9,7 @@ use protocol::wire::Uuid;
 use storage::{Log, LogEnd};
 
 use crate::replicas::LogDirs;
+use crate::replicas::dirs::LogName;
 
 /// A log found on disk at start that the image has not (yet) claimed.
 pub(in crate::replicas) struct UnclaimedLog {
@@ -22,14 +23,14 @@ pub(in crate::replicas) struct UnclaimedLog {
 #[derive(Default)]
 pub(in crate::replicas) struct UnclaimedLogs {
     /// The logs by topic and partition. A replica usually has one, but an interrupted move leaves two.
-    logs: BTreeMap<(String, i32), Vec<UnclaimedLog>>,
+    logs: BTreeMap<LogName, Vec<UnclaimedLog>>,
     incomplete_keys: BTreeSet<PartitionKey>,
     /// A log that is gone or unreadable has only a name.
-    incomplete_names: BTreeSet<(String, i32)>,
+    incomplete_names: BTreeSet<LogName>,
 }
 
 impl UnclaimedLogs {
-    pub fn add(&mut self, name: (String, i32), log: UnclaimedLog) {
+    pub fn add(&mut self, name: LogName, log: UnclaimedLog) {
         self.logs.entry(name).or_insert_with(|| Vec::with_capacity(1)).push(log);
     }
 
@@ -37,7 +38,7 @@ impl UnclaimedLogs {
         self.logs.is_empty()
     }
 
-    pub fn iter(&self) -> impl Iterator<Item = (&(String, i32), &UnclaimedLog)> {
+    pub fn iter(&self) -> impl Iterator<Item = (&LogName, &UnclaimedLog)> {
         self.logs.iter().flat_map(|(name, found)| found.iter().map(move |found| (name, found)))
     }
 
@@ -53,7 +54,7 @@ impl UnclaimedLogs {
         self.logs.remove(&(topic.to_owned(), partition)).unwrap_or_default()
     }
 
-    pub fn take_all(&mut self) -> BTreeMap<(String, i32), Vec<UnclaimedLog>> {
+    pub fn take_all(&mut self) -> BTreeMap<LogName, Vec<UnclaimedLog>> {
         std::mem::take(&mut self.logs)
     }
 
@@ -69,7 +70,7 @@ impl UnclaimedLogs {
         self.incomplete_keys.extend(keys);
     }
 
-    pub fn note_incomplete_name(&mut self, name: (String, i32)) {
+    pub fn note_incomplete_name(&mut self, name: LogName) {
         self.incomplete_names.insert(name);
     }
 

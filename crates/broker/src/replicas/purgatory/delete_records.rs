@@ -5,7 +5,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::DeleteRecordsResponse;
 use protocol::time::Now;
 
-use super::{AwaitedOffset, Delayed, Purgatory};
+use super::{AwaitedOffset, Delayed, Purgatory, ResponsePosition};
 use crate::gateway::ReplyTo;
 use crate::replicas::Outcome;
 
@@ -22,8 +22,8 @@ impl Delayed for DeleteWait {
     /// The low watermark, or the error if this broker no longer leads the partition.
     type End = Result<i64, ErrorCode>;
 
-    fn end(&mut self, at: (usize, usize), low_watermark: Self::End) {
-        let part = self.response.topics.get_mut(at.0).and_then(|topic| topic.partitions.get_mut(at.1));
+    fn end(&mut self, at: ResponsePosition, low_watermark: Self::End) {
+        let part = self.response.topics.get_mut(at.outer).and_then(|topic| topic.partitions.get_mut(at.inner));
         let part = part.expect("a wait names parts of its own response");
         (part.low_watermark, part.error_code) = match low_watermark {
             Ok(low) => (low, 0),
@@ -31,7 +31,7 @@ impl Delayed for DeleteWait {
         };
     }
 
-    fn time_out(&mut self, _: (usize, usize)) {}
+    fn time_out(&mut self, _: ResponsePosition) {}
 }
 
 impl Purgatory {

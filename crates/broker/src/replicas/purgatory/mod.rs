@@ -13,7 +13,7 @@ use waits::{Delayed, Waits};
 pub(crate) use delete_records::{DeleteWait, NO_LOW_WATERMARK};
 pub(crate) use fetch::FetchWait;
 pub(crate) use produce::{MarkerWait, ProduceWait};
-pub(crate) use waits::AwaitedOffset;
+pub(crate) use waits::{AwaitedOffset, ResponsePosition};
 
 #[derive(Default)]
 pub(super) struct Purgatory {

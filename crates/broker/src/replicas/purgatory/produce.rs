@@ -7,7 +7,7 @@ use protocol::messages::{ProduceResponse, WriteTxnMarkersResponse};
 use protocol::time::Now;
 use replication::Partition;
 
-use super::{AwaitedOffset, Delayed, Purgatory};
+use super::{AwaitedOffset, Delayed, Purgatory, ResponsePosition};
 use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
 use crate::replicas::{Agenda, Outcome, ReplicaTable};
@@ -23,11 +23,12 @@ pub(crate) struct ProduceWait {
 impl Delayed for ProduceWait {
     type End = ErrorCode;
 
-    fn end(&mut self, at: (usize, usize), code: ErrorCode) {
+    fn end(&mut self, at: ResponsePosition, code: ErrorCode) {
         if code == ErrorCode::None {
             return;
         }
-        let part = self.response.responses.get_mut(at.0).and_then(|topic| topic.partition_responses.get_mut(at.1));
+        let part =
+            self.response.responses.get_mut(at.outer).and_then(|topic| topic.partition_responses.get_mut(at.inner));
         let part = part.expect("a wait names parts of its own response");
         part.error_code = code.into();
         part.base_offset = -1;
@@ -35,7 +36,7 @@ impl Delayed for ProduceWait {
         part.log_start_offset = -1;
     }
 
-    fn time_out(&mut self, at: (usize, usize)) {
+    fn time_out(&mut self, at: ResponsePosition) {
         self.end(at, ErrorCode::RequestTimedOut);
     }
 }
@@ -50,7 +51,7 @@ impl Delayed for MarkerWait {
     type End = ErrorCode;
 
     /// The position is the marker's index and the partition's index across all of that marker's topics.
-    fn end(&mut self, (marker, place): (usize, usize), code: ErrorCode) {
+    fn end(&mut self, ResponsePosition { outer: marker, inner: place }: ResponsePosition, code: ErrorCode) {
         if code == ErrorCode::None {
             return;
         }
@@ -59,7 +60,7 @@ impl Delayed for MarkerWait {
         places.nth(place).expect("a wait names parts of its own response").error_code = code.into();
     }
 
-    fn time_out(&mut self, at: (usize, usize)) {
+    fn time_out(&mut self, at: ResponsePosition) {
         self.end(at, ErrorCode::RequestTimedOut);
     }
 }
@@ -193,7 +194,11 @@ mod tests {
         let reply = ReplyTo { to: Destination::Local(LocalId(0)), key: ApiKey::Produce, version: 9, correlation_id: 0 };
         let topic = TopicProduceResponse { partition_responses: vec![Default::default(); 2], ..Default::default() };
         let response = ProduceResponse { responses: vec![topic], ..Default::default() };
-        let parts = [0, 1].map(|index| AwaitedOffset { key: key(index as i32), at: (0, index), offset: 1 });
+        let parts = [0, 1].map(|index| AwaitedOffset {
+            key: key(index as i32),
+            at: ResponsePosition { outer: 0, inner: index },
+            offset: 1,
+        });
         let wait = ProduceWait { reply, response, listener: None, appended_ms: 0 };
         let (mut agenda, mut outcomes) = (Agenda::default(), Vec::new());
         assert!(purgatory.wait_for_produced(wait, true, parts.into(), 100, &table, &mut agenda).is_none());

@@ -13,15 +13,24 @@ pub(crate) trait Delayed {
     /// The result of a part that completes before the timeout.
     type End: Copy;
     /// `at` is the part's position in the response.
-    fn end(&mut self, at: (usize, usize), end: Self::End);
-    fn time_out(&mut self, at: (usize, usize));
+    fn end(&mut self, at: ResponsePosition, end: Self::End);
+    fn time_out(&mut self, at: ResponsePosition);
+}
+
+/// The position of a partition in a response.
+#[derive(Clone, Copy)]
+pub(crate) struct ResponsePosition {
+    /// The index of the topic, or of the transaction marker.
+    pub outer: usize,
+    /// The index of the partition within that.
+    pub inner: usize,
 }
 
 /// The offset that one partition of a request has to reach.
 pub(crate) struct AwaitedOffset {
     pub key: PartitionKey,
     /// The partition's position in the response.
-    pub at: (usize, usize),
+    pub at: ResponsePosition,
     pub offset: i64,
 }
 
@@ -35,7 +44,7 @@ struct Wait<A> {
 struct Part<A> {
     wait: Arc<Wait<A>>,
     /// The part's position in the response. For a produce request, these are the topic and partition indexes.
-    at: (usize, usize),
+    at: ResponsePosition,
     /// The offset that releases it.
     offset: i64,
 }

@@ -339,7 +339,7 @@ impl RollbackGuard {
         let is_paused = topics.values().any(|(_, kind)| *kind != LineKind::Applied);
         let mut text = String::new();
         for (topic, (retention, kind)) in topics {
-            let _ = writeln!(text, "{}", format_line((topic, retention, kind)));
+            let _ = writeln!(text, "{}", format_line(topic, retention, kind));
         }
         let (offset, time) = self.applied;
         let _ = writeln!(text, "{OFFSET_PREFIX}{offset}");
@@ -377,12 +377,12 @@ fn parse_line(line: &str) -> Option<(Uuid, Retention, LineKind)> {
     let (deletes, compacts) = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
     let word = words.next()?;
     let kind = [LineKind::Applied, LineKind::Held, LineKind::Missing].into_iter().find(|kind| kind.name() == word)?;
-    let parsed = (topic, Retention { ms, bytes, deletes, compacts }, kind);
+    let retention = Retention { ms, bytes, deletes, compacts };
     // Earlier versions wrote no checksum.
-    (words.next().is_none() || format_line(parsed) == line).then_some(parsed)
+    (words.next().is_none() || format_line(topic, retention, kind) == line).then_some((topic, retention, kind))
 }
 
-fn format_line((topic, retention, kind): (Uuid, Retention, LineKind)) -> String {
+fn format_line(topic: Uuid, retention: Retention, kind: LineKind) -> String {
     let fields = format!("{topic} {retention} {}", kind.name());
     format!("{fields} {:08x}", crc32c(fields.as_bytes()))
 }
