@@ -532,3 +532,29 @@ fn new_run(key: PartitionKey, partition: &Partition, offsets: Range<i64>, world:
         refusals: Vec::new(),
     }
 }
+
+#[cfg(test)]
+mod tests {
+    use metadata::MetadataImage;
+
+    use super::*;
+    use crate::replicas::tests::{append, config, key, table, world};
+
+    #[test]
+    fn two_repairs_of_a_log_share_one_check_that_ends_after_its_last_attempt() {
+        let (image, config) = (MetadataImage::default(), config(""));
+        let (mut table, world) = (table(&config, &[&[1]]), world(&image, &config, 0));
+        (0..5).for_each(|_| _ = append(&mut table, 0));
+        let (mut comparisons, mut scrub) = (Comparisons::default(), Scrub::new(1, Default::default()));
+        for offsets in [3..9, 1..2] {
+            comparisons.compare_after_repair(key(0), offsets, &table, &mut scrub, &world);
+        }
+        assert_eq!(comparisons.repairs[&key(0)].offsets, 1..5);
+        for _ in 1..REPAIR_ATTEMPTS_MAX {
+            comparisons.retry_repair_check(key(0), "no other replica is in sync", &table, &world);
+        }
+        assert_eq!(comparisons.next_repair(), Some((key(0), REPAIR_BACKOFF_MAX_MS)));
+        comparisons.retry_repair_check(key(0), "no other replica is in sync", &table, &world);
+        assert_eq!(comparisons.next_repair(), None);
+    }
+}

@@ -483,3 +483,58 @@ fn is_catching_up(key: PartitionKey, table: &ReplicaTable, world: &World<'_>) ->
     let Some(state) = world.image.partition(key.topic_id, key.partition) else { return false };
     state.replicas.contains(&local) && (!state.isr.contains(&local) || intact_log(key, table).is_none())
 }
+
+#[cfg(test)]
+mod tests {
+    use metadata::MetadataImage;
+
+    use super::*;
+    use crate::replicas::tests::{config, key, log_dirs, world};
+
+    fn entry(reason: Reason, time_ms: i64) -> Entry {
+        Entry {
+            log_dir: "/a".into(),
+            topic: "t".to_owned(),
+            partition: 0,
+            topic_id: key(0).topic_id,
+            reason,
+            summary: storage::scan::Summary::EMPTY,
+            time_ms,
+            bytes: 100,
+        }
+    }
+
+    #[test]
+    fn a_full_disk_evicts_the_only_copy_last_and_pauses_between_evictions() {
+        let (image, config, dirs, table) = (MetadataImage::default(), config(""), log_dirs(), ReplicaTable::default());
+        let (mut ledger, mut outcomes) = (Ledger::default(), Vec::new());
+        let entries = vec![entry(Reason::LostByLeader, 1), entry(Reason::Damaged, 2), entry(Reason::Diverged, 3)];
+        ledger.on_quarantined(entries, &dirs, &mut outcomes, &world(&image, &config, 0));
+        for (ms, kept) in [(0, vec![1, 2]), (RECLAIM_PAUSE_MS - 1, vec![1, 2]), (RECLAIM_PAUSE_MS, vec![1])] {
+            ledger.reclaim_space(
+                0,
+                100,
+                &table,
+                &dirs,
+                &Rebuilds::default(),
+                &mut outcomes,
+                &world(&image, &config, ms),
+            );
+            let times: BTreeSet<i64> = ledger.online_entries(0, &dirs).map(|(_, entry)| entry.time_ms).collect();
+            assert_eq!(Vec::from_iter(times), kept, "at {ms}");
+        }
+    }
+
+    #[test]
+    fn the_entry_of_an_unknown_topic_stays_only_if_a_stray_log_may_bring_the_topic_back() {
+        let (image, config, dirs) = (MetadataImage::default(), config(""), log_dirs());
+        let world = world(&image, &config, 0);
+        for (stray, kept) in [(key(0).topic_id, 1), (Uuid::ZERO, 1), (Uuid([9; 16]), 0)] {
+            let (mut ledger, mut outcomes) = (Ledger::default(), Vec::new());
+            ledger.add_stray_topic(stray);
+            ledger.on_quarantined(vec![entry(Reason::Damaged, 1)], &dirs, &mut outcomes, &world);
+            ledger.maintain(&mut ReplicaTable::default(), &dirs, &RollbackGuard::default(), &mut outcomes, &world);
+            assert_eq!(ledger.entries.len(), kept, "with a stray of {stray}");
+        }
+    }
+}

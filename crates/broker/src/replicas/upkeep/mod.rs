@@ -374,3 +374,27 @@ impl Upkeep {
 fn run_cleaner_step(id: CleanId, work: Box<CleanWork>, outcomes: &mut Vec<Outcome>) {
     outcomes.push(Outcome::Run(Task::Clean(id), Job::Clean(work)));
 }
+
+#[cfg(test)]
+mod tests {
+    use metadata::MetadataImage;
+
+    use super::*;
+    use crate::replicas::tests::{at, config, log_dirs, table, world};
+
+    #[test]
+    fn a_failed_checkpoint_fails_its_directory_unless_the_disk_is_full() {
+        let (image, config, mut dirs) = (MetadataImage::default(), config(""), log_dirs());
+        let (table, world, mut outcomes) = (table(&config, &[&[1]]), world(&image, &config, 0), Vec::new());
+        let mut upkeep = Upkeep::new(&config, dirs.len(), &PlantedFaults::default(), at(0));
+        for _ in 0..2 {
+            upkeep.write_checkpoints(&table, &dirs, &UnclaimedLogs::default(), ServiceState::default(), &mut outcomes);
+            assert_eq!(outcomes.len(), 2, "each directory has one write in progress");
+        }
+        let mut fail = |dir, kind: io::ErrorKind| {
+            upkeep.on_checkpoints_written(dir, Err(kind.into()), &mut dirs, &mut outcomes, &world)
+        };
+        assert!(fail(0, io::ErrorKind::StorageFull).is_ok());
+        assert!(matches!(fail(1, io::ErrorKind::ReadOnlyFilesystem), Err(DirFailure { dir: 1, .. })));
+    }
+}
