@@ -33,7 +33,6 @@ use protocol::refusal::Refuse;
 use protocol::time::Now;
 use replication::AppendRefused;
 
-use crate::effect::ConnId;
 use crate::gateway::ReplyTo;
 use crate::links::Outgoing;
 use crate::planted::PlantedFaults;
@@ -46,7 +45,6 @@ use memory::CoordinatorMemory;
 use producer_ids::ProducerIds;
 use remote_offsets::RemoteOffsets;
 use share::Share;
-use too_early::TooEarly;
 use transactions::Transactions;
 use verification::Verification;
 
@@ -58,10 +56,9 @@ pub(crate) use offset_changes::OffsetChange;
 pub(crate) use outcome::Outcome;
 pub(crate) use runtime::EndMarker;
 pub(crate) use share::{parse_state_request, parse_unload_request};
+pub(crate) use too_early::{PREREQUISITE_WAIT_MS, Prerequisite};
 pub(crate) use transactions::{CoordinatorOp, Waiting};
-pub(crate) use verification::{
-    BlockedRequest, HeldProduce, TransactionSupport, VerificationRequest, VerificationResults,
-};
+pub(crate) use verification::{PendingWrite, TransactionSupport, VerificationRequest, VerificationResults};
 
 pub(crate) struct Coordinators {
     rng: fastrand::Rng,
@@ -75,7 +72,6 @@ pub(crate) struct Coordinators {
     hanging: HangingTransactions,
     producer_ids: ProducerIds,
     remote_offsets: RemoteOffsets,
-    too_early: TooEarly,
     memory: CoordinatorMemory,
     /// The group epochs that heartbeats of streams groups have bumped.
     pub streams_rebalances: u64,
@@ -94,7 +90,6 @@ impl Coordinators {
             hanging: HangingTransactions::new(config, now),
             producer_ids: ProducerIds::default(),
             remote_offsets: RemoteOffsets::default(),
-            too_early: TooEarly::default(),
             memory: CoordinatorMemory::default(),
             streams_rebalances: 0,
         }
@@ -103,7 +98,7 @@ impl Coordinators {
     pub fn next_deadline(&self) -> i64 {
         let runtimes_ms = self.groups.runtime.next_deadline().min(self.transactions.runtime.next_deadline());
         let asks_ms = self.verification.next_deadline().min(self.hanging.next_deadline());
-        let asks_ms = asks_ms.min(self.remote_offsets.next_deadline()).min(self.too_early.next_deadline());
+        let asks_ms = asks_ms.min(self.remote_offsets.next_deadline());
         runtimes_ms.min(self.markers.next_deadline()).min(asks_ms).min(self.share.next_deadline())
     }
 
@@ -158,10 +153,6 @@ impl Coordinators {
         self.groups.runtime.on_read(key, &mut results);
         self.transactions.runtime.on_read(key, &mut results);
         self.share.service.runtime.on_read(key, &mut results);
-    }
-
-    pub fn forget_connection(&mut self, conn: ConnId) {
-        self.verification.forget_connection(conn);
     }
 
     /// Drops all shards when the broker shuts down.

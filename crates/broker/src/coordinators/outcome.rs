@@ -9,8 +9,9 @@ use protocol::wire::EncodeError;
 use storage::Guard;
 
 use super::transactions::CoordinatorOp;
-use super::verification::HeldProduce;
-use crate::gateway::{Context, ReplyTo};
+use super::verification::VerificationResults;
+use crate::effect::ConnId;
+use crate::gateway::ReplyTo;
 use crate::limits::ClientKey;
 use crate::links::Outgoing;
 
@@ -44,10 +45,6 @@ pub(crate) enum Outcome {
     Event(EventKind),
 
     // These resume requests that waited for verification by the transaction coordinator.
-    Produce(HeldProduce),
-    CommitOffsets {
-        cx: Box<Context>,
-        body: Vec<u8>,
-        verified: Result<Guard, ErrorCode>,
-    },
+    ProduceVerified(ConnId, VerificationResults),
+    OffsetsVerified(ConnId, Result<Guard, ErrorCode>),
 }

@@ -1,4 +1,4 @@
-//! Holds requests that arrive slightly too early: the coordinator has just moved here and is still loading, its topic
+//! Recognizes requests that arrive slightly too early: the coordinator has just moved here and is still loading, its topic
 //! is still being created, or this broker has no producer id yet.
 //!
 //! DIFFERS: a request waits up to 500 ms for a coordinator that is not ready, which usually takes a few milliseconds.
@@ -17,22 +17,14 @@ use protocol::messages::{
 use protocol::wire::Str;
 
 use super::Coordinators;
-use crate::gateway::{Context, HeldRequest, HeldRequests, RequestFrame};
+use crate::gateway::Context;
 use crate::world::World;
 
 /// After this time, a request is handled even if the coordinator is not ready.
-const WAIT_MS: i64 = 500;
-
-#[derive(Default)]
-pub(super) struct TooEarly(HeldRequests<Wait>);
-
-struct Wait {
-    missing: Prerequisite,
-    until_ms: i64,
-}
+pub(crate) const PREREQUISITE_WAIT_MS: i64 = 500;
 
 /// The condition that a request waits for.
-enum Prerequisite {
+pub(crate) enum Prerequisite {
     GroupShard(i32),
     TransactionShard(i32),
     ProducerId,
@@ -40,50 +32,8 @@ enum Prerequisite {
     Coordinators(&'static str, Vec<String>),
 }
 
-impl TooEarly {
-    pub fn next_deadline(&self) -> i64 {
-        self.0.next_deadline(|wait| wait.until_ms)
-    }
-}
-
 impl Coordinators {
-    /// Holds the request if its coordinator is not ready, and returns whether it did.
-    /// [`Coordinators::take_ready_requests`] releases it.
-    pub fn hold_too_early(
-        &mut self,
-        cx: &Context,
-        RequestFrame { frame, body_at }: RequestFrame<'_>,
-        world: &World<'_>,
-    ) -> bool {
-        let missing = self.missing_prerequisite(cx, frame.get(body_at..).unwrap_or_default(), world);
-        missing.is_some_and(|missing| self.hold(cx, RequestFrame { frame, body_at }, missing, world))
-    }
-
-    /// Holds a FindCoordinator request while one of its keys has no coordinator, and returns whether it did.
-    pub fn hold_for_coordinators(
-        &mut self,
-        cx: &Context,
-        body: &[u8],
-        (topic, keys): (&'static str, Vec<String>),
-        world: &World<'_>,
-    ) -> bool {
-        self.hold(cx, RequestFrame::of_body(body), Prerequisite::Coordinators(topic, keys), world)
-    }
-
-    fn hold(&mut self, cx: &Context, frame: RequestFrame<'_>, missing: Prerequisite, world: &World<'_>) -> bool {
-        let cx_then = Context { has_waited: true, ..cx.clone() };
-        !cx.has_waited && self.too_early.0.put(&cx_then, frame, Wait { missing, until_ms: world.now.mono_ms + WAIT_MS })
-    }
-
-    /// Releases the requests whose condition is met or whose wait has timed out.
-    pub fn take_ready_requests(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
-        let mut held = std::mem::take(&mut self.too_early.0);
-        let ready = held.take(|_, wait| wait.until_ms > world.now.mono_ms && self.is_missing(&wait.missing, world));
-        self.too_early.0 = held;
-        ready
-    }
-
-    fn is_missing(&self, missing: &Prerequisite, world: &World<'_>) -> bool {
+    pub fn is_missing(&self, missing: &Prerequisite, world: &World<'_>) -> bool {
         match missing {
             Prerequisite::GroupShard(partition) => self.groups.runtime.is_loading(*partition),
             Prerequisite::TransactionShard(partition) => self.transactions.runtime.is_loading(*partition),
@@ -96,7 +46,8 @@ impl Coordinators {
         }
     }
 
-    fn missing_prerequisite(&mut self, cx: &Context, body: &[u8], world: &World<'_>) -> Option<Prerequisite> {
+    /// Returns what the request's coordinator lacks, if it is not ready.
+    pub fn missing_prerequisite(&mut self, cx: &Context, body: &[u8], world: &World<'_>) -> Option<Prerequisite> {
         let is_init = cx.reply.key == ApiKey::InitProducerId;
         let may_wait = match topic_of(cx)? {
             OFFSETS_TOPIC => self.groups.runtime.is_any_loading(),

@@ -17,7 +17,6 @@ use storage::{Guard, Verification as LogVerification};
 use super::transactions::CoordinatorOp;
 use super::{Coordinators, Outcome};
 use crate::effect::ConnId;
-use crate::gateway::{Context, HeldRequest};
 use crate::links::{Failure, Outgoing};
 use crate::world::World;
 
@@ -30,18 +29,24 @@ pub(crate) struct TransactionSupport {
     pub knows_abortable: bool,
 }
 
-/// The request to resume when the verification completes.
-pub(crate) enum BlockedRequest {
-    Produce(ConnId),
-    Offsets { cx: Box<Context>, body: Vec<u8>, guard: Guard },
+/// The write that needs the verification.
+pub(crate) enum PendingWrite {
+    /// `keys` are in the order of [`VerificationRequest::partitions`].
+    Produce {
+        verified: VerificationResults,
+        keys: Vec<PartitionKey>,
+    },
+    Offsets(Guard),
 }
 
 pub(crate) struct VerificationRequest {
+    /// The connection whose request is held meanwhile.
+    pub conn: ConnId,
     pub transactional_id: String,
     pub producer: Producer,
     pub support: TransactionSupport,
     pub partitions: Vec<TopicPartition>,
-    pub blocked: BlockedRequest,
+    pub write: PendingWrite,
     /// Until this time, the leader retries while the producer's previous transaction is still completing.
     pub give_up_ms: i64,
 }
@@ -64,40 +69,20 @@ impl VerificationResults {
     }
 }
 
-/// A produce request that waits for the coordinator. Later requests on its connection wait behind it.
-pub(crate) struct HeldProduce {
-    pub conn: ConnId,
-    pub request: HeldRequest,
-    pub verified: VerificationResults,
-    pub keys: Vec<PartitionKey>,
-}
-
-/// Invariant: each connection in `produces` has exactly one pending verification.
 #[derive(Default)]
 pub(crate) struct Verification {
     next: u64,
     pending: BTreeMap<u64, VerificationRequest>,
     retries: BTreeSet<(i64, u64)>,
-    produces: BTreeMap<ConnId, HeldProduce>,
 }
 
 impl Verification {
     pub fn next_deadline(&self) -> i64 {
         self.retries.first().map_or(i64::MAX, |(at, _)| *at)
     }
-
-    pub fn forget_connection(&mut self, conn: ConnId) {
-        self.produces.remove(&conn);
-    }
 }
 
 impl Coordinators {
-    /// Holds a produce request until its verification completes.
-    pub fn verify_produce(&mut self, held: HeldProduce, verification: VerificationRequest, world: &World<'_>) {
-        self.verification.produces.insert(held.conn, held);
-        self.verify(verification, world);
-    }
-
     pub fn verify(&mut self, verification: VerificationRequest, world: &World<'_>) {
         let id = self.verification.next;
         self.verification.next += 1;
@@ -203,31 +188,19 @@ impl Coordinators {
             return;
         }
         let Some(verification) = self.verification.pending.remove(&id) else { return };
-        match verification.blocked {
-            BlockedRequest::Produce(conn) => {
-                self.resume_produce(conn, &verification.partitions, &errors, verification.support)
+        self.outcomes.push(match verification.write {
+            PendingWrite::Produce { mut verified, keys } => {
+                for (key, partition) in keys.into_iter().zip(&verification.partitions) {
+                    if let Some(code) = errors.get(partition) {
+                        verified.partitions.insert(key, Err(as_produce_error(*code, verification.support)));
+                    }
+                }
+                Outcome::ProduceVerified(verification.conn, verified)
             }
-            BlockedRequest::Offsets { cx, body, guard } => {
-                let verified = errors.into_values().next().map_or(Ok(guard), Err);
-                self.outcomes.push(Outcome::CommitOffsets { cx, body, verified });
+            PendingWrite::Offsets(guard) => {
+                Outcome::OffsetsVerified(verification.conn, errors.into_values().next().map_or(Ok(guard), Err))
             }
-        }
-    }
-
-    fn resume_produce(
-        &mut self,
-        conn: ConnId,
-        asked: &[TopicPartition],
-        errors: &BTreeMap<TopicPartition, ErrorCode>,
-        support: TransactionSupport,
-    ) {
-        let Some(mut held) = self.verification.produces.remove(&conn) else { return };
-        for (key, partition) in held.keys.iter().zip(asked) {
-            if let Some(code) = errors.get(partition) {
-                held.verified.partitions.insert(*key, Err(as_produce_error(*code, support)));
-            }
-        }
-        self.outcomes.push(Outcome::Produce(held));
+        });
     }
 }
 

@@ -1,4 +1,4 @@
-//! Holds requests that arrive before this broker has caught up with the metadata and joined the cluster.
+//! Recognizes the requests that arrive before this broker has caught up with the metadata and joined the cluster.
 //!
 //! The metadata that a node replays at startup is stale: it names old leaders and the ISRs from before the restart.
 //! Apache Kafka accepts no clients until it is unfenced. Zwirn holds only the requests that concern the cluster,
@@ -7,31 +7,31 @@
 use metadata::MetadataImage;
 use protocol::api::ApiKey;
 
-use super::{Context, Gateway, HeldRequest, HeldRequests, RequestFrame};
+use super::{Context, Gateway};
 use crate::apis::{is_forwarded, needs_metadata};
 use crate::effect::ListenerKind;
 use crate::world::World;
 
-#[derive(Default)]
-pub(super) struct EarlyRequests {
+pub(super) struct Startup {
     /// This broker has been unfenced since it started.
     is_over: bool,
     /// Whether an authorizer is configured. The ACLs that the node has stored may have been revoked since.
     needs_acls: bool,
-    held: HeldRequests<()>,
 }
 
-impl EarlyRequests {
-    pub fn new(needs_acls: bool) -> EarlyRequests {
-        EarlyRequests { needs_acls, ..Default::default() }
+impl Startup {
+    pub fn new(needs_acls: bool) -> Startup {
+        Startup { needs_acls, is_over: false }
     }
+}
 
-    /// `image` is `None` before it has been published.
-    fn is_early(&self, cx: &Context, image: Option<&MetadataImage>) -> bool {
-        if cx.kind != ListenerKind::Broker || self.is_over {
+impl Gateway {
+    /// Whether the request has to be held. `image` is `None` before it has been published.
+    pub fn is_early(&self, cx: &Context, image: Option<&MetadataImage>) -> bool {
+        if cx.kind != ListenerKind::Broker || self.startup.is_over {
             return false;
         }
-        if self.needs_acls && image.is_none() && cx.reply.key != ApiKey::ApiVersions {
+        if self.startup.needs_acls && image.is_none() && cx.reply.key != ApiKey::ApiVersions {
             return true;
         }
         if needs_metadata(cx.reply.key) {
@@ -47,37 +47,8 @@ impl EarlyRequests {
         is_forwarded(cx.reply.key)
     }
 
-    pub fn check(&self) {
-        self.held.check();
-    }
-}
-
-impl Gateway {
-    /// Holds the request if it is early, and returns whether it did. `image` is `None` before it has been published.
-    pub fn hold_early(
-        &mut self,
-        cx: &Context,
-        RequestFrame { frame, body_at }: RequestFrame<'_>,
-        image: Option<&MetadataImage>,
-    ) -> Result<bool, String> {
-        if !self.early.is_early(cx, image) {
-            return Ok(false);
-        }
-        match self.early.held.put(cx, RequestFrame { frame, body_at }, ()) {
-            true => Ok(true),
-            // Clients that get no answer ask another broker.
-            false => Err("this node is still catching up, and too many requests are waiting".to_owned()),
-        }
-    }
-
-    /// Returns the held requests that can be handled now that an image has been published.
-    pub fn take_early(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
-        let early = &mut self.early;
+    pub fn on_published(&mut self, world: &World<'_>) {
         let own = world.image.brokers.get(&world.config.node_id);
-        early.is_over |= own.is_some_and(|broker| !broker.fenced && broker.epoch == world.broker_epoch());
-        let mut held = std::mem::take(&mut early.held);
-        let due = held.take(|request, ()| early.is_early(&request.cx, Some(world.image)));
-        early.held = held;
-        due
+        self.startup.is_over |= own.is_some_and(|broker| !broker.fenced && broker.epoch == world.broker_epoch());
     }
 }

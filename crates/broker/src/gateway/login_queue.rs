@@ -35,8 +35,12 @@ impl<T> LoginQueue<T> {
         Some((conn, self.steps.remove(&(peer, conn))?))
     }
 
-    pub(super) fn extract(&mut self, is_wanted: impl Fn(&T) -> bool) -> Vec<T> {
-        self.steps.extract_if(.., |_, step| is_wanted(step)).map(|(_, step)| step).collect()
+    pub(super) fn contains(&self, peer: IpAddr, conn: ConnId) -> bool {
+        self.steps.contains_key(&(peer, conn))
+    }
+
+    pub(super) fn retain(&mut self, keeps: impl Fn(&T) -> bool) {
+        self.steps.retain(|_, step| keeps(step));
     }
 }
 

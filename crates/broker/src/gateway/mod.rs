@@ -10,7 +10,6 @@ mod committers;
 mod connections;
 mod early;
 mod flow;
-mod held_requests;
 mod inspection;
 mod log_ins;
 mod login;
@@ -20,6 +19,7 @@ mod otlp;
 mod quotas;
 mod reply;
 mod request;
+mod request_frame;
 mod request_memory;
 mod stuck_producers;
 mod telemetry;
@@ -40,7 +40,7 @@ use crate::effect::{ConnId, Effect, ListenerKind};
 use crate::world::World;
 use admission::Admission;
 use connections::Connections;
-use early::EarlyRequests;
+use early::Startup;
 use observations::Observations;
 use quotas::Quotas;
 use stuck_producers::StuckProducers;
@@ -52,7 +52,6 @@ pub(crate) use admission::RequestCost;
 pub(crate) use admission::UNCOUNTED_BYTES;
 pub(crate) use client::Client;
 pub use flow::IN_FLIGHT_MAX;
-pub(crate) use held_requests::{HeldRequest, HeldRequests, RequestFrame};
 pub use inspection::Inspection;
 pub(crate) use inspection::place_in;
 pub use log_ins::{LogInCounts, LogIns};
@@ -60,13 +59,14 @@ pub use login_queue::LoginQueue;
 pub(crate) use quotas::{Kind, QuotaClient};
 pub(crate) use reply::{Destination, ListSlice, LocalId, Reply, ReplyTo, applied_offset_of};
 pub(crate) use request::{Context, Counter, Head, Verdict, client_id};
+pub(crate) use request_frame::{HeldRequest, RequestFrame};
 pub use telemetry::ClientSeries;
 pub use traffic::{TopicTraffic, Traffic};
 
 pub(crate) struct Gateway {
     connections: Connections,
     admission: Admission,
-    early: EarlyRequests,
+    startup: Startup,
     quotas: Quotas,
     observations: Observations,
     telemetry: Telemetry,
@@ -86,7 +86,7 @@ impl Gateway {
         Self {
             connections: Connections::default(),
             admission: Admission::default(),
-            early: EarlyRequests::new(config.authorizer.is_some()),
+            startup: Startup::new(config.authorizer.is_some()),
             quotas: Quotas::new(config),
             observations: Observations::default(),
             telemetry: Telemetry::new(config.zwirn_client_telemetry_enable, config.telemetry_max_bytes),
@@ -230,7 +230,6 @@ impl Gateway {
 
     pub fn check(&self) {
         self.connections.check();
-        self.early.check();
         self.telemetry.check();
     }
 }

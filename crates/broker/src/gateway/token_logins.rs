@@ -9,7 +9,7 @@ use security::sasl::TokenUser;
 use security::scram::{Credential, Hello, Mechanism};
 use security::tokens::CredentialWork;
 
-use super::{Context, Gateway, HeldRequest, LoginQueue, RequestFrame};
+use super::{Gateway, LoginQueue};
 use crate::effect::{ConnId, Effect, Job, Owner, Work};
 use crate::world::World;
 
@@ -18,9 +18,9 @@ type Key = (String, Mechanism);
 #[derive(Default)]
 pub(super) struct TokenLogins {
     known: BTreeMap<Key, Credential>,
-    waiting: LoginQueue<(Box<CredentialWork>, HeldRequest)>,
+    waiting: LoginQueue<Box<CredentialWork>>,
     /// The login whose credential the worker derives.
-    running: Option<HeldRequest>,
+    running: Option<ConnId>,
 }
 
 impl TokenLogins {
@@ -30,9 +30,9 @@ impl TokenLogins {
 
     fn start_next(&mut self, effects: &mut Vec<Effect>) {
         if self.running.is_none()
-            && let Some((conn, (work, held))) = self.waiting.pop()
+            && let Some((conn, work)) = self.waiting.pop()
         {
-            self.running = Some(held);
+            self.running = Some(conn);
             effects.push(Owner::Connection(conn).run(Work::Job(Job::DeriveCredential(work))));
         }
     }
@@ -49,15 +49,15 @@ impl TokenLogins {
 }
 
 impl Gateway {
-    /// Holds a login's first message if its token has no cached credential yet, and returns whether it did.
-    pub fn hold_for_credential(
+    /// Starts to derive the credential of the token in a login's first message, unless it is cached. Returns whether it did.
+    pub fn derive_credential(
         &mut self,
-        cx: &Context,
-        (frame, body_at, message): (&[u8], usize, &[u8]),
+        peer: IpAddr,
+        conn: ConnId,
+        message: &[u8],
         world: &World<'_>,
         effects: &mut Vec<Effect>,
     ) -> bool {
-        let Some(conn) = cx.reply.to.conn() else { return false };
         let Some(mechanism) = self.begins_scram(conn) else { return false };
         let Ok(Hello { user: token, by_token: true, .. }) = Hello::read(message) else { return false };
         let Some(secret) = &world.config.token_secret else { return false };
@@ -67,28 +67,31 @@ impl Gateway {
             return false;
         }
         let work = Box::new(secret.work_for(&key.0, mechanism, self.nonces.draw()));
-        logins.waiting.push(cx.peer, conn, (work, HeldRequest::new(cx, RequestFrame { frame, body_at })));
+        logins.waiting.push(peer, conn, work);
         logins.start_next(effects);
         true
     }
 
-    /// Caches a derived credential and returns the logins that waited for it.
+    pub fn awaits_credential(&self, peer: IpAddr, conn: ConnId) -> bool {
+        self.token_logins.running == Some(conn) || self.token_logins.waiting.contains(peer, conn)
+    }
+
+    /// Caches a derived credential, which ends the wait of all logins with its token and mechanism.
     pub fn credential_made(
         &mut self,
         work: CredentialWork,
         credential: Credential,
         world: &World<'_>,
         effects: &mut Vec<Effect>,
-    ) -> Vec<HeldRequest> {
+    ) {
         let TokenLogins { known, waiting, running } = &mut self.token_logins;
         // A token has at most two credentials, one per mechanism. Any excess belongs to removed tokens.
         if known.len() >= 2 * world.image.tokens.len() {
             known.retain(|(token, _), _| world.image.tokens.contains_key(token));
         }
-        let others = waiting.extract(|(other, _)| other.token == work.token && other.mechanism == work.mechanism);
-        let held = running.take().into_iter().chain(others.into_iter().map(|(_, held)| held)).collect();
+        waiting.retain(|other| other.token != work.token || other.mechanism != work.mechanism);
+        *running = None;
         known.insert((work.token, work.mechanism), credential);
         self.token_logins.start_next(effects);
-        held
     }
 }

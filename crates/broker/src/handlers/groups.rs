@@ -22,8 +22,8 @@ use super::lists::Results;
 use super::{Call, Handled, share_groups};
 use crate::authorization::NOT_AUTHORIZED;
 use crate::auto_topic_creation::AutoTopicCreation;
-use crate::coordinators::{ClientClusterView, Coordinators, OffsetChange};
-use crate::gateway::{Context, Gateway, Reply};
+use crate::coordinators::{ClientClusterView, Coordinators, OffsetChange, Prerequisite};
+use crate::gateway::{Context, Gateway, Reply, RequestFrame};
 use crate::limits::MemoryBudget;
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
@@ -128,7 +128,7 @@ pub(crate) fn delete_groups(call: &Call<'_>, body: &[u8], coordinators: &mut Coo
 pub(crate) fn find_coordinator(
     call: &Call<'_>,
     body: &[u8],
-    coordinators: &mut Coordinators,
+    holds: &mut RequestHolds,
     gateway: &Gateway,
     topic_creation: &mut AutoTopicCreation,
 ) -> Handled {
@@ -148,7 +148,12 @@ pub(crate) fn find_coordinator(
     let nobody = found.iter().filter(|found| found.error_code == ErrorCode::CoordinatorNotAvailable as i16);
     let nobody: Vec<String> = nobody.map(|found| found.key.clone().into()).collect();
     if let Some(topic) = coordinator_topic(request.key_type).filter(|_| !nobody.is_empty())
-        && coordinators.hold_for_coordinators(call.cx, body, (topic, nobody), &call.world)
+        && holds.hold_for_coordinator(
+            call.cx,
+            RequestFrame::of_body(body),
+            Prerequisite::Coordinators(topic, nobody),
+            &call.world,
+        )
     {
         return Ok(Reply::Later);
     }

@@ -14,10 +14,10 @@ use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
 
 use super::produce_response::{AppendRejection, partition_response, respond};
-use super::produce_verification::{PendingVerification, begin_verifications};
+use super::produce_verification::begin_verifications;
 use super::{Call, DataPath};
 use crate::authorization::Rights;
-use crate::coordinators::VerificationResults;
+use crate::coordinators::{VerificationRequest, VerificationResults};
 use crate::effect::{BatchValidation, PendingBatch, PreparedBatch, PreparedBatches};
 use crate::gateway::{Context, Gateway, Kind, Reply, place_in};
 use crate::limits::{DECOMPRESSED_BYTES_MAX, Limit, MemoryBudget};
@@ -89,7 +89,7 @@ impl ParsedProduce {
 pub(crate) enum Obstacle {
     /// A partition accepts no appends at the moment. The request is held, or goes on with [`proceed`].
     Leader(Box<ParsedProduce>),
-    Verification(Box<PendingVerification>),
+    Verification(Box<VerificationRequest>),
     Validation(Box<DeferredProduce>, Box<BatchValidation>),
 }
 

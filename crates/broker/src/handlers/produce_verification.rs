@@ -8,18 +8,9 @@ use protocol::records::BatchHeader;
 
 use super::Call;
 use super::produce::{ParsedProduce, is_of_new_producer};
-use crate::coordinators::{BlockedRequest, TransactionSupport, VerificationRequest, VerificationResults};
-use crate::effect::ConnId;
+use crate::coordinators::{PendingWrite, TransactionSupport, VerificationRequest, VerificationResults};
 use crate::limits::MemoryBudget;
 use crate::replicas::Replicas;
-
-/// The verification that a transactional request needs before it is appended.
-pub(crate) struct PendingVerification {
-    pub conn: ConnId,
-    pub question: VerificationRequest,
-    pub verified: VerificationResults,
-    pub keys: Vec<PartitionKey>,
-}
 
 /// Returns which partitions the producer's transaction may write to, or the verification that must come first.
 pub(super) fn begin_verifications(
@@ -28,7 +19,7 @@ pub(super) fn begin_verifications(
     ParsedProduce { targets, pieces, .. }: &ParsedProduce,
     frame: &[u8],
     replicas: &Replicas,
-) -> Result<VerificationResults, Box<PendingVerification>> {
+) -> Result<VerificationResults, Box<VerificationRequest>> {
     let version = call.version();
     let support = TransactionSupport {
         adds: version >= ProduceRequest::TRANSACTION_V2_SINCE,
@@ -79,12 +70,13 @@ pub(super) fn begin_verifications(
     }
     let Some((id, epoch)) = producer.filter(|_| !keys.is_empty()) else { return Ok(verified) };
     let question = VerificationRequest {
+        conn,
         transactional_id: transactional_id.to_owned(),
         producer: Producer { id, epoch },
         support,
         partitions,
-        blocked: BlockedRequest::Produce(conn),
+        write: PendingWrite::Produce { verified, keys },
         give_up_ms: call.world.now.mono_ms + call.world.config.add_partitions_to_txn_retry_backoff_max_ms,
     };
-    Err(Box::new(PendingVerification { conn, question, verified, keys }))
+    Err(Box::new(question))
 }

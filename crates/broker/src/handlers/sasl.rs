@@ -4,7 +4,8 @@ use protocol::messages::{SaslAuthenticateRequest, SaslHandshakeRequest};
 
 use super::{Call, Handled};
 use crate::effect::Effect;
-use crate::gateway::{Gateway, Reply};
+use crate::gateway::{Gateway, Reply, RequestFrame};
+use crate::request_holds::RequestHolds;
 
 pub(crate) fn handshake(call: &Call<'_>, body: &[u8], gateway: &mut Gateway) -> Handled {
     let request: SaslHandshakeRequest<'_> = call.decode(body)?;
@@ -17,12 +18,16 @@ pub(crate) fn authenticate(
     frame: &[u8],
     body_at: usize,
     gateway: &mut Gateway,
+    holds: &mut RequestHolds,
     effects: &mut Vec<Effect>,
 ) -> Handled {
     let body = frame.get(body_at..).unwrap_or_default();
     let request: SaslAuthenticateRequest<'_> = call.decode(body)?;
     let (message, world) = (&request.auth_bytes, &call.world);
-    if gateway.hold_for_credential(call.cx, (frame, body_at, message), world, effects) {
+    if let Some(conn) = call.cx.reply.to.conn()
+        && gateway.derive_credential(call.cx.peer, conn, message, world, effects)
+    {
+        holds.hold_for_result(conn, call.cx, RequestFrame { frame, body_at });
         return Ok(Reply::Later);
     }
     let response = gateway.continue_login(call.cx, message, world, effects);

@@ -14,9 +14,9 @@ use storage::Guard;
 
 use super::{Call, Handled};
 use crate::coordinators::{
-    BlockedRequest, Coordinators, TransactionSupport, VerificationRequest, txn_offset_commit_for_version,
+    Coordinators, PendingWrite, TransactionSupport, VerificationRequest, txn_offset_commit_for_version,
 };
-use crate::gateway::Reply;
+use crate::gateway::{Reply, RequestFrame};
 use crate::replicas::Replicas;
 use crate::request_holds::{PartitionRef, RequestHolds};
 
@@ -72,12 +72,17 @@ pub(crate) fn handle(
         Err(code) => Ok(refuse(call, &request, code)),
         Ok(None) => Ok(commit_txn_offsets(call, body, (&request, &places), VerificationGuard(None), coordinators)),
         Ok(Some((partition, guard))) => {
+            let Some(conn) = call.cx.reply.to.conn() else {
+                return Ok(refuse(call, &request, ErrorCode::InvalidRequest));
+            };
+            holds.hold_for_result(conn, call.cx, RequestFrame::of_body(body));
             let question = VerificationRequest {
+                conn,
                 transactional_id: request.transactional_id.clone().into_owned(),
                 producer: Producer { id: request.producer_id, epoch: request.producer_epoch },
                 support,
                 partitions: vec![(OFFSETS_TOPIC.to_owned(), partition)],
-                blocked: BlockedRequest::Offsets { cx: Box::new(call.cx.clone()), body: body.to_vec(), guard },
+                write: PendingWrite::Offsets(guard),
                 // The client retries a retriable error itself, so the broker does not.
                 give_up_ms: i64::MIN,
             };

@@ -45,9 +45,14 @@ impl Node {
                 self.first_thread().handle(cx, payload, body_at, None, now)
             }
             ApiKey::ApiVersions if let Some(reply) = self.answer_probe(cx, body, now) => Ok(reply),
-            ApiKey::SaslAuthenticate => {
-                sasl::authenticate(call!(self, cx, now), frame, body_at, &mut self.gateway, self.effects.get_mut())
-            }
+            ApiKey::SaslAuthenticate => sasl::authenticate(
+                call!(self, cx, now),
+                frame,
+                body_at,
+                &mut self.gateway,
+                &mut self.holds,
+                self.effects.get_mut(),
+            ),
             ApiKey::Envelope => match envelope::open(call!(self, cx, now), body, &self.gateway)? {
                 Err(refusal) => Ok(refusal),
                 Ok(inner) => match self.dispatch_forwarded(&inner, now) {
@@ -170,9 +175,7 @@ impl Node {
             return Ok(refusal);
         }
         match cx.reply.key {
-            ApiKey::FindCoordinator => {
-                groups::find_coordinator(call, body, coordinators, gateway, &mut self.topic_creation)
-            }
+            ApiKey::FindCoordinator => groups::find_coordinator(call, body, holds, gateway, &mut self.topic_creation),
             ApiKey::JoinGroup => groups::join_group(call, frame, body_at, coordinators),
             ApiKey::SyncGroup => groups::sync_group(call, body, coordinators),
             ApiKey::Heartbeat => groups::heartbeat(call, body, coordinators),

@@ -304,7 +304,9 @@ impl Node {
     fn forget_waiting(&mut self, conn: ConnId) {
         self.quorum.forget_connection(conn);
         self.replicas.forget_connection(conn);
-        self.coordinators.forget_connection(conn);
+        if let Some(request) = self.holds.take(conn) {
+            self.reply(request.cx.reply, Reply::Nothing);
+        }
         for request in self.long_responses.forget_connection(conn) {
             self.reply(request, Reply::Nothing);
         }

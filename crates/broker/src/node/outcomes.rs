@@ -27,7 +27,6 @@ impl Node {
     pub(super) fn drive_broker(&mut self, now: Now) -> bool {
         let mut busy = self.drive_registration(now);
         busy |= self.replicas.drive(&mut self.threads[0].0.get_mut().agenda, &world!(self, now));
-        busy |= self.poll_holds(now);
         self.settle_outcomes(now) | busy
     }
 
@@ -168,8 +167,7 @@ impl Node {
     /// Returns whether there was any work.
     pub(super) fn drive_coordinators(&mut self, now: Now) -> bool {
         let busy = self.coordinators.drive(&mut self.replicas, &world!(self, now));
-        let timely = self.coordinators.take_ready_requests(&world!(self, now));
-        self.handle_held(timely, now) | self.settle_coordinators(now) | busy
+        self.settle_coordinators(now) | busy
     }
 
     /// Returns whether there was any work.
@@ -199,13 +197,14 @@ impl Node {
                 Outcome::MatchRegex(client, query) => {
                     self.match_on_worker(client, PatternQuery::Subscription(query), now)
                 }
-                Outcome::Produce(held) => {
-                    let (request, progress) =
-                        (held.request, Progress { verified: held.verified, ..Default::default() });
+                Outcome::ProduceVerified(conn, verified) => {
+                    let Some(request) = self.holds.take(conn) else { continue };
+                    let progress = Progress { verified, ..Default::default() };
                     self.resume_produce(&request.cx, (&request.frame).into(), request.body_at, progress, now);
                 }
-                Outcome::CommitOffsets { cx, body, verified } => {
-                    self.resume_txn_offset_commit(&cx, &body, verified, now);
+                Outcome::OffsetsVerified(conn, verified) => {
+                    let Some(request) = self.holds.take(conn) else { continue };
+                    self.resume_txn_offset_commit(&request.cx, request.body(), verified, now);
                 }
             }
         }
@@ -354,8 +353,8 @@ impl Node {
                 peers::Outcome::Event(what) => self.record(what, now),
             }
         }
-        let settled = self.peers.settle_doubts(&world!(self, now));
-        self.handle_held(settled, now) | any
+        // This is the last step of a round, so the holds see the changes of all components.
+        self.poll_holds(now) | any
     }
 
     /// Returns whether there was any work.

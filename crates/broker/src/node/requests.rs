@@ -11,11 +11,9 @@ use super::Node;
 use super::outbound::ControllerRequest;
 use super::thread::{Attempt, BlockedRequest};
 use crate::apis;
-use crate::coordinators::HeldProduce;
 use crate::effect::ConnId;
 use crate::gateway::{Context, Head, HeldRequest, Inspection, Reply, ReplyTo, RequestCost, RequestFrame};
 use crate::handlers::produce::{Obstacle, Progress};
-use crate::handlers::produce_verification::PendingVerification;
 use crate::handlers::{Handled, fetch, produce};
 use crate::limits::{Limit, MemoryBudget, SMALL_FRAME_BYTES};
 use crate::links::Outgoing;
@@ -121,15 +119,22 @@ impl Node {
         }
         self.gateway.count_cost(&cx, &cost);
         let published = self.replicas.is_published().then_some(&self.image);
-        match self.gateway.hold_early(&cx, RequestFrame { frame, body_at }, published) {
-            Ok(false) => {}
-            Ok(true) => return,
-            Err(why) => return self.close_connection(conn, why),
+        let (request, body, world) = (RequestFrame { frame, body_at }, &frame[body_at..], &world!(self, now));
+        if self.gateway.is_early(&cx, published) {
+            if !self.holds.hold_for_startup(&cx, request) {
+                // Clients that get no answer ask another broker.
+                let reason = "this node is still catching up, and too many requests are waiting";
+                self.close_connection(conn, reason.to_owned());
+            }
+            return;
         }
-        let world = world!(self, now);
-        if !self.peers.hold_in_doubt(&cx, RequestFrame { frame, body_at }, &world)
-            && !self.coordinators.hold_too_early(&cx, RequestFrame { frame, body_at }, &world)
-        {
+        let is_held = if let Some(doubt) = self.peers.begin_doubt(&cx, body, world) {
+            self.holds.hold_in_doubt(&cx, request, doubt)
+        } else {
+            let missing = self.coordinators.missing_prerequisite(&cx, body, world);
+            missing.is_some_and(|missing| self.holds.hold_for_coordinator(&cx, request, missing, world))
+        };
+        if !is_held {
             self.handle(&cx, payload, body_at, now);
         }
     }
@@ -228,10 +233,9 @@ impl Node {
                     return result.unwrap_or_else(|obstacle| self.unblock_produce(cx, frame, body_at, obstacle, now));
                 }
             }
-            Obstacle::Verification(asked) => {
-                let PendingVerification { conn, question, verified, keys } = *asked;
-                let request = HeldRequest::new(cx, RequestFrame { frame: &frame, body_at });
-                self.coordinators.verify_produce(HeldProduce { conn, request, verified, keys }, question, &call.world);
+            Obstacle::Verification(question) => {
+                self.holds.hold_for_result(question.conn, cx, RequestFrame { frame: &frame, body_at });
+                self.coordinators.verify(*question, &call.world);
             }
             Obstacle::Validation(request, work) => self.validate_on_worker(request, work, now),
         }
@@ -241,7 +245,8 @@ impl Node {
 
     /// Handles the early requests that waited for a published image.
     pub(super) fn answer_early(&mut self, now: Now) {
-        let early = self.gateway.take_early(&world!(self, now));
+        self.gateway.on_published(&world!(self, now));
+        let early = self.holds.release_early(&self.gateway, &world!(self, now));
         self.handle_held(early, now);
     }
 
@@ -256,10 +261,10 @@ impl Node {
         true
     }
 
-    /// Handles the requests whose wait for a leader or a new partition is over, and returns whether there were any.
+    /// Handles the requests whose hold is over, and returns whether there were any.
     #[inline]
     pub(super) fn poll_holds(&mut self, now: Now) -> bool {
-        !self.holds.is_empty() && self.release_holds(now)
+        self.holds.has_conditions() && self.release_holds(now)
     }
 
     #[cold]
@@ -267,7 +272,7 @@ impl Node {
         if let Some(query) = self.holds.poll_barrier(&world!(self, now)) {
             self.send_to_controller(ControllerRequest::MetadataBarrier, Outgoing::new(query), now);
         }
-        let released = self.holds.release(&mut self.replicas, &world!(self, now));
+        let released = self.holds.release(&self.peers, &mut self.replicas, &self.coordinators, &world!(self, now));
         for request in released.iter().filter(|request| request.cx.reply.key == ApiKey::Produce) {
             self.gateway.hold_back(request.cx.reply.to, false);
         }

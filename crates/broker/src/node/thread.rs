@@ -193,8 +193,10 @@ impl<'a> NodeThread<'a> {
     #[must_use]
     pub fn turn(&mut self, now: Now) -> bool {
         let node = self.node;
-        let is_calm =
-            self.may_begin() && node.replicas.is_steady() && node.holds.is_empty() && !node.coordinators.has_outcomes();
+        let is_calm = self.may_begin()
+            && node.replicas.is_steady()
+            && !node.holds.depends_on_traffic()
+            && !node.coordinators.has_outcomes();
         // The thread does its own work before a routine full turn, which would otherwise do it while the others wait.
         let is_due = node.schedule.is_full_turn_due(now);
         let is_routine = || self.state.agenda.has_company && !node.schedule.is_component_due(now);

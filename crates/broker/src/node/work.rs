@@ -115,7 +115,8 @@ impl Node {
             (Owner::Task(number), output) => self.on_task_done(number, output, now),
             (Owner::Write(id), Output::Write(output)) => self.on_written(id, output, now),
             (Owner::Connection(_), Output::Credential(derived)) => {
-                let held = self.gateway.credential_made(derived.0, derived.1, world, effects);
+                self.gateway.credential_made(derived.0, derived.1, world, effects);
+                let held = self.holds.release_logins(&self.gateway);
                 self.handle_held(held, now);
             }
             (Owner::Connection(conn), Output::Verdict(verdict)) => {

@@ -1,4 +1,4 @@
-//! Holds metadata requests about partitions whose leader may just have died.
+//! Decides how long a metadata request is held if the leader of one of its partitions may just have died.
 //!
 //! A client that has lost its leader asks another broker within a millisecond. No new leader exists by then, and often
 //! that broker has not noticed the failure. If the response names the old leader, the client backs off for up to five
@@ -15,7 +15,7 @@ use protocol::api::ApiKey;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
 
 use super::Peers;
-use crate::gateway::{Context, HeldRequest, HeldRequests, RequestFrame};
+use crate::gateway::{Context, HeldRequest};
 use crate::topics::coordinator_topic;
 use crate::world::World;
 
@@ -25,92 +25,58 @@ const DOUBT_MS: i64 = 500;
 /// A live leader answers sooner, or is so far away that the client's backoff hardly matters.
 const SIGN_OF_LIFE_MS: i64 = 10;
 
-#[derive(Default)]
-pub(super) struct Doubts {
-    held: HeldRequests<Question>,
-    /// The metadata offset and the count of watch changes when the held requests were last checked.
-    seen: (i64, u64),
-    /// These brokers have taken over partitions from this one and have not confirmed yet that they lead (rule 20).
-    unready: BTreeSet<i32>,
-}
-
-struct Question {
-    /// The probed leaders, each with the number of the probe that it has to answer.
-    signs: Vec<(i32, u64)>,
+pub(crate) struct Doubt {
+    /// The probed leaders, each with the number of the probe that it has to answer. It is empty once that wait is over.
+    probes: Vec<(i32, u64)>,
     since_ms: i64,
-    /// The time to check the request again even if nothing has changed.
-    due_ms: i64,
+    /// The metadata offset and the count of the peers' changes when a leader was last found in doubt.
+    seen: Option<(i64, u64)>,
 }
 
-impl Doubts {
-    pub fn next_deadline(&self) -> i64 {
-        self.held.next_deadline(|question| question.due_ms)
-    }
-
-    pub fn check(&self) {
-        self.held.check();
+impl Doubt {
+    pub fn deadline_ms(&self) -> i64 {
+        self.since_ms + if self.probes.is_empty() { DOUBT_MS } else { SIGN_OF_LIFE_MS }
     }
 }
 
 impl Peers {
+    /// Probes the leaders that the response would name. Returns `None` if the request need not wait.
+    ///
     /// DIFFERS: Apache Kafka's metadata names a dead leader until its session expires nine seconds later. Zwirn holds
     /// the response briefly until a new leader exists.
-    pub fn hold_in_doubt(
-        &mut self,
-        cx: &Context,
-        RequestFrame { frame, body_at }: RequestFrame<'_>,
-        world: &World<'_>,
-    ) -> bool {
-        if !matches!(cx.reply.key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::DescribeTopicPartitions)
-            || !self.doubts.held.has_capacity(cx, frame)
-        {
-            return false;
+    pub fn begin_doubt(&mut self, cx: &Context, body: &[u8], world: &World<'_>) -> Option<Doubt> {
+        if !matches!(cx.reply.key, ApiKey::Metadata | ApiKey::FindCoordinator | ApiKey::DescribeTopicPartitions) {
+            return None;
         }
-        let leaders = leaders_asked_for(cx, frame.get(body_at..).unwrap_or_default(), world.image);
-        let since_ms = world.now.mono_ms;
-        let signs = self.ask_for_signs(&leaders);
-        if signs.is_empty() && !self.is_any_in_doubt(&leaders, world) {
-            return false;
-        }
-        let due_ms = since_ms + if signs.is_empty() { DOUBT_MS } else { SIGN_OF_LIFE_MS };
-        self.doubts.held.put(cx, RequestFrame { frame, body_at }, Question { signs, since_ms, due_ms })
+        let leaders = leaders_asked_for(cx, body, world.image);
+        let probes = self.ask_for_signs(&leaders);
+        let waits = !probes.is_empty() || self.is_any_in_doubt(&leaders, world);
+        waits.then_some(Doubt { probes, since_ms: world.now.mono_ms, seen: None })
     }
 
     pub fn set_unready_leaders(&mut self, brokers: BTreeSet<i32>) {
-        self.watches.changes += u64::from(brokers != self.doubts.unready);
-        self.doubts.unready = brokers;
+        self.watches.changes += u64::from(brokers != self.unready_leaders);
+        self.unready_leaders = brokers;
     }
 
     fn is_any_in_doubt(&self, leaders: &BTreeSet<i32>, world: &World<'_>) -> bool {
         let session_ms = world.config.broker_session_timeout_ms;
-        !self.doubts.unready.is_disjoint(leaders)
+        !self.unready_leaders.is_disjoint(leaders)
             || self.watches.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
     }
 
-    /// Returns the requests whose leaders are no longer in doubt, or that have waited long enough.
-    pub fn settle_doubts(&mut self, world: &World<'_>) -> Vec<HeldRequest> {
-        let now_ms = world.now.mono_ms;
-        let seen = (world.offset, self.watches.changes);
-        if self.doubts.held.is_empty() || (seen == self.doubts.seen && self.doubts.next_deadline() > now_ms) {
-            return Vec::new();
+    /// Returns the request's deadline, or `None` if its leaders are no longer in doubt.
+    pub fn poll_doubt(&self, doubt: &mut Doubt, request: &HeldRequest, world: &World<'_>) -> Option<i64> {
+        let is_unanswered = |(broker, probe): &(i32, u64)| self.watches.owes(*broker, *probe);
+        if world.now.mono_ms < doubt.deadline_ms() && doubt.probes.iter().any(is_unanswered) {
+            return Some(doubt.deadline_ms());
         }
-        self.doubts.seen = seen;
-        let mut held = std::mem::take(&mut self.doubts.held);
-        let settled = held.take(|request, question| {
-            let age_ms = now_ms - question.since_ms;
-            let owes = || question.signs.iter().any(|(broker, sign)| self.watches.owes(*broker, *sign));
-            if age_ms < SIGN_OF_LIFE_MS && owes() {
-                return true;
-            }
-            let leaders = || leaders_asked_for(&request.cx, request.body(), world.image);
-            let is_in_doubt = age_ms < DOUBT_MS && self.is_any_in_doubt(&leaders(), world);
-            if is_in_doubt {
-                question.due_ms = question.since_ms + DOUBT_MS;
-            }
-            is_in_doubt
-        });
-        self.doubts.held = held;
-        settled
+        doubt.probes.clear();
+        // The request is decoded again only after a change.
+        let seen = (world.offset, self.watches.changes);
+        let is_in_doubt = doubt.seen.replace(seen) == Some(seen)
+            || self.is_any_in_doubt(&leaders_asked_for(&request.cx, request.body(), world.image), world);
+        is_in_doubt.then(|| doubt.deadline_ms())
     }
 }
 

@@ -7,15 +7,18 @@ mod doubts;
 mod reach;
 mod watches;
 
+use std::collections::BTreeSet;
+
 use chronicle::EventKind;
 use protocol::time::Now;
 
 use crate::effect::ConnId;
 use crate::links::{Failure, Outgoing, Peer};
 use crate::world::World;
-use doubts::Doubts;
 use reach::Reach;
 use watches::{WatchQuestion, Watches};
+
+pub(crate) use doubts::Doubt;
 
 /// Identifies a request to another node, and comes back with its response.
 pub(crate) enum Question {
@@ -37,7 +40,8 @@ pub(crate) struct Peers {
     cluster_id: String,
     watches: Watches,
     reach: Reach,
-    doubts: Doubts,
+    /// These brokers have taken over partitions from this one and have not confirmed yet that they lead (rule 20).
+    unready_leaders: BTreeSet<i32>,
     /// The outcomes that [`Peers::take_outcomes`] has not returned yet.
     outcomes: Vec<Outcome>,
 }
@@ -48,13 +52,13 @@ impl Peers {
             cluster_id,
             watches: Watches::default(),
             reach: Reach::default(),
-            doubts: Doubts::default(),
+            unready_leaders: BTreeSet::new(),
             outcomes: Vec::new(),
         }
     }
 
     pub fn next_deadline(&self) -> i64 {
-        self.watches.next_deadline().min(self.doubts.next_deadline())
+        self.watches.next_deadline()
     }
 
     /// Sends the requests that are due.
@@ -103,6 +107,5 @@ impl Peers {
 
     pub fn check(&self, world: &World<'_>) {
         self.watches.check(world);
-        self.doubts.check();
     }
 }

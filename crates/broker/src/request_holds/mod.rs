@@ -1,372 +1,190 @@
-//! Rule 20: a request waits if this broker will be able to serve its partitions in a moment. Produce requests wait while a
-//! leadership moves to or from this broker, and while their disk is behind. All requests wait for a topic or partition that was just created.
+//! Owns the requests whose handlers run later, with their memory and their deadlines. Other components only say when a hold ends.
 //!
-//! A handler calls in here only after a look-up has failed, and it runs again when the wait is over.
-//!
-//! DIFFERS: Kafka refuses a produce request that arrives just before the broker becomes the leader. With acks=0 the records
-//! are lost, and an idempotent producer gets OUT_OF_ORDER_SEQUENCE_NUMBER for its next batch. Here the request waits.
+//! A request waits either for a [`Condition`], which the node checks in each full turn, or for the result of work that was started
+//! for its connection: a token's credential or a transaction's verification.
 
 mod barrier;
+mod partitions;
 
-use std::collections::{BTreeSet, VecDeque};
+use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
-use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
-use protocol::time::Now;
 
-use crate::effect::{ConnId, ListenerKind};
-use crate::gateway::{Context, HeldRequest, HeldRequests, RequestFrame};
-use crate::replicas::{HoldReason, Replicas};
+use crate::coordinators::{Coordinators, PREREQUISITE_WAIT_MS, Prerequisite};
+use crate::effect::ConnId;
+use crate::gateway::{Context, Gateway, HeldRequest, RequestFrame};
+use crate::limits::MemoryLedger;
+use crate::peers::{Doubt, Peers};
+use crate::replicas::Replicas;
 use crate::world::World;
-use barrier::{BARRIER_MS, MetadataBarrier, Ticket};
+use barrier::MetadataBarrier;
+use partitions::{Exemptions, PartitionWait};
 
-const HOLD_MS: i64 = 2_000;
-/// The wait is shorter when only the client's request suggests that newer metadata exist.
-const STALE_METADATA_HOLD_MS: i64 = 250;
-/// After a hold that ended in a refusal, the produce requests behind it are refused without another wait for this long.
-const EXEMPTION_MS: i64 = 1_000;
-/// A request beyond its client's share is handled at once.
-const HELD_BYTES_MAX: usize = 80 << 20;
-/// A request waits for at most this many of its partitions.
-const PARTITIONS_MAX: usize = 10_000;
-/// Kafka's limit for the length of a topic name.
-const TOPIC_NAME_MAX: usize = 249;
+pub(crate) use partitions::{AckPolicy, PartitionRef};
 
-/// A partition as a request names it. Partition 0 stands for a whole topic.
-pub(crate) enum PartitionRef {
-    ById(PartitionKey),
-    ByName(String, i32),
+enum Condition {
+    /// This broker has not joined the cluster yet.
+    Startup,
+    /// A leader that the response would name may have died.
+    Doubt(Doubt),
+    Coordinator(Prerequisite),
+    Partitions(PartitionWait),
 }
 
-/// The condition that a request needs for each of its partitions.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Need {
-    /// The image must contain the partition.
-    Metadata,
-    /// In addition, a replica that is assigned to this broker must have its log.
-    Log,
-    /// In addition, a reassignment that adds this broker must have arrived.
-    Assignment,
-    /// This broker must accept appends.
-    Leader { acks: i16 },
-}
-
-struct Hold {
-    need: Need,
-    partitions: Vec<PartitionRef>,
-    /// The partitions before this index are no longer waited for, so that a turn examines each hold in constant time.
-    cursor: usize,
-    ticket: Ticket,
-    since_ms: i64,
-    timeout_ms: i64,
-}
-
-/// A connection and a partition. `None` stands for all partitions that the metadata do not show.
-type Exemption = (ConnId, Option<PartitionKey>);
-
-/// Invariants: a connection has at most one held produce request; `exemption_ends` lists
-/// `exemptions` in the order in which they end.
-#[derive(Default)]
-pub(crate) struct RequestHolds {
-    held: HeldRequests<Hold, HELD_BYTES_MAX>,
-    deadline_ms: Option<i64>,
-    exemptions: BTreeSet<Exemption>,
-    exemption_ends: VecDeque<(i64, Exemption)>,
-    barrier: MetadataBarrier,
-}
-
-impl PartitionRef {
-    pub fn named(topic: &str, partition: i32) -> PartitionRef {
-        // A longer name never exists. Copying it for each of its partitions would cost far more than the request's size.
-        let topic = if topic.len() <= TOPIC_NAME_MAX { topic } else { "" };
-        PartitionRef::ByName(topic.to_owned(), partition)
-    }
-
-    fn bytes(&self) -> usize {
+impl Condition {
+    /// Returns the index and the size of the condition's memory pool. The pools are separate, so that the produce requests of a
+    /// failover cannot displace its metadata requests. One client may take four fifths of a pool.
+    fn pool(&self) -> (usize, usize) {
         match self {
-            PartitionRef::ById(_) => size_of::<PartitionRef>(),
-            PartitionRef::ByName(topic, _) => size_of::<PartitionRef>() + topic.len(),
+            Condition::Startup => (0, 5 << 20),
+            Condition::Doubt(_) => (1, 5 << 20),
+            Condition::Coordinator(_) => (2, 5 << 20),
+            Condition::Partitions(_) => (3, 80 << 20),
         }
     }
 }
 
-/// The acknowledgement that a produce request asks for.
-#[derive(Clone, Copy)]
-pub(crate) struct AckPolicy {
-    pub acks: i16,
-    pub timeout_ms: i32,
+struct Hold {
+    request: HeldRequest,
+    condition: Condition,
+    /// The condition is checked at this time even if nothing has happened.
+    deadline_ms: i64,
+    bytes: usize,
+}
+
+/// Invariants: a connection has at most one request that waits for a leader; `pools` count the bytes of `held`.
+#[derive(Default)]
+pub(crate) struct RequestHolds {
+    /// The oldest comes first. These outlast their connections, because a producer with acks=0 may close right after it has sent.
+    held: Vec<Hold>,
+    pools: [MemoryLedger; 4],
+    /// These need no deadline, because the work always has a result. Their connections are not read meanwhile.
+    awaiting_result: BTreeMap<ConnId, HeldRequest>,
+    depends_on_traffic: bool,
+    exemptions: Exemptions,
+    barrier: MetadataBarrier,
 }
 
 impl RequestHolds {
     pub fn next_deadline(&self) -> i64 {
-        self.deadline_ms.unwrap_or(i64::MAX)
+        self.held.iter().map(|hold| hold.deadline_ms).min().unwrap_or(i64::MAX)
     }
 
-    pub fn is_empty(&self) -> bool {
-        self.held.is_empty()
+    /// Whether [`RequestHolds::release`] has anything to check.
+    pub fn has_conditions(&self) -> bool {
+        !self.held.is_empty()
     }
 
-    /// The connections whose held produce request waits for one of these partitions.
-    pub fn producers_of(&self, keys: &BTreeSet<PartitionKey>, world: &World<'_>) -> Vec<ConnId> {
-        let is_wanted = |partition: &PartitionRef| known_key(partition, world).is_some_and(|key| keys.contains(&key));
-        let held = self.held.iter().filter(|(_, hold)| hold.partitions.iter().any(is_wanted));
-        held.filter_map(|(request, _)| producer_conn(request)).collect()
+    /// Whether traffic may end a hold. All other holds end in a pause or at a deadline, so they allow short turns.
+    #[inline]
+    pub fn depends_on_traffic(&self) -> bool {
+        self.depends_on_traffic
     }
 
-    /// Holds a produce request if one of `partitions` is worth waiting for. Returns whether it did.
-    #[cold]
-    pub fn hold_for_leader(
-        &mut self,
-        cx: &Context,
-        frame: RequestFrame<'_>,
-        AckPolicy { acks, timeout_ms }: AckPolicy,
-        partitions: impl Iterator<Item = PartitionRef>,
-        replicas: &mut Replicas,
-        world: &World<'_>,
-    ) -> bool {
-        // The timeout has no meaning with acks=0, and some clients leave it at 0.
-        let timeout_ms = if acks == 0 { HOLD_MS } else { i64::from(timeout_ms) };
-        let Some((conn, hold)) = self.begin(cx, Need::Leader { acks }, timeout_ms, world) else { return false };
-        self.expire_exemptions(world.now);
-        let limits = partitions.filter_map(|partition| {
-            let key = known_key(&partition, world);
-            if self.exemptions.contains(&(conn, key)) {
-                return None;
-            }
-            key.into_iter().for_each(|key| replicas.check_leader(key, world));
-            Some((self.limit_ms(&hold, &partition, replicas, world), partition))
-        });
-        let waits = worth_waiting(limits);
-        self.enqueue(hold, waits, cx, frame, world)
-    }
-
-    /// Holds a request if one of `partitions` is unknown here but may be new. Returns whether it did.
-    ///
-    /// The length of a wait shows whether a topic exists, so all callers leave out the topics that the client may not see.
-    // DIFFERS: a Kafka broker refuses requests about a new topic or partition until it has replayed the metadata and created
-    // the log. Here the broker first checks with the controller that its metadata are current, and waits for the log.
-    #[cold]
-    pub fn hold_for_metadata(
-        &mut self,
-        (cx, body): (&Context, &[u8]),
-        partitions: impl IntoIterator<Item = PartitionRef>,
-        world: &World<'_>,
-    ) -> bool {
-        let Some((_, hold)) = self.begin(cx, Need::Metadata, HOLD_MS, world) else { return false };
-        let limit_ms = self.barrier_limit_ms(&hold, world);
-        let unknown = partitions.into_iter().filter(|partition| known_key(partition, world).is_none());
-        self.enqueue(
-            hold,
-            worth_waiting(unknown.map(|partition| (limit_ms, partition))),
-            cx,
-            RequestFrame::of_body(body),
-            world,
-        )
-    }
-
-    /// Does the same for a request that reads a log, which also waits while a worker creates that log.
-    #[cold]
-    pub fn hold_for_logs(
-        &mut self,
-        (cx, body): (&Context, &[u8]),
-        partitions: impl IntoIterator<Item = PartitionRef>,
-        replicas: &Replicas,
-        world: &World<'_>,
-    ) -> bool {
-        self.hold_frame_for_logs(cx, RequestFrame::of_body(body), partitions, replicas, world)
-    }
-
-    /// Does the same for a handler that also needs the request's header.
-    #[cold]
-    pub fn hold_frame_for_logs(
-        &mut self,
-        cx: &Context,
-        frame: RequestFrame<'_>,
-        partitions: impl IntoIterator<Item = PartitionRef>,
-        replicas: &Replicas,
-        world: &World<'_>,
-    ) -> bool {
-        self.hold_for(Need::Log, cx, frame, partitions, replicas, world)
-    }
-
-    /// Does the same for a request that may follow a reassignment which adds this broker to a known partition.
-    #[cold]
-    pub fn hold_for_assignments(
-        &mut self,
-        (cx, body): (&Context, &[u8]),
-        partitions: impl IntoIterator<Item = PartitionRef>,
-        replicas: &Replicas,
-        world: &World<'_>,
-    ) -> bool {
-        self.hold_for(Need::Assignment, cx, RequestFrame::of_body(body), partitions, replicas, world)
-    }
-
-    fn hold_for(
-        &mut self,
-        need: Need,
-        cx: &Context,
-        frame: RequestFrame<'_>,
-        partitions: impl IntoIterator<Item = PartitionRef>,
-        replicas: &Replicas,
-        world: &World<'_>,
-    ) -> bool {
-        let Some((_, hold)) = self.begin(cx, need, HOLD_MS, world) else { return false };
-        let limits = partitions.into_iter().map(|p| (self.limit_ms(&hold, &p, replicas, world), p));
-        let waits = worth_waiting(limits);
-        self.enqueue(hold, waits, cx, frame, world)
-    }
-
-    /// Returns a hold without partitions, or `None` if the request may not wait.
-    fn begin(&mut self, cx: &Context, need: Need, timeout_ms: i64, world: &World<'_>) -> Option<(ConnId, Hold)> {
-        let conn =
-            cx.reply.to.conn().filter(|_| cx.kind == ListenerKind::Broker && !cx.has_waited && timeout_ms > 0)?;
-        self.barrier.advance(world.offset, world.now);
-        let (ticket, since_ms) = (self.barrier.next_ticket(), world.now.mono_ms);
-        Some((conn, Hold { need, partitions: Vec::new(), cursor: 0, ticket, since_ms, timeout_ms }))
-    }
-
-    /// `waits` pairs each partition with the time for which the request may wait for it.
-    fn enqueue(
-        &mut self,
-        mut hold: Hold,
-        waits: Vec<(i64, PartitionRef)>,
-        cx: &Context,
-        frame: RequestFrame<'_>,
-        world: &World<'_>,
-    ) -> bool {
-        let Some(until_ms) = waits.first().map(|(limit_ms, _)| hold.until_ms(*limit_ms)) else { return false };
-        hold.partitions = waits.into_iter().map(|(_, partition)| partition).collect();
-        let (bytes, ticket) = (hold.partitions.iter().map(PartitionRef::bytes).sum(), hold.ticket);
-        let is_unknown = |partition| known_key(partition, world).is_none();
-        let needs_barrier =
-            !world.is_active_controller && (hold.need == Need::Assignment || hold.partitions.iter().any(is_unknown));
-        if !self.held.put_large(&Context { has_waited: true, ..cx.clone() }, frame, hold, bytes) {
+    /// Returns `false` if the request's client has used up its share.
+    fn hold(&mut self, cx: &Context, frame: RequestFrame<'_>, condition: Condition, deadline_ms: i64) -> bool {
+        let (pool, bytes_max) = condition.pool();
+        let bytes = frame.frame.len() + if let Condition::Partitions(wait) = &condition { wait.bytes() } else { 0 };
+        if !self.pools[pool].allows(cx.client_key(), bytes, bytes_max) {
             return false;
         }
-        if needs_barrier {
-            self.barrier.request(ticket);
-        }
-        self.deadline_ms = Some(self.next_deadline().min(until_ms));
+        self.pools[pool].add(cx.client_key(), bytes);
+        let mut request = HeldRequest::new(cx, frame);
+        // Handlers start these holds, and would start them again after the deadline.
+        request.cx.has_waited |= matches!(condition, Condition::Coordinator(_) | Condition::Partitions(_));
+        self.held.push(Hold { request, condition, deadline_ms, bytes });
         true
     }
 
-    /// Returns how long after its arrival the request may wait for this partition.
-    fn limit_ms(&self, hold: &Hold, partition: &PartitionRef, replicas: &Replicas, world: &World<'_>) -> i64 {
-        if !replicas.is_published() {
-            return 0;
-        }
-        let Some(key) = known_key(partition, world) else { return self.barrier_limit_ms(hold, world) };
-        match hold.need {
-            Need::Leader { acks } => match replicas.hold_reason(key, world) {
-                Some(HoldReason::Takeover | HoldReason::Congestion) => HOLD_MS,
-                // A producer with acks=0 does not retry, so every request that queues up before a refusal would be lost.
-                Some(HoldReason::Handover) if acks != 0 => HOLD_MS,
-                Some(HoldReason::StaleMetadata) if !world.is_active_controller => STALE_METADATA_HOLD_MS,
-                _ => 0,
-            },
-            Need::Log | Need::Assignment if replicas.is_creating_log(key, world.image) => HOLD_MS,
-            Need::Assignment if replicas.get(key).is_none() => self.barrier_limit_ms(hold, world),
-            Need::Metadata | Need::Log | Need::Assignment => 0,
-        }
+    /// Holds a request for which [`Gateway::is_early`] is true. Returns whether it did.
+    pub fn hold_for_startup(&mut self, cx: &Context, frame: RequestFrame<'_>) -> bool {
+        self.hold(cx, frame, Condition::Startup, i64::MAX)
     }
 
-    fn barrier_limit_ms(&self, hold: &Hold, world: &World<'_>) -> i64 {
-        match hold.need {
-            // No client has newer metadata than the active controller.
-            _ if world.is_active_controller || self.barrier.has_passed(hold.ticket) => 0,
-            _ if self.barrier.is_responsive(world.now) => BARRIER_MS,
-            // A refusal may lose records, so a producer waits briefly even without an answer from the controller.
-            Need::Leader { .. } => STALE_METADATA_HOLD_MS,
-            Need::Metadata | Need::Log | Need::Assignment => 0,
-        }
+    /// Returns whether it held the request.
+    pub fn hold_in_doubt(&mut self, cx: &Context, frame: RequestFrame<'_>, doubt: Doubt) -> bool {
+        let deadline_ms = doubt.deadline_ms();
+        self.hold(cx, frame, Condition::Doubt(doubt), deadline_ms)
     }
 
-    /// Returns `None` if the request has no reason or no time left to wait.
-    fn deadline_ms(&self, hold: &mut Hold, replicas: &Replicas, world: &World<'_>) -> Option<i64> {
-        loop {
-            let until_ms = hold.until_ms(self.limit_ms(hold, hold.partitions.get(hold.cursor)?, replicas, world));
-            if until_ms > world.now.mono_ms {
-                return Some(until_ms);
-            }
-            hold.cursor += 1;
-        }
+    /// Returns whether it held the request.
+    pub fn hold_for_coordinator(
+        &mut self,
+        cx: &Context,
+        frame: RequestFrame<'_>,
+        missing: Prerequisite,
+        world: &World<'_>,
+    ) -> bool {
+        !cx.has_waited
+            && self.hold(cx, frame, Condition::Coordinator(missing), world.now.mono_ms + PREREQUISITE_WAIT_MS)
     }
 
-    /// Returns a query for the active controller if one is due. Its result goes to [`RequestHolds::on_barrier_response`].
-    #[cold]
-    pub fn poll_barrier(&mut self, world: &World<'_>) -> Option<DescribeQuorumRequest<'static>> {
-        self.barrier.advance(world.offset, world.now);
-        self.barrier.poll_query(world.now)
+    /// Holds a request until the work that the caller starts for `conn` has a result.
+    pub fn hold_for_result(&mut self, conn: ConnId, cx: &Context, frame: RequestFrame<'_>) {
+        let earlier = self.awaiting_result.insert(conn, HeldRequest::new(cx, frame));
+        debug_assert!(earlier.is_none(), "a connection is not read while its request awaits a result");
     }
 
-    /// `response` is `None` if the query failed.
-    pub fn on_barrier_response(&mut self, response: Option<&DescribeQuorumResponse<'_>>, now: Now) {
-        self.barrier.on_response(response, now);
+    /// Returns the connection's request that awaits a result. Either the result has arrived, or the connection has closed.
+    pub fn take(&mut self, conn: ConnId) -> Option<HeldRequest> {
+        self.awaiting_result.remove(&conn)
     }
 
-    /// Returns the requests whose wait is over.
-    #[cold]
-    pub fn release(&mut self, replicas: &mut Replicas, world: &World<'_>) -> Vec<HeldRequest> {
-        self.deadline_ms = None;
-        let mut held = std::mem::take(&mut self.held);
-        let released = held.take(|request, hold| {
-            if let Some(until_ms) = self.deadline_ms(hold, replicas, world) {
-                self.deadline_ms = Some(self.next_deadline().min(until_ms));
-                return true;
-            }
-            if let Some(conn) = producer_conn(request) {
-                let keys = hold.partitions.iter().map(|partition| known_key(partition, world));
-                for key in keys.filter(|key| key.is_none_or(|key| replicas.led(key).is_none())) {
-                    self.exempt((conn, key), world.now);
-                }
-            }
-            false
+    /// Returns the logins that no longer wait for a credential.
+    pub fn release_logins(&mut self, gateway: &Gateway) -> Vec<HeldRequest> {
+        let ready = self.awaiting_result.extract_if(.., |conn, HeldRequest { cx, .. }| {
+            cx.reply.key == ApiKey::SaslAuthenticate && !gateway.awaits_credential(cx.peer, *conn)
         });
+        ready.map(|(_, request)| request).collect()
+    }
+
+    /// Returns the requests that are no longer early. Call it as soon as an image is published, so that no request overtakes them.
+    pub fn release_early(&mut self, gateway: &Gateway, world: &World<'_>) -> Vec<HeldRequest> {
+        self.release_if(|_, hold| {
+            matches!(hold.condition, Condition::Startup) && !gateway.is_early(&hold.request.cx, Some(world.image))
+        })
+    }
+
+    /// Returns the requests that have no reason or no time left to wait.
+    #[cold]
+    pub fn release(
+        &mut self,
+        peers: &Peers,
+        replicas: &mut Replicas,
+        coordinators: &Coordinators,
+        world: &World<'_>,
+    ) -> Vec<HeldRequest> {
+        self.depends_on_traffic = false;
+        self.release_if(|holds, Hold { request, condition, deadline_ms, .. }| {
+            let until_ms = match condition {
+                Condition::Startup => Some(*deadline_ms),
+                Condition::Doubt(doubt) => peers.poll_doubt(doubt, request, world),
+                Condition::Coordinator(missing) => coordinators.is_missing(missing, world).then_some(*deadline_ms),
+                Condition::Partitions(wait) => holds.poll_partitions(wait, request, replicas, world),
+            };
+            *deadline_ms = until_ms.unwrap_or(i64::MIN);
+            *deadline_ms <= world.now.mono_ms
+        })
+    }
+
+    fn release_if(&mut self, mut is_over: impl FnMut(&mut Self, &mut Hold) -> bool) -> Vec<HeldRequest> {
+        let mut held = std::mem::take(&mut self.held);
+        let released: Vec<Hold> = held.extract_if(.., |hold| is_over(self, hold)).collect();
         self.held = held;
-        released
-    }
-
-    fn exempt(&mut self, exemption: Exemption, now: Now) {
-        if self.exemptions.insert(exemption) {
-            self.exemption_ends.push_back((now.mono_ms + EXEMPTION_MS, exemption));
+        for hold in &released {
+            self.pools[hold.condition.pool().0].remove(hold.request.cx.client_key(), hold.bytes);
         }
-    }
-
-    fn expire_exemptions(&mut self, now: Now) {
-        while let Some((_, exemption)) = self.exemption_ends.pop_front_if(|(end_ms, _)| *end_ms <= now.mono_ms) {
-            self.exemptions.remove(&exemption);
-        }
+        released.into_iter().map(|hold| hold.request).collect()
     }
 
     pub fn check(&self) {
-        let producers: Vec<ConnId> = self.held.iter().filter_map(|(request, _)| producer_conn(request)).collect();
-        let distinct: BTreeSet<&ConnId> = producers.iter().collect();
-        assert_eq!(distinct.len(), producers.len(), "a connection has at most one held produce request");
-        self.held.check();
-        assert_eq!(self.exemptions.len(), self.exemption_ends.len(), "each exemption has its end");
+        let mut producers = BTreeSet::new();
+        assert!(
+            self.producers().all(|(conn, _)| producers.insert(conn)),
+            "a connection has at most one held produce request"
+        );
+        let bytes: usize = self.held.iter().map(|hold| hold.bytes).sum();
+        assert_eq!(self.pools.iter().map(MemoryLedger::total).sum::<usize>(), bytes, "the pools count the held bytes");
+        self.exemptions.check();
     }
-}
-
-impl Hold {
-    fn until_ms(&self, limit_ms: i64) -> i64 {
-        self.since_ms + limit_ms.min(self.timeout_ms)
-    }
-}
-
-/// Returns the connection of a produce request. The gateway reads nothing more from it while the request is held.
-pub(crate) fn producer_conn(request: &HeldRequest) -> Option<ConnId> {
-    request.cx.reply.to.conn().filter(|_| request.cx.reply.key == ApiKey::Produce)
-}
-
-fn worth_waiting(limits: impl Iterator<Item = (i64, PartitionRef)>) -> Vec<(i64, PartitionRef)> {
-    limits.filter(|(limit_ms, _)| *limit_ms > 0).take(PARTITIONS_MAX).collect()
-}
-
-fn known_key(partition: &PartitionRef, world: &World<'_>) -> Option<PartitionKey> {
-    let key = match partition {
-        PartitionRef::ById(key) => *key,
-        PartitionRef::ByName(topic, number) => world.image.partition_key(topic, *number)?,
-    };
-    world.image.partition(key.topic_id, key.partition).map(|_| key)
 }
