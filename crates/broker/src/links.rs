@@ -56,10 +56,8 @@ pub enum Purpose {
     Comparison,
     /// Produce requests with dead letters, which wait for the followers of their topic.
     DeadLetters,
-    /// Checks of whether a broker's process still listens.
-    Watch,
-    /// Probes that measure how promptly a node answers.
-    Health,
+    /// Checks of whether a node's process still listens, and of how promptly it answers.
+    Probe,
     /// Requests to a share coordinator, which wait for the replication of their records.
     ShareState,
     /// Requests for a sign of life before this node is stopped. Their timeout must not close another link.
@@ -236,7 +234,7 @@ pub struct Links<P> {
     next: u64,
     by_id: BTreeMap<LinkId, Link<P>>,
     by_peer: BTreeMap<Peer, LinkId>,
-    /// Watches have no entry: their first refusal matters, and they have their own backoff.
+    /// Probes have no entry: their first refusal matters, and they have their own backoff.
     backoff: BTreeMap<Peer, Backoff>,
     /// The API versions of the most recently contacted controller.
     controller_versions: BTreeMap<i16, (i16, i16)>,
@@ -436,7 +434,7 @@ impl<P> Links<P> {
         };
         if let Some(link) = self.by_id.get(&id).filter(|link| matches!(link.state, State::Connecting)) {
             self.contacts.push_back((link.peer.clone(), contact));
-            if link.peer.purpose != Purpose::Watch {
+            if link.peer.purpose != Purpose::Probe {
                 let before = self.backoff.get(&link.peer).map_or(0, |backoff| backoff.in_a_row);
                 let backoff = Backoff { in_a_row: before.saturating_add(1), last_ms: now.mono_ms };
                 // Addresses that are no longer being tried are dropped.
@@ -629,8 +627,8 @@ mod tests {
         assert_eq!(tried.len(), 24, "twice a second in the end");
         links.on_peer_connected();
         assert_eq!(attempts(&mut links, Purpose::Quorum, (10_000, 10_050)), [10_000, 10_040]);
-        let watched = attempts(&mut Links::new(&config), Purpose::Watch, (0, 50));
-        assert_eq!(watched.len(), 50, "whoever watches decides when to ask");
+        let probed = attempts(&mut Links::new(&config), Purpose::Probe, (0, 50));
+        assert_eq!(probed.len(), 50, "a monitor has its own backoff");
     }
 
     #[test]

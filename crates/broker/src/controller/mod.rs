@@ -209,7 +209,8 @@ impl ActiveController {
         let Some(term) = &mut self.term else { return };
         let Some(epoch) = term.image().brokers.get(&broker).filter(|b| !b.fenced).map(|b| b.epoch) else { return };
         // The previous controller has seen any older evidence, and did not fence the broker.
-        let is_gone = liveness.peers.is_gone(broker, epoch, world.config.broker_session_timeout_ms, world.now);
+        let is_gone =
+            liveness.peers.monitors().is_gone(broker, epoch, world.config.broker_session_timeout_ms, world.now);
         if !is_gone || liveness.gateway.has_broker_connection(broker) {
             return;
         }

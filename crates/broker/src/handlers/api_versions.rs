@@ -14,7 +14,8 @@ use super::{Call, Handled};
 use crate::apis::{self, ControllerVersions};
 use crate::effect::ListenerKind;
 use crate::gateway::{Gateway, Reply, ReplyTo};
-use crate::health::{Health, Probe};
+use crate::health::Health;
+use crate::peers::{Monitors, Probe};
 use crate::quorum::MetadataQuorum;
 
 /// Answers a health probe of another node. Returns `None` for any other request, and for a sender that is not a node.
@@ -22,12 +23,13 @@ pub(crate) fn answer_probe(
     call: &Call<'_>,
     body: &[u8],
     health: &Health,
+    monitors: &Monitors,
     disk_delays: impl FnOnce() -> Vec<(Uuid, i64)>,
 ) -> Option<Reply> {
     let is_known = ApiKey::ApiVersions.versions().contains(&call.version());
     let probe = Probe::of(&call.decode(body).ok().filter(|_| is_known)?)?;
     call.rights().may_quietly(Operation::ClusterAction, ResourceType::Cluster, CLUSTER_NAME).then_some(())?;
-    Some(call.respond(&health.answer(probe, &disk_delays(), &call.world)?.response()))
+    Some(call.respond(&health.answer(monitors, probe, &disk_delays(), &call.world)?.response()))
 }
 
 pub(crate) fn handle(

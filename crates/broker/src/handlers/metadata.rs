@@ -125,7 +125,8 @@ fn metadata_brokers(
     peers: &mut Peers,
 ) -> Vec<MetadataResponseBroker<'static>> {
     let client = client.filter(|client| gateway.is_librdkafka(*client));
-    let mut lists_once_more = |id: i32| client.is_some_and(|client| peers.lists_once_more(id, client, call.world.now));
+    let mut lists_once_more =
+        |id: i32| client.is_some_and(|client| peers.monitors_mut().lists_once_more(id, client, call.world.now));
     let listed = call.world.image.brokers.values().filter(|broker| !broker.fenced || lists_once_more(broker.id));
     listed
         .filter_map(|broker| {

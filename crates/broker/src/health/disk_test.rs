@@ -5,7 +5,7 @@
 
 use protocol::time::Now;
 
-use super::recent_max::RecentMax;
+use crate::peers::RecentMax;
 
 /// A broker mentions a write that has waited this long, so that its peers have tested their disks before it matters.
 pub(super) const NOTABLE_MS: i64 = 400;

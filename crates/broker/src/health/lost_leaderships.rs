@@ -7,7 +7,7 @@ use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
-use super::probe::Probe;
+use crate::peers::Probe;
 
 /// The number of leader changes that a node remembers for its peers, and that it accepts from them.
 const CHANGES_MAX: usize = 10_000;

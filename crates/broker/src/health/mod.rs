@@ -6,9 +6,6 @@
 
 mod disk_test;
 mod lost_leaderships;
-mod monitors;
-mod probe;
-mod recent_max;
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -23,17 +20,13 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use raft::Quorum;
 
-use crate::links::{Failure, Outgoing, Peer, Purpose};
+use crate::links::{Peer, Purpose};
+use crate::peers::{Answer, Monitors, Probe, STALL_MS, Target};
 use crate::planted::PlantedHealthFaults;
 use crate::status::HealthStatus;
 use crate::world::{State, World};
 use disk_test::{Comparison, DiskTest, NOTABLE_MS};
 use lost_leaderships::LostLeaderships;
-use monitors::{Monitors, STALL_MS};
-use probe::Answer;
-
-pub(crate) use monitors::Target;
-pub(crate) use probe::Probe;
 
 /// The interval of the probes. In a large cluster it grows, so that a node sends at most one in [`PROBE_GAP_MS`].
 const PROBE_MS: i64 = 250;
@@ -56,7 +49,6 @@ const QUORUM_TIMEOUTS: [&str; 3] = [
 ];
 
 pub(crate) enum Outcome {
-    Probe(Target, Peer, Outgoing),
     /// The controller needs this broker's report now.
     Report,
     /// The result goes to [`Health::on_disk_tested`].
@@ -95,7 +87,6 @@ pub(crate) struct Health {
     planted: PlantedHealthFaults,
     /// It is `None` before the first tick.
     due_ms: Option<i64>,
-    monitors: Monitors,
     disk_test: DiskTest,
     leaderships: LostLeaderships,
     observations: Vec<Observation>,
@@ -133,46 +124,51 @@ impl Health {
     }
 
     /// Call this at [`Health::next_deadline`]. `disk_delays` has the wait of the oldest write in each log directory.
-    pub fn tick(&mut self, disk_delays: &[(Uuid, i64)], raft: &Quorum, world: &World<'_>) -> Vec<Outcome> {
+    pub fn tick(
+        &mut self,
+        monitors: &mut Monitors,
+        disk_delays: &[(Uuid, i64)],
+        raft: &Quorum,
+        world: &World<'_>,
+    ) -> Vec<Outcome> {
         let (now, mode) = (world.now, EvacuationMode::of(world.image, world.config));
         let late_ms =
             self.due_ms.filter(|_| !self.planted.ignore_own_stall.is_on()).map_or(0, |due_ms| now.mono_ms - due_ms);
-        self.monitors.on_tick(late_ms, now);
-        self.follow_targets(mode, raft, world);
-        let interval_ms = PROBE_MS.max(PROBE_GAP_MS * self.monitors.len() as i64);
-        self.due_ms = Some(now.mono_ms + if self.monitors.len() == 0 { IDLE_MS } else { interval_ms });
-        self.disk_test.on_own_delay(self.own_delays(disk_delays, now).map(|(_, ms)| ms).max().unwrap_or(0), now);
+        monitors.on_tick(late_ms, now);
+        self.probe_targets(monitors, mode, raft, world);
+        let interval_ms = PROBE_MS.max(PROBE_GAP_MS * monitors.measured_count() as i64);
+        self.due_ms = Some(now.mono_ms + if monitors.measured_count() == 0 { IDLE_MS } else { interval_ms });
+        self.disk_test
+            .on_own_delay(self.own_delays(monitors, disk_delays, now).map(|(_, ms)| ms).max().unwrap_or(0), now);
         self.leaderships.on_applied(world.offset);
 
-        let probe = Probe { sender: world.config.node_id, offset: world.offset };
-        let due = self.monitors.take_due(now);
-        let mut outcomes: Vec<Outcome> =
-            due.map(|(target, peer)| Outcome::Probe(target, peer, probe.request())).collect();
+        let mut outcomes = Vec::new();
         let is_peer_slow = |(target, answer): (Target, &Answer)| {
             matches!(target, Target::Broker(..)) && !answer.disk_delays.is_empty()
         };
-        if self.monitors.answers().any(is_peer_slow) && self.disk_test.start(now) {
+        if monitors.answers().any(is_peer_slow) && self.disk_test.start(now) {
             outcomes.push(Outcome::TestDisks);
         }
-        let mut observations = self.observe(world);
+        let mut observations = self.observe(monitors, world);
         self.repeat_slow_peers(&mut observations, now);
         if !observations.is_empty() || !self.observations.is_empty() {
             outcomes.push(Outcome::Report);
         }
         self.observing_since_ms = (!observations.is_empty()).then(|| self.observing_since_ms.unwrap_or(now.mono_ms));
         self.observations = observations;
-        outcomes.extend(self.poll_peers(mode, world));
+        outcomes.extend(self.poll_peers(monitors, mode, world));
         if mode == EvacuationMode::Act {
-            outcomes.extend(self.poll_quorum_leader(now));
+            outcomes.extend(self.poll_quorum_leader(monitors, now));
             outcomes.extend(self.poll_clients(world));
         }
         outcomes
     }
 
-    fn follow_targets(&mut self, mode: EvacuationMode, raft: &Quorum, world: &World<'_>) {
-        let (config, mut targets) = (world.config, Vec::new());
+    fn probe_targets(&mut self, monitors: &mut Monitors, mode: EvacuationMode, raft: &Quorum, world: &World<'_>) {
+        let (config, mut targets) = (world.config, BTreeSet::new());
         if mode != EvacuationMode::Off && world.broker.is_some_and(|broker| broker.state == State::Running) {
             let others = world.image.brokers.values().filter(|b| b.is_active() && b.id != config.node_id);
+            let others = others.filter(|broker| broker.endpoint(&config.inter_broker_listener_name).is_some());
             targets.extend(others.map(|broker| Target::Broker(broker.id, broker.epoch)));
         }
         let leader = raft.leader_endpoint().filter(|(id, _)| *id != config.node_id);
@@ -183,43 +179,39 @@ impl Health {
         let as_broker = |id: i32| targets.iter().copied().find(|target| target.node() == id);
         self.quorum_leader =
             leader.as_ref().filter(|_| may_fail_over).map(|(id, _)| as_broker(*id).unwrap_or(Target::Controller(*id)));
-        targets.extend(self.quorum_leader.filter(|target| matches!(target, Target::Controller(_))));
-        self.monitors.set_targets(&targets, |target| {
-            let (listener, host, port) = match target {
-                Target::Broker(id, _) => {
-                    let endpoint = world.image.brokers.get(&id)?.endpoint(&config.inter_broker_listener_name)?;
-                    (&endpoint.name, &endpoint.host, endpoint.port)
-                }
-                Target::Controller(_) => {
-                    leader.as_ref().map(|(_, at)| (&raft.config().listener_name, &at.host, at.port))?
-                }
-            };
-            Some(Peer { purpose: Purpose::Health, listener: listener.clone(), host: host.clone(), port })
+        let controller = self.quorum_leader.filter(|target| matches!(target, Target::Controller(_))).zip(leader);
+        let controller = controller.map(|(target, (_, at))| {
+            let listener = raft.config().listener_name.clone();
+            (target, Peer { purpose: Purpose::Probe, listener, host: at.host, port: at.port })
         });
+        monitors.measure(&targets, controller, world.now);
     }
 
     /// A write that waited while this whole node was stalled says nothing about the disk.
-    fn own_delays(&self, disk_delays: &[(Uuid, i64)], now: Now) -> impl Iterator<Item = (Uuid, i64)> {
+    fn own_delays(
+        &self,
+        monitors: &Monitors,
+        disk_delays: &[(Uuid, i64)],
+        now: Now,
+    ) -> impl Iterator<Item = (Uuid, i64)> {
         let is_late = now.mono_ms - self.due_ms.unwrap_or(now.mono_ms) >= NOTABLE_MS;
-        let awake_ms = if is_late { 0 } else { self.monitors.awake_ms(now) };
+        let awake_ms = if is_late { 0 } else { monitors.awake_ms(now) };
         disk_delays.iter().map(move |(directory, ms)| (*directory, awake_ms.min(*ms)))
     }
 
-    /// The silence of a broker, if it is longer than both this node and the operator allow.
-    fn broker_silent_ms(&self, target: Target, world: &World<'_>) -> Option<i64> {
-        self.monitors.silent_ms(target, world.now).filter(|ms| *ms >= explicit_session_ms(world.config))
-    }
-
-    fn observe(&self, world: &World<'_>) -> Vec<Observation> {
+    fn observe(&self, monitors: &Monitors, world: &World<'_>) -> Vec<Observation> {
         let mut observations = Vec::new();
-        for (target, answer) in self.monitors.answers() {
+        for (target, answer) in monitors.answers() {
             let Target::Broker(broker, epoch) = target else { continue };
             let mut observe = |symptom, for_ms| observations.push(Observation { broker, epoch, symptom, for_ms });
-            if let Some(ms) = self.broker_silent_ms(target, world) {
+            // The silence has to be longer than both this node and the operator allow.
+            if let Some(ms) =
+                monitors.silent_ms(target, world.now).filter(|ms| *ms >= explicit_session_ms(world.config))
+            {
                 observe(Symptom::Silent, ms);
                 continue;
             }
-            if let Some(ms) = self.monitors.complaint_ms(target, world.now) {
+            if let Some(ms) = monitors.complaint_ms(target, world.now) {
                 observe(Symptom::CannotReachReporter, ms);
             }
             for (directory, ms) in &answer.disk_delays {
@@ -245,7 +237,7 @@ impl Health {
         observations.extend(self.slow_peers.values().map(|(observation, _)| *observation));
     }
 
-    fn poll_peers(&mut self, mode: EvacuationMode, world: &World<'_>) -> Option<Outcome> {
+    fn poll_peers(&mut self, monitors: &Monitors, mode: EvacuationMode, world: &World<'_>) -> Option<Outcome> {
         let now = world.now;
         let is_registered = |e: &Evacuation| world.image.brokers.get(&e.broker).is_some_and(|b| b.epoch == e.epoch);
         self.evacuations.retain(|evacuation| is_registered(evacuation) && !evacuation.is_over(now));
@@ -254,15 +246,15 @@ impl Health {
         let silent =
             || self.observations.iter().filter(|o| mode == EvacuationMode::Act && o.symptom == Symptom::Silent);
         // A broker whose port refuses connections has stopped, so it cannot have taken over.
-        let may_run = |o: &&Observation| !self.monitors.is_refused(Target::Broker(o.broker, o.epoch));
+        let may_run = |o: &&Observation| !monitors.is_refused(Target::Broker(o.broker, o.epoch));
         // A node without peers has missed nothing in a stall.
-        let has_peers = self.monitors.len() > 0
+        let has_peers = monitors.measured_count() > 0
             || world.image.brokers.values().any(|broker| broker.is_active() && broker.id != world.config.node_id);
         let peers = PeerHealth {
             evacuated: self.evacuations.iter().filter(|e| e.is_held(now)).map(|e| (e.broker, e.scope)).collect(),
             silent: silent().map(|o| o.broker).collect(),
             out_of_touch: silent().filter(|_| is_unheard).filter(may_run).map(|o| o.broker).collect(),
-            has_stalled: has_peers && self.monitors.has_just_stalled(now),
+            has_stalled: has_peers && monitors.has_just_stalled(now),
         };
         (peers != self.peers).then(|| {
             self.peers.clone_from(&peers);
@@ -270,9 +262,9 @@ impl Health {
         })
     }
 
-    fn poll_quorum_leader(&mut self, now: Now) -> Option<Outcome> {
+    fn poll_quorum_leader(&mut self, monitors: &Monitors, now: Now) -> Option<Outcome> {
         let (target, leader) = self.quorum_leader.map(|target| (target, target.node()))?;
-        self.monitors.silent_ms(target, now).filter(|ms| *ms < FAILOVER_MS)?;
+        monitors.silent_ms(target, now).filter(|ms| *ms < FAILOVER_MS)?;
         let recent = self.failover.filter(|(_, at_ms)| now.mono_ms - at_ms < FAILOVER_PAUSE_MS);
         let (given_up, _) = *self.failover.insert(recent.unwrap_or((leader, now.mono_ms)));
         (given_up == leader).then_some(Outcome::QuorumLeaderSilent(leader))
@@ -291,26 +283,27 @@ impl Health {
     }
 
     /// Returns `None` if this node does not take part.
-    pub fn answer(&self, probe: Probe, disk_delays: &[(Uuid, i64)], world: &World<'_>) -> Option<Answer> {
+    pub fn answer(
+        &self,
+        monitors: &Monitors,
+        probe: Probe,
+        disk_delays: &[(Uuid, i64)],
+        world: &World<'_>,
+    ) -> Option<Answer> {
         let complaint = self.observations.iter().find(|o| o.broker == probe.sender && o.symptom == Symptom::Silent);
         (EvacuationMode::of(world.image, world.config) != EvacuationMode::Off).then(|| Answer {
             node: world.config.node_id,
             silent_ms: complaint.map_or(0, |observation| observation.for_ms),
-            disk_delays: self.own_delays(disk_delays, world.now).filter(|(_, ms)| *ms >= NOTABLE_MS).collect(),
+            disk_delays: self
+                .own_delays(monitors, disk_delays, world.now)
+                .filter(|(_, ms)| *ms >= NOTABLE_MS)
+                .collect(),
             lost: self.leaderships.of_sender(probe),
         })
     }
 
-    pub fn on_answer(&mut self, target: Target, (version, body): (i16, &[u8]), now: Now) {
-        let mut answer = Answer::decode(version, body);
-        if let Some(answer) = answer.as_mut().filter(|answer| answer.node == target.node()) {
-            self.leaderships.on_answer(std::mem::take(&mut answer.lost), now);
-        }
-        self.monitors.on_answer(target, answer, now);
-    }
-
-    pub fn on_failure(&mut self, target: Target, failure: Failure, now: Now) {
-        self.monitors.on_failure(target, failure, now);
+    pub fn on_lost_leaderships(&mut self, lost: Vec<(PartitionKey, i64)>, now: Now) {
+        self.leaderships.on_answer(lost, now);
     }
 
     pub fn on_disk_tested(&mut self, has_succeeded: bool, now: Now) {

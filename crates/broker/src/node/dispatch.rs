@@ -95,7 +95,8 @@ impl Node {
 
     fn answer_probe(&mut self, cx: &Context, body: &[u8], now: Now) -> Option<Reply> {
         cx.reply.to.conn().filter(|conn| self.gateway.is_authenticated(*conn))?;
-        let reply = api_versions::answer_probe(call!(self, cx, now), body, &self.health, || self.disk_delays(now))?;
+        let (call, monitors) = (call!(self, cx, now), self.peers.monitors());
+        let reply = api_versions::answer_probe(call, body, &self.health, monitors, || self.disk_delays(now))?;
         // A request quota must not delay the probes.
         self.gateway.note_follower(cx.reply.to);
         Some(reply)

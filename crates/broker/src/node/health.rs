@@ -1,4 +1,4 @@
-//! Connects the health component to the links, the disks, the quorum and the clients.
+//! Connects the health component to the monitors, the disks, the quorum and the clients.
 
 use std::collections::BTreeSet;
 
@@ -9,24 +9,16 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 
 use super::Node;
-use super::outbound::Pending;
 use super::work::Task;
 use crate::health::Outcome;
-
-/// A probe without an answer closes its link after this time, so that the next probe tries a new connection.
-const PROBE_TIMEOUT_MS: i64 = 5_000;
 
 impl Node {
     /// This runs before a turn can send a heartbeat, so that a node that has stalled withdraws its observations first.
     #[cold]
     pub(super) fn drive_health(&mut self, now: Now) {
         let delays = self.disk_delays(now);
-        for outcome in self.health.tick(&delays, self.quorum.raft(), &world!(self, now)) {
+        for outcome in self.health.tick(self.peers.monitors_mut(), &delays, self.quorum.raft(), &world!(self, now)) {
             match outcome {
-                Outcome::Probe(target, peer, request) => {
-                    let pending = (Pending::Health(target), PROBE_TIMEOUT_MS);
-                    self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
-                }
                 Outcome::Report => self.registration.hurry(),
                 Outcome::TestDisks => self.flush(Task::DiskTest, self.replicas.dirs().disk_test(&self.config), now),
                 Outcome::QuorumLeaderSilent(leader) => self.quorum.on_leader_silent(leader, now),

@@ -402,7 +402,7 @@ impl Node {
     fn drain_contacts(&mut self, now: Now) {
         while let Some((peer, contact)) = self.links.get_mut().next_contact() {
             match (contact, peer.purpose) {
-                (Contact::Lost, Purpose::Watch) => self.peers.on_watch_lost(&peer, now),
+                (Contact::Lost, Purpose::Probe) => self.peers.on_link_lost(&peer, now),
                 // The controller may consider a broker dead once it has lost its connection.
                 (Contact::Lost, Purpose::Control) => {
                     self.registration.broker_mut().into_iter().for_each(|broker| broker.on_lost(now));

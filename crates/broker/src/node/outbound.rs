@@ -22,7 +22,7 @@ use crate::coordinators::CoordinatorOp;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId, Reply};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
-use crate::{health, peers, registration, replicas};
+use crate::{peers, registration, replicas};
 
 /// A shorter heartbeat interval does not make a busy controller faster.
 const HEARTBEAT_TIMEOUT_MIN_MS: i64 = 1_000;
@@ -51,7 +51,6 @@ pub(super) enum Pending {
     /// A share partition waits with the operation that has this id.
     DeadLetters(u64),
     Peer(peers::Question),
-    Health(health::Target),
     /// `/can-stop` asks whether this broker answers.
     StopCheck(i32),
 }
@@ -252,7 +251,6 @@ impl Node {
             }
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
-            Pending::Health(target) => self.health.on_answer(target, (version, body), now),
             Pending::RepairFetch(id) => self.replicas.on_repair_fetched(id, Some((version, body)), &world!(self, now)),
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, Some((version, body)), now),
             Pending::Digest => self.replicas.on_peer_digest(Some((version, body)), &world!(self, now)),
@@ -272,7 +270,6 @@ impl Node {
             Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
-            Pending::Health(target) => self.health.on_failure(target, failure, now),
             Pending::RepairFetch(id) => self.replicas.on_repair_fetched(id, None, &world!(self, now)),
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, None, now),
             Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),

@@ -19,7 +19,7 @@ use crate::registration::lifecycle::Due;
 use crate::replicas::{self, PeerRequest, Reader};
 use crate::{forwarding, peers, quorum, registration};
 
-/// The timeout of requests that check whether another node is alive.
+/// A request that checks whether another node is alive closes its link after this time, so the next one tries a new connection.
 const PEER_TIMEOUT_MS: i64 = 5_000;
 
 impl Node {
@@ -239,7 +239,7 @@ impl Node {
                 Outcome::Reply(to, reply) => self.reply(to, reply),
                 Outcome::Event(what) => self.record(what, now),
                 Outcome::BrokerConnected { to, broker } => {
-                    self.peers.on_broker_spoke(broker, now);
+                    self.peers.monitors_mut().on_request_from(broker, now);
                     self.gateway.note_broker(to, broker);
                 }
                 Outcome::Deactivated => self.loopback.fail_controller_requests(),
@@ -340,7 +340,7 @@ impl Node {
 
     /// Returns whether there was any work.
     pub(super) fn drive_peers(&mut self, now: Now) -> bool {
-        self.peers.tick(now);
+        self.peers.tick(&world!(self, now));
         let outcomes = self.peers.take_outcomes();
         let any = !outcomes.is_empty();
         for outcome in outcomes {
@@ -350,6 +350,7 @@ impl Node {
                     self.links.get_mut().request(&peer, request, pending, now, self.effects.get_mut());
                 }
                 peers::Outcome::Refused(node) => self.fence_if_dead(node, now),
+                peers::Outcome::LostLeaderships(lost) => self.health.on_lost_leaderships(lost, now),
                 peers::Outcome::Event(what) => self.record(what, now),
             }
         }

@@ -42,7 +42,7 @@ impl Node {
             return;
         }
         if self.delta.everything || !self.delta.brokers.is_empty() {
-            self.peers.watch_brokers(&world!(self, now));
+            self.peers.monitors_mut().update(&world!(self, now));
             self.health.hurry(now);
         }
         if !self.quorum.in_transaction() && self.keeps_replicas() {

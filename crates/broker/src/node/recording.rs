@@ -108,7 +108,7 @@ impl Node {
     fn announce(&mut self, now: Now) {
         for event in self.recorder.take_announcements() {
             let value = [&self.config.node_id.to_be_bytes()[..], &event].concat();
-            for peer in self.links.get_mut().connected_peers(&[Purpose::Watch, Purpose::Control]) {
+            for peer in self.links.get_mut().connected_peers(&[Purpose::Probe, Purpose::Control]) {
                 let unknown_tags = UnknownTags::one(ANNOUNCEMENT_TAG, &value);
                 let request = Outgoing::new(DescribeClusterRequest { unknown_tags, ..Default::default() });
                 self.links.get_mut().request(

@@ -14,7 +14,7 @@ use metadata::image::Topic;
 use protocol::api::ApiKey;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
 
-use super::Peers;
+use super::{Peers, Target};
 use crate::gateway::{Context, HeldRequest};
 use crate::topics::coordinator_topic;
 use crate::world::World;
@@ -27,7 +27,7 @@ const SIGN_OF_LIFE_MS: i64 = 10;
 
 pub(crate) struct Doubt {
     /// The probed leaders, each with the number of the probe that it has to answer. It is empty once that wait is over.
-    probes: Vec<(i32, u64)>,
+    probes: Vec<(Target, u64)>,
     since_ms: i64,
     /// The metadata offset and the count of the peers' changes when a leader was last found in doubt.
     seen: Option<(i64, u64)>,
@@ -49,31 +49,31 @@ impl Peers {
             return None;
         }
         let leaders = leaders_asked_for(cx, body, world.image);
-        let probes = self.ask_for_signs(&leaders);
+        let probes = self.monitors.probe(&leaders);
         let waits = !probes.is_empty() || self.is_any_in_doubt(&leaders, world);
         waits.then_some(Doubt { probes, since_ms: world.now.mono_ms, seen: None })
     }
 
     pub fn set_unready_leaders(&mut self, brokers: BTreeSet<i32>) {
-        self.watches.changes += u64::from(brokers != self.unready_leaders);
+        self.monitors.changes += u64::from(brokers != self.unready_leaders);
         self.unready_leaders = brokers;
     }
 
     fn is_any_in_doubt(&self, leaders: &BTreeSet<i32>, world: &World<'_>) -> bool {
         let session_ms = world.config.broker_session_timeout_ms;
         !self.unready_leaders.is_disjoint(leaders)
-            || self.watches.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
+            || self.monitors.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
     }
 
     /// Returns the request's deadline, or `None` if its leaders are no longer in doubt.
     pub fn poll_doubt(&self, doubt: &mut Doubt, request: &HeldRequest, world: &World<'_>) -> Option<i64> {
-        let is_unanswered = |(broker, probe): &(i32, u64)| self.watches.owes(*broker, *probe);
+        let is_unanswered = |(broker, probe): &(Target, u64)| self.monitors.awaits_answer(*broker, *probe);
         if world.now.mono_ms < doubt.deadline_ms() && doubt.probes.iter().any(is_unanswered) {
             return Some(doubt.deadline_ms());
         }
         doubt.probes.clear();
         // The request is decoded again only after a change.
-        let seen = (world.offset, self.watches.changes);
+        let seen = (world.offset, self.monitors.changes);
         let is_in_doubt = doubt.seen.replace(seen) == Some(seen)
             || self.is_any_in_doubt(&leaders_asked_for(&request.cx, request.body(), world.image), world);
         is_in_doubt.then(|| doubt.deadline_ms())

@@ -74,15 +74,10 @@ impl Reach {
 
 impl Peers {
     pub fn on_contact(&mut self, peer: &Peer, contact: Contact, raft: &Quorum, world: &World<'_>) {
-        // A broker's listeners need not be reachable from every node that watches it.
+        // A broker's listeners need not be reachable from every node that probes it.
         if matches!(
             peer.purpose,
-            Purpose::Watch
-                | Purpose::Handover
-                | Purpose::Health
-                | Purpose::Repair
-                | Purpose::Comparison
-                | Purpose::StopCheck
+            Purpose::Probe | Purpose::Handover | Purpose::Repair | Purpose::Comparison | Purpose::StopCheck
         ) {
             return;
         }
@@ -176,8 +171,7 @@ fn report_failure(
         Purpose::Transactions
         | Purpose::DeadLetters
         | Purpose::Handover
-        | Purpose::Watch
-        | Purpose::Health
+        | Purpose::Probe
         | Purpose::Repair
         | Purpose::Comparison
         | Purpose::StopCheck

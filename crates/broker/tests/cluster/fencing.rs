@@ -230,3 +230,22 @@ fn a_failover_of_many_partitions_reaches_every_node() {
         assert_eq!(moved.count(), 600, "node {id}");
     }
 }
+
+/// A probe's timeout closes the link on which the broker has identified itself.
+#[test]
+fn a_broker_that_dies_after_a_long_pause_is_fenced_at_once() {
+    for pause_ms in [6_000, 24_000] {
+        let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, "broker.session.timeout.ms=60000\n");
+        cluster.run_until_ready();
+        cluster.run(1_000);
+        let broker = cluster.active_controller() % 3 + 1;
+        cluster.paused.insert(broker);
+        cluster.run(pause_ms);
+        cluster.resume(broker);
+        cluster.run(1_000);
+        assert!(cluster.fenced().is_empty());
+        cluster.kill(broker);
+        cluster.run(1_000);
+        assert_eq!(cluster.fenced(), [broker], "after a pause of {pause_ms} ms");
+    }
+}

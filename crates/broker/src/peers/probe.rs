@@ -28,14 +28,18 @@ pub(crate) struct Answer {
 }
 
 impl Probe {
-    pub fn request(self) -> Outgoing {
-        let mut w = Writer::new();
-        w.i32(self.sender);
-        w.i64(self.offset);
+    /// Without `probe`, the request has no tagged field and only shows that the peer is alive.
+    pub fn request(probe: Option<Probe>) -> Outgoing {
+        let tags = probe.map(|probe| {
+            let mut w = Writer::new();
+            w.i32(probe.sender);
+            w.i64(probe.offset);
+            UnknownTags::one(HEALTH_TAG, &finish(w))
+        });
         let request = ApiVersionsRequest {
             client_software_name: "zwirn".into(),
             client_software_version: env!("CARGO_PKG_VERSION").into(),
-            unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)),
+            unknown_tags: tags.unwrap_or_default(),
             ..Default::default()
         };
         Outgoing::within((3, 3), request)

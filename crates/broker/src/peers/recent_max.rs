@@ -4,7 +4,7 @@ use protocol::time::Now;
 
 /// A value counts for between one and two periods.
 #[derive(Clone, Copy, Debug, Default)]
-pub(super) struct RecentMax<const PERIOD_MS: i64> {
+pub(crate) struct RecentMax<const PERIOD_MS: i64> {
     period: i64,
     current: i64,
     previous: i64,
