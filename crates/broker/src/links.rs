@@ -280,7 +280,7 @@ impl<P> Links<P> {
         self.controller_versions.get(&(key as i16)).copied()
     }
 
-    /// Sends a request, opening the link if there is none.
+    /// Sends a request, opening the link if there is none. Returns the time at which the links need a turn for it.
     pub fn request(
         &mut self,
         peer: &Peer,
@@ -288,15 +288,17 @@ impl<P> Links<P> {
         (pending, timeout_ms): (P, i64),
         now: Now,
         effects: &mut Vec<Effect>,
-    ) {
+    ) -> i64 {
         let id = self.link_to(peer, now, effects);
         let link = self.by_id.get_mut(&id).expect("link_to made or found it");
         if link.queue.len() + link.in_flight.len() >= REQUESTS_MAX {
             self.failed.push_back((pending, Failure::Disconnected));
-            return;
+            return now.mono_ms;
         }
+        let is_up = matches!(link.state, State::Up) && now.mono_ms < link.renew_ms;
         link.queue.push_back(Queued { request, pending, timeout_ms });
         self.drain(id, now, effects);
+        if is_up && self.failed.is_empty() { now.mono_ms + timeout_ms } else { now.mono_ms }
     }
 
     fn link_to(&mut self, peer: &Peer, now: Now, effects: &mut Vec<Effect>) -> LinkId {

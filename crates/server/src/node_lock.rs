@@ -23,6 +23,7 @@ pub struct LockTimes {
     pub exclusive: Duration,
     /// The time for which threads had to stay away because of a pause. It includes the wait for their current steps.
     pub paused: Duration,
+    pub pauses: u64,
 }
 
 struct GuardedNode {
@@ -153,6 +154,7 @@ impl NodeLock {
             // Threads that queue for a pause wait at the same time.
             let since = asked_at.max(std::mem::replace(&mut guarded.last_pause_end, now));
             guarded.times.paused += now - since;
+            guarded.times.pauses += 1;
         }
         Some(guarded)
     }

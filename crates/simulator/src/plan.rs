@@ -140,7 +140,8 @@ impl Plan {
 
     /// Each node runs its traffic on several threads, which the seed interleaves.
     pub fn has_threads(&self) -> bool {
-        self.seed % 5 == 3
+        // Among the first set, the runs across regions have no records.
+        self.seed % 5 == 3 || matches!(self.seed % 100, 49 | 90)
     }
 
     /// The value of `num.replica.fetchers`.

@@ -39,8 +39,17 @@ pub struct SharingSample {
     pub rate_ratio: f64,
     /// It compares the bytes for each second of the nodes' CPU.
     pub efficiency_ratio: f64,
-    /// The largest share of the time for which a shared node was paused.
-    pub paused: f64,
+    pub pauses: Pauses,
+}
+
+/// The pauses of the shared node that had the longest.
+#[derive(Default)]
+pub struct Pauses {
+    pub per_second: f64,
+    /// Their share of the time.
+    pub share: f64,
+    /// The same without the wait for the other threads to stop.
+    pub work_share: f64,
 }
 
 struct Subject {
@@ -55,7 +64,7 @@ struct Subject {
 struct Window {
     mb_per_second: f64,
     node_cores: f64,
-    paused: f64,
+    pauses: Pauses,
 }
 
 struct Bench<'a> {
@@ -98,22 +107,31 @@ impl Bench<'_> {
                 "{name}, round {round}: shared {:.0} MB/s on {:.2} cores, {:.2} % paused; independent {:.0} MB/s on {:.2} cores",
                 one.mb_per_second,
                 one.node_cores,
-                one.paused * 100.0,
+                one.pauses.share * 100.0,
                 many.mb_per_second,
                 many.node_cores
             );
             let rate_ratio = one.mb_per_second / many.mb_per_second;
-            rounds.push([one.mb_per_second, rate_ratio, rate_ratio * many.node_cores / one.node_cores, one.paused]);
+            let efficiency_ratio = rate_ratio * many.node_cores / one.node_cores;
+            let Pauses { per_second, share, work_share } = one.pauses;
+            rounds.push([one.mb_per_second, rate_ratio, efficiency_ratio, per_second, share, work_share]);
         }
         shared.into_iter().chain(independent).try_for_each(|subject| super::end(subject.cluster))?;
         let median = |at: usize| median_of(rounds.iter().map(|round| round[at]).collect()).unwrap_or(f64::NAN);
-        let [mb_per_second, rate_ratio, efficiency_ratio, paused] = [0, 1, 2, 3].map(median);
+        let [mb_per_second, rate_ratio, efficiency_ratio, per_second, share, work_share] = std::array::from_fn(median);
         println!(
-            "{name}: {:.0} % of the rate, {:.0} % of the bytes per CPU second",
+            "{name}: {:.0} % of the rate, {:.0} % of the bytes per CPU second, {per_second:.0} pauses/s that work for {:.2} % of the time",
             rate_ratio * 100.0,
-            efficiency_ratio * 100.0
+            efficiency_ratio * 100.0,
+            work_share * 100.0
         );
-        Ok(SharingSample { name, mb_per_second, rate_ratio, efficiency_ratio, paused })
+        Ok(SharingSample {
+            name,
+            mb_per_second,
+            rate_ratio,
+            efficiency_ratio,
+            pauses: Pauses { per_second, share, work_share },
+        })
     }
 
     /// Returns the appends a second of one node on which each of them sleeps for 1 ms.
@@ -159,16 +177,16 @@ impl Bench<'_> {
 
     /// Runs one load for each processor, spread over the subjects.
     fn window(&self, subjects: &[Subject], arguments: &str) -> Result<Window, String> {
-        let (paused, outputs) = scope(|scope| {
+        let (pauses, outputs) = scope(|scope| {
             let run =
                 |number: usize| scope.spawn(move || self.load(&subjects[number % subjects.len()], arguments, number));
             let loads: Vec<_> = (0..self.cores).map(run).collect();
             (
-                self.paused_share(&subjects[0]),
+                self.pauses(&subjects[0]),
                 loads.into_iter().map(|load| load.join().expect("no load panics")).collect::<Vec<_>>(),
             )
         });
-        let mut window = Window { paused: paused?, ..Window::default() };
+        let mut window = Window { pauses: pauses?, ..Window::default() };
         for figures in outputs {
             let figures = figures?;
             let mb_per_second = Figure::find(&figures, "produced", "MB/s")?;
@@ -182,19 +200,22 @@ impl Bench<'_> {
     }
 
     /// Samples the nodes after the loads' warm-up and before their end.
-    fn paused_share(&self, subject: &Subject) -> Result<f64, String> {
+    fn pauses(&self, subject: &Subject) -> Result<Pauses, String> {
         let sample_after = |seconds: f64| {
             std::thread::sleep(std::time::Duration::from_secs_f64(seconds));
             subject
                 .http
                 .iter()
-                .map(|address| Ok((paused_seconds(address)?, Instant::now())))
+                .map(|address| Ok((pause_counters(address)?, Instant::now())))
                 .collect::<Result<Vec<_>, String>>()
         };
         let (before, after) = (sample_after(3.5)?, sample_after(self.seconds as f64 * 0.8)?);
-        let shares =
-            before.iter().zip(after).map(|((first, at), (last, until))| (last - first) / (until - *at).as_secs_f64());
-        Ok(shares.fold(0.0, f64::max))
+        let of_nodes = before.iter().zip(after).map(|((first, at), (last, until))| {
+            let [per_second, share, work_share] =
+                std::array::from_fn(|i| (last[i] - first[i]) / (until - *at).as_secs_f64());
+            Pauses { per_second, share, work_share }
+        });
+        Ok(of_nodes.max_by(|a, b| a.share.total_cmp(&b.share)).unwrap_or_default())
     }
 
     /// Returns the output of `load`.
@@ -213,8 +234,16 @@ fn pinned(cpus: &str, program: &Path) -> Command {
     command
 }
 
-fn paused_seconds(http: &str) -> Result<f64, String> {
+/// Returns the counters in the order of the fields of [`Pauses`].
+fn pause_counters(http: &str) -> Result<[f64; 3], String> {
     let page = http_get(http, "/metrics")?;
-    let value = page.lines().find_map(|line| line.strip_prefix("zwirn_node_paused_seconds_total ")?.parse().ok());
-    value.ok_or_else(|| "the metrics lack the time of the pauses".to_owned())
+    let counter = |name: &str| {
+        let value = page.lines().find_map(|line| line.strip_prefix(name)?.trim().parse().ok());
+        value.ok_or_else(|| format!("the metrics lack {name}"))
+    };
+    Ok([
+        counter("zwirn_node_pauses_total")?,
+        counter("zwirn_node_paused_seconds_total")?,
+        counter("zwirn_node_lock_held_seconds_total")?,
+    ])
 }

@@ -395,7 +395,8 @@ impl Node {
         self.poll_backlog(now);
         self.poll_recorder(now);
         if is_idle && matches!(self.shutdown, Shutdown::No) {
-            self.schedule = TurnSchedule::after_full_turn(self.components_deadline(), now);
+            self.schedule =
+                TurnSchedule::after_full_turn(self.components_deadline(), self.replicas.needs_polling(), now);
         }
     }
 
@@ -491,11 +492,13 @@ impl Node {
         self.controller.check(&self.quorum);
     }
 
-    /// Describes a request that waits although its answer is ready. Call it after a turn.
+    /// Describes a request that waits although its answer is ready, or a timer that the node would miss. Call it after a turn.
     pub fn lost_wakeup(&self, now: Now) -> Option<String> {
-        self.replicas
-            .lost_wakeup(&world!(self, now))
-            .filter(|_| !self.has_failed && self.schedule.next_deadline().is_some())
+        let turn_ms = self.schedule.next_deadline().filter(|_| !self.has_failed)?;
+        self.replicas.lost_wakeup(&world!(self, now)).or_else(|| {
+            let due_ms = self.components_deadline().max(now.mono_ms);
+            (due_ms < turn_ms).then(|| format!("a timer is due {} ms before the next full turn", turn_ms - due_ms))
+        })
     }
 
     /// Stops the node after an invariant or the disk has failed, because its state can no longer be trusted.

@@ -247,7 +247,9 @@ impl<'a> NodeThread<'a> {
             Outcome::Send(PeerRequest::Fetch { fetcher, peer, request }) => {
                 let pending = (Pending::Fetch(fetcher), node.config.replica_socket_timeout_ms);
                 let mut links = node.links.lock();
-                links.request(&peer, replica_fetch(request, &node.image), pending, now, &mut self.state.effects);
+                let due_ms =
+                    links.request(&peer, replica_fetch(request, &node.image), pending, now, &mut self.state.effects);
+                node.schedule.add_deadline(due_ms);
                 self.emit_effects();
             }
             Outcome::BytesReplicated { topic, bytes } => self.state.traffic.count_replicated(topic, &node.image, bytes),

@@ -1,15 +1,18 @@
 //! Decides whether a turn drives every component or only the partitions.
 //!
 //! Produce and fetch traffic causes thousands of turns a second, and concerns only the replicas. Such a *short turn* skips
-//! all other components and needs no pause. Every other event makes the next turn a full one, and so does any deadline. A full turn
-//! also follows each short turn within [`SHORT_TURNS_MS`], so work that traffic causes elsewhere is never lost.
+//! all other components and needs no pause. Every other event makes the next turn a full one, and so does any deadline. Traffic reports
+//! the timers that it sets, and the simulator checks that. Work that can wait, such as an event for `why`, needs no timer, because a
+//! full turn follows each short turn within [`SHORT_TURNS_MS`].
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};
 
 use protocol::time::Now;
 
-/// The longest run of short turns.
-const SHORT_TURNS_MS: i64 = 20;
+/// The longest run of short turns. In a cluster, the probes end it sooner.
+const SHORT_TURNS_MS: i64 = 500;
+/// The longest run while the replicas have to be polled.
+const POLL_MS: i64 = 20;
 
 #[derive(Default)]
 pub(super) struct TurnSchedule {
@@ -21,8 +24,9 @@ pub(super) struct TurnSchedule {
 }
 
 impl TurnSchedule {
-    pub fn after_full_turn(deadline_ms: i64, now: Now) -> TurnSchedule {
-        let short_until_ms = AtomicI64::new(deadline_ms.min(now.mono_ms + SHORT_TURNS_MS));
+    pub fn after_full_turn(deadline_ms: i64, needs_polling: bool, now: Now) -> TurnSchedule {
+        let run_ms = if needs_polling { POLL_MS } else { SHORT_TURNS_MS };
+        let short_until_ms = AtomicI64::new(deadline_ms.min(now.mono_ms + run_ms));
         TurnSchedule { deadline_ms: Some(deadline_ms), short_until_ms, has_traffic: AtomicBool::new(false) }
     }
 

@@ -398,7 +398,18 @@ impl Replicas {
     /// Whether [`Replicas::settle`] is enough for now, without [`Replicas::drive`].
     #[inline]
     pub fn is_steady(&self) -> bool {
-        self.service.is_published() && self.failures.is_empty() && !self.isr.has_candidates()
+        self.service.is_published()
+            && self.failures.is_empty()
+            && !self.isr.has_candidates()
+            && !self.dirs.space().has_become_full()
+    }
+
+    /// Whether traffic or the passing of time can give [`Replicas::drive`] work without a notice or a timer.
+    pub fn needs_polling(&self) -> bool {
+        self.throttles.limits_leaders()
+            || self.pacer.is_active()
+            || self.fetchers.has_moves()
+            || self.upkeep.has_waiting_flushes()
     }
 
     /// The time at which [`Replicas::settle`] has to answer a waiting fetch. [`Replicas::next_deadline`] leaves it out.

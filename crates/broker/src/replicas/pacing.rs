@@ -105,8 +105,13 @@ struct Window {
 
 impl Pacer {
     #[inline]
+    pub fn is_active(&self) -> bool {
+        self.is_active.load(Relaxed)
+    }
+
+    #[inline]
     fn active(&self) -> Option<Guard<'_, CopyBudget>> {
-        self.is_active.load(Relaxed).then(|| self.budget.lock())
+        self.is_active().then(|| self.budget.lock())
     }
 
     fn activate(&self) -> Guard<'_, CopyBudget> {
@@ -123,8 +128,7 @@ impl Pacer {
     /// Whether a leader must withhold the records that a reader asks for at an offset.
     #[inline]
     pub fn holds_fetch(&self, partition: &Partition, reader: Reader, offset: i64, world: &World<'_>) -> bool {
-        self.is_active.load(Relaxed)
-            && copier(partition, reader, offset, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
+        self.is_active() && copier(partition, reader, offset, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
     }
 
     /// Counts the records that a leader has read for a fetch.

@@ -111,6 +111,10 @@ impl Throttles {
         }
     }
 
+    pub fn limits_leaders(&self) -> bool {
+        self.leader.limit.is_some()
+    }
+
     pub fn leader_is_exceeded(&self) -> bool {
         self.leader_is_exceeded.load(Relaxed)
     }

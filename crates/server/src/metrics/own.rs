@@ -219,6 +219,8 @@ fn network(page: &mut Page, facts: &Facts) {
     page.counter("zwirn_node_lock_held_seconds_total", help, facts.lock_times.exclusive.as_secs_f64());
     let help = "Time for which all network threads but one have had to stop. More cores do not help once it grows by 1 s a second.";
     page.counter("zwirn_node_paused_seconds_total", help, facts.lock_times.paused.as_secs_f64());
+    let help = "Times that one network thread has stopped the others. A node with a single thread counts none.";
+    page.counter("zwirn_node_pauses_total", help, facts.lock_times.pauses);
     page.counter("zwirn_received_bytes_total", "Bytes read from sockets.", metrics.bytes_in);
     page.counter("zwirn_sent_bytes_total", "Bytes written to sockets.", metrics.bytes_out);
 }

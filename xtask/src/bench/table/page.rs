@@ -61,10 +61,10 @@ const THREADS: &str = "
 One cluster whose nodes have a thread and a replica fetcher for each processor takes turns with independent clusters, one for each
 processor. Both get one load for each processor at full speed, and all processes run under `SCHED_BATCH`. The figures are medians of
 the rounds, and the percentages compare the shared nodes with the independent ones. The goals are 90 %, and pauses of at most 1 %
-(`zwirn_node_paused_seconds_total`). A pause includes the wait for a thread that another process has preempted.
+(`zwirn_node_paused_seconds_total`). A pause includes the wait for the other threads to stop, which is long if another process has preempted one.
 
-| load | MB/s | rate | bytes for each CPU second | time in pauses |
-|---|--:|--:|--:|--:|
+| load | MB/s | rate | bytes for each CPU second | time in pauses | without that wait | pauses/s |
+|---|--:|--:|--:|--:|--:|--:|
 ";
 
 const TLS: &str = "
@@ -227,12 +227,14 @@ fn shared_node(results: &Results) -> Option<String> {
     let (section, mut out) = (results.threads()?, THREADS.to_owned());
     for row in section["loads"].as_array()? {
         let figure = |at: usize| row[1][at].as_f64();
-        let [rate, efficiency, paused] = [figure(1)?, figure(2)?, figure(3)?].map(|share| share * 100.0);
+        let [rate, efficiency, paused, work] =
+            [figure(1)?, figure(2)?, figure(3)?, figure(4)?].map(|share| share * 100.0);
         let _ = writeln!(
             out,
-            "| {} | {:.0} | {rate:.0} % | {efficiency:.0} % | {paused:.1} % |",
+            "| {} | {:.0} | {rate:.0} % | {efficiency:.0} % | {paused:.1} % | {work:.1} % | {:.0} |",
             row[0].as_str()?,
-            figure(0)?
+            figure(0)?,
+            figure(5)?
         );
     }
     let [one, many] = [0, 1].map(|at| section["sleeping_appends_per_s"][at].as_f64());

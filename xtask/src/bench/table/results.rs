@@ -144,7 +144,15 @@ impl Results {
     pub fn set_threads(&mut self, samples: &[SharingSample], sleeping: [f64; 2], command: &str) -> Result<(), String> {
         self.open_section("threads")?;
         let row = |s: &SharingSample| {
-            json!([s.name, ([s.mb_per_second, s.rate_ratio, s.efficiency_ratio, s.paused].map(rounded))])
+            let figures = [
+                s.mb_per_second,
+                s.rate_ratio,
+                s.efficiency_ratio,
+                s.pauses.share,
+                s.pauses.work_share,
+                s.pauses.per_second,
+            ];
+            json!([s.name, figures.map(rounded)])
         };
         self.0["threads"]["loads"] = samples.iter().map(row).collect();
         self.0["threads"]["sleeping_appends_per_s"] = sleeping.map(rounded).into();

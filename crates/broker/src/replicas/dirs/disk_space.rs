@@ -126,6 +126,12 @@ impl DiskSpace {
         self.of(index).refused > 0
     }
 
+    /// Whether a directory has refused its first append since the last full turn.
+    #[inline]
+    pub fn has_become_full(&self) -> bool {
+        self.measure_ms.load(Relaxed) == i64::MIN
+    }
+
     pub fn next_deadline(&self) -> i64 {
         if (0..self.dirs.len()).any(|index| self.is_full(index)) { self.measure_ms.load(Relaxed) } else { i64::MAX }
     }

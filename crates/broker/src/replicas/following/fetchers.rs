@@ -178,6 +178,11 @@ impl Fetchers {
         self.moving.clear();
     }
 
+    /// Whether partitions are changing their fetcher.
+    pub fn has_moves(&self) -> bool {
+        !self.moving.is_empty()
+    }
+
     #[inline]
     pub fn next_deadline(&self) -> i64 {
         self.all.values().map(|fetcher| fetcher.lock().next_deadline()).fold(i64::MAX, i64::min)

@@ -38,6 +38,11 @@ impl FlushSchedule {
         }
     }
 
+    /// Whether a flush waits for a roll or for the flush before it.
+    pub fn has_waiting(&self) -> bool {
+        !self.due.is_empty()
+    }
+
     pub fn next_deadline(&self) -> i64 {
         self.timers.first().map_or(i64::MAX, |(at_ms, _)| *at_ms)
     }

@@ -96,6 +96,10 @@ impl Upkeep {
         self.flushes.next_deadline()
     }
 
+    pub fn has_waiting_flushes(&self) -> bool {
+        self.flushes.has_waiting()
+    }
+
     pub fn request_flush(&mut self, key: PartitionKey) {
         self.flushes.request(key);
     }
