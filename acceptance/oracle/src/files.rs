@@ -8,6 +8,7 @@ use protocol::codec::encode_all;
 use protocol::messages::producer_snapshot::{ProducerEntry, ProducerSnapshot};
 use protocol::records::crc32c;
 use protocol::wire::{DecodeError, Uuid};
+use protocol::{LeaderEpoch, NodeId, Offset};
 use raft::{ElectionState, Endpoint, ReplicaKey, VoterSet, state_file};
 use registry::ReencodeError;
 use storage::mem::MemDisk;
@@ -32,14 +33,14 @@ pub fn compare(kafka: &mut Kafka, findings: &mut Findings, values: u64, seed: u6
 }
 
 fn quorum_states(kafka: &mut Kafka, findings: &mut Findings, kraft_version: i16, rng: &mut Rng) -> Result<(), String> {
-    let voters = (1..=rng.i32(1..6)).map(|id| (id, Endpoint::new("localhost", 9093))).collect();
+    let voters = (1..=rng.i32(1..6)).map(|id| (NodeId(id), Endpoint::new("localhost", 9093))).collect();
     let voters = VoterSet::from_config("CONTROLLER", &voters);
     // Version 0 does not record the directory id of a vote.
     let directory = Some(Uuid(rng.u128(..).to_be_bytes())).filter(|_| kraft_version > 0);
-    let voted = ReplicaKey { id: rng.i32(0..), directory_id: directory };
+    let voted = ReplicaKey { id: NodeId(rng.i32(0..)), directory_id: directory };
     let state = ElectionState {
-        epoch: rng.i32(0..),
-        leader: rng.bool().then(|| rng.i32(0..)),
+        epoch: LeaderEpoch(rng.i32(0..)),
+        leader: rng.bool().then(|| NodeId(rng.i32(0..))),
         voted: rng.bool().then_some(voted),
     };
     let ours = state_file::render(&state, &voters, kraft_version).into_bytes();
@@ -97,7 +98,7 @@ fn rewritten(bytes: &[u8]) -> Result<Vec<u8>, ReencodeError> {
     disk.create_dir_all(dir).map_err(|_| refused())?;
     let path = dir.join("00000000000000000000.snapshot");
     disk.write_atomically(&path, bytes).map_err(|_| refused())?;
-    let states = ProducerStates::read_snapshot(&disk, dir, 0).ok_or_else(refused)?;
+    let states = ProducerStates::read_snapshot(&disk, dir, Offset::ZERO).ok_or_else(refused)?;
     let (written, bytes) = states.snapshot(dir);
     storage::Disk::replace_later(&disk, &written, bytes).map_err(|_| refused())?;
     disk.read(&path).map_err(|_| refused())

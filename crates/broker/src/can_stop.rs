@@ -9,12 +9,12 @@ use chronicle::voter_watch::{self, VoterState, VoterWatch};
 use metadata::config::DynamicConfigs;
 use metadata::controller::DamagedPeers;
 use metadata::image::ConfigResource;
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
 use protocol::messages::{ApiVersionsRequest, DescribeConfigsRequest, DescribeConfigsResponse};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse, describe_quorum_request as request};
 use protocol::time::Now;
+use protocol::{NodeId, PartitionKey};
 
 use crate::links::Outgoing;
 use crate::settings;
@@ -36,9 +36,9 @@ pub(crate) struct StopCheck {
     /// When the watch needs the next description.
     next_description_ms: Option<i64>,
     /// Whether each broker that was asked has answered. `None` means that its request is under way.
-    brokers: BTreeMap<i32, Option<bool>>,
+    brokers: BTreeMap<NodeId, Option<bool>>,
     /// The brokers that were asked for their `min.insync.replicas`, and their answers.
-    min_isrs: BTreeMap<i32, Option<usize>>,
+    min_isrs: BTreeMap<NodeId, Option<usize>>,
     /// When the latest requests were sent, and when the latest response arrived.
     asked_ms: Option<i64>,
     answered_ms: i64,
@@ -47,7 +47,7 @@ pub(crate) struct StopCheck {
 pub(crate) enum Progress {
     Done(Verdict),
     /// The node has to send the first request to the quorum's leader, and the others to their brokers.
-    Ask(DescribeQuorumRequest<'static>, Vec<(i32, Outgoing)>),
+    Ask(DescribeQuorumRequest<'static>, Vec<(NodeId, Outgoing)>),
     Pending,
 }
 
@@ -72,7 +72,7 @@ impl StopCheck {
             (None, Some(_)) => {
                 self.asked_ms = None;
                 let line = "no: no controller answers, so it is unknown whether this node is needed".to_owned();
-                Progress::Done(Verdict { node, is_unknown: true, lines: vec![line], ..Verdict::default() })
+                Progress::Done(Verdict { node: node.0, is_unknown: true, lines: vec![line], ..Verdict::default() })
             }
             _ => {
                 *self = StopCheck { asked_ms: Some(now_ms), ..StopCheck::default() };
@@ -84,7 +84,7 @@ impl StopCheck {
         }
     }
 
-    fn ask(&mut self, broker: i32, world: &World<'_>) -> Outgoing {
+    fn ask(&mut self, broker: NodeId, world: &World<'_>) -> Outgoing {
         self.brokers.insert(broker, None);
         if dynamic_min_isr(broker, world).is_some() {
             return Outgoing::within((0, 0), ApiVersionsRequest::default());
@@ -100,7 +100,7 @@ impl StopCheck {
     }
 
     /// `response` is the version and the body, if the broker has answered.
-    pub fn on_broker_result(&mut self, broker: i32, response: Option<(i16, &[u8])>, now: Now) {
+    pub fn on_broker_result(&mut self, broker: NodeId, response: Option<(i16, &[u8])>, now: Now) {
         self.brokers.insert(broker, Some(response.is_some()));
         if let (Some(min_isr), Some((version, body))) = (self.min_isrs.get_mut(&broker), response) {
             let response = decode_all::<DescribeConfigsResponse<'_>>(body, version).unwrap_or_default();
@@ -123,7 +123,7 @@ impl StopCheck {
         });
         let (voters, now_ms) = (Vec::from_iter(voters), world.now.mono_ms);
         let leader = (partition.leader_id, partition.high_watermark);
-        match self.watch.observe(world.config.node_id, leader, &voters, now_ms) {
+        match self.watch.observe(world.config.node_id.0, leader, &voters, now_ms) {
             Some(caught_up) => self.quorum = Some((voters.iter().map(|voter| voter.id).collect(), caught_up)),
             None => self.next_description_ms = Some(now_ms + voter_watch::INTERVAL_MS),
         }
@@ -148,34 +148,34 @@ impl StopCheck {
             }
             let min_isr = settings::topic_config(world.image, world.config, &topic.name).min_insync_replicas;
             let has_own = world.image.topic_configs(&topic.name).is_some_and(|own| own.contains_key(MIN_ISR));
-            let mut min_isr_among = |isr: &[i32]| {
+            let mut min_isr_among = |isr: &[NodeId]| {
                 let others = isr.iter().filter(|id| !has_own && **id != node);
                 let others =
                     others.filter_map(|id| *defaults.entry(*id).or_insert_with(|| self.min_isr_of(*id, world)));
                 others.fold(usize::try_from(min_isr).unwrap_or(1), usize::max)
             };
             for (number, partition) in mine.clone() {
-                let is_offline = |id: &&i32| {
+                let is_offline = |id: &&NodeId| {
                     world.image.brokers.get(id).is_some_and(|b| !b.has_online(partition.directory_of(b.id)))
                 };
                 offline_replicas
-                    .extend(partition.replicas.iter().filter(is_offline).map(|id| (topic.name.clone(), *number, *id)));
+                    .extend(partition.replicas.iter().filter(is_offline).map(|id| (topic.name.clone(), *number, id.0)));
             }
             partitions.extend(mine.map(|(number, partition)| HostedPartition {
                 topic: topic.name.clone(),
                 partition: *number,
-                replicas: partition.replicas.clone(),
-                isr: partition.isr.clone(),
+                replicas: NodeId::to_wire(&partition.replicas),
+                isr: NodeId::to_wire(&partition.isr),
                 min_isr: min_isr_among(&partition.isr),
             }));
         }
-        let named = |(key, broker): &(PartitionKey, i32)| {
-            Some((world.image.topics.get(&key.topic_id)?.name.clone(), key.partition, *broker))
+        let named = |(key, broker): &(PartitionKey, NodeId)| {
+            Some((world.image.topics.get(&key.topic_id)?.name.clone(), key.partition, broker.0))
         };
         let gap = |id| self.gap(id, defaults.get(&id) == Some(&None));
         ClusterState {
             damaged_replicas: damaged.0.iter().filter_map(named).collect(),
-            node,
+            node: node.0,
             is_known: true,
             partitions,
             voters: voters.clone(),
@@ -185,18 +185,18 @@ impl StopCheck {
                 .brokers
                 .values()
                 .filter(|broker| !broker.fenced)
-                .map(|broker| broker.id)
+                .map(|broker| broker.id.0)
                 .collect(),
             offline_replicas,
             gaps: successors(world).into_iter().filter_map(gap).collect(),
         }
     }
 
-    fn min_isr_of(&self, broker: i32, world: &World<'_>) -> Option<usize> {
+    fn min_isr_of(&self, broker: NodeId, world: &World<'_>) -> Option<usize> {
         dynamic_min_isr(broker, world).or_else(|| *self.min_isrs.get(&broker)?)
     }
 
-    fn gap(&self, broker: i32, lacks_min_isr: bool) -> Option<String> {
+    fn gap(&self, broker: NodeId, lacks_min_isr: bool) -> Option<String> {
         let why = match self.brokers.get(&broker) {
             Some(Some(true)) if !lacks_min_isr => return None,
             Some(Some(true)) => {
@@ -214,12 +214,12 @@ fn describe_quorum() -> DescribeQuorumRequest<'static> {
     DescribeQuorumRequest { topics: vec![topic], ..Default::default() }
 }
 
-fn dynamic_min_isr(broker: i32, world: &World<'_>) -> Option<usize> {
+fn dynamic_min_isr(broker: NodeId, world: &World<'_>) -> Option<usize> {
     DynamicConfigs::of(world.image, broker).get(MIN_ISR)?.trim().parse().ok()
 }
 
 /// Returns the other brokers in the ISRs of this node's partitions.
-fn successors(world: &World<'_>) -> BTreeSet<i32> {
+fn successors(world: &World<'_>) -> BTreeSet<NodeId> {
     let node = world.config.node_id;
     let partitions = world.image.topics.values().flat_map(|topic| topic.partitions.values());
     let in_sync =

@@ -8,6 +8,7 @@ mod log_in;
 use std::collections::{BTreeMap, VecDeque};
 
 use metadata::config::NodeConfig;
+use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::codec::{Decode, Request};
 use protocol::header::{decode_request_header, decode_response_header, encode_request};
@@ -573,7 +574,7 @@ impl<P> Link<P> {
 }
 
 /// Returns the node id in a frame that is the first request of a link, as [`Links::up`] writes it.
-pub fn greeting_node(frame: &[u8]) -> Option<i32> {
+pub fn greeting_node(frame: &[u8]) -> Option<NodeId> {
     const GREETING_BYTES_MAX: usize = 256;
     let is_greeting =
         frame.starts_with(&(ApiKey::ApiVersions as i16).to_be_bytes()) && frame.len() <= GREETING_BYTES_MAX;

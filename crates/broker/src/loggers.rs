@@ -4,6 +4,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::NodeId;
 use protocol::enums::config_operation;
 use protocol::error::ErrorCode;
 use protocol::messages::incremental_alter_configs_request::{AlterConfigsResource, AlterableConfig};
@@ -169,7 +170,7 @@ impl Loggers {
     /// Applies all changes of a resource, or none if one is invalid.
     pub fn alter(
         &mut self,
-        node_id: i32,
+        node_id: NodeId,
         resource: &AlterConfigsResource<'_>,
         validate_only: bool,
     ) -> Result<(), (ErrorCode, String)> {

@@ -4,8 +4,8 @@ use coordinator::OFFSETS_TOPIC;
 use coordinator::share_state::SHARE_STATE_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::MetadataImage;
-use protocol::PartitionKey;
 use protocol::enums::coordinator_type;
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 /// The longest topic name (`Topic.validate`).
 const TOPIC_NAME_MAX: usize = 249;
@@ -24,8 +24,8 @@ pub(crate) fn coordinator_topic(key_type: i8) -> Option<&'static str> {
 
 /// Where a leader can be found, for the hint in an error (KIP-951).
 pub(crate) struct LeaderHint {
-    pub leader: i32,
-    pub epoch: i32,
+    pub leader: NodeId,
+    pub epoch: LeaderEpoch,
     pub host: String,
     pub port: i32,
     pub rack: Option<String>,

@@ -2,6 +2,7 @@
 
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
+use protocol::Offset;
 use protocol::time::Now;
 
 /// The stages of a broker's life cycle (KIP-631).
@@ -33,7 +34,7 @@ pub(crate) struct BrokerState {
 pub(crate) struct World<'a> {
     pub image: &'a MetadataImage,
     /// The offset of the last metadata record in the image; −1 before the first.
-    pub offset: i64,
+    pub offset: Offset,
     pub config: &'a NodeConfig,
     /// `None` on a node that is only a controller.
     pub broker: Option<BrokerState>,

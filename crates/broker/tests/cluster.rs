@@ -7,7 +7,6 @@ use std::sync::Arc;
 
 use broker::ConnId;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::{Message, Request};
 use protocol::error::ErrorCode;
@@ -21,6 +20,7 @@ use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData
 use protocol::messages::*;
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Scratch};
 use protocol::wire::{Records, Uuid};
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use storage::Disk;
 use storage::mem::MemDisk;
 use storage::mem::Op;
@@ -392,7 +392,7 @@ impl Cluster {
 
     fn leader(&self, topic: Uuid) -> i32 {
         let node = self.members.values().find_map(|m| m.node.as_ref()).expect("someone lives");
-        node.image().partition(topic, 0).expect("the partition is there").leader
+        node.image().partition(topic, 0).expect("the partition is there").leader.0
     }
 }
 
@@ -771,10 +771,32 @@ fn a_compacted_topic_keeps_the_latest_value_of_each_key_on_every_replica() {
     assert_eq!(cluster.fetch(leader, topic, 8).1.first().map(String::as_str), Some("8"));
 }
 
+/// A partition's metadata with node ids as integers, which is how [`testing::Cluster`] takes them.
+#[derive(Debug, PartialEq)]
+struct PartitionView {
+    leader: i32,
+    replicas: Vec<i32>,
+    isr: Vec<i32>,
+    image: metadata::image::Partition,
+}
+
+impl From<&metadata::image::Partition> for PartitionView {
+    fn from(image: &metadata::image::Partition) -> Self {
+        let (replicas, isr) = (NodeId::to_wire(&image.replicas), NodeId::to_wire(&image.isr));
+        Self { leader: image.leader.0, replicas, isr, image: image.clone() }
+    }
+}
+
+impl PartitionView {
+    fn directory_of(&self, id: i32) -> Option<Uuid> {
+        self.image.directory_of(NodeId(id))
+    }
+}
+
 impl Cluster {
-    fn partition(&self, topic: Uuid, index: i32) -> metadata::image::Partition {
+    fn partition(&self, topic: Uuid, index: i32) -> PartitionView {
         let node = self.members.values().find_map(|m| m.node.as_ref()).expect("someone lives");
-        node.image().partition(topic, index).expect("the partition is there").clone()
+        node.image().partition(topic, index).expect("the partition is there").into()
     }
 
     /// Log directories of a node, with their errors and replicas.

@@ -256,7 +256,7 @@ impl Connection {
                 timestamps: Default::default(),
                 shared: shared.clone(),
                 memory,
-                node: self.config.node_id,
+                node: self.config.node_id.0,
                 user: request.credentials().map(|(name, _)| name).filter(|_| access.needs_login()),
                 may_write: self.config.zwirn_console_write_enable,
             }),

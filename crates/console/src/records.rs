@@ -141,7 +141,7 @@ fn read_forwards(
             let spent = decoder.spent();
             if found.has_room(limit, &account) {
                 found.0.push(record_json(partition, record, outcome, PREVIEW_BYTES, &mut decoder)?);
-                next = record.offset + 1;
+                next = record.offset.0 + 1;
             }
             Ok(decoder.spent() - spent)
         })?;
@@ -180,7 +180,7 @@ pub fn record_json(
     let mut lease = decoder.account().lease(OBJECT_BYTES)?;
     let (offset, timestamp, header_count) = (record.offset, record.timestamp, record.headers.len());
     let mut json =
-        json!({ "partition": partition, "offset": offset, "timestamp": timestamp, "header_count": header_count });
+        json!({ "partition": partition, "offset": offset.0, "timestamp": timestamp, "header_count": header_count });
     let (mut headers, mut header_bytes) = (Vec::new(), 0);
     for (name, value) in record.headers.clone() {
         let Some(room) = bytes_max.checked_sub(header_bytes + name.len()) else { break };

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeSet;
 
+use protocol::LeaderEpoch;
 use protocol::wire::Uuid;
 use xxhash_rust::xxh3::xxh3_64;
 
@@ -15,7 +16,7 @@ pub trait ClusterView {
     fn topic_id(&self, name: &str) -> Option<Uuid>;
     fn topic_name(&self, id: Uuid) -> Option<&str>;
     fn partition_count(&self, id: Uuid) -> Option<i32>;
-    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<i32>;
+    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<LeaderEpoch>;
     /// The racks of a partition's replicas. Brokers without a rack are skipped.
     fn partition_racks(&self, id: Uuid, partition: i32) -> Vec<&str>;
     fn topic_names(&self) -> Box<dyn Iterator<Item = &str> + '_>;

@@ -6,6 +6,7 @@
 //! [`Shard::on_committed`] reports that write's ticket. If a write fails or the leadership moves, the runtime drops the
 //! shard and tells waiting clients to find the coordinator again.
 
+use protocol::Offset;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
@@ -74,7 +75,7 @@ pub trait Shard {
         Vec::new()
     }
     /// Reports that the next record, replayed or written, has this offset or a higher one.
-    fn on_position(&mut self, _offset: i64) {}
+    fn on_position(&mut self, _offset: Offset) {}
     /// Returns the ticket of the next write. Once the outputs are taken, all writes with earlier tickets are in the
     /// log.
     fn next_ticket(&self) -> Ticket;

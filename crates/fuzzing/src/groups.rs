@@ -3,6 +3,7 @@
 
 use coordinator::share_state::{ShareStateConfig, ShareStateShard};
 use coordinator::{ClusterView, GroupConfig, GroupSettings, GroupShard, Shard, StreamsSettings, Token};
+use protocol::LeaderEpoch;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -36,8 +37,8 @@ impl ClusterView for OneTopic {
         (id == Uuid::reserved(7)).then_some(PARTITIONS)
     }
 
-    fn leader_epoch(&self, _: Uuid, _: i32) -> Option<i32> {
-        Some(0)
+    fn leader_epoch(&self, _: Uuid, _: i32) -> Option<LeaderEpoch> {
+        Some(LeaderEpoch::ZERO)
     }
 
     fn partition_racks(&self, _: Uuid, _: i32) -> Vec<&str> {

@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 use storage::disposal::TEST_PERMIT;
 use storage::mem::MemDisk;
 use storage::quarantine::Reason;
@@ -71,7 +72,7 @@ pub fn run(data: &[u8]) {
         1 => Evidence::SameBoot,
         _ => Evidence::CleanShutdown,
     };
-    let (recovery_point, log_start_offset) = (input.i64(), input.i64());
+    let (recovery_point, log_start_offset) = (Offset(input.i64()), Offset(input.i64()));
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     for (name, bytes) in files {
@@ -97,7 +98,7 @@ fn config() -> LogConfig {
 
 /// Uses a log as a broker does. Returns its end offset at the close, or `None` if it could not be
 /// opened or appended to.
-fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
+fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<Offset> {
     let mut log = Log::open(Arc::new(disk.clone()), Path::new(DIR), config(), options).ok()?;
     log.check();
     read_through(&mut log);
@@ -105,14 +106,19 @@ fn open_and_use(disk: &MemDisk, options: &OpenOptions) -> Option<i64> {
     let _ = log.search_now(Some(i64::MAX));
     let _ = log.search_now(None);
     let _ = log.aborted_transactions(log.log_start_offset(), log.end_offset());
-    let _ = log.epochs().end_offset_for(log.latest_epoch().unwrap_or(0), log.end_offset());
+    let _ = log.epochs().end_offset_for(log.latest_epoch().unwrap_or(LeaderEpoch::ZERO), log.end_offset());
     log.last_stable_offset(log.end_offset());
     log.on_high_watermark(log.end_offset());
     for producer_id in [-1, 1000] {
         let spec = BatchSpec { producer_id, producer_epoch: 0, base_sequence: 0, ..BatchSpec::default() };
         let mut builder = BatchBuilder::new(spec);
         builder.append(NOW.wall_ms, None, Some(b"v"), &[]);
-        match log.append_as_leader(&mut builder.build(), i32::MAX - 1, AppendOrigin::Client(Verification::Off), NOW) {
+        match log.append_as_leader(
+            &mut builder.build(),
+            LeaderEpoch::MAX - 1,
+            AppendOrigin::Client(Verification::Off),
+            NOW,
+        ) {
             Ok(_) | Err(storage::AppendError::Refused(_)) => {}
             // The log end is so large that no next offset exists, so the log rejects appends.
             Err(_) => return None,

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 
 use protocol::wire::{DecodeError, EncodeError, Reader, Writer};
+use protocol::{LeaderEpoch, Offset};
 
 const MAGIC: &str = "zwirn-metadata-backup ";
 const VERSION_LINE: &str = "1\n";
@@ -13,18 +14,18 @@ const VERSION_LINE: &str = "1\n";
 pub struct Backup {
     pub cluster_id: String,
     /// The backup covers the offsets below this one.
-    pub end_offset: i64,
+    pub end_offset: Offset,
     /// The quorum's epoch and the time of the last record.
-    pub epoch: i32,
+    pub epoch: LeaderEpoch,
     pub timestamp: i64,
     /// The addresses of a dynamic quorum's voters. A static quorum has none.
     pub voter_addresses: Vec<(String, u16)>,
     /// The offsets that recoveries have left out.
-    pub skipped: Vec<Range<i64>>,
+    pub skipped: Vec<Range<Offset>>,
     /// The records of a snapshot.
     pub records: Vec<Vec<u8>>,
     /// The history ids by offset, which fill the rest of the file.
-    pub history_ids: BTreeMap<i64, u32>,
+    pub history_ids: BTreeMap<Offset, u32>,
 }
 
 impl Backup {
@@ -32,8 +33,8 @@ impl Backup {
         let mut w = Writer::new();
         w.raw([MAGIC, VERSION_LINE].concat().as_bytes());
         w.string(true, &self.cluster_id);
-        w.i64(self.end_offset);
-        w.i32(self.epoch);
+        w.i64(self.end_offset.0);
+        w.i32(self.epoch.0);
         w.i64(self.timestamp);
         w.length(true, Some(self.voter_addresses.len()));
         for (host, port) in &self.voter_addresses {
@@ -41,11 +42,11 @@ impl Backup {
             w.u16(*port);
         }
         w.length(true, Some(self.skipped.len()));
-        self.skipped.iter().flat_map(|range| [range.start, range.end]).for_each(|offset| w.i64(offset));
+        self.skipped.iter().flat_map(|range| [range.start, range.end]).for_each(|offset| w.i64(offset.0));
         w.i64(self.records.len() as i64);
         self.records.iter().for_each(|record| w.bytes(true, record));
         for (offset, id) in &self.history_ids {
-            w.i64(*offset);
+            w.i64(offset.0);
             w.i32(id.cast_signed());
         }
         let mut bytes = w.finish_inline()?;
@@ -68,14 +69,14 @@ impl Backup {
     fn read(r: &mut Reader<'_>) -> Result<Backup, DecodeError> {
         Ok(Backup {
             cluster_id: r.string(true)?.into_owned(),
-            end_offset: r.i64()?,
-            epoch: r.i32()?,
+            end_offset: Offset(r.i64()?),
+            epoch: LeaderEpoch(r.i32()?),
             timestamp: r.i64()?,
             voter_addresses: r.array(true, 3, |r| Ok((r.string(true)?.into_owned(), r.u16()?)))?,
-            skipped: r.array(true, 16, |r| Ok(r.i64()?..r.i64()?))?,
+            skipped: r.array(true, 16, |r| Ok(Offset(r.i64()?)..Offset(r.i64()?)))?,
             records: (0..r.i64()?).map(|_| Ok(r.bytes(true)?.into_owned())).collect::<Result<_, _>>()?,
             history_ids: (0..r.left() / 12)
-                .map(|_| Ok((r.i64()?, r.i32()?.cast_unsigned())))
+                .map(|_| Ok((Offset(r.i64()?), r.i32()?.cast_unsigned())))
                 .collect::<Result<_, _>>()?,
         })
     }
@@ -89,13 +90,13 @@ mod tests {
     fn every_cut_and_every_flipped_bit_is_refused() {
         let backup = Backup {
             cluster_id: "cluster".to_owned(),
-            end_offset: 70,
-            epoch: 3,
+            end_offset: Offset(70),
+            epoch: LeaderEpoch(3),
             timestamp: 1_000,
             voter_addresses: vec![("a".to_owned(), 9093)],
-            skipped: vec![5..20, 30..40],
+            skipped: vec![Offset(5)..Offset(20), Offset(30)..Offset(40)],
             records: vec![vec![1, 2], vec![3]],
-            history_ids: [(0, u32::MAX), (21, 7)].into(),
+            history_ids: [(Offset(0), u32::MAX), (Offset(21), 7)].into(),
         };
         let bytes = backup.encode().unwrap();
         assert_eq!(Backup::decode(&bytes), Ok(backup));

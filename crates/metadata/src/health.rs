@@ -3,6 +3,7 @@
 //! Both travel in a tagged field of BrokerHeartbeat, which Apache Kafka ignores. Neither is in the metadata log. Brokers
 //! repeat the list in their reports, and a new controller takes it from there.
 
+use protocol::NodeId;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, UnknownTags, Uuid, Writer};
 
@@ -68,7 +69,7 @@ pub enum Symptom {
 /// A symptom that one broker sees in another.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Observation {
-    pub broker: i32,
+    pub broker: NodeId,
     pub epoch: i64,
     pub symptom: Symptom,
     pub for_ms: i64,
@@ -80,11 +81,11 @@ pub enum Scope {
     All,
     Directory(Uuid),
     /// The replicas that follow this other broker.
-    Leader(i32),
+    Leader(NodeId),
 }
 
 impl Scope {
-    pub fn covers(self, broker: i32, partition: &Partition) -> bool {
+    pub fn covers(self, broker: NodeId, partition: &Partition) -> bool {
         match self {
             Scope::All => true,
             // A replica without an assigned directory may be in any of them.
@@ -96,7 +97,7 @@ impl Scope {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Evacuation {
-    pub broker: i32,
+    pub broker: NodeId,
     /// An evacuation ends with the broker's registration, so a restarted broker starts without one.
     pub epoch: i64,
     pub scope: Scope,
@@ -150,7 +151,7 @@ impl HealthReport {
                 Symptom::SlowDisk(directory) => (2, directory),
                 Symptom::SlowDiskLikeOwn => (3, Uuid::default()),
             };
-            w.i32(observation.broker);
+            w.i32(observation.broker.0);
             w.i64(observation.epoch);
             w.i8(kind);
             w.uuid(directory);
@@ -165,7 +166,8 @@ impl HealthReport {
         let r = &mut health_field(tags)?;
         let (min_isr, has_explicit_lag_time) = (r.i32().ok()?, r.bool().ok()?);
         let observations = read_list(r, |r| {
-            let (broker, epoch, kind, directory, for_ms) = (r.i32()?, r.i64()?, r.i8()?, r.uuid()?, read_duration(r)?);
+            let (broker, epoch, kind, directory, for_ms) =
+                (NodeId(r.i32()?), r.i64()?, r.i8()?, r.uuid()?, read_duration(r)?);
             let symptom = match kind {
                 0 => Symptom::Silent,
                 1 => Symptom::CannotReachReporter,
@@ -185,9 +187,9 @@ fn write_evacuations(w: &mut Writer, all: &[Evacuation], now: Now) {
         let (kind, directory, leader) = match evacuation.scope {
             Scope::All => (0, Uuid::default(), -1),
             Scope::Directory(directory) => (1, directory, -1),
-            Scope::Leader(leader) => (2, Uuid::default(), leader),
+            Scope::Leader(leader) => (2, Uuid::default(), leader.0),
         };
-        w.i32(evacuation.broker);
+        w.i32(evacuation.broker.0);
         w.i64(evacuation.epoch);
         w.i8(kind);
         w.uuid(directory);
@@ -199,12 +201,12 @@ fn write_evacuations(w: &mut Writer, all: &[Evacuation], now: Now) {
 
 fn read_evacuations(r: &mut Reader<'_>, now: Now) -> Result<Vec<Evacuation>, DecodeError> {
     read_list(r, |r| {
-        let (broker, epoch, kind, directory, leader) = (r.i32()?, r.i64()?, r.i8()?, r.uuid()?, r.i32()?);
+        let (broker, epoch, kind, directory, leader) = (NodeId(r.i32()?), r.i64()?, r.i8()?, r.uuid()?, r.i32()?);
         let (hold_ms, sick_ms) = (read_duration(r)?.min(HOLD_MAX_MS), now.mono_ms - read_duration(r)?);
         let scope = match kind {
             0 => Scope::All,
             1 => Scope::Directory(directory),
-            2 => Scope::Leader(leader),
+            2 => Scope::Leader(NodeId(leader)),
             _ => return Ok(None),
         };
         Ok(Some(Evacuation { broker, epoch, scope, hold_ms, sick_ms }))

@@ -6,17 +6,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::fmt;
 
-use protocol::PartitionKey;
 use protocol::enums::{config_resource_type, leader_recovery_state};
 use protocol::messages::*;
 use protocol::wire::{DecodeError, Uuid};
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use crate::acls::Acls;
 use crate::config::is_sensitive_broker_key;
 use crate::features::{self, ELR_VERSION, KRAFT_VERSION, METADATA_VERSION, MetadataVersion};
 
 /// The leader id of a partition without a leader.
-pub const NO_LEADER: i32 = -1;
+pub const NO_LEADER: NodeId = NodeId::NONE;
 /// The cluster-wide broker configuration has this entry from `zwirn metadata restore` until `resume`.
 pub const RESTORE_KEY: &str = "zwirn.restore.in.progress";
 /// The leader id in a `PartitionChangeRecord` that keeps the current leader.
@@ -45,7 +45,7 @@ impl ConfigResource {
         Self { kind: Self::TOPIC, name: name.to_owned() }
     }
 
-    pub fn broker(id: i32) -> Self {
+    pub fn broker(id: NodeId) -> Self {
         Self { kind: Self::BROKER, name: id.to_string() }
     }
 
@@ -64,7 +64,7 @@ pub struct Endpoint {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct BrokerRegistration {
-    pub id: i32,
+    pub id: NodeId,
     pub epoch: i64,
     pub incarnation: Uuid,
     pub endpoints: Vec<Endpoint>,
@@ -99,7 +99,7 @@ impl BrokerRegistration {
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct ControllerRegistration {
-    pub id: i32,
+    pub id: NodeId,
     pub incarnation: Uuid,
     pub endpoints: Vec<Endpoint>,
     pub features: Vec<(String, i16, i16)>,
@@ -108,17 +108,17 @@ pub struct ControllerRegistration {
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Partition {
-    pub replicas: Vec<i32>,
+    pub replicas: Vec<NodeId>,
     pub directories: Vec<Uuid>,
-    pub isr: Vec<i32>,
-    pub elr: Vec<i32>,
-    pub last_known_elr: Vec<i32>,
-    pub removing: Vec<i32>,
-    pub adding: Vec<i32>,
+    pub isr: Vec<NodeId>,
+    pub elr: Vec<NodeId>,
+    pub last_known_elr: Vec<NodeId>,
+    pub removing: Vec<NodeId>,
+    pub adding: Vec<NodeId>,
     /// [`NO_LEADER`] if there is none.
-    pub leader: i32,
+    pub leader: NodeId,
     pub is_recovering: bool,
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
 }
 
@@ -133,7 +133,7 @@ impl Partition {
     }
 
     /// The directory that the partition's replica on a broker is assigned to.
-    pub fn directory_of(&self, broker: i32) -> Option<Uuid> {
+    pub fn directory_of(&self, broker: NodeId) -> Option<Uuid> {
         let i = self.replicas.iter().position(|r| *r == broker)?;
         self.directories.get(i).copied()
     }
@@ -160,8 +160,8 @@ pub type QuotaEntity = Vec<(String, Option<String>)>;
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct MetadataImage {
     pub features: BTreeMap<String, i16>,
-    pub brokers: BTreeMap<i32, BrokerRegistration>,
-    pub controllers: BTreeMap<i32, ControllerRegistration>,
+    pub brokers: BTreeMap<NodeId, BrokerRegistration>,
+    pub controllers: BTreeMap<NodeId, ControllerRegistration>,
     pub topics: BTreeMap<Uuid, Topic>,
     pub topic_ids: BTreeMap<String, Uuid>,
     /// The topics' names that contain a period, each behind its form with underscores.
@@ -169,7 +169,7 @@ pub struct MetadataImage {
     pub configs: BTreeMap<ConfigResource, BTreeMap<String, String>>,
     pub quotas: BTreeMap<QuotaEntity, BTreeMap<String, f64>>,
     pub producer_ids_next: i64,
-    pub producer_ids_owner: (i32, i64),
+    pub producer_ids_owner: (NodeId, i64),
     pub acls: Acls,
     pub scram: BTreeMap<(String, i8), UserScramCredentialRecord<'static>>,
     pub tokens: BTreeMap<String, DelegationTokenRecord<'static>>,
@@ -189,7 +189,7 @@ pub struct MetadataDelta {
     pub topics_deleted: BTreeMap<Uuid, Topic>,
     pub topics_created: BTreeSet<Uuid>,
     pub partitions: BTreeSet<PartitionKey>,
-    pub brokers: BTreeSet<i32>,
+    pub brokers: BTreeSet<NodeId>,
     pub configs: BTreeSet<ConfigResource>,
     pub features_changed: bool,
     pub quotas_changed: bool,
@@ -325,7 +325,7 @@ impl MetadataImage {
         self.topics.get(&topic)?.partitions.get(&partition).map(Box::as_ref)
     }
 
-    pub fn is_active_broker(&self, id: i32) -> bool {
+    pub fn is_active_broker(&self, id: NodeId) -> bool {
         self.brokers.get(&id).is_some_and(BrokerRegistration::is_active)
     }
 
@@ -345,22 +345,22 @@ impl MetadataImage {
         match record {
             MetadataRecord::RegisterBroker(r) => self.register_broker(r, delta),
             MetadataRecord::UnregisterBroker(r) => {
-                self.brokers.remove(&r.broker_id);
-                delta.brokers.insert(r.broker_id);
+                self.brokers.remove(&NodeId(r.broker_id));
+                delta.brokers.insert(NodeId(r.broker_id));
             }
             MetadataRecord::FenceBroker(r) => {
-                return self.change_broker("FenceBrokerRecord", r.id, delta, |b| b.fenced = true);
+                return self.change_broker("FenceBrokerRecord", NodeId(r.id), delta, |b| b.fenced = true);
             }
             MetadataRecord::UnfenceBroker(r) => {
-                return self.change_broker("UnfenceBrokerRecord", r.id, delta, |b| b.fenced = false);
+                return self.change_broker("UnfenceBrokerRecord", NodeId(r.id), delta, |b| b.fenced = false);
             }
             MetadataRecord::BrokerRegistrationChange(r) => {
-                return self.change_broker("BrokerRegistrationChangeRecord", r.broker_id, delta, |b| {
+                return self.change_broker("BrokerRegistrationChangeRecord", NodeId(r.broker_id), delta, |b| {
                     change_registration(b, r)
                 });
             }
             MetadataRecord::RegisterController(r) => self.register_controller(r),
-            MetadataRecord::UnregisterController(r) => drop(self.controllers.remove(&r.controller_id)),
+            MetadataRecord::UnregisterController(r) => drop(self.controllers.remove(&NodeId(r.controller_id))),
             MetadataRecord::Topic(r) => {
                 let topic = Topic { name: owned(&r.name), id: r.topic_id, partitions: BTreeMap::new() };
                 self.topic_ids.insert(topic.name.clone(), topic.id);
@@ -375,7 +375,7 @@ impl MetadataImage {
             MetadataRecord::FeatureLevel(r) => return self.set_feature(r, delta),
             MetadataRecord::ProducerIds(r) => {
                 self.producer_ids_next = r.next_producer_id;
-                self.producer_ids_owner = (r.broker_id, r.broker_epoch);
+                self.producer_ids_owner = (NodeId(r.broker_id), r.broker_epoch);
                 delta.producer_ids_changed = true;
             }
             MetadataRecord::ClientQuota(r) => {
@@ -466,7 +466,7 @@ impl MetadataImage {
             security_protocol: e.security_protocol,
         };
         let registration = BrokerRegistration {
-            id: r.broker_id,
+            id: NodeId(r.broker_id),
             epoch: r.broker_epoch,
             incarnation: r.incarnation_id,
             endpoints: r.end_points.iter().map(endpoint).collect(),
@@ -482,14 +482,14 @@ impl MetadataImage {
             log_dirs: r.log_dirs.clone(),
             cordoned_log_dirs: r.cordoned_log_dirs.clone(),
         };
-        self.brokers.insert(r.broker_id, registration);
-        delta.brokers.insert(r.broker_id);
+        delta.brokers.insert(registration.id);
+        self.brokers.insert(registration.id, registration);
     }
 
     fn change_broker(
         &mut self,
         record: &'static str,
-        id: i32,
+        id: NodeId,
         delta: &mut MetadataDelta,
         change: impl FnOnce(&mut BrokerRegistration),
     ) -> Result<(), ReplayError> {
@@ -508,7 +508,7 @@ impl MetadataImage {
             security_protocol: e.security_protocol,
         };
         let registration = ControllerRegistration {
-            id: r.controller_id,
+            id: NodeId(r.controller_id),
             incarnation: r.incarnation_id,
             endpoints: r.end_points.iter().map(endpoint).collect(),
             features: r
@@ -518,7 +518,7 @@ impl MetadataImage {
                 .collect(),
             zk_migration_ready: r.zk_migration_ready,
         };
-        self.controllers.insert(r.controller_id, registration);
+        self.controllers.insert(registration.id, registration);
     }
 
     fn topic_mut(&mut self, record: &'static str, id: Uuid) -> Result<&mut Topic, ReplayError> {
@@ -532,16 +532,16 @@ impl MetadataImage {
             vec![Uuid::ZERO; r.replicas.len()]
         };
         let partition = Partition {
-            replicas: r.replicas.clone(),
+            replicas: NodeId::from_wire(&r.replicas),
             directories,
-            isr: r.isr.clone(),
-            elr: r.eligible_leader_replicas.clone().unwrap_or_default(),
-            last_known_elr: r.last_known_elr.clone().unwrap_or_default(),
-            removing: r.removing_replicas.clone(),
-            adding: r.adding_replicas.clone(),
-            leader: r.leader,
+            isr: NodeId::from_wire(&r.isr),
+            elr: NodeId::from_wire(r.eligible_leader_replicas.as_deref().unwrap_or_default()),
+            last_known_elr: NodeId::from_wire(r.last_known_elr.as_deref().unwrap_or_default()),
+            removing: NodeId::from_wire(&r.removing_replicas),
+            adding: NodeId::from_wire(&r.adding_replicas),
+            leader: NodeId(r.leader),
             is_recovering: r.leader_recovery_state == leader_recovery_state::RECOVERING,
-            leader_epoch: r.leader_epoch,
+            leader_epoch: LeaderEpoch(r.leader_epoch),
             partition_epoch: r.partition_epoch,
         };
         self.topic_mut("PartitionRecord", r.topic_id)?.partitions.insert(r.partition_id, Box::new(partition));
@@ -649,28 +649,28 @@ impl Partition {
             if replicas.len() != self.directories.len() && r.directories.is_none() {
                 self.directories = vec![Uuid::ZERO; replicas.len()];
             }
-            self.replicas.clone_from(replicas);
+            self.replicas = NodeId::from_wire(replicas);
         }
         if let Some(directories) = &r.directories {
             self.directories.clone_from(directories);
         }
         if let Some(isr) = &r.isr {
-            self.isr.clone_from(isr);
+            self.isr = NodeId::from_wire(isr);
         }
         if let Some(elr) = &r.eligible_leader_replicas {
-            self.elr.clone_from(elr);
+            self.elr = NodeId::from_wire(elr);
         }
         if let Some(elr) = &r.last_known_elr {
-            self.last_known_elr.clone_from(elr);
+            self.last_known_elr = NodeId::from_wire(elr);
         }
         if let Some(removing) = &r.removing_replicas {
-            self.removing.clone_from(removing);
+            self.removing = NodeId::from_wire(removing);
         }
         if let Some(adding) = &r.adding_replicas {
-            self.adding.clone_from(adding);
+            self.adding = NodeId::from_wire(adding);
         }
         if r.leader != LEADER_UNCHANGED {
-            self.leader = r.leader;
+            self.leader = NodeId(r.leader);
             self.leader_epoch += 1;
         }
         if r.leader_recovery_state >= 0 {

@@ -1,6 +1,7 @@
 //! Converts the image to records, in the order in which Kafka's `MetadataImage.write` puts them into a snapshot.
 //! Applying them to an empty image reproduces this one.
 
+use protocol::NodeId;
 use protocol::messages::client_quota_record::EntityData;
 use protocol::messages::register_broker_record::{BrokerEndpoint, BrokerFeature};
 use protocol::messages::register_controller_record::{ControllerEndpoint, ControllerFeature};
@@ -36,9 +37,10 @@ impl MetadataImage {
         }
         self.config_records(&mut records);
         if self.producer_ids_next > 0 {
+            let (NodeId(broker_id), broker_epoch) = self.producer_ids_owner;
             records.push(MetadataRecord::ProducerIds(ProducerIdsRecord {
-                broker_id: self.producer_ids_owner.0,
-                broker_epoch: self.producer_ids_owner.1,
+                broker_id,
+                broker_epoch,
                 next_producer_id: self.producer_ids_next,
                 ..Default::default()
             }));
@@ -106,7 +108,7 @@ fn broker_record(broker: &BrokerRegistration) -> Record {
         ..Default::default()
     });
     MetadataRecord::RegisterBroker(RegisterBrokerRecord {
-        broker_id: broker.id,
+        broker_id: broker.id.0,
         is_migrating_zk_broker: broker.is_migrating_zk,
         incarnation_id: broker.incarnation,
         broker_epoch: broker.epoch,
@@ -136,7 +138,7 @@ fn controller_record(controller: &ControllerRegistration) -> Record {
         ..Default::default()
     });
     MetadataRecord::RegisterController(RegisterControllerRecord {
-        controller_id: controller.id,
+        controller_id: controller.id.0,
         incarnation_id: controller.incarnation,
         zk_migration_ready: controller.zk_migration_ready,
         end_points: end_points.collect(),
@@ -146,19 +148,19 @@ fn controller_record(controller: &ControllerRegistration) -> Record {
 }
 
 pub(crate) fn partition_record(topic_id: Uuid, number: i32, p: &Partition) -> Record {
-    let some = |list: &Vec<i32>| (!list.is_empty()).then(|| list.clone());
+    let some = |list: &Vec<NodeId>| (!list.is_empty()).then(|| NodeId::to_wire(list));
     // The ids are all zero if the partition was written at a level without directories.
     let has_directories = p.directories.iter().any(|id| !id.is_zero());
     MetadataRecord::Partition(PartitionRecord {
         partition_id: number,
         topic_id,
-        replicas: p.replicas.clone(),
-        isr: p.isr.clone(),
-        removing_replicas: p.removing.clone(),
-        adding_replicas: p.adding.clone(),
-        leader: p.leader,
+        replicas: NodeId::to_wire(&p.replicas),
+        isr: NodeId::to_wire(&p.isr),
+        removing_replicas: NodeId::to_wire(&p.removing),
+        adding_replicas: NodeId::to_wire(&p.adding),
+        leader: p.leader.0,
         leader_recovery_state: i8::from(p.is_recovering),
-        leader_epoch: p.leader_epoch,
+        leader_epoch: p.leader_epoch.0,
         partition_epoch: p.partition_epoch,
         directories: if has_directories { p.directories.clone() } else { Vec::new() },
         eligible_leader_replicas: some(&p.elr),
@@ -169,6 +171,8 @@ pub(crate) fn partition_record(topic_id: Uuid, number: i32, p: &Partition) -> Re
 
 #[cfg(test)]
 mod tests {
+    use protocol::LeaderEpoch;
+
     use super::*;
     use crate::image::Topic;
     use crate::image::{ConfigResource, MetadataDelta};
@@ -181,16 +185,16 @@ mod tests {
         image.zk_migration = 3;
         let id = Uuid::from_random([7; 16]);
         let partition = Partition {
-            replicas: vec![1, 2, 3],
+            replicas: NodeId::from_wire(&[1, 2, 3]),
             directories: vec![Uuid::from_random([1; 16]); 3],
-            isr: vec![1],
-            elr: vec![2],
+            isr: vec![NodeId(1)],
+            elr: vec![NodeId(2)],
             last_known_elr: vec![],
-            removing: vec![3],
+            removing: vec![NodeId(3)],
             adding: vec![],
-            leader: 1,
+            leader: NodeId(1),
             is_recovering: true,
-            leader_epoch: 4,
+            leader_epoch: LeaderEpoch(4),
             partition_epoch: 9,
         };
         image.topic_ids.insert("t".to_owned(), id);
@@ -199,11 +203,11 @@ mod tests {
         image.configs.insert(ConfigResource::topic("t"), [("retention.ms".to_owned(), "1".to_owned())].into());
         image.quotas.insert(vec![("user".to_owned(), None)], [("producer_byte_rate".to_owned(), 5.0)].into());
         image.producer_ids_next = 1_000;
-        image.producer_ids_owner = (2, 17);
+        image.producer_ids_owner = (NodeId(2), 17);
         image.brokers.insert(
-            1,
+            NodeId(1),
             BrokerRegistration {
-                id: 1,
+                id: NodeId(1),
                 epoch: 5,
                 incarnation: Uuid::from_random([9; 16]),
                 endpoints: Vec::new(),

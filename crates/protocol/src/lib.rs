@@ -6,6 +6,7 @@ pub mod codec;
 pub mod error;
 pub mod fields;
 pub mod header;
+mod ids;
 pub mod json;
 pub mod layout;
 mod metadata_value;
@@ -17,6 +18,7 @@ pub mod time;
 mod uuid;
 pub mod wire;
 
+pub use ids::{LeaderEpoch, NodeId, Offset};
 pub use partition_key::PartitionKey;
 
 #[rustfmt::skip]

@@ -7,6 +7,7 @@ use protocol::messages::{
 };
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::control;
 use crate::effect::{Failure, Response};
@@ -29,8 +30,8 @@ enum PeerAction {
 /// The fields that all quorum responses share.
 struct ResponseStatus {
     error: ErrorCode,
-    leader: Option<i32>,
-    epoch: i32,
+    leader: Option<NodeId>,
+    epoch: LeaderEpoch,
     endpoints: Endpoints,
 }
 
@@ -55,8 +56,8 @@ impl Quorum {
         self.turn(now);
     }
 
-    fn on_failure(&mut self, from: i32, token: RequestToken, failure: Failure, now: Now) -> PeerAction {
-        tracing::debug!(peer = from, ?failure, "request failed");
+    fn on_failure(&mut self, from: NodeId, token: RequestToken, failure: Failure, now: Now) -> PeerAction {
+        tracing::debug!(peer = from.0, ?failure, "request failed");
         // If this was the ApiVersions request to a new voter, the voter change fails.
         self.on_new_voter_versions(from, None, now);
         if failure == Failure::UnsupportedVersion && matches!(self.role, Role::Prospective(_)) {
@@ -80,7 +81,7 @@ impl Quorum {
         PeerAction::BackOff
     }
 
-    fn handle(&mut self, from: i32, response: Response<'_>, now: Now) -> PeerAction {
+    fn handle(&mut self, from: NodeId, response: Response<'_>, now: Now) -> PeerAction {
         let tags = match &response {
             Response::Vote(response) => &response.unknown_tags,
             Response::BeginQuorumEpoch(response) => &response.unknown_tags,
@@ -160,7 +161,7 @@ impl Quorum {
         PeerAction::BackOff
     }
 
-    fn on_vote_response(&mut self, from: i32, response: &VoteResponse<'_>, now: Now) -> PeerAction {
+    fn on_vote_response(&mut self, from: NodeId, response: &VoteResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top == ErrorCode::UnsupportedVersion && matches!(self.role, Role::Prospective(_)) {
             self.become_candidate(now);
@@ -181,9 +182,8 @@ impl Quorum {
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        if let Some(action) =
-            self.handle_common(ResponseStatus { error, leader, epoch: partition.leader_epoch, endpoints }, now)
-        {
+        let epoch = LeaderEpoch(partition.leader_epoch);
+        if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
             return action;
         }
         if error != ErrorCode::None {
@@ -198,7 +198,7 @@ impl Quorum {
 
     /// A VoteResponse does not say whether it answers a PreVote. That is safe because a role change drops all pending
     /// requests.
-    fn count_vote(&mut self, from: i32, granted: bool, now: Now) {
+    fn count_vote(&mut self, from: NodeId, granted: bool, now: Now) {
         let (is_founding, may_stand) = (self.is_founding(), self.may_stand());
         match &mut self.role {
             Role::Prospective(prospective) => {
@@ -224,7 +224,7 @@ impl Quorum {
     }
 
     /// A voter that has not started yet does not delay a new cluster.
-    fn on_founder_absent(&mut self, id: i32, now: Now) {
+    fn on_founder_absent(&mut self, id: NodeId, now: Now) {
         if let Role::Prospective(prospective) = &mut self.role {
             prospective.absent.insert(id);
         }
@@ -245,9 +245,8 @@ impl Quorum {
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        if let Some(action) =
-            self.handle_common(ResponseStatus { error, leader, epoch: partition.leader_epoch, endpoints }, now)
-        {
+        let epoch = LeaderEpoch(partition.leader_epoch);
+        if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
             return action;
         }
         match error {
@@ -256,7 +255,7 @@ impl Quorum {
         }
     }
 
-    fn on_end_response(&mut self, from: i32, response: &EndQuorumEpochResponse<'_>, now: Now) -> PeerAction {
+    fn on_end_response(&mut self, from: NodeId, response: &EndQuorumEpochResponse<'_>, now: Now) -> PeerAction {
         let top = ErrorCode::from_i16(response.error_code);
         if top != ErrorCode::None {
             return self.unexpected(top, "EndQuorumEpoch");
@@ -270,9 +269,8 @@ impl Quorum {
         let leader = leader_id(partition.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        if let Some(action) =
-            self.handle_common(ResponseStatus { error, leader, epoch: partition.leader_epoch, endpoints }, now)
-        {
+        let epoch = LeaderEpoch(partition.leader_epoch);
+        if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
             return action;
         }
         if error != ErrorCode::None {
@@ -301,7 +299,7 @@ impl Quorum {
         let leader = leader_id(partition.current_leader.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), n.port));
         let endpoints = self.endpoints_of(leader, nodes);
-        let epoch = partition.current_leader.leader_epoch;
+        let epoch = LeaderEpoch(partition.current_leader.leader_epoch);
         if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
             return action;
         }
@@ -333,12 +331,12 @@ impl Quorum {
         let diverging = &partition.diverging_epoch;
         let snapshot = &partition.snapshot_id;
         if diverging.epoch >= 0 {
-            let end = OffsetAndEpoch::new(diverging.end_offset, diverging.epoch);
+            let end = OffsetAndEpoch::from_wire(diverging.end_offset, diverging.epoch);
             return self.truncate_diverged(end, now);
         }
         if snapshot.epoch >= 0 || snapshot.end_offset >= 0 {
-            let id = OffsetAndEpoch::new(snapshot.end_offset, snapshot.epoch);
-            if id.epoch < 0 || id.offset < 0 {
+            let id = OffsetAndEpoch::from_wire(snapshot.end_offset, snapshot.epoch);
+            if !id.epoch.is_known() || !id.offset.is_known() {
                 tracing::error!(%id, "the leader names an impossible snapshot");
                 return Ok(PeerAction::BackOff);
             }
@@ -358,9 +356,10 @@ impl Quorum {
         if !records.is_empty() && !self.append_as_follower(records, now)? {
             return Ok(PeerAction::BackOff);
         }
-        self.on_follower_high_watermark(partition.high_watermark);
+        let high_watermark = Offset(partition.high_watermark);
+        self.on_follower_high_watermark(high_watermark);
         // The log is flushed before each fetch, so it has these records on disk.
-        if (0..=fetched_from).contains(&partition.high_watermark) && self.memory.gap.is_some() {
+        if (Offset::ZERO..=fetched_from).contains(&high_watermark) && self.memory.gap.is_some() {
             self.close_gap();
         }
         Ok(PeerAction::Ready)
@@ -390,7 +389,7 @@ impl Quorum {
         }
         self.log.truncate_to(to, now)?;
         self.history.truncate_new(to);
-        tracing::info!(to, leader_end = %end, "metadata log truncated to agree with the leader's");
+        tracing::info!(to = to.0, leader_end = %end, "metadata log truncated to agree with the leader's");
         Ok(PeerAction::Ready)
     }
 
@@ -401,7 +400,7 @@ impl Quorum {
         }
         let part = self.log.snapshots.begin(id)?;
         if let Role::Follower(follower) = &mut self.role {
-            tracing::info!(%id, leader = follower.leader, "downloading a snapshot");
+            tracing::info!(%id, leader = follower.leader.0, "downloading a snapshot");
             if let Some(old) = follower.download.replace(part) {
                 old.discard();
             }
@@ -413,7 +412,7 @@ impl Quorum {
     fn append_as_follower(&mut self, records: &[u8], now: Now) -> std::io::Result<bool> {
         let from = self.log.end().offset;
         if let Err(reason) = self.log.append_as_follower(records, self.epoch, now)? {
-            tracing::error!(reason, from, "the leader sent records that do not continue the local log");
+            tracing::error!(reason, from = from.0, "the leader sent records that do not continue the local log");
             if self.log.end().offset == from {
                 return Ok(false);
             }
@@ -422,13 +421,17 @@ impl Quorum {
         Ok(true)
     }
 
-    fn on_follower_high_watermark(&mut self, leader_high_watermark: i64) {
-        if leader_high_watermark < 0 {
+    fn on_follower_high_watermark(&mut self, leader_high_watermark: Offset) {
+        if !leader_high_watermark.is_known() {
             return;
         }
         let high_watermark = leader_high_watermark.min(self.log.end().offset);
         if self.high_watermark.is_some_and(|known| known > high_watermark) {
-            tracing::error!(known = self.high_watermark, high_watermark, "the leader's high watermark went back");
+            tracing::error!(
+                known = self.high_watermark.map(|known| known.0),
+                high_watermark = high_watermark.0,
+                "the leader's high watermark went back"
+            );
             return;
         }
         self.high_watermark = Some(high_watermark);
@@ -446,13 +449,13 @@ impl Quorum {
         let leader = leader_id(partition.current_leader.leader_id);
         let nodes = response.node_endpoints.iter().map(|n| (n.node_id, n.host.as_ref(), i32::from(n.port)));
         let endpoints = self.endpoints_of(leader, nodes);
-        let epoch = partition.current_leader.leader_epoch;
+        let epoch = LeaderEpoch(partition.current_leader.leader_epoch);
         if let Some(action) = self.handle_common(ResponseStatus { error, leader, epoch, endpoints }, now) {
             return action;
         }
         let Role::Follower(follower) = &mut self.role else { return PeerAction::Ready };
-        let id = OffsetAndEpoch::new(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
-        let is_gone = error == ErrorCode::SnapshotNotFound || id.offset < 0 || id.epoch < 0;
+        let id = OffsetAndEpoch::from_wire(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
+        let is_gone = error == ErrorCode::SnapshotNotFound || !id.offset.is_known() || !id.epoch.is_known();
         if is_gone || error != ErrorCode::None {
             // The leader has a newer snapshot by now, and the next fetch returns its id.
             if let Some(part) = follower.download.take() {
@@ -529,7 +532,7 @@ impl Quorum {
         let leader = leader_id(current.leader_id);
         let nodes = [(current.leader_id, current.host.as_ref(), current.port)];
         let endpoints = self.endpoints_of(leader, nodes.into_iter().filter(|(_, host, _)| !host.is_empty()));
-        let status = ResponseStatus { error, leader, epoch: current.leader_epoch, endpoints };
+        let status = ResponseStatus { error, leader, epoch: LeaderEpoch(current.leader_epoch), endpoints };
         if let Some(action) = self.handle_common(status, now) {
             return action;
         }
@@ -551,8 +554,12 @@ impl Quorum {
     }
 
     /// Finds the leader's endpoint in a response and stores it under this node's listener name.
-    fn endpoints_of<'n>(&self, leader: Option<i32>, mut nodes: impl Iterator<Item = (i32, &'n str, i32)>) -> Endpoints {
-        let found = leader.and_then(|leader| nodes.find(|(id, _, _)| *id == leader));
+    fn endpoints_of<'n>(
+        &self,
+        leader: Option<NodeId>,
+        mut nodes: impl Iterator<Item = (i32, &'n str, i32)>,
+    ) -> Endpoints {
+        let found = leader.and_then(|leader| nodes.find(|(id, _, _)| NodeId(*id) == leader));
         match found.and_then(|(_, host, port)| Some((host, u16::try_from(port).ok()?))) {
             Some((host, port)) => Endpoints::one(&self.cfg.listener_name, Endpoint::new(host, port)),
             None => Endpoints::default(),
@@ -560,6 +567,6 @@ impl Quorum {
     }
 }
 
-fn leader_id(id: i32) -> Option<i32> {
-    (id >= 0).then_some(id)
+fn leader_id(id: i32) -> Option<NodeId> {
+    (id >= 0).then_some(NodeId(id))
 }

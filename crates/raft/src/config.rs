@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use faults::Fault;
+use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::LogConfig;
 
@@ -14,7 +15,7 @@ pub const BATCH_BYTES_MAX: usize = 8 << 20;
 
 #[derive(Clone, Debug)]
 pub struct QuorumConfig {
-    pub node_id: i32,
+    pub node_id: NodeId,
     /// `directory.id` of the directory that holds the metadata log; never zero.
     pub directory_id: Uuid,
     pub cluster_id: String,
@@ -23,7 +24,7 @@ pub struct QuorumConfig {
     /// `controller.quorum.auto.join.enable`: a controller that is not a voter asks to become one (KIP-1186).
     pub auto_join: bool,
     /// `controller.quorum.voters`; empty in a dynamic quorum.
-    pub static_voters: BTreeMap<i32, Endpoint>,
+    pub static_voters: BTreeMap<NodeId, Endpoint>,
     /// `controller.quorum.bootstrap.servers`; when empty, the static voters are asked instead.
     pub bootstrap_servers: Vec<Endpoint>,
     /// The listener that replicas use among themselves. It is the first of `controller.listener.names`.
@@ -59,7 +60,7 @@ pub struct QuorumConfig {
 
 impl QuorumConfig {
     /// Kafka's defaults for everything that has one.
-    pub fn new(node_id: i32, directory_id: Uuid, cluster_id: impl Into<String>) -> Self {
+    pub fn new(node_id: NodeId, directory_id: Uuid, cluster_id: impl Into<String>) -> Self {
         Self {
             node_id,
             directory_id,

@@ -9,6 +9,7 @@ use protocol::messages::{
 };
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, ControlRecordType, Scratch, control_key};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::lineage::Lineage;
 use crate::records::damaged;
@@ -33,14 +34,14 @@ impl ControlRecord {
         Self { kind, value }
     }
 
-    pub fn leader_change(leader: i32, voters: &[i32], granting: &[i32]) -> Self {
-        let list = |ids: &[i32]| {
-            let voter = |&voter_id: &i32| leader_change_message::Voter { voter_id, ..Default::default() };
+    pub fn leader_change(leader: NodeId, voters: &[NodeId], granting: &[NodeId]) -> Self {
+        let list = |ids: &[NodeId]| {
+            let voter = |id: &NodeId| leader_change_message::Voter { voter_id: id.0, ..Default::default() };
             ids.iter().map(voter).collect()
         };
         let message = LeaderChangeMessage {
             version: VERSION,
-            leader_id: leader,
+            leader_id: leader.0,
             voters: list(voters),
             granting_voters: list(granting),
             ..Default::default()
@@ -72,7 +73,7 @@ impl ControlRecord {
 }
 
 /// Encodes `records` as one control batch.
-pub fn batch(base_offset: i64, epoch: i32, records: &[ControlRecord], now: Now) -> Vec<u8> {
+pub fn batch(base_offset: Offset, epoch: LeaderEpoch, records: &[ControlRecord], now: Now) -> Vec<u8> {
     let spec = BatchSpec { base_offset, partition_leader_epoch: epoch, control: true, ..Default::default() };
     let mut builder = BatchBuilder::new(spec);
     for record in records {
@@ -89,7 +90,7 @@ fn to_record(voters: &VoterSet) -> VotersRecord<'static> {
         ..Default::default()
     };
     let voter = |voter: &Voter| voters_record::Voter {
-        voter_id: voter.key.id,
+        voter_id: voter.key.id.0,
         voter_directory_id: voter.key.directory_or_zero(),
         endpoints: voter.endpoints.iter().map(endpoint).collect(),
         kraft_version_feature: voters_record::KRaftVersionFeature {
@@ -110,7 +111,7 @@ fn from_record(record: &VotersRecord<'_>) -> VoterSet {
         }
         let feature = &voter.kraft_version_feature;
         Voter {
-            key: ReplicaKey::new(voter.voter_id, voter.voter_directory_id),
+            key: ReplicaKey::new(NodeId(voter.voter_id), voter.voter_directory_id),
             endpoints,
             kraft_versions: KRaftVersions { min: feature.min_supported_version, max: feature.max_supported_version },
         }
@@ -124,7 +125,7 @@ fn decode<'a, M: Decode<'a>>(value: &'a [u8]) -> io::Result<M> {
 }
 
 /// Applies the control batches in `bytes` to `history`. For a snapshot, `at` is the offset assigned to all its records.
-pub fn replay(bytes: &[u8], at: Option<i64>, history: &mut VoterHistory) -> io::Result<()> {
+pub fn replay(bytes: &[u8], at: Option<Offset>, history: &mut VoterHistory) -> io::Result<()> {
     let mut scratch = Scratch::default();
     for batch in Batches::new(bytes) {
         let batch = batch.map_err(damaged)?;
@@ -137,7 +138,7 @@ pub fn replay(bytes: &[u8], at: Option<i64>, history: &mut VoterHistory) -> io::
 
 fn replay_batch(
     batch: &Batch<'_>,
-    at: Option<i64>,
+    at: Option<Offset>,
     history: &mut VoterHistory,
     scratch: &mut Scratch,
 ) -> io::Result<()> {
@@ -149,12 +150,12 @@ fn replay_batch(
         match ControlRecordType::parse(record.key.unwrap_or_default()) {
             Some(ControlRecordType::KRaftVoters) => {
                 let voters = from_record(&decode(value)?);
-                tracing::info!(offset, %voters, "the quorum's voters");
+                tracing::info!(offset = offset.0, %voters, "the quorum's voters");
                 history.add_voters(offset, voters);
             }
             Some(ControlRecordType::KRaftVersion) => {
                 let record: KRaftVersionRecord = decode(value)?;
-                tracing::info!(offset, version = record.kraft_version, "kraft.version");
+                tracing::info!(offset = offset.0, version = record.kraft_version, "kraft.version");
                 history.add_kraft_version(offset, record.kraft_version);
             }
             _ => {}

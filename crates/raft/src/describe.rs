@@ -7,6 +7,7 @@ use protocol::messages::{
     describe_quorum_response, update_raft_voter_response,
 };
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::control::ControlRecord;
 use crate::effect::RequestContext;
@@ -48,8 +49,8 @@ impl Quorum {
         let error = self.update_voter(request, now).err().unwrap_or(ErrorCode::None);
         self.turn(now);
         let mut current_leader = update_raft_voter_response::CurrentLeader {
-            leader_id: self.election_state().leader.unwrap_or(-1),
-            leader_epoch: self.epoch,
+            leader_id: self.election_state().leader.unwrap_or(NodeId::NONE).0,
+            leader_epoch: self.epoch.0,
             ..Default::default()
         };
         if let Some(endpoint) = self.leader_endpoints().get(ctx.listener) {
@@ -63,7 +64,7 @@ impl Quorum {
         if !self.is_own_cluster(request.cluster_id.as_deref()) {
             return Err(ErrorCode::InconsistentClusterId);
         }
-        if let Some(error) = self.refuse_leader_request(request.current_leader_epoch) {
+        if let Some(error) = self.refuse_leader_request(LeaderEpoch(request.current_leader_epoch)) {
             return Err(error);
         }
         let voter = parse_voter(request)?;
@@ -102,11 +103,11 @@ impl Quorum {
 }
 
 fn parse_voter(request: &UpdateRaftVoterRequest<'_>) -> Result<Voter, ErrorCode> {
-    let key = ReplicaKey::new(request.voter_id, request.voter_directory_id);
+    let key = ReplicaKey::new(NodeId(request.voter_id), request.voter_directory_id);
     let feature = &request.kraft_version_feature;
     let kraft_versions = KRaftVersions { min: feature.min_supported_version, max: feature.max_supported_version };
     let is_range = kraft_versions.min >= 0 && kraft_versions.max >= kraft_versions.min;
-    if key.id < 0 || key.directory_id.is_none() || !is_range {
+    if !key.id.is_known() || key.directory_id.is_none() || !is_range {
         return Err(ErrorCode::InvalidRequest);
     }
     let mut endpoints = Endpoints::default();
@@ -139,19 +140,25 @@ fn describe_error(error: ErrorCode) -> DescribeQuorumResponse<'static> {
     DescribeQuorumResponse { topics: vec![topic], ..Default::default() }
 }
 
-fn describe(leader: &Leader, version: i16, epoch: i32, log_end: i64, now: Now) -> DescribeQuorumResponse<'static> {
+fn describe(
+    leader: &Leader,
+    version: i16,
+    epoch: LeaderEpoch,
+    log_end: Offset,
+    now: Now,
+) -> DescribeQuorumResponse<'static> {
     use describe_quorum_response::{Listener, Node, PartitionData, ReplicaState, TopicData};
     let state = |progress: &Progress| {
         let is_leader = progress.key.id == leader.own.key.id;
         ReplicaState {
-            replica_id: progress.key.id,
+            replica_id: progress.key.id.0,
             // Fields of later versions must be empty in earlier ones.
             replica_directory_id: if version >= ReplicaState::REPLICA_DIRECTORY_ID_SINCE {
                 progress.key.directory_or_zero()
             } else {
                 Default::default()
             },
-            log_end_offset: if is_leader { log_end } else { progress.end_offset.unwrap_or(-1) },
+            log_end_offset: if is_leader { log_end.0 } else { progress.end_offset.unwrap_or(Offset::NONE).0 },
             last_fetch_timestamp: if is_leader { now.wall_ms } else { progress.last_fetch_wall_ms() },
             last_caught_up_timestamp: if is_leader { now.wall_ms } else { progress.last_caught_up_ms },
             ..Default::default()
@@ -159,9 +166,9 @@ fn describe(leader: &Leader, version: i16, epoch: i32, log_end: i64, now: Now) -
     };
     let partition = PartitionData {
         partition_index: METADATA_PARTITION,
-        leader_id: leader.own.key.id,
-        leader_epoch: epoch,
-        high_watermark: leader.high_watermark.unwrap_or(-1),
+        leader_id: leader.own.key.id.0,
+        leader_epoch: epoch.0,
+        high_watermark: leader.high_watermark.unwrap_or(Offset::NONE).0,
         current_voters: leader.voters.values().map(state).collect(),
         observers: leader.observers.values().map(state).collect(),
         ..Default::default()
@@ -174,7 +181,7 @@ fn describe(leader: &Leader, version: i16, epoch: i32, log_end: i64, now: Now) -
         ..Default::default()
     };
     let node = |progress: &Progress| Node {
-        node_id: progress.key.id,
+        node_id: progress.key.id.0,
         listeners: progress.endpoints.iter().map(listener).collect(),
         ..Default::default()
     };

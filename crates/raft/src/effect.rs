@@ -11,6 +11,7 @@ use protocol::messages::{
     UpdateRaftVoterRequest, UpdateRaftVoterResponse, VoteRequest, VoteResponse,
 };
 use protocol::wire::{DecodeError, Reader, Writer};
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::peers::{Peer, RequestToken};
 
@@ -29,7 +30,7 @@ pub enum Effect {
     Send { to: Peer, request: Request, token: RequestToken },
     /// The request has timed out. Its connection is stuck and should be closed, or the next request will queue behind
     /// it.
-    GiveUp { to: i32, token: RequestToken },
+    GiveUp { to: NodeId, token: RequestToken },
     /// The response to a fetch that [`crate::Quorum::on_fetch`] delayed.
     FetchDone { token: FetchToken, response: FetchResponse<'static> },
     /// The result of an AddRaftVoter or RemoveRaftVoter request.
@@ -39,12 +40,12 @@ pub enum Effect {
     /// Run the work, then call [`crate::Quorum::on_written`]. The quorum emits no other effect until then.
     Write(storage::FlushWork),
     /// All offsets below `upto` are committed. [`crate::Quorum::read_committed`] returns the new records.
-    Committed { upto: i64 },
+    Committed { upto: Offset },
     /// The leader of `epoch` became known or changed. `is_me` is reported only after a `Committed` that covers all
     /// records of earlier leaders. The state machine may write once it has applied those.
-    LeaderChanged { leader: Option<i32>, epoch: i32, is_me: bool },
+    LeaderChanged { leader: Option<NodeId>, epoch: LeaderEpoch, is_me: bool },
     /// This voter has lost the leader of `epoch` and starts an election. The effect is informational.
-    LeaderLost { leader: i32, epoch: i32, is_refused: bool },
+    LeaderLost { leader: NodeId, epoch: LeaderEpoch, is_refused: bool },
     /// [`crate::Quorum::shutdown`] is complete: another node leads, or the timeout has passed.
     ShutdownComplete,
     /// The disk failed, or the quorum lost committed data. No more effects follow, and the node must stop.

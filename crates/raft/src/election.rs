@@ -2,6 +2,8 @@
 
 use std::collections::BTreeMap;
 
+use protocol::{LeaderEpoch, NodeId};
+
 use crate::types::ReplicaKey;
 use crate::voters::VoterSet;
 
@@ -9,8 +11,8 @@ use crate::voters::VoterSet;
 /// depends on it leaves the node.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct ElectionState {
-    pub epoch: i32,
-    pub leader: Option<i32>,
+    pub epoch: LeaderEpoch,
+    pub leader: Option<NodeId>,
     pub voted: Option<ReplicaKey>,
 }
 
@@ -30,18 +32,18 @@ enum Vote {
 
 /// The votes of one election or one PreVote round (Kafka's `EpochElection`).
 #[derive(Clone, Debug)]
-pub struct Tally(BTreeMap<i32, (ReplicaKey, Vote)>);
+pub struct Tally(BTreeMap<NodeId, (ReplicaKey, Vote)>);
 
 impl Tally {
     /// Starts with our own vote, granted.
-    pub fn new(voters: &VoterSet, own_id: i32) -> Self {
+    pub fn new(voters: &VoterSet, own_id: NodeId) -> Self {
         let mut tally = Self(voters.iter().map(|voter| (voter.key.id, (voter.key, Vote::Unrecorded))).collect());
         tally.record(own_id, true);
         tally
     }
 
     /// Votes from nodes that are not voters are ignored.
-    pub fn record(&mut self, id: i32, granted: bool) {
+    pub fn record(&mut self, id: NodeId, granted: bool) {
         if let Some((_, vote)) = self.0.get_mut(&id) {
             *vote = if granted { Vote::Granted } else { Vote::Rejected };
         }
@@ -96,7 +98,7 @@ pub struct Ballot {
 }
 
 /// Whether an Unattached or Prospective replica grants a vote.
-pub fn can_grant_unattached(leader: Option<i32>, voted: Option<ReplicaKey>, ballot: &Ballot) -> bool {
+pub fn can_grant_unattached(leader: Option<NodeId>, voted: Option<ReplicaKey>, ballot: &Ballot) -> bool {
     if ballot.pre_vote {
         return ballot.log_is_up_to_date;
     }

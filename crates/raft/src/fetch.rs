@@ -7,6 +7,7 @@ use protocol::messages::{
 };
 use protocol::time::Now;
 use protocol::wire::Records;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::config::BATCH_BYTES_MAX;
 use crate::effect::{Effect, FetchToken, RequestContext};
@@ -35,11 +36,11 @@ struct Fetch {
     version: i16,
     listener: String,
     replica: ReplicaKey,
-    epoch: i32,
-    offset: i64,
-    last_epoch: i32,
-    /// The replica's high watermark, or `i64::MAX` if it does not send one (KIP-1166).
-    high_watermark: i64,
+    epoch: LeaderEpoch,
+    offset: Offset,
+    last_epoch: LeaderEpoch,
+    /// The replica's high watermark, or `Offset::MAX` if it does not send one (KIP-1166).
+    high_watermark: Offset,
     max_bytes: i32,
 }
 
@@ -49,7 +50,7 @@ struct FetchResult {
     error: ErrorCode,
     validity: Validity,
     records: Vec<u8>,
-    high_watermark: Option<i64>,
+    high_watermark: Option<Offset>,
 }
 
 impl FetchResult {
@@ -100,8 +101,10 @@ impl Quorum {
             return Some(top_level(ErrorCode::InvalidRequest));
         };
         let fetch = Fetch::new(ctx, request, partition);
-        let is_valid =
-            request.max_wait_ms >= 0 && fetch.offset >= 0 && fetch.last_epoch >= 0 && fetch.last_epoch <= fetch.epoch;
+        let is_valid = request.max_wait_ms >= 0
+            && fetch.offset.is_known()
+            && fetch.last_epoch.is_known()
+            && fetch.last_epoch <= fetch.epoch;
         if !is_valid {
             return Some(self.fetch_response(&fetch, FetchResult::error(ErrorCode::InvalidRequest)));
         }
@@ -110,7 +113,7 @@ impl Quorum {
             || !answer.records.is_empty()
             || answer.validity != Validity::Valid
             // KIP-1166: a replica with an outdated high watermark gets the new one without waiting.
-            || fetch.high_watermark < answer.high_watermark.unwrap_or(-1);
+            || fetch.high_watermark < answer.high_watermark.unwrap_or(Offset::NONE);
         if has_update || request.max_wait_ms == 0 || self.waiters.len() >= WAITERS_MAX {
             return Some(self.fetch_response(&fetch, answer));
         }
@@ -155,7 +158,7 @@ impl Quorum {
         let latest = self.log.snapshots.latest().filter(|&id| id != BOOTSTRAP_SNAPSHOT_ID);
         let validity = match latest {
             // An empty replica catches up faster from a snapshot than from the log.
-            Some(id) if fetch.offset == 0 => Validity::Snapshot(id),
+            Some(id) if fetch.offset == Offset::ZERO => Validity::Snapshot(id),
             _ => self.log.validate(OffsetAndEpoch::new(fetch.offset, fetch.last_epoch)),
         };
         let mut records = Vec::new();
@@ -180,11 +183,11 @@ impl Quorum {
     fn on_replica_fetch(&mut self, fetch: &Fetch, now: Now) {
         let log_end = self.log.end().offset;
         // A negative id belongs to a consumer. This node's own id means a misdirected fetch, on which Kafka stops.
-        if fetch.replica.id < 0 || fetch.replica.id == self.cfg.node_id {
+        if !fetch.replica.id.is_known() || fetch.replica.id == self.cfg.node_id {
             return;
         }
         let Role::Leader(leader) = &mut self.role else { return };
-        let high_watermark = Some(fetch.high_watermark).filter(|&known| known != i64::MAX);
+        let high_watermark = Some(fetch.high_watermark).filter(|&known| known != Offset::MAX);
         leader.on_high_watermark_known(fetch.replica, fetch.offset, high_watermark, now);
         if leader.on_fetch(fetch.replica, fetch.offset, log_end, &self.cfg, now) {
             self.on_leader_high_watermark();
@@ -199,11 +202,11 @@ impl Quorum {
         let mut partition = PartitionData {
             partition_index: METADATA_PARTITION,
             error_code: answer.error.into(),
-            high_watermark: answer.high_watermark.unwrap_or(-1),
-            log_start_offset: self.log.start_offset(),
+            high_watermark: answer.high_watermark.unwrap_or(Offset::NONE).0,
+            log_start_offset: self.log.start_offset().0,
             current_leader: LeaderIdAndEpoch {
-                leader_id: self.election_state().leader.unwrap_or(-1),
-                leader_epoch: self.epoch,
+                leader_id: self.election_state().leader.unwrap_or(NodeId::NONE).0,
+                leader_epoch: self.epoch.0,
                 ..Default::default()
             },
             records: Some(Records::Inline(answer.records.into())),
@@ -213,10 +216,10 @@ impl Quorum {
             Validity::Valid => {}
             Validity::Diverging(end) => {
                 partition.diverging_epoch =
-                    EpochEndOffset { epoch: end.epoch, end_offset: end.offset, ..Default::default() };
+                    EpochEndOffset { epoch: end.epoch.0, end_offset: end.offset.0, ..Default::default() };
             }
             Validity::Snapshot(id) => {
-                partition.snapshot_id = SnapshotId { end_offset: id.offset, epoch: id.epoch, ..Default::default() };
+                partition.snapshot_id = SnapshotId { end_offset: id.offset.0, epoch: id.epoch.0, ..Default::default() };
             }
         }
         let topic = FetchableTopicResponse {
@@ -225,8 +228,8 @@ impl Quorum {
             partitions: vec![partition],
             ..Default::default()
         };
-        let node = |(node_id, endpoint): (i32, Endpoint)| fetch_response::NodeEndpoint {
-            node_id,
+        let node = |(node_id, endpoint): (NodeId, Endpoint)| fetch_response::NodeEndpoint {
+            node_id: node_id.0,
             host: endpoint.host.into(),
             port: i32::from(endpoint.port),
             ..Default::default()
@@ -280,15 +283,15 @@ impl Quorum {
         }
         let mut answer = self.snapshot_answer(partition, request.max_bytes);
         if answer.error_code == i16::from(ErrorCode::None) {
-            let replica = ReplicaKey::new(request.replica_id, partition.replica_directory_id);
+            let replica = ReplicaKey::new(NodeId(request.replica_id), partition.replica_directory_id);
             if let Role::Leader(leader) = &mut self.role {
                 leader.on_voter_alive(replica, &self.cfg, now);
             }
         }
         answer.index = METADATA_PARTITION;
         answer.current_leader = fetch_snapshot_response::LeaderIdAndEpoch {
-            leader_id: self.election_state().leader.unwrap_or(-1),
-            leader_epoch: self.epoch,
+            leader_id: self.election_state().leader.unwrap_or(NodeId::NONE).0,
+            leader_epoch: self.epoch.0,
             ..Default::default()
         };
         self.snapshot_response(ctx, METADATA_TOPIC.to_owned(), answer)
@@ -303,10 +306,10 @@ impl Quorum {
             error_code: error.into(),
             ..Default::default()
         };
-        if let Some(refused) = self.refuse_leader_request(partition.current_leader_epoch) {
+        if let Some(refused) = self.refuse_leader_request(LeaderEpoch(partition.current_leader_epoch)) {
             return error(refused);
         }
-        let id = OffsetAndEpoch::new(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
+        let id = OffsetAndEpoch::from_wire(partition.snapshot_id.end_offset, partition.snapshot_id.epoch);
         // Each voter has its own bootstrap snapshot; its content reaches the others through the log.
         let size = self.log.snapshots.size(id).filter(|_| id != BOOTSTRAP_SNAPSHOT_ID);
         let Some(size) = size else { return error(ErrorCode::SnapshotNotFound) };
@@ -325,8 +328,8 @@ impl Quorum {
         match self.log.snapshots.read_chunk(id, position, len) {
             Ok(bytes) => fetch_snapshot_response::PartitionSnapshot {
                 snapshot_id: fetch_snapshot_response::SnapshotId {
-                    end_offset: id.offset,
-                    epoch: id.epoch,
+                    end_offset: id.offset.0,
+                    epoch: id.epoch.0,
                     ..Default::default()
                 },
                 size: size as i64,
@@ -349,8 +352,8 @@ impl Quorum {
     ) -> FetchSnapshotResponse<'static> {
         use fetch_snapshot_response::{NodeEndpoint, TopicSnapshot};
         let topic = TopicSnapshot { name: name.into(), partitions: vec![partition], ..Default::default() };
-        let node = |(node_id, endpoint): (i32, Endpoint)| NodeEndpoint {
-            node_id,
+        let node = |(node_id, endpoint): (NodeId, Endpoint)| NodeEndpoint {
+            node_id: node_id.0,
             host: endpoint.host.into(),
             port: endpoint.port,
             ..Default::default()
@@ -367,11 +370,11 @@ impl Fetch {
         Self {
             version: ctx.version,
             listener: ctx.listener.to_owned(),
-            replica: ReplicaKey::new(replica_id, partition.replica_directory_id),
-            epoch: partition.current_leader_epoch,
-            offset: partition.fetch_offset,
-            last_epoch: partition.last_fetched_epoch,
-            high_watermark: partition.high_watermark,
+            replica: ReplicaKey::new(NodeId(replica_id), partition.replica_directory_id),
+            epoch: LeaderEpoch(partition.current_leader_epoch),
+            offset: Offset(partition.fetch_offset),
+            last_epoch: LeaderEpoch(partition.last_fetched_epoch),
+            high_watermark: Offset(partition.high_watermark),
             max_bytes: request.max_bytes,
         }
     }

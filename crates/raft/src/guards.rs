@@ -11,6 +11,7 @@ use protocol::messages::fetch_response::PartitionData;
 use protocol::records::{BatchHeader, Batches};
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::effect::Request;
 use crate::election::ElectionState;
@@ -33,7 +34,7 @@ pub(crate) struct Guards {
     /// A peer has shown records, so an empty directory does not mean that the cluster is new.
     pub has_seen_history: bool,
     /// The time and the epoch of the last fetch that has succeeded.
-    contact: Option<(i64, i32)>,
+    contact: Option<(i64, LeaderEpoch)>,
     /// The fetch in flight asks for this batch.
     comparing: Option<BatchHeader>,
     complaint_due_ms: i64,
@@ -51,7 +52,7 @@ impl Guards {
         }
     }
 
-    pub fn on_contact(&mut self, epoch: i32, now: Now) {
+    pub fn on_contact(&mut self, epoch: LeaderEpoch, now: Now) {
         (self.contact, self.complaint_due_ms) = (Some((now.mono_ms, epoch)), now.mono_ms + FIRST_COMPLAINT_MS);
     }
 
@@ -70,7 +71,7 @@ impl Quorum {
         match self.memory.gap {
             None => true,
             Some(Gap::Empty) if self.has_static_voters(1) => true,
-            Some(Gap::Empty) => self.log.end().offset == 0 && !self.guards.has_seen_history,
+            Some(Gap::Empty) => self.log.end().offset == Offset::ZERO && !self.guards.has_seen_history,
             Some(Gap::Damage | Gap::Superseded) => false,
         }
     }
@@ -109,7 +110,7 @@ impl Quorum {
 
     /// The node has caught up with a leader, or has voted in the election that founds the cluster.
     pub(crate) fn close_gap(&mut self) {
-        if self.memory.gap.is_some() && self.log.end().offset > 0 && self.cfg.can_be_voter {
+        if self.memory.gap.is_some() && self.log.end().offset > Offset::ZERO && self.cfg.can_be_voter {
             tracing::info!(end = %self.log.end(), "this node has all committed metadata, and may vote");
         }
         self.gap_closing = self.gap_closing.take().or(self.memory.close_gap());
@@ -162,8 +163,8 @@ impl Quorum {
     }
 
     /// Takes the owner's own evidence of a committed change if `zwirn-committed` is missing or damaged. All guards need that bound.
-    pub fn assume_committed(&mut self, end: i64) {
-        if self.memory.committed == 0 {
+    pub fn assume_committed(&mut self, end: Offset) {
+        if self.memory.committed == Offset::ZERO {
             (self.memory.committed, self.memory.changed_end) = (end, end);
         }
     }
@@ -191,7 +192,7 @@ impl Quorum {
         } else if now.mono_ms >= self.guards.fork_report_due_ms {
             self.guards.fork_report_due_ms = now.mono_ms + COMPLAINT_PERIOD_MS;
             tracing::error!(
-                offset,
+                offset = offset.0,
                 "another controller has a separate history of the metadata, and this node ignores it. See docs/disasters.md"
             );
         }
@@ -203,7 +204,7 @@ impl Quorum {
     pub(crate) fn is_superseded_by(&self, tags: &UnknownTags) -> bool {
         let (start, theirs) = (self.log.snapshots.lineage.recovered_start(), Lineage::from_tags(tags));
         // A recovery that has left out this node's own is a separate history, and no successor.
-        let is_successor = start == 0 || theirs.gap_at(start - 1).is_none();
+        let is_successor = start == Offset::ZERO || theirs.gap_at(start - 1).is_none();
         (start + 1..theirs.recovered_start()).contains(&self.log.end().offset) && is_successor && self.is_voter()
     }
 
@@ -217,14 +218,14 @@ impl Quorum {
     }
 
     /// A peer has answered with a leader of an earlier epoch than this node knows.
-    pub(crate) fn on_outdated_leader(&mut self, leader: i32, epoch: i32, now: Now) {
+    pub(crate) fn on_outdated_leader(&mut self, leader: NodeId, epoch: LeaderEpoch, now: Now) {
         // A voter raises its epoch in each election, before its peers do.
         let own_epoch = if self.is_voter() { self.log.last_epoch() } else { self.epoch };
         if epoch < own_epoch && self.guards.should_complain(now) {
             tracing::error!(
-                leader,
-                epoch,
-                own_epoch,
+                leader = leader.0,
+                epoch = epoch.0,
+                own_epoch = own_epoch.0,
                 "the active controller has older metadata than this node, which does not follow it. It was formatted or restored; see docs/disasters.md"
             );
         }

@@ -2,6 +2,7 @@
 //! into the log. Every voter must first report its directory id, endpoints and supported versions with UpdateRaftVoter.
 //! The leader then writes a KRaftVersionRecord and a VotersRecord in one batch.
 
+use protocol::LeaderEpoch;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 
@@ -16,7 +17,7 @@ impl Quorum {
     /// final once it is committed. With `validate_only`, nothing is written.
     pub fn raise_kraft_version(
         &mut self,
-        epoch: i32,
+        epoch: LeaderEpoch,
         level: i16,
         validate_only: bool,
         now: Now,

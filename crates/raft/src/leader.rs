@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use protocol::enums::kraft_version;
 use protocol::time::Now;
+use protocol::{NodeId, Offset};
 
 use crate::config::{PlantedFaults, QuorumConfig};
 use crate::types::{Endpoints, ReplicaKey};
@@ -23,16 +24,16 @@ pub struct Progress {
     pub key: ReplicaKey,
     pub endpoints: Endpoints,
     /// The replica has flushed all offsets below this one. For a follower, it is the fetch offset.
-    pub end_offset: Option<i64>,
+    pub end_offset: Option<Offset>,
     pub last_fetch: Option<Now>,
     /// The wall-clock time at which the replica last had the leader's whole log, or -1.
     pub last_caught_up_ms: i64,
     /// The replica knows that all offsets below this one are committed.
-    pub heard: i64,
+    pub heard: Offset,
     /// The high watermark in the last response to the replica.
-    sent_high_watermark: i64,
+    sent_high_watermark: Offset,
     /// The leader's log end at the replica's last fetch.
-    last_fetch_log_end: i64,
+    last_fetch_log_end: Offset,
 }
 
 impl Progress {
@@ -43,9 +44,9 @@ impl Progress {
             end_offset: None,
             last_fetch: None,
             last_caught_up_ms: -1,
-            heard: -1,
-            sent_high_watermark: -1,
-            last_fetch_log_end: -1,
+            heard: Offset::NONE,
+            sent_high_watermark: Offset::NONE,
+            last_fetch_log_end: Offset::NONE,
         }
     }
 
@@ -53,10 +54,10 @@ impl Progress {
         self.last_fetch.map_or(-1, |at| at.wall_ms)
     }
 
-    fn on_fetch(&mut self, fetch_offset: i64, log_end: i64, now: Now) {
+    fn on_fetch(&mut self, fetch_offset: Offset, log_end: Offset, now: Now) {
         if fetch_offset >= log_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.wall_ms);
-        } else if self.last_fetch_log_end > 0 && fetch_offset >= self.last_fetch_log_end {
+        } else if self.last_fetch_log_end > Offset::ZERO && fetch_offset >= self.last_fetch_log_end {
             // The replica has reached the log end of its previous fetch, so it counts as caught up at that time.
             self.last_caught_up_ms = self.last_caught_up_ms.max(self.last_fetch_wall_ms());
         }
@@ -71,14 +72,14 @@ impl Progress {
 #[derive(Clone, Debug)]
 pub struct Leader {
     pub own: Voter,
-    pub epoch_start_offset: i64,
+    pub epoch_start_offset: Offset,
     /// Unset until a record of this epoch is committed. Only then is the value certain not to be below one that an
     /// earlier leader reported.
-    pub high_watermark: Option<i64>,
-    pub voters: BTreeMap<i32, Progress>,
+    pub high_watermark: Option<Offset>,
+    pub voters: BTreeMap<NodeId, Progress>,
     pub observers: BTreeMap<ReplicaKey, Progress>,
     /// The voters that have fetched since `check_quorum_due_ms` was last extended.
-    fetched_voters: BTreeSet<i32>,
+    fetched_voters: BTreeSet<NodeId>,
     pub check_quorum_due_ms: i64,
     pub begin_epoch_due_ms: i64,
     /// The state machine asked us to step down.
@@ -93,7 +94,7 @@ pub struct Leader {
 }
 
 impl Leader {
-    pub fn new(own: Voter, voters: &VoterSet, kraft_version: i16, start: i64, cfg: &QuorumConfig, now: Now) -> Self {
+    pub fn new(own: Voter, voters: &VoterSet, kraft_version: i16, start: Offset, cfg: &QuorumConfig, now: Now) -> Self {
         let mut leader = Self {
             volatile_voters: (kraft_version == kraft_version::STATIC_VOTERS)
                 .then(|| voters.updated_ignoring_directory(own.clone()))
@@ -160,18 +161,25 @@ impl Leader {
     }
 
     /// Records that the leader's log is flushed up to `flushed`. Returns whether the high watermark advanced.
-    pub fn on_local_flush(&mut self, flushed: i64, now: Now) -> bool {
+    pub fn on_local_flush(&mut self, flushed: Offset, now: Now) -> bool {
         let own = self.own.key;
         let progress = self.progress_mut(own, now);
-        progress.end_offset = Some(progress.end_offset.unwrap_or(0).max(flushed));
+        progress.end_offset = Some(progress.end_offset.unwrap_or(Offset::ZERO).max(flushed));
         self.maybe_advance()
     }
 
     /// Records that a replica has all offsets below `fetch_offset`. Returns whether the high watermark advanced.
-    pub fn on_fetch(&mut self, key: ReplicaKey, fetch_offset: i64, log_end: i64, cfg: &QuorumConfig, now: Now) -> bool {
+    pub fn on_fetch(
+        &mut self,
+        key: ReplicaKey,
+        fetch_offset: Offset,
+        log_end: Offset,
+        cfg: &QuorumConfig,
+        now: Now,
+    ) -> bool {
         let progress = self.progress_mut(key, now);
         if let Some(before) = progress.end_offset.filter(|&before| before > fetch_offset) {
-            tracing::warn!(replica = %key, before, fetch_offset, "a replica fetches from an earlier offset than before");
+            tracing::warn!(replica = %key, before = before.0, fetch_offset = fetch_offset.0, "a replica fetches from an earlier offset than before");
         }
         progress.on_fetch(fetch_offset, log_end, now);
         self.on_voter_alive(key, cfg, now);
@@ -207,7 +215,7 @@ impl Leader {
     }
 
     fn maybe_advance(&mut self) -> bool {
-        let mut ends: Vec<Option<i64>> = self.voters.values().map(|progress| progress.end_offset).collect();
+        let mut ends: Vec<Option<Offset>> = self.voters.values().map(|progress| progress.end_offset).collect();
         ends.sort_by(|a, b| b.cmp(a));
         let mut index = ends.len() / 2;
         if self.planted.commit_without_majority.is_on() {
@@ -222,8 +230,8 @@ impl Leader {
             Some(current) if offset <= current => {
                 if offset < current {
                     tracing::info!(
-                        offset,
-                        current,
+                        offset = offset.0,
+                        current = current.0,
                         "the majority's end is below the high watermark: the voters changed"
                     );
                 }
@@ -237,7 +245,7 @@ impl Leader {
     }
 
     /// Records the high watermark sent to a replica. Its next fetch confirms that the response arrived.
-    pub fn on_high_watermark_sent(&mut self, key: ReplicaKey, high_watermark: i64) {
+    pub fn on_high_watermark_sent(&mut self, key: ReplicaKey, high_watermark: Offset) {
         let voter = self.voters.get_mut(&key.id).filter(|progress| progress.key.admits(&key));
         if let Some(progress) = voter.or_else(|| self.observers.get_mut(&key)) {
             progress.sent_high_watermark = high_watermark;
@@ -248,18 +256,18 @@ impl Leader {
     pub fn on_high_watermark_known(
         &mut self,
         key: ReplicaKey,
-        fetch_offset: i64,
-        high_watermark: Option<i64>,
+        fetch_offset: Offset,
+        high_watermark: Option<Offset>,
         now: Now,
     ) {
         let assumes_known = self.planted.written_counts_as_known.is_on();
         let progress = self.progress_mut(key, now);
-        let known = if assumes_known { i64::MAX } else { high_watermark.unwrap_or(progress.sent_high_watermark) };
+        let known = if assumes_known { Offset::MAX } else { high_watermark.unwrap_or(progress.sent_high_watermark) };
         progress.heard = known.min(fetch_offset);
     }
 
     /// Returns the replica with this node id that fetched most recently.
-    pub fn replica(&self, id: i32) -> Option<&Progress> {
+    pub fn replica(&self, id: NodeId) -> Option<&Progress> {
         let all = self.voters.values().chain(self.observers.values()).filter(|progress| progress.key.id == id);
         all.max_by_key(|progress| progress.last_fetch.map(|at| at.mono_ms))
     }
@@ -278,7 +286,7 @@ impl Leader {
     }
 
     /// Whether another voter has all records up to `log_end`.
-    pub fn has_successor(&self, log_end: i64) -> bool {
+    pub fn has_successor(&self, log_end: Offset) -> bool {
         let others = self.voters.values().filter(|progress| progress.key.id != self.own.key.id);
         others.into_iter().any(|progress| progress.end_offset.is_some_and(|end| end >= log_end))
     }

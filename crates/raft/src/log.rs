@@ -4,9 +4,9 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
-use protocol::PartitionKey;
 use protocol::records::{Batch, BatchHeader, Batches, set_base_offset, set_partition_leader_epoch};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Reason};
 use storage::{
@@ -46,11 +46,11 @@ pub struct MetadataLog {
     quarantined: Vec<quarantine::Entry>,
     pub snapshots: Snapshots,
     /// The offset and checksum of the first batch after the format or the latest recovery, if this process has seen it.
-    first_batch: Option<(i64, u32)>,
+    first_batch: Option<(Offset, u32)>,
     /// The offset up to which the running flush makes the log durable. Truncation lowers it.
-    flushing: Option<i64>,
+    flushing: Option<Offset>,
     /// A batch or a snapshot below this offset is damaged, so the log should start at a newer snapshot.
-    pub damaged_end: Option<i64>,
+    pub damaged_end: Option<Offset>,
 }
 
 impl MetadataLog {
@@ -60,15 +60,15 @@ impl MetadataLog {
         disk: DiskRef,
         dir: &Path,
         config: LogConfig,
-        (evidence, intact_end): (Evidence, Option<i64>),
+        (evidence, intact_end): (Evidence, Option<Offset>),
         now: Now,
     ) -> io::Result<Self> {
         let evidence = intact_end.map_or(evidence, |_| Evidence::Unknown);
         let options = OpenOptions {
             topic_id: Some(METADATA_TOPIC_ID),
             evidence,
-            recovery_point: 0,
-            log_start_offset: -1,
+            recovery_point: Offset::ZERO,
+            log_start_offset: Offset::NONE,
             epochs_checksum: None,
             now,
         };
@@ -106,17 +106,17 @@ impl MetadataLog {
     }
 
     /// Several leaders may write a first batch, so only the committed one counts.
-    pub fn lineage(&self, committed: i64) -> Lineage {
+    pub fn lineage(&self, committed: Offset) -> Lineage {
         let mut lineage = self.snapshots.lineage.clone();
         lineage.ids.extend(self.first_batch.filter(|(offset, _)| *offset < committed));
         lineage
     }
 
     /// The metadata log cannot have holes. [`crate::salvage`] has decided that it may end at its first one.
-    fn end_at_damage(&mut self, intact_end: Option<i64>, now: Now) -> io::Result<()> {
+    fn end_at_damage(&mut self, intact_end: Option<Offset>, now: Now) -> io::Result<()> {
         // The snapshots show where this log has to start.
-        self.log.confirm_start(i64::MAX, now)?;
-        self.log.check_against_metadata(i32::MAX);
+        self.log.confirm_start(Offset::MAX, now)?;
+        self.log.check_against_metadata(LeaderEpoch::MAX);
         if let Some(intact_end) = intact_end {
             let end = self.log.contiguous_end(self.log.first_segment_base())?.min(intact_end);
             self.log.prepare_truncation(end, Reason::Damaged, now)?.map_or(Ok(()), |work| work.run())?;
@@ -126,7 +126,7 @@ impl MetadataLog {
     }
 
     /// Notes damage that a running node has met. Its state in memory is intact, and a new snapshot replaces the bytes.
-    pub fn on_damage(&mut self, end: i64, error: &io::Error) {
+    pub fn on_damage(&mut self, end: Offset, error: &io::Error) {
         if self.damaged_end.is_none() {
             tracing::error!(%error, "the metadata on disk cannot be read; this node writes a new snapshot. Check the disk");
         }
@@ -134,7 +134,7 @@ impl MetadataLog {
     }
 
     /// Returns a check for each snapshot and each segment with committed records, or none while a repair is under way.
-    pub fn file_checks(&self, committed: i64) -> Vec<FileCheck> {
+    pub fn file_checks(&self, committed: Offset) -> Vec<FileCheck> {
         let check = |path, first, end| FileCheck::new(self.disk.clone(), path, first, end);
         let end = committed.min(self.log.written_end());
         let bases =
@@ -143,14 +143,15 @@ impl MetadataLog {
             let end = FileEnd::Offset(self.log.segment_end(base).min(end), self.log.epochs().entries().to_vec());
             check(self.log.dir().join(format!("{base:020}.log")), base, end)
         });
-        let snapshots = self.snapshots.iter().map(|(id, size)| check(self.snapshots.path(id), 0, FileEnd::Bytes(size)));
+        let snapshots =
+            self.snapshots.iter().map(|(id, size)| check(self.snapshots.path(id), Offset::ZERO, FileEnd::Bytes(size)));
         segments.chain(snapshots).filter(|_| self.damaged_end.is_none()).collect()
     }
 
     /// Rolls the log, so that the next snapshot replaces all of the present files.
     pub fn replace_all_files(&mut self, damage: &io::Error, now: Now) -> io::Result<()> {
         let end = self.log.end_offset();
-        self.on_damage(end.max(self.snapshots.latest().map_or(0, |id| id.offset + 1)), damage);
+        self.on_damage(end.max(self.snapshots.latest().map_or(Offset::ZERO, |id| id.offset + 1)), damage);
         Ok(self.log.roll(end, now)?)
     }
 
@@ -180,7 +181,7 @@ impl MetadataLog {
         Ok(self.log.on_written()?)
     }
 
-    pub fn start_offset(&self) -> i64 {
+    pub fn start_offset(&self) -> Offset {
         self.log.log_start_offset()
     }
 
@@ -189,18 +190,18 @@ impl MetadataLog {
     }
 
     /// Returns the epoch of the last record. For an empty log, it returns the snapshot's epoch or 0.
-    pub fn last_epoch(&self) -> i32 {
+    pub fn last_epoch(&self) -> LeaderEpoch {
         let of_snapshot = || self.snapshots.latest().filter(|id| id.offset == self.log.end_offset());
-        self.log.latest_epoch().or_else(|| of_snapshot().map(|id| id.epoch)).unwrap_or(0)
+        self.log.latest_epoch().or_else(|| of_snapshot().map(|id| id.epoch)).unwrap_or(LeaderEpoch::ZERO)
     }
 
     /// The epoch of the record at this offset, or -1 if only a snapshot has it.
-    pub fn epoch_at(&self, offset: i64) -> i32 {
-        self.log.epochs().epoch_at(offset).unwrap_or(-1)
+    pub fn epoch_at(&self, offset: Offset) -> LeaderEpoch {
+        self.log.epochs().epoch_at(offset).unwrap_or(LeaderEpoch::NONE)
     }
 
     /// The largest epoch not above `epoch`, and where it ends.
-    fn end_offset_for_epoch(&self, epoch: i32) -> OffsetAndEpoch {
+    fn end_offset_for_epoch(&self, epoch: LeaderEpoch) -> OffsetAndEpoch {
         let Some(EpochEnd { epoch: found, end_offset: offset }) =
             self.log.epochs().end_offset_for(epoch, self.log.end_offset())
         else {
@@ -216,7 +217,7 @@ impl MetadataLog {
     /// Whether a log that ends with `end` is a prefix of ours (`RaftLog.validateOffsetAndEpoch`).
     pub fn validate(&self, end: OffsetAndEpoch) -> Validity {
         let start = self.start_offset();
-        if start == 0 && end.offset == 0 {
+        if start == Offset::ZERO && end.offset == Offset::ZERO {
             return Validity::Valid;
         }
         if let (Some(earliest), Some(latest)) = (self.snapshots.earliest(), self.snapshots.latest()) {
@@ -233,15 +234,15 @@ impl MetadataLog {
 
     /// Returns the offset up to which our log may match the leader's, given the diverging epoch and offset that the
     /// leader sent.
-    pub fn common_end(&self, end: OffsetAndEpoch) -> i64 {
-        if end.epoch == 0 {
+    pub fn common_end(&self, end: OffsetAndEpoch) -> Offset {
+        if end.epoch == LeaderEpoch::ZERO {
             return end.offset.min(self.log.end_offset());
         }
         let ours = self.end_offset_for_epoch(end.epoch);
         if ours.epoch == end.epoch { ours.offset.min(end.offset) } else { ours.offset }
     }
 
-    pub fn truncate_to(&mut self, offset: i64, now: Now) -> io::Result<()> {
+    pub fn truncate_to(&mut self, offset: Offset, now: Now) -> io::Result<()> {
         if offset < self.log.end_offset() {
             self.recent = RecentBatches::default();
         }
@@ -258,7 +259,7 @@ impl MetadataLog {
     // snapshot. Here the snapshot replaces such a log, whose last records come from a leader that committed nothing.
     pub fn restart_at_latest_snapshot(&mut self, now: Now) -> io::Result<()> {
         let Some(id) = self.snapshots.latest() else { return Ok(()) };
-        let end = OffsetAndEpoch::new(self.log.end_offset(), self.log.latest_epoch().unwrap_or(0));
+        let end = OffsetAndEpoch::new(self.log.end_offset(), self.log.latest_epoch().unwrap_or(LeaderEpoch::ZERO));
         if id == end || (id.offset < end.offset && id.epoch <= end.epoch) {
             return Ok(());
         }
@@ -273,12 +274,12 @@ impl MetadataLog {
         now.mono_ms.saturating_add(self.log.config().file_delete_delay_ms)
     }
 
-    pub fn assign_epoch_start(&mut self, epoch: i32) -> io::Result<()> {
+    pub fn assign_epoch_start(&mut self, epoch: LeaderEpoch) -> io::Result<()> {
         Ok(self.log.assign_epoch_start(epoch)?)
     }
 
     /// Appends one batch of `epoch` at the end of the log.
-    pub fn append_as_leader(&mut self, mut batch: Vec<u8>, epoch: i32, now: Now) -> io::Result<()> {
+    pub fn append_as_leader(&mut self, mut batch: Vec<u8>, epoch: LeaderEpoch, now: Now) -> io::Result<()> {
         set_base_offset(&mut batch, self.log.end_offset());
         set_partition_leader_epoch(&mut batch, epoch);
         self.log.append_as_leader(&batch, epoch, AppendOrigin::Internal, now).map_err(not_appended)?;
@@ -288,7 +289,12 @@ impl MetadataLog {
     }
 
     /// Appends the valid prefix of the records. The inner error describes the first invalid batch.
-    pub fn append_as_follower(&mut self, records: &[u8], epoch: i32, now: Now) -> io::Result<Result<(), String>> {
+    pub fn append_as_follower(
+        &mut self,
+        records: &[u8],
+        epoch: LeaderEpoch,
+        now: Now,
+    ) -> io::Result<Result<(), String>> {
         let (good, fault) = check_fetched(records, self.log.end_offset(), epoch);
         let good = records.get(..good).unwrap_or_default();
         self.log.append_as_follower(good, epoch, now).map_err(not_appended)?;
@@ -299,7 +305,7 @@ impl MetadataLog {
 
     /// Reads whole batches, from the one that contains `from` up to `to`. Returns at least one batch and at most about
     /// `bytes_max` bytes.
-    pub fn read(&mut self, from: i64, to: i64, bytes_max: usize) -> io::Result<Vec<u8>> {
+    pub fn read(&mut self, from: Offset, to: Offset, bytes_max: usize) -> io::Result<Vec<u8>> {
         if from >= to {
             return Ok(Vec::new());
         }
@@ -324,7 +330,7 @@ impl MetadataLog {
     }
 
     /// Whether a batch ends right before `offset`.
-    pub fn is_batch_start(&mut self, offset: i64) -> io::Result<bool> {
+    pub fn is_batch_start(&mut self, offset: Offset) -> io::Result<bool> {
         if offset >= self.log.end_offset() {
             return Ok(offset == self.log.end_offset());
         }
@@ -335,7 +341,7 @@ impl MetadataLog {
     }
 
     /// Updates `history` to the end of the log, starting at `from` or else from scratch at the latest snapshot.
-    pub fn load_history(&mut self, history: &mut VoterHistory, from: Option<i64>) -> io::Result<()> {
+    pub fn load_history(&mut self, history: &mut VoterHistory, from: Option<Offset>) -> io::Result<()> {
         let mut next = match (from, self.snapshots.latest()) {
             (Some(from), _) => from,
             (None, None) => {
@@ -361,7 +367,7 @@ impl MetadataLog {
     // Flushing.
 
     /// Returns the offset below which the log is known to be on disk.
-    pub fn flushed(&self) -> i64 {
+    pub fn flushed(&self) -> Offset {
         self.log.recovery_point().max(self.log.log_start_offset())
     }
 
@@ -383,7 +389,7 @@ impl MetadataLog {
         self.log.on_flushed(upto);
     }
 
-    pub fn on_high_watermark(&mut self, high_watermark: i64) {
+    pub fn on_high_watermark(&mut self, high_watermark: Offset) {
         self.log.on_high_watermark(high_watermark);
     }
 

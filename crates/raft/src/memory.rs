@@ -6,6 +6,7 @@
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::{LeaderEpoch, Offset};
 use storage::disposal::SideFiles;
 use storage::{DiskRef, FlushWork};
 
@@ -31,12 +32,12 @@ pub(crate) struct Memory {
     dir: PathBuf,
     pub gap: Option<Gap>,
     /// All offsets below this were committed, in this run or an earlier one.
-    pub committed: i64,
+    pub committed: Offset,
     /// The file's epoch at the start. It shows whether the log has other records below the offset.
-    pub stored_epoch: i32,
+    pub stored_epoch: LeaderEpoch,
     /// The last committed record that has changed the state machine lies below this offset. The file holds it.
-    pub changed_end: i64,
-    written_end: i64,
+    pub changed_end: Offset,
+    written_end: Offset,
     written_ms: i64,
     /// The time of a write that [`Memory::save`] has put off.
     pub due_ms: i64,
@@ -57,7 +58,7 @@ impl Memory {
             let (offset, epoch) = line.split_once(' ').filter(|_| rest.trim_end() == line)?;
             Some((offset.parse().ok()?, epoch.parse().ok()?))
         });
-        let ((committed, stored_epoch), dir) = (end.unwrap_or((0, 0)), dir.to_owned());
+        let ((committed, stored_epoch), dir) = (end.unwrap_or((Offset::ZERO, LeaderEpoch::ZERO)), dir.to_owned());
         Memory {
             disk,
             dir,
@@ -94,7 +95,7 @@ impl Memory {
 
     /// The log has lost its end. The change is on disk when this returns.
     pub fn forget_committed(&mut self) -> io::Result<()> {
-        (self.committed, self.changed_end, self.written_end) = (0, 0, 0);
+        (self.committed, self.changed_end, self.written_end) = (Offset::ZERO, Offset::ZERO, Offset::ZERO);
         self.disk.remove_side_file(&self.dir.join(COMMITTED_FILE)).and_then(|()| self.disk.sync_dir(&self.dir))
     }
 
@@ -103,7 +104,13 @@ impl Memory {
     }
 
     /// Writes the committed offset at most once a second. A worker writes and syncs the file.
-    pub fn save(&mut self, durable_end: i64, epoch_at: impl Fn(i64) -> i32, now_ms: i64, is_last_chance: bool) {
+    pub fn save(
+        &mut self,
+        durable_end: Offset,
+        epoch_at: impl Fn(Offset) -> LeaderEpoch,
+        now_ms: i64,
+        is_last_chance: bool,
+    ) {
         let offset = self.changed_end.min(durable_end);
         self.due_ms = if offset > self.written_end { self.written_ms + WRITE_PERIOD_MS } else { i64::MAX };
         if offset > self.written_end && (is_last_chance || now_ms >= self.due_ms) {

@@ -5,18 +5,20 @@
 
 use std::collections::BTreeMap;
 
+use protocol::NodeId;
+
 use crate::types::Endpoint;
 
 /// The destination of a request. Bootstrap servers have ids below -1, because their node ids are unknown.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Peer {
-    pub id: i32,
+    pub id: NodeId,
     pub endpoint: Endpoint,
 }
 
 impl Peer {
     pub fn is_bootstrap(&self) -> bool {
-        self.id < -1
+        self.id < NodeId::NONE
     }
 }
 
@@ -39,7 +41,7 @@ enum Connection {
 #[derive(Debug)]
 pub struct Peers {
     /// A peer without an entry is ready.
-    connections: BTreeMap<i32, Connection>,
+    connections: BTreeMap<NodeId, Connection>,
     bootstrap: Vec<Peer>,
     request_timeout_ms: i64,
     retry_backoff_ms: i64,
@@ -47,7 +49,7 @@ pub struct Peers {
     denied_ms: i64,
     token_next: u64,
     /// The requests that have timed out. The owner may close their connections.
-    abandoned: Vec<(i32, RequestToken)>,
+    abandoned: Vec<(NodeId, RequestToken)>,
 }
 
 impl Peers {
@@ -78,15 +80,15 @@ impl Peers {
         });
     }
 
-    pub fn take_abandoned(&mut self) -> Vec<(i32, RequestToken)> {
+    pub fn take_abandoned(&mut self) -> Vec<(NodeId, RequestToken)> {
         std::mem::take(&mut self.abandoned)
     }
 
-    pub fn is_ready(&self, id: i32) -> bool {
+    pub fn is_ready(&self, id: NodeId) -> bool {
         !self.connections.contains_key(&id)
     }
 
-    pub fn is_backing_off(&self, id: i32) -> bool {
+    pub fn is_backing_off(&self, id: NodeId) -> bool {
         matches!(self.connections.get(&id), Some(Connection::BackingOff { .. }))
     }
 
@@ -94,7 +96,7 @@ impl Peers {
         self.connections.values().any(|c| matches!(c, Connection::Awaiting { .. }))
     }
 
-    pub fn on_sent(&mut self, id: i32, now_ms: i64) -> RequestToken {
+    pub fn on_sent(&mut self, id: NodeId, now_ms: i64) -> RequestToken {
         assert!(self.is_ready(id), "a second request to peer {id}");
         let token = RequestToken(self.token_next);
         self.token_next += 1;
@@ -103,7 +105,7 @@ impl Peers {
     }
 
     /// Returns the peer of a pending request, or `None` if its response is late.
-    pub fn awaiting(&self, token: RequestToken) -> Option<i32> {
+    pub fn awaiting(&self, token: RequestToken) -> Option<NodeId> {
         self.connections.iter().find_map(|(&id, connection)| match connection {
             Connection::Awaiting { token: t, .. } if *t == token => Some(id),
             _ => None,
@@ -128,7 +130,7 @@ impl Peers {
         self.connections.insert(id, Connection::BackingOff { until_ms: now_ms + self.denied_ms });
     }
 
-    pub fn reset(&mut self, id: i32) {
+    pub fn reset(&mut self, id: NodeId) {
         self.connections.remove(&id);
     }
 
@@ -138,7 +140,7 @@ impl Peers {
     }
 
     /// Lets the request in flight to this peer time out now.
-    pub fn abandon(&mut self, id: i32, now_ms: i64) {
+    pub fn abandon(&mut self, id: NodeId, now_ms: i64) {
         if let Some(Connection::Awaiting { until_ms, .. }) = self.connections.get_mut(&id) {
             *until_ms = now_ms;
         }
@@ -176,21 +178,21 @@ mod tests {
         let mut peers = Peers::new(Vec::new(), 2_000, 20);
         let (mut now_ms, mut waits) = (0, Vec::new());
         for _ in 0..10 {
-            let token = peers.on_sent(1, now_ms);
+            let token = peers.on_sent(NodeId(1), now_ms);
             peers.on_denied(token, now_ms);
             let asked_ms = now_ms;
-            while !peers.is_ready(1) {
+            while !peers.is_ready(NodeId(1)) {
                 now_ms += 20;
                 peers.expire(now_ms);
             }
             waits.push(now_ms - asked_ms);
         }
         assert_eq!(waits, [20, 40, 80, 160, 320, 640, 1_280, 2_560, 5_000, 5_000]);
-        let token = peers.on_sent(1, now_ms);
+        let token = peers.on_sent(NodeId(1), now_ms);
         peers.on_result(token, true, now_ms);
-        let token = peers.on_sent(1, now_ms);
+        let token = peers.on_sent(NodeId(1), now_ms);
         peers.on_denied(token, now_ms);
         peers.expire(now_ms + 20);
-        assert!(peers.is_ready(1));
+        assert!(peers.is_ready(NodeId(1)));
     }
 }

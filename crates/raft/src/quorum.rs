@@ -8,6 +8,7 @@ use std::io;
 use std::path::Path;
 
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::{DiskRef, FlushWork, LogConfig};
 
 use crate::config::QuorumConfig;
@@ -51,12 +52,12 @@ enum PendingWrite {
 /// new as any message that this node has sent; only a voter can be Prospective or Candidate, or become Leader.
 pub struct Quorum {
     pub(crate) cfg: QuorumConfig,
-    pub(crate) epoch: i32,
+    pub(crate) epoch: LeaderEpoch,
     pub(crate) role: Role,
     /// The high watermark while this node is not the leader. It survives role changes.
-    pub(crate) high_watermark: Option<i64>,
+    pub(crate) high_watermark: Option<Offset>,
     /// The highest high watermark since the process started. The state machine may have applied everything below it.
-    pub(crate) committed: i64,
+    pub(crate) committed: Offset,
     pub(crate) log: MetadataLog,
     pub(crate) history: VoterHistory,
     pub(crate) memory: Memory,
@@ -75,7 +76,7 @@ pub struct Quorum {
     pub(crate) hand_over_due_ms: i64,
     pub(crate) is_stopped: bool,
     /// The leader that this voter last found silent, and the time until which it expects no vote from it.
-    pub(crate) silent_voter: Option<(i32, i64)>,
+    pub(crate) silent_voter: Option<(NodeId, i64)>,
     clean_due_ms: i64,
     state_file: StateFile,
     persisted: Option<ElectionState>,
@@ -112,11 +113,11 @@ impl Quorum {
         let state_file = StateFile::new(disk, metadata_dir);
         let election = state_file.read()?;
         let epoch = election.as_ref().map(|election| election.epoch);
-        tracing::info!(voters = %history.voters(), epoch, end = %log.end(), "metadata log opened");
+        tracing::info!(voters = %history.voters(), epoch = epoch.map(|epoch| epoch.0), end = %log.end(), "metadata log opened");
 
         let peers = Peers::new(bootstrap_peers(&cfg), cfg.request_timeout_ms, cfg.retry_backoff_ms);
         let mut quorum = Quorum {
-            epoch: 0,
+            epoch: LeaderEpoch::ZERO,
             role: Role::Unattached(Unattached { leader: None, voted: None, election_due_ms: i64::MAX }),
             high_watermark: None,
             committed: log.start_offset(),
@@ -155,14 +156,14 @@ impl Quorum {
         let own = self.cfg.key();
         let log_epoch = self.log.last_epoch();
         let mut due = self.first_election_due(now);
-        if self.persisted.is_none() && election.epoch > 0 {
+        if self.persisted.is_none() && election.epoch > LeaderEpoch::ZERO {
             // This voter has skipped epochs, which deposes a running leader. That leader has the most complete log, so it gets
             // the time to notice the new epoch and to stand first.
             due = due.saturating_add(self.cfg.fetch_timeout_ms + 2 * self.cfg.election_timeout_ms);
         }
         let voters = self.history.voters();
         let (epoch, role) = if election.epoch < log_epoch {
-            tracing::warn!(epoch = election.epoch, log_epoch, "quorum-state is behind the log");
+            tracing::warn!(epoch = election.epoch.0, log_epoch = log_epoch.0, "quorum-state is behind the log");
             (log_epoch, Role::Unattached(Unattached { leader: None, voted: None, election_due_ms: due }))
         } else if election.leader == Some(own.id) {
             // A former leader may neither vote in this epoch nor continue to lead it. Unflushed records may be lost,
@@ -203,7 +204,7 @@ impl Quorum {
 
     pub(crate) fn new_follower(
         &self,
-        leader: i32,
+        leader: NodeId,
         leader_endpoints: Endpoints,
         voted: Option<ReplicaKey>,
         now: Now,
@@ -263,7 +264,7 @@ impl Quorum {
     }
 
     /// Returns the current leader and its controller endpoint, if known.
-    pub fn leader_endpoint(&self) -> Option<(i32, Endpoint)> {
+    pub fn leader_endpoint(&self) -> Option<(NodeId, Endpoint)> {
         let leader = self.election_state().leader?;
         let endpoint = self.leader_endpoints().get(&self.cfg.listener_name)?.clone();
         Some((leader, endpoint))
@@ -273,12 +274,12 @@ impl Quorum {
         self.role.name()
     }
 
-    pub fn epoch(&self) -> i32 {
+    pub fn epoch(&self) -> LeaderEpoch {
         self.epoch
     }
 
     /// A new leader has no high watermark until it has committed a record of its own epoch.
-    pub fn high_watermark(&self) -> Option<i64> {
+    pub fn high_watermark(&self) -> Option<Offset> {
         match &self.role {
             Role::Leader(leader) => leader.high_watermark,
             _ => self.high_watermark,
@@ -286,7 +287,7 @@ impl Quorum {
     }
 
     /// Returns another replica's progress if this node is the leader.
-    pub fn replica(&self, id: i32) -> Option<&Progress> {
+    pub fn replica(&self, id: NodeId) -> Option<&Progress> {
         match &self.role {
             Role::Leader(leader) => leader.replica(id),
             _ => None,
@@ -298,12 +299,12 @@ impl Quorum {
     }
 
     /// The append time of the batch with this offset, if the log has that batch intact.
-    pub fn append_time_at(&mut self, offset: i64) -> Option<i64> {
+    pub fn append_time_at(&mut self, offset: Offset) -> Option<i64> {
         let bytes = self.log.read(offset, self.log.end().offset, 1).ok()?;
         protocol::records::BatchHeader::parse(&bytes).ok().map(|header| header.max_timestamp)
     }
 
-    pub fn log_start_offset(&self) -> i64 {
+    pub fn log_start_offset(&self) -> Offset {
         self.log.start_offset()
     }
 
@@ -320,7 +321,7 @@ impl Quorum {
     }
 
     /// Returns the node that this node voted for in this epoch.
-    pub fn voted_for(&self) -> Option<i32> {
+    pub fn voted_for(&self) -> Option<NodeId> {
         self.election_state().voted.map(|key| key.id)
     }
 
@@ -432,7 +433,7 @@ impl Quorum {
 
     pub(crate) fn save_committed(&mut self, now: Now) {
         // The file names no offset that a power failure can take, except while a broker stops and flushes the rest.
-        let durable_end = if self.is_stopped && !self.needs_flush() { i64::MAX } else { self.log.flushed() };
+        let durable_end = if self.is_stopped && !self.needs_flush() { Offset::MAX } else { self.log.flushed() };
         self.memory.save(durable_end, |offset| self.log.epoch_at(offset), now.mono_ms, self.is_stopped);
     }
 
@@ -447,7 +448,7 @@ impl Quorum {
             return self.fail(format!("cannot remove old segments of the metadata log: {error}"));
         }
         match self.log.clean(&self.cfg, now) {
-            Ok(true) => tracing::info!(start = self.log.start_offset(), "metadata log cleaned"),
+            Ok(true) => tracing::info!(start = self.log.start_offset().0, "metadata log cleaned"),
             Ok(false) => {}
             Err(error) => self.fail(format!("cannot clean the metadata log: {error}")),
         }
@@ -707,7 +708,7 @@ fn bootstrap_peers(cfg: &QuorumConfig) -> Vec<Peer> {
         let others = cfg.static_voters.iter().filter(|(id, _)| **id != cfg.node_id);
         return others.map(|(&id, endpoint)| Peer { id, endpoint: endpoint.clone() }).collect();
     }
-    let ids = (0..).map(|n| FIRST_BOOTSTRAP_ID - n);
+    let ids = (0..).map(|n| NodeId(FIRST_BOOTSTRAP_ID - n));
     let servers = ids.zip(cfg.bootstrap_servers.iter()).filter(|(_, endpoint)| Some(*endpoint) != own);
     servers.map(|(id, endpoint)| Peer { id, endpoint: endpoint.clone() }).collect()
 }

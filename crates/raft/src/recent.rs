@@ -3,14 +3,15 @@
 
 use std::collections::VecDeque;
 
+use protocol::Offset;
 use protocol::records::Batches;
 
 /// Written batches are dropped beyond this size.
 const BYTES_MAX: usize = 256 << 10;
 
 struct RecentBatch {
-    base_offset: i64,
-    next_offset: i64,
+    base_offset: Offset,
+    next_offset: Offset,
     bytes: Vec<u8>,
 }
 
@@ -23,7 +24,7 @@ pub struct RecentBatches {
 
 impl RecentBatches {
     /// Adds the batches that the log has just appended. It keeps all from `keep_from` on.
-    pub fn push(&mut self, records: &[u8], keep_from: i64) {
+    pub fn push(&mut self, records: &[u8], keep_from: Offset) {
         while self.bytes > BYTES_MAX
             && let Some(old) = self.batches.pop_front_if(|batch| batch.next_offset <= keep_from)
         {
@@ -37,13 +38,13 @@ impl RecentBatches {
     }
 
     /// The batch that contains `offset` and the later ones, or `None` if `offset` is older.
-    fn starting_at(&self, offset: i64) -> Option<impl Iterator<Item = &RecentBatch>> {
+    fn starting_at(&self, offset: Offset) -> Option<impl Iterator<Item = &RecentBatch>> {
         self.batches.front().filter(|first| first.base_offset <= offset)?;
         Some(self.batches.range(self.batches.partition_point(|batch| batch.next_offset <= offset)..))
     }
 
     /// See [`crate::log::MetadataLog::read`].
-    pub fn read(&self, from: i64, to: i64, bytes_max: usize) -> Option<Vec<u8>> {
+    pub fn read(&self, from: Offset, to: Offset, bytes_max: usize) -> Option<Vec<u8>> {
         let mut out = Vec::new();
         for batch in self.starting_at(from)?.take_while(|batch| batch.next_offset <= to) {
             if !out.is_empty() && out.len() + batch.bytes.len() > bytes_max {
@@ -55,7 +56,7 @@ impl RecentBatches {
     }
 
     /// The base offset of the batch that contains `offset`.
-    pub fn base_of(&self, offset: i64) -> Option<i64> {
+    pub fn base_of(&self, offset: Offset) -> Option<Offset> {
         Some(self.starting_at(offset)?.next()?.base_offset)
     }
 }

@@ -4,13 +4,14 @@ use std::io;
 
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, RecordError, Scratch};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 
 /// A batch as the state machine sees it.
 #[derive(Clone, Debug, PartialEq)]
 pub struct DataBatch {
-    pub base_offset: i64,
-    pub last_offset: i64,
-    pub epoch: i32,
+    pub base_offset: Offset,
+    pub last_offset: Offset,
+    pub epoch: LeaderEpoch,
     pub append_timestamp: i64,
     /// The size on disk.
     pub size_bytes: usize,
@@ -19,7 +20,7 @@ pub struct DataBatch {
 }
 
 /// Encodes `records` as one batch. Like Kafka, it uses no compression.
-pub fn data_batch(base_offset: i64, epoch: i32, records: &[Vec<u8>], now: Now) -> Vec<u8> {
+pub fn data_batch(base_offset: Offset, epoch: LeaderEpoch, records: &[Vec<u8>], now: Now) -> Vec<u8> {
     let spec = BatchSpec { base_offset, partition_leader_epoch: epoch, ..Default::default() };
     let mut builder = BatchBuilder::new(spec);
     for record in records {
@@ -58,7 +59,7 @@ pub fn damaged(error: impl std::error::Error + Send + Sync + 'static) -> io::Err
 
 /// Validates fetched records that are to be appended at `next_offset` in `epoch`. Returns the length of the valid
 /// prefix and the first error.
-pub fn check_fetched(bytes: &[u8], next_offset: i64, epoch: i32) -> (usize, Option<String>) {
+pub fn check_fetched(bytes: &[u8], next_offset: Offset, epoch: LeaderEpoch) -> (usize, Option<String>) {
     let mut good = 0;
     let mut next = next_offset;
     for batch in Batches::new(bytes) {
@@ -75,7 +76,7 @@ pub fn check_fetched(bytes: &[u8], next_offset: i64, epoch: i32) -> (usize, Opti
         }
         // KAFKA-18723: a response may hold records of an epoch that began while the fetch was in flight. They must not
         // be appended in the older epoch.
-        if header.partition_leader_epoch > epoch || header.partition_leader_epoch < 0 {
+        if header.partition_leader_epoch > epoch || !header.partition_leader_epoch.is_known() {
             let reason =
                 format!("batch at {next} has epoch {}, but the local epoch is {epoch}", header.partition_leader_epoch);
             return (good, Some(reason));

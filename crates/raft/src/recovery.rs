@@ -7,6 +7,7 @@ use std::path::Path;
 
 use protocol::enums::kraft_version;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 use storage::DiskRef;
 
 use crate::control::{self, ControlRecord};
@@ -34,7 +35,7 @@ pub struct MetadataCopy {
     /// The time of its last record.
     pub timestamp: i64,
     /// The node knew that the offsets below this are committed. Damage can put it above `end`.
-    pub committed: i64,
+    pub committed: Offset,
     /// Sentences about damage that has shortened the copy.
     pub problem: Option<String>,
     /// The values of the snapshot's records and of the log's, in order.
@@ -42,12 +43,12 @@ pub struct MetadataCopy {
     /// The addresses of a dynamic quorum's voters. A static quorum has none.
     pub voter_addresses: Vec<(String, u16)>,
     /// See [`Memory::changed_end`].
-    changed_end: i64,
+    changed_end: Offset,
     /// The epoch in `quorum-state`, or 0.
-    pub quorum_epoch: i32,
+    pub quorum_epoch: LeaderEpoch,
     lineage: Lineage,
     /// The checksum of each batch by its offset.
-    checksums: BTreeMap<i64, u32>,
+    checksums: BTreeMap<Offset, u32>,
 }
 
 fn dynamic_voter_addresses(history: &VoterHistory) -> Vec<(String, u16)> {
@@ -85,7 +86,7 @@ impl MetadataCopy {
                         (checksums.insert(batch.header.base_offset, batch.header.crc), batch.header.max_timestamp)
                 }
             }
-            if is_snapshot && batch.header.base_offset == 0 {
+            if is_snapshot && batch.header.base_offset == Offset::ZERO {
                 lineage = control::snapshot_lineage(batch.bytes);
             }
             if !is_snapshot || survey.snapshot != Some(BOOTSTRAP_SNAPSHOT_ID) {
@@ -104,7 +105,11 @@ impl MetadataCopy {
             timestamp,
             committed,
             changed_end,
-            quorum_epoch: StateFile::new(disk.clone(), dir).read().ok().flatten().map_or(0, |state| state.epoch),
+            quorum_epoch: StateFile::new(disk.clone(), dir)
+                .read()
+                .ok()
+                .flatten()
+                .map_or(LeaderEpoch::ZERO, |state| state.epoch),
             lineage,
             problem: survey.loss(storage::Evidence::SameBoot).or(earlier_loss.map(str::to_owned)),
             records,
@@ -128,8 +133,8 @@ impl MetadataCopy {
             problem: None,
             records,
             voter_addresses,
-            changed_end: 0,
-            quorum_epoch: 0,
+            changed_end: Offset::ZERO,
+            quorum_epoch: LeaderEpoch::ZERO,
             lineage,
             checksums,
         }
@@ -140,16 +145,16 @@ impl MetadataCopy {
     }
 
     /// An offset at which `other` has a committed record that this copy lacks.
-    pub fn contradiction(&self, other: &MetadataCopy) -> Option<i64> {
+    pub fn contradiction(&self, other: &MetadataCopy) -> Option<Offset> {
         let committed_end = other.committed.min(other.end.offset);
-        let differs = |(offset, crc): &(&i64, &u32)| {
+        let differs = |(offset, crc): &(&Offset, &u32)| {
             self.checksums.range(..=**offset).next_back().is_some_and(|ours| ours != (offset, crc))
         };
         let first = other.checksums.range(..committed_end).find(differs).map(|(offset, _)| *offset);
         let skipped = self.lineage.gap_at(other.changed_end - 1);
         // Logs that do not overlap have no batch to compare. In one history, the later offset also has the later time.
         let start = self.checksums.keys().next().map_or(self.end.offset, |offset| *offset);
-        let is_apart = (1..start).contains(&other.end.offset) && other.timestamp > self.timestamp;
+        let is_apart = (Offset(1)..start).contains(&other.end.offset) && other.timestamp > self.timestamp;
         (first.or(skipped.map(|range| range.start)))
             .or(self.lineage.fork(&other.lineage))
             .or((committed_end > self.end.offset).then_some(self.end.offset))
@@ -166,19 +171,22 @@ impl MetadataCopy {
     /// The id of the snapshot that continues this copy. It lies beyond the controller's `own` copy, which may have run after an earlier
     /// recovery. A repeated run goes as far as the first one. It also lies beyond `known_epoch`, because a node follows no leader of an
     /// earlier epoch than it knows.
-    pub fn successor(&self, own: Option<&MetadataCopy>, known_epoch: i32) -> OffsetAndEpoch {
+    pub fn successor(&self, own: Option<&MetadataCopy>, known_epoch: LeaderEpoch) -> OffsetAndEpoch {
         let other_end = match own {
             Some(own) if own.is_unused_recovery() => {
                 OffsetAndEpoch::new(own.end.offset - OFFSET_STEP as i64, own.end.epoch.saturating_sub(EPOCH_MARGIN))
             }
             own => own.map(|own| own.end).unwrap_or_default(),
         };
-        let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).unsigned_abs();
-        let epoch = self.end.epoch.max(known_epoch).max(other_end.epoch).saturating_add(EPOCH_MARGIN).unsigned_abs();
+        let offset = self.end.offset.max(other_end.offset).saturating_add(OFFSET_MARGIN).0.unsigned_abs();
+        let epoch = self.end.epoch.max(known_epoch).max(other_end.epoch).saturating_add(EPOCH_MARGIN).0.unsigned_abs();
         // A later epoch would win an election, and only a later offset shows the others that it has a separate history.
         let offset = offset.max(u64::from(epoch.div_ceil(EPOCH_STEP)) * OFFSET_STEP);
-        let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).unwrap_or(i64::MAX);
-        OffsetAndEpoch::new(offset, i32::try_from(epoch.next_multiple_of(EPOCH_STEP)).unwrap_or(i32::MAX))
+        let offset = i64::try_from(offset.next_multiple_of(OFFSET_STEP)).map_or(Offset::MAX, Offset);
+        OffsetAndEpoch::new(
+            offset,
+            i32::try_from(epoch.next_multiple_of(EPOCH_STEP)).map_or(LeaderEpoch::MAX, LeaderEpoch),
+        )
     }
 
     /// The number of recoveries that can lie between this copy and that snapshot, including the one that writes it.
@@ -202,7 +210,7 @@ impl MetadataCopy {
             head.push(ControlRecord::kraft_version(kraft_version::DYNAMIC_VOTERS));
             head.push(ControlRecord::voters(&VoterSet::new([voter])));
         }
-        let mut writer = SnapshotWriter::new(Snapshots::open(disk.clone(), dir, 0)?.begin(id)?, &head, now)?;
+        let mut writer = SnapshotWriter::new(Snapshots::open(disk.clone(), dir, Offset::ZERO)?.begin(id)?, &head, now)?;
         records.into_iter().try_for_each(|record| writer.append(record, now))?;
         writer.finish(now)?.work.run()
     }

@@ -1,5 +1,6 @@
 //! Builds this node's requests with the same field values as Kafka's `RaftUtil`.
 
+use protocol::Offset;
 use protocol::messages::{
     AddRaftVoterRequest, ApiVersionsRequest, BeginQuorumEpochRequest, EndQuorumEpochRequest, FetchRequest,
     FetchSnapshotRequest, RemoveRaftVoterRequest, UpdateRaftVoterRequest, VoteRequest,
@@ -23,12 +24,12 @@ pub fn vote(q: &Quorum, voter: ReplicaKey, pre_vote: bool) -> VoteRequest<'stati
     let end = q.log.end();
     let partition = vote_request::PartitionData {
         partition_index: METADATA_PARTITION,
-        replica_epoch: q.epoch,
-        replica_id: q.cfg.node_id,
+        replica_epoch: q.epoch.0,
+        replica_id: q.cfg.node_id.0,
         replica_directory_id: q.cfg.directory_id,
         voter_directory_id: voter.directory_or_zero(),
-        last_offset_epoch: end.epoch,
-        last_offset: end.offset,
+        last_offset_epoch: end.epoch.0,
+        last_offset: end.offset.0,
         pre_vote,
         ..Default::default()
     };
@@ -37,15 +38,15 @@ pub fn vote(q: &Quorum, voter: ReplicaKey, pre_vote: bool) -> VoteRequest<'stati
         partitions: vec![partition],
         ..Default::default()
     };
-    VoteRequest { cluster_id: cluster_id(q), voter_id: voter.id, topics: vec![topic], unknown_tags: q.lineage_tags() }
+    VoteRequest { cluster_id: cluster_id(q), voter_id: voter.id.0, topics: vec![topic], unknown_tags: q.lineage_tags() }
 }
 
 pub fn begin_quorum_epoch(q: &Quorum, voter: ReplicaKey) -> BeginQuorumEpochRequest<'static> {
     let partition = begin_quorum_epoch_request::PartitionData {
         partition_index: METADATA_PARTITION,
         voter_directory_id: voter.directory_or_zero(),
-        leader_id: q.cfg.node_id,
-        leader_epoch: q.epoch,
+        leader_id: q.cfg.node_id.0,
+        leader_epoch: q.epoch.0,
         ..Default::default()
     };
     let topic = begin_quorum_epoch_request::TopicData {
@@ -61,7 +62,7 @@ pub fn begin_quorum_epoch(q: &Quorum, voter: ReplicaKey) -> BeginQuorumEpochRequ
     };
     BeginQuorumEpochRequest {
         cluster_id: cluster_id(q),
-        voter_id: voter.id,
+        voter_id: voter.id.0,
         topics: vec![topic],
         leader_endpoints: q.cfg.listeners.iter().map(endpoint).collect(),
         unknown_tags: q.lineage_tags(),
@@ -74,15 +75,15 @@ pub fn end_quorum_epoch(q: &Quorum) -> EndQuorumEpochRequest<'static> {
         _ => &[],
     };
     let candidate = |key: &ReplicaKey| end_quorum_epoch_request::ReplicaInfo {
-        candidate_id: key.id,
+        candidate_id: key.id.0,
         candidate_directory_id: key.directory_or_zero(),
         ..Default::default()
     };
     let partition = end_quorum_epoch_request::PartitionData {
         partition_index: METADATA_PARTITION,
-        leader_id: q.cfg.node_id,
-        leader_epoch: q.epoch,
-        preferred_successors: successors.iter().map(|key| key.id).collect(),
+        leader_id: q.cfg.node_id.0,
+        leader_epoch: q.epoch.0,
+        preferred_successors: successors.iter().map(|key| key.id.0).collect(),
         preferred_candidates: successors.iter().map(candidate).collect(),
         ..Default::default()
     };
@@ -103,11 +104,11 @@ pub fn fetch(q: &Quorum) -> FetchRequest<'static> {
     let end = q.log.end();
     let partition = fetch_request::FetchPartition {
         partition: METADATA_PARTITION,
-        current_leader_epoch: q.epoch,
-        fetch_offset: end.offset,
-        last_fetched_epoch: end.epoch,
+        current_leader_epoch: q.epoch.0,
+        fetch_offset: end.offset.0,
+        last_fetched_epoch: end.epoch.0,
         replica_directory_id: q.cfg.directory_id,
-        high_watermark: q.high_watermark().unwrap_or(-1),
+        high_watermark: q.high_watermark().unwrap_or(Offset::NONE).0,
         ..Default::default()
     };
     let topic = fetch_request::FetchTopic {
@@ -118,7 +119,7 @@ pub fn fetch(q: &Quorum) -> FetchRequest<'static> {
     };
     FetchRequest {
         cluster_id: cluster_id(q),
-        replica_state: fetch_request::ReplicaState { replica_id: q.cfg.node_id, ..Default::default() },
+        replica_state: fetch_request::ReplicaState { replica_id: q.cfg.node_id.0, ..Default::default() },
         max_wait_ms: q.cfg.fetch_max_wait_ms,
         max_bytes: q.cfg.fetch_max_bytes,
         topics: vec![topic],
@@ -131,7 +132,7 @@ pub fn fetch_batch(q: &Quorum, batch: &BatchHeader) -> FetchRequest<'static> {
     let mut request = FetchRequest { max_wait_ms: 0, max_bytes: 1, ..fetch(q) };
     request.replica_state.replica_id = -1;
     for partition in request.topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
-        (partition.fetch_offset, partition.last_fetched_epoch) = (batch.base_offset, batch.partition_leader_epoch);
+        (partition.fetch_offset, partition.last_fetched_epoch) = (batch.base_offset.0, batch.partition_leader_epoch.0);
     }
     request
 }
@@ -139,10 +140,10 @@ pub fn fetch_batch(q: &Quorum, batch: &BatchHeader) -> FetchRequest<'static> {
 pub fn fetch_snapshot(q: &Quorum, id: OffsetAndEpoch, position: u64) -> FetchSnapshotRequest<'static> {
     let partition = fetch_snapshot_request::PartitionSnapshot {
         partition: METADATA_PARTITION,
-        current_leader_epoch: q.epoch,
+        current_leader_epoch: q.epoch.0,
         snapshot_id: fetch_snapshot_request::SnapshotId {
-            end_offset: id.offset,
-            epoch: id.epoch,
+            end_offset: id.offset.0,
+            epoch: id.epoch.0,
             ..Default::default()
         },
         position: position as i64,
@@ -156,7 +157,7 @@ pub fn fetch_snapshot(q: &Quorum, id: OffsetAndEpoch, position: u64) -> FetchSna
     };
     FetchSnapshotRequest {
         cluster_id: cluster_id(q),
-        replica_id: q.cfg.node_id,
+        replica_id: q.cfg.node_id.0,
         max_bytes: q.cfg.fetch_snapshot_max_bytes,
         topics: vec![topic],
         ..Default::default()
@@ -172,8 +173,8 @@ pub fn update_voter(q: &Quorum) -> UpdateRaftVoterRequest<'static> {
     };
     UpdateRaftVoterRequest {
         cluster_id: cluster_id(q),
-        current_leader_epoch: q.epoch,
-        voter_id: q.cfg.node_id,
+        current_leader_epoch: q.epoch.0,
+        voter_id: q.cfg.node_id.0,
         voter_directory_id: q.cfg.directory_id,
         listeners: q.cfg.listeners.iter().map(listener).collect(),
         kraft_version_feature: update_raft_voter_request::KRaftVersionFeature {
@@ -197,7 +198,7 @@ pub fn add_voter(q: &Quorum) -> AddRaftVoterRequest<'static> {
     AddRaftVoterRequest {
         cluster_id: cluster_id(q),
         timeout_ms: i32::try_from(q.cfg.request_timeout_ms).unwrap_or(i32::MAX),
-        voter_id: q.cfg.node_id,
+        voter_id: q.cfg.node_id.0,
         voter_directory_id: q.cfg.directory_id,
         listeners: q.cfg.listeners.iter().map(listener).collect(),
         ack_when_committed: false,
@@ -208,7 +209,7 @@ pub fn add_voter(q: &Quorum) -> AddRaftVoterRequest<'static> {
 pub fn remove_voter(q: &Quorum, voter: ReplicaKey) -> RemoveRaftVoterRequest<'static> {
     RemoveRaftVoterRequest {
         cluster_id: cluster_id(q),
-        voter_id: voter.id,
+        voter_id: voter.id.0,
         voter_directory_id: voter.directory_or_zero(),
         ..Default::default()
     }

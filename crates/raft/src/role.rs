@@ -2,6 +2,8 @@
 
 use std::collections::BTreeSet;
 
+use protocol::NodeId;
+
 use crate::election::Tally;
 use crate::leader::Leader;
 use crate::snapshot::SnapshotPart;
@@ -41,7 +43,7 @@ impl Role {
 #[derive(Debug)]
 pub struct Unattached {
     /// The leader's id may be known from disk without its address.
-    pub leader: Option<i32>,
+    pub leader: Option<NodeId>,
     pub voted: Option<ReplicaKey>,
     /// `i64::MAX` for observers.
     pub election_due_ms: i64,
@@ -50,7 +52,7 @@ pub struct Unattached {
 /// The voter checks whether it could win an election before it disrupts others with a new epoch (KIP-996).
 #[derive(Debug)]
 pub struct Prospective {
-    pub leader: Option<i32>,
+    pub leader: Option<NodeId>,
     pub leader_endpoints: Endpoints,
     pub voted: Option<ReplicaKey>,
     pub tally: Tally,
@@ -59,7 +61,7 @@ pub struct Prospective {
     /// asked again.
     pub ask_again_due_ms: Option<i64>,
     /// The voters that have refused the connection of a node which founds a cluster.
-    pub absent: BTreeSet<i32>,
+    pub absent: BTreeSet<NodeId>,
 }
 
 /// The voter has voted for itself in a new epoch.
@@ -71,7 +73,7 @@ pub struct Candidate {
 
 #[derive(Debug)]
 pub struct Follower {
-    pub leader: i32,
+    pub leader: NodeId,
     pub leader_endpoints: Endpoints,
     pub voted: Option<ReplicaKey>,
     pub fetch_due_ms: i64,
@@ -104,7 +106,7 @@ pub enum Evidence {
 /// The replica has stepped down as leader and may not vote in this epoch.
 #[derive(Debug)]
 pub struct Resigned {
-    pub unacknowledged: BTreeSet<i32>,
+    pub unacknowledged: BTreeSet<NodeId>,
     pub preferred_successors: Vec<ReplicaKey>,
     pub election_due_ms: i64,
 }

@@ -4,6 +4,7 @@
 use std::io;
 use std::path::Path;
 
+use protocol::Offset;
 use protocol::time::Now;
 use storage::disposal::{self, SideFiles};
 use storage::{DiskRef, Evidence};
@@ -27,7 +28,7 @@ pub(crate) fn prepare(
     cfg: &QuorumConfig,
     evidence: Evidence,
     now: Now,
-) -> io::Result<(Option<i64>, Memory)> {
+) -> io::Result<(Option<Offset>, Memory)> {
     disk.create_dir_all(dir)?;
     let (mut memory, mut controls, mut has_other_records) = (Memory::read(disk.clone(), dir), Vec::new(), false);
     if memory.gap == Some(Gap::Superseded) && cfg.can_be_voter {
@@ -47,7 +48,7 @@ pub(crate) fn prepare(
         controls.iter().try_for_each(|(batch, at)| control::replay(batch, *at, &mut history))?;
         Ok(history.voters().clone())
     };
-    let is_empty = survey.end.offset == 0 && !disk.exists(&dir.join(state_file::FILE_NAME));
+    let is_empty = survey.end.offset == Offset::ZERO && !disk.exists(&dir.join(state_file::FILE_NAME));
     let (end, committed) = (survey.end.offset, memory.committed);
     let shortened = || format!("{} ends at offset {end}, but was committed up to offset {committed}", dir.display());
     let loss = survey.loss(evidence).or((committed > end).then(shortened));
@@ -83,7 +84,11 @@ fn set_aside(disk: &DiskRef, dir: &Path, survey: &Survey, now: Now) -> io::Resul
     let start = survey.start();
     let is_detached = survey.segments.first().is_some_and(|first| first.base > start);
     if let Some(problem) = &survey.head_damage {
-        tracing::warn!(problem, start, "the metadata log is damaged before its latest snapshot, and now starts there");
+        tracing::warn!(
+            problem,
+            start = start.0,
+            "the metadata log is damaged before its latest snapshot, and now starts there"
+        );
         let rest = match survey.resume {
             Some((index, at)) => disk.read(&survey.segments[index].path)?.split_off(at as usize),
             None => Vec::new(),

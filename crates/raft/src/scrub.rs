@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 use storage::scan::Scanner;
 use storage::{DiskRef, EpochEntry, OpenMode};
 
@@ -18,7 +19,7 @@ pub(crate) enum FileEnd {
     /// A snapshot has this size.
     Bytes(u64),
     /// A segment is committed up to this offset. No checksum covers the epochs of its batches.
-    Offset(i64, Vec<EpochEntry>),
+    Offset(Offset, Vec<EpochEntry>),
 }
 
 /// The check of one snapshot or segment. A worker runs it in steps.
@@ -27,11 +28,11 @@ pub struct FileCheck {
     path: PathBuf,
     end: FileEnd,
     position: u64,
-    next_offset: i64,
+    next_offset: Offset,
 }
 
 impl FileCheck {
-    pub(crate) fn new(disk: DiskRef, path: PathBuf, first_offset: i64, end: FileEnd) -> FileCheck {
+    pub(crate) fn new(disk: DiskRef, path: PathBuf, first_offset: Offset, end: FileEnd) -> FileCheck {
         FileCheck { disk, path, end, position: 0, next_offset: first_offset }
     }
 
@@ -70,7 +71,7 @@ impl FileCheck {
     }
 
     /// The epoch that the next batch must have.
-    fn epoch(&self) -> Option<i32> {
+    fn epoch(&self) -> Option<LeaderEpoch> {
         let FileEnd::Offset(_, epochs) = &self.end else { return None };
         epochs[..epochs.partition_point(|entry| entry.start_offset <= self.next_offset)].last().map(|entry| entry.epoch)
     }

@@ -10,6 +10,7 @@ use protocol::messages::{
 };
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::effect::RequestContext;
 use crate::election::{Ballot, can_grant_unattached, successor_backoff_ms};
@@ -48,27 +49,27 @@ impl Quorum {
         };
         // A candidate has bumped its epoch and a Prospective has not, so only a PreVote can have records of the
         // request's epoch.
-        let (last_epoch, epoch) = (partition.last_offset_epoch, partition.replica_epoch);
-        let is_illegal_epoch = if partition.pre_vote { last_epoch > epoch } else { last_epoch >= epoch };
-        if partition.last_offset < 0 || last_epoch < 0 || is_illegal_epoch {
+        let (candidate, epoch) = (NodeId(partition.replica_id), LeaderEpoch(partition.replica_epoch));
+        let end = OffsetAndEpoch::from_wire(partition.last_offset, partition.last_offset_epoch);
+        let is_illegal_epoch = if partition.pre_vote { end.epoch > epoch } else { end.epoch >= epoch };
+        if !end.offset.is_known() || !end.epoch.is_known() || is_illegal_epoch {
             return self.vote_response(ctx, ErrorCode::InvalidRequest, false);
         }
         if self.refuses_history(&request.unknown_tags, now) || self.is_superseded_by(&request.unknown_tags) {
             return self.vote_response(ctx, ErrorCode::None, false);
         }
-        self.guards.has_seen_history |= partition.last_offset > 0 && self.memory.gap.is_some();
-        if let Some(error) = self.refuse_voter_request(partition.replica_id, epoch) {
+        self.guards.has_seen_history |= end.offset > Offset::ZERO && self.memory.gap.is_some();
+        if let Some(error) = self.refuse_voter_request(candidate, epoch) {
             return self.vote_response(ctx, error, false);
         }
         if epoch > self.epoch {
             self.become_unattached(epoch, None, now);
         }
-        if !self.is_addressee(request.voter_id, partition.voter_directory_id) {
+        if !self.is_addressee(NodeId(request.voter_id), partition.voter_directory_id) {
             return self.vote_response(ctx, ErrorCode::InvalidVoterKey, false);
         }
-        let end = OffsetAndEpoch::new(partition.last_offset, last_epoch);
         let ballot = Ballot {
-            candidate: ReplicaKey::new(partition.replica_id, partition.replica_directory_id),
+            candidate: ReplicaKey::new(candidate, partition.replica_directory_id),
             pre_vote: partition.pre_vote,
             log_is_up_to_date: end >= self.log.end() || self.cfg.planted.vote_ignores_log.is_on(),
         };
@@ -76,12 +77,12 @@ impl Quorum {
         if granted && ballot.pre_vote {
             self.delay_own_election(now);
         } else if granted {
-            if end.offset == 0 {
+            if end.offset == Offset::ZERO {
                 self.close_gap();
             }
             self.give_vote(ballot.candidate, now);
         }
-        tracing::info!(candidate = %ballot.candidate, epoch, pre_vote = ballot.pre_vote, granted, "vote");
+        tracing::info!(candidate = %ballot.candidate, epoch = epoch.0, pre_vote = ballot.pre_vote, granted, "vote");
         self.vote_response(ctx, ErrorCode::None, granted)
     }
 
@@ -123,8 +124,8 @@ impl Quorum {
         let partition = vote_response::PartitionData {
             partition_index: METADATA_PARTITION,
             error_code: error.into(),
-            leader_id: leader.unwrap_or(-1),
-            leader_epoch: self.epoch,
+            leader_id: leader.unwrap_or(NodeId::NONE).0,
+            leader_epoch: self.epoch.0,
             vote_granted,
             ..Default::default()
         };
@@ -133,8 +134,8 @@ impl Quorum {
             partitions: vec![partition],
             ..Default::default()
         };
-        let node = |(node_id, endpoint): (i32, Endpoint)| vote_response::NodeEndpoint {
-            node_id,
+        let node = |(node_id, endpoint): (NodeId, Endpoint)| vote_response::NodeEndpoint {
+            node_id: node_id.0,
             host: endpoint.host.into(),
             port: endpoint.port,
             ..Default::default()
@@ -172,7 +173,7 @@ impl Quorum {
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
             return top_level(ErrorCode::InvalidRequest);
         };
-        let (leader, epoch) = (partition.leader_id, partition.leader_epoch);
+        let (leader, epoch) = (NodeId(partition.leader_id), LeaderEpoch(partition.leader_epoch));
         let other_history = self.refuses_history(&request.unknown_tags, now).then_some(ErrorCode::InvalidVoterKey);
         if let Some(error) = other_history.or_else(|| self.refuse_voter_request(leader, epoch)) {
             return self.begin_response(ctx, error);
@@ -182,7 +183,7 @@ impl Quorum {
             endpoints.insert(&endpoint.name, Endpoint::new(endpoint.host.clone(), endpoint.port));
         }
         self.maybe_transition(Some(leader), epoch, endpoints, now);
-        let is_addressee = self.is_addressee(request.voter_id, partition.voter_directory_id);
+        let is_addressee = self.is_addressee(NodeId(request.voter_id), partition.voter_directory_id);
         self.begin_response(ctx, if is_addressee { ErrorCode::None } else { ErrorCode::InvalidVoterKey })
     }
 
@@ -191,13 +192,13 @@ impl Quorum {
         let partition = PartitionData {
             partition_index: METADATA_PARTITION,
             error_code: error.into(),
-            leader_id: self.election_state().leader.unwrap_or(-1),
-            leader_epoch: self.epoch,
+            leader_id: self.election_state().leader.unwrap_or(NodeId::NONE).0,
+            leader_epoch: self.epoch.0,
             ..Default::default()
         };
         let topic = TopicData { topic_name: METADATA_TOPIC.into(), partitions: vec![partition], ..Default::default() };
-        let node = |(node_id, endpoint): (i32, Endpoint)| NodeEndpoint {
-            node_id,
+        let node = |(node_id, endpoint): (NodeId, Endpoint)| NodeEndpoint {
+            node_id: node_id.0,
             host: endpoint.host.into(),
             port: endpoint.port,
             ..Default::default()
@@ -241,7 +242,7 @@ impl Quorum {
         let Some(partition) = partition.filter(|p| p.partition_index == METADATA_PARTITION) else {
             return top_level(ErrorCode::InvalidRequest);
         };
-        let (leader, epoch) = (partition.leader_id, partition.leader_epoch);
+        let (leader, epoch) = (NodeId(partition.leader_id), LeaderEpoch(partition.leader_epoch));
         let other_history = self.refuses_history(&request.unknown_tags, now).then_some(ErrorCode::InvalidVoterKey);
         if let Some(error) = other_history.or_else(|| self.refuse_voter_request(leader, epoch)) {
             return self.end_response(ctx, error);
@@ -253,10 +254,10 @@ impl Quorum {
         self.maybe_transition(Some(leader), epoch, endpoints, now);
         // Version 0 has ids only.
         let successors: Vec<ReplicaKey> = if partition.preferred_candidates.is_empty() {
-            partition.preferred_successors.iter().map(|&id| ReplicaKey { id, directory_id: None }).collect()
+            partition.preferred_successors.iter().map(|&id| ReplicaKey { id: NodeId(id), directory_id: None }).collect()
         } else {
             let key = |c: &protocol::messages::end_quorum_epoch_request::ReplicaInfo| {
-                ReplicaKey::new(c.candidate_id, c.candidate_directory_id)
+                ReplicaKey::new(NodeId(c.candidate_id), c.candidate_directory_id)
             };
             partition.preferred_candidates.iter().map(key).collect()
         };
@@ -276,13 +277,13 @@ impl Quorum {
         let partition = PartitionData {
             partition_index: METADATA_PARTITION,
             error_code: error.into(),
-            leader_id: self.election_state().leader.unwrap_or(-1),
-            leader_epoch: self.epoch,
+            leader_id: self.election_state().leader.unwrap_or(NodeId::NONE).0,
+            leader_epoch: self.epoch.0,
             ..Default::default()
         };
         let topic = TopicData { topic_name: METADATA_TOPIC.into(), partitions: vec![partition], ..Default::default() };
-        let node = |(node_id, endpoint): (i32, Endpoint)| NodeEndpoint {
-            node_id,
+        let node = |(node_id, endpoint): (NodeId, Endpoint)| NodeEndpoint {
+            node_id: node_id.0,
             host: endpoint.host.into(),
             port: endpoint.port,
             ..Default::default()
@@ -301,10 +302,10 @@ impl Quorum {
     }
 
     /// `validateVoterOnlyRequest`.
-    fn refuse_voter_request(&self, replica_id: i32, epoch: i32) -> Option<ErrorCode> {
+    fn refuse_voter_request(&self, replica_id: NodeId, epoch: LeaderEpoch) -> Option<ErrorCode> {
         if epoch < self.epoch {
             Some(ErrorCode::FencedLeaderEpoch)
-        } else if replica_id < 0 {
+        } else if !replica_id.is_known() {
             Some(ErrorCode::InvalidRequest)
         } else {
             None
@@ -312,7 +313,7 @@ impl Quorum {
     }
 
     /// `validateLeaderOnlyRequest`.
-    pub(crate) fn refuse_leader_request(&self, epoch: i32) -> Option<ErrorCode> {
+    pub(crate) fn refuse_leader_request(&self, epoch: LeaderEpoch) -> Option<ErrorCode> {
         if epoch < self.epoch {
             Some(ErrorCode::FencedLeaderEpoch)
         } else if epoch > self.epoch {
@@ -327,32 +328,42 @@ impl Quorum {
     }
 
     /// Whether the request is addressed to this replica. Older versions name no recipient.
-    fn is_addressee(&self, voter_id: i32, voter_directory_id: Uuid) -> bool {
-        voter_id < 0 || ReplicaKey::new(voter_id, voter_directory_id).admits(&self.cfg.key())
+    fn is_addressee(&self, voter_id: NodeId, voter_directory_id: Uuid) -> bool {
+        !voter_id.is_known() || ReplicaKey::new(voter_id, voter_directory_id).admits(&self.cfg.key())
     }
 
     /// Returns the leader's endpoint on the listener that received the request, if the request version is at least
     /// `since`.
-    pub(crate) fn leader_for(&self, ctx: RequestContext<'_>, since: i16) -> Option<(i32, Endpoint)> {
+    pub(crate) fn leader_for(&self, ctx: RequestContext<'_>, since: i16) -> Option<(NodeId, Endpoint)> {
         let leader = self.election_state().leader.filter(|_| ctx.version >= since)?;
         Some((leader, self.leader_endpoints().get(ctx.listener)?.clone()))
     }
 
     /// Changes the role if a message reveals a new leader or epoch (Kafka's `maybeTransition`). If the message has no
     /// endpoints, those of the voter set are used.
-    pub(crate) fn maybe_transition(&mut self, leader: Option<i32>, epoch: i32, endpoints: Endpoints, now: Now) {
+    pub(crate) fn maybe_transition(
+        &mut self,
+        leader: Option<NodeId>,
+        epoch: LeaderEpoch,
+        endpoints: Endpoints,
+        now: Now,
+    ) {
         let known = self.leader_and_epoch().leader;
         if leader == Some(self.cfg.node_id) {
             if !self.is_leader() {
                 // Kafka stops here. The case is harmless when a former leader restarts with an empty disk.
-                tracing::debug!(epoch, own_epoch = self.epoch, "a peer names this node as the leader, but it is not");
+                tracing::debug!(
+                    epoch = epoch.0,
+                    own_epoch = self.epoch.0,
+                    "a peer names this node as the leader, but it is not"
+                );
             }
             return;
         }
         if epoch == self.epoch && leader.is_some() && known.is_some() && leader != known {
             // Two leaders in one epoch mean that a node lost its election state. Kafka stops; this node keeps the
             // leader that it knows.
-            tracing::error!(epoch, ?leader, ?known, "a second leader in the same epoch is ignored");
+            tracing::error!(epoch = epoch.0, ?leader, ?known, "a second leader in the same epoch is ignored");
             return;
         }
         let Some(leader) = leader else {

@@ -4,6 +4,7 @@
 //! second in which the leader has answered neither a probe nor a fetch. The election starts with a PreVote, so a leader
 //! that a majority still reaches is safe.
 
+use protocol::NodeId;
 use protocol::time::Now;
 
 use crate::quorum::Quorum;
@@ -19,7 +20,7 @@ const SILENT_MS: i64 = 400;
 impl Quorum {
     /// Call this repeatedly while the node `id` does not answer probes. A voter starts an election, and an observer asks
     /// the other bootstrap servers who leads.
-    pub fn on_leader_silent(&mut self, id: i32, now: Now) {
+    pub fn on_leader_silent(&mut self, id: NodeId, now: Now) {
         let (own, is_voter) = (self.cfg.node_id, self.may_stand());
         let Role::Follower(follower) = &mut self.role else { return };
         let fetched_ms = follower.fetch_due_ms - self.cfg.fetch_timeout_ms;

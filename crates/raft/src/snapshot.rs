@@ -8,6 +8,7 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
 use protocol::records::Batch;
+use protocol::{LeaderEpoch, Offset};
 use storage::disposal::SideFiles;
 use storage::{DiskRef, FileRef, FlushWork, OpenMode};
 
@@ -17,7 +18,7 @@ use crate::types::OffsetAndEpoch;
 
 /// The snapshot that `kafka-storage format` writes for a dynamic voter. It precedes the log and is never sent to other
 /// replicas. Its records are input for the first leader, not state.
-pub const BOOTSTRAP_SNAPSHOT_ID: OffsetAndEpoch = OffsetAndEpoch::new(0, 0);
+pub const BOOTSTRAP_SNAPSHOT_ID: OffsetAndEpoch = OffsetAndEpoch::new(Offset::ZERO, LeaderEpoch::ZERO);
 
 const SUFFIX: &str = ".checkpoint";
 const PART_SUFFIX: &str = ".checkpoint.part";
@@ -59,14 +60,15 @@ pub fn id_of(name: &str) -> Option<OffsetAndEpoch> {
 pub fn verify(bytes: &[u8], id: OffsetAndEpoch) -> Result<Vec<Batch<'_>>, String> {
     let (mut batches, mut at) = (Vec::<Batch<'_>>::new(), 0);
     while at < bytes.len() {
-        let next = batches.last().map_or(0, |last| last.header.next_offset());
+        let next = batches.last().map_or(Offset::ZERO, |last| last.header.next_offset());
         let batch = Batch::parse(&bytes[at..]).ok().filter(|b| b.verify_crc().is_ok() && b.header.base_offset == next);
         batches.push(batch.ok_or_else(|| format!("is damaged or cut short at position {at}"))?);
         at += batches[batches.len() - 1].bytes.len();
     }
     control::snapshot_timestamp(bytes).map_err(|_| "has no header".to_owned())?;
     // The format's snapshot does not state its name. No other has offset 0 or epoch 0.
-    let of_format = || (id.offset == 0 || id.epoch == 0).then(|| file_name(BOOTSTRAP_SNAPSHOT_ID));
+    let of_format =
+        || (id.offset == Offset::ZERO || id.epoch == LeaderEpoch::ZERO).then(|| file_name(BOOTSTRAP_SNAPSHOT_ID));
     if let Some(name) = control::snapshot_file_name(bytes).or_else(of_format).filter(|name| *name != file_name(id)) {
         return Err(format!("was written as {name:?}"));
     }
@@ -100,7 +102,7 @@ pub struct Snapshots {
 
 impl Snapshots {
     /// Removes what is partial, deleted, or older than the log, and lists the rest.
-    pub fn open(disk: DiskRef, dir: &Path, log_start_offset: i64) -> io::Result<Self> {
+    pub fn open(disk: DiskRef, dir: &Path, log_start_offset: Offset) -> io::Result<Self> {
         let (complete, timestamps) = (BTreeMap::new(), BTreeMap::new());
         let mut out = Self {
             disk,
@@ -120,7 +122,7 @@ impl Snapshots {
                 unneeded.push(entry.name);
             }
         }
-        if log_start_offset > 0 && out.latest().is_none() {
+        if log_start_offset > Offset::ZERO && out.latest().is_none() {
             let reason = format!(
                 "{}: the metadata log starts at {log_start_offset}, but there is no snapshot at or beyond that offset",
                 dir.display()

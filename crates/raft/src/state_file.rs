@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use protocol::enums::kraft_version;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId};
 use storage::{DiskRef, FlushWork};
 
 use crate::election::ElectionState;
@@ -48,9 +49,9 @@ impl StateFile {
 
 /// Version 0 (kraft.version 0) lists the voters but has no directory id. Version 1 has the directory id but no voters.
 pub fn render(state: &ElectionState, voters: &VoterSet, kraft_version: i16) -> String {
-    let leader = state.leader.unwrap_or(-1);
+    let leader = state.leader.unwrap_or(NodeId::NONE);
     let epoch = state.epoch;
-    let voted = state.voted.map_or(-1, |key| key.id);
+    let voted = state.voted.map_or(NodeId::NONE, |key| key.id);
     if kraft_version == kraft_version::STATIC_VOTERS {
         let voters: Vec<String> = voters.ids().map(|id| format!("{{\"voterId\":{id}}}")).collect();
         let voters = voters.join(",");
@@ -78,12 +79,12 @@ pub fn parse(bytes: &[u8]) -> Result<ElectionState, String> {
     if !(0..=1).contains(&version) {
         return Err(format!("data_version {version} is not 0 or 1"));
     }
-    let epoch = id("leaderEpoch")?;
-    if epoch < 0 {
+    let epoch = LeaderEpoch(id("leaderEpoch")?);
+    if !epoch.is_known() {
         return Err(format!("leaderEpoch {epoch} is negative"));
     }
-    let voted = match id("votedId")? {
-        -1 => None,
+    let voted = match NodeId(id("votedId")?) {
+        NodeId::NONE => None,
         voted if version == 0 => Some(ReplicaKey { id: voted, directory_id: None }),
         voted => {
             let text = json.get("votedDirectoryId").and_then(serde_json::Value::as_str).unwrap_or_default();
@@ -91,6 +92,6 @@ pub fn parse(bytes: &[u8]) -> Result<ElectionState, String> {
             Some(ReplicaKey::new(voted, directory))
         }
     };
-    let leader = Some(id("leaderId")?).filter(|&leader| leader != -1);
+    let leader = Some(NodeId(id("leaderId")?)).filter(|&leader| leader != NodeId::NONE);
     Ok(ElectionState { epoch, leader, voted })
 }

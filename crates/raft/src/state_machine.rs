@@ -6,6 +6,7 @@ use std::io;
 
 use protocol::enums::kraft_version;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::FlushWork;
 
 use crate::config::BATCH_BYTES_MAX;
@@ -21,7 +22,7 @@ use crate::types::OffsetAndEpoch;
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AppendError {
     /// This node is not the leader, or it leads a different epoch than the caller expects.
-    NotLeader { leader: Option<i32>, epoch: i32 },
+    NotLeader { leader: Option<NodeId>, epoch: LeaderEpoch },
     /// The records do not fit one batch; nothing was written.
     TooLarge { bytes: usize, max: usize },
     /// The disk failed; [`crate::Effect::Fatal`] says more.
@@ -46,7 +47,7 @@ impl std::error::Error for AppendError {}
 pub enum SnapshotError {
     /// Not committed yet.
     NotCommitted {
-        committed: i64,
+        committed: Offset,
     },
     /// No batch ends at the offset, or that batch has a different epoch.
     NotInLog,
@@ -94,7 +95,7 @@ impl Quorum {
     ///
     /// DIFFERS: `controller.quorum.append.linger.ms` has no effect. A batch is written at once, and batches that arrive
     /// during a flush share the next flush.
-    pub fn append(&mut self, epoch: i32, records: &[Vec<u8>], now: Now) -> Result<i64, AppendError> {
+    pub fn append(&mut self, epoch: LeaderEpoch, records: &[Vec<u8>], now: Now) -> Result<Offset, AppendError> {
         assert!(!records.is_empty(), "an append without records");
         let seen = self.leader_and_epoch();
         if !self.is_leader() || epoch != self.epoch || self.shutdown_due_ms.is_some() || self.is_stopped {
@@ -140,7 +141,7 @@ impl Quorum {
 
     /// Reads committed data from `next_offset`, which is `None` for a reader without any state. Returns at least one
     /// batch and at most about `bytes_max` bytes.
-    pub fn read_committed(&mut self, next_offset: Option<i64>, bytes_max: usize) -> io::Result<CommittedRead> {
+    pub fn read_committed(&mut self, next_offset: Option<Offset>, bytes_max: usize) -> io::Result<CommittedRead> {
         let Some(high_watermark) = self.high_watermark() else { return Ok(CommittedRead::UpToDate) };
         let is_behind = next_offset.is_none_or(|next| next < self.log.start_offset());
         if is_behind
@@ -149,7 +150,7 @@ impl Quorum {
         {
             return self.read_snapshot(id).map(CommittedRead::Snapshot);
         }
-        let next = next_offset.unwrap_or(0);
+        let next = next_offset.unwrap_or(Offset::ZERO);
         if next >= high_watermark {
             return Ok(CommittedRead::UpToDate);
         }
@@ -172,7 +173,7 @@ impl Quorum {
     }
 
     /// Whether a snapshot that ends at this offset would replace damaged bytes.
-    pub fn needs_snapshot(&self, offset: i64) -> bool {
+    pub fn needs_snapshot(&self, offset: Offset) -> bool {
         self.log.damaged_end.is_some_and(|end| end <= offset)
     }
 
@@ -224,12 +225,12 @@ impl Quorum {
 
     /// Resigns as the leader of `epoch` because the state machine cannot continue. Does nothing if that leadership has
     /// already ended.
-    pub fn resign(&mut self, epoch: i32, now: Now) {
+    pub fn resign(&mut self, epoch: LeaderEpoch, now: Now) {
         if epoch != self.epoch {
             return;
         }
         if let Role::Leader(leader) = &mut self.role {
-            tracing::info!(epoch, "the state machine resigns");
+            tracing::info!(epoch = epoch.0, "the state machine resigns");
             leader.resign_requested = true;
         }
         self.turn(now);
@@ -256,7 +257,7 @@ impl Quorum {
 #[derive(Debug)]
 pub struct SnapshotWriter {
     part: SnapshotPart,
-    offset_next: i64,
+    offset_next: Offset,
     pending: Vec<Vec<u8>>,
     pending_bytes: usize,
 }
@@ -277,8 +278,8 @@ const SNAPSHOT_BATCH_BYTES: usize = BATCH_BYTES_MAX - 1024;
 
 impl SnapshotWriter {
     pub(crate) fn new(part: SnapshotPart, head: &[ControlRecord], now: Now) -> io::Result<Self> {
-        let mut writer = Self { part, offset_next: 0, pending: Vec::new(), pending_bytes: 0 };
-        writer.put(control::batch(0, writer.part.id().epoch, head, now), head.len())?;
+        let mut writer = Self { part, offset_next: Offset::ZERO, pending: Vec::new(), pending_bytes: 0 };
+        writer.put(control::batch(Offset::ZERO, writer.part.id().epoch, head, now), head.len())?;
         Ok(writer)
     }
 

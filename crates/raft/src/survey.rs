@@ -7,6 +7,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use protocol::records::{Batch, LOG_OVERHEAD};
+use protocol::{LeaderEpoch, Offset};
 use storage::scan::Scanner;
 use storage::{Disk, Evidence, OpenMode};
 
@@ -21,7 +22,7 @@ const UNFLUSHED_MS_MAX: i64 = 60_000;
 
 #[derive(Clone, Debug)]
 pub struct SegmentFile {
-    pub base: i64,
+    pub base: Offset,
     pub path: PathBuf,
     pub len: u64,
 }
@@ -66,8 +67,8 @@ pub struct Survey {
 
 /// The state of the walk through the segments.
 struct Walk {
-    next: i64,
-    epoch: i32,
+    next: Offset,
+    epoch: LeaderEpoch,
     /// The end of the intact batches before the last one, if that is a control batch.
     before_control: Option<OffsetAndEpoch>,
     /// The last batch begins the epoch of a quorum's only voter.
@@ -108,7 +109,7 @@ impl Survey {
         }
         let mut walk = Walk {
             next: survey.start(),
-            epoch: 0,
+            epoch: LeaderEpoch::ZERO,
             before_control: None,
             is_self_election: false,
             pending: None,
@@ -122,7 +123,7 @@ impl Survey {
         // a voter that elects itself appends that batch first.
         let state = disk.read(&dir.join(state_file::FILE_NAME)).ok().and_then(|bytes| state_file::parse(&bytes).ok());
         let is_unreached = |before: &OffsetAndEpoch| {
-            let reached = |stored: i32| stored.max(before.epoch).saturating_add(walk.is_self_election.into());
+            let reached = |stored: LeaderEpoch| stored.max(before.epoch).saturating_add(walk.is_self_election.into());
             state.is_some_and(|state| reached(state.epoch) < survey.end.epoch)
         };
         if let Some(end) = walk.before_control.filter(is_unreached) {
@@ -141,14 +142,14 @@ impl Survey {
     /// A sentence about damage that may have taken committed records.
     pub fn loss(&self, evidence: Evidence) -> Option<String> {
         // The log replaces a damaged bootstrap snapshot once it has a record.
-        let snapshot = self.damaged_snapshots.first().filter(|(id, _)| id.offset.max(1) > self.end.offset);
+        let snapshot = self.damaged_snapshots.first().filter(|(id, _)| id.offset.max(Offset(1)) > self.end.offset);
         let tail = self.tail_damage.as_ref().filter(|damage| !damage.is_torn_write(evidence));
         snapshot.map(|(_, problem)| problem).or(tail.map(|damage| &damage.problem)).cloned()
     }
 
     /// The offset at which the snapshot ends.
-    pub fn start(&self) -> i64 {
-        self.snapshot.map_or(0, |id| id.offset)
+    pub fn start(&self) -> Offset {
+        self.snapshot.map_or(Offset::ZERO, |id| id.offset)
     }
 
     fn walk_segment(
@@ -165,7 +166,7 @@ impl Survey {
             let problem = format!("{} does not continue the metadata at offset {}", path.display(), walk.next);
             let damage = TailDamage { problem, is_short: false, is_unwritten: index > 0 && base > walk.next };
             self.on_resumed(walk.pending.take().unwrap_or(damage), base);
-            (walk.next, walk.epoch) = (base, 0);
+            (walk.next, walk.epoch) = (base, LeaderEpoch::ZERO);
         }
         while at < len {
             let found = scanner.next_intact(at)?;
@@ -184,7 +185,7 @@ impl Survey {
             // No checksum covers the offset and the epoch.
             let follows = header.base_offset == walk.next || (walk.pending.is_some() && header.base_offset > walk.next);
             // A leader begins its epoch with a control batch.
-            let may_rise = header.is_control() || walk.epoch == 0 || walk.pending.is_some();
+            let may_rise = header.is_control() || walk.epoch == LeaderEpoch::ZERO || walk.pending.is_some();
             let epoch = header.partition_leader_epoch;
             if follows && (epoch == walk.epoch || (epoch > walk.epoch && may_rise)) {
                 let batch = Batch::parse(scanner.bytes_at(until, header.size())?).map_err(io::Error::other)?;
@@ -198,7 +199,7 @@ impl Survey {
                     self.end = end;
                 }
                 walk.pending.get_or_insert(TailDamage { problem: problem(), is_short: false, is_unwritten: false });
-                walk.epoch = 0;
+                walk.epoch = LeaderEpoch::ZERO;
             }
             at = until + header.size() as u64;
         }
@@ -206,7 +207,7 @@ impl Survey {
     }
 
     /// The log goes on at this offset behind the damage.
-    fn on_resumed(&mut self, damage: TailDamage, offset: i64) {
+    fn on_resumed(&mut self, damage: TailDamage, offset: Offset) {
         match offset <= self.start() && self.resume.is_none() {
             true => _ = self.head_damage.get_or_insert(damage.problem),
             false => _ = self.tail_damage.get_or_insert(TailDamage { is_short: false, ..damage }),

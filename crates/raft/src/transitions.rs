@@ -5,6 +5,7 @@ use std::collections::BTreeSet;
 use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::control;
 use crate::effect::{Effect, Request};
@@ -54,7 +55,7 @@ impl Quorum {
         let leader = self.leader_and_epoch().leader;
         let has_remote_leader = leader.is_some_and(|id| id != self.cfg.node_id);
         if !self.is_voter() || self.is_only_voter() || has_remote_leader || now.mono_ms >= due {
-            tracing::info!(leader, epoch = self.epoch, "the quorum member has shut down");
+            tracing::info!(leader = leader.map(|id| id.0), epoch = self.epoch.0, "the quorum member has shut down");
             self.is_stopped = true;
         }
         self.is_stopped
@@ -102,7 +103,7 @@ impl Quorum {
     fn step_candidate(&mut self, now: Now) -> bool {
         let Role::Candidate(candidate) = &self.role else { return false };
         if !self.is_shutting_down() && now.mono_ms >= candidate.election_due_ms {
-            tracing::info!(epoch = self.epoch, "the election was not won in time");
+            tracing::info!(epoch = self.epoch.0, "the election was not won in time");
             self.become_prospective(false, now);
             return true;
         }
@@ -129,7 +130,7 @@ impl Quorum {
     }
 
     /// Returns a bootstrap server at which to look for a voter that does not answer at its recorded address.
-    fn other_address_of(&mut self, id: i32, now: Now) -> Option<Endpoint> {
+    fn other_address_of(&mut self, id: NodeId, now: Now) -> Option<Endpoint> {
         if self.history.kraft_version() < kraft_version::DYNAMIC_VOTERS || !self.peers.is_ready(id) {
             return None;
         }
@@ -144,13 +145,13 @@ impl Quorum {
     }
 
     /// Builds and sends a request if the voter is ready for one.
-    fn send_to_voter(&mut self, id: i32, request: impl FnOnce(&Quorum) -> Request, now: Now) {
+    fn send_to_voter(&mut self, id: NodeId, request: impl FnOnce(&Quorum) -> Request, now: Now) {
         if !self.peers.is_ready(id) {
             return;
         }
         let Some(endpoint) = self.history.voters().endpoint(id, &self.cfg.listener_name).cloned() else {
             tracing::debug!(
-                voter = id,
+                voter = id.0,
                 listener = self.cfg.listener_name,
                 "voter without an endpoint on this listener"
             );
@@ -168,7 +169,12 @@ impl Quorum {
                 matches!(follower.evidence, Evidence::Refused { stand_due_ms } if stand_due_ms <= now.mono_ms);
             // A follower that cannot fetch because its own disk is busy must not blame the leader for the silence.
             if refused || (may_ask && now.mono_ms >= follower.fetch_due_ms) {
-                tracing::info!(leader = follower.leader, epoch = self.epoch, refused, "lost contact with the leader");
+                tracing::info!(
+                    leader = follower.leader.0,
+                    epoch = self.epoch.0,
+                    refused,
+                    "lost contact with the leader"
+                );
                 let (leader, epoch) = (follower.leader, self.epoch);
                 let is_refused = refused && follower.silent_until_ms == i64::MIN;
                 self.effects.push(Effect::LeaderLost { leader, epoch, is_refused });
@@ -274,7 +280,7 @@ impl Quorum {
             self.become_unattached(self.epoch + 1, None, now);
             return true;
         }
-        for id in resigned.unacknowledged.iter().copied().collect::<Vec<i32>>() {
+        for id in resigned.unacknowledged.iter().copied().collect::<Vec<NodeId>>() {
             self.send_to_voter(id, |q| Request::EndQuorumEpoch(requests::end_quorum_epoch(q)), now);
         }
         false
@@ -284,7 +290,7 @@ impl Quorum {
 
     /// Switches the role and persists it. The old role's requests are dropped, and waiting fetches are answered in the
     /// same turn.
-    pub(crate) fn set_role(&mut self, epoch: i32, role: Role) {
+    pub(crate) fn set_role(&mut self, epoch: LeaderEpoch, role: Role) {
         assert!(epoch >= self.epoch, "from epoch {} back to {epoch}", self.epoch);
         self.end_change((ErrorCode::NotLeaderOrFollower, None));
         let from = self.role.name();
@@ -301,11 +307,18 @@ impl Quorum {
         self.peers.reset_all();
         self.persist();
         let state = self.election_state();
-        let voted = state.voted.map(|voter| voter.id);
-        tracing::info!(from, to = self.role.name(), epoch, leader = state.leader, voted, "quorum role");
+        let voted = state.voted.map(|voter| voter.id.0);
+        tracing::info!(
+            from,
+            to = self.role.name(),
+            epoch = epoch.0,
+            leader = state.leader.map(|id| id.0),
+            voted,
+            "quorum role"
+        );
     }
 
-    pub(crate) fn become_unattached(&mut self, epoch: i32, leader: Option<i32>, now: Now) {
+    pub(crate) fn become_unattached(&mut self, epoch: LeaderEpoch, leader: Option<NodeId>, now: Now) {
         // The election timer keeps running. Otherwise a candidate with a stale log could keep all other voters from
         // starting an election.
         let election_due_ms = match &self.role {
@@ -323,7 +336,7 @@ impl Quorum {
         self.set_role(epoch, Role::Unattached(Unattached { leader, voted, election_due_ms }));
     }
 
-    pub(crate) fn become_follower(&mut self, epoch: i32, leader: i32, endpoints: Endpoints, now: Now) {
+    pub(crate) fn become_follower(&mut self, epoch: LeaderEpoch, leader: NodeId, endpoints: Endpoints, now: Now) {
         assert_ne!(leader, self.cfg.node_id, "a follower of itself");
         let voted = if epoch == self.epoch { self.election_state().voted } else { None };
         self.guards.has_seen_history = true;
@@ -354,7 +367,7 @@ impl Quorum {
 
     pub(crate) fn become_candidate(&mut self, now: Now) {
         assert!(matches!(self.role, Role::Prospective(_)) && self.is_voter());
-        if self.log.end().offset == 0 {
+        if self.log.end().offset == Offset::ZERO {
             self.close_gap();
         }
         let tally = Tally::new(self.history.voters(), self.cfg.node_id);
@@ -369,7 +382,7 @@ impl Quorum {
     pub(crate) fn become_leader(&mut self, now: Now) {
         let Role::Candidate(candidate) = &self.role else { panic!("only a candidate becomes leader") };
         assert!(candidate.tally.is_granted());
-        let granting: Vec<i32> = candidate.tally.granting().map(|key| key.id).collect();
+        let granting: Vec<NodeId> = candidate.tally.granting().map(|key| key.id).collect();
         self.close_gap();
         self.voter_search.on_leader_found();
         let start = self.log.end().offset;
@@ -389,14 +402,14 @@ impl Quorum {
 
     /// Builds a leader's first batch. Its LeaderChange record allows earlier records to be committed. The voter set
     /// follows if the log does not have it yet or has outdated information about this node.
-    fn start_of_epoch_records(&self, granting: &[i32]) -> Vec<control::ControlRecord> {
+    fn start_of_epoch_records(&self, granting: &[NodeId]) -> Vec<control::ControlRecord> {
         let voters = self.history.voters();
-        let ids: Vec<i32> = voters.ids().collect();
+        let ids: Vec<NodeId> = voters.ids().collect();
         let mut records = vec![control::ControlRecord::leader_change(self.cfg.node_id, &ids, granting)];
         let kraft_version = self.history.kraft_version();
         if kraft_version >= kraft_version::DYNAMIC_VOTERS {
             let own = self.own_voter();
-            let only_in_bootstrap = self.history.voters_offset() == Some(-1);
+            let only_in_bootstrap = self.history.voters_offset() == Some(Offset(-1));
             if only_in_bootstrap || voters.needs_update(&own) {
                 let updated = voters.updated(own).expect("a leader is a voter when it begins");
                 records.push(control::ControlRecord::kraft_version(kraft_version));
@@ -427,7 +440,7 @@ impl Quorum {
         if self.epoch - self.log.last_epoch() <= STAGGERED_EPOCHS_MAX {
             candidate.election_due_ms = candidate.election_due_ms.min(now.mono_ms + rank * STAND_STAGGER_MS);
         }
-        tracing::info!(epoch = self.epoch, "too few votes are left to win the election");
+        tracing::info!(epoch = self.epoch.0, "too few votes are left to win the election");
     }
 
     /// Called when too many voters still reach the leader, or the PreVote timed out.
@@ -455,12 +468,12 @@ impl Quorum {
     /// refuses new connections. A voter whose connection broke reconnects at once. If that is refused, it asks for
     /// PreVotes and grants those of others. As with any PreVote, a leader that a majority still reaches is safe
     /// (KIP-996). Kafka waits for the fetch timeout of 2 s.
-    pub fn on_peer_down(&mut self, id: i32, refused: bool, now: Now) {
+    pub fn on_peer_down(&mut self, id: NodeId, refused: bool, now: Now) {
         self.on_connection_failed(id, refused, now);
         self.turn(now);
     }
 
-    pub(crate) fn on_connection_failed(&mut self, id: i32, refused: bool, now: Now) {
+    pub(crate) fn on_connection_failed(&mut self, id: NodeId, refused: bool, now: Now) {
         let own = self.cfg.node_id;
         let is_voter = self.may_stand();
         let Role::Follower(follower) = &mut self.role else { return };

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 /// Name of the only partition that this crate replicates.
 pub const METADATA_TOPIC: &str = "__cluster_metadata";
@@ -15,13 +16,13 @@ pub const METADATA_TOPIC_ID: Uuid = Uuid::ONE;
 /// directory ids are unknown and the node id alone identifies a replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct ReplicaKey {
-    pub id: i32,
+    pub id: NodeId,
     pub directory_id: Option<Uuid>,
 }
 
 impl ReplicaKey {
     /// The zero id stands for "unknown" on the wire and in files.
-    pub fn new(id: i32, directory_id: Uuid) -> Self {
+    pub fn new(id: NodeId, directory_id: Uuid) -> Self {
         Self { id, directory_id: (!directory_id.is_zero()).then_some(directory_id) }
     }
 
@@ -104,13 +105,17 @@ impl Endpoints {
 /// compares logs, by epoch and then by offset.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct OffsetAndEpoch {
-    pub offset: i64,
-    pub epoch: i32,
+    pub offset: Offset,
+    pub epoch: LeaderEpoch,
 }
 
 impl OffsetAndEpoch {
-    pub const fn new(offset: i64, epoch: i32) -> Self {
+    pub const fn new(offset: Offset, epoch: LeaderEpoch) -> Self {
         Self { offset, epoch }
+    }
+
+    pub const fn from_wire(offset: i64, epoch: i32) -> Self {
+        Self::new(Offset(offset), LeaderEpoch(epoch))
     }
 }
 
@@ -134,8 +139,8 @@ impl fmt::Display for OffsetAndEpoch {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Default)]
 pub struct LeaderAndEpoch {
-    pub leader: Option<i32>,
-    pub epoch: i32,
+    pub leader: Option<NodeId>,
+    pub epoch: LeaderEpoch,
 }
 
 /// The range of kraft.version levels that a node supports.

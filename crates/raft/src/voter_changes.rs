@@ -11,6 +11,7 @@ use protocol::messages::{
     AddRaftVoterRequest, AddRaftVoterResponse, ApiVersionsResponse, RemoveRaftVoterRequest, RemoveRaftVoterResponse,
 };
 use protocol::time::Now;
+use protocol::{NodeId, Offset};
 
 use crate::control::ControlRecord;
 use crate::effect::{Effect, Request, VoterChangeToken};
@@ -46,7 +47,7 @@ enum Stage {
     /// The leader waits for the new voter's supported kraft.version range.
     AwaitingVersions { key: ReplicaKey, endpoints: Endpoints, ack_when_committed: bool },
     /// The new voter set is in the log at this offset.
-    Written { offset: i64 },
+    Written { offset: Offset },
 }
 
 impl Quorum {
@@ -77,8 +78,8 @@ impl Quorum {
         now: Now,
     ) -> Result<(), ChangeOutcome> {
         self.refuse_change(request.cluster_id.as_deref())?;
-        let key = ReplicaKey::new(request.voter_id, request.voter_directory_id);
-        if key.id < 0 || key.directory_id.is_none() || request.listeners.len() > LISTENERS_MAX {
+        let key = ReplicaKey::new(NodeId(request.voter_id), request.voter_directory_id);
+        if !key.id.is_known() || key.directory_id.is_none() || request.listeners.len() > LISTENERS_MAX {
             return Err((ErrorCode::InvalidRequest, Some("the request names no voter with a directory id".to_owned())));
         }
         let mut endpoints = Endpoints::default();
@@ -111,8 +112,8 @@ impl Quorum {
         now: Now,
     ) -> Result<(), ChangeOutcome> {
         self.refuse_change(request.cluster_id.as_deref())?;
-        let key = ReplicaKey::new(request.voter_id, request.voter_directory_id);
-        if key.id < 0 || key.directory_id.is_none() {
+        let key = ReplicaKey::new(NodeId(request.voter_id), request.voter_directory_id);
+        if !key.id.is_known() || key.directory_id.is_none() {
             return Err((ErrorCode::InvalidRequest, Some("the request names no voter with a directory id".to_owned())));
         }
         let voters = self.voters_to_change(now)?;
@@ -125,7 +126,7 @@ impl Quorum {
             return Err((ErrorCode::InvalidRequest, Some(message)));
         }
         // DIFFERS: a removal is refused if the rest has no running majority, because nothing could be committed or undone after it.
-        let is_live = |id: &i32| {
+        let is_live = |id: &NodeId| {
             let fetched_ms = self
                 .replica(*id)
                 .filter(|progress| left.is_voter(&progress.key))
@@ -133,7 +134,7 @@ impl Quorum {
                 .map(|at| at.mono_ms);
             *id == self.cfg.node_id || fetched_ms.is_some_and(|ms| now.mono_ms - ms <= self.cfg.fetch_timeout_ms)
         };
-        let silent: Vec<i32> = left.ids().filter(|id| !is_live(id)).collect();
+        let silent: Vec<NodeId> = left.ids().filter(|id| !is_live(id)).collect();
         if left.len() - silent.len() < left.majority() {
             let message = format!(
                 "without node {}, the quorum would have no running majority; remove or start {silent:?} first",
@@ -186,7 +187,7 @@ impl Quorum {
     }
 
     /// Returns the offset of the record.
-    fn append_voters(&mut self, voters: &VoterSet, now: Now) -> i64 {
+    fn append_voters(&mut self, voters: &VoterSet, now: Now) -> Offset {
         self.append_control(vec![ControlRecord::voters(voters)], now);
         self.log.end().offset - 1
     }
@@ -231,13 +232,13 @@ impl Quorum {
         let Role::Leader(leader) = &mut self.role else { return };
         let is_decided = leader.high_watermark.is_some_and(|hw| voters_offset.is_some_and(|offset| offset < hw));
         if !is_voter && is_decided && !leader.resign_requested {
-            tracing::info!(epoch = self.epoch, "the leader is no longer a voter and resigns");
+            tracing::info!(epoch = self.epoch.0, "the leader is no longer a voter and resigns");
             leader.resign_requested = true;
         }
     }
 
     /// Handles the ApiVersions response of the replica that is being added. `answer` is `None` if the request failed.
-    pub(crate) fn on_new_voter_versions(&mut self, from: i32, answer: Option<&ApiVersionsResponse<'_>>, now: Now) {
+    pub(crate) fn on_new_voter_versions(&mut self, from: NodeId, answer: Option<&ApiVersionsResponse<'_>>, now: Now) {
         let Role::Leader(leader) = &self.role else { return };
         let Some(VoterChange { token, stage: Stage::AwaitingVersions { key, endpoints, ack_when_committed }, due_ms }) =
             leader.change.clone()

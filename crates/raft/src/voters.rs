@@ -6,6 +6,8 @@
 use std::collections::BTreeMap;
 use std::fmt;
 
+use protocol::{NodeId, Offset};
+
 use crate::types::{Endpoint, Endpoints, KRaftVersions, ReplicaKey};
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,7 +18,7 @@ pub struct Voter {
 }
 
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct VoterSet(BTreeMap<i32, Voter>);
+pub struct VoterSet(BTreeMap<NodeId, Voter>);
 
 /// Formats the set like `controller.quorum.voters` (`1@host:port,2@host:port`), using each voter's first endpoint.
 impl fmt::Display for VoterSet {
@@ -38,7 +40,7 @@ impl VoterSet {
     }
 
     /// Voters as `controller.quorum.voters` names them: no directory ids, kraft.version 0 only.
-    pub fn from_config(listener: &str, voters: &BTreeMap<i32, Endpoint>) -> Self {
+    pub fn from_config(listener: &str, voters: &BTreeMap<NodeId, Endpoint>) -> Self {
         Self::new(voters.iter().map(|(&id, endpoint)| Voter {
             key: ReplicaKey { id, directory_id: None },
             endpoints: Endpoints::one(listener, endpoint.clone()),
@@ -59,7 +61,7 @@ impl VoterSet {
         self.0.len() / 2 + 1
     }
 
-    pub fn ids(&self) -> impl Iterator<Item = i32> {
+    pub fn ids(&self) -> impl Iterator<Item = NodeId> {
         self.0.keys().copied()
     }
 
@@ -67,7 +69,7 @@ impl VoterSet {
         self.0.values()
     }
 
-    pub fn get(&self, id: i32) -> Option<&Voter> {
+    pub fn get(&self, id: NodeId) -> Option<&Voter> {
         self.0.get(&id)
     }
 
@@ -79,11 +81,11 @@ impl VoterSet {
         self.0.len() == 1 && self.is_voter(key)
     }
 
-    pub fn endpoints(&self, id: i32) -> Endpoints {
+    pub fn endpoints(&self, id: NodeId) -> Endpoints {
         self.0.get(&id).map(|voter| voter.endpoints.clone()).unwrap_or_default()
     }
 
-    pub fn endpoint(&self, id: i32, listener: &str) -> Option<&Endpoint> {
+    pub fn endpoint(&self, id: NodeId, listener: &str) -> Option<&Endpoint> {
         self.0.get(&id).and_then(|voter| voter.endpoints.get(listener))
     }
 
@@ -134,7 +136,7 @@ impl VoterSet {
 /// Values by the offset at which the log or the latest snapshot set them. Offset −1 stands for the bootstrap snapshot
 /// (0-0), which precedes the log.
 #[derive(Clone, Debug)]
-pub struct History<T>(BTreeMap<i64, T>);
+pub struct History<T>(BTreeMap<Offset, T>);
 
 impl<T> Default for History<T> {
     fn default() -> Self {
@@ -143,27 +145,27 @@ impl<T> Default for History<T> {
 }
 
 impl<T> History<T> {
-    pub fn add(&mut self, offset: i64, value: T) {
+    pub fn add(&mut self, offset: Offset, value: T) {
         let last = self.0.last_key_value().map(|(&at, _)| at);
         assert!(last.is_none_or(|at| at <= offset), "a value at {offset} after one at {last:?}");
         self.0.insert(offset, value);
     }
 
-    pub fn last(&self) -> Option<(i64, &T)> {
+    pub fn last(&self) -> Option<(Offset, &T)> {
         self.0.last_key_value().map(|(&offset, value)| (offset, value))
     }
 
-    pub fn at_or_before(&self, offset: i64) -> Option<&T> {
+    pub fn at_or_before(&self, offset: Offset) -> Option<&T> {
         self.0.range(..=offset).next_back().map(|(_, value)| value)
     }
 
     /// Drops the values at or after `end_offset`, to which the log was truncated.
-    pub fn truncate_new(&mut self, end_offset: i64) {
+    pub fn truncate_new(&mut self, end_offset: Offset) {
         self.0.split_off(&end_offset);
     }
 
     /// Drops the values that a snapshot at `start_offset` covers, except for the last one.
-    pub fn truncate_old(&mut self, start_offset: i64) {
+    pub fn truncate_old(&mut self, start_offset: Offset) {
         if let Some((&keep, _)) = self.0.range(..=start_offset).next_back() {
             self.0 = self.0.split_off(&keep);
         }
@@ -194,7 +196,7 @@ impl VoterHistory {
 
     /// Returns the offset of the current voter set. It is `None` for the static configuration and -1 for the bootstrap
     /// snapshot.
-    pub fn voters_offset(&self) -> Option<i64> {
+    pub fn voters_offset(&self) -> Option<Offset> {
         self.voters.last().map(|(offset, _)| offset)
     }
 
@@ -202,34 +204,34 @@ impl VoterHistory {
         self.kraft_versions.last().map_or(0, |(_, &level)| level)
     }
 
-    pub fn voters_at(&self, offset: i64) -> Option<&VoterSet> {
+    pub fn voters_at(&self, offset: Offset) -> Option<&VoterSet> {
         self.voters.at_or_before(offset)
     }
 
-    pub fn kraft_version_at(&self, offset: i64) -> i16 {
+    pub fn kraft_version_at(&self, offset: Offset) -> i16 {
         self.kraft_versions.at_or_before(offset).copied().unwrap_or(0)
     }
 
-    pub fn add_voters(&mut self, offset: i64, voters: VoterSet) {
+    pub fn add_voters(&mut self, offset: Offset, voters: VoterSet) {
         if let Some((at, last)) = self.voters.last()
-            && at >= 0
+            && at.is_known()
             && !last.has_overlapping_majority(&voters)
         {
-            tracing::warn!(offset, ?last, ?voters, "voter sets in a row without overlapping majorities");
+            tracing::warn!(offset = offset.0, ?last, ?voters, "voter sets in a row without overlapping majorities");
         }
         self.voters.add(offset, voters);
     }
 
-    pub fn add_kraft_version(&mut self, offset: i64, level: i16) {
+    pub fn add_kraft_version(&mut self, offset: Offset, level: i16) {
         self.kraft_versions.add(offset, level);
     }
 
-    pub fn truncate_new(&mut self, end_offset: i64) {
+    pub fn truncate_new(&mut self, end_offset: Offset) {
         self.voters.truncate_new(end_offset);
         self.kraft_versions.truncate_new(end_offset);
     }
 
-    pub fn truncate_old(&mut self, start_offset: i64) {
+    pub fn truncate_old(&mut self, start_offset: Offset) {
         self.voters.truncate_old(start_offset);
         self.kraft_versions.truncate_old(start_offset);
     }

@@ -6,12 +6,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ForgottenTopic, ReplicaState};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 /// The next request waits this long for the records of the last response to be written. After that it leaves out the
 /// partitions on the slow disk.
@@ -20,10 +20,10 @@ const WRITE_WAIT_MS: i64 = 20;
 /// A follower's next fetch offset, and the leader epoch that it believes to be current.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct FetchPosition {
-    pub offset: i64,
-    pub log_start: i64,
-    pub last_epoch: i32,
-    pub leader_epoch: i32,
+    pub offset: Offset,
+    pub log_start: Offset,
+    pub last_epoch: LeaderEpoch,
+    pub leader_epoch: LeaderEpoch,
 }
 
 /// One partition of a fetch response, with the position that was requested.
@@ -55,7 +55,7 @@ pub struct Limits {
 /// and `delayed` are subsets of `wanted`; `has_sent_wake_up` is set only while a request is in
 /// flight.
 pub struct Fetcher {
-    local: i32,
+    local: NodeId,
     session_id: i32,
     session_epoch: i32,
     wanted: BTreeSet<PartitionKey>,
@@ -74,7 +74,7 @@ pub struct Fetcher {
 }
 
 impl Fetcher {
-    pub fn new(local: i32) -> Self {
+    pub fn new(local: NodeId) -> Self {
         Self {
             local,
             session_id: 0,
@@ -201,7 +201,7 @@ impl Fetcher {
     }
 
     fn replica_state(&self, replica_epoch: i64) -> ReplicaState {
-        ReplicaState { replica_id: self.local, replica_epoch, ..Default::default() }
+        ReplicaState { replica_id: self.local.0, replica_epoch, ..Default::default() }
     }
 
     /// Returns the next request if one is due. `position` returns `None` for a partition that must
@@ -241,10 +241,10 @@ impl Fetcher {
             }
             let partition = FetchPartition {
                 partition: key.partition,
-                current_leader_epoch: at.leader_epoch,
-                fetch_offset: at.offset,
-                last_fetched_epoch: at.last_epoch,
-                log_start_offset: at.log_start,
+                current_leader_epoch: at.leader_epoch.0,
+                fetch_offset: at.offset.0,
+                last_fetched_epoch: at.last_epoch.0,
+                log_start_offset: at.log_start.0,
                 partition_max_bytes: limits.partition_max_bytes,
                 ..Default::default()
             };

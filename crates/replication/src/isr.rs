@@ -3,6 +3,7 @@
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use crate::partition::{Partition, Role};
 
@@ -13,7 +14,7 @@ const RETRY_MS: i64 = 50;
 /// A change that the controller has not confirmed yet.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct PendingIsr {
-    pub isr: Vec<i32>,
+    pub isr: Vec<NodeId>,
     /// A joining replica holds back the high watermark as soon as it is proposed. A leaving one
     /// does so until the change is confirmed.
     pub is_expand: bool,
@@ -26,10 +27,10 @@ pub(crate) struct PendingIsr {
 /// An ISR change to request from the controller.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct IsrChange {
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
     /// The members and their broker epochs, or −1 where the epoch is unknown.
-    pub isr: Vec<(i32, i64)>,
+    pub isr: Vec<(NodeId, i64)>,
     /// The followers that the change removes. This is empty in a retry.
     pub lagging: Vec<LaggingFollower>,
 }
@@ -37,10 +38,10 @@ pub struct IsrChange {
 /// A follower that is removed from the ISR, with the figures that explain why.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LaggingFollower {
-    pub id: i32,
+    pub id: NodeId,
     /// `None` if it has not fetched from this leader.
-    pub log_end: Option<i64>,
-    pub leader_end: i64,
+    pub log_end: Option<Offset>,
+    pub leader_end: Offset,
     /// The time since it was last caught up, and the time since its last fetch.
     pub behind_ms: i64,
     pub last_fetch_ms: Option<i64>,
@@ -50,9 +51,9 @@ pub struct LaggingFollower {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum AlterOutcome {
     Altered {
-        leader: i32,
-        leader_epoch: i32,
-        isr: Vec<i32>,
+        leader: NodeId,
+        leader_epoch: LeaderEpoch,
+        isr: Vec<NodeId>,
         partition_epoch: i32,
     },
     Refused(ErrorCode),
@@ -63,7 +64,7 @@ pub enum AlterOutcome {
 impl Partition {
     /// Returns the change to request now, if any. `broker_epoch` returns the epoch of a broker that
     /// is eligible for an ISR: registered, not fenced and not shutting down.
-    pub fn poll_isr(&mut self, broker_epoch: &dyn Fn(i32) -> Option<i64>, now: Now) -> Option<IsrChange> {
+    pub fn poll_isr(&mut self, broker_epoch: &dyn Fn(NodeId) -> Option<i64>, now: Now) -> Option<IsrChange> {
         let end = self.log.written_end();
         let retry_ms = match &self.role {
             Role::Leader(leader) => leader.retry_ms,
@@ -83,7 +84,7 @@ impl Partition {
         };
         let local = self.local;
         let Role::Leader(leader) = &mut self.role else { return None };
-        let epoch_of = |id: i32| if id == local { -1 } else { leader.follower(id).map_or(-1, |f| f.broker_epoch) };
+        let epoch_of = |id: NodeId| if id == local { -1 } else { leader.follower(id).map_or(-1, |f| f.broker_epoch) };
         if is_new {
             proposal.broker_epochs =
                 proposal.isr.iter().map(|id| broker_epoch(*id).unwrap_or_else(|| epoch_of(*id))).collect();
@@ -97,9 +98,9 @@ impl Partition {
         Some(IsrChange { leader_epoch, partition_epoch, isr, lagging })
     }
 
-    fn propose(&self, end: i64, broker_epoch: &dyn Fn(i32) -> Option<i64>, now: Now) -> Option<PendingIsr> {
+    fn propose(&self, end: Offset, broker_epoch: &dyn Fn(NodeId) -> Option<i64>, now: Now) -> Option<PendingIsr> {
         let Role::Leader(leader) = &self.role else { return None };
-        let joining: Vec<i32> = leader
+        let joining: Vec<NodeId> = leader
             .followers
             .iter()
             .map(|follower| follower.id)
@@ -112,24 +113,24 @@ impl Partition {
             return Some(PendingIsr { isr, is_expand: true, in_flight: false, broker_epochs: Vec::new() });
         }
         let lag = self.settings.lag_time_max_ms;
-        let lagging = |id: &i32| leader.follower(*id).is_some_and(|f| !f.is_caught_up(end, lag, now));
-        let (leaving, staying): (Vec<i32>, Vec<i32>) = self.state.isr.iter().copied().partition(|id| lagging(id));
+        let lagging = |id: &NodeId| leader.follower(*id).is_some_and(|f| !f.is_caught_up(end, lag, now));
+        let (leaving, staying): (Vec<NodeId>, Vec<NodeId>) = self.state.isr.iter().copied().partition(|id| lagging(id));
         if leaving.is_empty() {
             return None;
         }
         for id in &leaving {
             let follower = leader.follower(*id).copied().unwrap_or_default();
-            tracing::warn!(topic = %self.topic, partition = self.key.partition, follower = id, follower_end = follower.log_end, leader_end = end, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "shrinking the ISR: a follower has fallen behind");
+            tracing::warn!(topic = %self.topic, partition = self.key.partition, follower = id.0, follower_end = follower.log_end.0, leader_end = end.0, silent_ms = now.mono_ms.saturating_sub(follower.last_caught_up_ms), lag_time_max_ms = lag, "shrinking the ISR: a follower has fallen behind");
         }
         Some(PendingIsr { isr: staying, is_expand: false, in_flight: false, broker_epochs: Vec::new() })
     }
 
     /// Rule 7. The broker must be active in the metadata and must have fetched with its current
     /// broker epoch. A fetch from before a restart proves nothing about its disk.
-    fn may_join(&self, id: i32, end: i64, broker_epoch: &dyn Fn(i32) -> Option<i64>) -> bool {
+    fn may_join(&self, id: NodeId, end: Offset, broker_epoch: &dyn Fn(NodeId) -> Option<i64>) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let Some(follower) = leader.follower(id) else { return false };
-        if follower.log_end < 0 {
+        if !follower.log_end.is_known() {
             return false;
         }
         if self.settings.planted.join_isr_without_catching_up.is_on() {
@@ -147,7 +148,7 @@ impl Partition {
     }
 
     /// Whether a follower outside the ISR has reached the high watermark. This cheap check runs after each fetch.
-    pub fn might_expand(&self, id: i32) -> bool {
+    pub fn might_expand(&self, id: NodeId) -> bool {
         let Role::Leader(leader) = &self.role else { return false };
         let has_reached = || leader.follower(id).is_some_and(|follower| follower.log_end >= self.high_watermark);
         !self.state.isr.contains(&id) && (has_reached() || self.settings.planted.join_isr_without_catching_up.is_on())

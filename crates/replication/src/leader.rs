@@ -2,6 +2,7 @@
 //! them.
 
 use protocol::time::Now;
+use protocol::{NodeId, Offset};
 
 use crate::isr::{LaggingFollower, PendingIsr};
 use crate::partition::{Partition, PartitionState, Role};
@@ -11,13 +12,13 @@ use crate::read::ReadRequest;
 /// (rule 3).
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct Follower {
-    pub id: i32,
+    pub id: NodeId,
     /// −1 until it has fetched in this epoch, and again once the leader has discarded its position.
-    pub log_end: i64,
-    pub log_start: i64,
+    pub log_end: Offset,
+    pub log_start: Offset,
     /// The last time at which it had caught up with the leader's log end.
     pub last_caught_up_ms: i64,
-    last_fetch_leader_end: i64,
+    last_fetch_leader_end: Offset,
     last_fetch_ms: i64,
     /// The broker epoch in its last fetch, or −1 if the request version has none (KIP-903).
     pub broker_epoch: i64,
@@ -27,7 +28,7 @@ pub struct Follower {
 
 pub struct Leader {
     /// The start offset of this leader's epoch.
-    pub(crate) epoch_start: i64,
+    pub(crate) epoch_start: Offset,
     /// They are sorted by id.
     pub(crate) followers: Vec<Follower>,
     pub(crate) pending: Option<PendingIsr>,
@@ -36,26 +37,26 @@ pub struct Leader {
 }
 
 impl Leader {
-    pub(crate) fn new(epoch_start: i64, now: Now) -> Self {
+    pub(crate) fn new(epoch_start: Offset, now: Now) -> Self {
         Self { epoch_start, followers: Vec::new(), pending: None, retry_ms: i64::MIN, since_ms: now.mono_ms }
     }
 
     /// Starts a new epoch. ISR members count as caught up now, so that none is removed before it
     /// could fetch.
-    pub(crate) fn reset_followers(&mut self, state: &PartitionState, local: i32, end: i64, now: Now) {
+    pub(crate) fn reset_followers(&mut self, state: &PartitionState, local: NodeId, end: Offset, now: Now) {
         self.followers.clear();
         self.set_replicas(state, local, now);
         for follower in &mut self.followers {
-            follower.last_fetch_leader_end = if state.isr.contains(&follower.id) { end } else { 0 };
+            follower.last_fetch_leader_end = if state.isr.contains(&follower.id) { end } else { Offset::ZERO };
         }
     }
 
     /// The ISR has changed. A new member gets the full lag time, because it may have joined below the log end with its
     /// first fetch. A member that has left must fetch again before it can rejoin (rule 7).
-    pub(crate) fn admit(&mut self, before: &[i32], isr: &[i32], now: Now) {
+    pub(crate) fn admit(&mut self, before: &[NodeId], isr: &[NodeId], now: Now) {
         for id in before.iter().filter(|id| !isr.contains(id)) {
             if let Some(follower) = self.follower_mut(*id) {
-                follower.log_end = -1;
+                follower.log_end = Offset::NONE;
             }
         }
         for id in isr.iter().filter(|id| !before.contains(id)) {
@@ -65,16 +66,16 @@ impl Leader {
         }
     }
 
-    pub(crate) fn set_replicas(&mut self, state: &PartitionState, local: i32, now: Now) {
+    pub(crate) fn set_replicas(&mut self, state: &PartitionState, local: NodeId, now: Now) {
         self.followers.retain(|follower| state.replicas.contains(&follower.id));
         for &id in state.replicas.iter().filter(|id| **id != local) {
             let Err(at) = self.followers.binary_search_by_key(&id, |follower| follower.id) else { continue };
             let follower = Follower {
                 id,
-                log_end: -1,
-                log_start: -1,
+                log_end: Offset::NONE,
+                log_start: Offset::NONE,
                 last_caught_up_ms: if state.isr.contains(&id) { now.mono_ms } else { i64::MIN },
-                last_fetch_leader_end: 0,
+                last_fetch_leader_end: Offset::ZERO,
                 last_fetch_ms: i64::MIN,
                 broker_epoch: -1,
                 keeps_up: false,
@@ -83,11 +84,11 @@ impl Leader {
         }
     }
 
-    pub(crate) fn follower(&self, id: i32) -> Option<&Follower> {
+    pub(crate) fn follower(&self, id: NodeId) -> Option<&Follower> {
         self.followers.iter().find(|follower| follower.id == id)
     }
 
-    fn follower_mut(&mut self, id: i32) -> Option<&mut Follower> {
+    fn follower_mut(&mut self, id: NodeId) -> Option<&mut Follower> {
         self.followers.iter_mut().find(|follower| follower.id == id)
     }
 
@@ -98,7 +99,7 @@ impl Leader {
 
 impl Follower {
     /// Rule 6 (`Replica.updateFetchStateOrThrow`).
-    fn on_fetch(&mut self, offset: i64, log_start: i64, leader_end: i64, broker_epoch: i64, now: Now) {
+    fn on_fetch(&mut self, offset: Offset, log_start: Offset, leader_end: Offset, broker_epoch: i64, now: Now) {
         self.keeps_up = true;
         if offset >= leader_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.mono_ms);
@@ -114,24 +115,24 @@ impl Follower {
         self.broker_epoch = broker_epoch;
     }
 
-    pub fn is_caught_up(&self, leader_end: i64, lag_time_max_ms: i64, now: Now) -> bool {
+    pub fn is_caught_up(&self, leader_end: Offset, lag_time_max_ms: i64, now: Now) -> bool {
         self.log_end >= leader_end || now.mono_ms.saturating_sub(self.last_caught_up_ms) <= lag_time_max_ms
     }
 
     /// The leader is about to append. A follower that has the whole log is caught up now, however
     /// long ago it last fetched.
-    fn on_leader_append(&mut self, leader_end: i64, now: Now) {
+    fn on_leader_append(&mut self, leader_end: Offset, now: Now) {
         if self.log_end >= leader_end {
             self.last_caught_up_ms = self.last_caught_up_ms.max(now.mono_ms);
         }
     }
 
     /// Describes a follower that is about to leave the ISR.
-    pub(crate) fn lagging(&self, leader_end: i64, since_ms: i64, now: Now) -> LaggingFollower {
+    pub(crate) fn lagging(&self, leader_end: Offset, since_ms: i64, now: Now) -> LaggingFollower {
         let has_fetched = self.last_fetch_ms > i64::MIN;
         LaggingFollower {
             id: self.id,
-            log_end: (self.log_end >= 0).then_some(self.log_end),
+            log_end: self.log_end.is_known().then_some(self.log_end),
             leader_end,
             behind_ms: now.mono_ms - self.last_caught_up_ms.max(since_ms),
             last_fetch_ms: has_fetched.then(|| now.mono_ms - self.last_fetch_ms),
@@ -150,8 +151,8 @@ impl Partition {
     pub fn on_follower_fetch(
         &mut self,
         request: &ReadRequest,
-        id: i32,
-        log_start: i64,
+        id: NodeId,
+        log_start: Offset,
         broker_epoch: i64,
         now: Now,
     ) -> bool {
@@ -171,30 +172,30 @@ impl Partition {
     }
 
     /// Whether this replica leads and does not know the follower's log end.
-    pub fn is_position_unknown(&self, id: i32) -> bool {
-        matches!(&self.role, Role::Leader(leader) if leader.follower(id).is_some_and(|f| f.log_end < 0))
+    pub fn is_position_unknown(&self, id: NodeId) -> bool {
+        matches!(&self.role, Role::Leader(leader) if leader.follower(id).is_some_and(|f| !f.log_end.is_known()))
     }
 
     /// The offsets of a follower's log, if this replica leads and knows them. The follower has passed the check of rule 12, so
     /// its log belongs to the leader's history.
-    pub fn follower_offsets(&self, id: i32) -> Option<std::ops::Range<i64>> {
+    pub fn follower_offsets(&self, id: NodeId) -> Option<std::ops::Range<Offset>> {
         let Role::Leader(leader) = &self.role else { return None };
-        leader.follower(id).filter(|f| f.log_end >= 0).map(|f| f.log_start..f.log_end)
+        leader.follower(id).filter(|f| f.log_end.is_known()).map(|f| f.log_start..f.log_end)
     }
 
     /// Rule 7: discards the position of each follower outside the ISR that has stopped fetching or whose log is offline.
     /// Returns whether there was one.
-    pub fn discard_stale_positions(&mut self, is_offline: impl Fn(i32) -> bool, now: Now) -> bool {
+    pub fn discard_stale_positions(&mut self, is_offline: impl Fn(NodeId) -> bool, now: Now) -> bool {
         let Role::Leader(leader) = &mut self.role else { return false };
         let proposed = leader.pending.as_ref().map_or(&[][..], |pending| &pending.isr);
         let mut any = false;
         for follower in &mut leader.followers {
             let id = &follower.id;
-            if follower.log_end < 0 || self.state.isr.contains(id) || proposed.contains(id) {
+            if !follower.log_end.is_known() || self.state.isr.contains(id) || proposed.contains(id) {
                 continue;
             }
             if now.mono_ms.saturating_sub(follower.last_fetch_ms) > self.settings.lag_time_max_ms || is_offline(*id) {
-                follower.log_end = -1;
+                follower.log_end = Offset::NONE;
                 any = true;
             }
         }
@@ -210,22 +211,22 @@ impl Partition {
 
     /// The lowest log start offset of the live replicas, or −1 while one of them is unknown
     /// (KIP-107). Returns `None` unless this replica leads.
-    pub fn low_watermark(&self, is_alive: impl Fn(i32) -> bool) -> Option<i64> {
+    pub fn low_watermark(&self, is_alive: impl Fn(NodeId) -> bool) -> Option<Offset> {
         let Role::Leader(leader) = &self.role else { return None };
         let others = leader.followers.iter().filter(|f| is_alive(f.id)).map(|f| f.log_start);
-        Some(others.fold(self.log.log_start_offset(), i64::min))
+        Some(others.fold(self.log.log_start_offset(), Offset::min))
     }
 
     /// KIP-392: selects the most advanced follower that is near the consumer and has the offset.
     /// Followers outside the ISR are skipped, because they may lag indefinitely.
-    pub fn nearest_follower(&self, offset: i64, is_near: impl Fn(i32) -> bool) -> Option<i32> {
+    pub fn nearest_follower(&self, offset: Offset, is_near: impl Fn(NodeId) -> bool) -> Option<NodeId> {
         let Role::Leader(leader) = &self.role else { return None };
-        let has_offset = |f: &Follower| f.log_end >= offset && (0..=offset).contains(&f.log_start);
+        let has_offset = |f: &Follower| f.log_end >= offset && (Offset::ZERO..=offset).contains(&f.log_start);
         let near = leader.followers.iter().filter(|f| self.state.isr.contains(&f.id) && has_offset(f) && is_near(f.id));
         near.max_by_key(|f| (f.log_end, f.last_caught_up_ms, f.id)).map(|f| f.id)
     }
 
-    pub fn is_replica(&self, id: i32) -> bool {
+    pub fn is_replica(&self, id: NodeId) -> bool {
         self.state.replicas.contains(&id)
     }
 

@@ -1,9 +1,9 @@
 //! A replica of a partition: its log, its role, and the role changes that metadata updates cause.
 
 use faults::Fault;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 use storage::quarantine::Reason;
 use storage::rebuild::Rebuild;
@@ -49,10 +49,10 @@ pub struct Settings {
 /// The partition as the controller committed it.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct PartitionState {
-    pub replicas: Vec<i32>,
-    pub isr: Vec<i32>,
-    pub leader: Option<i32>,
-    pub leader_epoch: i32,
+    pub replicas: Vec<NodeId>,
+    pub isr: Vec<NodeId>,
+    pub leader: Option<NodeId>,
+    pub leader_epoch: LeaderEpoch,
     pub partition_epoch: i32,
 }
 
@@ -61,7 +61,7 @@ pub enum Role {
     Idle,
     Leader(Leader),
     Follower {
-        leader: i32,
+        leader: NodeId,
     },
 }
 
@@ -85,11 +85,11 @@ pub enum AppendRefused {
 pub struct Partition {
     pub key: PartitionKey,
     pub topic: String,
-    pub(crate) local: i32,
+    pub(crate) local: NodeId,
     pub(crate) log: Log,
-    pub(crate) high_watermark: i64,
+    pub(crate) high_watermark: Offset,
     /// The offsets in the leader's last response. A follower's own follow them as the records are written.
-    leader_high_watermark: i64,
+    leader_high_watermark: Offset,
     leader_log_start: LeaderStart,
     /// The latest `LogAppendTime` that this process has assigned, or -1.
     append_time_ms: i64,
@@ -103,16 +103,16 @@ impl Partition {
     pub fn new(
         key: PartitionKey,
         topic: String,
-        local: i32,
+        local: NodeId,
         log: Log,
-        high_watermark: i64,
+        high_watermark: Offset,
         settings: Settings,
     ) -> Self {
         let state = PartitionState {
             replicas: Vec::new(),
             isr: Vec::new(),
             leader: None,
-            leader_epoch: -1,
+            leader_epoch: LeaderEpoch::NONE,
             partition_epoch: -1,
         };
         let mut log = log;
@@ -124,8 +124,8 @@ impl Partition {
             local,
             log,
             high_watermark,
-            leader_high_watermark: -1,
-            leader_log_start: LeaderStart::requested(-1),
+            leader_high_watermark: Offset::NONE,
+            leader_log_start: LeaderStart::requested(Offset::NONE),
             append_time_ms: -1,
             state,
             role: Role::Idle,
@@ -152,15 +152,15 @@ impl Partition {
     }
 
     /// The high watermark in the last response that this follower has got from its leader, or −1.
-    pub fn leader_high_watermark(&self) -> i64 {
+    pub fn leader_high_watermark(&self) -> Offset {
         self.leader_high_watermark
     }
 
-    pub fn high_watermark(&self) -> i64 {
+    pub fn high_watermark(&self) -> Offset {
         self.high_watermark
     }
 
-    pub fn last_stable_offset(&self) -> i64 {
+    pub fn last_stable_offset(&self) -> Offset {
         if self.settings.planted.read_open_transactions.is_on() {
             return self.high_watermark;
         }
@@ -168,7 +168,7 @@ impl Partition {
     }
 
     /// The log end at the time when this replica became the leader.
-    pub fn leader_epoch_start(&self) -> Option<i64> {
+    pub fn leader_epoch_start(&self) -> Option<Offset> {
         if let Role::Leader(leader) = &self.role { Some(leader.epoch_start) } else { None }
     }
 
@@ -176,16 +176,16 @@ impl Partition {
         matches!(self.role, Role::Leader(_))
     }
 
-    pub fn leader(&self) -> Option<i32> {
+    pub fn leader(&self) -> Option<NodeId> {
         self.state.leader
     }
 
-    pub fn leader_epoch(&self) -> i32 {
+    pub fn leader_epoch(&self) -> LeaderEpoch {
         self.state.leader_epoch
     }
 
     /// The leader that this replica fetches from, if it is a follower.
-    pub fn followed_leader(&self) -> Option<i32> {
+    pub fn followed_leader(&self) -> Option<NodeId> {
         match self.role {
             Role::Follower { leader } => Some(leader),
             _ => None,
@@ -211,7 +211,7 @@ impl Partition {
 
     /// The scrub verifies the log up to this offset. Damage in a leader's uncommitted records stops its followers, and below
     /// `min.insync.replicas` the high watermark would never pass it.
-    pub fn scrub_end(&self) -> i64 {
+    pub fn scrub_end(&self) -> Offset {
         if self.is_leader() && self.is_under_min_isr() { self.log.written_end() } else { self.high_watermark }
     }
 
@@ -226,7 +226,7 @@ impl Partition {
         let is_newer = new.partition_epoch > self.state.partition_epoch;
         let before = std::mem::replace(&mut self.state, new);
         if !same_epoch {
-            (self.leader_high_watermark, self.leader_log_start) = (-1, LeaderStart::requested(-1));
+            (self.leader_high_watermark, self.leader_log_start) = (Offset::NONE, LeaderStart::requested(Offset::NONE));
         }
         if self.state.leader == Some(self.local) {
             match &mut self.role {
@@ -255,7 +255,7 @@ impl Partition {
         let start = self.log.end_offset();
         self.log.assign_epoch_start(epoch)?;
         self.log.on_caught_up(now);
-        tracing::info!(topic = %self.topic, partition = self.key.partition, epoch, start, high_watermark = self.high_watermark, isr = ?self.state.isr, "became the leader");
+        tracing::info!(topic = %self.topic, partition = self.key.partition, epoch = epoch.0, start = start.0, high_watermark = self.high_watermark.0, isr = ?self.state.isr, "became the leader");
         let mut leader = Leader::new(start, now);
         leader.reset_followers(&self.state, self.local, start, now);
         self.role = Role::Leader(leader);
@@ -264,9 +264,9 @@ impl Partition {
 
     /// Rule 11: checks a request's leader epoch against the current one. An epoch of −1 skips the
     /// check.
-    pub fn check_epoch(&self, claimed: i32) -> Result<(), ErrorCode> {
+    pub fn check_epoch(&self, claimed: LeaderEpoch) -> Result<(), ErrorCode> {
         match claimed {
-            -1 => Ok(()),
+            LeaderEpoch::NONE => Ok(()),
             epoch if epoch < self.state.leader_epoch => Err(ErrorCode::FencedLeaderEpoch),
             epoch if epoch > self.state.leader_epoch => Err(ErrorCode::UnknownLeaderEpoch),
             _ => Ok(()),
@@ -329,7 +329,7 @@ impl Partition {
 
     /// The result of an acks=all write that ends at `offset`, or `None` while it has to wait for
     /// replication.
-    pub fn is_replicated(&self, offset: i64) -> Option<ErrorCode> {
+    pub fn is_replicated(&self, offset: Offset) -> Option<ErrorCode> {
         if !self.is_leader() {
             return Some(ErrorCode::NotLeaderOrFollower);
         }
@@ -342,7 +342,7 @@ impl Partition {
 
     /// The result of an acks=1 write that ends at `offset`, or `None` while it waits for its write or, with
     /// `flush.messages`, for a flush.
-    pub fn flush_outcome(&self, offset: i64) -> Option<ErrorCode> {
+    pub fn flush_outcome(&self, offset: Offset) -> Option<ErrorCode> {
         match self.is_leader() {
             true => (self.log.ackable_end() >= offset).then_some(ErrorCode::None),
             false => Some(ErrorCode::NotLeaderOrFollower),
@@ -359,7 +359,7 @@ impl Partition {
     }
 
     /// A flush of everything below `upto` has succeeded.
-    pub fn on_flushed(&mut self, upto: i64) {
+    pub fn on_flushed(&mut self, upto: Offset) {
         self.log.on_flushed(upto);
         self.maybe_advance();
     }
@@ -368,11 +368,11 @@ impl Partition {
     /// means that they do not continue this log.
     pub fn append_as_follower<'a>(
         &mut self,
-        fetch_offset: i64,
+        fetch_offset: Offset,
         records: impl Into<Payload<'a>>,
-        leader_high_watermark: i64,
+        leader_high_watermark: Offset,
         leader_log_start: LeaderStart,
-        epoch_at_fetch: i32,
+        epoch_at_fetch: LeaderEpoch,
         now: Now,
     ) -> Result<FollowerAppend, AppendError> {
         let end = self.log.end_offset();
@@ -411,10 +411,10 @@ impl Partition {
 
     /// Rule 12 (KIP-279, KIP-595): returns the offset to which this log must be truncated, given
     /// where its last epoch ends in the leader's log.
-    pub fn divergence_point(&self, leader_end: EpochEnd) -> i64 {
+    pub fn divergence_point(&self, leader_end: EpochEnd) -> Offset {
         let end = self.log.end_offset();
         if self.settings.planted.ignore_divergence.is_on() {
-            return i64::MAX;
+            return Offset::MAX;
         }
         let ours = self.log.epochs().end_offset_for(leader_end.epoch, end);
         let to = match ours {
@@ -429,7 +429,7 @@ impl Partition {
     }
 
     /// The quarantine reason for records from `offset` on that the leader does not have.
-    pub fn divergence_reason(&self, offset: i64) -> Reason {
+    pub fn divergence_reason(&self, offset: Offset) -> Reason {
         if offset < self.high_watermark.max(self.log.adopted_end()) { Reason::LostByLeader } else { Reason::Diverged }
     }
 
@@ -445,7 +445,7 @@ impl Partition {
         Ok(())
     }
 
-    pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
+    pub fn truncate_to(&mut self, offset: Offset, reason: Reason, now: Now) -> Result<(), StorageError> {
         self.log.truncate_to(offset, reason, now)?;
         self.on_truncated(reason == Reason::LostByLeader);
         Ok(())
@@ -455,16 +455,16 @@ impl Partition {
     pub fn on_truncated(&mut self, is_loss: bool) {
         let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
         if is_loss {
-            tracing::warn!(topic = %self.topic, partition = self.key.partition, to = end, high_watermark = self.high_watermark, "the log was truncated below the high watermark");
+            tracing::warn!(topic = %self.topic, partition = self.key.partition, to = end.0, high_watermark = self.high_watermark.0, "the log was truncated below the high watermark");
         }
-        (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), -1);
+        (self.high_watermark, self.leader_high_watermark) = (self.high_watermark.clamp(start, end), Offset::NONE);
         // The log has replayed its transactions, and takes them all for unreplicated.
         self.log.on_high_watermark(self.high_watermark);
     }
 
     /// See [`Log::swap_in_rebuild`]. Another replica has deleted the records below `deleted_end`. If this log has lost the
     /// same ones, its start follows. It also passes unconfirmed offsets that no replica has.
-    pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, deleted_end: i64, now: Now) -> Result<bool, StorageError> {
+    pub fn swap_in_rebuild(&mut self, rebuild: &Rebuild, deleted_end: Offset, now: Now) -> Result<bool, StorageError> {
         let deleted_end = self.log.unconfirmed_offsets().map_or(deleted_end, |offsets| offsets.end.max(deleted_end));
         self.move_log_start(|log| {
             let is_changed = log.swap_in_rebuild(rebuild, now)?;
@@ -495,7 +495,7 @@ impl Partition {
         );
         if let Role::Leader(leader) = &self.role {
             assert_eq!(self.state.leader, Some(self.local));
-            let contains = |isr: &[i32]| isr.contains(&self.local);
+            let contains = |isr: &[NodeId]| isr.contains(&self.local);
             assert!(contains(&self.state.isr), "{}-{}: the leader is not in its ISR", self.topic, self.key.partition);
             if let Some(PendingIsr { isr, .. }) = &leader.pending {
                 assert!(contains(isr), "{}-{}: the pending ISR lacks the leader", self.topic, self.key.partition);

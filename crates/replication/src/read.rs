@@ -3,6 +3,7 @@
 
 use protocol::error::ErrorCode;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::{
     AbortedTxn, ColdRead, EpochEnd, LoadedRecords, OutOfRange, ReadPlan, RecordQuery, StorageError, TimestampOffset,
 };
@@ -21,7 +22,7 @@ pub enum Isolation {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Reader {
     Follower {
-        id: i32,
+        id: NodeId,
         broker_epoch: i64,
     },
     /// With `from_any_replica` the client supports KIP-392 and may read from a follower.
@@ -32,21 +33,21 @@ pub enum Reader {
 
 #[derive(Clone, Copy, Debug)]
 pub struct ReadRequest {
-    pub offset: i64,
+    pub offset: Offset,
     pub bytes_max: u32,
     /// If set, the first batch is returned even if it exceeds `bytes_max`, so that the reader makes
     /// progress (KIP-74).
     pub whole_first: bool,
     pub isolation: Isolation,
     /// Both epochs are −1 if the request has none.
-    pub leader_epoch: i32,
-    pub last_fetched_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
+    pub last_fetched_epoch: LeaderEpoch,
 }
 
 pub struct ReadResult {
-    pub high_watermark: i64,
-    pub last_stable_offset: i64,
-    pub log_start: i64,
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+    pub log_start: Offset,
     /// If the reader's log diverges from this one, this is set and no records are returned (rule
     /// 12).
     pub diverging: Option<EpochEnd>,
@@ -100,7 +101,7 @@ pub enum TimestampQuery {
 }
 
 impl Partition {
-    pub fn readable_end(&self, isolation: Isolation) -> i64 {
+    pub fn readable_end(&self, isolation: Isolation) -> Offset {
         match isolation {
             Isolation::LogEnd => self.log.written_end(),
             Isolation::HighWatermark => self.high_watermark,
@@ -111,24 +112,24 @@ impl Partition {
     /// A follower waits at damage as at the log end, so that it learns the high watermark: Apache Kafka serves the leader's repair
     /// only up to there. It also waits at suspect batches, because its copy would pass for a sound one and confirm them. Past the
     /// high watermark it gets those, because the repair could not read its log there.
-    fn end_of_read(&self, request: &ReadRequest) -> i64 {
+    fn end_of_read(&self, request: &ReadRequest) -> Offset {
         let end = self.readable_end(request.isolation);
         match request.isolation {
             Isolation::LogEnd if self.log.is_unreadable_at(request.offset) => end.min(request.offset),
             Isolation::LogEnd if request.offset <= self.high_watermark => {
-                end.min(self.log.next_suspect_offset(request.offset).unwrap_or(i64::MAX))
+                end.min(self.log.next_suspect_offset(request.offset).unwrap_or(Offset::MAX))
             }
             _ => end,
         }
     }
 
-    fn check_reader(&self, reader: Reader, claimed_epoch: i32) -> Result<(), ErrorCode> {
+    fn check_reader(&self, reader: Reader, claimed_epoch: LeaderEpoch) -> Result<(), ErrorCode> {
         self.check_epoch(claimed_epoch)?;
         match (&self.role, reader) {
             // The replica may be so new that this leader's metadata lacks it. One that sends no
             // epoch is told to refresh its own metadata.
             (Role::Leader(_), Reader::Follower { id, .. }) if !self.is_replica(id) => match claimed_epoch {
-                ..0 => Err(ErrorCode::NotLeaderOrFollower),
+                LeaderEpoch(..0) => Err(ErrorCode::NotLeaderOrFollower),
                 _ => Err(ErrorCode::UnknownLeaderEpoch),
             },
             (Role::Leader(_), _) | (Role::Follower { .. }, Reader::Consumer { from_any_replica: true }) => Ok(()),
@@ -208,7 +209,7 @@ impl Partition {
 
     /// Whether the reader's log diverges from this one in its last fetched epoch.
     pub(crate) fn diverges(&self, request: &ReadRequest) -> bool {
-        if request.last_fetched_epoch < 0 {
+        if !request.last_fetched_epoch.is_known() {
             return false;
         }
         let ends = self.log.epochs().end_offset_for(request.last_fetched_epoch, self.log.end_offset());
@@ -241,7 +242,7 @@ impl Partition {
         &self,
         query: TimestampQuery,
         isolation: Isolation,
-        leader_epoch: i32,
+        leader_epoch: LeaderEpoch,
         from_any_replica: bool,
     ) -> Result<Option<TimestampOffset>, ErrorCode> {
         self.check_epoch(leader_epoch)?;
@@ -253,7 +254,7 @@ impl Partition {
             Role::Follower { .. } if from_any_replica => false,
             _ => return Err(ErrorCode::NotLeaderOrFollower),
         };
-        let epoch_at = |offset: i64| self.log.epochs().epoch_at(offset).filter(|e| *e >= 0);
+        let epoch_at = |offset: Offset| self.log.epochs().epoch_at(offset).filter(|e| e.is_known());
         match query {
             TimestampQuery::Earliest | TimestampQuery::EarliestLocal => {
                 let offset = self.log.log_start_offset();
@@ -261,7 +262,7 @@ impl Partition {
             }
             TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable),
             TimestampQuery::Latest => {
-                let leader_epoch = Some(self.state.leader_epoch).filter(|e| *e >= 0);
+                let leader_epoch = Some(self.state.leader_epoch).filter(|e| e.is_known());
                 Ok(Some(TimestampOffset { timestamp: -1, offset: upto, leader_epoch }))
             }
             TimestampQuery::MaxTimestamp(found) => Ok(found.filter(|found| found.offset < upto)),
@@ -277,7 +278,11 @@ impl Partition {
 
     /// Answers OffsetForLeaderEpoch (rule 12). Returns `None` if the epoch is newer than any that
     /// this leader knows.
-    pub fn end_offset_for_epoch(&self, claimed: i32, epoch: i32) -> Result<Option<EpochEnd>, ErrorCode> {
+    pub fn end_offset_for_epoch(
+        &self,
+        claimed: LeaderEpoch,
+        epoch: LeaderEpoch,
+    ) -> Result<Option<EpochEnd>, ErrorCode> {
         self.check_epoch(claimed)?;
         if !self.is_leader() {
             return Err(ErrorCode::NotLeaderOrFollower);
@@ -287,9 +292,9 @@ impl Partition {
 
     /// This follower's fetch offset, log start offset and last epoch. The epoch is −1 if the log
     /// has none.
-    pub fn fetch_position(&self) -> (i64, i64, i32) {
+    pub fn fetch_position(&self) -> (Offset, Offset, LeaderEpoch) {
         let end = self.log.end_offset();
-        (end, self.log.log_start_offset(), self.log.latest_epoch().unwrap_or(-1))
+        (end, self.log.log_start_offset(), self.log.latest_epoch().unwrap_or(LeaderEpoch::NONE))
     }
 
     pub fn tick(&mut self, now: Now) -> Result<(), StorageError> {

@@ -7,9 +7,9 @@
 use std::collections::BTreeMap;
 use std::collections::btree_map::Entry;
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use crate::SessionSize;
 use crate::fetcher::next_epoch;
@@ -24,24 +24,24 @@ const PARTITION_BYTES: usize = 300;
 /// The fetch parameters that the reader last sent for one partition.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct SessionEntry {
-    pub offset: i64,
-    pub log_start: i64,
+    pub offset: Offset,
+    pub log_start: Offset,
     pub bytes_max: u32,
-    pub leader_epoch: i32,
-    pub last_fetched_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
+    pub last_fetched_epoch: LeaderEpoch,
     /// The values in the last response, or −1 before the first one.
-    pub sent_high_watermark: i64,
-    pub sent_log_start: i64,
-    pub sent_requested_start: i64,
+    pub sent_high_watermark: Offset,
+    pub sent_log_start: Offset,
+    pub sent_requested_start: Offset,
 }
 
 impl SessionEntry {
     /// The high watermark, the log start and the requested start.
-    pub fn sent(&self) -> [i64; 3] {
+    pub fn sent(&self) -> [Offset; 3] {
         [self.sent_high_watermark, self.sent_log_start, self.sent_requested_start]
     }
 
-    fn set_sent(&mut self, sent: [i64; 3]) {
+    fn set_sent(&mut self, sent: [Offset; 3]) {
         [self.sent_high_watermark, self.sent_log_start, self.sent_requested_start] = sent;
     }
 
@@ -112,7 +112,7 @@ impl FetchSession {
                     let was_processed = entry.offset >= known.offset
                         && entry.last_fetched_epoch >= known.last_fetched_epoch
                         && entry.leader_epoch == known.leader_epoch;
-                    let sent = if was_processed { known.sent() } else { [-1; 3] };
+                    let sent = if was_processed { known.sent() } else { [Offset::NONE; 3] };
                     *known = entry;
                     known.set_sent(sent);
                 }
@@ -199,7 +199,7 @@ impl FetchSession {
         }
     }
 
-    pub fn record_sent(&mut self, key: PartitionKey, sent: [i64; 3]) {
+    pub fn record_sent(&mut self, key: PartitionKey, sent: [Offset; 3]) {
         if let Some((_, entry)) = self.partitions.get_mut(&key) {
             entry.set_sent(sent);
         }
@@ -278,14 +278,14 @@ mod tests {
 
     const TOPIC: Uuid = Uuid([1; 16]);
     const ENTRY: SessionEntry = SessionEntry {
-        offset: 0,
-        log_start: 0,
+        offset: Offset::ZERO,
+        log_start: Offset::ZERO,
         bytes_max: 1,
-        leader_epoch: 0,
-        last_fetched_epoch: -1,
-        sent_high_watermark: -1,
-        sent_log_start: -1,
-        sent_requested_start: -1,
+        leader_epoch: LeaderEpoch::ZERO,
+        last_fetched_epoch: LeaderEpoch::NONE,
+        sent_high_watermark: Offset::NONE,
+        sent_log_start: Offset::NONE,
+        sent_requested_start: Offset::NONE,
     };
 
     #[test]

@@ -3,11 +3,11 @@
 use std::path::Path;
 use std::sync::Arc;
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, control_key};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use storage::mem::MemDisk;
 use storage::quarantine::Reason;
 use storage::{AppendOrigin, EpochEnd, Log, LogConfig, Verification};
@@ -32,14 +32,20 @@ fn replica(id: i32, min_insync_replicas: i32) -> Partition {
     let log =
         Log::create(disk, Path::new("/d/t-0"), Some(key.topic_id), LogConfig::default(), at(0)).expect("a memory disk");
     let settings = Settings { min_insync_replicas, lag_time_max_ms: LAG_MS, planted: PlantedFaults::default() };
-    Partition::new(key, "t".to_owned(), id, log, 0, settings)
+    Partition::new(key, "t".to_owned(), NodeId(id), log, Offset(0), settings)
 }
 
 fn state(leader: i32, leader_epoch: i32, partition_epoch: i32, isr: &[i32]) -> PartitionState {
-    PartitionState { replicas: vec![1, 2, 3], isr: isr.to_vec(), leader: Some(leader), leader_epoch, partition_epoch }
+    PartitionState {
+        replicas: NodeId::from_wire(&[1, 2, 3]),
+        isr: NodeId::from_wire(isr),
+        leader: Some(NodeId(leader)),
+        leader_epoch: LeaderEpoch(leader_epoch),
+        partition_epoch,
+    }
 }
 
-fn append(p: &mut Partition, value: &str, now: Now) -> Result<i64, ErrorCode> {
+fn append(p: &mut Partition, value: &str, now: Now) -> Result<Offset, ErrorCode> {
     match p.append_as_leader(&mut batch(value), AppendOrigin::Client(Verification::Open), true, now) {
         Ok(info) => Ok(info.first_offset),
         Err(AppendRefused::Code(code)) => Err(code),
@@ -62,8 +68,8 @@ fn request(follower: &Partition) -> ReadRequest {
 /// Runs one follower fetch and applies the response. Returns the diverging epoch if the logs
 /// diverge.
 fn fetch(leader: &mut Partition, follower: &mut Partition, id: i32, broker_epoch: i64, now: Now) -> Option<EpochEnd> {
-    let ask = request(follower);
-    leader.on_follower_fetch(&ask, id, 0, broker_epoch, now);
+    let (ask, id) = (request(follower), NodeId(id));
+    leader.on_follower_fetch(&ask, id, Offset(0), broker_epoch, now);
     let read = leader.read(&ask, Reader::Follower { id, broker_epoch }, RecordSource::Log).expect("the leader answers");
     if let Some(ends) = read.diverging {
         follower.truncate_to(follower.divergence_point(ends), Reason::Diverged, now).expect("a memory disk");
@@ -92,18 +98,18 @@ fn the_high_watermark_waits_for_the_whole_isr() {
     for p in [&mut one, &mut two, &mut three] {
         p.apply(state(1, 0, 0, &[1, 2, 3]), at(0)).expect("a memory disk");
     }
-    assert_eq!(append(&mut one, "a", at(1)), Ok(0));
-    assert_eq!(one.is_replicated(1), None);
+    assert_eq!(append(&mut one, "a", at(1)), Ok(Offset(0)));
+    assert_eq!(one.is_replicated(Offset(1)), None);
     fetch(&mut one, &mut two, 2, -1, at(2));
     fetch(&mut one, &mut two, 2, -1, at(3));
-    assert_eq!(one.high_watermark(), 0, "broker 3 has not acknowledged the record");
+    assert_eq!(one.high_watermark(), Offset(0), "broker 3 has not acknowledged the record");
     fetch(&mut one, &mut three, 3, -1, at(4));
     fetch(&mut one, &mut three, 3, -1, at(5));
-    assert_eq!(one.high_watermark(), 1);
-    assert_eq!(one.is_replicated(1), Some(ErrorCode::None));
-    assert_eq!(two.high_watermark(), 0, "a follower learns it from its next fetch");
+    assert_eq!(one.high_watermark(), Offset(1));
+    assert_eq!(one.is_replicated(Offset(1)), Some(ErrorCode::None));
+    assert_eq!(two.high_watermark(), Offset(0), "a follower learns it from its next fetch");
     fetch(&mut one, &mut two, 2, -1, at(6));
-    assert_eq!(two.high_watermark(), 1);
+    assert_eq!(two.high_watermark(), Offset(1));
 }
 
 #[test]
@@ -127,7 +133,7 @@ fn nothing_is_committed_under_min_isr() {
     one.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
     append(&mut one, "a", at(1)).expect("two are in sync");
     one.apply(state(1, 0, 1, &[1]), at(2)).expect("a memory disk");
-    assert_eq!(one.high_watermark(), 0, "one replica is fewer than min.insync.replicas");
+    assert_eq!(one.high_watermark(), Offset(0), "one replica is fewer than min.insync.replicas");
     assert_eq!(append(&mut one, "b", at(3)), Err(ErrorCode::NotEnoughReplicas));
 }
 
@@ -136,10 +142,10 @@ fn a_follower_lists_offsets_only_if_any_replica_may_answer() {
     let mut two = replica(2, 1);
     two.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
     let ask = |from_any_replica| {
-        let found = two.offset_for(TimestampQuery::Latest, Isolation::LogEnd, 0, from_any_replica);
+        let found = two.offset_for(TimestampQuery::Latest, Isolation::LogEnd, LeaderEpoch(0), from_any_replica);
         found.map(|found| found.map(|at| at.offset))
     };
-    assert!(matches!(ask(true), Ok(Some(0))));
+    assert!(matches!(ask(true), Ok(Some(Offset(0)))));
     assert!(matches!(ask(false), Err(ErrorCode::NotLeaderOrFollower)));
 }
 
@@ -164,8 +170,13 @@ fn a_follower_that_has_just_joined_the_isr_is_not_lagging() {
     append(&mut one, "b", at(60_003)).expect("leads");
     fetch(&mut one, &mut three, 3, -1, at(60_004));
     let change = one.poll_isr(&|_| Some(-1), at(60_005)).expect("it has reached the high watermark");
-    assert_eq!(change.isr, [(1, -1), (2, -1), (3, -1)]);
-    let altered = AlterOutcome::Altered { leader: 1, leader_epoch: 3, isr: vec![1, 2, 3], partition_epoch: 4 };
+    assert_eq!(change.isr, [(NodeId(1), -1), (NodeId(2), -1), (NodeId(3), -1)]);
+    let altered = AlterOutcome::Altered {
+        leader: NodeId(1),
+        leader_epoch: LeaderEpoch(3),
+        isr: NodeId::from_wire(&[1, 2, 3]),
+        partition_epoch: 4,
+    };
     one.on_altered(3, altered, at(60_006));
     assert_eq!(one.poll_isr(&|_| Some(-1), at(60_007)), None);
 }
@@ -186,10 +197,10 @@ fn a_deposed_leader_truncates_its_unreplicated_records() {
     append(&mut two, "kept", at(6)).expect("leads");
     one.apply(state(2, 1, 1, &[2]), at(7)).expect("a memory disk");
     let ends = fetch(&mut two, &mut one, 1, -1, at(8)).expect("the histories differ");
-    assert_eq!((ends.epoch, ends.end_offset), (0, 1));
-    assert_eq!(one.log().end_offset(), 1);
+    assert_eq!((ends.epoch, ends.end_offset), (LeaderEpoch(0), Offset(1)));
+    assert_eq!(one.log().end_offset(), Offset(1));
     fetch(&mut two, &mut one, 1, -1, at(9));
-    assert_eq!(one.log().end_offset(), 2);
+    assert_eq!(one.log().end_offset(), Offset(2));
     assert_eq!(one.log().epochs().entries(), two.log().epochs().entries());
 }
 
@@ -200,19 +211,24 @@ fn a_follower_joins_under_its_registered_epoch_only() {
         p.apply(state(1, 0, 0, &[1]), at(0)).expect("a memory disk");
     }
     append(&mut one, "a", at(1)).expect("leads");
-    let alive = |id: i32| (id != 3).then_some(7);
+    let alive = |id: NodeId| (id != NodeId(3)).then_some(7);
     fetch(&mut one, &mut two, 2, 6, at(2));
     fetch(&mut one, &mut two, 2, 6, at(3));
     assert_eq!(one.poll_isr(&alive, at(4)), None, "it fetches under the broker epoch from before its restart");
     fetch(&mut one, &mut two, 2, 7, at(5));
     let change = one.poll_isr(&alive, at(6)).expect("caught up and alive");
-    assert_eq!(change.isr, vec![(1, 7), (2, 7)]);
+    assert_eq!(change.isr, vec![(NodeId(1), 7), (NodeId(2), 7)]);
     assert_eq!(one.poll_isr(&alive, at(7)), None, "one change at a time");
     append(&mut one, "b", at(8)).expect("leads");
-    assert_eq!(one.high_watermark(), 1, "a proposed member counts at once");
-    let done = AlterOutcome::Altered { leader: 1, leader_epoch: 0, isr: vec![1, 2], partition_epoch: 1 };
+    assert_eq!(one.high_watermark(), Offset(1), "a proposed member counts at once");
+    let done = AlterOutcome::Altered {
+        leader: NodeId(1),
+        leader_epoch: LeaderEpoch(0),
+        isr: NodeId::from_wire(&[1, 2]),
+        partition_epoch: 1,
+    };
     one.on_altered(0, done, at(9));
-    assert_eq!(one.state().isr, vec![1, 2]);
+    assert_eq!(one.state().isr, NodeId::from_wire(&[1, 2]));
 }
 
 #[test]
@@ -224,12 +240,12 @@ fn an_idle_follower_is_not_lagging_when_records_arrive() {
     append(&mut one, "a", at(1)).expect("leads");
     fetch(&mut one, &mut two, 2, -1, at(2));
     fetch(&mut one, &mut two, 2, -1, at(3));
-    let alive = |_: i32| Some(1);
+    let alive = |_: NodeId| Some(1);
     let later = 100 * LAG_MS;
     append(&mut one, "b", at(later)).expect("leads");
     assert_eq!(one.poll_isr(&alive, at(later + 1)), None, "it had everything until a moment ago");
     let change = one.poll_isr(&alive, at(later + LAG_MS + 1)).expect("now it lags");
-    assert_eq!(change.isr, vec![(1, 1)]);
+    assert_eq!(change.isr, vec![(NodeId(1), 1)]);
 }
 
 /// Returns leader 1 with min.insync.replicas=2, and follower 2, which has fetched its only record under broker epoch 7.
@@ -249,11 +265,20 @@ fn a_follower_that_left_the_isr_must_fetch_before_it_rejoins() {
     let (mut one, mut two) = leader_and_follower(&[1, 2]);
     append(&mut one, "b", at(4)).expect("leads");
     let later = at(2 * LAG_MS);
-    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower lags").isr, [(1, 7)]);
-    one.on_altered(0, AlterOutcome::Altered { leader: 1, leader_epoch: 0, isr: vec![1], partition_epoch: 1 }, later);
+    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower lags").isr, [(NodeId(1), 7)]);
+    one.on_altered(
+        0,
+        AlterOutcome::Altered {
+            leader: NodeId(1),
+            leader_epoch: LeaderEpoch(0),
+            isr: NodeId::from_wire(&[1]),
+            partition_epoch: 1,
+        },
+        later,
+    );
     assert_eq!(one.poll_isr(&|_| Some(7), later), None);
     fetch(&mut one, &mut two, 2, 7, later);
-    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower is back").isr, [(1, 7), (2, 7)]);
+    assert_eq!(one.poll_isr(&|_| Some(7), later).expect("the follower is back").isr, [(NodeId(1), 7), (NodeId(2), 7)]);
 }
 
 #[test]
@@ -262,7 +287,7 @@ fn a_stale_position_admits_no_follower() {
         let (mut one, _) = leader_and_follower(&[1, 3]);
         assert!(!one.discard_stale_positions(|_| false, at(4)));
         assert!(one.discard_stale_positions(|_| is_offline, now));
-        assert!(one.poll_isr(&|_| Some(7), now).is_none_or(|change| !change.isr.contains(&(2, 7))));
+        assert!(one.poll_isr(&|_| Some(7), now).is_none_or(|change| !change.isr.contains(&(NodeId(2), 7))));
     }
 }
 
@@ -271,7 +296,7 @@ fn a_retried_expansion_does_not_vouch_for_a_restarted_broker() {
     let (mut one, _) = leader_and_follower(&[1, 3]);
     let first = one.poll_isr(&|_| Some(7), at(4)).expect("the follower has caught up");
     one.on_altered(0, AlterOutcome::Lost, at(5));
-    assert_eq!(one.poll_isr(&|id| Some(if id == 2 { 8 } else { 7 }), at(1_000)), Some(first));
+    assert_eq!(one.poll_isr(&|id| Some(if id == NodeId(2) { 8 } else { 7 }), at(1_000)), Some(first));
 }
 
 #[test]
@@ -279,14 +304,14 @@ fn a_session_reports_only_changed_partitions() {
     let key = PartitionKey::new(Uuid::from_random([1; 16]), 0);
     let other = PartitionKey::new(Uuid::from_random([2; 16]), 0);
     let entry = SessionEntry {
-        offset: 0,
-        log_start: 0,
+        offset: Offset(0),
+        log_start: Offset(0),
         bytes_max: 1,
-        leader_epoch: 0,
-        last_fetched_epoch: -1,
-        sent_high_watermark: -1,
-        sent_log_start: -1,
-        sent_requested_start: -1,
+        leader_epoch: LeaderEpoch(0),
+        last_fetched_epoch: LeaderEpoch::NONE,
+        sent_high_watermark: Offset::NONE,
+        sent_log_start: Offset::NONE,
+        sent_requested_start: Offset::NONE,
     };
     let mut session = FetchSession::new(true);
     session.put(key, entry);
@@ -307,29 +332,29 @@ fn a_session_reports_only_changed_partitions() {
 fn a_follower_that_truncates_gets_the_high_watermark_again() {
     let key = PartitionKey::new(Uuid::from_random([1; 16]), 0);
     let entry = SessionEntry {
-        offset: 20,
-        log_start: 0,
+        offset: Offset(20),
+        log_start: Offset(0),
         bytes_max: 1,
-        leader_epoch: 3,
-        last_fetched_epoch: 2,
-        sent_high_watermark: -1,
-        sent_log_start: -1,
-        sent_requested_start: -1,
+        leader_epoch: LeaderEpoch(3),
+        last_fetched_epoch: LeaderEpoch(2),
+        sent_high_watermark: Offset::NONE,
+        sent_log_start: Offset::NONE,
+        sent_requested_start: Offset::NONE,
     };
     let mut session = FetchSession::new(true);
     session.put(key, entry);
     let sent_after = |session: &mut FetchSession, next: SessionEntry| {
-        session.record_sent(key, [20, 0, -1]);
-        session.put(key, SessionEntry { sent_high_watermark: -1, sent_log_start: -1, ..next });
-        session.entry(key).map(|entry| (entry.sent_high_watermark, entry.sent_log_start))
+        session.record_sent(key, [20, 0, -1].map(Offset));
+        session.put(key, SessionEntry { sent_high_watermark: Offset::NONE, sent_log_start: Offset::NONE, ..next });
+        session.entry(key).map(|entry| (entry.sent_high_watermark.0, entry.sent_log_start.0))
     };
-    let on = SessionEntry { offset: 25, ..entry };
+    let on = SessionEntry { offset: Offset(25), ..entry };
     assert_eq!(sent_after(&mut session, on), Some((20, 0)), "the follower has advanced");
-    let back = SessionEntry { offset: 18, last_fetched_epoch: 1, ..entry };
+    let back = SessionEntry { offset: Offset(18), last_fetched_epoch: LeaderEpoch(1), ..entry };
     assert_eq!(sent_after(&mut session, back), Some((-1, -1)), "the follower has truncated");
-    let back = SessionEntry { last_fetched_epoch: 0, ..back };
+    let back = SessionEntry { last_fetched_epoch: LeaderEpoch(0), ..back };
     assert_eq!(sent_after(&mut session, back), Some((-1, -1)), "it has dropped an epoch without records");
-    let later = SessionEntry { leader_epoch: 4, ..back };
+    let later = SessionEntry { leader_epoch: LeaderEpoch(4), ..back };
     assert_eq!(sent_after(&mut session, later), Some((-1, -1)), "it follows in another epoch");
 }
 
@@ -343,8 +368,13 @@ fn a_partition_is_sent_again_after_an_error() {
     use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
     let key = PartitionKey::new(protocol::wire::Uuid([7; 16]), 0);
     let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
-    let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
-    let mut fetcher = Fetcher::new(1);
+    let position = FetchPosition {
+        offset: Offset(1),
+        log_start: Offset(0),
+        last_epoch: LeaderEpoch(0),
+        leader_epoch: LeaderEpoch(2),
+    };
+    let mut fetcher = Fetcher::new(NodeId(1));
     fetcher.add(key);
     let ask = |fetcher: &mut Fetcher, mono_ms| {
         let now = protocol::time::Now { mono_ms, wall_ms: 0 };
@@ -367,9 +397,14 @@ fn a_fetcher_leaves_neither_partitions_nor_sessions_behind() {
     use crate::fetcher::{FetchPosition, Fetcher, FetcherOutcome, Limits};
     let key = PartitionKey::new(protocol::wire::Uuid([7; 16]), 0);
     let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
-    let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
+    let position = FetchPosition {
+        offset: Offset(1),
+        log_start: Offset(0),
+        last_epoch: LeaderEpoch(0),
+        leader_epoch: LeaderEpoch(2),
+    };
     let ask = |fetcher: &mut Fetcher| fetcher.next_request(&limits, 5, &mut |_| Some(position), at(0)).unwrap();
-    let mut fetcher = Fetcher::new(1);
+    let mut fetcher = Fetcher::new(NodeId(1));
     fetcher.add(key);
     fetcher.add(PartitionKey::new(key.topic_id, 1));
     ask(&mut fetcher);
@@ -398,7 +433,7 @@ fn copy_more(p: &mut Partition, copy: &mut Log, bytes_max: u32) -> bool {
         return true;
     }
     let plan = p.log_mut().read(copy.end_offset(), bytes_max, true, None).expect("aligned");
-    copy.append_as_follower(&plan.bytes().expect("a memory disk"), i32::MAX, at(0)).expect("it follows");
+    copy.append_as_follower(&plan.bytes().expect("a memory disk"), LeaderEpoch::MAX, at(0)).expect("it follows");
     false
 }
 
@@ -421,11 +456,13 @@ fn a_future_log_converges_with_its_original_through_truncations_and_deletions() 
             match what {
                 0..=3 => drop(append(&mut p, &format!("{seed}/{step}"), at(0)).expect("it leads")),
                 5 => p
-                    .truncate_to(rng.i64(p.log().log_start_offset()..=end), Reason::Diverged, at(0))
+                    .truncate_to(Offset(rng.i64(p.log().log_start_offset().0..=end.0)), Reason::Diverged, at(0))
                     .expect("a memory disk"),
-                6 => p.log_mut().set_log_start(rng.i64(0..=end), at(0)).expect("a memory disk"),
+                6 => p.log_mut().set_log_start(Offset(rng.i64(0..=end.0)), at(0)).expect("a memory disk"),
                 7 if rng.u32(0..8) == 0 => {
-                    p.log_mut().truncate_fully_and_start_at(rng.i64(0..=end + 5), at(0)).expect("a memory disk");
+                    p.log_mut()
+                        .truncate_fully_and_start_at(Offset(rng.i64(0..=end.0 + 5)), at(0))
+                        .expect("a memory disk");
                     p.on_truncated(false);
                 }
                 _ => drop(copy_more(&mut p, &mut copy, rng.u32(1..400))),
@@ -454,9 +491,14 @@ fn a_new_partition_does_not_wait_for_a_delayed_fetch() {
     let (old, new) =
         (PartitionKey::new(protocol::wire::Uuid([7; 16]), 0), PartitionKey::new(protocol::wire::Uuid([7; 16]), 1));
     let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1 << 20, response_max_bytes: 1 << 20 };
-    let position = FetchPosition { offset: 1, log_start: 0, last_epoch: 0, leader_epoch: 2 };
+    let position = FetchPosition {
+        offset: Offset(1),
+        log_start: Offset(0),
+        last_epoch: LeaderEpoch(0),
+        leader_epoch: LeaderEpoch(2),
+    };
     let at = |mono_ms| protocol::time::Now { mono_ms, wall_ms: 0 };
-    let mut fetcher = Fetcher::new(1);
+    let mut fetcher = Fetcher::new(NodeId(1));
     fetcher.add(old);
     let ask = |fetcher: &mut Fetcher, ms| fetcher.next_request(&limits, 5, &mut |_| Some(position), at(ms));
     ask(&mut fetcher, 100).expect("the session is opened");
@@ -480,7 +522,7 @@ fn a_truncation_leaves_the_committed_transactions_stable() {
     let mut follower = replica(2, 1);
     follower.apply(state(1, 0, 0, &[1, 2]), at(0)).expect("a memory disk");
     let spec = BatchSpec {
-        partition_leader_epoch: 0,
+        partition_leader_epoch: LeaderEpoch(0),
         producer_id: 7,
         producer_epoch: 0,
         base_sequence: 0,
@@ -495,14 +537,24 @@ fn a_truncation_leaves_the_committed_transactions_stable() {
     let batches = [
         build(spec, None),
         build(
-            BatchSpec { base_offset: 1, base_sequence: -1, control: true, ..spec },
+            BatchSpec { base_offset: Offset(1), base_sequence: -1, control: true, ..spec },
             Some(&control_key(ControlRecordType::Commit)),
         ),
-        build(BatchSpec { base_offset: 2, partition_leader_epoch: 0, ..BatchSpec::default() }, None),
+        build(
+            BatchSpec { base_offset: Offset(2), partition_leader_epoch: LeaderEpoch(0), ..BatchSpec::default() },
+            None,
+        ),
     ];
     follower
-        .append_as_follower(0, &batches.concat(), 2, storage::LeaderStart::requested(0), 0, at(1))
+        .append_as_follower(
+            Offset(0),
+            &batches.concat(),
+            Offset(2),
+            storage::LeaderStart::requested(Offset(0)),
+            LeaderEpoch(0),
+            at(1),
+        )
         .expect("they follow");
-    follower.truncate_to(2, Reason::Diverged, at(2)).expect("a memory disk");
-    assert_eq!(follower.log().last_stable_offset(follower.high_watermark()), 2);
+    follower.truncate_to(Offset(2), Reason::Diverged, at(2)).expect("a memory disk");
+    assert_eq!(follower.log().last_stable_offset(follower.high_watermark()), Offset(2));
 }

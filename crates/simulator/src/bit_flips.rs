@@ -82,7 +82,7 @@ fn batches(world: &World, node: i32, partition: i32) -> Vec<(i64, PathBuf, usize
     for (path, segment) in paths.zip(disk.files_with(Path::new(&dir), ".log")) {
         let mut at = 0;
         for batch in Batches::new(&segment).flatten() {
-            found.push((batch.header.base_offset, path.clone(), at, batch.bytes.to_vec()));
+            found.push((batch.header.base_offset.0, path.clone(), at, batch.bytes.to_vec()));
             at += batch.bytes.len();
         }
     }

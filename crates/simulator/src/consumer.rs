@@ -55,24 +55,25 @@ impl Consumer {
                     format!("the fetched batch at {} is corrupt: {error}", batch.header.base_offset),
                 );
             }
-            let epoch = batch.header.partition_leader_epoch;
+            let epoch = batch.header.partition_leader_epoch.0;
             for record in batch.records(&mut self.scratch).map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
-                if record.offset < self.position {
+                let offset = record.offset.0;
+                if offset < self.position {
                     continue;
                 }
-                if record.offset >= part.high_watermark {
+                if offset >= part.high_watermark {
                     violations.report(
                         Checker::Consumer,
-                        format!("offset {} was read beyond high watermark {}", record.offset, part.high_watermark),
+                        format!("offset {offset} was read beyond high watermark {}", part.high_watermark),
                     );
                 }
                 let value = String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned();
-                acknowledged.on_read(self.partition, self.position, record.offset, epoch, value, violations);
-                self.position = record.offset + 1;
+                acknowledged.on_read(self.partition, self.position, offset, epoch, value, violations);
+                self.position = offset + 1;
             }
             // Compaction may have removed the last records of a batch, or all of them.
-            self.position = self.position.max(batch.header.next_offset());
+            self.position = self.position.max(batch.header.next_offset().0);
         }
         Ok(())
     }

@@ -3,6 +3,7 @@
 
 use broker::NodeStatus;
 use metadata::image::Partition;
+use protocol::NodeId;
 
 use crate::checkers::Checker;
 use crate::client::{Role, TOPIC};
@@ -82,7 +83,7 @@ fn run_drill(world: &mut World, drill: Drill) -> Outcome {
     wait_for_full_isrs(world)?;
     let settle_ms = world.rng.i64(1_500..2_000);
     run_for(world, settle_ms)?;
-    let leader = partitions(world, 1).first().map_or(1, |partition| partition.leader);
+    let leader = partitions(world, 1).first().map_or(1, |partition| partition.leader.0);
     let victim = if world.rng.bool() { leader } else { world.rng.i32(1..=NODES) };
     let other = victim % NODES + 1;
     world.note(&format!("drill {drill:?} on {victim}"));
@@ -141,8 +142,8 @@ fn inject(world: &mut World, drill: Drill, victim: i32, other: i32) -> i64 {
 fn expect_evacuation(world: &mut World, drill: Drill, victim: i32, other: i32) -> Outcome {
     let (begin_ms, goal_ms) = (world.now.mono_ms, inject(world, drill, victim, other));
     let is_affected = |partition: &Partition| match drill {
-        Drill::BrokenLink => [victim, other].contains(&partition.leader) && partition.isr.len() == NODES as usize,
-        _ => partition.isr.contains(&victim),
+        Drill::BrokenLink => [victim, other].contains(&partition.leader.0) && partition.isr.len() == NODES as usize,
+        _ => partition.isr.contains(&NodeId(victim)),
     };
     let is_evacuated = |world: &World| !partitions(world, other).iter().any(is_affected);
     let took_ms = wait_until(world, goal_ms, is_evacuated)?;

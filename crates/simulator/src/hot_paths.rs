@@ -120,7 +120,7 @@ impl Client {
         let node = self.cluster.node(1).ok_or("node 1 has stopped")?;
         node.image()
             .partition(topic, partition)
-            .map(|p| p.leader)
+            .map(|p| p.leader.0)
             .ok_or_else(|| format!("partition {partition} is unknown"))
     }
 

@@ -52,7 +52,7 @@ pub fn read(
     for batch in Batches::new(bytes) {
         let batch = batch.map_err(|error| error.to_string())?;
         batch.verify_crc().map_err(|error| error.to_string())?;
-        let (producer, last) = (batch.header.producer_id, batch.header.last_offset());
+        let (producer, last) = (batch.header.producer_id, batch.header.last_offset().0);
         while let Some((_, producer)) = aborted.next_if(|(first, _)| *first <= last) {
             aborting.insert(producer);
         }
@@ -65,13 +65,13 @@ pub fn read(
         } else if !(batch.header.is_transactional() && aborting.contains(&producer)) {
             for record in batch.records(scratch).map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
-                if record.offset >= position {
+                if record.offset.0 >= position {
                     let value = String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned();
-                    records_read.push((record.offset, value));
+                    records_read.push((record.offset.0, value));
                 }
             }
         }
-        next = next.max(batch.header.next_offset());
+        next = next.max(batch.header.next_offset().0);
     }
     Ok((records_read, next))
 }

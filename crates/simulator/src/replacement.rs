@@ -5,6 +5,7 @@ use std::ops::Range;
 
 use broker::Node;
 use metadata::image::Partition;
+use protocol::NodeId;
 
 use crate::checkers::Checker;
 use crate::checkers::replacements::Replacements;
@@ -34,7 +35,7 @@ pub fn run(world: &mut World, seed: u64) {
     run.wait_until("all replicas are in sync", |run| run.is_healthy(None));
     let Some(mut replicas) = run.partitions().first().map(|partition| partition.replicas.clone()) else { return };
     run.world.rng.shuffle(&mut replicas);
-    let (victim, other) = (replicas[0], replicas[1]);
+    let (victim, other) = (replicas[0].0, replicas[1].0);
     run.take_down(victim);
     let is_gone_for_good = match seed % 4 {
         0 => {
@@ -83,7 +84,7 @@ impl Run<'_> {
     }
 
     fn is_healthy(&self, without: Option<i32>) -> bool {
-        let is_up = |id: &i32| {
+        let is_up = |NodeId(id): &NodeId| {
             Some(*id) != without && self.world.hosts[id].node.as_ref().is_some_and(|n| n.status().is_ready())
         };
         self.partitions().iter().all(|p| !p.is_reassigning() && p.isr.len() == 3 && p.replicas.iter().all(is_up))

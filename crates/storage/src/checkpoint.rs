@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use protocol::Offset;
+
 use crate::StorageError;
 use crate::disk::Disk;
 use crate::disposal::SideFiles;
@@ -49,12 +51,12 @@ pub fn format_lines(lines: impl ExactSizeIterator<Item = String>) -> String {
 }
 
 /// Reads a file that has one offset on one line. Returns `None` if it is missing, unreadable or cut short.
-pub(crate) fn read_offset(disk: &dyn Disk, path: &Path) -> Option<i64> {
+pub(crate) fn read_offset(disk: &dyn Disk, path: &Path) -> Option<Offset> {
     String::from_utf8(disk.read_head(path, 32).ok()?).ok()?.strip_suffix('\n')?.trim().parse().ok()
 }
 
 /// Reads the `topic partition offset` lines of a log directory's offset checkpoint.
-pub fn read_offsets(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(String, i32, i64)>> {
+pub fn read_offsets(disk: &dyn Disk, path: &Path) -> io::Result<Vec<(String, i32, Offset)>> {
     let bad =
         |line: &str| io::Error::new(io::ErrorKind::InvalidData, format!("{}: malformed line {line:?}", path.display()));
     let parse = |line: String| {
@@ -76,10 +78,10 @@ pub struct OffsetLines {
 }
 
 impl OffsetLines {
-    pub fn push(&mut self, (topic, partition): (&str, i32), offset: i64) {
+    pub fn push(&mut self, (topic, partition): (&str, i32), offset: Offset) {
         let mut digits = itoa::Buffer::new();
         self.text.extend([topic, " ", digits.format(partition), " "]);
-        self.text.extend([digits.format(offset), "\n"]);
+        self.text.extend([digits.format(offset.0), "\n"]);
         self.count += 1;
     }
 

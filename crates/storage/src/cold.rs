@@ -8,6 +8,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Scratch};
 use protocol::time::Now;
 
@@ -51,9 +52,9 @@ impl ReadWork {
 /// The records that a reader wants.
 #[derive(Clone, Copy, Debug)]
 pub struct RecordQuery {
-    pub offset: i64,
+    pub offset: Offset,
     /// Batches that begin at or beyond this offset are excluded.
-    pub upto: i64,
+    pub upto: Offset,
     /// The first batch may exceed this.
     pub bytes_max: u32,
     /// The reader needs the aborted transactions of the range.
@@ -64,13 +65,13 @@ pub struct RecordQuery {
 
 /// Whole batches whose checksums and offsets a worker has verified.
 pub struct LoadedRecords {
-    pub offset: i64,
+    pub offset: Offset,
     /// The base offset of their segment.
-    pub segment: i64,
+    pub segment: Offset,
     pub plan: ReadPlan,
     pub aborted: Vec<AbortedTxn>,
     /// This is empty without [`ColdRead::with_headers`], and may reach beyond the plan. See [`remaining_runs`] for the ranges.
-    pub headers: Vec<(BatchHeader, Option<Vec<Range<i64>>>)>,
+    pub headers: Vec<(BatchHeader, Option<Vec<Range<Offset>>>)>,
     generation: Arc<()>,
 }
 
@@ -85,20 +86,20 @@ enum Query {
     Records {
         query: RecordQuery,
         /// The base offsets of the segments from the first detached one on, and the log's end offset.
-        bases: Vec<i64>,
+        bases: Vec<Offset>,
         aborts: Option<Box<AbortSearch>>,
     },
     /// A timestamp of `None` selects the record with the largest one.
     Timestamp {
         timestamp: Option<i64>,
         /// From the log start to the written end.
-        offsets: Range<i64>,
+        offsets: Range<Offset>,
         /// The end offset of each detached segment, by its base offset.
-        ends: BTreeMap<i64, i64>,
+        ends: BTreeMap<Offset, Offset>,
         /// See [`Log::declare_unrepairable`].
-        unrepairable: Vec<Range<i64>>,
+        unrepairable: Vec<Range<Offset>>,
         /// See [`Log::first_repairable_offset`].
-        repairable: Option<i64>,
+        repairable: Option<Offset>,
     },
     Age(Arc<AgeCheck>),
 }
@@ -108,13 +109,13 @@ pub struct ColdRead {
     dir: PathBuf,
     /// See [`Log::generation`].
     generation: Arc<()>,
-    segments: BTreeMap<i64, Box<Segment>>,
+    segments: BTreeMap<Offset, Box<Segment>>,
     query: Query,
     with_headers: bool,
     with_runs: bool,
     kept_batch_bytes_max: usize,
     /// The base offset of a segment in which the read has found damage, and an offset near it.
-    damage: Option<(i64, i64)>,
+    damage: Option<(Offset, Offset)>,
     /// The answer depends on records that a repair may restore: a transaction's marker, or those that a search by timestamp has passed.
     awaits_repair: bool,
     /// See [`Log::epochs_for_read`].
@@ -178,7 +179,7 @@ impl ColdRead {
     fn run(&mut self) -> io::Result<ReadAnswer> {
         match &mut self.query {
             Query::Records { query, bases, aborts } => {
-                let next_base = |base: i64| bases.iter().copied().find(|next| *next > base).unwrap_or(i64::MAX);
+                let next_base = |base: Offset| bases.iter().copied().find(|next| *next > base).unwrap_or(Offset::MAX);
                 for (&base, segment) in &mut self.segments {
                     let (mut headers, mut raised_at) = (Vec::new(), None);
                     let (mut scratch, mut bytes_left) = (Scratch::default(), THINNED_BYTES_MAX);
@@ -247,8 +248,8 @@ impl ColdRead {
 }
 
 /// Returns the runs of offsets that a thinned batch still has, or `None` if its records are malformed or exceed `bytes_left`.
-fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -> Option<Vec<Range<i64>>> {
-    let (batch, mut runs) = (Batch::parse(bytes).ok()?, Vec::<Range<i64>>::new());
+fn remaining_runs(bytes: &[u8], scratch: &mut Scratch, bytes_left: &mut usize) -> Option<Vec<Range<Offset>>> {
+    let (batch, mut runs) = (Batch::parse(bytes).ok()?, Vec::<Range<Offset>>::new());
     let mut left = std::mem::take(bytes_left);
     for record in batch.records_up_to(left, scratch).ok()? {
         let (record, first_free) = (record.ok()?, runs.last().map_or(batch.header.base_offset, |run| run.end));
@@ -285,12 +286,12 @@ impl Log {
 
     /// Whether [`Log::read`] can serve an offset from memory. That holds for the batches that this process has checked
     /// and appended to the active segment in the last seconds. See also [`Log::knows_aborts`].
-    pub fn is_hot(&self, offset: i64, now: Now) -> bool {
+    pub fn is_hot(&self, offset: Offset, now: Now) -> bool {
         self.segments.last_key_value().is_some_and(|(_, active)| active.is_hot(offset, now))
     }
 
     /// Whether the active segment knows the position of an offset without a read.
-    pub fn knows_position(&self, offset: i64) -> bool {
+    pub fn knows_position(&self, offset: Offset) -> bool {
         self.segments.last_key_value().is_some_and(|(_, active)| active.cached_position(offset).is_some())
     }
 
@@ -300,7 +301,7 @@ impl Log {
         if !(self.log_start..query.upto).contains(&query.offset) {
             return None;
         }
-        let first = self.segments.range(..=query.offset).next_back().map_or(i64::MIN, |(base, _)| *base);
+        let first = self.segments.range(..=query.offset).next_back().map_or(Offset::MIN, |(base, _)| *base);
         if self.is_withheld(query.offset) {
             // The search for the end of a large damaged range is too expensive to repeat for every retry.
             let read = self.cold(Query::Records { query, bases: Vec::new(), aborts: None }, std::iter::empty());
@@ -309,14 +310,14 @@ impl Log {
         // The first segment may end below the offset. The next one with records then has it.
         let with_records = self.segments.range(first..query.upto).filter(|(_, segment)| segment.size > 0).take(2);
         let segments: Vec<_> = with_records.map(|(_, segment)| segment.detach(query.offset, None)).collect();
-        let until = segments.last().map_or(i64::MAX, |last| self.segment_end(last.base_offset));
+        let until = segments.last().map_or(Offset::MAX, |last| self.segment_end(last.base_offset));
         let bases = self.segments.range(first..=until).map(|(base, _)| *base).chain([self.next_offset]).collect();
         let aborts = query.with_aborted.then(|| Box::new(self.abort_search(first)));
         let read = self.cold(Query::Records { query, bases, aborts }, segments.into_iter());
         Some(ColdRead { epochs: self.epochs_for_read(query.offset, until), ..read })
     }
 
-    fn is_withheld(&self, offset: i64) -> bool {
+    fn is_withheld(&self, offset: Offset) -> bool {
         let nothing = ReadPlan { file: None, at: u64::MAX, len: 0, base_offset: offset, loaded: None };
         self.withhold_damage(self.base_of_segment(offset), offset, nothing).is_err()
     }
@@ -330,10 +331,9 @@ impl Log {
             !segment.knows_largest_timestamp() || segment.max_timestamp.is_some_and(|max| max.timestamp >= wanted)
         };
         let segments = written().filter(may_have).map(|segment| match timestamp {
-            Some(timestamp) => {
-                segment.detach(segment.time_index.floor_entry(timestamp).map_or(0, |e| e.offset), Some(timestamp))
-            }
-            None => segment.detach(segment.max_timestamp.map_or(0, |max| max.offset), None),
+            Some(timestamp) => segment
+                .detach(segment.time_index.floor_entry(timestamp).map_or(Offset::ZERO, |e| e.offset), Some(timestamp)),
+            None => segment.detach(segment.max_timestamp.map_or(Offset::ZERO, |max| max.offset), None),
         });
         let bases = written().filter(may_have).map(|segment| segment.base_offset);
         let ends = bases.map(|base| (base, self.segment_end(base).min(self.next_offset))).collect();
@@ -342,7 +342,7 @@ impl Log {
         self.cold(Query::Timestamp { timestamp, offsets, ends, unrepairable, repairable }, segments)
     }
 
-    pub(crate) fn cold_age(&self, base: i64, check: Arc<AgeCheck>) -> ColdRead {
+    pub(crate) fn cold_age(&self, base: Offset, check: Arc<AgeCheck>) -> ColdRead {
         self.cold(Query::Age(check), self.segments.get(&base).map(|segment| segment.detach(base, None)).into_iter())
     }
 
@@ -391,7 +391,7 @@ impl Log {
     }
 
     /// The first offset whose record a repair may still restore. The time indexes may have been built without it.
-    fn first_repairable_offset(&self, unrepairable: &[Range<i64>]) -> Option<i64> {
+    fn first_repairable_offset(&self, unrepairable: &[Range<Offset>]) -> Option<Offset> {
         let holes = self.holes().iter().filter(|hole| !hole.kind.is_suspicion() && hole.kind != HoleKind::Lost);
         let ranges = self.withheld_ranges().filter(|range| !times::is_among(unrepairable, range.from.offset));
         let all = holes.map(|hole| hole.offsets.clone()).chain(ranges.map(|range| range.from.offset..range.to.offset));

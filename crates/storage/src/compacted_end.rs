@@ -1,6 +1,8 @@
 //! Keeps what the gaps of a compacted log do not show: where they end once the topic is no longer compacted, so that a segment that is
 //! missing above them counts as damage, and which leader epochs begin in them.
 
+use protocol::Offset;
+
 use crate::checkpoint::read_offset;
 use crate::{EpochEntry, Log, StorageError};
 
@@ -10,12 +12,12 @@ pub(crate) const COMPACTED_END_FILE: &str = "zwirn-compacted-end";
 impl Log {
     /// In a topic that is no longer compacted, all gaps that a cleaner has left lie below this offset.
     #[inline]
-    pub fn compacted_end(&self) -> Option<i64> {
+    pub fn compacted_end(&self) -> Option<Offset> {
         self.compacted_end
     }
 
     /// Takes the leader's [`Log::compacted_end`] for the next append.
-    pub fn set_leaders_compacted_end(&mut self, offset: Option<i64>) {
+    pub fn set_leaders_compacted_end(&mut self, offset: Option<Offset>) {
         self.leaders_compacted_end = offset;
     }
 
@@ -27,7 +29,7 @@ impl Log {
 
     /// The epochs from this offset on, if a copy of the batches may not show their starts.
     #[inline]
-    pub fn epochs_for_copy(&self, from: i64) -> &[EpochEntry] {
+    pub fn epochs_for_copy(&self, from: Offset) -> &[EpochEntry] {
         let entries = if self.may_be_compacted() { self.epochs.entries() } else { &[] };
         &entries[entries.partition_point(|entry| entry.start_offset < from)..]
     }
@@ -35,7 +37,7 @@ impl Log {
     /// Takes the source's [`Log::epochs_for_copy`] after an append that has begun at `from`.
     // DIFFERS: A Kafka replica that copies a compacted log starts each epoch at the first batch that is left. When it leads, a returning
     // replica keeps its abandoned records in the gap before that batch. Here the leader sends the true starts.
-    pub fn adopt_epoch_starts(&mut self, from: i64, source: &[EpochEntry]) -> Result<(), StorageError> {
+    pub fn adopt_epoch_starts(&mut self, from: Offset, source: &[EpochEntry]) -> Result<(), StorageError> {
         let (before, appended) = (self.epochs.entries().to_vec(), from.max(self.log_start)..self.next_offset);
         let begun = source.iter().filter(|entry| appended.contains(&entry.start_offset));
         begun.rev().for_each(|entry| self.epochs.restore(*entry));
@@ -53,7 +55,7 @@ impl Log {
     }
 
     /// The log has got gaps below this offset from another replica.
-    pub(crate) fn on_gaps_copied(&mut self, end: i64) {
+    pub(crate) fn on_gaps_copied(&mut self, end: Offset) {
         let bound = self.compacted_end.max(self.leaders_compacted_end);
         if bound.is_some() && !self.config.compact {
             self.set_compacted_end(bound.max(Some(end)));
@@ -62,11 +64,11 @@ impl Log {
     }
 
     /// Whether a cleaner may have removed the offsets below `end`.
-    pub(crate) fn may_have_gap_before(&self, end: i64) -> bool {
+    pub(crate) fn may_have_gap_before(&self, end: Offset) -> bool {
         self.is_compacted() && self.compacted_end.is_none_or(|bound| end <= bound)
     }
 
-    fn set_compacted_end(&mut self, offset: Option<i64>) {
+    fn set_compacted_end(&mut self, offset: Option<Offset>) {
         if std::mem::replace(&mut self.compacted_end, offset) != offset {
             let text = offset.map_or(String::new(), |offset| format!("{offset}\n"));
             // A disk that cannot take this change reports that with its next write.

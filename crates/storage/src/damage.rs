@@ -7,6 +7,8 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::{LeaderEpoch, Offset};
+
 use crate::Log;
 use crate::disposal::SideFiles;
 use crate::log::StorageError;
@@ -46,12 +48,12 @@ impl HoleKind {
 /// Offsets for which another replica knows better than this one.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Hole {
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     pub kind: HoleKind,
 }
 
 impl Hole {
-    pub fn overlaps(&self, offsets: &Range<i64>) -> bool {
+    pub fn overlaps(&self, offsets: &Range<Offset>) -> bool {
         self.offsets.start.max(offsets.start) < self.offsets.end.min(offsets.end)
     }
 }
@@ -60,9 +62,9 @@ impl Hole {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Damage {
     /// The base offset of the first segment concerned, or the log's start.
-    pub from: i64,
+    pub from: Offset,
     /// The base offset of the first segment behind the damage.
-    pub until: i64,
+    pub until: Offset,
     /// A sentence for the operator that names the file.
     pub problem: String,
     /// They are sorted by their first offsets, and may overlap.
@@ -73,11 +75,11 @@ pub struct Damage {
 
 impl Damage {
     /// Whether records may be missing or wrong at any of these offsets.
-    pub fn overlaps(&self, offsets: &Range<i64>) -> bool {
+    pub fn overlaps(&self, offsets: &Range<Offset>) -> bool {
         self.holes.iter().any(|hole| hole.overlaps(offsets))
     }
 
-    fn suspect(offsets: Range<i64>, problem: String) -> Damage {
+    fn suspect(offsets: Range<Offset>, problem: String) -> Damage {
         Damage {
             from: offsets.start,
             until: offsets.end,
@@ -104,7 +106,7 @@ impl Damage {
 
     /// The segments may have changed since the file was written, so no hole is taken for a [`HoleKind::Gap`].
     fn parse(bytes: &[u8]) -> Option<Damage> {
-        fn fields(line: &str) -> Option<(Range<i64>, &str)> {
+        fn fields(line: &str) -> Option<(Range<Offset>, &str)> {
             let mut words = line.splitn(3, ' ');
             Some((words.next()?.parse().ok()?..words.next()?.parse().ok()?, words.next()?))
         }
@@ -150,20 +152,20 @@ impl Log {
 
     /// The first offset from this one on whose batch may be wrong.
     #[inline]
-    pub fn next_suspect_offset(&self, from: i64) -> Option<i64> {
+    pub fn next_suspect_offset(&self, from: Offset) -> Option<Offset> {
         let is_ahead = |hole: &&Hole| hole.kind.is_suspicion() && hole.offsets.end > from;
         self.holes().iter().find(is_ahead).map(|hole| hole.offsets.start.max(from))
     }
 
     /// Whether this offset lies in known damage that only a repair can make readable.
     #[inline]
-    pub fn is_unreadable_at(&self, offset: i64) -> bool {
+    pub fn is_unreadable_at(&self, offset: Offset) -> bool {
         self.holes().iter().any(|hole| !hole.kind.is_suspicion() && hole.offsets.contains(&offset))
             || self.withheld_ranges().any(|range| (range.from.offset..range.to.offset).contains(&offset))
     }
 
     /// The offsets among which a gap is damage and not the cleaner's work.
-    pub(crate) fn missing_offsets(&self) -> Vec<Range<i64>> {
+    pub(crate) fn missing_offsets(&self) -> Vec<Range<Offset>> {
         self.holes().iter().map(|hole| hole.offsets.clone()).collect()
     }
 
@@ -173,25 +175,25 @@ impl Log {
     }
 
     /// Notes damage in the segment that holds an offset. `what` completes a sentence about its file.
-    pub(crate) fn note_damaged_segment(&mut self, offset: i64, what: &str) {
+    pub(crate) fn note_damaged_segment(&mut self, offset: Offset, what: &str) {
         let base = self.base_of_segment(offset);
         self.note_hole(base..self.segment_end(base), HoleKind::Suspect, what);
     }
 
     /// `what` completes a sentence about the file of the segment in which the hole begins.
-    pub(crate) fn note_hole(&mut self, offsets: Range<i64>, kind: HoleKind, what: &str) {
+    pub(crate) fn note_hole(&mut self, offsets: Range<Offset>, kind: HoleKind, what: &str) {
         let problem = format!("{} {what}", self.segment_path(self.base_of_segment(offsets.start)).display());
         self.add_hole(Hole { offsets, kind }, problem);
     }
 
     /// Notes that the batches of a segment end at `offsets.start`, and that the next one has `offsets.end`.
-    pub(crate) fn note_skipped_offsets(&mut self, offsets: Range<i64>, what: &str) {
+    pub(crate) fn note_skipped_offsets(&mut self, offsets: Range<Offset>, what: &str) {
         let kind = if self.segments.contains_key(&offsets.end) { HoleKind::Gap } else { HoleKind::Missing };
         self.note_hole(offsets, kind, what);
     }
 
     /// Notes that the segment with this base offset is gone.
-    pub(crate) fn note_missing_segment(&mut self, base: i64) {
+    pub(crate) fn note_missing_segment(&mut self, base: Offset) {
         let problem = format!("{} is missing", self.dir.join(file_name(base, "log")).display());
         self.add_hole(Hole { offsets: base..self.segment_end(base), kind: HoleKind::Gap }, problem);
     }
@@ -249,7 +251,7 @@ impl Log {
     /// An empty or unreadable file stands for this damage, unless recovery has found more and replaced it.
     pub(crate) fn suspect_whole_log(&mut self) {
         let problem = format!("{} marks the whole log as suspect", self.dir.join(DAMAGE_FILE).display());
-        let whole = Damage::suspect(0..i64::MAX, problem);
+        let whole = Damage::suspect(Offset::ZERO..Offset::MAX, problem);
         match self.damage {
             Some(_) => self.add_damage(whole),
             None => self.damage = Some(whole),
@@ -269,7 +271,12 @@ impl Log {
     }
 
     /// Replaces the holes among these offsets with the ranges that a rebuild has found on no replica.
-    pub(crate) fn replace_holes(&mut self, offsets: &Range<i64>, lost: &[Range<i64>], peer_markers: &[PeerMarker]) {
+    pub(crate) fn replace_holes(
+        &mut self,
+        offsets: &Range<Offset>,
+        lost: &[Range<Offset>],
+        peer_markers: &[PeerMarker],
+    ) {
         let Some(mut damage) = self.damage.clone() else { return };
         damage.holes.retain(|hole| hole.offsets.start < offsets.start || hole.offsets.end > offsets.end);
         damage.peer_markers.retain(|marker| !offsets.contains(&marker.offset));
@@ -301,7 +308,7 @@ impl Log {
     }
 
     /// Finishes the checks of recovery once the topic's configuration is set and the partition's leader epoch is known.
-    pub fn check_against_metadata(&mut self, leader_epoch: i32) {
+    pub fn check_against_metadata(&mut self, leader_epoch: LeaderEpoch) {
         let gaps = std::mem::take(&mut self.gaps);
         let has_leftovers = std::mem::take(&mut self.has_deletion_leftovers);
         if has_leftovers && self.config.compact && !self.config.delete {
@@ -336,8 +343,8 @@ impl Log {
     }
 
     /// The offset at which the batches from a segment on first skip an offset, go back to an earlier epoch, or end.
-    pub fn contiguous_end(&mut self, from: i64) -> io::Result<i64> {
-        let (mut end, mut epoch) = (from, -1);
+    pub fn contiguous_end(&mut self, from: Offset) -> io::Result<Offset> {
+        let (mut end, mut epoch) = (from, LeaderEpoch::NONE);
         for (_, segment) in self.segments.range_mut(from..) {
             let (mut scanner, mut at) = (segment.scanner()?, 0);
             while let Some(header) = scanner.header_at(at)? {
@@ -355,7 +362,7 @@ impl Log {
     pub fn forget_missing_segments(&mut self) -> bool {
         let is_gone = |path| !self.disk.exists(path) && !self.disk.is_link(path);
         let created = self.segments.range(..=self.first_unsealed()).map(|(_, segment)| segment);
-        let missing: Vec<i64> = created.filter(|s| is_gone(s.path())).map(|s| s.base_offset).collect();
+        let missing: Vec<Offset> = created.filter(|s| is_gone(s.path())).map(|s| s.base_offset).collect();
         if missing.is_empty() || missing.last() == Some(&self.first_unsealed()) {
             return false;
         }

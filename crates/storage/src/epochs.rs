@@ -5,6 +5,8 @@ use std::io;
 use std::ops::Range;
 use std::path::Path;
 
+use protocol::{LeaderEpoch, Offset};
+
 use crate::checkpoint;
 use crate::disk::DiskRef;
 use crate::disposal::SideFiles;
@@ -13,16 +15,16 @@ const FILE: &str = "leader-epoch-checkpoint";
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEntry {
-    pub epoch: i32,
-    pub start_offset: i64,
+    pub epoch: LeaderEpoch,
+    pub start_offset: Offset,
 }
 
 /// The end offset of an epoch. `epoch` is the largest known epoch that is not above the requested
 /// one.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct EpochEnd {
-    pub epoch: i32,
-    pub end_offset: i64,
+    pub epoch: LeaderEpoch,
+    pub end_offset: Offset,
 }
 
 /// Invariant: epochs and start offsets both increase strictly.
@@ -88,8 +90,8 @@ impl LeaderEpochs {
     }
 
     /// Records that `epoch` starts at `start_offset`. A known or older epoch is ignored.
-    pub fn assign(&mut self, epoch: i32, start_offset: i64) -> io::Result<()> {
-        if epoch < 0 || self.latest().is_some_and(|last| last.epoch >= epoch) {
+    pub fn assign(&mut self, epoch: LeaderEpoch, start_offset: Offset) -> io::Result<()> {
+        if !epoch.is_known() || self.latest().is_some_and(|last| last.epoch >= epoch) {
             return Ok(());
         }
         self.push(EpochEntry { epoch, start_offset });
@@ -97,8 +99,8 @@ impl LeaderEpochs {
     }
 
     /// Adds an entry in memory only, during a rebuild. Call [`LeaderEpochs::save`] afterwards.
-    pub(crate) fn note(&mut self, epoch: i32, start_offset: i64) {
-        if epoch >= 0 && self.latest().is_none_or(|last| last.epoch < epoch) {
+    pub(crate) fn note(&mut self, epoch: LeaderEpoch, start_offset: Offset) {
+        if epoch.is_known() && self.latest().is_none_or(|last| last.epoch < epoch) {
             self.push(EpochEntry { epoch, start_offset });
         }
     }
@@ -117,7 +119,7 @@ impl LeaderEpochs {
     }
 
     /// Drops the entries that start at or beyond an offset, in memory only.
-    pub(crate) fn forget_from(&mut self, offset: i64) {
+    pub(crate) fn forget_from(&mut self, offset: Offset) {
         self.entries.retain(|e| e.start_offset < offset);
     }
 
@@ -133,9 +135,9 @@ impl LeaderEpochs {
     /// As `LeaderEpochFileCache.endOffsetFor`: the latest epoch ends at the log end, and any other
     /// where the next known one starts. Returns `None` for a negative epoch or one above all known
     /// epochs.
-    pub fn end_offset_for(&self, epoch: i32, log_end: i64) -> Option<EpochEnd> {
+    pub fn end_offset_for(&self, epoch: LeaderEpoch, log_end: Offset) -> Option<EpochEnd> {
         let latest = self.latest()?;
-        if epoch < 0 || epoch > latest.epoch {
+        if !epoch.is_known() || epoch > latest.epoch {
             return None;
         }
         if epoch == latest.epoch {
@@ -148,26 +150,26 @@ impl LeaderEpochs {
     }
 
     /// The epoch of the record at `offset`.
-    pub fn epoch_at(&self, offset: i64) -> Option<i32> {
+    pub fn epoch_at(&self, offset: Offset) -> Option<LeaderEpoch> {
         let after = self.entries.partition_point(|e| e.start_offset <= offset);
         after.checked_sub(1).and_then(|i| self.entries.get(i)).map(|e| e.epoch)
     }
 
     /// The log now ends at `end_offset`.
-    pub fn truncate_from_end(&mut self, end_offset: i64) -> io::Result<()> {
+    pub fn truncate_from_end(&mut self, end_offset: Offset) -> io::Result<()> {
         let before = self.entries.len();
         self.entries.retain(|e| e.start_offset < end_offset);
         if self.entries.len() == before { Ok(()) } else { self.save() }
     }
 
     /// The log now starts at `start_offset`; the epoch that wrote there keeps an entry.
-    pub fn truncate_from_start(&mut self, start_offset: i64) -> io::Result<()> {
+    pub fn truncate_from_start(&mut self, start_offset: Offset) -> io::Result<()> {
         if self.forget_before(start_offset) { self.save() } else { Ok(()) }
     }
 
     /// Like [`LeaderEpochs::truncate_from_start`], but in memory only. Returns whether anything
     /// changed.
-    pub(crate) fn forget_before(&mut self, start_offset: i64) -> bool {
+    pub(crate) fn forget_before(&mut self, start_offset: Offset) -> bool {
         let after = self.entries.partition_point(|e| e.start_offset <= start_offset);
         if after == 0 || (after == 1 && self.entries[0].start_offset == start_offset) {
             return false;
@@ -179,7 +181,7 @@ impl LeaderEpochs {
 
     /// Replaces the entries of these offsets with those of the batches that a rebuild has put there. The batches from there to `log_end`
     /// keep their epochs.
-    pub(crate) fn splice(&mut self, offsets: Range<i64>, new: &[EpochEntry], log_end: i64) -> io::Result<()> {
+    pub(crate) fn splice(&mut self, offsets: Range<Offset>, new: &[EpochEntry], log_end: Offset) -> io::Result<()> {
         let old = std::mem::take(&mut self.entries);
         let before = old.iter().filter(|entry| entry.start_offset < offsets.start);
         let continued = old.iter().rfind(|entry| entry.start_offset <= offsets.end).filter(|_| offsets.end < log_end);

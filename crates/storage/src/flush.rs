@@ -5,6 +5,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex};
 
+use protocol::Offset;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -43,7 +44,7 @@ pub struct FlushWork {
     /// Logs to close.
     pub(crate) closing: Mutex<Vec<Log>>,
     /// After the run, everything below this offset is on disk.
-    pub upto: i64,
+    pub upto: Offset,
 }
 
 impl fmt::Debug for FlushWork {
@@ -67,7 +68,7 @@ impl FlushWork {
             log_dir: None,
             backlog: None,
             closing: Mutex::new(Vec::new()),
-            upto: 0,
+            upto: Offset::ZERO,
         }
     }
 
@@ -142,12 +143,12 @@ impl FlushWork {
 }
 
 impl Log {
-    pub(crate) fn mark_unsynced(&mut self, base: i64) {
+    pub(crate) fn mark_unsynced(&mut self, base: Offset) {
         self.unsynced_from = Some(self.unsynced_from.map_or(base, |from| from.min(base)));
         self.was_written = true;
     }
 
-    pub(crate) fn before_roll(&mut self, next_base: i64) -> io::Result<()> {
+    pub(crate) fn before_roll(&mut self, next_base: Offset) -> io::Result<()> {
         let sealed = self.active().base_offset;
         self.mark_unsynced(sealed);
         if self.config.flush_messages == 1 && self.needs_flush() && next_base == self.next_offset {
@@ -177,16 +178,16 @@ impl Log {
         if self.recovery_point >= self.written_end() && !self.dir_is_dirty && self.unsynced_from.is_none() {
             return None;
         }
-        let from = self.segments.range(..=self.recovery_point).next_back().map_or(i64::MIN, |(base, _)| *base);
+        let from = self.segments.range(..=self.recovery_point).next_back().map_or(Offset::MIN, |(base, _)| *base);
         let (path, upto) = (self.dir.clone(), self.written_end());
         let mut work = FlushWork { path, upto, ..FlushWork::replace(self.disk.clone(), Vec::new()) };
-        for (base, segment) in self.segments.range(from.min(self.unsynced_from.unwrap_or(i64::MAX))..) {
+        for (base, segment) in self.segments.range(from.min(self.unsynced_from.unwrap_or(Offset::MAX))..) {
             match segment.opened() {
                 Some(file) => work.files.push(file.clone()),
                 None => work.names.push(segment.path().to_owned()),
             }
             // Recovery rebuilds the indexes of the active segment after a power failure.
-            if self.segment_end(*base) < i64::MAX {
+            if self.segment_end(*base) < Offset::MAX {
                 work.names.extend(FILE_SUFFIXES[1..].iter().map(|suffix| self.dir.join(file_name(*base, suffix))));
             }
         }
@@ -202,7 +203,7 @@ impl Log {
     }
 
     /// A flush of everything below `upto` has succeeded.
-    pub fn on_flushed(&mut self, upto: i64) {
+    pub fn on_flushed(&mut self, upto: Offset) {
         // The flush does not cover records that were appended after a truncation during it.
         self.recovery_point = self.recovery_point.max(upto.min(self.flushing_upto));
         let unflushed = self.recovery_point.saturating_add(1)..=self.next_offset;
@@ -214,7 +215,7 @@ impl Log {
 
     /// The offset up to which records may be acknowledged. At most `flush.messages` − 1 records
     /// below it are unflushed, and none is unwritten.
-    pub fn ackable_end(&self) -> i64 {
+    pub fn ackable_end(&self) -> Offset {
         self.written_end().min(self.recovery_point.saturating_add(self.config.flush_messages - 1))
     }
 

@@ -2,6 +2,7 @@
 
 use protocol::records::{Batch, BatchHeader, Batches, RecordError};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 
 use crate::placeholder::{empty_batch, is_placeholder, is_thinned};
 use crate::{AppendError, AppendInfo, Log, Payload, StorageError};
@@ -13,7 +14,7 @@ impl Log {
     pub fn append_as_follower<'a>(
         &mut self,
         records: impl Into<Payload<'a>>,
-        epoch_max: i32,
+        epoch_max: LeaderEpoch,
         now: Now,
     ) -> Result<Option<AppendInfo>, AppendError> {
         let records: Payload<'_> = records.into();
@@ -81,7 +82,7 @@ impl Log {
     /// If the leader's log starts in the middle of a batch, it sends the whole batch to a follower
     /// that starts over there, or that has lost everything from there on. This moves the empty log's
     /// segment to the batch's base offset. The log start offset stays.
-    fn begin_within(&mut self, bytes: &[u8], now: Now) -> Result<Option<i64>, StorageError> {
+    fn begin_within(&mut self, bytes: &[u8], now: Now) -> Result<Option<Offset>, StorageError> {
         if self.size > 0 && self.next_offset > self.log_start {
             return Ok(None);
         }
@@ -103,15 +104,15 @@ impl Log {
     fn check_jump(
         &mut self,
         header: &BatchHeader,
-        expected: i64,
+        expected: Offset,
         rest: &[u8],
         is_first: bool,
     ) -> Result<bool, AppendError> {
-        let is_explained = match rest.first_chunk().map(|offset| i64::from_be_bytes(*offset)) {
+        let is_explained = match rest.first_chunk().map(|offset| Offset(i64::from_be_bytes(*offset))) {
             Some(next_base) => next_base >= header.next_offset(),
             None if !is_first => return Ok(false),
             None if self.may_be_compacted() || self.leaders_compacted_end >= Some(header.base_offset) => true,
-            None => is_thinned(header) || (header.base_offset ^ expected).count_ones() > 1,
+            None => is_thinned(header) || (header.base_offset.0 ^ expected.0).count_ones() > 1,
         };
         self.has_copied_gap |= is_explained;
         if is_explained {
@@ -122,7 +123,7 @@ impl Log {
 }
 
 /// A follower may end within the leader's placeholder, because it has records of it or has lost fewer offsets.
-fn rest_of_placeholder(bytes: &[u8], end: i64) -> Option<Vec<u8>> {
+fn rest_of_placeholder(bytes: &[u8], end: Offset) -> Option<Vec<u8>> {
     let batch = Batch::parse(bytes).ok().filter(|batch| is_placeholder(&batch.header))?;
     let header = &batch.header;
     let is_within = header.base_offset < end && end < header.next_offset() && batch.verify_crc().is_ok();

@@ -9,6 +9,8 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use protocol::Offset;
+
 use crate::checkpoint::is_full;
 use crate::disk::{Disk, OpenMode};
 use crate::disposal::SideFiles;
@@ -27,8 +29,8 @@ const EXCERPT_ENTRIES: usize = 4;
 /// An index entry and its format on disk.
 pub trait IndexEntry: Copy {
     const SIZE: usize;
-    fn encode(&self, base_offset: i64, out: &mut Vec<u8>);
-    fn decode(bytes: &[u8], base_offset: i64) -> Option<Self>;
+    fn encode(&self, base_offset: Offset, out: &mut Vec<u8>);
+    fn decode(bytes: &[u8], base_offset: Offset) -> Option<Self>;
     /// Whether `next` may follow `self`.
     fn precedes(&self, next: &Self) -> bool;
 }
@@ -36,19 +38,19 @@ pub trait IndexEntry: Copy {
 /// The last offset of a batch, and the batch's position in the segment.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Position {
-    pub offset: i64,
+    pub offset: Offset,
     pub at: u32,
 }
 
 impl IndexEntry for Position {
     const SIZE: usize = 8;
 
-    fn encode(&self, base_offset: i64, out: &mut Vec<u8>) {
+    fn encode(&self, base_offset: Offset, out: &mut Vec<u8>) {
         out.extend_from_slice(&((self.offset - base_offset) as i32).to_be_bytes());
         out.extend_from_slice(&self.at.to_be_bytes());
     }
 
-    fn decode(bytes: &[u8], base_offset: i64) -> Option<Self> {
+    fn decode(bytes: &[u8], base_offset: Offset) -> Option<Self> {
         let relative = i32::from_be_bytes(*bytes.first_chunk()?);
         let at = u32::from_be_bytes(*bytes.get(4..)?.first_chunk()?);
         (relative >= 0).then_some(Position { offset: base_offset.checked_add(i64::from(relative))?, at })
@@ -63,18 +65,18 @@ impl IndexEntry for Position {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Stamp {
     pub timestamp: i64,
-    pub offset: i64,
+    pub offset: Offset,
 }
 
 impl IndexEntry for Stamp {
     const SIZE: usize = 12;
 
-    fn encode(&self, base_offset: i64, out: &mut Vec<u8>) {
+    fn encode(&self, base_offset: Offset, out: &mut Vec<u8>) {
         out.extend_from_slice(&self.timestamp.to_be_bytes());
         out.extend_from_slice(&((self.offset - base_offset) as i32).to_be_bytes());
     }
 
-    fn decode(bytes: &[u8], base_offset: i64) -> Option<Self> {
+    fn decode(bytes: &[u8], base_offset: Offset) -> Option<Self> {
         let timestamp = i64::from_be_bytes(*bytes.first_chunk()?);
         let relative = i32::from_be_bytes(*bytes.get(8..)?.first_chunk()?);
         (relative >= 0).then_some(Stamp { timestamp, offset: base_offset.checked_add(i64::from(relative))? })
@@ -88,7 +90,7 @@ impl IndexEntry for Stamp {
 #[derive(Debug)]
 pub struct Index<E> {
     path: Box<Path>,
-    base_offset: i64,
+    base_offset: Offset,
     entries: Vec<E>,
     written: usize,
     entries_max: usize,
@@ -99,14 +101,14 @@ pub struct Index<E> {
 }
 
 impl<E: IndexEntry> Index<E> {
-    pub fn create(writes: &Arc<WriteQueue>, path: &Path, base_offset: i64, bytes_max: u64) -> io::Result<Self> {
+    pub fn create(writes: &Arc<WriteQueue>, path: &Path, base_offset: Offset, bytes_max: u64) -> io::Result<Self> {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
         writes.submit(Write::ResizeIndex { path: path.to_owned(), keep: 0, len: (entries_max * E::SIZE) as u64 })?;
         Ok(Self { is_loaded: true, ..Self::unloaded(path, base_offset, bytes_max) })
     }
 
     /// Creates an index for an existing file without reading it.
-    pub fn unloaded(path: &Path, base_offset: i64, bytes_max: u64) -> Self {
+    pub fn unloaded(path: &Path, base_offset: Offset, bytes_max: u64) -> Self {
         let entries_max = (bytes_max as usize / E::SIZE).max(1);
         let (path, entries) = (path.into(), Vec::new());
         Self { path, base_offset, entries, written: 0, entries_max, is_loaded: false, is_excerpt: false }
@@ -296,12 +298,12 @@ impl Index<Position> {
     }
 
     /// The nearest entry at or below an offset.
-    pub fn floor_entry(&self, offset: i64) -> Option<Position> {
+    pub fn floor_entry(&self, offset: Offset) -> Option<Position> {
         self.entries[..self.entries.partition_point(|e| e.offset <= offset)].last().copied()
     }
 
     /// The position from which to scan for `offset`.
-    pub fn floor(&self, offset: i64) -> u32 {
+    pub fn floor(&self, offset: Offset) -> u32 {
         self.floor_entry(offset).map_or(0, |entry| entry.at)
     }
 }

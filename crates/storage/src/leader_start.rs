@@ -6,6 +6,7 @@
 
 use std::io;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use crate::Log;
@@ -22,44 +23,44 @@ const CLOCK_SKEW_MS: i64 = 60_000;
 /// A leader's log start.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LeaderStart {
-    pub offset: i64,
+    pub offset: Offset,
     /// Users have deleted the records below this offset, and the leader's retention has deleted the others.
-    pub requested: i64,
+    pub requested: Offset,
     /// The size in bytes that the leader's size retention counts, or 0 if it is unknown.
     pub size: u64,
 }
 
 impl LeaderStart {
     /// A start for which no follower keeps anything.
-    pub const fn requested(offset: i64) -> LeaderStart {
+    pub const fn requested(offset: Offset) -> LeaderStart {
         LeaderStart { offset, requested: offset, size: 0 }
     }
 
-    pub(crate) const fn unrequested(offset: i64) -> LeaderStart {
-        LeaderStart { offset, requested: -1, size: 0 }
+    pub(crate) const fn unrequested(offset: Offset) -> LeaderStart {
+        LeaderStart { offset, requested: Offset::NONE, size: 0 }
     }
 
     /// The value of the tagged field that accompanies the offset.
     pub fn to_tag(self) -> Vec<u8> {
-        [self.requested.to_be_bytes(), self.size.to_be_bytes()].concat()
+        [self.requested.0.to_be_bytes(), self.size.to_be_bytes()].concat()
     }
 
-    pub fn from_tag(offset: i64, tag: &[u8]) -> Option<LeaderStart> {
+    pub fn from_tag(offset: Offset, tag: &[u8]) -> Option<LeaderStart> {
         let (requested, rest) = tag.split_first_chunk()?;
         let size = rest.first_chunk().map_or(0, |size| u64::from_be_bytes(*size));
-        Some(LeaderStart { offset, requested: i64::from_be_bytes(*requested), size })
+        Some(LeaderStart { offset, requested: Offset(i64::from_be_bytes(*requested)), size })
     }
 }
 
 impl Log {
     /// The offset up to which delete-records has moved the log start. It is `None` until retention moves the start too.
     #[inline]
-    pub fn requested_start(&self) -> Option<i64> {
+    pub fn requested_start(&self) -> Option<Offset> {
         self.requested_start.map(|requested| requested.min(self.log_start))
     }
 
     /// Users have deleted the records below this offset.
-    pub fn user_deleted_end(&self) -> i64 {
+    pub fn user_deleted_end(&self) -> Offset {
         self.requested_start().unwrap_or(self.log_start)
     }
 
@@ -82,7 +83,7 @@ impl Log {
         }
     }
 
-    pub(crate) fn set_requested_start(&mut self, offset: i64) {
+    pub(crate) fn set_requested_start(&mut self, offset: Offset) {
         if self.requested_start.replace(offset) != Some(offset) {
             self.save_requested_start();
         }
@@ -97,12 +98,13 @@ impl Log {
 
     /// An unreadable file explains no deletion.
     pub(crate) fn load_requested_start(&mut self) {
-        self.requested_start = Some(read_offset(&*self.disk, &self.dir.join(REQUESTED_START_FILE)).unwrap_or(0));
+        self.requested_start =
+            Some(read_offset(&*self.disk, &self.dir.join(REQUESTED_START_FILE)).unwrap_or(Offset::ZERO));
     }
 
     /// Takes note of a delete-records call that has not moved the leader's start, because retention had already passed its offset. A
     /// log that has lost its own value gets it back here.
-    pub fn follow_requested_start(&mut self, offset: i64) {
+    pub fn follow_requested_start(&mut self, offset: Offset) {
         if self.requested_start.map_or(offset < self.log_start, |known| known < offset) {
             self.set_requested_start(offset);
         }
@@ -142,11 +144,11 @@ impl Log {
 
     /// The part of another replica's log start that counts as a deletion. If this log has records below it that its own retention
     /// keeps, that replica's settings or clock may be wrong, and only what users have deleted counts.
-    pub fn explained_start(&mut self, start: i64, user_deleted_end: Option<i64>, now: Now) -> i64 {
+    pub fn explained_start(&mut self, start: Offset, user_deleted_end: Option<Offset>, now: Now) -> Offset {
         let Some(requested) = user_deleted_end.filter(|_| self.size_limit().is_none()) else { return start };
         let cutoff_ms = self.lenient_cutoff_ms(now);
         let from = self.base_of_segment(requested.max(self.log_start));
-        let below: Vec<i64> = self
+        let below: Vec<Offset> = self
             .segments
             .range(from..)
             .map(|(base, _)| *base)
@@ -157,7 +159,7 @@ impl Log {
     }
 
     /// It reads no file, so a segment whose largest timestamp is not in memory has the age of its last write.
-    fn is_younger_than(&mut self, base: i64, cutoff_ms: i64) -> bool {
+    fn is_younger_than(&mut self, base: Offset, cutoff_ms: i64) -> bool {
         let segment = self.segments.get_mut(&base).expect("a base offset of this log");
         let latest_ms = if segment.knows_largest_timestamp() { segment.latest_ms() } else { segment.modified_ms };
         segment.size > 0 && latest_ms >= cutoff_ms
@@ -186,11 +188,12 @@ impl Log {
         let base = self.base_of_segment(self.log_start);
         let offsets = from.max(base).max(self.requested_start()?)..self.log_start;
         let segment = self.segments.get(&base).filter(|_| !offsets.is_empty())?;
-        let first = segment.time_index.floor_entry(cutoff_ms).map_or(0, |entry| entry.offset).max(offsets.start);
+        let first =
+            segment.time_index.floor_entry(cutoff_ms).map_or(Offset::ZERO, |entry| entry.offset).max(offsets.start);
         Some(HiddenRecords { segment: segment.detach(first, Some(cutoff_ms)), offsets, cutoff_ms })
     }
 
-    pub(crate) fn keep_segment(&mut self, base: i64) -> io::Result<()> {
+    pub(crate) fn keep_segment(&mut self, base: Offset) -> io::Result<()> {
         self.has_kept_segments = true;
         crate::disposal::keep_segment(&*self.disk, &self.dir, base)
     }

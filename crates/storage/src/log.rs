@@ -15,6 +15,7 @@ use protocol::records::{
 };
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 
 use crate::aborts::{ActiveAborts, ColdAborts};
 use crate::checkpoint::is_full;
@@ -72,8 +73,8 @@ pub enum AppendOrigin {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AppendInfo {
-    pub first_offset: i64,
-    pub last_offset: i64,
+    pub first_offset: Offset,
+    pub last_offset: Offset,
     /// This is set with `LogAppendTime` and for duplicates, and is −1 otherwise.
     pub log_append_time: i64,
     pub max_timestamp: i64,
@@ -87,8 +88,8 @@ pub enum AppendError {
     Refused(ErrorCode),
     /// A leader's batch does not continue this log.
     Unexpected {
-        expected: i64,
-        got: i64,
+        expected: Offset,
+        got: Offset,
     },
     Corrupt(RecordError),
     Storage(StorageError),
@@ -113,7 +114,7 @@ pub struct ReadPlan {
     pub at: u64,
     pub len: u32,
     /// The base offset of the first batch.
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// The bytes, if a worker has kept them.
     pub loaded: Option<Vec<u8>>,
 }
@@ -144,8 +145,8 @@ pub enum OutOfRange {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct TimestampOffset {
     pub timestamp: i64,
-    pub offset: i64,
-    pub leader_epoch: Option<i32>,
+    pub offset: Offset,
+    pub leader_epoch: Option<LeaderEpoch>,
 }
 
 /// Invariants, see [`Log::check`]: segments are in order of their base offsets and do not overlap; the last one is
@@ -156,14 +157,14 @@ pub struct Log {
     pub(crate) unwritten: Unwritten,
     pub(crate) dir: PathBuf,
     pub(crate) config: LogConfig,
-    pub(crate) segments: BTreeMap<i64, Box<Segment>>,
+    pub(crate) segments: BTreeMap<Offset, Box<Segment>>,
     pub(crate) epochs: LeaderEpochs,
     pub(crate) producers: ProducerStates,
     pub(crate) verifications: Verifications,
     pub(crate) topic_id: Option<Uuid>,
-    pub(crate) log_start: i64,
-    pub(crate) next_offset: i64,
-    pub(crate) recovery_point: i64,
+    pub(crate) log_start: Offset,
+    pub(crate) next_offset: Offset,
+    pub(crate) recovery_point: Offset,
     /// The directory has unsynced entries.
     pub(crate) dir_is_dirty: bool,
     /// The log has never had a record. If a power loss takes its files, an empty log is created
@@ -175,9 +176,9 @@ pub struct Log {
     pub(crate) is_parent_synced: bool,
     /// The first segment that was cut or sealed since the last flush. The recovery point says nothing about its length and
     /// its indexes.
-    pub(crate) unsynced_from: Option<i64>,
+    pub(crate) unsynced_from: Option<Offset>,
     /// Segments that have an `.unflushed` file.
-    pub(crate) unflushed_marks: Vec<i64>,
+    pub(crate) unflushed_marks: Vec<Offset>,
     /// Bytes appended since the last flush began.
     pub(crate) unflushed_bytes: u64,
     /// The active segment's indexes have changed since the log was opened.
@@ -191,45 +192,45 @@ pub struct Log {
     pub(crate) has_lost_records: bool,
     pub(crate) ends_before_recovery_point: bool,
     /// The range reaches from the [plausible end](Log::plausible_end) to the end offset that recovery has read.
-    pub(crate) raised_end: Option<Range<i64>>,
+    pub(crate) raised_end: Option<Range<Offset>>,
     pub(crate) lost_end: Option<Box<crate::lost_end::LostEnd>>,
     /// See [`Log::requested_start`].
-    pub(crate) requested_start: Option<i64>,
+    pub(crate) requested_start: Option<Offset>,
     /// This log or the leader's has reached this log's `retention.bytes` with the records from this offset on.
-    pub(crate) surplus_end: i64,
+    pub(crate) surplus_end: Offset,
     /// The size that size retention has counted behind the log start when it moved it there, here or on the leader. Otherwise 0.
     pub(crate) size_at_start: u64,
     /// The log start before the leader's retention moved it, and the timestamp from which this log's retention kept records then.
-    pub(crate) unjudged_start: Option<(i64, i64)>,
+    pub(crate) unjudged_start: Option<(Offset, i64)>,
     /// The directory has `.kept` segments for which no work was handed out yet.
     pub(crate) has_kept_segments: bool,
     /// Recovery has found `.deleted` segments for the [unconfirmed offsets](Log::unconfirmed_offsets).
     pub(crate) has_deletion_leftovers: bool,
     pub(crate) pending_replay: Option<PendingReplay>,
     /// Missing offsets that recovery found, until the topic's cleanup policy is known.
-    pub(crate) gaps: Vec<Range<i64>>,
+    pub(crate) gaps: Vec<Range<Offset>>,
     /// The leader has sent a gap that the next batch confirmed, so the log was compacted at some time.
     pub(crate) has_copied_gap: bool,
-    pub(crate) compacted_end: Option<i64>,
-    pub(crate) leaders_compacted_end: Option<i64>,
+    pub(crate) compacted_end: Option<Offset>,
+    pub(crate) leaders_compacted_end: Option<Offset>,
     /// The records below this offset come from an adopted stray log, and any of them may be committed.
-    pub(crate) adopted_end: i64,
+    pub(crate) adopted_end: Offset,
     pub(crate) prepared_cut: Option<Arc<TailCut>>,
     /// Quarantine files that the next flush covers.
     pub(crate) unsynced_copies: Vec<PathBuf>,
     pub(crate) quarantined: Vec<Entry>,
     /// The offset up to which the latest flush covers the log. A truncation lowers it.
-    pub(crate) flushing_upto: i64,
+    pub(crate) flushing_upto: Offset,
     pub(crate) size: u64,
     pub(crate) sealed_index_bytes: usize,
     /// The log's size at the last producer snapshot, and the offset of the last interim snapshot,
     /// which belongs to no segment.
     pub(crate) snapshot_bytes: u64,
-    pub(crate) interim_snapshot: Option<i64>,
+    pub(crate) interim_snapshot: Option<Offset>,
     pub(crate) skipped_snapshots: SkippedSnapshots,
     pub(crate) held_snapshot: Option<Box<HeldSnapshot>>,
     /// The cleaner's last pass has compacted everything below this offset.
-    pub(crate) cleaned_upto: Option<i64>,
+    pub(crate) cleaned_upto: Option<Offset>,
     /// The cancellation flag of the running cleaner pass.
     pub(crate) cleaning: Option<Arc<AtomicBool>>,
 }
@@ -251,16 +252,16 @@ impl Log {
         self.config = config;
     }
 
-    pub fn log_start_offset(&self) -> i64 {
+    pub fn log_start_offset(&self) -> Offset {
         self.log_start
     }
 
     /// The offset of the next record. See also [`Log::written_end`].
-    pub fn end_offset(&self) -> i64 {
+    pub fn end_offset(&self) -> Offset {
         self.next_offset
     }
 
-    pub fn recovery_point(&self) -> i64 {
+    pub fn recovery_point(&self) -> Offset {
         self.recovery_point
     }
 
@@ -269,7 +270,7 @@ impl Log {
     }
 
     /// The base offset of the oldest segment.
-    pub fn first_segment_base(&self) -> i64 {
+    pub fn first_segment_base(&self) -> Offset {
         self.segments.keys().next().copied().unwrap_or(self.log_start)
     }
 
@@ -282,7 +283,7 @@ impl Log {
     }
 
     /// The latest leader epoch, even if it has no records yet, or `None` if the log has none.
-    pub fn latest_epoch(&self) -> Option<i32> {
+    pub fn latest_epoch(&self) -> Option<LeaderEpoch> {
         self.epochs.latest().map(|e| e.epoch)
     }
 
@@ -291,13 +292,13 @@ impl Log {
     }
 
     /// The lower of the first unstable offset and the high watermark.
-    pub fn last_stable_offset(&self, high_watermark: i64) -> i64 {
+    pub fn last_stable_offset(&self, high_watermark: Offset) -> Offset {
         // The first records of an open transaction may already be deleted.
         let first = self.producers.first_unstable_offset().map(|first| first.max(self.log_start));
         first.map_or(high_watermark, |first| first.min(high_watermark))
     }
 
-    pub fn on_high_watermark(&mut self, high_watermark: i64) {
+    pub fn on_high_watermark(&mut self, high_watermark: Offset) {
         self.producers.on_high_watermark(high_watermark, self.next_offset);
     }
 
@@ -310,7 +311,7 @@ impl Log {
     }
 
     /// Records the start of a new leader's epoch, even if the leader will write nothing.
-    pub fn assign_epoch_start(&mut self, epoch: i32) -> Result<(), StorageError> {
+    pub fn assign_epoch_start(&mut self, epoch: LeaderEpoch) -> Result<(), StorageError> {
         self.abandon_cut();
         let next = self.next_offset;
         self.epochs.assign(epoch, next).map_err(|e| self.failed(e))
@@ -321,7 +322,7 @@ impl Log {
     pub fn append_as_leader<'a>(
         &mut self,
         batch: impl Into<Payload<'a>>,
-        leader_epoch: i32,
+        leader_epoch: LeaderEpoch,
         origin: AppendOrigin,
         now: Now,
     ) -> Result<AppendInfo, AppendError> {
@@ -549,18 +550,18 @@ impl Log {
     }
 
     /// Seals the active segment and starts the next one, with a producer snapshot.
-    pub fn roll(&mut self, base_offset: i64, now: Now) -> Result<(), StorageError> {
+    pub fn roll(&mut self, base_offset: Offset, now: Now) -> Result<(), StorageError> {
         self.start_segment(base_offset, true, now)
     }
 
     /// A producer's timestamps can cause a roll for each batch, so the snapshot may be skipped.
     #[cold]
-    fn roll_for_append(&mut self, base_offset: i64, now: Now) -> Result<(), StorageError> {
+    fn roll_for_append(&mut self, base_offset: Offset, now: Now) -> Result<(), StorageError> {
         let with_snapshot = self.is_roll_snapshot_due();
         self.start_segment(base_offset, with_snapshot, now)
     }
 
-    fn start_segment(&mut self, base_offset: i64, with_snapshot: bool, now: Now) -> Result<(), StorageError> {
+    fn start_segment(&mut self, base_offset: Offset, with_snapshot: bool, now: Now) -> Result<(), StorageError> {
         if self.active().base_offset == base_offset {
             return Ok(());
         }
@@ -588,22 +589,23 @@ impl Log {
     /// from the disk unless [`Log::is_hot`].
     pub fn read(
         &mut self,
-        offset: i64,
+        offset: Offset,
         bytes_max: u32,
         whole_first: bool,
-        upto: Option<i64>,
+        upto: Option<Offset>,
     ) -> Result<ReadPlan, OutOfRange> {
         if offset < self.log_start || offset > self.next_offset {
             return Err(OutOfRange::OffsetOutOfRange);
         }
         let written_end = self.written_end();
-        let upto = if written_end < self.next_offset { Some(upto.unwrap_or(i64::MAX).min(written_end)) } else { upto };
-        if offset < upto.unwrap_or(i64::MAX).min(written_end) {
-            let mut from = self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
+        let upto =
+            if written_end < self.next_offset { Some(upto.unwrap_or(Offset::MAX).min(written_end)) } else { upto };
+        if offset < upto.unwrap_or(Offset::MAX).min(written_end) {
+            let mut from = self.segments.range(..=offset).next_back().map_or(Offset::MIN, |(base, _)| *base);
             loop {
                 let mut rest = self.segments.range_mut(from..);
                 let Some((&base, segment)) = rest.next().filter(|(base, _)| **base < written_end) else { break };
-                let next = rest.next().map_or(i64::MAX, |(base, _)| *base);
+                let next = rest.next().map_or(Offset::MAX, |(base, _)| *base);
                 // No bound needs to be located if the whole segment is readable. A damaged segment
                 // may overlap the next one, though.
                 let upto = upto.filter(|upto| *upto < next).or(self.damage.as_ref().map(|_| next));
@@ -624,8 +626,8 @@ impl Log {
 
     /// Counts the bytes between `offset` and `upto` for a delayed fetch, until there are `enough`. It reads nothing, so it
     /// may count too many for an old offset, unless a worker has `loaded` the records there.
-    pub fn bytes_from(&self, offset: i64, upto: i64, loaded: Option<&LoadedRecords>, enough: u64) -> u64 {
-        let holding = || self.segments.range(..=offset).next_back().map_or(i64::MIN, |(base, _)| *base);
+    pub fn bytes_from(&self, offset: Offset, upto: Offset, loaded: Option<&LoadedRecords>, enough: u64) -> u64 {
+        let holding = || self.segments.range(..=offset).next_back().map_or(Offset::MIN, |(base, _)| *base);
         let (first, mut at) = loaded.map_or_else(|| (holding(), None), |l| (l.segment, Some(l.plan.at as u32)));
         let mut total = 0;
         for (base, segment) in self.segments.range(first..upto.max(first)) {
@@ -638,9 +640,9 @@ impl Log {
         total
     }
 
-    /// The base offset of the segment after the one that contains `offset`, or `i64::MAX`.
-    pub fn segment_end(&self, offset: i64) -> i64 {
-        self.segments.range(offset.saturating_add(1)..).next().map_or(i64::MAX, |(base, _)| *base)
+    /// The base offset of the segment after the one that contains `offset`, or `Offset::MAX`.
+    pub fn segment_end(&self, offset: Offset) -> Offset {
+        self.segments.range(offset.saturating_add(1)..).next().map_or(Offset::MAX, |(base, _)| *base)
     }
 
     pub fn check(&self) {
@@ -650,7 +652,7 @@ impl Log {
             "{}: the recovery point is beyond the log end",
             self.dir.display()
         );
-        let last = self.segments.keys().next_back().copied().unwrap_or(i64::MAX);
+        let last = self.segments.keys().next_back().copied().unwrap_or(Offset::MAX);
         assert!(last <= self.next_offset, "{}: a segment begins beyond the end", self.dir.display());
     }
 
@@ -668,9 +670,9 @@ impl Log {
             producers: ProducerStates::default(),
             verifications: Verifications::default(),
             topic_id: None,
-            log_start: 0,
-            next_offset: 0,
-            recovery_point: 0,
+            log_start: Offset::ZERO,
+            next_offset: Offset::ZERO,
+            recovery_point: Offset::ZERO,
             dir_is_dirty: true,
             is_blank: false,
             pending_deletions: Vec::new(),
@@ -687,7 +689,7 @@ impl Log {
             raised_end: None,
             lost_end: None,
             requested_start: None,
-            surplus_end: 0,
+            surplus_end: Offset::ZERO,
             size_at_start: 0,
             unjudged_start: None,
             has_kept_segments: false,
@@ -697,11 +699,11 @@ impl Log {
             has_copied_gap: false,
             compacted_end: None,
             leaders_compacted_end: None,
-            adopted_end: 0,
+            adopted_end: Offset::ZERO,
             prepared_cut: None,
             unsynced_copies: Vec::new(),
             quarantined: Vec::new(),
-            flushing_upto: 0,
+            flushing_upto: Offset::ZERO,
             size: 0,
             sealed_index_bytes: 0,
             snapshot_bytes: 0,

@@ -7,9 +7,9 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::{Mutex, MutexGuard};
 
-use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use crate::checkpoint::{self, OffsetLines};
 use crate::disk::{Disk, DiskRef, OpenMode};
@@ -44,7 +44,7 @@ const HIGH_WATERMARKS: &str = "replication-offset-checkpoint";
 pub struct MetaProperties {
     pub version: i32,
     pub cluster_id: Option<String>,
-    pub node_id: Option<i32>,
+    pub node_id: Option<NodeId>,
     pub directory_id: Option<Uuid>,
 }
 
@@ -74,7 +74,7 @@ impl MetaProperties {
         Ok(Some(MetaProperties {
             version,
             cluster_id: entries.get("cluster.id").map(|id| (*id).to_owned()),
-            node_id: number(node_key).transpose()?,
+            node_id: number(node_key).transpose()?.map(NodeId),
             directory_id,
         }))
     }
@@ -229,7 +229,7 @@ pub struct LogDir {
 }
 
 /// Offsets by topic and partition.
-pub type Offsets = BTreeMap<(String, i32), i64>;
+pub type Offsets = BTreeMap<(String, i32), Offset>;
 
 /// The contents of a log directory's checkpoints. They are read as maps, and written as [`OffsetLines`].
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -239,14 +239,20 @@ pub struct Checkpoints<T = Offsets> {
     pub recovery_points: T,
     /// The offsets up to which logs are compacted.
     pub cleaned: T,
-    /// See [`crate::Log::epochs_checksum`]. Apache Kafka ignores this file.
+    /// See [`crate::Log::epochs_checksum`]. Each line has a checksum in place of the offset. Apache Kafka ignores this file.
     pub epochs_checksums: T,
 }
 
 impl Checkpoints {
-    pub fn open_options(&self, name: &(String, i32), evidence: Evidence, recovery_point: i64, now: Now) -> OpenOptions {
-        let log_start_offset = self.log_starts.get(name).copied().unwrap_or(-1);
-        let epochs_checksum = self.epochs_checksums.get(name).copied();
+    pub fn open_options(
+        &self,
+        name: &(String, i32),
+        evidence: Evidence,
+        recovery_point: Offset,
+        now: Now,
+    ) -> OpenOptions {
+        let log_start_offset = self.log_starts.get(name).copied().unwrap_or(Offset::NONE);
+        let epochs_checksum = self.epochs_checksums.get(name).map(|checksum| checksum.0);
         OpenOptions { topic_id: None, evidence, recovery_point, log_start_offset, epochs_checksum, now }
     }
 }

@@ -3,6 +3,7 @@
 
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::records::BatchHeader;
 use protocol::time::Now;
 
@@ -14,12 +15,12 @@ pub(crate) struct LostEnd {
     /// This estimates when the lost records were written. Producers' timestamps and a cut of the file can make it too late.
     written_after_ms: i64,
     /// These offsets reach from the first fetched gap to the last.
-    gaps: Option<Range<i64>>,
+    gaps: Option<Range<Offset>>,
 }
 
 impl LostEnd {
     /// `expected` is the offset behind the previous batch.
-    pub fn on_fetched(&mut self, header: &BatchHeader, expected: i64) {
+    pub fn on_fetched(&mut self, header: &BatchHeader, expected: Offset) {
         let end = if is_thinned(header) { header.next_offset() } else { header.base_offset };
         if end > expected && !header.is_old() {
             self.gaps = Some(self.gaps.as_ref().map_or(expected, |gaps| gaps.start.min(expected))..end);

@@ -9,6 +9,7 @@ use protocol::records::{
     BatchBuilder, BatchHeader, BatchSpec, ControlRecordType, control_key, retain_empty, set_base_offset,
     set_partition_leader_epoch,
 };
+use protocol::{LeaderEpoch, Offset};
 
 /// Markers and batches without a producer have no sequence, so this field is free. Cleaners preserve it.
 const BASE_SEQUENCE: i32 = -2;
@@ -25,7 +26,7 @@ pub fn is_thinned(header: &BatchHeader) -> bool {
 }
 
 /// The batch has no timestamp, because a lookup by time in Apache Kafka fails in a segment whose newest batch is empty.
-pub(crate) fn empty_batch(offsets: Range<i64>, leader_epoch: i32) -> Vec<u8> {
+pub(crate) fn empty_batch(offsets: Range<Offset>, leader_epoch: LeaderEpoch) -> Vec<u8> {
     let header = BatchHeader {
         magic: 2,
         base_offset: offsets.start,
@@ -56,7 +57,7 @@ pub(crate) struct MarkerSpec {
 }
 
 impl MarkerSpec {
-    pub fn build(&self, kind: ControlRecordType, offset: i64, leader_epoch: i32) -> Vec<u8> {
+    pub fn build(&self, kind: ControlRecordType, offset: Offset, leader_epoch: LeaderEpoch) -> Vec<u8> {
         let mut builder = BatchBuilder::new(BatchSpec {
             producer_id: self.producer_id,
             producer_epoch: self.producer_epoch,

@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::producer_snapshot::ProducerSnapshot;
@@ -26,7 +27,7 @@ const NO_SEQUENCE: i32 = -1;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducedBatch {
     pub last_sequence: i32,
-    pub last_offset: i64,
+    pub last_offset: Offset,
     pub offset_delta: i32,
     pub timestamp: i64,
 }
@@ -41,7 +42,7 @@ impl ProducedBatch {
         }
     }
 
-    pub fn first_offset(&self) -> i64 {
+    pub fn first_offset(&self) -> Offset {
         self.last_offset - i64::from(self.offset_delta)
     }
 
@@ -57,7 +58,7 @@ pub struct ProducerEntry {
     pub batches: VecDeque<ProducedBatch>,
     pub coordinator_epoch: i32,
     pub last_timestamp: i64,
-    pub current_txn_first_offset: Option<i64>,
+    pub current_txn_first_offset: Option<Offset>,
 }
 
 impl ProducerEntry {
@@ -72,13 +73,13 @@ impl ProducerEntry {
     }
 
     /// The fields that a snapshot keeps and that decide the producer's next append.
-    fn position(&self) -> (i16, Option<(i32, i64)>, Option<i64>) {
+    fn position(&self) -> (i16, Option<(i32, Offset)>, Option<Offset>) {
         let last = self.batches.back().map(|batch| (batch.last_sequence, batch.last_offset));
         (self.epoch, last, self.current_txn_first_offset)
     }
 
     /// The epoch and the offset of its last batch, which only grow.
-    fn progress(&self) -> (i16, Option<i64>) {
+    fn progress(&self) -> (i16, Option<Offset>) {
         (self.epoch, self.batches.back().map(|batch| batch.last_offset))
     }
 
@@ -99,12 +100,12 @@ pub enum SequenceCheck {
 pub struct ProducerStates {
     entries: BTreeMap<i64, ProducerEntry>,
     /// The producer id of each open transaction, by first offset.
-    ongoing: BTreeMap<i64, i64>,
+    ongoing: BTreeMap<Offset, i64>,
     /// The marker offset of each ended transaction whose marker is not below the high watermark, by
     /// first offset.
-    unreplicated: BTreeMap<i64, i64>,
+    unreplicated: BTreeMap<Offset, Offset>,
     /// The state covers all batches below this offset.
-    pub end_offset: i64,
+    pub end_offset: Offset,
 }
 
 impl ProducerStates {
@@ -130,7 +131,7 @@ impl ProducerStates {
     /// (`ProducerAppendInfo`).
     // DIFFERS: if only a producer's last transaction marker has survived deletion, a new Kafka replica expects sequence 0
     // and fails the producer with OUT_OF_ORDER_SEQUENCE_NUMBER. Here its sequence counts as unknown, as without the marker.
-    pub fn check_sequence(&self, header: &BatchHeader, log_start_offset: i64) -> Result<(), ErrorCode> {
+    pub fn check_sequence(&self, header: &BatchHeader, log_start_offset: Offset) -> Result<(), ErrorCode> {
         let Some(entry) = self.entries.get(&header.producer_id).filter(|entry| entry.epoch >= 0) else {
             // KIP-360: retention may have deleted this producer's batches, so any sequence is accepted.
             return Ok(());
@@ -138,7 +139,7 @@ impl ProducerStates {
         let is_expected = match entry.batches.back() {
             _ if header.producer_epoch != entry.epoch => header.base_sequence == 0,
             Some(last) => header.base_sequence == sequence_after(last.last_sequence, 1),
-            None => header.base_sequence == 0 || log_start_offset > 0,
+            None => header.base_sequence == 0 || log_start_offset > Offset::ZERO,
         };
         if is_expected { Ok(()) } else { Err(ErrorCode::OutOfOrderSequenceNumber) }
     }
@@ -185,7 +186,7 @@ impl ProducerStates {
     }
 
     /// The first offset, producer id and producer state of each open transaction.
-    pub fn open_transactions(&self) -> impl Iterator<Item = (i64, i64, &ProducerEntry)> {
+    pub fn open_transactions(&self) -> impl Iterator<Item = (Offset, i64, &ProducerEntry)> {
         self.ongoing.iter().filter_map(|(first, id)| Some((*first, *id, self.entries.get(id)?)))
     }
 
@@ -230,7 +231,7 @@ impl ProducerStates {
     }
 
     /// Ends a producer's open transaction, whose marker is missing, if `has_ended` accepts its first offset.
-    pub(crate) fn end_without_marker(&mut self, id: i64, has_ended: impl FnOnce(i64) -> bool) -> bool {
+    pub(crate) fn end_without_marker(&mut self, id: i64, has_ended: impl FnOnce(Offset) -> bool) -> bool {
         let entry = self.entries.get_mut(&id);
         let first = entry.and_then(|entry| entry.current_txn_first_offset.take_if(|first| has_ended(*first)));
         first.is_some_and(|first| self.ongoing.remove(&first).is_some())
@@ -254,18 +255,18 @@ impl ProducerStates {
 
     /// The first offset of the oldest transaction that is open or whose marker is not replicated
     /// yet.
-    pub fn first_unstable_offset(&self) -> Option<i64> {
+    pub fn first_unstable_offset(&self) -> Option<Offset> {
         let ongoing = self.ongoing.keys().next().copied();
         let ended = self.unreplicated.keys().next().copied();
         [ongoing, ended].into_iter().flatten().min()
     }
 
     /// The offset of the first marker that is not known to be replicated.
-    pub fn first_unreplicated_marker(&self) -> Option<i64> {
+    pub fn first_unreplicated_marker(&self) -> Option<Offset> {
         self.unreplicated.values().min().copied()
     }
 
-    pub fn on_high_watermark(&mut self, high_watermark: i64, log_end: i64) {
+    pub fn on_high_watermark(&mut self, high_watermark: Offset, log_end: Offset) {
         if !self.unreplicated.is_empty() {
             self.unreplicated.retain(|_, marker| {
                 // A start may have read a marker whose offset a flipped bit has raised.
@@ -292,19 +293,24 @@ impl ProducerStates {
     }
 
     /// Whether later batches can have turned `earlier` into this state, although it may have missed those of `repaired`.
-    pub(crate) fn may_follow(&self, earlier: &ProducerStates, repaired: &Range<i64>, expired_before_ms: i64) -> bool {
+    pub(crate) fn may_follow(
+        &self,
+        earlier: &ProducerStates,
+        repaired: &Range<Offset>,
+        expired_before_ms: i64,
+    ) -> bool {
         let is_reached = |(id, entry): (&i64, &ProducerEntry)| match self.entries.get(id) {
             Some(ours) => ours.progress() >= entry.progress(),
             None => entry.last_timestamp < expired_before_ms,
         };
-        let was_open = |(first, id): (&i64, &i64)| earlier.ongoing.get(first) == Some(id);
+        let was_open = |(first, id): (&Offset, &i64)| earlier.ongoing.get(first) == Some(id);
         earlier.entries.iter().all(is_reached)
             && self.ongoing.range(..earlier.end_offset).all(was_open)
             && !earlier.ongoing.keys().any(|first| repaired.contains(first))
     }
 
     /// Takes the epochs and sequences that only `earlier` knows, because it was built while the lost batches existed.
-    pub(crate) fn adopt_lost_batches(&mut self, earlier: &ProducerStates, lost: &Range<i64>) {
+    pub(crate) fn adopt_lost_batches(&mut self, earlier: &ProducerStates, lost: &Range<Offset>) {
         for (id, theirs) in &earlier.entries {
             let (ours, (_, last_offset)) = (self.entries.get(id), theirs.progress());
             let is_ahead = ours.is_none_or(|ours| ours.progress() < theirs.progress());
@@ -316,7 +322,7 @@ impl ProducerStates {
     }
 
     /// Takes the producers that only `earlier` knows and whose transaction there began below `offset`, without that transaction.
-    pub(crate) fn adopt_as_ended(&mut self, earlier: &ProducerStates, offset: i64) {
+    pub(crate) fn adopt_as_ended(&mut self, earlier: &ProducerStates, offset: Offset) {
         for (_, id, entry) in earlier.open_transactions().take_while(|(first, ..)| *first < offset) {
             self.entries.entry(id).or_insert_with(|| ProducerEntry { current_txn_first_offset: None, ..entry.clone() });
         }
@@ -324,7 +330,12 @@ impl ProducerStates {
 
     /// Adopts what a replay of the batches from `replayed_from` on has found. `before` is this state at the replay's end;
     /// a producer that has written since then keeps its entry. Returns whether anything has changed.
-    pub(crate) fn correct(&mut self, before: &ProducerStates, replayed: &ProducerStates, replayed_from: i64) -> bool {
+    pub(crate) fn correct(
+        &mut self,
+        before: &ProducerStates,
+        replayed: &ProducerStates,
+        replayed_from: Offset,
+    ) -> bool {
         let mut has_changed = false;
         for id in before.entries.keys().chain(replayed.entries.keys()) {
             let (old, new) = (before.entries.get(id), replayed.entries.get(id));
@@ -345,7 +356,7 @@ impl ProducerStates {
         has_changed
     }
 
-    pub fn clear(&mut self, end_offset: i64) {
+    pub fn clear(&mut self, end_offset: Offset) {
         *self = ProducerStates { end_offset, ..ProducerStates::default() };
     }
 
@@ -365,11 +376,11 @@ impl ProducerStates {
             bytes.extend_from_slice(&id.to_be_bytes());
             bytes.extend_from_slice(&entry.epoch.to_be_bytes());
             bytes.extend_from_slice(&last.map_or(NO_SEQUENCE, |batch| batch.last_sequence).to_be_bytes());
-            bytes.extend_from_slice(&last.map_or(-1, |batch| batch.last_offset).to_be_bytes());
+            bytes.extend_from_slice(&last.map_or(Offset::NONE, |batch| batch.last_offset).0.to_be_bytes());
             bytes.extend_from_slice(&last.map_or(0, |batch| batch.offset_delta).to_be_bytes());
             bytes.extend_from_slice(&entry.last_timestamp.to_be_bytes());
             bytes.extend_from_slice(&entry.coordinator_epoch.to_be_bytes());
-            bytes.extend_from_slice(&entry.current_txn_first_offset.unwrap_or(-1).to_be_bytes());
+            bytes.extend_from_slice(&entry.current_txn_first_offset.unwrap_or(Offset::NONE).0.to_be_bytes());
         }
         let crc = crc32c(&bytes[6..]);
         bytes[2..6].copy_from_slice(&crc.to_be_bytes());
@@ -377,7 +388,7 @@ impl ProducerStates {
     }
 
     /// Reads a log's snapshot at an offset. Returns `None` if it is missing or damaged.
-    pub fn read_snapshot(disk: &dyn Disk, dir: &Path, end_offset: i64) -> Option<ProducerStates> {
+    pub fn read_snapshot(disk: &dyn Disk, dir: &Path, end_offset: Offset) -> Option<ProducerStates> {
         let bytes = disk.read(&dir.join(file_name(end_offset, "snapshot"))).ok()?;
         let mut r = Reader::new(&bytes);
         if r.i16().ok()? != SNAPSHOT_VERSION {
@@ -392,11 +403,11 @@ impl ProducerStates {
         for e in snapshot.producer_entries {
             let batch = ProducedBatch {
                 last_sequence: e.last_sequence,
-                last_offset: e.last_offset,
+                last_offset: Offset(e.last_offset),
                 offset_delta: e.offset_delta,
                 timestamp: e.timestamp,
             };
-            let txn = (e.current_txn_first_offset >= 0).then_some(e.current_txn_first_offset);
+            let txn = (e.current_txn_first_offset >= 0).then_some(Offset(e.current_txn_first_offset));
             if let Some(first) = txn {
                 states.ongoing.insert(first, e.producer_id);
             }
@@ -432,11 +443,11 @@ mod tests {
         let marker = end_txn_marker(7, 0, ControlRecordType::Commit, 0, 0);
         let mut states = ProducerStates::default();
         states.update(&BatchHeader::parse(&marker).expect("a valid batch"), Some((ControlRecordType::Commit, 0)));
-        assert_eq!(states.check_sequence(&batch(0, 10), 11), Ok(()));
-        assert_eq!(states.check_sequence(&batch(0, 10), 0), refused, "a complete log proves a gap");
-        assert_eq!(states.check_sequence(&batch(1, 10), 11), refused, "a new epoch starts at 0");
+        assert_eq!(states.check_sequence(&batch(0, 10), Offset(11)), Ok(()));
+        assert_eq!(states.check_sequence(&batch(0, 10), Offset::ZERO), refused, "a complete log proves a gap");
+        assert_eq!(states.check_sequence(&batch(1, 10), Offset(11)), refused, "a new epoch starts at 0");
         states.update(&batch(0, 10), None);
-        assert_eq!(states.check_sequence(&batch(0, 11), 11), Ok(()));
-        assert_eq!(states.check_sequence(&batch(0, 12), 11), refused);
+        assert_eq!(states.check_sequence(&batch(0, 11), Offset(11)), Ok(()));
+        assert_eq!(states.check_sequence(&batch(0, 12), Offset(11)), refused);
     }
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use crate::disk::{Disk, OpenMode};
@@ -26,7 +27,7 @@ impl AgeCheck {
             return Ok(*known);
         }
         let (summary, _) =
-            Scanner::new(disk.open(&self.path, OpenMode::Read)?, u64::from(self.size)).summarize(0, 0)?;
+            Scanner::new(disk.open(&self.path, OpenMode::Read)?, u64::from(self.size)).summarize(0, Offset::ZERO)?;
         Ok(*self.max_timestamp.get_or_init(|| summary.max_timestamp))
     }
 }
@@ -70,12 +71,12 @@ impl Segment {
 
 impl Log {
     /// Hides the records below `offset` from readers, and deletes the segments that hold no others.
-    pub fn set_log_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
+    pub fn set_log_start(&mut self, offset: Offset, now: Now) -> Result<(), StorageError> {
         self.move_start(LeaderStart::requested(offset.min(self.next_offset)), now)
     }
 
     /// Moves the log start past records that are gone, although no user is known to have deleted them.
-    pub fn skip_missing_start(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
+    pub fn skip_missing_start(&mut self, offset: Offset, now: Now) -> Result<(), StorageError> {
         if offset <= self.log_start {
             return Ok(());
         }
@@ -105,7 +106,7 @@ impl Log {
 
     // DIFFERS: In Kafka, the tombstones of a compacted log count towards `retention.bytes`. Here those that the cleaner has kept do
     // not, because a repair or a lagging replica keeps them for longer, and they would push out live keys.
-    pub(crate) fn counted_size_of(&self, base: i64) -> u64 {
+    pub(crate) fn counted_size_of(&self, base: Offset) -> u64 {
         let has_hole = self.damage().is_some_and(|damage| damage.overlaps(&(base..self.segment_end(base))));
         match &self.segments[&base] {
             _ if has_hole || self.has_damaged_range(base) => 0,
@@ -116,7 +117,7 @@ impl Log {
 
     /// The size of a compacted log's sealed segments that the cleaner cannot reach, because they end above the last stable offset.
     // DIFFERS: In Kafka, an open transaction stops compaction, and size retention then deletes live keys. Here the segments behind it do not count.
-    fn unstable_size(&self, high_watermark: i64) -> u64 {
+    fn unstable_size(&self, high_watermark: Offset) -> u64 {
         let first = self.base_of_segment(self.last_stable_offset(high_watermark));
         let sealed = self.segments.range(first..).rev().skip(1).filter(|_| self.config.compact);
         sealed.map(|(base, _)| self.counted_size_of(*base)).sum()
@@ -140,16 +141,16 @@ impl Log {
 
     /// Applies time and size retention below the high watermark, and returns whether a segment was deleted. Only the oldest
     /// segment is read to learn its age, so another call may delete more.
-    pub fn apply_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
+    pub fn apply_retention(&mut self, high_watermark: Offset, now: Now) -> Result<bool, StorageError> {
         self.expire(high_watermark, self.size_limit(), now)
     }
 
     /// Like [`Log::apply_retention`], but without `retention.bytes`.
-    pub fn apply_time_retention(&mut self, high_watermark: i64, now: Now) -> Result<bool, StorageError> {
+    pub fn apply_time_retention(&mut self, high_watermark: Offset, now: Now) -> Result<bool, StorageError> {
         self.expire(high_watermark, None, now)
     }
 
-    fn expire(&mut self, high_watermark: i64, limit: Option<u64>, now: Now) -> Result<bool, StorageError> {
+    fn expire(&mut self, high_watermark: Offset, limit: Option<u64>, now: Now) -> Result<bool, StorageError> {
         let cutoff_ms = self.retention_cutoff_ms(now);
         let (end, oldest) = (self.next_offset, self.first_segment_base());
         // If the whole active segment has expired, it is rolled so that it can be deleted too.
@@ -184,19 +185,19 @@ impl Log {
             let offset = base.max(self.log_start);
             self.note_new_start(LeaderStart { size: size_at_start, ..LeaderStart::unrequested(offset) });
             self.delete_below(offset, Deletion::Retention, now)?;
-            tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start, "retention deleted segments");
+            tracing::info!(dir = %self.dir.display(), segments, log_start = self.log_start.0, "retention deleted segments");
         }
         Ok(base > oldest)
     }
 
-    pub(crate) fn delete_below(&mut self, offset: i64, reason: Deletion, now: Now) -> Result<(), StorageError> {
+    pub(crate) fn delete_below(&mut self, offset: Offset, reason: Deletion, now: Now) -> Result<(), StorageError> {
         let offsets = self.log_start..=self.next_offset;
         assert!(offsets.contains(&offset), "{}: the new log start {offset} is outside {offsets:?}", self.dir.display());
         self.log_start = offset;
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
         if self.unconfirmed_offsets().is_some_and(|offsets| offsets.end <= offset) {
-            tracing::info!(dir = %self.dir.display(), log_start = offset, "the log start is known again");
+            tracing::info!(dir = %self.dir.display(), log_start = offset.0, "the log start is known again");
         }
         self.trim_damage();
         self.dir_is_dirty = true;
@@ -230,7 +231,7 @@ impl Log {
     }
 
     /// Producer snapshots below an offset cover records that are gone.
-    pub(crate) fn remove_snapshots(&mut self, below: i64) -> io::Result<()> {
+    pub(crate) fn remove_snapshots(&mut self, below: Offset) -> io::Result<()> {
         let is_below = move |name: &str| base_of(name, "snapshot").is_some_and(|offset| offset < below);
         self.disk.remove_side_files_later(&self.dir, Box::new(is_below))
     }

@@ -9,6 +9,7 @@ use std::io;
 use std::ops::Range;
 
 use protocol::records::{Batch, BatchChecksum, BatchHeader, HEADER_LEN};
+use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::FileRef;
 
@@ -56,33 +57,43 @@ pub struct Scanner {
 /// A summary of the intact batches in a file range. Offsets, epochs and the timestamp are −1 if there are none.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Summary {
-    pub first_offset: i64,
-    pub last_offset: i64,
-    pub first_epoch: i32,
-    pub last_epoch: i32,
+    pub first_offset: Offset,
+    pub last_offset: Offset,
+    pub first_epoch: LeaderEpoch,
+    pub last_epoch: LeaderEpoch,
     pub max_timestamp: i64,
 }
 
 impl Summary {
-    pub const EMPTY: Summary =
-        Summary { first_offset: -1, last_offset: -1, first_epoch: -1, last_epoch: -1, max_timestamp: -1 };
+    pub const EMPTY: Summary = Summary {
+        first_offset: Offset::NONE,
+        last_offset: Offset::NONE,
+        first_epoch: LeaderEpoch::NONE,
+        last_epoch: LeaderEpoch::NONE,
+        max_timestamp: -1,
+    };
+}
+
+/// Whether one flipped bit explains the difference. No checksum covers a batch's base offset.
+pub(crate) fn differ_in_one_bit(a: Offset, b: Offset) -> bool {
+    (a.0 ^ b.0).count_ones() == 1
 }
 
 /// Follows the offsets of a file's batches, and corrects one that a flipped bit has lowered. Its records would pass for deleted ones.
 pub struct OffsetChain {
     /// The end of the last batch whose offset was confirmed.
-    expected: i64,
-    previous_end: Option<i64>,
+    expected: Offset,
+    previous_end: Option<Offset>,
 }
 
 impl OffsetChain {
-    pub fn new(first_offset: i64) -> OffsetChain {
+    pub fn new(first_offset: Offset) -> OffsetChain {
         OffsetChain { expected: first_offset, previous_end: None }
     }
 
     /// `header` belongs to the next intact batch, which lies at position `at`.
     pub fn correct(&mut self, scanner: &mut Scanner, at: u64, mut header: BatchHeader) -> io::Result<BatchHeader> {
-        let is_lowered = header.base_offset < self.expected && (header.base_offset ^ self.expected).count_ones() == 1;
+        let is_lowered = header.base_offset < self.expected && differ_in_one_bit(header.base_offset, self.expected);
         if is_lowered
             && !header.is_old()
             && scanner.header_at(at + header.size() as u64)?.is_none_or(|next| next.base_offset != header.next_offset())
@@ -108,10 +119,10 @@ pub(crate) struct Walk {
     /// The position after the last good batch.
     pub position: u64,
     pub is_complete: bool,
-    pub next_offset: i64,
+    pub next_offset: Offset,
     pub last: Option<BatchHeader>,
     /// The last offsets that a batch skipped.
-    pub last_gap: Option<Range<i64>>,
+    pub last_gap: Option<Range<Offset>>,
 }
 
 impl Scanner {
@@ -220,7 +231,7 @@ impl Scanner {
     pub(crate) fn walk(
         &mut self,
         from: u64,
-        expected: i64,
+        expected: Offset,
         checksums: Checksums,
         mut each: impl FnMut(&BatchHeader) -> io::Result<()>,
     ) -> io::Result<Walk> {
@@ -261,7 +272,7 @@ impl Scanner {
     }
 
     /// Summarizes everything from a position on, and counts the bytes of the intact batches. None of them belongs below `floor`.
-    pub fn summarize(&mut self, mut from: u64, floor: i64) -> io::Result<(Summary, u64)> {
+    pub fn summarize(&mut self, mut from: u64, floor: Offset) -> io::Result<(Summary, u64)> {
         let (mut summary, mut chain) = (Summary::EMPTY, OffsetChain::new(floor));
         let mut intact_bytes = 0;
         while let Some((at, header)) = self.next_intact(from)? {

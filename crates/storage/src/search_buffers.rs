@@ -4,6 +4,7 @@
 use std::io;
 use std::sync::{Mutex, PoisonError};
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Compression, DECOMPRESSED_BYTES_MAX, RecordError, Scratch};
 
 use crate::disk::FileRef;
@@ -33,8 +34,8 @@ pub(crate) fn find_record(
     file: &FileRef,
     at: u64,
     header: &BatchHeader,
-    is_match: impl Fn((i64, i64)) -> bool,
-) -> io::Result<Option<(i64, i64)>> {
+    is_match: impl Fn((i64, Offset)) -> bool,
+) -> io::Result<Option<(i64, Offset)>> {
     let read = |stored: &mut Vec<u8>| {
         stored.resize(header.size(), 0);
         file.read_at(stored, at).map(|len| stored.truncate(len))

@@ -3,6 +3,7 @@
 //! A roll writes one, and an interim snapshot bounds the replay within a segment. A snapshot grows with the number of producers,
 //! so a large one waits until the log has appended as many bytes as it has.
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use crate::Log;
@@ -23,7 +24,7 @@ const HOLD_MS: i64 = 6 * 60_000;
 /// An interim snapshot stays in memory until the next one is taken, or for [`HOLD_MS`]. A snapshot keeps one batch per producer,
 /// and a replay keeps five, so recovery should replay the batches that an active producer may still retry.
 pub(crate) struct HeldSnapshot {
-    offset: i64,
+    offset: Offset,
     bytes: Vec<u8>,
     due_ms: i64,
 }
@@ -36,7 +37,7 @@ pub(crate) struct SkippedSnapshots {
     /// The next poll writes one snapshot for all of them, because retention and the cleaner may remove their batches.
     needs_substitute: bool,
     /// The offset of the last such snapshot.
-    substitute: Option<i64>,
+    substitute: Option<Offset>,
 }
 
 impl SkippedSnapshots {
@@ -65,7 +66,7 @@ impl Log {
     }
 
     /// A roll has written the snapshot at this offset, which makes the ones that belong to no roll obsolete.
-    pub(crate) fn on_roll_snapshot(&mut self, offset: i64) -> Result<(), StorageError> {
+    pub(crate) fn on_roll_snapshot(&mut self, offset: Offset) -> Result<(), StorageError> {
         (self.snapshot_bytes, self.held_snapshot) = (self.size, None);
         let substitute = std::mem::take(&mut self.skipped_snapshots).substitute;
         substitute.filter(|old| *old != offset).map_or(Ok(()), |old| self.remove_snapshot(old))?;
@@ -135,7 +136,7 @@ impl Log {
         interim.map_or(Ok(()), |offset| self.remove_snapshot(offset))
     }
 
-    fn remove_snapshot(&self, offset: i64) -> Result<(), StorageError> {
+    fn remove_snapshot(&self, offset: Offset) -> Result<(), StorageError> {
         let path = self.dir.join(file_name(offset, "snapshot"));
         self.disk.remove_side_file_later(&path).map_err(|e| self.failed(e))
     }

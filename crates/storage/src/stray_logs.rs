@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::{DiskRef, OpenMode};
 use crate::log::StorageError;
@@ -53,7 +54,7 @@ impl StrayKind {
 }
 
 impl Log {
-    pub fn adopted_end(&self) -> i64 {
+    pub fn adopted_end(&self) -> Offset {
         self.adopted_end
     }
 
@@ -63,9 +64,9 @@ impl Log {
     }
 
     /// The start that the log had as a stray, or −1 if it has since deleted that segment.
-    pub(crate) fn load_stray_start(&self) -> i64 {
+    pub(crate) fn load_stray_start(&self) -> Offset {
         let start = crate::checkpoint::read_offset(&*self.disk, &self.dir.join(START_FILE));
-        start.filter(|start| *start >= self.first_segment_base()).unwrap_or(-1)
+        start.filter(|start| *start >= self.first_segment_base()).unwrap_or(Offset::NONE)
     }
 }
 
@@ -78,7 +79,7 @@ pub struct StrayLog {
     /// It is zero if `partition.metadata` is missing or damaged. Such a log is reported, but not adopted.
     pub topic_id: Uuid,
     /// The latest epoch in `leader-epoch-checkpoint` or else in the batches, or −1.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     pub bytes: u64,
     /// The log has never had a record. One whose records are all deleted is not blank.
     pub is_blank: bool,
@@ -87,10 +88,10 @@ pub struct StrayLog {
 
 impl StrayLog {
     /// Stores a log's line of `log-start-offset-checkpoint` in its directory, so that an adoption brings back no deleted records.
-    pub fn save_start(disk: &DiskRef, dir: &Path, start: Option<i64>) {
+    pub fn save_start(disk: &DiskRef, dir: &Path, start: Option<Offset>) {
         let path = dir.join(START_FILE);
         // A disk that cannot take this change reports that with its next write.
-        let _ = disk.replace_later(&path, format!("{}\n", start.unwrap_or(-1)).into_bytes());
+        let _ = disk.replace_later(&path, format!("{}\n", start.unwrap_or(Offset::NONE)).into_bytes());
         if start.is_some() {
             let _ = disk.sync_file_later(&path).and_then(|()| disk.sync_dir_later(dir));
         }
@@ -114,10 +115,11 @@ impl StrayLog {
     fn read(disk: &DiskRef, dir: &Path, topic: String, partition: i32) -> io::Result<StrayLog> {
         let topic_id = read_topic_id(&**disk, dir)?.filter(|id| !id.is_reserved()).unwrap_or(Uuid::ZERO);
         let segments = segments_in(disk, dir)?;
-        let (bytes, is_blank) = (segments.values().sum(), segments.iter().all(|segment| segment == (&0, &0)));
+        let (bytes, is_blank) =
+            (segments.values().sum(), segments.iter().all(|segment| segment == (&Offset::ZERO, &0)));
         let leader_epoch = match LeaderEpochs::open(disk.clone(), dir).latest() {
             Some(latest) => latest.epoch,
-            None => read_end(disk, dir).map_or(-1, |(epoch, _)| epoch),
+            None => read_end(disk, dir).map_or(LeaderEpoch::NONE, |(epoch, _)| epoch),
         };
         let (path, kind) = (dir.to_owned(), StrayKind::load(disk, dir));
         Ok(StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind })
@@ -144,7 +146,7 @@ impl StrayLog {
     pub fn replaces(&self, other: Option<&StrayLog>, disk: &DiskRef) -> bool {
         let rank = |stray: &StrayLog| (!stray.is_blank, stray.leader_epoch);
         // A log that cannot be read wins, so that its adoption fails instead of hiding it.
-        let end = |stray: &StrayLog| (read_end(disk, &stray.path).map_or(i64::MAX, |(_, end)| end), stray.bytes);
+        let end = |stray: &StrayLog| (read_end(disk, &stray.path).map_or(Offset::MAX, |(_, end)| end), stray.bytes);
         let is_ahead = |other| rank(self).cmp(&rank(other)).then_with(|| end(self).cmp(&end(other))).is_gt();
         self.kind != StrayKind::Outdated && other.is_none_or(is_ahead)
     }
@@ -157,8 +159,8 @@ impl StrayLog {
         let options = OpenOptions {
             topic_id: None,
             evidence: Evidence::Unknown,
-            recovery_point: -1,
-            log_start_offset: -1,
+            recovery_point: Offset::NONE,
+            log_start_offset: Offset::NONE,
             epochs_checksum: None,
             now,
         };
@@ -175,17 +177,19 @@ impl StrayLog {
 }
 
 /// The leader epoch of a log's last intact batch, and the log's end offset.
-fn read_end(disk: &DiskRef, dir: &Path) -> io::Result<(i32, i64)> {
+fn read_end(disk: &DiskRef, dir: &Path) -> io::Result<(LeaderEpoch, Offset)> {
     let segments = segments_in(disk, dir)?;
-    let active = segments.keys().next_back().copied().unwrap_or(0);
-    let Some((base, len)) = segments.into_iter().rfind(|(_, len)| *len > 0) else { return Ok((-1, active)) };
+    let active = segments.keys().next_back().copied().unwrap_or(Offset::ZERO);
+    let Some((base, len)) = segments.into_iter().rfind(|(_, len)| *len > 0) else {
+        return Ok((LeaderEpoch::NONE, active));
+    };
     let file = disk.open(&dir.join(file_name(base, "log")), OpenMode::Read)?;
     let (summary, _) = Scanner::uncached(file, len).summarize(0, base)?;
     Ok((summary.last_epoch, active.max(summary.last_offset.saturating_add(1))))
 }
 
 /// The size of each segment, by base offset.
-fn segments_in(disk: &DiskRef, dir: &Path) -> io::Result<BTreeMap<i64, u64>> {
+fn segments_in(disk: &DiskRef, dir: &Path) -> io::Result<BTreeMap<Offset, u64>> {
     Ok(disk.read_dir(dir)?.iter().filter_map(|file| Some((base_of(&file.name, "log")?, file.len))).collect())
 }
 
@@ -204,12 +208,18 @@ mod tests {
     fn put(disk: &MemDisk, log_dir: &str, epoch: i32, offsets: std::ops::Range<i64>) {
         let dir = Path::new(log_dir).join(format!("t-0.{:032}-stray", 1));
         let batch = |base_offset| {
-            let mut builder =
-                BatchBuilder::new(BatchSpec { base_offset, partition_leader_epoch: epoch, ..BatchSpec::default() });
+            let mut builder = BatchBuilder::new(BatchSpec {
+                base_offset: Offset(base_offset),
+                partition_leader_epoch: LeaderEpoch(epoch),
+                ..BatchSpec::default()
+            });
             builder.append(0, None, Some(b"value"), &[]);
             builder.build()
         };
-        disk.put(dir.join(file_name(offsets.start, "log")), &offsets.clone().flat_map(batch).collect::<Vec<u8>>());
+        disk.put(
+            dir.join(file_name(Offset(offsets.start), "log")),
+            &offsets.clone().flat_map(batch).collect::<Vec<u8>>(),
+        );
         disk.put(dir.join("leader-epoch-checkpoint"), format!("0\n1\n{epoch} {}\n", offsets.start).as_bytes());
         disk.put(dir.join("partition.metadata"), format!("version: 0\ntopic_id: {}", Uuid([7; 16])).as_bytes());
     }
@@ -237,7 +247,7 @@ mod tests {
             put(&disk, "/loser", loser.0, loser.1);
             put(&disk, "/winner", winner.0, winner.1.clone());
             if winner.1.end - winner.1.start > 1 {
-                let segment = format!("/winner/t-0.{:032}-stray/{}", 1, file_name(winner.1.start, "log"));
+                let segment = format!("/winner/t-0.{:032}-stray/{}", 1, file_name(Offset(winner.1.start), "log"));
                 disk.flip_bits(Path::new(&segment), LENGTH_BYTE, 1);
                 disk.put(Path::new(&segment).with_file_name("leader-epoch-checkpoint"), b"");
             }

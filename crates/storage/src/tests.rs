@@ -11,6 +11,7 @@ use std::sync::Arc;
 use protocol::error::ErrorCode;
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, ControlRecordType, crc32c, end_txn_marker};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::{Disk, DiskRef, OpenMode};
 use crate::disposal::TEST_PERMIT;
@@ -31,8 +32,14 @@ fn open_at(disk: &MemDisk, config: &LogConfig, evidence: Evidence, now: Now) -> 
 }
 
 fn open_on(disk: DiskRef, config: &LogConfig, evidence: Evidence, now: Now) -> Log {
-    let options =
-        OpenOptions { topic_id: None, evidence, recovery_point: 0, log_start_offset: -1, epochs_checksum: None, now };
+    let options = OpenOptions {
+        topic_id: None,
+        evidence,
+        recovery_point: Offset(0),
+        log_start_offset: Offset::NONE,
+        epochs_checksum: None,
+        now,
+    };
     Log::open(disk, Path::new(DIR), config.clone(), &options).expect("opens")
 }
 
@@ -96,7 +103,7 @@ fn a_log_that_the_last_process_did_not_open_is_recovered_in_full() {
     disk.write_atomically(Path::new("/logs/meta.properties"), meta.as_bytes()).unwrap();
     let start = || crate::LogDir::open(disk.clone(), Path::new("/logs")).unwrap();
     for (opened, evidence) in [(0, Evidence::SameBoot), (1, Evidence::Unknown)] {
-        let end = crate::witness::LogEnd { end_offset: 9, epoch: 0 };
+        let end = crate::witness::LogEnd { end_offset: Offset(9), epoch: LeaderEpoch(0) };
         start().note_start(id, [(protocol::PartitionKey::new(id, opened), end)].into()).unwrap();
         assert_eq!(start().evidence_of(Path::new(DIR), 0), evidence);
     }
@@ -148,24 +155,24 @@ fn snapshot_entries(bytes: &[u8]) -> Vec<&[u8]> {
 fn a_clean_directory_of_kafka_is_opened_as_it_is() {
     let (disk, files) = golden("segments");
     let mut log = open(&disk, &small_segments(), Evidence::CleanShutdown);
-    assert_eq!((log.log_start_offset(), log.end_offset(), log.segment_count()), (0, 300, 4));
+    assert_eq!((log.log_start_offset(), log.end_offset(), log.segment_count()), (Offset(0), Offset(300), 4));
     let logs: Vec<u8> = files.iter().filter(|(n, _)| n.ends_with(".log")).flat_map(|(_, b)| b.clone()).collect();
     assert_eq!(read_all(&mut log), logs);
-    assert_eq!(log.read(98, 1, true, None).expect("in range").base_offset, 98);
-    assert_eq!(log.read(99, 1, true, None).expect("the next segment").base_offset, 99);
+    assert_eq!(log.read(Offset(98), 1, true, None).expect("in range").base_offset, Offset(98));
+    assert_eq!(log.read(Offset(99), 1, true, None).expect("the next segment").base_offset, Offset(99));
     let (disk, _) = golden("transactions");
     let log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
-    assert_eq!(log.end_offset(), 16);
-    let aborted = log.aborted_transactions(0, 16).expect("memory");
+    assert_eq!(log.end_offset(), Offset(16));
+    let aborted = log.aborted_transactions(Offset(0), Offset(16)).expect("memory");
     assert_eq!(aborted.len(), 2);
-    assert!(log.last_stable_offset(16) < 16, "one transaction is open");
+    assert!(log.last_stable_offset(Offset(16)) < Offset(16), "one transaction is open");
 }
 
 #[test]
 fn a_torn_tail_is_cut_at_the_last_whole_batch() {
     let (disk, files) = golden("idempotent");
     let bytes = &files.iter().find(|(n, _)| n.ends_with(".log")).expect("a log").1;
-    let ends: Vec<(usize, i64)> = {
+    let ends: Vec<(usize, Offset)> = {
         let mut at = 0;
         let batch_end = |b: Batch<'_>| {
             at += b.bytes.len();
@@ -177,7 +184,7 @@ fn a_torn_tail_is_cut_at_the_last_whole_batch() {
         for len in 0..bytes.len() {
             put(&disk, "00000000000000000000.log", &bytes[..len]);
             let mut log = open(&disk, &small_segments(), evidence);
-            let (size, next) = ends.iter().rev().find(|(end, _)| *end <= len).copied().unwrap_or((0, 0));
+            let (size, next) = ends.iter().rev().find(|(end, _)| *end <= len).copied().unwrap_or((0, Offset(0)));
             assert_eq!((log.size_bytes() as usize, log.end_offset()), (size, next), "cut at {len}");
             log.close().expect("memory");
         }
@@ -196,24 +203,24 @@ fn a_log_that_starts_over_within_a_batch_accepts_the_whole_batch() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
-    log.truncate_fully_and_start_at(3, NOW).expect("memory");
+    log.truncate_fully_and_start_at(Offset(3), NOW).expect("memory");
     let sent = batch(7, 0, 5, 10);
-    log.append_as_follower(&sent, 0, NOW).expect("offsets 0 to 4");
-    assert_eq!((log.log_start_offset(), log.end_offset()), (3, 5));
-    assert_eq!(log.read(3, 1 << 20, true, None).expect("in range").base_offset, 0);
-    assert!(log.append_as_follower(&sent, 0, NOW).is_err(), "not twice");
+    log.append_as_follower(&sent, LeaderEpoch(0), NOW).expect("offsets 0 to 4");
+    assert_eq!((log.log_start_offset(), log.end_offset()), (Offset(3), Offset(5)));
+    assert_eq!(log.read(Offset(3), 1 << 20, true, None).expect("in range").base_offset, Offset(0));
+    assert!(log.append_as_follower(&sent, LeaderEpoch(0), NOW).is_err(), "not twice");
     log.close().expect("memory");
     let disk: DiskRef = std::sync::Arc::new(disk.clone());
     let options = OpenOptions {
         topic_id: None,
         evidence: Evidence::SameBoot,
-        recovery_point: 0,
-        log_start_offset: 3,
+        recovery_point: Offset(0),
+        log_start_offset: Offset(3),
         epochs_checksum: None,
         now: NOW,
     };
     let log = Log::open(disk, Path::new(DIR), LogConfig::default(), &options).expect("opens");
-    assert_eq!((log.log_start_offset(), log.end_offset()), (3, 5));
+    assert_eq!((log.log_start_offset(), log.end_offset()), (Offset(3), Offset(5)));
 }
 
 /// Other records follow the damaged batch, and a reader must not get them in its place.
@@ -223,13 +230,13 @@ fn a_damaged_batch_is_not_skipped() {
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     for sequence in 0..2 {
-        log.append_as_leader(&mut batch(7, sequence, 1, 10), 0, CLIENT, NOW).expect("in order");
+        log.append_as_leader(&mut batch(7, sequence, 1, 10), LeaderEpoch(0), CLIENT, NOW).expect("in order");
         log.roll(log.end_offset(), NOW).expect("memory");
     }
     put(&disk, "00000000000000000000.log", &[0; 100]);
-    assert!(matches!(log.read(0, 1 << 20, true, None), Err(OutOfRange::Damaged)));
-    assert!(log.bytes_from(0, 2, None, 1) > 0, "a delayed fetch completes at once");
-    assert_eq!(log.read(1, 1 << 20, true, None).expect("in range").base_offset, 1);
+    assert!(matches!(log.read(Offset(0), 1 << 20, true, None), Err(OutOfRange::Damaged)));
+    assert!(log.bytes_from(Offset(0), Offset(2), None, 1) > 0, "a delayed fetch completes at once");
+    assert_eq!(log.read(Offset(1), 1 << 20, true, None).expect("in range").base_offset, Offset(1));
 }
 
 fn batch(producer: i64, sequence: i32, count: i32, size: usize) -> Vec<u8> {
@@ -246,13 +253,14 @@ fn retries_are_recognised_and_gaps_refused() {
     let disk = MemDisk::new();
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
-    let append = |log: &mut Log, sequence| log.append_as_leader(&mut batch(7, sequence, 2, 10), 0, CLIENT, NOW);
+    let append =
+        |log: &mut Log, sequence| log.append_as_leader(&mut batch(7, sequence, 2, 10), LeaderEpoch(0), CLIENT, NOW);
     for i in 0..8 {
         let info = append(&mut log, 2 * i).expect("in order");
-        assert_eq!((info.first_offset, info.is_duplicate), (2 * i64::from(i), false));
+        assert_eq!((info.first_offset, info.is_duplicate), (Offset(2 * i64::from(i)), false));
     }
     let again = append(&mut log, 8).expect("among the last five");
-    assert_eq!((again.first_offset, again.last_offset, again.is_duplicate), (8, 9, true));
+    assert_eq!((again.first_offset, again.last_offset, again.is_duplicate), (Offset(8), Offset(9), true));
     assert!(append(&mut log, 4).is_err(), "older than the last five");
     assert!(append(&mut log, 18).is_err(), "a gap");
     // A snapshot holds only the last batch, so recovery must restore the others from the log.
@@ -262,7 +270,7 @@ fn retries_are_recognised_and_gaps_refused() {
     assert!(disk.exists(&Path::new(DIR).join("00000000000000000016.snapshot")));
     for evidence in [Evidence::SameBoot, Evidence::CleanShutdown] {
         let mut log = open(&disk, &LogConfig::default(), evidence);
-        assert_eq!(append(&mut log, 6).expect("recognised after a restart").first_offset, 6);
+        assert_eq!(append(&mut log, 6).expect("recognised after a restart").first_offset, Offset(6));
         assert!(append(&mut log, 4).is_err(), "older than the last five");
         assert!(append(&mut log, 18).is_err());
     }
@@ -286,7 +294,7 @@ fn run_random_operations(seed: u64) {
     let mut backlog = Backlog::new(Arc::new(disk.clone()), &[]);
     let mut log = open_on(backlog.clone(), &config, Evidence::CleanShutdown, NOW);
     let mut model: Vec<Vec<u8>> = Vec::new();
-    let mut epoch = 0;
+    let mut epoch = LeaderEpoch(0);
     for _ in 0..300 {
         match rng.u32(0..20) {
             end @ 0..3 => {
@@ -323,7 +331,7 @@ fn run_random_operations(seed: u64) {
         for _ in 0..3 {
             let Some(bytes) = rng.choice(&model) else { break };
             let header = Batch::parse(bytes).expect("of the model").header;
-            let offset = rng.i64(header.base_offset..header.next_offset());
+            let offset = Offset(rng.i64(header.base_offset.0..header.next_offset().0));
             let plan = log.read(offset, 1, true, None).expect("in range");
             assert_eq!(plan.bytes().expect("memory"), *bytes, "seed {seed}: whole first batch");
             let upto = log.read(offset, 1 << 20, true, Some(header.next_offset())).expect("in range");
@@ -341,10 +349,10 @@ fn a_gap_between_segments_costs_no_record_and_is_damage_unless_the_topic_is_comp
             disk.put(Path::new(DIR).join(format!("{base_offset:020}.log")), &batch_at(base_offset));
         }
         let mut log = open(&disk, &LogConfig { compact, ..LogConfig::default() }, evidence);
-        log.check_against_metadata(0);
+        log.check_against_metadata(LeaderEpoch(0));
         // Above the recovery point a power failure explains the gap as well as a cleaner does.
         assert_eq!(log.damage().is_some(), !compact || evidence == Evidence::Unknown, "{compact}, {evidence:?}");
-        assert_eq!(log.read(2, 100, true, None).is_err(), log.damage().is_some(), "no reader skips a hole");
+        assert_eq!(log.read(Offset(2), 100, true, None).is_err(), log.damage().is_some(), "no reader skips a hole");
         log.clear_damage().expect("memory");
         assert_eq!(read_all(&mut log), [batch_at(0), batch_at(10)].concat());
     }
@@ -357,8 +365,11 @@ fn a_gap_behind_a_damaged_segment_is_a_hole_too() {
     disk.put(path(0), &[batch_at(0), vec![0; batch_at(2).len()], batch_at(4)].concat());
     disk.put(path(10), &batch_at(10));
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
-    log.check_against_metadata(0);
-    assert_eq!(log.holes().iter().map(|hole| hole.offsets.clone()).collect::<Vec<_>>(), [2..4, 6..10]);
+    log.check_against_metadata(LeaderEpoch(0));
+    assert_eq!(
+        log.holes().iter().map(|hole| hole.offsets.clone()).collect::<Vec<_>>(),
+        [Offset(2)..Offset(4), Offset(6)..Offset(10)]
+    );
 }
 
 #[test]
@@ -377,10 +388,10 @@ fn a_start_that_cannot_record_a_hole_leaves_its_signs_for_the_next_one() {
         let (disk, config) = (MemDisk::new(), LogConfig { compact: true, segment_bytes: 100, ..LogConfig::default() });
         let mut log = create(&disk, config.clone());
         for _ in 0..3 {
-            log.append_as_leader(&batch(-1, -1, 2, 10), 0, AppendOrigin::Internal, NOW).expect("accepted");
+            log.append_as_leader(&batch(-1, -1, 2, 10), LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("accepted");
         }
         log.close().expect("memory");
-        let middle = log.segment_path(2);
+        let middle = log.segment_path(Offset(2));
         match kept_bytes {
             Some(len) => disk.put(&middle, &disk.read(&middle).expect("it exists")[..len]),
             None => disk.remove_file(&middle).expect("it exists"),
@@ -396,34 +407,46 @@ fn a_start_that_cannot_record_a_hole_leaves_its_signs_for_the_next_one() {
 fn another_replicas_start_is_no_deletion_where_this_logs_retention_keeps_records() {
     let mut log = create(&MemDisk::new(), LogConfig { segment_bytes: 100, retention_ms: -1, ..LogConfig::default() });
     for _ in 0..3 {
-        log.append_as_leader(&batch(-1, -1, 2, 10), 0, AppendOrigin::Internal, NOW).expect("accepted");
+        log.append_as_leader(&batch(-1, -1, 2, 10), LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("accepted");
     }
-    assert_eq!([Some(0), Some(4), None].map(|requested| log.explained_start(4, requested, NOW)), [0, 4, 4]);
+    assert_eq!(
+        [Some(Offset(0)), Some(Offset(4)), None].map(|requested| log.explained_start(Offset(4), requested, NOW)),
+        [0, 4, 4].map(Offset)
+    );
     log.update_config(LogConfig { retention_ms: 0, ..log.config().clone() });
-    assert_eq!(log.explained_start(4, Some(0), Now { wall_ms: i64::MAX / 2, ..NOW }), 4);
+    assert_eq!(log.explained_start(Offset(4), Some(Offset(0)), Now { wall_ms: i64::MAX / 2, ..NOW }), Offset(4));
 }
 
 #[test]
 fn a_follower_without_a_requested_start_takes_its_leaders() {
     let mut log = create(&MemDisk::new(), LogConfig::default());
-    log.append_as_leader(&batch(-1, -1, 5, 10), 0, AppendOrigin::Internal, NOW).expect("accepted");
-    log.set_log_start(4, NOW).expect("memory");
-    log.follow_requested_start(1);
-    assert_eq!(log.user_deleted_end(), 1);
+    log.append_as_leader(&batch(-1, -1, 5, 10), LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("accepted");
+    log.set_log_start(Offset(4), NOW).expect("memory");
+    log.follow_requested_start(Offset(1));
+    assert_eq!(log.user_deleted_end(), Offset(1));
 }
 
 #[test]
 fn an_epoch_that_began_in_a_rebuilt_range_still_covers_the_batches_behind_it() {
     let mut log = create(&MemDisk::new(), LogConfig::default());
-    [(0, 0), (2, 60)].into_iter().for_each(|(epoch, offset)| log.epochs.note(epoch, offset));
-    log.epochs.splice(60..80, &[crate::EpochEntry { epoch: 0, start_offset: 60 }], 140).expect("memory");
-    assert_eq!([79, 80].map(|offset| log.epochs().epoch_at(offset)), [Some(0), Some(2)]);
+    [(0, 0), (2, 60)].into_iter().for_each(|(epoch, offset)| log.epochs.note(LeaderEpoch(epoch), Offset(offset)));
+    log.epochs
+        .splice(
+            Offset(60)..Offset(80),
+            &[crate::EpochEntry { epoch: LeaderEpoch(0), start_offset: Offset(60) }],
+            Offset(140),
+        )
+        .expect("memory");
+    assert_eq!(
+        [79, 80].map(|offset| log.epochs().epoch_at(Offset(offset))),
+        [Some(LeaderEpoch(0)), Some(LeaderEpoch(2))]
+    );
 }
 
 fn batch_at(base_offset: i64) -> Vec<u8> {
     let mut bytes = batch(-1, -1, 2, 10);
-    protocol::records::set_base_offset(&mut bytes, base_offset);
-    protocol::records::set_partition_leader_epoch(&mut bytes, 0);
+    protocol::records::set_base_offset(&mut bytes, Offset(base_offset));
+    protocol::records::set_partition_leader_epoch(&mut bytes, LeaderEpoch(0));
     bytes
 }
 
@@ -442,8 +465,12 @@ fn a_follower_takes_only_jumps_that_the_next_batch_or_compaction_explains() {
     ];
     for (compact, offsets, end) in cases {
         let mut log = create(&MemDisk::new(), LogConfig { compact, ..LogConfig::default() });
-        let _ = log.append_as_follower(&offsets.iter().copied().flat_map(batch_at).collect::<Vec<_>>(), 0, NOW);
-        assert_eq!(log.end_offset(), end, "{offsets:?}, compact: {compact}");
+        let _ = log.append_as_follower(
+            &offsets.iter().copied().flat_map(batch_at).collect::<Vec<_>>(),
+            LeaderEpoch(0),
+            NOW,
+        );
+        assert_eq!(log.end_offset(), Offset(end), "{offsets:?}, compact: {compact}");
     }
 }
 
@@ -451,7 +478,7 @@ fn a_follower_takes_only_jumps_that_the_next_batch_or_compaction_explains() {
 fn a_batch_beyond_the_offset_range_of_an_empty_segment_starts_a_new_one() {
     let disk = MemDisk::new();
     let mut log = create(&disk, LogConfig { compact: true, ..LogConfig::default() });
-    log.append_as_follower(&batch_at(5_000_000_000), 0, NOW).expect("a gap of compaction");
+    log.append_as_follower(&batch_at(5_000_000_000), LeaderEpoch(0), NOW).expect("a gap of compaction");
     assert_eq!(disk.files_with(Path::new(DIR), ".log"), [Vec::new(), batch_at(5_000_000_000)]);
 }
 
@@ -459,12 +486,12 @@ fn a_batch_beyond_the_offset_range_of_an_empty_segment_starts_a_new_one() {
 fn a_truncation_inside_a_batch_leaves_no_hole_and_keeps_the_bytes() {
     let disk = MemDisk::new();
     let mut log = create(&disk, LogConfig::default());
-    log.append_as_follower(&[0, 2, 4].map(batch_at).concat(), 0, NOW).expect("in order");
-    log.truncate_to(3, Reason::LostByLeader, NOW).expect("memory");
-    assert_eq!(log.end_offset(), 2);
+    log.append_as_follower(&[0, 2, 4].map(batch_at).concat(), LeaderEpoch(0), NOW).expect("in order");
+    log.truncate_to(Offset(3), Reason::LostByLeader, NOW).expect("memory");
+    assert_eq!(log.end_offset(), Offset(2));
     let entries = log.take_quarantined();
     assert_eq!(crate::quarantine::list(&disk, &entries[0].log_dir).expect("memory"), entries);
-    assert_eq!((entries[0].summary.first_offset, entries[0].summary.last_offset), (2, 5));
+    assert_eq!((entries[0].summary.first_offset, entries[0].summary.last_offset), (Offset(2), Offset(5)));
     assert_eq!(disk.read(&entries[0].path()).expect("memory"), [2, 4].map(batch_at).concat());
 }
 
@@ -474,7 +501,7 @@ fn with_flush_messages_1_a_power_failure_during_a_roll_leaves_a_prefix() {
     let batches = [0, 2, 4, 6, 8].map(batch_at).concat();
     for seed in 0..100 {
         let disk = MemDisk::new();
-        create(&disk, config.clone()).append_as_follower(&batches, 0, NOW).expect("in order");
+        create(&disk, config.clone()).append_as_follower(&batches, LeaderEpoch(0), NOW).expect("in order");
         disk.lose_power(&mut fastrand::Rng::with_seed(seed));
         let log = open(&disk, &config, Evidence::Unknown);
         assert!(batches.starts_with(&disk.files_with(Path::new(DIR), ".log").concat()), "seed {seed}");
@@ -486,10 +513,10 @@ fn with_flush_messages_1_a_power_failure_during_a_roll_leaves_a_prefix() {
 fn the_empty_segment_of_a_failed_roll_does_not_end_the_log() {
     let disk = MemDisk::new();
     create(&disk, LogConfig::default())
-        .append_as_follower(&[0, 2, 4].map(batch_at).concat(), 0, NOW)
+        .append_as_follower(&[0, 2, 4].map(batch_at).concat(), LeaderEpoch(0), NOW)
         .expect("in order");
     put(&disk, "00000000000000000002.log", b"");
-    assert_eq!(open(&disk, &LogConfig::default(), Evidence::SameBoot).end_offset(), 6);
+    assert_eq!(open(&disk, &LogConfig::default(), Evidence::SameBoot).end_offset(), Offset(6));
 }
 
 /// The segment was truncated because it diverged from the leader. A power loss then undid the
@@ -507,23 +534,23 @@ fn a_truncated_segment_that_reappears_after_a_power_loss_is_removed() {
             protocol::records::set_partition_leader_epoch(&mut bytes, epoch);
             log.append_as_follower(&bytes, epoch, NOW).expect("the append succeeds");
         };
-        append(&mut log, 0, 1);
-        log.roll(2, NOW).expect("memory");
-        append(&mut log, 2, 1);
+        append(&mut log, 0, LeaderEpoch(1));
+        log.roll(Offset(2), NOW).expect("memory");
+        append(&mut log, 2, LeaderEpoch(1));
         let path = Path::new(DIR).join("00000000000000000002.log");
         let removed = disk.read(&path).expect("it is there");
-        log.truncate_to(2, Reason::Diverged, NOW).expect("memory");
+        log.truncate_to(Offset(2), Reason::Diverged, NOW).expect("memory");
         for sequence in [2, 4, 6] {
-            append(&mut log, sequence, 3);
+            append(&mut log, sequence, LeaderEpoch(3));
         }
         let written = read_all(&mut log);
         log.flush_now().expect("memory");
         drop(log);
         put(&disk, "00000000000000000002.log", &removed);
         let mut log = open(&disk, &config, Evidence::Unknown);
-        assert_eq!((log.end_offset(), log.segment_count()), (8, 1), "compact: {compact}");
+        assert_eq!((log.end_offset(), log.segment_count()), (Offset(8), 1), "compact: {compact}");
         assert_eq!(read_all(&mut log), written);
-        append(&mut log, 8, 3);
+        append(&mut log, 8, LeaderEpoch(3));
     }
 }
 
@@ -536,8 +563,8 @@ fn a_copied_gap_is_no_damage() {
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     for base_offset in [0, 10, 20] {
         let mut bytes = batch(7, 2 * (base_offset / 10) as i32, 2, 10);
-        protocol::records::set_base_offset(&mut bytes, base_offset);
-        log.append_as_follower(&bytes, 0, NOW).expect("the append succeeds");
+        protocol::records::set_base_offset(&mut bytes, Offset(base_offset));
+        log.append_as_follower(&bytes, LeaderEpoch(0), NOW).expect("the append succeeds");
     }
     let written = read_all(&mut log);
     assert!(log.segment_count() > 1, "a segment for each batch");
@@ -546,13 +573,13 @@ fn a_copied_gap_is_no_damage() {
     let options = OpenOptions {
         topic_id: None,
         evidence: Evidence::Unknown,
-        recovery_point: 22,
-        log_start_offset: -1,
+        recovery_point: Offset(22),
+        log_start_offset: Offset::NONE,
         epochs_checksum: None,
         now: NOW,
     };
     let mut log = Log::open(Arc::new(disk), Path::new(DIR), config, &options).expect("opens");
-    assert_eq!((log.end_offset(), log.damage()), (22, None));
+    assert_eq!((log.end_offset(), log.damage()), (Offset(22), None));
     assert_eq!(read_all(&mut log), written);
 }
 
@@ -564,18 +591,18 @@ fn a_transaction_index_that_a_power_loss_emptied_is_rebuilt() {
     let begin = |log: &mut Log, sequence| {
         let guard = log.begin_verification((7, 0), sequence, true, NOW).expect("new").expect("it needs verification");
         let origin = AppendOrigin::Client(Verification::Verified(guard));
-        log.append_as_leader(&mut in_transaction(0, sequence), 0, origin, NOW).expect("in order");
+        log.append_as_leader(&mut in_transaction(0, sequence), LeaderEpoch(0), origin, NOW).expect("in order");
     };
     begin(&mut log, 0);
     end(&mut log, 0, ControlRecordType::Abort, 0, 0).expect("it is open");
-    let aborted = log.aborted_transactions(0, 2).expect("memory");
+    let aborted = log.aborted_transactions(Offset(0), Offset(2)).expect("memory");
     assert_eq!(aborted.len(), 1);
     // The snapshot at the next segment's start no longer has the transaction.
-    log.roll(2, NOW).expect("memory");
+    log.roll(Offset(2), NOW).expect("memory");
     begin(&mut log, 1);
     put(&disk, "00000000000000000000.txnindex", b"");
     let log = open(&disk, &LogConfig::default(), Evidence::Unknown);
-    assert_eq!(log.aborted_transactions(0, 3).expect("memory"), aborted);
+    assert_eq!(log.aborted_transactions(Offset(0), Offset(3)).expect("memory"), aborted);
 }
 
 fn in_transaction(epoch: i16, sequence: i32) -> Vec<u8> {
@@ -600,7 +627,9 @@ fn end(
 ) -> Result<i64, String> {
     let mut marker = end_txn_marker(7, epoch, kind, coordinator_epoch, NOW.wall_ms);
     let origin = AppendOrigin::Marker { transaction_version: version };
-    log.append_as_leader(&mut marker, 0, origin, NOW).map(|info| info.first_offset).map_err(|e| e.to_string())
+    log.append_as_leader(&mut marker, LeaderEpoch(0), origin, NOW)
+        .map(|info| info.first_offset.0)
+        .map_err(|e| e.to_string())
 }
 
 #[test]
@@ -609,7 +638,8 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
     disk.create_dir_all(Path::new(DIR)).expect("memory");
     let mut log = open(&disk, &LogConfig::default(), Evidence::CleanShutdown);
     let append = |log: &mut Log, mut batch: Vec<u8>, verification| {
-        log.append_as_leader(&mut batch, 0, AppendOrigin::Client(verification), NOW).map_err(|e| e.to_string())
+        log.append_as_leader(&mut batch, LeaderEpoch(0), AppendOrigin::Client(verification), NOW)
+            .map_err(|e| e.to_string())
     };
     let refused = |code: ErrorCode| Err(code.to_string());
     let first = in_transaction(0, 0);
@@ -624,17 +654,17 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
     let crc = crc32c(&plain[21..]);
     plain[17..21].copy_from_slice(&crc.to_be_bytes());
     assert_eq!(append(&mut log, plain, Verification::Open).map(drop), refused(ErrorCode::InvalidTxnState));
-    assert_eq!(log.last_stable_offset(2), 0);
+    assert_eq!(log.last_stable_offset(Offset(2)), Offset(0));
 
     assert_eq!(end(&mut log, 0, ControlRecordType::Abort, 3, 2), Err(ErrorCode::InvalidProducerEpoch.to_string()));
     assert_eq!(end(&mut log, 1, ControlRecordType::Abort, 3, 2), Ok(2));
-    assert_eq!(log.last_stable_offset(3), 0, "the end is not replicated");
-    log.on_high_watermark(3);
-    assert_eq!(log.last_stable_offset(3), 3);
-    let aborted = log.aborted_transactions(0, 3).expect("memory");
+    assert_eq!(log.last_stable_offset(Offset(3)), Offset(0), "the end is not replicated");
+    log.on_high_watermark(Offset(3));
+    assert_eq!(log.last_stable_offset(Offset(3)), Offset(3));
+    let aborted = log.aborted_transactions(Offset(0), Offset(3)).expect("memory");
     assert_eq!(
         aborted.iter().map(|t| (t.first_offset, t.last_offset, t.last_stable_offset)).collect::<Vec<_>>(),
-        [(0, 2, 3)]
+        [(Offset(0), Offset(2), Offset(3))]
     );
     assert_eq!(end(&mut log, 1, ControlRecordType::Abort, 3, 2), Ok(3), "sent again");
     assert_eq!(
@@ -667,7 +697,7 @@ fn a_transaction_begins_only_with_a_fresh_guard_and_ends_once() {
     drop(log);
     let mut log = open(&disk, &LogConfig::default(), Evidence::SameBoot);
     log.on_high_watermark(at);
-    assert_eq!(log.last_stable_offset(i64::MAX), at);
+    assert_eq!(log.last_stable_offset(Offset::MAX), at);
     append(&mut log, in_transaction(1, 1), Verification::Open).expect("the append succeeds");
     end(&mut log, 2, ControlRecordType::Commit, 3, 2).expect("ends");
     log.on_high_watermark(log.end_offset());
@@ -687,10 +717,10 @@ fn closing_a_log_syncs_only_unflushed_changes() {
         closed.map(|()| log.end_offset()).map_err(drop)
     };
     let create = || Log::create(Arc::new(disk.clone()), Path::new(DIR), None, config.clone(), NOW).expect("memory");
-    assert_eq!(close(create()), Ok(0), "there has never been a record");
+    assert_eq!(close(create()), Ok(Offset(0)), "there has never been a record");
     let append = |log: &mut Log| {
         let mut bytes = batch(7, 0, 2, 10);
-        log.append_as_leader(&mut bytes, 0, AppendOrigin::Internal, NOW).expect("memory");
+        log.append_as_leader(&mut bytes, LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("memory");
     };
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     append(&mut log);
@@ -700,8 +730,8 @@ fn closing_a_log_syncs_only_unflushed_changes() {
     drop(log);
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
     assert_eq!(read_all(&mut log).len(), log.size_bytes() as usize);
-    assert_eq!(close(log), Ok(2), "unchanged since a clean shutdown");
+    assert_eq!(close(log), Ok(Offset(2)), "unchanged since a clean shutdown");
     let mut log = open(&disk, &config, Evidence::CleanShutdown);
-    log.truncate_fully_and_start_at(0, NOW).expect("memory");
+    log.truncate_fully_and_start_at(Offset(0), NOW).expect("memory");
     assert_eq!(close(log), Err(()), "a power loss would bring the old records back");
 }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::records::BatchHeader;
 
 use crate::index::Stamp;
@@ -17,8 +18,8 @@ pub enum TimeSearch {
     Complete(Option<TimestampOffset>),
     /// Damaged bytes may have held the record. They begin at this offset of this segment.
     Damaged {
-        segment: i64,
-        offset: i64,
+        segment: Offset,
+        offset: Offset,
     },
 }
 
@@ -28,11 +29,11 @@ pub enum TimeSearch {
 // enough. A segment of records without timestamps, such as old clients wrote, counts as recent
 // as its file, and Kafka then finds nothing. Here the search continues with the later segments.
 pub fn find_timestamp(
-    segments: &mut BTreeMap<i64, Box<Segment>>,
-    ends: &BTreeMap<i64, i64>,
+    segments: &mut BTreeMap<Offset, Box<Segment>>,
+    ends: &BTreeMap<Offset, Offset>,
     timestamp: i64,
-    Range { start: log_start, end: written_end }: Range<i64>,
-    unrepairable: &[Range<i64>],
+    Range { start: log_start, end: written_end }: Range<Offset>,
+    unrepairable: &[Range<Offset>],
 ) -> io::Result<TimeSearch> {
     for segment in segments.values_mut() {
         if segment.largest_timestamp().is_none_or(|max| max.timestamp < timestamp) {
@@ -47,7 +48,7 @@ pub fn find_timestamp(
                 }
                 // A batch that compaction has emptied keeps the timestamp of its former records.
                 Step::Intact(header) if header.max_timestamp >= timestamp && header.last_offset() >= log_start => {
-                    let is_match = |record: (i64, i64)| record.0 >= timestamp && record.1 >= log_start;
+                    let is_match = |record: (i64, Offset)| record.0 >= timestamp && record.1 >= log_start;
                     if let Some(found) = record_in(segment, here.at as u32, &header, is_match)? {
                         return Ok(TimeSearch::Complete(Some(found)));
                     }
@@ -61,13 +62,16 @@ pub fn find_timestamp(
 }
 
 /// Whether one of the ranges has the offset.
-pub fn is_among(ranges: &[Range<i64>], offset: i64) -> bool {
+pub fn is_among(ranges: &[Range<Offset>], offset: Offset) -> bool {
     ranges.iter().any(|range| range.contains(&offset))
 }
 
 /// The first record with the largest timestamp (ListOffsets −3). It may be below the log start offset as long as its
 /// segment exists.
-pub fn find_latest(segments: &mut BTreeMap<i64, Box<Segment>>, ends: &BTreeMap<i64, i64>) -> io::Result<TimeSearch> {
+pub fn find_latest(
+    segments: &mut BTreeMap<Offset, Box<Segment>>,
+    ends: &BTreeMap<Offset, Offset>,
+) -> io::Result<TimeSearch> {
     let mut latest: Option<(Stamp, &mut Segment)> = None;
     for segment in segments.values_mut() {
         if let Some(stamp) = segment.largest_timestamp()
@@ -101,9 +105,9 @@ fn record_in(
     segment: &mut Segment,
     at: u32,
     header: &BatchHeader,
-    is_match: impl Fn((i64, i64)) -> bool,
+    is_match: impl Fn((i64, Offset)) -> bool,
 ) -> io::Result<Option<TimestampOffset>> {
     let found = find_record(&segment.file()?, u64::from(at), header, is_match)?;
-    let leader_epoch = Some(header.partition_leader_epoch).filter(|e| *e >= 0);
+    let leader_epoch = Some(header.partition_leader_epoch).filter(|e| e.is_known());
     Ok(found.map(|(timestamp, offset)| TimestampOffset { timestamp, offset, leader_epoch }))
 }

@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -21,7 +22,7 @@ const INLINE_BYTES_MAX: u64 = 8 << 20;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Truncation {
     /// See [`Log::truncate_to`].
-    To(i64, Reason),
+    To(Offset, Reason),
     /// The leader's log starts behind this log's end.
     StartOver(LeaderStart),
 }
@@ -76,7 +77,7 @@ impl Log {
     /// were flushed must be on disk in the quarantine before they leave the log.
     pub fn prepare_truncation(
         &mut self,
-        offset: i64,
+        offset: Offset,
         reason: Reason,
         now: Now,
     ) -> Result<Option<FlushWork>, StorageError> {
@@ -97,7 +98,7 @@ impl Log {
 
     /// Moves every batch with an offset at or beyond `offset` to the quarantine. The log then ends
     /// after its last remaining batch.
-    pub fn truncate_to(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
+    pub fn truncate_to(&mut self, offset: Offset, reason: Reason, now: Now) -> Result<(), StorageError> {
         if offset >= self.next_offset {
             // A leader that wrote nothing left an epoch at the very end, which its successor does not know.
             return self.epochs.truncate_from_end(offset).map_err(|e| self.failed(e));
@@ -105,8 +106,8 @@ impl Log {
         self.write_directly(|log| log.cut_tail(offset, reason, now))
     }
 
-    fn cut_tail(&mut self, offset: i64, reason: Reason, now: Now) -> Result<(), StorageError> {
-        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "truncating the log");
+    fn cut_tail(&mut self, offset: Offset, reason: Reason, now: Now) -> Result<(), StorageError> {
+        tracing::info!(dir = %self.dir.display(), from = self.next_offset.0, to = offset.0, "truncating the log");
         let ((base, at), cut) = self.cut_from(offset, reason, now).map_err(|e| self.failed(e))?;
         if !cut.is_prepared() {
             cut.prepare(false).map_err(|e| self.failed(e))?;
@@ -114,14 +115,14 @@ impl Log {
             self.is_parent_synced = false;
         }
         self.note_compacted_values(offset, reason).map_err(|e| self.failed(e))?;
-        self.commit_truncation(&cut, (base, at), offset.max(0), now).map_err(|e| self.failed_midway(&e))
+        self.commit_truncation(&cut, (base, at), offset.max(Offset::ZERO), now).map_err(|e| self.failed_midway(&e))
     }
 
     /// Asks for a rebuild if a cleaner may have removed values in favour of the records from `offset` on. A crash must not separate the cut
     /// from this note, so the note comes first.
     // DIFFERS: A Kafka replica that truncates records which its cleaner has seen keeps neither value of their keys. Here a rebuild gets
     // the earlier ones back.
-    fn note_compacted_values(&mut self, offset: i64, reason: Reason) -> io::Result<()> {
+    fn note_compacted_values(&mut self, offset: Offset, reason: Reason) -> io::Result<()> {
         // The cleaner's offset is too low after an interrupted pass, a rebuild or a copy, so all committed records count. The copy of a move
         // has its original's offset, which can lie beyond its end.
         let is_committed = reason == Reason::LostByLeader && self.is_compacted();
@@ -141,7 +142,7 @@ impl Log {
     }
 
     /// The segment and position at which a truncation cuts, and the cut itself.
-    fn cut_from(&mut self, offset: i64, reason: Reason, now: Now) -> io::Result<((i64, u32), Arc<TailCut>)> {
+    fn cut_from(&mut self, offset: Offset, reason: Reason, now: Now) -> io::Result<((Offset, u32), Arc<TailCut>)> {
         let first = self.first_segment_base();
         let (base, at) = match self.segments.range_mut(..=offset).next_back().filter(|_| offset > self.log_start) {
             Some((base, _)) if *base == offset => (offset, 0),
@@ -171,9 +172,15 @@ impl Log {
         Entry::template(&self.dir, self.topic_id.unwrap_or(Uuid::ZERO), reason, now)
     }
 
-    fn commit_truncation(&mut self, cut: &TailCut, (base, at): (i64, u32), offset: i64, now: Now) -> io::Result<()> {
+    fn commit_truncation(
+        &mut self,
+        cut: &TailCut,
+        (base, at): (Offset, u32),
+        offset: Offset,
+        now: Now,
+    ) -> io::Result<()> {
         self.cancel_cleaning();
-        self.on_segments_rewritten((base, u64::from(at)), i64::MAX);
+        self.on_segments_rewritten((base, u64::from(at)), Offset::MAX);
         self.adopted_end = self.adopted_end.min(offset);
         self.quarantined.extend(cut.commit()?);
         if at == 0 && base == self.first_segment_base() {
@@ -198,15 +205,15 @@ impl Log {
         self.epochs.truncate_from_end(end)?;
         // This lists the directory, which first runs its pending changes. If the process dies now,
         // the leader epoch file must not be older than the cut.
-        self.recover_producers(i64::MAX, now)?;
+        self.recover_producers(Offset::MAX, now)?;
         self.check();
         Ok(())
     }
 
     /// Empties the log and continues at an offset. If the log ends at or below it, its records lie below the new log start
     /// and are deleted. Otherwise they go to the quarantine.
-    pub fn truncate_fully_and_start_at(&mut self, offset: i64, now: Now) -> Result<(), StorageError> {
-        tracing::info!(dir = %self.dir.display(), from = self.next_offset, to = offset, "emptying the log and restarting it at a new offset");
+    pub fn truncate_fully_and_start_at(&mut self, offset: Offset, now: Now) -> Result<(), StorageError> {
+        tracing::info!(dir = %self.dir.display(), from = self.next_offset.0, to = offset.0, "emptying the log and restarting it at a new offset");
         if offset < self.next_offset {
             self.truncate_to(self.log_start.min(offset), Reason::Diverged, now)?;
         }
@@ -215,7 +222,7 @@ impl Log {
         self.write_directly(|log| log.reset_to(offset, now).map_err(|e| log.failed_midway(&e)))
     }
 
-    fn reset_to(&mut self, offset: i64, now: Now) -> io::Result<()> {
+    fn reset_to(&mut self, offset: Offset, now: Now) -> io::Result<()> {
         // Old epochs beside the new segment would look as if the first segments had been lost.
         self.epochs.remove()?;
         self.begin_segments_at(offset, now)?;
@@ -225,12 +232,12 @@ impl Log {
         self.unwritten_aborts.clear();
         self.producers.clear(offset);
         self.held_snapshot = None;
-        self.remove_snapshots(i64::MAX)
+        self.remove_snapshots(Offset::MAX)
     }
 
     /// Replaces the segments, which hold nothing at or above the log start, with an empty one.
-    pub(crate) fn begin_segments_at(&mut self, base_offset: i64, now: Now) -> io::Result<()> {
-        self.on_segments_rewritten((i64::MIN, 0), i64::MAX);
+    pub(crate) fn begin_segments_at(&mut self, base_offset: Offset, now: Now) -> io::Result<()> {
+        self.on_segments_rewritten((Offset::MIN, 0), Offset::MAX);
         self.active_aborts.clear();
         for segment in self.segments.values().rev() {
             self.writes.submit(Write::DeleteSegment(segment.shared_file().clone()))?;

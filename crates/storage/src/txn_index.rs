@@ -5,6 +5,8 @@ use std::io::{self, IoSlice};
 use std::ops::Range;
 use std::path::Path;
 
+use protocol::Offset;
+
 use crate::disk::{Disk, OpenMode};
 use crate::disposal::SideFiles;
 
@@ -17,20 +19,20 @@ const CHUNK_BYTES: usize = 4096 * ENTRY_LEN;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct AbortedTxn {
     pub producer_id: i64,
-    pub first_offset: i64,
-    pub last_offset: i64,
-    pub last_stable_offset: i64,
+    pub first_offset: Offset,
+    pub last_offset: Offset,
+    pub last_stable_offset: Offset,
 }
 
 impl AbortedTxn {
-    pub(crate) fn overlaps(&self, range: &Range<i64>) -> bool {
+    pub(crate) fn overlaps(&self, range: &Range<Offset>) -> bool {
         self.last_offset >= range.start && self.first_offset < range.end
     }
 
     fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENTRY_LEN);
         out.extend_from_slice(&0i16.to_be_bytes());
-        for v in [self.producer_id, self.first_offset, self.last_offset, self.last_stable_offset] {
+        for v in [self.producer_id, self.first_offset.0, self.last_offset.0, self.last_stable_offset.0] {
             out.extend_from_slice(&v.to_be_bytes());
         }
         out
@@ -40,9 +42,9 @@ impl AbortedTxn {
         let field = |i: usize| bytes.get(2 + 8 * i..)?.first_chunk().map(|b| i64::from_be_bytes(*b));
         Some(AbortedTxn {
             producer_id: field(0)?,
-            first_offset: field(1)?,
-            last_offset: field(2)?,
-            last_stable_offset: field(3)?,
+            first_offset: Offset(field(1)?),
+            last_offset: Offset(field(2)?),
+            last_stable_offset: Offset(field(3)?),
         })
     }
 }
@@ -62,7 +64,7 @@ fn decode_all(bytes: &[u8]) -> impl Iterator<Item = AbortedTxn> {
 fn collect_from(
     disk: &dyn Disk,
     (path, bytes_max): (&Path, u64),
-    range: &Range<i64>,
+    range: &Range<Offset>,
     found: &mut Vec<AbortedTxn>,
 ) -> io::Result<bool> {
     if !disk.exists(path) {
@@ -87,7 +89,7 @@ pub fn collect<'a>(
     disk: &dyn Disk,
     segments: impl Iterator<Item = (&'a Path, u64)>,
     unwritten: &[AbortedTxn],
-    range: Range<i64>,
+    range: Range<Offset>,
 ) -> Vec<AbortedTxn> {
     let mut found = Vec::new();
     for (segment, size) in segments {
@@ -117,13 +119,13 @@ pub fn replace(disk: &dyn Disk, path: &Path, entries: &[AbortedTxn]) -> io::Resu
 }
 
 /// Drops the entries whose markers are at or beyond an offset.
-pub fn truncate(disk: &dyn Disk, path: &Path, end_offset: i64) -> io::Result<()> {
+pub fn truncate(disk: &dyn Disk, path: &Path, end_offset: Offset) -> io::Result<()> {
     if !disk.exists(path) {
         return Ok(());
     }
     // The entries are in the order of their markers. The file is shortened in place, so a crash cannot take earlier ones.
     let is_kept =
-        |entry: &&[u8]| AbortedTxn::decode(entry).is_some_and(|txn| (1..end_offset).contains(&txn.last_offset));
+        |entry: &&[u8]| AbortedTxn::decode(entry).is_some_and(|txn| (Offset(1)..end_offset).contains(&txn.last_offset));
     let bytes = disk.read_head(path, FILE_BYTES_MAX as usize)?;
     let len = (bytes.chunks_exact(ENTRY_LEN).take_while(is_kept).count() * ENTRY_LEN) as u64;
     disk.resize_side_file(path, len, len)

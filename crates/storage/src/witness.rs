@@ -12,8 +12,8 @@ use std::collections::BTreeMap;
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
-use protocol::PartitionKey;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use rustc_hash::FxHashMap;
 
 use crate::Log;
@@ -30,18 +30,18 @@ const INCARNATIONS_MAX: usize = 16;
 /// The end of a log.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEnd {
-    pub end_offset: i64,
+    pub end_offset: Offset,
     /// The leader epoch of the last record, or −1 if it has none.
-    pub epoch: i32,
+    pub epoch: LeaderEpoch,
 }
 
 impl LogEnd {
     /// No log includes this end, so the next start treats the log as incomplete.
-    pub(crate) const UNKNOWN: LogEnd = LogEnd { end_offset: i64::MAX, epoch: i32::MAX };
+    pub(crate) const UNKNOWN: LogEnd = LogEnd { end_offset: Offset::MAX, epoch: LeaderEpoch::MAX };
 
     pub fn of(log: &Log) -> LogEnd {
         let end_offset = log.written_end();
-        LogEnd { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(-1) }
+        LogEnd { end_offset, epoch: log.epochs().epoch_at(end_offset - 1).unwrap_or(LeaderEpoch::NONE) }
     }
 
     /// Whether this is the same state of the log as `earlier`, or a later one.
@@ -191,8 +191,8 @@ fn slot(key: PartitionKey, log_end: LogEnd) -> [u8; SLOT_BYTES] {
     let mut out = [0; SLOT_BYTES];
     out[..16].copy_from_slice(&key.topic_id.0);
     out[16..20].copy_from_slice(&key.partition.to_be_bytes());
-    out[20..24].copy_from_slice(&log_end.epoch.to_be_bytes());
-    out[24..].copy_from_slice(&log_end.end_offset.to_be_bytes());
+    out[20..24].copy_from_slice(&log_end.epoch.0.to_be_bytes());
+    out[24..].copy_from_slice(&log_end.end_offset.0.to_be_bytes());
     out
 }
 
@@ -216,8 +216,8 @@ fn read(disk: &dyn Disk, path: &Path, directory: Uuid) -> Option<BootNote> {
     for slot in slots.chunks_exact(SLOT_BYTES).filter(|slot| slot.iter().any(|byte| *byte != 0)) {
         let topic = Uuid(*slot.first_chunk()?);
         let partition = i32::from_be_bytes(*slot.get(16..)?.first_chunk()?);
-        let epoch = i32::from_be_bytes(*slot.get(20..)?.first_chunk()?);
-        let end_offset = i64::from_be_bytes(*slot.get(24..)?.first_chunk()?);
+        let epoch = LeaderEpoch(i32::from_be_bytes(*slot.get(20..)?.first_chunk()?));
+        let end_offset = Offset(i64::from_be_bytes(*slot.get(24..)?.first_chunk()?));
         logs.insert(PartitionKey::new(topic, partition), LogEnd { end_offset, epoch });
     }
     Some(BootNote { broker_epoch, incarnations, logs })
@@ -236,18 +236,26 @@ mod tests {
         assert_eq!(before, None);
         let key = |partition| PartitionKey::new(Uuid([7; 16]), partition);
         let at = |end_offset, epoch| LogEnd { end_offset, epoch };
-        let logs = BTreeMap::from([(key(0), at(5, 1)), (key(1), at(0, -1))]);
+        let logs =
+            BTreeMap::from([(key(0), at(Offset(5), LeaderEpoch(1))), (key(1), at(Offset::ZERO, LeaderEpoch::NONE))]);
         witness.begin(&BootNote { broker_epoch: -1, incarnations: vec![], logs }).expect("memory");
         witness.note_log(key(0), None).expect("memory");
-        witness.note_log(key(2), Some(at(9, 3))).expect("memory");
+        witness.note_log(key(2), Some(at(Offset(9), LeaderEpoch(3)))).expect("memory");
         witness.note_broker(44, &[Uuid([3; 16]), Uuid([4; 16])]).expect("memory");
         let note = Witness::of(&disk, dir, id).1.expect("noted");
         assert_eq!((note.broker_epoch, &note.incarnations[..]), (44, &[Uuid([3; 16]), Uuid([4; 16])][..]));
-        let found = |epoch, end| BTreeMap::from([(key(1), at(0, -1)), (key(2), at(end, epoch))]);
-        assert_eq!(note.logs, found(3, 9));
+        let found =
+            |epoch, end| BTreeMap::from([(key(1), at(Offset::ZERO, LeaderEpoch::NONE)), (key(2), at(end, epoch))]);
+        assert_eq!(note.logs, found(LeaderEpoch(3), Offset(9)));
         // The process may have died before it recorded its last write. A log with an older epoch is
         // missing records even if it is longer.
-        let missing = [found(3, 9), found(4, 12), found(3, 8), found(2, 12)].map(|found| note.missing(&found));
+        let missing = [
+            found(LeaderEpoch(3), Offset(9)),
+            found(LeaderEpoch(4), Offset(12)),
+            found(LeaderEpoch(3), Offset(8)),
+            found(LeaderEpoch(2), Offset(12)),
+        ]
+        .map(|found| note.missing(&found));
         assert_eq!(missing, [vec![], vec![], vec![key(2)], vec![key(2)]]);
 
         assert_eq!(Witness::of(&disk, dir, Uuid([2; 16])).1, None, "a directory that was reformatted");

@@ -8,6 +8,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 use rustix::fs::{FallocateFlags, fallocate};
 use storage::real::RealDisk;
 use storage::{AppendOrigin, Evidence, Log, LogConfig, OpenOptions};
@@ -21,8 +22,8 @@ fn filled(name: &str) -> (Log, PathBuf) {
     let mut log = Log::create(Arc::new(RealDisk::default()), &dir, None, LogConfig::default(), NOW).expect("a new log");
     let mut batch = BatchBuilder::new(BatchSpec::default());
     batch.append(NOW.wall_ms, None, Some(&vec![1; 2 << 20]), &[]);
-    log.append_as_leader(&batch.build(), 0, AppendOrigin::Internal, NOW).expect("free space");
-    let path = log.segment_path(0);
+    log.append_as_leader(&batch.build(), LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("free space");
+    let path = log.segment_path(Offset(0));
     (log, path)
 }
 
@@ -50,8 +51,8 @@ fn a_start_frees_reserved_blocks_and_keeps_the_bytes_and_the_time() {
         let options = OpenOptions {
             topic_id: None,
             evidence,
-            recovery_point: 1,
-            log_start_offset: -1,
+            recovery_point: Offset(1),
+            log_start_offset: Offset::NONE,
             epochs_checksum: None,
             now: NOW,
         };

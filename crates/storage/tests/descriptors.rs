@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 use storage::checkpoint::has_too_many_files;
 use storage::real::RealDisk;
@@ -19,7 +20,7 @@ fn appends_go_on_and_a_flush_can_be_repeated() {
     let mut append = || {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(NOW.wall_ms, None, Some(b"x"), &[]);
-        log.append_as_leader(&mut builder.build(), 0, AppendOrigin::Internal, NOW)
+        log.append_as_leader(&mut builder.build(), LeaderEpoch(0), AppendOrigin::Internal, NOW)
             .expect("the segment is open")
             .first_offset
     };
@@ -27,7 +28,7 @@ fn appends_go_on_and_a_flush_can_be_repeated() {
     let limit = getrlimit(Resource::Nofile);
     setrlimit(Resource::Nofile, Rlimit { current: Some(0), ..limit }).expect("a lower limit");
     // The index is due for several writes during these appends.
-    (1..1_000).for_each(|offset| assert_eq!(append(), offset));
+    (1..1_000).for_each(|offset| assert_eq!(append(), Offset(offset)));
     let work = log.begin_flush().expect("unflushed records");
     assert!(has_too_many_files(&work.run().expect_err("the directory cannot be opened")));
     setrlimit(Resource::Nofile, limit).expect("the old limit");

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::disposal::TEST_PERMIT;
 use storage::real::RealDisk;
@@ -16,7 +17,7 @@ const NO_PROCESS: &str = "4194305";
 fn begin(disk: &DiskRef, dir: &Path) -> Option<PathBuf> {
     disk.create_dir_all(dir).expect("a writable target directory");
     let directory_id = Some(Uuid::from_random([7; 16]));
-    let meta = MetaProperties { version: 1, cluster_id: Some("c".into()), node_id: Some(1), directory_id };
+    let meta = MetaProperties { version: 1, cluster_id: Some("c".into()), node_id: Some(NodeId(1)), directory_id };
     meta.write(&**disk, dir).expect("a writable target directory");
     let mut log_dir = LogDir::open(disk.clone(), dir).expect("the directory is not locked");
     log_dir.note_start(Uuid::from_random([8; 16]), BTreeMap::new()).expect("memory");

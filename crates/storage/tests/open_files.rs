@@ -5,6 +5,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 use storage::real::RealDisk;
 use storage::{AppendOrigin, ColdRead, Evidence, Log, LogConfig, OpenOptions, ReadAnswer, RecordQuery, Verification};
 
@@ -15,8 +16,8 @@ fn open(dir: &Path, config: &LogConfig, evidence: Evidence) -> Log {
     let options = OpenOptions {
         topic_id: None,
         evidence,
-        recovery_point: 0,
-        log_start_offset: -1,
+        recovery_point: Offset(0),
+        log_start_offset: Offset::NONE,
         epochs_checksum: None,
         now: NOW,
     };
@@ -56,12 +57,12 @@ fn a_log_of_many_segments_has_the_last_two_open() {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(n, None, Some(&[b'x'; 100]), &[]);
         let origin = AppendOrigin::Client(Verification::Open);
-        log.append_as_leader(&mut builder.build(), 0, origin, NOW).expect("free space");
+        log.append_as_leader(&mut builder.build(), LeaderEpoch(0), origin, NOW).expect("free space");
     }
     assert!(log.segment_count() > 20);
     assert_eq!(open_below(&dir), 2);
     // A closed segment can still be read.
-    let first = log.read(0, 1 << 20, true, None).expect("in range").bytes().expect("there");
+    let first = log.read(Offset(0), 1 << 20, true, None).expect("in range").bytes().expect("there");
     assert!(!first.is_empty());
     (0..2).for_each(|_| log.poll(NOW).expect("a disk that works"));
     assert_eq!(open_below(&dir), 1, "idle segments are closed");
@@ -75,20 +76,20 @@ fn readers_of_an_old_segment_share_one_descriptor_and_close_it() {
     for n in 0..10 {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(n, None, Some(&[b'x'; 20_000]), &[]);
-        log.append_as_leader(&builder.build(), 0, AppendOrigin::Internal, NOW).expect("free space");
+        log.append_as_leader(&builder.build(), LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("free space");
     }
     let mut read = |offset| {
-        let query = RecordQuery { offset, upto: i64::MAX, bytes_max: 1, with_aborted: false, with_bytes: false };
+        let query = RecordQuery { offset, upto: Offset::MAX, bytes_max: 1, with_aborted: false, with_bytes: false };
         let mut reads = [log.cold_read(query).expect("in range")];
         ColdRead::run_all(&mut reads);
         let [read] = reads;
         let Ok(ReadAnswer::Records(records)) = log.finish_read(read) else { panic!("no records at {offset}") };
         records
     };
-    let unsent: Vec<_> = (0..5).map(|_| read(0)).collect();
+    let unsent: Vec<_> = (0..5).map(|_| read(Offset(0))).collect();
     assert!(open_below(&dir) <= 3);
     drop(unsent);
-    (0..10).for_each(|offset| drop(read(offset)));
+    (0..10).for_each(|offset| drop(read(Offset(offset))));
     assert_eq!(open_below(&dir), 2);
     std::fs::remove_dir_all(dir).expect("ours");
 }

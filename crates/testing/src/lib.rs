@@ -9,6 +9,7 @@ mod limited_node;
 use std::path::Path;
 
 use broker::Frame;
+use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::{Disk, MetaProperties};
 
@@ -25,7 +26,7 @@ pub fn format(disk: &dyn Disk, cluster_id: &str, id: i32, dirs: &[&str]) {
         let meta = MetaProperties {
             version: 1,
             cluster_id: Some(cluster_id.to_owned()),
-            node_id: Some(id),
+            node_id: Some(NodeId(id)),
             directory_id: Some(Uuid::from_random(bytes)),
         };
         meta.write(disk, Path::new(dir)).expect("an in-memory disk can write files");

@@ -34,7 +34,7 @@ pub fn add(client: &mut Client, parsed: &Parsed, terminal: &mut Terminal<'_>) ->
             port: listener.port,
         })
         .collect();
-    let voter = NewVoter { id: config.node_id, directory_id: directory_id(&config.metadata_log_dir)?, listeners };
+    let voter = NewVoter { id: config.node_id.0, directory_id: directory_id(&config.metadata_log_dir)?, listeners };
     let dry_run = parsed.has("dry-run");
     if !dry_run {
         client.add_raft_voter(&voter).map_err(|error| error.exception())?;

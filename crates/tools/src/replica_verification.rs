@@ -259,8 +259,8 @@ impl Verification {
                 // A partial batch at the end is fetched again.
                 let whole = Batches::new(bytes).map_while(Result::ok);
                 let batches = whole.map(|batch| BatchIdentity {
-                    last: batch.header.last_offset(),
-                    next: batch.header.next_offset(),
+                    last: batch.header.last_offset().0,
+                    next: batch.header.next_offset().0,
                     crc: batch.header.crc,
                 });
                 let copy = Copy { high_watermark: partition.high_watermark, batches: batches.collect() };

@@ -157,10 +157,10 @@ fn round(
         let record = &message.record;
         let summary = summaries.entry((message.topic.to_owned(), message.partition)).or_default();
         if summary.count == 0 {
-            summary.first = record.offset;
+            summary.first = record.offset.0;
         }
         summary.count += 1;
-        summary.last = record.offset;
+        summary.last = record.offset.0;
         if options.verbose {
             summary.records.push(record_data(message));
         }

@@ -221,8 +221,8 @@ impl Run {
             if deliveries.is_empty() {
                 let polled = consumer.poll(POLL, |message| {
                     let (step, data) =
-                        (message.record.offset as usize, self.options.verbose.then(|| record_data(message)));
-                    deliveries.insert((message.partition, message.record.offset), Delivery { step, data });
+                        (message.record.offset.0 as usize, self.options.verbose.then(|| record_data(message)));
+                    deliveries.insert((message.partition, message.record.offset.0), Delivery { step, data });
                     Some(self.acknowledgement(step))
                 });
                 self.report_results(polled.map_err(|error| error.exception())?, terminal);

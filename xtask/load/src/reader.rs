@@ -154,7 +154,7 @@ fn take(positions: &mut [Position], frame: &[u8]) -> Result<u64, Failure> {
         let position = position.ok_or("the partition was not requested")?;
         for batch in Batches::new(part.records.as_ref().map_or(&[], |records| records.bytes())) {
             let batch = batch.map_err(|e| e.to_string())?;
-            position.offset = batch.header.next_offset();
+            position.offset = batch.header.next_offset().0;
             bytes += batch.bytes.len() as u64;
         }
         position.has_caught_up = position.offset >= part.high_watermark;

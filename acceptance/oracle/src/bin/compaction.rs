@@ -14,6 +14,7 @@ use std::sync::Arc;
 use std::time::Instant;
 
 use fastrand::Rng;
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Batches, Compression, Scratch};
 use protocol::time::Now;
 use storage::real::RealDisk;
@@ -160,7 +161,7 @@ fn round(kafka: &mut Kafka, work: &Path, seed: u64, total: &mut Counts) -> Resul
     let theirs = work.join("kafka").join(PARTITION);
     let ours = work.join("zwirn").join(PARTITION);
     let stops = kafka.ask(&format!("make {} {seed} {words}", theirs.display()))?;
-    let stops: Vec<i64> = stops.split_whitespace().filter_map(|word| word.parse().ok()).collect();
+    let stops: Vec<Offset> = stops.split_whitespace().filter_map(|word| word.parse().ok()).collect();
     copy_dir(&theirs, &ours).map_err(|e| e.to_string())?;
     // The last passes find no new records, only expired delete horizons.
     let end = stops.last().copied().ok_or("an empty log")?;
@@ -172,7 +173,11 @@ fn round(kafka: &mut Kafka, work: &Path, seed: u64, total: &mut Counts) -> Resul
         // Without the checkpoint, a cleaner treats the section that earlier passes cleaned as dirty.
         let is_lost = rng.u32(0..4) == 0 || checkpoint.is_some_and(|offset| is_blinded(&theirs, offset));
         checkpoint = checkpoint.filter(|_| !is_lost);
-        let line = format!("clean {} {high_watermark} {now_ms} {} {words}", theirs.display(), checkpoint.unwrap_or(-1));
+        let line = format!(
+            "clean {} {high_watermark} {now_ms} {} {words}",
+            theirs.display(),
+            checkpoint.unwrap_or(Offset::NONE)
+        );
         // This copy helps to debug a difference.
         let before = work.join("before").join(PARTITION);
         let _ = fs::remove_dir_all(&before);
@@ -205,33 +210,33 @@ fn round(kafka: &mut Kafka, work: &Path, seed: u64, total: &mut Counts) -> Resul
 
 /// Whether Kafka's cleaner, starting at `offset`, treats an aborted transaction that ended earlier as still open:
 /// see `DIFFERS` in the cleaner's `read_dirty_section`.
-fn is_blinded(dir: &Path, offset: i64) -> bool {
+fn is_blinded(dir: &Path, offset: Offset) -> bool {
     let names = fs::read_dir(dir).into_iter().flatten().flatten().map(|entry| entry.file_name());
-    let bases = names.filter_map(|name| name.to_str()?.strip_suffix(".log")?.parse::<i64>().ok());
+    let bases = names.filter_map(|name| name.to_str()?.strip_suffix(".log")?.parse::<Offset>().ok());
     let Some(base) = bases.filter(|base| *base <= offset).max() else { return false };
     let index = fs::read(dir.join(format!("{base:020}.txnindex"))).unwrap_or_default();
-    let last_offset = |entry: &[u8]| entry.get(18..26)?.first_chunk().map(|bytes| i64::from_be_bytes(*bytes));
+    let last_offset = |entry: &[u8]| entry.get(18..26)?.first_chunk().map(|bytes| Offset(i64::from_be_bytes(*bytes)));
     index.chunks_exact(34).filter_map(last_offset).any(|last| last < offset)
 }
 
 struct Pass {
     said: String,
-    upto: Option<i64>,
+    upto: Option<Offset>,
 }
 
 fn clean(
     dir: &Path,
     settings: &Settings,
-    high_watermark: i64,
+    high_watermark: Offset,
     now_ms: i64,
-    checkpoint: Option<i64>,
+    checkpoint: Option<Offset>,
 ) -> Result<Pass, String> {
     let now = Now { mono_ms: 0, wall_ms: now_ms };
     let options = OpenOptions {
         topic_id: None,
         evidence: Evidence::CleanShutdown,
-        recovery_point: 0,
-        log_start_offset: 0,
+        recovery_point: Offset::ZERO,
+        log_start_offset: Offset::ZERO,
         epochs_checksum: None,
         now,
     };
@@ -263,7 +268,7 @@ fn clean(
     // This poll deletes the files that are scheduled for deletion.
     log.poll(Now { mono_ms: i64::MAX, ..now }).map_err(|e| e.to_string())?;
     log.close().map_err(|e| e.to_string())?;
-    Ok(Pass { said: format!("{clean_bytes} {dirty_bytes} {is_due} {}", upto.unwrap_or(-1)), upto })
+    Ok(Pass { said: format!("{clean_bytes} {dirty_bytes} {is_due} {}", upto.unwrap_or(Offset::NONE)), upto })
 }
 
 fn copy_dir(from: &Path, to: &Path) -> std::io::Result<()> {
@@ -352,7 +357,7 @@ fn compare_batches(theirs: &[u8], ours: &[u8], total: &mut Counts) -> Result<boo
     }
 }
 
-type Owned = (i64, i64, i32, Option<Vec<u8>>, Option<Vec<u8>>, Vec<(Vec<u8>, Option<Vec<u8>>)>);
+type Owned = (Offset, i64, i32, Option<Vec<u8>>, Option<Vec<u8>>, Vec<(Vec<u8>, Option<Vec<u8>>)>);
 
 fn records(batch: &Batch<'_>) -> Result<Vec<Owned>, String> {
     let mut scratch = Scratch::default();

@@ -3,13 +3,14 @@
 use chronicle::EventKind;
 use metadata::controller::{EvacuationStep, Finding, Restraint};
 use metadata::health::Scope;
+use protocol::NodeId;
 
 /// The symptom's name in events, and the leader at the other end of a broken link or −1.
 fn symptom(finding: &Finding) -> (String, i32) {
     match finding.scope {
         Scope::All => ("unreachable".to_owned(), -1),
         Scope::Directory(_) => ("disk".to_owned(), -1),
-        Scope::Leader(leader) => ("link".to_owned(), leader),
+        Scope::Leader(leader) => ("link".to_owned(), leader.0),
     }
 }
 
@@ -18,11 +19,11 @@ pub(super) fn event(step: &EvacuationStep) -> Option<EventKind> {
         EvacuationStep::Move { finding, hold_ms, leaderships, evictions, .. } => {
             let (symptom, peer) = symptom(finding);
             EventKind::Evacuated {
-                broker: finding.broker,
+                broker: finding.broker.0,
                 symptom,
                 peer,
                 ms: finding.for_ms,
-                witnesses: finding.witnesses.clone(),
+                witnesses: NodeId::to_wire(&finding.witnesses),
                 hold_ms: hold_ms.unwrap_or(-1),
                 leaderships: *leaderships as i64,
                 evictions: *evictions as i64,
@@ -36,16 +37,16 @@ pub(super) fn event(step: &EvacuationStep) -> Option<EventKind> {
                 Restraint::Budget => "budget",
             };
             EventKind::EvacuationWithheld {
-                broker: finding.broker,
+                broker: finding.broker.0,
                 symptom,
                 peer,
                 ms: finding.for_ms,
-                witnesses: finding.witnesses.clone(),
+                witnesses: NodeId::to_wire(&finding.witnesses),
                 restraint: restraint.to_owned(),
             }
         }
         EvacuationStep::Release { broker, well_ms } => {
-            EventKind::EvacuationEnded { broker: *broker, well_ms: *well_ms }
+            EventKind::EvacuationEnded { broker: broker.0, well_ms: *well_ms }
         }
         EvacuationStep::Restore { .. } => return None,
     };

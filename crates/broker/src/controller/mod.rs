@@ -17,6 +17,7 @@ use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::messages::{BrokerHeartbeatRequest, EnvelopeResponse};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId};
 
 use crate::gateway::{Context, Destination, Gateway, Reply, ReplyTo};
 use crate::peers::Peers;
@@ -32,7 +33,7 @@ pub(crate) enum Outcome {
     /// A registered broker has sent a request over this connection.
     BrokerConnected {
         to: Destination,
-        broker: i32,
+        broker: NodeId,
     },
     /// The node is no longer the active controller. Its requests to itself will get no response.
     Deactivated,
@@ -53,7 +54,7 @@ pub(crate) struct Liveness<'a> {
 pub(crate) struct ActiveController {
     term: Option<Box<Term>>,
     /// The brokers that have sent a request during this term.
-    contacted_by: BTreeSet<i32>,
+    contacted_by: BTreeSet<NodeId>,
     /// Brokers may not have found the new controller before this time.
     discovery_end_ms: Option<i64>,
     planted: PlantedFaults,
@@ -75,7 +76,7 @@ impl ActiveController {
     }
 
     /// The quorum's epoch, if this node is the active controller.
-    pub fn epoch(&self) -> Option<i32> {
+    pub fn epoch(&self) -> Option<LeaderEpoch> {
         self.term.as_ref().map(|term| term.epoch)
     }
 
@@ -98,7 +99,7 @@ impl ActiveController {
     /// This node has become the quorum's leader in `epoch`.
     pub fn activate(
         &mut self,
-        (epoch, seed): (i32, u64),
+        (epoch, seed): (LeaderEpoch, u64),
         config: &Arc<NodeConfig>,
         quorum: &mut MetadataQuorum,
         liveness: Liveness<'_>,
@@ -117,7 +118,7 @@ impl ActiveController {
     pub fn deactivate(&mut self) {
         let Some(term) = self.term.take() else { return };
         let (epoch, abandoned) = (term.epoch, term.end());
-        tracing::info!(epoch, waiting = abandoned.len(), "no longer the active controller");
+        tracing::info!(epoch = epoch.0, waiting = abandoned.len(), "no longer the active controller");
         for reply in abandoned {
             let close =
                 || (reply, Reply::Close("the active controller changed while the request was under way".to_owned()));
@@ -150,7 +151,7 @@ impl ActiveController {
     }
 
     /// The end of this connection will be evidence about the broker.
-    pub fn on_broker_contact(&mut self, to: Destination, broker: i32) {
+    pub fn on_broker_contact(&mut self, to: Destination, broker: NodeId) {
         self.contacted_by.insert(broker);
         self.outcomes.push(Outcome::BrokerConnected { to, broker });
     }
@@ -161,8 +162,8 @@ impl ActiveController {
         self.after_append();
     }
 
-    pub fn on_duplicate_registration(&mut self, broker: i32, address: String) {
-        self.outcomes.push(Outcome::Event(EventKind::IdTaken { broker, address }));
+    pub fn on_duplicate_registration(&mut self, broker: NodeId, address: String) {
+        self.outcomes.push(Outcome::Event(EventKind::IdTaken { broker: broker.0, address }));
     }
 
     /// Runs what is due, and returns whether anything was.
@@ -201,7 +202,7 @@ impl ActiveController {
     /// are closed and its port refuses new ones.
     pub fn fence_if_dead(
         &mut self,
-        broker: i32,
+        broker: NodeId,
         quorum: &mut MetadataQuorum,
         liveness: Liveness<'_>,
         world: &World<'_>,
@@ -217,7 +218,11 @@ impl ActiveController {
         // A broker that has not found this controller yet may be alive, unless the voter in its process refuses connections too.
         let is_silent = self.contacted_by.contains(&broker) || self.discovery_end_ms.is_none();
         if is_silent || liveness.peers.is_refused_by_voter(broker, quorum.raft()) {
-            tracing::warn!(broker, epoch, "the broker's connections broke and its port refuses new ones: it is fenced");
+            tracing::warn!(
+                broker = broker.0,
+                epoch,
+                "the broker's connections broke and its port refuses new ones: it is fenced"
+            );
             term.fence_dead_broker(broker, quorum, world.now);
             self.after_append();
         }

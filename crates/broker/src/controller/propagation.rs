@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 
 use metadata::MetadataImage;
 use protocol::time::Now;
+use protocol::{NodeId, Offset};
 
 use crate::gateway::ReplyTo;
 use crate::quorum::MetadataQuorum;
@@ -16,7 +17,7 @@ const STEP_MS: i64 = 100;
 
 /// A response whose records are committed, but may not be replayed on all brokers yet.
 struct PendingResponse {
-    offset: i64,
+    offset: Offset,
     left_ms: i64,
     counted_ms: i64,
     reply: ReplyTo,
@@ -28,20 +29,20 @@ pub(super) struct Propagation {
     /// The active controller's responses that wait for the brokers, in log order.
     pending: Vec<PendingResponse>,
     /// The brokers that a response has waited for in vain, each with the time of its last fetch.
-    hung: BTreeMap<i32, Option<i64>>,
+    hung: BTreeMap<NodeId, Option<i64>>,
 }
 
 /// A broker's progress in the metadata log.
 struct BrokerProgress {
-    id: i32,
+    id: NodeId,
     /// It knows every record below this offset to be committed. A Zwirn broker fetches again only after it has replayed
     /// them; a Kafka broker is about to replay them then.
-    known: i64,
+    known: Offset,
     last_fetch_ms: Option<i64>,
 }
 
 impl Propagation {
-    pub fn await_brokers(&mut self, offset: i64, reply: ReplyTo, answer: Vec<u8>, now: Now) {
+    pub fn await_brokers(&mut self, offset: Offset, reply: ReplyTo, answer: Vec<u8>, now: Now) {
         self.pending.push(PendingResponse { offset, left_ms: WAIT_MS, counted_ms: now.mono_ms, reply, answer });
     }
 
@@ -62,7 +63,7 @@ impl Propagation {
             self.hung.extend(late.map(|broker| (broker.id, broker.last_fetch_ms)));
         }
         brokers.retain(|broker| self.hung.get(&broker.id) != Some(&broker.last_fetch_ms));
-        let known = brokers.iter().map(|broker| broker.known).min().unwrap_or(i64::MAX);
+        let known = brokers.iter().map(|broker| broker.known).min().unwrap_or(Offset::MAX);
         let due = self.pending.extract_if(.., |waiting| waiting.offset < known);
         due.map(|waiting| (waiting.reply, waiting.answer)).collect()
     }
@@ -76,10 +77,10 @@ impl Propagation {
 
 fn other_brokers(quorum: &MetadataQuorum, image: &MetadataImage) -> Vec<BrokerProgress> {
     let raft = quorum.raft();
-    let progress = |id: i32| {
+    let progress = |id: NodeId| {
         let replica = raft.replica(id);
         let last_fetch_ms = replica.and_then(|replica| replica.last_fetch).map(|at| at.mono_ms);
-        BrokerProgress { id, known: replica.map_or(-1, |replica| replica.heard), last_fetch_ms }
+        BrokerProgress { id, known: replica.map_or(Offset::NONE, |replica| replica.heard), last_fetch_ms }
     };
     let others = image.brokers.values().filter(|broker| !broker.fenced && broker.id != raft.config().node_id);
     others.map(|broker| progress(broker.id)).collect()

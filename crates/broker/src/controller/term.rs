@@ -14,6 +14,7 @@ use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use super::propagation::Propagation;
 use crate::apis::waits_for_brokers;
@@ -25,12 +26,12 @@ use crate::quorum::MetadataQuorum;
 /// metadata log has or will have every record of its image.
 pub(super) struct Term {
     controller: Controller,
-    pub epoch: i32,
+    pub epoch: LeaderEpoch,
     /// Each response waits for the offset that is stored with it.
-    uncommitted: VecDeque<(i64, ReplyTo, Vec<u8>)>,
+    uncommitted: VecDeque<(Offset, ReplyTo, Vec<u8>)>,
     propagation: Propagation,
     /// The last offset that this controller has appended.
-    last_offset: i64,
+    last_offset: Offset,
     /// An append has failed, so the controller's image is ahead of the log.
     pub has_resigned: bool,
     /// The causes of the appended records, for the recorder.
@@ -68,7 +69,7 @@ fn make_atomic(records: &mut Vec<Vec<u8>>) {
 impl Term {
     /// An error stops the node.
     pub fn begin(
-        epoch: i32,
+        epoch: LeaderEpoch,
         quorum: &mut MetadataQuorum,
         (image, config): (&MetadataImage, &Arc<NodeConfig>),
         (seed, planted): (u64, PlantedFaults),
@@ -95,7 +96,12 @@ impl Term {
         let (mut controller, records) = Controller::activate(image.clone(), settings, seed, now);
         controller.plant(planted.evacuation);
         controller.plant_replacement_faults(planted.replacement);
-        tracing::info!(node = config.node_id, epoch, records = records.len(), "this node is the active controller");
+        tracing::info!(
+            node = config.node_id.0,
+            epoch = epoch.0,
+            records = records.len(),
+            "this node is the active controller"
+        );
         let mut term = Term {
             controller,
             epoch,
@@ -137,10 +143,17 @@ impl Term {
     }
 
     /// Notes the cause of the records after offset `before`. `broker` is the broker that they concern, or −1.
-    fn note_cause(&mut self, before: i64, cause: &str, (broker, silent_ms): (i32, i64), by: String) {
+    fn note_cause(&mut self, before: Offset, cause: &str, (broker, silent_ms): (NodeId, i64), by: String) {
         let (first, last, cause) = (before + 1, self.last_offset, cause.to_owned());
         if last > before {
-            self.causes.push(EventKind::Decided { first, last, cause, broker, silent_ms, by });
+            self.causes.push(EventKind::Decided {
+                first: first.0,
+                last: last.0,
+                cause,
+                broker: broker.0,
+                silent_ms,
+                by,
+            });
         }
     }
 
@@ -163,7 +176,7 @@ impl Term {
         let before = self.last_offset;
         self.append(&result.records, quorum, now);
         if !matches!(reply.key, ApiKey::AlterPartition | ApiKey::AllocateProducerIds | ApiKey::ControllerRegistration) {
-            self.note_cause(before, reply.key.name(), (-1, 0), by);
+            self.note_cause(before, reply.key.name(), (NodeId::NONE, 0), by);
         }
         match reply.encode(&result.response) {
             _ if self.has_resigned => return None,
@@ -190,7 +203,9 @@ impl Term {
         match self.controller.take_expired().first() {
             Some(expired) => self.note_cause(before, "session", *expired, String::new()),
             // A single no-op record only shows that a controller is active.
-            None if records.len() > 1 || !is_no_op(&records) => self.note_cause(before, "time", (-1, 0), String::new()),
+            None if records.len() > 1 || !is_no_op(&records) => {
+                self.note_cause(before, "time", (NodeId::NONE, 0), String::new())
+            }
             None => {}
         }
         self.replace_absent_brokers(quorum, now) || !records.is_empty()
@@ -200,7 +215,7 @@ impl Term {
         let (records, before) = (self.controller.replace_absent_brokers(now), self.last_offset);
         self.causes.extend(self.controller.take_replacement_notices().into_iter().map(super::replacement::report));
         self.append(&records, quorum, now);
-        self.note_cause(before, "replacement", (-1, 0), "the automatic replacement".to_owned());
+        self.note_cause(before, "replacement", (NodeId::NONE, 0), "the automatic replacement".to_owned());
         !records.is_empty()
     }
 
@@ -212,7 +227,7 @@ impl Term {
         self.controller.partitions_awaiting_recovery()
     }
 
-    pub fn fence_dead_broker(&mut self, broker: i32, quorum: &mut MetadataQuorum, now: Now) {
+    pub fn fence_dead_broker(&mut self, broker: NodeId, quorum: &mut MetadataQuorum, now: Now) {
         let records = self.controller.broker_died(broker, now);
         let before = self.last_offset;
         self.append(&records, quorum, now);
@@ -229,7 +244,7 @@ impl Term {
                 }
                 EvacuationStep::Restore { records } => {
                     self.append(records, quorum, now);
-                    self.note_cause(before, "time", (-1, 0), String::new());
+                    self.note_cause(before, "time", (NodeId::NONE, 0), String::new());
                 }
                 EvacuationStep::Withhold { .. } | EvacuationStep::Release { .. } => {}
             }
@@ -240,7 +255,7 @@ impl Term {
     }
 
     /// Returns the next response whose records this node has applied and that does not wait for the other brokers.
-    pub fn next_committed(&mut self, applied: i64, now: Now) -> Option<(ReplyTo, Vec<u8>)> {
+    pub fn next_committed(&mut self, applied: Offset, now: Now) -> Option<(ReplyTo, Vec<u8>)> {
         loop {
             let (offset, reply, frame) = self.uncommitted.pop_front_if(|(offset, ..)| *offset <= applied)?;
             if !waits_for_brokers(reply.key) {

@@ -2,6 +2,7 @@
 
 use coordinator::{ClusterView, GroupSettings, StreamsSettings};
 use metadata::ConfigResource;
+use protocol::LeaderEpoch;
 use protocol::enums::config_resource_type;
 use protocol::wire::Uuid;
 use security::acl::{Operation, ResourceType};
@@ -11,7 +12,7 @@ use crate::world::World;
 
 impl ClusterView for World<'_> {
     fn version(&self) -> i64 {
-        self.offset
+        self.offset.0
     }
 
     fn topic_id(&self, name: &str) -> Option<Uuid> {
@@ -26,7 +27,7 @@ impl ClusterView for World<'_> {
         self.image.topics.get(&id).map(|topic| topic.partition_count())
     }
 
-    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<i32> {
+    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<LeaderEpoch> {
         self.image.partition(id, partition).map(|partition| partition.leader_epoch)
     }
 
@@ -133,7 +134,7 @@ impl ClusterView for ClientClusterView<'_> {
         self.world.partition_count(id)
     }
 
-    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<i32> {
+    fn leader_epoch(&self, id: Uuid, partition: i32) -> Option<LeaderEpoch> {
         self.world.leader_epoch(id, partition)
     }
 

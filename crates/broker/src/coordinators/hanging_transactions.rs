@@ -25,13 +25,13 @@ use std::collections::{BTreeMap, BTreeSet};
 use coordinator::transactions::{TRANSACTIONS_TOPIC, TransactionState};
 use coordinator::{Producer, partition_of};
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::{DescribeTransactionsRequest, DescribeTransactionsResponse};
 use protocol::messages::{ListTransactionsRequest, ListTransactionsResponse};
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 use super::Coordinators;
 use super::hanging_outcome::{CoordinatorState, LogEvidence, OWN_EPOCH_TAG, UNFILTERED_TAG, outcome};
@@ -54,10 +54,10 @@ const TRIES: i32 = 100;
 /// The state of an open transaction in the log.
 #[derive(Clone, Copy, PartialEq, Eq)]
 struct OpenTransaction {
-    leader_epoch: i32,
+    leader_epoch: LeaderEpoch,
     epoch: i16,
-    first_offset: i64,
-    last_offset: i64,
+    first_offset: Offset,
+    last_offset: Offset,
     coordinator_epoch: i32,
     began_under_this_leader: bool,
 }
@@ -72,24 +72,24 @@ struct Suspect {
 }
 
 /// Leader and leader epoch of each partition of `__transaction_state`.
-type Leaders = BTreeMap<i32, (i32, i32)>;
+type Leaders = BTreeMap<i32, (NodeId, LeaderEpoch)>;
 
 struct Round {
     number: u64,
     coordinators: Leaders,
     producers: BTreeSet<i64>,
     /// The brokers that have not sent all their responses yet.
-    awaited: BTreeSet<i32>,
+    awaited: BTreeSet<NodeId>,
     /// The producer id, topic and partition of each open transaction that a coordinator reported.
     known: BTreeSet<(i64, String, i32)>,
     states: BTreeMap<i64, CoordinatorState>,
     /// A coordinator whose ACLs may have hidden transactions or topics.
-    filtered_by: Option<i32>,
+    filtered_by: Option<NodeId>,
 }
 
 impl Round {
     /// Brokers of Apache Kafka and of earlier releases confirm nothing. They may have an authorizer before this broker has one.
-    fn note_filter(&mut self, broker: i32, tags: &UnknownTags, world: &World<'_>) {
+    fn note_filter(&mut self, broker: NodeId, tags: &UnknownTags, world: &World<'_>) {
         let is_secured = world.config.authorizer.is_some() || !world.image.acls.is_empty();
         if is_secured && !tags.contains(UNFILTERED_TAG) {
             self.filtered_by = Some(broker);
@@ -101,12 +101,12 @@ impl Round {
 pub(crate) enum HangingQuery {
     List {
         round: u64,
-        broker: i32,
+        broker: NodeId,
     },
     /// `ids` has the listed transactional ids with their producer ids. The probe ids are unused.
     Describe {
         round: u64,
-        broker: i32,
+        broker: NodeId,
         ids: BTreeMap<String, i64>,
         probe_ids: BTreeSet<String>,
     },
@@ -203,7 +203,7 @@ impl Coordinators {
                     leader_epoch,
                     epoch: entry.epoch,
                     first_offset,
-                    last_offset: entry.batches.back().map_or(-1, |batch| batch.last_offset),
+                    last_offset: entry.batches.back().map_or(Offset::NONE, |batch| batch.last_offset),
                     coordinator_epoch: entry.coordinator_epoch,
                     began_under_this_leader: partition.leader_epoch_start().is_some_and(|start| start <= first_offset),
                 };
@@ -223,7 +223,7 @@ impl Coordinators {
         let hanging = &mut self.hanging;
         let number = hanging.round_next;
         hanging.round_next += 1;
-        let brokers: BTreeSet<i32> = hanging.coordinators.values().map(|(leader, _)| *leader).collect();
+        let brokers: BTreeSet<NodeId> = hanging.coordinators.values().map(|(leader, _)| *leader).collect();
         let filters: Vec<i64> = producers.iter().copied().collect();
         hanging.round = Some(Round {
             number,
@@ -280,7 +280,7 @@ impl Coordinators {
     /// Returns `None` if the response invalidates the round.
     fn on_listed(
         &mut self,
-        (number, broker): (u64, i32),
+        (number, broker): (u64, NodeId),
         (version, body): (i16, &[u8]),
         world: &World<'_>,
     ) -> Option<()> {
@@ -308,7 +308,7 @@ impl Coordinators {
 
     fn on_described(
         &mut self,
-        (number, broker): (u64, i32),
+        (number, broker): (u64, NodeId),
         ids: &BTreeMap<String, i64>,
         mut probe_ids: BTreeSet<String>,
         (version, body): (i16, &[u8]),
@@ -388,8 +388,8 @@ impl Coordinators {
                     topic = topic.name,
                     partition = key.partition,
                     producer = id,
-                    first_offset,
-                    may_be_hidden_by_broker = round.filtered_by,
+                    first_offset = first_offset.0,
+                    may_be_hidden_by_broker = round.filtered_by.map(|id| id.0),
                     "a hanging transaction blocks read_committed consumers, and stays open because it may be committed in other partitions. See docs/guarantees.md"
                 ),
             }
@@ -421,7 +421,7 @@ impl Coordinators {
                 topic,
                 partition,
                 producer = id,
-                first_offset = transaction.first_offset,
+                first_offset = transaction.first_offset.0,
                 "the log had lost the marker of a committed transaction, and has a new one"
             ),
             Ok(_) => tracing::warn!(
@@ -429,7 +429,7 @@ impl Coordinators {
                 partition,
                 producer = id,
                 epoch = transaction.epoch,
-                first_offset = transaction.first_offset,
+                first_offset = transaction.first_offset.0,
                 "a transaction that no coordinator knows is aborted"
             ),
             // The next round tries again.

@@ -4,10 +4,10 @@
 use std::collections::BTreeMap;
 
 use coordinator::Shard;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{Batch, Batches, ControlRecordType, RecordError, Scratch};
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use storage::{AbortedTxn, Log, ReadAnswer, RecordQuery};
 
 use crate::planted::PlantedRuntimeFaults;
@@ -19,13 +19,13 @@ const LOAD_BYTES_PER_TURN: u32 = 1 << 20;
 pub(super) struct ShardLoad {
     key: PartitionKey,
     /// The next offset to replay.
-    next: i64,
+    next: Offset,
     read: ReadState,
     /// The offset of the last read that has failed although no repair could help.
-    failed_offset: Option<i64>,
+    failed_offset: Option<Offset>,
     /// This is set if the load leaves out batches that no replica has intact. Markers may be among them, so the log decides the
     /// transactions as it does for `read_committed` consumers. The map has the first offsets of the open ones, by producer id.
-    open_transactions: Option<BTreeMap<i64, i64>>,
+    open_transactions: Option<BTreeMap<i64, Offset>>,
 }
 
 /// The state of the read at [`ShardLoad::next`].
@@ -48,7 +48,7 @@ pub(super) enum LoadStep {
     MustRestart,
     /// The shard has all records below `end`. They are committed, except under [`Shard::SERVES_UNCOMMITTED_LOG`].
     Complete {
-        end: i64,
+        end: Offset,
     },
 }
 
@@ -143,7 +143,7 @@ impl ShardLoad {
 }
 
 /// The next offset to try after a read of `offset` has failed.
-fn end_of_damage(log: &Log, offset: i64) -> i64 {
+fn end_of_damage(log: &Log, offset: Offset) -> Offset {
     match log.damaged_ranges().find(|range| offset < range.to.offset) {
         Some(range) if range.from.offset <= offset => range.to.offset,
         // A compaction gap ends the segment, and the next batch is damaged.
@@ -157,12 +157,12 @@ fn end_of_damage(log: &Log, offset: i64) -> i64 {
 struct TransactionOutcomes<'a> {
     aborted: &'a [AbortedTxn],
     /// See [`ShardLoad::open_transactions`].
-    open: &'a BTreeMap<i64, i64>,
+    open: &'a BTreeMap<i64, Offset>,
 }
 
 impl TransactionOutcomes<'_> {
     /// Whether the batch at this offset is committed, or `None` if its transaction is open.
-    fn is_committed(self, producer_id: i64, offset: i64) -> Option<bool> {
+    fn is_committed(self, producer_id: i64, offset: Offset) -> Option<bool> {
         let has_batch =
             |txn: &AbortedTxn| txn.producer_id == producer_id && (txn.first_offset..txn.last_offset).contains(&offset);
         let is_aborted = self.aborted.iter().any(has_batch);
@@ -174,10 +174,10 @@ impl TransactionOutcomes<'_> {
 fn replay<S: Shard>(
     shard: &mut S,
     partition: i32,
-    (from, high_watermark): (i64, i64),
+    (from, high_watermark): (Offset, Offset),
     (bytes, outcomes): (&[u8], Option<TransactionOutcomes<'_>>),
     now: Now,
-) -> i64 {
+) -> Offset {
     let mut next = from;
     let mut scratch = Scratch::default();
     for batch in Batches::new(bytes).map_while(Result::ok) {
@@ -206,7 +206,7 @@ fn replay<S: Shard>(
                 shard.on_uncommitted(record_key, record.value);
             }
             if let Err(error) = shard.replay(producer_id, record_key, record.value, now) {
-                tracing::warn!(topic = S::TOPIC, partition, offset = record.offset, %error, "skipping a record that cannot be read");
+                tracing::warn!(topic = S::TOPIC, partition, offset = record.offset.0, %error, "skipping a record that cannot be read");
             }
         }
         if let Some(producer_id) = producer_id.filter(|_| is_committed.is_some()) {

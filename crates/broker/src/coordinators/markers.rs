@@ -8,6 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::Producer;
 use coordinator::transactions::{Markers, TopicPartition};
+use protocol::NodeId;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::write_txn_markers_request::{WritableTxnMarker, WritableTxnMarkerTopic};
@@ -91,7 +92,7 @@ impl MarkerQueue {
 impl Coordinators {
     /// Sends the markers that are due. Returns whether there were any.
     pub(super) fn send_markers(&mut self, world: &World<'_>) -> bool {
-        let mut by_broker: BTreeMap<i32, Vec<SentMarkers>> = BTreeMap::new();
+        let mut by_broker: BTreeMap<NodeId, Vec<SentMarkers>> = BTreeMap::new();
         let (mut busy, mut count) = (false, 0);
         while self.markers.next_deadline() <= world.now.mono_ms
             && let Some((_, key)) = self.markers.due.pop_first()
@@ -113,7 +114,7 @@ impl Coordinators {
 
     /// Groups a task's partitions by leader. A partition without a leader is retried later, and a deleted partition
     /// needs no marker.
-    fn route(&mut self, key: Key, by_broker: &mut BTreeMap<i32, Vec<SentMarkers>>, world: &World<'_>) {
+    fn route(&mut self, key: Key, by_broker: &mut BTreeMap<NodeId, Vec<SentMarkers>>, world: &World<'_>) {
         let Some(task) = self.markers.tasks.get_mut(&key) else { return };
         let shard = self.transactions.runtime.peek(key.0);
         if shard.is_none_or(|shard| shard.coordinator_epoch() != task.markers.coordinator_epoch) {

@@ -26,11 +26,11 @@ mod verification;
 
 use coordinator::OFFSETS_TOPIC;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::refusal::Refuse;
 use protocol::time::Now;
+use protocol::{NodeId, Offset, PartitionKey};
 use replication::AppendRefused;
 
 use crate::gateway::ReplyTo;
@@ -173,7 +173,7 @@ impl Coordinators {
         end: &EndMarker,
         replicas: &mut Replicas,
         world: &World<'_>,
-    ) -> Result<(PartitionKey, i64), ErrorCode> {
+    ) -> Result<(PartitionKey, Offset), ErrorCode> {
         let key = world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
         let appended = if topic == OFFSETS_TOPIC {
             // The group coordinator must see the marker in log order.
@@ -205,7 +205,7 @@ impl Coordinators {
         self.respond(reply, &request.refusal(reply.version, code, None));
     }
 
-    fn ask_broker(&mut self, broker: i32, op: CoordinatorOp, request: Outgoing) {
+    fn ask_broker(&mut self, broker: NodeId, op: CoordinatorOp, request: Outgoing) {
         self.outcomes.push(Outcome::AskBroker { broker, op, request });
     }
 

@@ -6,10 +6,10 @@ use chronicle::EventKind;
 use chronicle::changes::{NO_OFFSET, OffsetMove, UNKNOWN_OFFSET, columns};
 use coordinator::share_state::StateRequest;
 use coordinator::{GroupShard, OffsetTopic, Response, StateOperation};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{OffsetCommitRequest, OffsetDeleteRequest};
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 
 /// One request has at most this many partitions and topics recorded. The others are counted.
 const PARTITIONS_MAX: usize = 10_000;
@@ -121,7 +121,7 @@ impl OffsetChange {
         for (key, request) in &operation.requests {
             let Some(topic) = operation.topic_names.get(&key.topic_id) else { continue };
             let new = match request {
-                StateRequest::Initialize { start_offset, .. } => NO_OFFSET.max(*start_offset),
+                StateRequest::Initialize { start_offset, .. } => NO_OFFSET.max(start_offset.0),
                 _ => NO_OFFSET,
             };
             if self.add((topic, key.topic_id), key.partition, new, || old) && operation.replaces_state {
@@ -131,14 +131,14 @@ impl OffsetChange {
         unread
     }
 
-    pub(super) fn set_old_offset(&mut self, key: PartitionKey, offset: i64) {
+    pub(super) fn set_old_offset(&mut self, key: PartitionKey, offset: Offset) {
         let offsets = self
             .topics
             .values_mut()
             .find(|topic| topic.id == key.topic_id)
             .and_then(|topic| topic.partitions.get_mut(&key.partition));
         if let Some((old @ UNKNOWN_OFFSET, _)) = offsets {
-            *old = offset.max(NO_OFFSET);
+            *old = offset.0.max(NO_OFFSET);
         }
     }
 

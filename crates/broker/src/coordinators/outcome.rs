@@ -3,6 +3,7 @@
 use chronicle::EventKind;
 use coordinator::RegexQuery;
 use coordinator::share_state::StoredState;
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::AllocateProducerIdsRequest;
 use protocol::wire::EncodeError;
@@ -22,7 +23,7 @@ pub(crate) enum Outcome {
     Refuse(ReplyTo, Vec<u8>, ErrorCode),
     /// Sends a request to a broker, which may be this one. The response goes back to the coordinators.
     AskBroker {
-        broker: i32,
+        broker: NodeId,
         op: CoordinatorOp,
         request: Outgoing,
     },

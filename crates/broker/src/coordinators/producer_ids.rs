@@ -113,7 +113,7 @@ impl Coordinators {
         }
         self.producer_ids.is_requested = true;
         self.outcomes.push(Outcome::AllocateProducerIds(AllocateProducerIdsRequest {
-            broker_id: world.config.node_id,
+            broker_id: world.config.node_id.0,
             broker_epoch: broker.epoch,
             ..Default::default()
         }));

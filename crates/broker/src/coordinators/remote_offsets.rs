@@ -4,12 +4,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::messages::{ListOffsetsRequest, ListOffsetsResponse};
 use protocol::time::Now;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use super::Coordinators;
 use super::transactions::CoordinatorOp;
@@ -29,7 +29,7 @@ const CONSUMER: i32 = -1;
 pub(super) struct RemoteOffsets {
     watched_until_ms: i64,
     due_ms: i64,
-    ends: BTreeMap<PartitionKey, i64>,
+    ends: BTreeMap<PartitionKey, Offset>,
 }
 
 impl RemoteOffsets {
@@ -44,7 +44,7 @@ impl Coordinators {
         self.remote_offsets.watched_until_ms = now.mono_ms + WATCHED_MS;
     }
 
-    pub fn remote_end_offset(&self, key: PartitionKey) -> Option<i64> {
+    pub fn remote_end_offset(&self, key: PartitionKey) -> Option<Offset> {
         self.remote_offsets.ends.get(&key).copied()
     }
 
@@ -65,7 +65,7 @@ impl Coordinators {
         let led = remote
             .into_iter()
             .filter_map(|key| Some((world.image.partition(key.topic_id, key.partition)?.leader, key)));
-        for (leader, request) in end_offset_requests(led.filter(|(leader, _)| *leader >= 0), world) {
+        for (leader, request) in end_offset_requests(led.filter(|(leader, _)| leader.is_known()), world) {
             self.ask_broker(leader, CoordinatorOp::EndOffsets, request);
         }
     }
@@ -75,7 +75,7 @@ impl Coordinators {
         for topic in &response.topics {
             for part in topic.partitions.iter().filter(|part| part.error_code == 0 && part.offset >= 0) {
                 if let Some(key) = world.image.partition_key(&topic.name, part.partition_index) {
-                    self.remote_offsets.ends.insert(key, part.offset);
+                    self.remote_offsets.ends.insert(key, Offset(part.offset));
                 }
             }
         }
@@ -84,10 +84,10 @@ impl Coordinators {
 
 /// Builds a ListOffsets request for each leader. A leader's partitions must be ordered by topic.
 pub(super) fn end_offset_requests(
-    partitions: impl Iterator<Item = (i32, PartitionKey)>,
+    partitions: impl Iterator<Item = (NodeId, PartitionKey)>,
     world: &World<'_>,
-) -> Vec<(i32, Outgoing)> {
-    let mut by_leader: BTreeMap<i32, Vec<ListOffsetsTopic<'static>>> = BTreeMap::new();
+) -> Vec<(NodeId, Outgoing)> {
+    let mut by_leader: BTreeMap<NodeId, Vec<ListOffsetsTopic<'static>>> = BTreeMap::new();
     for (leader, PartitionKey { topic_id: id, partition: partition_index }) in partitions {
         let Some(topic) = world.image.topics.get(&id) else { continue };
         let asked = ListOffsetsPartition {

@@ -5,11 +5,11 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use coordinator::{Output, Producer, Record, Shard, ShardEvent, Ticket, Token, VerificationGuard};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::{BatchBuilder, BatchSpec, Compression, ControlRecordType, end_txn_marker};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::AppendRefused;
 use storage::{AppendOrigin, Guard, Verification};
 
@@ -58,13 +58,13 @@ impl EndMarker {
 struct ShardSlot<S> {
     shard: S,
     key: PartitionKey,
-    leader_epoch: i32,
+    leader_epoch: LeaderEpoch,
     /// This is `None` once the shard serves requests.
     loading: Option<ShardLoad>,
     /// The load leaves out batches that no replica has intact.
     skips_lost_records: bool,
     /// The uncommitted batches, each with the high watermark that commits it.
-    writes: VecDeque<(i64, Appended)>,
+    writes: VecDeque<(Offset, Appended)>,
     /// The shard's next deadline, as stored in `due`.
     due_ms: i64,
 }
@@ -232,7 +232,7 @@ impl<S: Shard, W> Runtime<S, W> {
         marker: &EndMarker,
         replicas: &mut Replicas,
         now: Now,
-    ) -> Result<i64, AppendRefused> {
+    ) -> Result<Offset, AppendRefused> {
         // Writes that the shard emitted before the marker arrived must precede it in the log.
         self.process_outputs(partition, replicas, now);
         // A loading shard has not given all its records a ticket yet, so it cannot order the marker among them.
@@ -340,7 +340,7 @@ impl<S: Shard, W> Runtime<S, W> {
             }
             if let Some(led) = led {
                 let slot = ShardSlot {
-                    shard: make(led.leader_epoch()),
+                    shard: make(led.leader_epoch().0),
                     key: led.key,
                     leader_epoch: led.leader_epoch(),
                     loading: Some(ShardLoad::new(led.key, led.log(), skips_lost_records)),
@@ -454,7 +454,7 @@ impl<S: Shard, W> Runtime<S, W> {
                     .extend(slot.shard.inherit_writes().into_iter().map(|ticket| (end, Appended::Ticket(ticket))));
                 slot.shard.on_position(end);
                 slot.shard.on_loaded(world, now);
-                tracing::info!(topic = S::TOPIC, partition, end, "coordinator has loaded");
+                tracing::info!(topic = S::TOPIC, partition, end = end.0, "coordinator has loaded");
             }
         }
         self.touched.insert(partition);
@@ -505,7 +505,7 @@ impl<S: Shard, W> Runtime<S, W> {
         }
         let needs_isr = slot.writes.len() >= UNCOMMITTED_WRITES_MAX;
         let append = |_, batch: Vec<u8>| Ok(replica.append_as_leader(&batch, origin, needs_isr, now)?.last_offset + 1);
-        match batches.into_iter().try_fold(0, append) {
+        match batches.into_iter().try_fold(Offset::ZERO, append) {
             Ok(end) => {
                 replicas.touch(slot.key);
                 slot.writes.push_back((end, Appended::Ticket(ticket)));

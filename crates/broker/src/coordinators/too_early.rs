@@ -41,7 +41,7 @@ impl Coordinators {
             Prerequisite::Coordinators(topic, keys) => keys.iter().any(|key| {
                 let Some(topic) = world.image.topic(topic) else { return true };
                 let partition = partition_of(key, topic.partition_count());
-                topic.partitions.get(&partition).is_none_or(|partition| partition.leader < 0)
+                topic.partitions.get(&partition).is_none_or(|partition| !partition.leader.is_known())
             }),
         }
     }

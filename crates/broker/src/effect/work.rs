@@ -4,6 +4,7 @@ use std::io;
 use std::path::Path;
 
 use metadata::config::Trial;
+use protocol::Offset;
 use security::external::Verdict;
 use security::sasl::{Answered, Answering, Mechanism};
 use security::scram::Credential;
@@ -117,7 +118,7 @@ pub struct EncodedDeadLetters {
     pub bytes: Vec<u8>,
     pub count: i32,
     /// The batch settles all dead letters below this offset.
-    pub end: i64,
+    pub end: Offset,
 }
 
 pub enum Output {

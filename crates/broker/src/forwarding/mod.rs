@@ -5,6 +5,7 @@ mod configs;
 
 use std::collections::{BTreeMap, VecDeque};
 
+use protocol::Offset;
 use protocol::codec::Decode;
 use protocol::error::ErrorCode;
 use protocol::header::decode_request_header;
@@ -86,7 +87,7 @@ impl Forward {
 
 /// A response that holds as of a metadata offset which this broker has not applied yet.
 struct UnappliedResponse {
-    offset: i64,
+    offset: Offset,
     until_ms: i64,
     forward: Forward,
     frame: Vec<u8>,

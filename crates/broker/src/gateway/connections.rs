@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use locks::{Mutex, Queue};
+use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::time::Now;
 use rustc_hash::FxHashMap;
@@ -28,7 +29,7 @@ pub(super) struct Connection {
     /// `None` if the listener does not use SASL.
     pub session: Option<Box<Session>>,
     /// The broker that registered or sent heartbeats on this connection. A close can signal its death.
-    pub broker: Option<i32>,
+    pub broker: Option<NodeId>,
     pub quota: Mutex<QuotaUse>,
     /// Whether the client is librdkafka or is built on it.
     pub is_librdkafka: bool,
@@ -158,7 +159,7 @@ impl Connections {
     }
 
     /// Whether an open connection is associated with this broker.
-    pub fn has_broker_connection(&self, broker: i32) -> bool {
+    pub fn has_broker_connection(&self, broker: NodeId) -> bool {
         self.open.values().any(|conn| conn.broker == Some(broker))
     }
 

@@ -34,6 +34,7 @@ use std::sync::atomic::AtomicUsize;
 
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
+use protocol::NodeId;
 use security::{Nonces, Principal};
 
 use crate::effect::{ConnId, Effect, ListenerKind};
@@ -130,7 +131,7 @@ impl Gateway {
 
     /// Handles a close by the peer. Returns `None` if this node had already closed the connection, and otherwise the
     /// broker that used it, if any.
-    pub fn closed(&mut self, conn: ConnId) -> Option<Option<i32>> {
+    pub fn closed(&mut self, conn: ConnId) -> Option<Option<NodeId>> {
         self.admission.delayed.remove(&conn);
         let connection = self.connections.closed(conn)?;
         self.token_logins.on_closed(connection.peer, conn);
@@ -196,14 +197,14 @@ impl Gateway {
     // Connections from other brokers.
 
     /// Associates the connection with a broker, so that its close can signal the broker's death.
-    pub fn note_broker(&mut self, to: Destination, broker: i32) {
+    pub fn note_broker(&mut self, to: Destination, broker: NodeId) {
         if let Some(connection) = to.conn().and_then(|conn| self.connections.get_mut(conn)) {
             connection.broker = Some(broker);
         }
     }
 
     /// Whether an open connection is associated with this broker.
-    pub fn has_broker_connection(&self, broker: i32) -> bool {
+    pub fn has_broker_connection(&self, broker: NodeId) -> bool {
         self.connections.has_broker_connection(broker)
     }
 

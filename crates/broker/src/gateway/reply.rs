@@ -1,6 +1,7 @@
 //! Responses: what a handler replies, and how the reply reaches a connection, an envelope or this node itself.
 
 use locks::Queue;
+use protocol::Offset;
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
@@ -173,14 +174,14 @@ impl Destination {
 pub struct LocalId(pub u64);
 
 /// Returns `None` for a controller of Apache Kafka, which does not send the field.
-pub(crate) fn applied_offset_of(envelope: &EnvelopeResponse<'_>) -> Option<i64> {
+pub(crate) fn applied_offset_of(envelope: &EnvelopeResponse<'_>) -> Option<Offset> {
     let bytes = envelope.unknown_tags.get(APPLIED_OFFSET_TAG)?;
-    bytes.try_into().ok().map(i64::from_be_bytes)
+    bytes.try_into().ok().map(i64::from_be_bytes).map(Offset)
 }
 
 impl Gateway {
     /// `applied` is the last metadata offset that this node has applied.
-    pub fn send(&mut self, to: ReplyTo, reply: Reply, applied: i64, effects: &mut Vec<Effect>) {
+    pub fn send(&mut self, to: ReplyTo, reply: Reply, applied: Offset, effects: &mut Vec<Effect>) {
         match (reply, to.to) {
             (Reply::Send(frame), to) => self.send_frame(to, frame, applied, effects),
             (Reply::Nothing, Destination::Client { conn, slot }) => {
@@ -211,7 +212,7 @@ impl Gateway {
         None
     }
 
-    fn send_frame(&mut self, to: Destination, frame: Frame, applied: i64, effects: &mut Vec<Effect>) {
+    fn send_frame(&mut self, to: Destination, frame: Frame, applied: Offset, effects: &mut Vec<Effect>) {
         match to {
             Destination::Client { conn, slot } => {
                 self.connections.answer(conn, slot, Some(frame), |effect| effects.push(effect))
@@ -219,7 +220,7 @@ impl Gateway {
             Destination::Envelope { conn, slot, correlation_id } => {
                 assert!(frame.regions.is_empty(), "no forwarded request is answered with file regions");
                 let inner = frame.bytes.get(4..).unwrap_or_default();
-                let unknown_tags = UnknownTags::one(APPLIED_OFFSET_TAG, &applied.to_be_bytes());
+                let unknown_tags = UnknownTags::one(APPLIED_OFFSET_TAG, &applied.0.to_be_bytes());
                 let envelope =
                     EnvelopeResponse { response_data: Some(inner.into()), unknown_tags, ..Default::default() };
                 self.send_envelope((conn, slot), correlation_id, &envelope, effects);

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::enums::kraft_version;
 use protocol::error::ErrorCode;
@@ -64,7 +65,8 @@ pub(crate) fn handle(
         return Ok(refuse(ErrorCode::InvalidRequest));
     }
     // KIP-1242: the client's metadata are stale if they lead it to another broker. As in Kafka, controllers do not check.
-    let is_expected = |cluster_id: &str| cluster_id == call.cluster_id && request.node_id == call.world.config.node_id;
+    let is_expected =
+        |cluster_id: &str| cluster_id == call.cluster_id && NodeId(request.node_id) == call.world.config.node_id;
     if call.cx.kind == ListenerKind::Broker && !request.cluster_id.as_deref().is_none_or(is_expected) {
         return Ok(refuse(ErrorCode::RebootstrapRequired));
     }
@@ -110,7 +112,7 @@ fn api_versions(
         api_keys,
         supported_features,
         finalized_features,
-        finalized_features_epoch: quorum.applied(),
+        finalized_features_epoch: quorum.applied().0,
         ..Default::default()
     }
 }

@@ -6,6 +6,7 @@ use protocol::codec::{Decode, Message};
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::DecodeError;
+use protocol::{LeaderEpoch, NodeId};
 
 use super::security::NO_AUTHORIZER;
 use super::{Call, Handled};
@@ -96,16 +97,16 @@ fn broker_heartbeat(call: &Call<'_>, body: &[u8], access: &mut ControllerAccess<
         result
     });
     if is_registered {
-        access.active.on_broker_contact(call.cx.reply.to, request.broker_id);
+        access.active.on_broker_contact(call.cx.reply.to, NodeId(request.broker_id));
     }
     access.or_not_controller(call, body, reply)
 }
 
 fn broker_registration(call: &Call<'_>, body: &[u8], access: &mut ControllerAccess<'_>) -> Handled {
     let request: BrokerRegistrationRequest<'_> = call.decode(body)?;
-    let broker = request.broker_id;
+    let broker = NodeId(request.broker_id);
     if access.active.is_active() && request.cluster_id != call.cluster_id {
-        tracing::warn!(broker, theirs = %request.cluster_id, ours = %call.cluster_id, "a broker of another cluster wants to register");
+        tracing::warn!(broker = broker.0, theirs = %request.cluster_id, ours = %call.cluster_id, "a broker of another cluster wants to register");
         return Ok(call.refuse(&request, ErrorCode::InconsistentClusterId));
     }
     let mut code = ErrorCode::NotController;
@@ -130,7 +131,7 @@ fn broker_registration(call: &Call<'_>, body: &[u8], access: &mut ControllerAcce
 /// The quorum raises `kraft.version`, because it writes that record and the controller does not.
 fn update_features(call: &Call<'_>, body: &[u8], access: &mut ControllerAccess<'_>) -> Handled {
     let request: UpdateFeaturesRequest<'_> = call.decode(body)?;
-    let (epoch, now) = (access.active.epoch().unwrap_or(-1), call.world.now);
+    let (epoch, now) = (access.active.epoch().unwrap_or(LeaderEpoch::NONE), call.world.now);
     let reply = access.active.decide(call.cx, access.quorum, now, |controller, quorum| {
         controller.set_quorum(quorum.raft().kraft_version(), quorum.raft().voters().ids().collect());
         let mut raise = |level, validate_only| quorum.raise_kraft_version(epoch, level, validate_only, now);

@@ -2,10 +2,10 @@
 
 use chronicle::EventKind;
 use chronicle::changes::{OffsetMove, columns};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::delete_records_response::{DeleteRecordsPartitionResult, DeleteRecordsTopicResult};
 use protocol::messages::{DeleteRecordsRequest, DeleteRecordsResponse};
+use protocol::{Offset, PartitionKey};
 use security::acl::{Operation, ResourceType};
 
 use super::{Call, Handled};
@@ -15,7 +15,7 @@ use crate::request_holds::RequestHolds;
 use crate::topics::INTERNAL_TOPICS;
 
 /// The offset that requests deletion up to the high watermark.
-const TO_HIGH_WATERMARK: i64 = -1;
+const TO_HIGH_WATERMARK: Offset = Offset(-1);
 
 pub(crate) fn handle(
     call: &Call<'_>,
@@ -41,15 +41,15 @@ pub(crate) fn handle(
             let index = wanted.partition_index;
             let at = ResponsePosition { outer: topics.len(), inner: partitions.len() };
             let deleted = match is_allowed {
-                true => delete_records(call, &topic.name, index, wanted.offset, replicas, &mut moves),
+                true => delete_records(call, &topic.name, index, Offset(wanted.offset), replicas, &mut moves),
                 false => Err(ErrorCode::TopicAuthorizationFailed),
             };
             let (low_watermark, code) = match deleted {
                 Ok((key, offset, low)) if low < offset => {
                     waiting.push(AwaitedOffset { key, at, offset });
-                    (low, ErrorCode::RequestTimedOut)
+                    (low.0, ErrorCode::RequestTimedOut)
                 }
-                Ok((_, _, low)) => (low, ErrorCode::None),
+                Ok((_, _, low)) => (low.0, ErrorCode::None),
                 Err(code) => (NO_LOW_WATERMARK, code),
             };
             partitions.push(DeleteRecordsPartitionResult {
@@ -89,10 +89,10 @@ fn delete_records(
     call: &Call<'_>,
     topic: &str,
     partition: i32,
-    offset: i64,
+    offset: Offset,
     replicas: &mut Replicas,
     moves: &mut Vec<OffsetMove>,
-) -> Result<(PartitionKey, i64, i64), ErrorCode> {
+) -> Result<(PartitionKey, Offset, Offset), ErrorCode> {
     let key = call.world.image.partition_key(topic, partition).ok_or(ErrorCode::UnknownTopicOrPartition)?;
     if INTERNAL_TOPICS.contains(&topic) {
         return Err(ErrorCode::InvalidTopicException);
@@ -108,7 +108,7 @@ fn delete_records(
     }
     let high_watermark = partition.high_watermark();
     let offset = if offset == TO_HIGH_WATERMARK { high_watermark } else { offset };
-    if !(0..=high_watermark).contains(&offset) {
+    if !(Offset::ZERO..=high_watermark).contains(&offset) {
         return Err(ErrorCode::OffsetOutOfRange);
     }
     let old_start = partition.log().log_start_offset();
@@ -117,8 +117,8 @@ fn delete_records(
         return Err(ErrorCode::KafkaStorageError);
     }
     if offset > old_start {
-        tracing::info!(topic, partition = key.partition, offset, "records are deleted");
-        moves.push((key.partition, old_start, offset));
+        tracing::info!(topic, partition = key.partition, offset = offset.0, "records are deleted");
+        moves.push((key.partition, old_start.0, offset.0));
     }
     replicas.touch(key);
     replicas.on_log_start_moved(key, call.world.now);

@@ -1,6 +1,7 @@
 //! DescribeCluster (KIP-700, KIP-919): a broker lists the brokers, and a controller lists the controllers.
 
 use chronicle::VISITOR_TAG;
+use protocol::NodeId;
 use protocol::enums::endpoint_type;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_cluster_response::DescribeClusterBroker;
@@ -48,7 +49,7 @@ pub(crate) fn handle(
         endpoint_type::BROKER => {
             (cluster_brokers(call, request.include_fenced_brokers, gateway), random_broker(call, rng))
         }
-        _ => (cluster_controllers(call, gateway), quorum.raft().leader_and_epoch().leader.unwrap_or(-1)),
+        _ => (cluster_controllers(call, gateway), quorum.raft().leader_and_epoch().leader.unwrap_or(NodeId::NONE)),
     };
     let cluster_authorized_operations = match request.include_cluster_authorized_operations {
         true => call.rights().cluster_operations(),
@@ -60,7 +61,7 @@ pub(crate) fn handle(
     let response = DescribeClusterResponse {
         endpoint_type: here,
         cluster_id: call.cluster_id.to_owned().into(),
-        controller_id,
+        controller_id: controller_id.0,
         brokers,
         cluster_authorized_operations,
         unknown_tags: verdict.unwrap_or(recording),
@@ -76,7 +77,7 @@ fn cluster_brokers(call: &Call<'_>, with_fenced: bool, gateway: &Gateway) -> Vec
         .filter_map(|broker| {
             let endpoint = broker.endpoint(listener)?;
             Some(DescribeClusterBroker {
-                broker_id: broker.id,
+                broker_id: broker.id.0,
                 host: endpoint.host.clone().into(),
                 port: i32::from(endpoint.port),
                 rack: broker.rack.clone().map(Into::into),
@@ -92,7 +93,7 @@ fn cluster_controllers(call: &Call<'_>, gateway: &Gateway) -> Vec<DescribeCluste
     let known = call.world.image.controllers.values().filter_map(|controller| {
         let endpoint = controller.endpoints.iter().find(|e| e.name.eq_ignore_ascii_case(name))?;
         Some(DescribeClusterBroker {
-            broker_id: controller.id,
+            broker_id: controller.id.0,
             host: endpoint.host.clone().into(),
             port: i32::from(endpoint.port),
             ..Default::default()

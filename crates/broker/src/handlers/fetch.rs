@@ -1,13 +1,13 @@
 //! Fetch: consumers and followers, with sessions (KIP-227), long polls, and file ranges instead of copies.
 
 use metadata::config::RACK_AWARE_SELECTOR;
-use protocol::PartitionKey;
 use protocol::enums::isolation_level;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::FetchableTopicResponse;
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::wire::DecodeError;
+use protocol::{NodeId, PartitionKey};
 use replication::{FetchSession, Isolation, Reader, SessionId};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
@@ -150,8 +150,8 @@ fn reader_of(request: &FetchRequest<'_>, version: i16) -> Reader {
         ..FetchRequest::REPLICA_STATE_SINCE => (request.replica_id, -1),
         _ => (request.replica_state.replica_id, request.replica_state.replica_epoch),
     };
-    match replica_id {
-        id if id >= 0 => Reader::Follower { id, broker_epoch },
+    match NodeId(replica_id) {
+        id if id.is_known() => Reader::Follower { id, broker_epoch },
         _ => Reader::Consumer { from_any_replica: version >= FetchRequest::FOLLOWER_FETCHING_SINCE },
     }
 }

@@ -1,6 +1,5 @@
 //! Encodes what the replicas have read for a fetch.
 
-use protocol::PartitionKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchResponse;
@@ -8,6 +7,7 @@ use protocol::messages::fetch_response::{
     AbortedTransaction, EpochEndOffset, FetchableTopicResponse, LeaderIdAndEpoch, NodeEndpoint, PartitionData,
 };
 use protocol::wire::{Records, Uuid};
+use protocol::{NodeId, PartitionKey};
 use replication::{Isolation, Reader};
 
 use super::DataPath;
@@ -83,20 +83,20 @@ fn partition_data(
 ) -> PartitionData<'static> {
     let aborted = read.state.aborted.iter().map(|transaction| AbortedTransaction {
         producer_id: transaction.producer_id,
-        first_offset: transaction.first_offset,
+        first_offset: transaction.first_offset.0,
         ..Default::default()
     });
     let diverging = read.state.diverging;
     let diverging =
-        diverging.map(|end| EpochEndOffset { epoch: end.epoch, end_offset: end.end_offset, ..Default::default() });
+        diverging.map(|end| EpochEndOffset { epoch: end.epoch.0, end_offset: end.end_offset.0, ..Default::default() });
     PartitionData {
         partition_index,
-        high_watermark: read.state.high_watermark,
-        last_stable_offset: read.state.last_stable_offset,
-        log_start_offset: read.state.log_start,
+        high_watermark: read.state.high_watermark.0,
+        last_stable_offset: read.state.last_stable_offset.0,
+        log_start_offset: read.state.log_start.0,
         diverging_epoch: diverging.unwrap_or_default(),
         aborted_transactions: (isolation == Isolation::Committed).then(|| aborted.collect()),
-        preferred_read_replica: read.preferred_replica.unwrap_or(-1),
+        preferred_read_replica: read.preferred_replica.unwrap_or(NodeId::NONE).0,
         records: Some(read.records),
         unknown_tags: if version < FetchResponse::FLEXIBLE_FROM { Default::default() } else { read.tags },
         ..Default::default()
@@ -121,10 +121,10 @@ fn failed_read(
         && let Some(hint) = leader_hint(world.image, key, gateway.listener_name(wait.listener, world.config))
     {
         data.current_leader =
-            LeaderIdAndEpoch { leader_id: hint.leader, leader_epoch: hint.epoch, ..Default::default() };
-        if endpoints.iter().all(|endpoint| endpoint.node_id != hint.leader) {
+            LeaderIdAndEpoch { leader_id: hint.leader.0, leader_epoch: hint.epoch.0, ..Default::default() };
+        if endpoints.iter().all(|endpoint| endpoint.node_id != hint.leader.0) {
             let (host, rack) = (hint.host.into(), hint.rack.map(Into::into));
-            endpoints.push(NodeEndpoint { node_id: hint.leader, host, port: hint.port, rack, ..Default::default() });
+            endpoints.push(NodeEndpoint { node_id: hint.leader.0, host, port: hint.port, rack, ..Default::default() });
         }
     }
     data

@@ -222,7 +222,7 @@ fn coordinator_of(
         None => failed(ErrorCode::CoordinatorNotAvailable, NOT_AVAILABLE),
         Some(leader) => Coordinator {
             key: key.to_owned().into(),
-            node_id: leader.leader,
+            node_id: leader.leader.0,
             host: leader.host.into(),
             port: leader.port,
             ..Default::default()

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::LeaderEpoch;
 use protocol::enums::{isolation_level, list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::list_offsets_response::{ListOffsetsPartitionResponse, ListOffsetsTopicResponse};
@@ -44,7 +45,7 @@ pub(crate) fn handle(
         let repeated = repeated(topic.partitions.iter().map(|p| p.partition_index).collect());
         partitions.extend(repeated.iter().map(|p| part(*p, call.version(), Err(ErrorCode::InvalidRequest))));
         for p in topic.partitions.iter().filter(|p| repeated.binary_search(&p.partition_index).is_err()) {
-            let (id, epoch) = (p.partition_index, p.current_leader_epoch);
+            let (id, epoch) = (p.partition_index, LeaderEpoch(p.current_leader_epoch));
             let outcome = match call.version() {
                 version if version < first_version_of_timestamp(p.timestamp) => Err(ErrorCode::UnsupportedVersion),
                 _ => offset_for(
@@ -108,7 +109,7 @@ fn offset_for(
     topic: &str,
     partition: i32,
     timestamp: i64,
-    (isolation, leader_epoch): (Isolation, i32),
+    (isolation, leader_epoch): (Isolation, LeaderEpoch),
     from_any_replica: bool,
     (replicas, searched): (&Replicas, &ReadResults),
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
@@ -173,9 +174,9 @@ fn part(
     match outcome {
         Ok(Some(found)) => ListOffsetsPartitionResponse {
             timestamp: found.timestamp,
-            offset: found.offset,
+            offset: found.offset.0,
             leader_epoch: if version >= ListOffsetsPartitionResponse::LEADER_EPOCH_SINCE {
-                found.leader_epoch.unwrap_or(-1)
+                found.leader_epoch.unwrap_or(LeaderEpoch::NONE).0
             } else {
                 -1
             },

@@ -88,7 +88,7 @@ fn gaps(call: &Call<'_>, coordinators: &Coordinators) -> Gaps {
     let names = image.topics.values().map(|topic| topic.name.as_str());
     let hidden: BTreeSet<&str> = names.filter(|name| !may_describe(ResourceType::Topic, name)).collect();
     let is_offline =
-        |name: &str| image.topic(name).is_some_and(|topic| topic.partitions.values().any(|p| p.leader < 0));
+        |name: &str| image.topic(name).is_some_and(|topic| topic.partitions.values().any(|p| !p.leader.is_known()));
     let mut gaps = Gaps {
         has_hidden_topics: !hidden.is_empty(),
         has_offline_groups: is_offline(OFFSETS_TOPIC),

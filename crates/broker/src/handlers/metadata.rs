@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 
 use metadata::image::{Partition, Topic};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::metadata_request::MetadataRequestTopic;
 use protocol::messages::metadata_response::{MetadataResponseBroker, MetadataResponsePartition, MetadataResponseTopic};
 use protocol::messages::{MetadataRequest, MetadataResponse};
 use protocol::wire::Uuid;
+use protocol::{NodeId, PartitionKey};
 use security::acl::{CLUSTER_NAME, Operation, ResourceType};
 
 use super::{Call, Handled, OPERATIONS_NOT_ASKED};
@@ -80,7 +80,7 @@ pub(crate) fn handle(
     let response = MetadataResponse {
         brokers: metadata_brokers(call, &listener, client, gateway, peers),
         cluster_id: (version >= MetadataResponse::CLUSTER_ID_SINCE).then(|| call.cluster_id.to_owned().into()),
-        controller_id: random_broker(call, rng),
+        controller_id: random_broker(call, rng).0,
         topics,
         cluster_authorized_operations,
         ..Default::default()
@@ -94,7 +94,8 @@ fn adapt_to_old_clients(call: &Call<'_>, topics: &mut [MetadataResponseTopic<'_>
         return;
     }
     let is_reachable = |id: &i32| {
-        call.world.image.brokers.get(id).is_some_and(|broker| !broker.fenced && broker.endpoint(listener).is_some())
+        let broker = call.world.image.brokers.get(&NodeId(*id));
+        broker.is_some_and(|broker| !broker.fenced && broker.endpoint(listener).is_some())
     };
     for partition in topics.iter_mut().flat_map(|topic| &mut topic.partitions) {
         if partition.error_code == ErrorCode::ListenerNotFound as i16 {
@@ -126,13 +127,13 @@ fn metadata_brokers(
 ) -> Vec<MetadataResponseBroker<'static>> {
     let client = client.filter(|client| gateway.is_librdkafka(*client));
     let mut lists_once_more =
-        |id: i32| client.is_some_and(|client| peers.monitors_mut().lists_once_more(id, client, call.world.now));
+        |id: NodeId| client.is_some_and(|client| peers.monitors_mut().lists_once_more(id, client, call.world.now));
     let listed = call.world.image.brokers.values().filter(|broker| !broker.fenced || lists_once_more(broker.id));
     listed
         .filter_map(|broker| {
             let endpoint = broker.endpoint(listener)?;
             Some(MetadataResponseBroker {
-                node_id: broker.id,
+                node_id: broker.id.0,
                 host: endpoint.host.clone().into(),
                 port: i32::from(endpoint.port),
                 rack: broker.rack.clone().map(Into::into),
@@ -144,13 +145,13 @@ fn metadata_brokers(
 
 /// With KRaft, clients cannot reach the controller, but every broker forwards to it. The response names a random broker
 /// to spread the load.
-pub(super) fn random_broker(call: &Call<'_>, rng: &mut fastrand::Rng) -> i32 {
-    let alive: Vec<i32> = call.world.image.brokers.values().filter(|b| !b.fenced).map(|b| b.id).collect();
+pub(super) fn random_broker(call: &Call<'_>, rng: &mut fastrand::Rng) -> NodeId {
+    let alive: Vec<NodeId> = call.world.image.brokers.values().filter(|b| !b.fenced).map(|b| b.id).collect();
     if alive.is_empty() {
-        return -1;
+        return NodeId::NONE;
     }
     let pick = rng.usize(..alive.len());
-    alive.get(pick).copied().unwrap_or(-1)
+    alive.get(pick).copied().unwrap_or(NodeId::NONE)
 }
 
 fn all_topics(call: &Call<'_>, listener: &str, rights: &Rights<'_>) -> Vec<MetadataResponseTopic<'static>> {
@@ -229,10 +230,10 @@ fn describe_topic(call: &Call<'_>, topic: &Topic, listener: &str) -> MetadataRes
         MetadataResponsePartition {
             error_code: error.into(),
             partition_index: *number,
-            leader_id,
-            leader_epoch: p.leader_epoch,
-            replica_nodes: p.replicas.clone(),
-            isr_nodes: p.isr.clone(),
+            leader_id: leader_id.0,
+            leader_epoch: p.leader_epoch.0,
+            replica_nodes: NodeId::to_wire(&p.replicas),
+            isr_nodes: NodeId::to_wire(&p.isr),
             offline_replicas: offline_replicas(call, p, listener),
             ..Default::default()
         }
@@ -247,20 +248,20 @@ fn describe_topic(call: &Call<'_>, topic: &Topic, listener: &str) -> MetadataRes
 }
 
 /// Returns the partition's leader as the clients of this listener see it.
-pub(super) fn leader_on(call: &Call<'_>, partition: &Partition, listener: &str) -> (ErrorCode, i32) {
+pub(super) fn leader_on(call: &Call<'_>, partition: &Partition, listener: &str) -> (ErrorCode, NodeId) {
     match call.world.image.brokers.get(&partition.leader).filter(|b| !b.fenced) {
-        None => (ErrorCode::LeaderNotAvailable, -1),
-        Some(broker) if broker.endpoint(listener).is_none() => (ErrorCode::ListenerNotFound, -1),
+        None => (ErrorCode::LeaderNotAvailable, NodeId::NONE),
+        Some(broker) if broker.endpoint(listener).is_none() => (ErrorCode::ListenerNotFound, NodeId::NONE),
         Some(broker) => (ErrorCode::None, broker.id),
     }
 }
 
 pub(super) fn offline_replicas(call: &Call<'_>, partition: &Partition, listener: &str) -> Vec<i32> {
-    let is_online = |id: &i32| {
+    let is_online = |id: &NodeId| {
         let broker = call.world.image.brokers.get(id).filter(|b| !b.fenced && b.endpoint(listener).is_some());
         broker.is_some_and(|b| b.has_online(partition.directory_of(*id)))
     };
-    partition.replicas.iter().copied().filter(|id| !is_online(id)).collect()
+    partition.replicas.iter().filter(|id| !is_online(id)).map(|id| id.0).collect()
 }
 
 /// The entry for a topic that the client may not describe. It does not reveal whether the topic exists.

@@ -1,5 +1,6 @@
 //! OffsetForLeaderEpoch (KIP-101, KIP-320): the end offset of a leader epoch, for consumers and tools.
 
+use protocol::LeaderEpoch;
 use protocol::error::ErrorCode;
 use protocol::messages::offset_for_leader_epoch_response::{EpochEndOffset, OffsetForLeaderTopicResult};
 use protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
@@ -31,11 +32,13 @@ pub(crate) fn handle(call: &Call<'_>, body: &[u8], replicas: &Replicas, holds: &
                 None => Err(ErrorCode::UnknownTopicOrPartition),
                 Some(key) => match replicas.get(key) {
                     None => Err(replicas.missing(key, false, call.world.image)),
-                    Some(partition) => partition.end_offset_for_epoch(p.current_leader_epoch, p.leader_epoch),
+                    Some(partition) => {
+                        partition.end_offset_for_epoch(LeaderEpoch(p.current_leader_epoch), LeaderEpoch(p.leader_epoch))
+                    }
                 },
             };
             match found {
-                Ok(Some(end)) => (out.leader_epoch, out.end_offset) = (end.epoch, end.end_offset),
+                Ok(Some(end)) => (out.leader_epoch, out.end_offset) = (end.epoch.0, end.end_offset.0),
                 Ok(None) => {}
                 Err(code) => out.error_code = code.into(),
             }

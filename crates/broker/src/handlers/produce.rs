@@ -2,13 +2,13 @@
 
 use std::collections::BTreeMap;
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::produce_request::TopicProduceData;
 use protocol::messages::produce_response::TopicProduceResponse;
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::records::{BatchHeader, BatchSummary, Scratch, ValidationError, prepare};
 use protocol::wire::{DecodeError, Uuid};
+use protocol::{Offset, PartitionKey};
 use replication::{AppendRefused, Partition};
 use security::acl::{Operation, ResourceType};
 use storage::{AppendInfo, AppendOrigin, Payload};
@@ -421,7 +421,7 @@ fn append_produced(
     acks: i16,
     verified: &VerificationResults,
     DataPath { replicas, thread, .. }: &mut DataPath<'_>,
-) -> Result<(AppendInfo, i64), AppendRejection> {
+) -> Result<(AppendInfo, Offset), AppendRejection> {
     if let Some(Err(code)) = verified.partitions.get(&key) {
         return Err(AppendRejection::before_log(*code));
     }

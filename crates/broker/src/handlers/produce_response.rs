@@ -1,6 +1,5 @@
 //! Builds the response to a produce request.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::ProduceResponse;
 use protocol::messages::produce_request::TopicProduceData;
@@ -9,6 +8,7 @@ use protocol::messages::produce_response::{
 };
 use protocol::records::ValidationError;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use storage::AppendInfo;
 
 use crate::gateway::{Gateway, Reply};
@@ -65,20 +65,20 @@ impl From<ErrorCode> for AppendRejection {
 
 pub(super) fn partition_response(
     key: PartitionKey,
-    result: Result<(AppendInfo, i64), AppendRejection>,
+    result: Result<(AppendInfo, Offset), AppendRejection>,
     replicas: &Replicas,
 ) -> PartitionProduceResponse<'static> {
     match result {
         Ok((info, log_start_offset)) => PartitionProduceResponse {
             index: key.partition,
-            base_offset: info.first_offset,
+            base_offset: info.first_offset.0,
             log_append_time_ms: info.log_append_time,
-            log_start_offset,
+            log_start_offset: log_start_offset.0,
             ..Default::default()
         },
         Err(refused) => {
             let partition = replicas.get(key).filter(|_| refused.reached_log());
-            refused_part(key.partition, refused, partition.map_or(-1, |p| p.log().log_start_offset()))
+            refused_part(key.partition, refused, partition.map_or(Offset::NONE, |p| p.log().log_start_offset()))
         }
     }
 }
@@ -102,10 +102,10 @@ pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -
                     continue;
                 };
                 part.current_leader =
-                    LeaderIdAndEpoch { leader_id: hint.leader, leader_epoch: hint.epoch, ..Default::default() };
-                if endpoints.iter().all(|e| e.node_id != hint.leader) {
+                    LeaderIdAndEpoch { leader_id: hint.leader.0, leader_epoch: hint.epoch.0, ..Default::default() };
+                if endpoints.iter().all(|e| e.node_id != hint.leader.0) {
                     endpoints.push(NodeEndpoint {
-                        node_id: hint.leader,
+                        node_id: hint.leader.0,
                         host: hint.host.into(),
                         port: hint.port,
                         rack: hint.rack.map(Into::into),
@@ -127,13 +127,13 @@ pub(crate) fn respond(wait: ProduceWait, world: &World<'_>, gateway: &Gateway) -
     reply.respond(&response)
 }
 
-fn refused_part(index: i32, refused: AppendRejection, log_start_offset: i64) -> PartitionProduceResponse<'static> {
+fn refused_part(index: i32, refused: AppendRejection, log_start_offset: Offset) -> PartitionProduceResponse<'static> {
     let mut part = PartitionProduceResponse {
         index,
         error_code: refused.code.into(),
         base_offset: -1,
         log_append_time_ms: -1,
-        log_start_offset,
+        log_start_offset: log_start_offset.0,
         ..Default::default()
     };
     if let Some(error) = refused.error {

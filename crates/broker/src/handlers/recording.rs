@@ -7,6 +7,7 @@
 
 use chronicle::access::{Permission, Viewer};
 use chronicle::{ANNOUNCEMENT_TAG, Event, EventKind, Query};
+use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::messages::{DescribeClusterRequest, DescribeQuorumRequest};
 use protocol::wire::{DecodeError, UnknownTags};
@@ -41,19 +42,25 @@ pub(crate) struct ConditionSources<'a> {
 impl ConditionSources<'_> {
     pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
         let raft = self.quorum.raft();
-        let voters: Vec<i32> = raft.voters().ids().collect();
-        let voters_down: Vec<i32> =
+        let voters: Vec<NodeId> = raft.voters().ids().collect();
+        let voters_down: Vec<NodeId> =
             voters.iter().copied().filter(|id| self.peers.is_refused_by_voter(*id, raft)).collect();
         // A voter remembers its leader while it tries to replace it.
-        let follows = |id: &i32| {
+        let follows = |id: &NodeId| {
             !voters_down.contains(id) && (!raft.is_voter() || matches!(raft.role_name(), "Follower" | "Leader"))
         };
         let heard_since_ms = world.now.mono_ms - 2 * world.config.broker_heartbeat_interval_ms - HEARTBEAT_DELAY_MS;
         let is_in_contact =
             world.is_active_controller || world.broker.is_none_or(|broker| broker.heard_ms >= heard_since_ms);
-        let controller = raft.leader_and_epoch().leader.filter(|id| is_in_contact && follows(id)).unwrap_or(-1);
-        let fenced = world.image.brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id).collect();
-        let mut out = vec![EventKind::Membership { controller, voters, voters_down, fenced }];
+        let controller =
+            raft.leader_and_epoch().leader.filter(|id| is_in_contact && follows(id)).unwrap_or(NodeId::NONE);
+        let fenced = world.image.brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id.0).collect();
+        let mut out = vec![EventKind::Membership {
+            controller: controller.0,
+            voters: NodeId::to_wire(&voters),
+            voters_down: NodeId::to_wire(&voters_down),
+            fenced,
+        }];
         out.extend(self.replicas.conditions(query, world));
         out.extend(self.coordinators.conditions(query, world));
         out.extend(self.shares.conditions(query, self.replicas, world));
@@ -89,11 +96,11 @@ pub(crate) fn handle(
     query.topics.iter_mut().filter(|topic| !viewer.may(&[Permission::DescribeTopic(topic)])).for_each(String::clear);
     let mut report = recorder.report(&query, sources.conditions(&query, world), world.offset, world.now);
     if !rights.is_super_user() {
-        let now = |kind| Event { seq: i64::MAX, at_ms: world.now.wall_ms, offset: world.offset, kind };
+        let now = |kind| Event { seq: i64::MAX, at_ms: world.now.wall_ms, offset: world.offset.0, kind };
         let events: Vec<Vec<u8>> = viewer.filter(chronicle::decode(&report), now).iter().map(Event::to_bytes).collect();
         report = chronicle::encode(events.iter().map(Vec::as_slice));
     }
-    let value = [&world.config.node_id.to_be_bytes()[..], &report].concat();
+    let value = [&world.config.node_id.0.to_be_bytes()[..], &report].concat();
     Ok(UnknownTags::one(chronicle::TAG, &value))
 }
 

@@ -6,7 +6,6 @@ use chronicle::queues;
 use coordinator::share_partition::{
     AcknowledgeError, AcknowledgeType, Acknowledgement, AcquireLimits, Member, OffsetRange,
 };
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::share_fetch_request::FetchPartition;
@@ -15,6 +14,7 @@ use protocol::messages::{
     ShareFetchRequest, ShareFetchResponse, share_acknowledge_response, share_fetch_response,
 };
 use protocol::wire::{Records, UnknownTags, Uuid};
+use protocol::{NodeId, Offset, PartitionKey};
 use security::acl::{Operation, ResourceType};
 
 use super::share_groups::{is_enabled, is_valid_member_id};
@@ -267,7 +267,7 @@ fn to_ranges<'a>(
                 AcknowledgeType::from_code(run[0]).filter(|kind| may_renew || *kind != AcknowledgeType::Renew)?;
             let end = if types.len() == 1 { last.saturating_add(1) } else { start.saturating_add(run.len() as i64) };
             *ranges_left = ranges_left.checked_sub(1)?;
-            ranges.push(Acknowledgement { offsets: OffsetRange::new(start, end), kind });
+            ranges.push(Acknowledgement { offsets: OffsetRange::new(Offset(start), Offset(end)), kind });
             start = end;
         }
     }
@@ -292,7 +292,7 @@ pub(crate) fn respond(
 
 /// The leaders that a response's errors name (KIP-951).
 #[derive(Default)]
-struct LeaderHints(BTreeMap<i32, LeaderHint>);
+struct LeaderHints(BTreeMap<NodeId, LeaderHint>);
 
 impl LeaderHints {
     /// Returns the leader's id and epoch, which are 0 in a response without a hint.
@@ -301,7 +301,7 @@ impl LeaderHints {
             world.image.partition(key.topic_id, key.partition).filter(|_| code == ErrorCode::NotLeaderOrFollower);
         let Some(partition) = partition else { return (0, 0) };
         self.0.extend(leader_hint(world.image, key, listener).map(|hint| (hint.leader, hint)));
-        (partition.leader, partition.leader_epoch)
+        (partition.leader.0, partition.leader_epoch.0)
     }
 }
 
@@ -333,7 +333,7 @@ fn respond_to_acknowledge(response: ShareResponse, world: &World<'_>, gateway: &
     let topic = |(topic_id, partitions)| ShareAcknowledgeTopicResponse { topic_id, partitions, ..Default::default() };
     let responses = by_topic(partitions).map(topic).collect();
     let endpoint = |LeaderHint { leader, host, port, rack, .. }| NodeEndpoint {
-        node_id: leader,
+        node_id: leader.0,
         host: host.into(),
         port,
         rack: rack.map(Into::into),
@@ -373,8 +373,8 @@ fn respond_to_fetch(
             let Some(Delivery { acquired, records }) = delivery else { return Ok(()) };
             data.records = replicas.records_of(key, records, &mut regions)?;
             data.acquired_records.extend(acquired.iter().map(|range| AcquiredRecords {
-                first_offset: range.offsets.start,
-                last_offset: range.offsets.last(),
+                first_offset: range.offsets.start.0,
+                last_offset: range.offsets.last().0,
                 delivery_count: range.delivery_count,
                 ..Default::default()
             }));
@@ -399,7 +399,7 @@ fn respond_to_fetch(
     }
     let topic = |(topic_id, partitions)| ShareFetchableTopicResponse { topic_id, partitions, ..Default::default() };
     let endpoint = |LeaderHint { leader, host, port, rack, .. }| NodeEndpoint {
-        node_id: leader,
+        node_id: leader.0,
         host: host.into(),
         port,
         rack: rack.map(Into::into),

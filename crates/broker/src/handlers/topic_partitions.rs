@@ -1,6 +1,7 @@
 //! DescribeTopicPartitions (KIP-966): topics page by page, with eligible leader replicas.
 
 use metadata::image::Topic;
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_topic_partitions_response::{
     Cursor, DescribeTopicPartitionsResponsePartition, DescribeTopicPartitionsResponseTopic,
@@ -92,12 +93,12 @@ fn describe_page(
         DescribeTopicPartitionsResponsePartition {
             error_code: error.into(),
             partition_index: *number,
-            leader_id,
-            leader_epoch: p.leader_epoch,
-            replica_nodes: p.replicas.clone(),
-            isr_nodes: p.isr.clone(),
-            eligible_leader_replicas: Some(p.elr.clone()),
-            last_known_elr: Some(p.last_known_elr.clone()),
+            leader_id: leader_id.0,
+            leader_epoch: p.leader_epoch.0,
+            replica_nodes: NodeId::to_wire(&p.replicas),
+            isr_nodes: NodeId::to_wire(&p.isr),
+            eligible_leader_replicas: Some(NodeId::to_wire(&p.elr)),
+            last_known_elr: Some(NodeId::to_wire(&p.last_known_elr)),
             offline_replicas: offline_replicas(call, p, listener),
             ..Default::default()
         }

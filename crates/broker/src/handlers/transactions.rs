@@ -6,6 +6,7 @@ use std::collections::BTreeSet;
 use coordinator::transactions::{ListFilter, TopicPartition, TransactionState};
 use coordinator::{OFFSETS_TOPIC, Producer};
 use metadata::controller::topic_name_error;
+use protocol::Offset;
 use protocol::enums::transaction_version;
 use protocol::error::ErrorCode;
 use protocol::messages::add_partitions_to_txn_request::{AddPartitionsToTxnTopic, AddPartitionsToTxnTransaction};
@@ -369,7 +370,7 @@ pub(crate) fn describe_producers(
             last_sequence: entry.last_sequence(),
             last_timestamp: entry.last_timestamp,
             coordinator_epoch: entry.coordinator_epoch,
-            current_txn_start_offset: entry.current_txn_first_offset.unwrap_or(-1),
+            current_txn_start_offset: entry.current_txn_first_offset.unwrap_or(Offset::NONE).0,
             ..Default::default()
         });
         PartitionResponse {

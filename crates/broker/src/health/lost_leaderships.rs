@@ -3,9 +3,9 @@
 
 use std::collections::{BTreeMap, VecDeque};
 
-use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use crate::peers::Probe;
 
@@ -17,13 +17,13 @@ const REPLAY_MS: i64 = 400;
 #[derive(Default)]
 pub(super) struct LostLeaderships {
     /// The latest leader changes in log order, each with its offset and the previous leader.
-    of_all: VecDeque<(i64, i32, PartitionKey)>,
+    of_all: VecDeque<(Offset, NodeId, PartitionKey)>,
     /// The changes that replace this broker and that it has not replayed, each with its offset and the time of the news.
-    own: BTreeMap<PartitionKey, (i64, i64)>,
+    own: BTreeMap<PartitionKey, (Offset, i64)>,
 }
 
 impl LostLeaderships {
-    pub fn on_leader_replaced(&mut self, key: PartitionKey, leader: i32, offset: i64) {
+    pub fn on_leader_replaced(&mut self, key: PartitionKey, leader: NodeId, offset: Offset) {
         if self.of_all.len() == CHANGES_MAX {
             self.of_all.pop_front();
         }
@@ -31,12 +31,12 @@ impl LostLeaderships {
     }
 
     /// The leaderships that the probe's sender has lost without knowing it.
-    pub fn of_sender(&self, probe: Probe) -> Vec<(PartitionKey, i64)> {
+    pub fn of_sender(&self, probe: Probe) -> Vec<(PartitionKey, Offset)> {
         let unknown = self.of_all.iter().rev().take_while(|(offset, ..)| *offset > probe.offset);
         unknown.filter(|(_, leader, _)| *leader == probe.sender).map(|(offset, _, key)| (*key, *offset)).collect()
     }
 
-    pub fn on_answer(&mut self, lost: Vec<(PartitionKey, i64)>, now: Now) {
+    pub fn on_answer(&mut self, lost: Vec<(PartitionKey, Offset)>, now: Now) {
         for (key, offset) in lost {
             if self.own.len() < CHANGES_MAX {
                 self.own.entry(key).or_insert((offset, now.mono_ms));
@@ -44,7 +44,7 @@ impl LostLeaderships {
         }
     }
 
-    pub fn on_applied(&mut self, applied: i64) {
+    pub fn on_applied(&mut self, applied: Offset) {
         self.own.retain(|_, (offset, _)| *offset > applied);
     }
 

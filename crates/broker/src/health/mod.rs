@@ -15,9 +15,9 @@ use metadata::config::NodeConfig;
 use metadata::health::{
     Evacuation, EvacuationMode, HealthReport, Observation, Scope, Symptom, explicit_session_ms, has_explicit_lag_time,
 };
-use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
 use raft::Quorum;
 
 use crate::links::{Peer, Purpose};
@@ -53,7 +53,7 @@ pub(crate) enum Outcome {
     Report,
     /// The result goes to [`Health::on_disk_tested`].
     TestDisks,
-    QuorumLeaderSilent(i32),
+    QuorumLeaderSilent(NodeId),
     /// The replicas' view of the other brokers has changed.
     Peers(PeerHealth),
     /// Clients may be waiting in vain. This broker has been replaced as the leader of the partitions in `lost`.
@@ -66,11 +66,11 @@ pub(crate) enum Outcome {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub(crate) struct PeerHealth {
     /// These replicas are to stay out of the ISRs. They may be this broker's own.
-    pub evacuated: Vec<(i32, Scope)>,
+    pub evacuated: Vec<(NodeId, Scope)>,
     /// The brokers that do not answer this one.
-    pub silent: BTreeSet<i32>,
+    pub silent: BTreeSet<NodeId>,
     /// Those of them that may have taken over from this broker, which does not reach the controller either.
-    pub out_of_touch: BTreeSet<i32>,
+    pub out_of_touch: BTreeSet<NodeId>,
     /// This broker has just stalled, and has had no time to learn what the others did meanwhile.
     pub has_stalled: bool,
 }
@@ -91,7 +91,7 @@ pub(crate) struct Health {
     leaderships: LostLeaderships,
     observations: Vec<Observation>,
     /// The peers whose disks were lately as slow as this broker's, each with the time of the observation.
-    slow_peers: BTreeMap<i32, (Observation, i64)>,
+    slow_peers: BTreeMap<NodeId, (Observation, i64)>,
     /// The time since which `observations` has not been empty.
     observing_since_ms: Option<i64>,
     /// The controller's list.
@@ -100,7 +100,7 @@ pub(crate) struct Health {
     /// The target whose silence makes this node give up on the quorum's leader.
     quorum_leader: Option<Target>,
     /// The quorum leader that this node last gave up on, and the time.
-    failover: Option<(i32, i64)>,
+    failover: Option<(NodeId, i64)>,
     status: HealthStatus,
 }
 
@@ -176,7 +176,7 @@ impl Health {
         let may_fail_over =
             mode == EvacuationMode::Act && raft.voters().len() >= 3 && !has_explicit_quorum_timeout(config);
         // One probe serves for a node that is a broker too.
-        let as_broker = |id: i32| targets.iter().copied().find(|target| target.node() == id);
+        let as_broker = |id: NodeId| targets.iter().copied().find(|target| target.node() == id);
         self.quorum_leader =
             leader.as_ref().filter(|_| may_fail_over).map(|(id, _)| as_broker(*id).unwrap_or(Target::Controller(*id)));
         let controller = self.quorum_leader.filter(|target| matches!(target, Target::Controller(_))).zip(leader);
@@ -302,7 +302,7 @@ impl Health {
         })
     }
 
-    pub fn on_lost_leaderships(&mut self, lost: Vec<(PartitionKey, i64)>, now: Now) {
+    pub fn on_lost_leaderships(&mut self, lost: Vec<(PartitionKey, Offset)>, now: Now) {
         self.leaderships.on_answer(lost, now);
     }
 
@@ -326,12 +326,12 @@ impl Health {
     }
 
     /// Notes a committed metadata change.
-    pub fn on_committed(&mut self, what: &EventKind, offset: i64, image: &MetadataImage) {
+    pub fn on_committed(&mut self, what: &EventKind, offset: Offset, image: &MetadataImage) {
         if let EventKind::PartitionChanged { topic, partition, leader_before, leader, .. } = what
             && leader != leader_before
             && let Some(id) = image.topic_ids.get(topic)
         {
-            self.leaderships.on_leader_replaced(PartitionKey::new(*id, *partition), *leader_before, offset);
+            self.leaderships.on_leader_replaced(PartitionKey::new(*id, *partition), NodeId(*leader_before), offset);
         }
     }
 
@@ -351,7 +351,7 @@ impl Health {
     }
 
     pub fn status(&self) -> HealthStatus {
-        let distinct = |brokers: &mut dyn Iterator<Item = i32>| brokers.collect::<BTreeSet<i32>>().len();
+        let distinct = |brokers: &mut dyn Iterator<Item = NodeId>| brokers.collect::<BTreeSet<NodeId>>().len();
         HealthStatus {
             suspected_brokers: distinct(&mut self.observations.iter().map(|observation| observation.broker)),
             evacuated_brokers: distinct(&mut self.peers.evacuated.iter().map(|(broker, _)| *broker)),

@@ -504,7 +504,7 @@ impl Node {
     /// Stops the node after an invariant or the disk has failed, because its state can no longer be trusted.
     fn fail(&mut self, message: String) {
         if !self.has_failed {
-            tracing::error!(node = self.config.node_id, error = message, "the node stops");
+            tracing::error!(node = self.config.node_id.0, error = message, "the node stops");
             self.record(chronicle::EventKind::NodeFailed { error: message.clone() }, self.recorder.last_turn());
             self.has_failed = true;
             self.replicas.on_node_failed();

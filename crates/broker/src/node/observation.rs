@@ -24,13 +24,13 @@ impl Node {
             ..self.replicas.status(broker, &self.config)
         });
         NodeStatus {
-            node_id: self.config.node_id,
+            node_id: self.config.node_id.0,
             broker,
             quorum: self.quorum_status(),
             active_controller: self.controller.is_active(),
             replacement: self.controller.replacement_status(),
             partitions_awaiting_recovery: self.controller.partitions_awaiting_recovery(),
-            metadata_offset: self.quorum.applied(),
+            metadata_offset: self.quorum.applied().0,
             connections: self.gateway.connection_count(),
             health: self.health.status(),
             memory: self.memory_shares(),
@@ -57,14 +57,14 @@ impl Node {
         let end = raft.log_end();
         let (commit_latency, election_latency) = self.quorum.latencies();
         QuorumStatus {
-            leader: leader.leader,
-            epoch: leader.epoch,
-            high_watermark: raft.high_watermark().unwrap_or(-1),
-            log_end: end.offset,
-            log_end_epoch: end.epoch,
+            leader: leader.leader.map(|id| id.0),
+            epoch: leader.epoch.0,
+            high_watermark: raft.high_watermark().map_or(-1, |offset| offset.0),
+            log_end: end.offset.0,
+            log_end_epoch: end.epoch.0,
             is_leader: raft.is_leader(),
             role: if raft.is_voter() { raft.role_name() } else { "Observer" },
-            vote: raft.voted_for(),
+            vote: raft.voted_for().map(|id| id.0),
             voters: raft.voters().len(),
             channel: self.links.lock().quorum_channel,
             commit_latency,
@@ -108,7 +108,7 @@ impl Node {
                         let key = PartitionKey::new(id, partition);
                         self.replicas.end_of(key).or_else(|| self.coordinators.remote_end_offset(key))
                     });
-                    topics.last_mut().expect("pushed above").partitions.push((partition, offset, end));
+                    topics.last_mut().expect("pushed above").partitions.push((partition, offset, end.map(|end| end.0)));
                 }
                 groups.push(GroupStatus {
                     group: one.group.to_owned(),

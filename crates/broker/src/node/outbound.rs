@@ -5,13 +5,13 @@
 
 use std::collections::BTreeMap;
 
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::header::decode_response_header;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
+use protocol::{NodeId, PartitionKey};
 use raft::RequestToken;
 use storage::Payload;
 
@@ -41,7 +41,7 @@ pub(super) enum Pending {
     Fetch(replicas::FetcherId),
     /// A replica that is out of range asks where its leader's log starts or ends.
     Offsets {
-        leader: i32,
+        leader: NodeId,
         key: PartitionKey,
         asks_latest: bool,
     },
@@ -52,7 +52,7 @@ pub(super) enum Pending {
     DeadLetters(u64),
     Peer(peers::Question),
     /// `/can-stop` asks whether this broker answers.
-    StopCheck(i32),
+    StopCheck(NodeId),
 }
 
 /// The purpose of a request to the active controller.
@@ -155,7 +155,7 @@ impl Node {
         (leader != self.config.node_id).then_some(Peer { purpose, listener, host, port: endpoint.port })
     }
 
-    pub(super) fn send_to_broker(&mut self, broker: i32, op: CoordinatorOp, request: Outgoing, now: Now) {
+    pub(super) fn send_to_broker(&mut self, broker: NodeId, op: CoordinatorOp, request: Outgoing, now: Now) {
         let purpose =
             if matches!(op, CoordinatorOp::ShareState(_)) { Purpose::ShareState } else { Purpose::Transactions };
         self.ask_broker(broker, purpose, request, (Pending::Coordinators(op), self.config.request_timeout_ms), now);
@@ -164,7 +164,7 @@ impl Node {
     /// `pending` comes with the request's timeout.
     pub(super) fn ask_broker(
         &mut self,
-        broker: i32,
+        broker: NodeId,
         purpose: Purpose,
         request: Outgoing,
         pending: (Pending, i64),

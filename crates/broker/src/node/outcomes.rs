@@ -3,6 +3,7 @@
 use chronicle::EventKind;
 use protocol::messages::FetchResponse;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId};
 
 use super::Node;
 use super::outbound::{ControllerRequest, Pending, replica_fetch};
@@ -223,7 +224,7 @@ impl Node {
     }
 
     /// Runs after a connection from or to the broker has closed.
-    pub(super) fn fence_if_dead(&mut self, broker: i32, now: Now) {
+    pub(super) fn fence_if_dead(&mut self, broker: NodeId, now: Now) {
         let (world, liveness) = (world!(self, now), Liveness { peers: &self.peers, gateway: &self.gateway });
         self.controller.fence_if_dead(broker, &mut self.quorum, liveness, &world);
         self.settle_controller(now);
@@ -273,8 +274,8 @@ impl Node {
         }
     }
 
-    fn on_quorum_leader(&mut self, leader: Option<i32>, epoch: i32, is_me: bool, now: Now) {
-        tracing::info!(node = self.config.node_id, leader, epoch, "quorum leader");
+    fn on_quorum_leader(&mut self, leader: Option<NodeId>, epoch: LeaderEpoch, is_me: bool, now: Now) {
+        tracing::info!(node = self.config.node_id.0, leader = leader.map(|id| id.0), epoch = epoch.0, "quorum leader");
         if !is_me || self.controller.epoch() != Some(epoch) {
             self.controller.deactivate();
         }
@@ -323,11 +324,11 @@ impl Node {
             Outcome::Committed => self.on_committed(now),
             Outcome::LeaderChanged { leader, epoch, is_me } => {
                 self.replay_if_due(now);
-                self.record(EventKind::QuorumLeader { leader: leader.unwrap_or(-1), epoch }, now);
+                self.record(EventKind::QuorumLeader { leader: leader.unwrap_or(NodeId::NONE).0, epoch: epoch.0 }, now);
                 self.on_quorum_leader(leader, epoch, is_me, now);
             }
             Outcome::LeaderLost { leader, epoch, is_refused } => {
-                self.record(EventKind::QuorumLeaderLost { leader, epoch, is_refused }, now);
+                self.record(EventKind::QuorumLeaderLost { leader: leader.0, epoch: epoch.0, is_refused }, now);
             }
             Outcome::Event(quorum::Note { what, offset, at_ms }) => {
                 self.health.on_committed(&what, offset, &self.image);

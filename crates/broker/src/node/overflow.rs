@@ -5,6 +5,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::NodeId;
 use protocol::time::Now;
 
 use super::Node;
@@ -26,7 +27,7 @@ pub(super) struct Overflow {
     /// The time at which each connection was accepted. Connection ids rise, so the oldest comes first.
     pending: BTreeMap<ConnId, i64>,
     /// The node that each admitted connection has named.
-    admitted: BTreeMap<ConnId, i32>,
+    admitted: BTreeMap<ConnId, NodeId>,
 }
 
 impl Node {

@@ -6,6 +6,7 @@ use std::sync::Arc;
 use metadata::{ConfigResource, MetadataDelta};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset};
 
 use super::Node;
 use crate::registration::lifecycle::State;
@@ -19,7 +20,7 @@ impl Node {
     /// The active controller applies a large commit in its next turn. The other nodes then learn of the commit first and
     /// apply it at the same time, instead of afterwards.
     pub(super) fn on_committed(&mut self, now: Now) {
-        let unapplied = self.quorum.raft().high_watermark().unwrap_or(0) - self.quorum.applied();
+        let unapplied = self.quorum.raft().high_watermark().unwrap_or(Offset::ZERO) - self.quorum.applied();
         self.is_replay_due = true;
         if unapplied < LARGE_COMMIT_RECORDS || !self.controller.is_active() {
             self.replay_if_due(now);
@@ -69,7 +70,8 @@ impl Node {
         };
         // A broker that begins its shutdown before it has an epoch never registers.
         let is_registered = broker.state != State::Registering && broker.broker_epoch >= 0;
-        if !is_registered || self.quorum.applied() < broker.broker_epoch {
+        // A broker epoch is the offset of the registration record.
+        if !is_registered || self.quorum.applied() < Offset(broker.broker_epoch) {
             return;
         }
         broker.on_replayed();
@@ -83,7 +85,7 @@ impl Node {
             self.collect_traffic();
         }
         self.gateway.apply_delta(&delta, &self.image);
-        let has_left = |id: &i32| self.image.brokers.get(id).is_none_or(|broker| broker.fenced);
+        let has_left = |id: &NodeId| self.image.brokers.get(id).is_none_or(|broker| broker.fenced);
         if delta.everything || delta.brokers.iter().any(has_left) {
             self.gateway.broker_left(now);
         }
@@ -93,7 +95,7 @@ impl Node {
         }
         self.replicas.on_published(&world!(self, now));
         self.answer_early(now);
-        tracing::trace!(offset = self.quorum.applied(), "published");
+        tracing::trace!(offset = self.quorum.applied().0, "published");
     }
 
     /// Whether a running broker has loaded a snapshot that lacks its registration. The offsets of that history say nothing about this
@@ -103,7 +105,8 @@ impl Node {
         let applied = self.replicas.applied_offset();
         let is_recovered = self.quorum.raft().lineage().skipped.last().is_some_and(|skipped| applied < skipped.end);
         // The broker may already have registered again with the recovered quorum.
-        let own = self.image.brokers.get(&self.config.node_id).filter(|own| !is_recovered || own.epoch <= applied);
+        let own =
+            self.image.brokers.get(&self.config.node_id).filter(|own| !is_recovered || Offset(own.epoch) <= applied);
         self.replicas.is_published() && own.is_none_or(|own| own.incarnation != incarnation)
     }
 
@@ -142,7 +145,8 @@ impl Node {
 
     /// A broker in controlled shutdown may stop only after all other brokers have reported this change in a heartbeat.
     fn hurry_for_leaving(&mut self, delta: &MetadataDelta) {
-        let is_leaving = |id: &i32| self.image.brokers.get(id).is_some_and(|b| b.in_controlled_shutdown && !b.fenced);
+        let is_leaving =
+            |id: &NodeId| self.image.brokers.get(id).is_some_and(|b| b.in_controlled_shutdown && !b.fenced);
         let mut others = delta.brokers.iter().filter(|id| **id != self.config.node_id);
         if others.any(is_leaving) {
             self.registration.hurry();

@@ -4,10 +4,10 @@ use std::net::IpAddr;
 use std::ops::Range;
 
 use chronicle::{ANNOUNCEMENT_TAG, EventKind, Query, Recording, Repeats};
-use protocol::PartitionKey;
 use protocol::messages::DescribeClusterRequest;
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
+use protocol::{Offset, PartitionKey};
 
 use super::Node;
 use super::outbound::Pending;
@@ -75,7 +75,7 @@ impl Node {
         let world = world!(self, self.recorder.last_turn());
         let conditions = condition_sources!(self).conditions(query, &world);
         let bytes = self.recorder.report(query, conditions, world.offset, world.now);
-        Recording { node: self.config.node_id, events: chronicle::decode(&bytes) }
+        Recording { node: self.config.node_id.0, events: chronicle::decode(&bytes) }
     }
 
     pub(super) fn record(&mut self, what: EventKind, now: Now) {
@@ -85,7 +85,7 @@ impl Node {
     }
 
     #[cold]
-    pub(super) fn record_overtaken(&mut self, conn: ConnId, key: PartitionKey, missed: Range<i64>, now: Now) {
+    pub(super) fn record_overtaken(&mut self, conn: ConnId, key: PartitionKey, missed: Range<Offset>, now: Now) {
         let (Some(topic), Some((client, host))) = (self.image.topics.get(&key.topic_id), self.gateway.client_of(conn))
         else {
             return;
@@ -93,8 +93,8 @@ impl Node {
         let what = EventKind::ReaderOvertaken {
             topic: topic.name.clone(),
             partition: key.partition,
-            offset: missed.start,
-            log_start: missed.end,
+            offset: missed.start.0,
+            log_start: missed.end.0,
             group: String::new(),
             client: client.to_owned(),
             host: host.to_string(),
@@ -107,7 +107,7 @@ impl Node {
     /// connections, because the node may be unable to open new ones.
     fn announce(&mut self, now: Now) {
         for event in self.recorder.take_announcements() {
-            let value = [&self.config.node_id.to_be_bytes()[..], &event].concat();
+            let value = [&self.config.node_id.0.to_be_bytes()[..], &event].concat();
             for peer in self.links.get_mut().connected_peers(&[Purpose::Probe, Purpose::Control]) {
                 let unknown_tags = UnknownTags::one(ANNOUNCEMENT_TAG, &value);
                 let request = Outgoing::new(DescribeClusterRequest { unknown_tags, ..Default::default() });

@@ -1,5 +1,6 @@
 //! Connects the share partitions with their clients, the share coordinator's client and the leaders of dead-letter topics.
 
+use protocol::NodeId;
 use protocol::messages::ProduceRequest;
 use protocol::time::Now;
 
@@ -47,7 +48,7 @@ impl Node {
         self.settle_outcomes(now) | busy
     }
 
-    fn produce_dead_letters(&mut self, id: u64, broker: i32, request: ProduceRequest<'static>, now: Now) {
+    fn produce_dead_letters(&mut self, id: u64, broker: NodeId, request: ProduceRequest<'static>, now: Now) {
         let pending = (Pending::DeadLetters(id), 2 * i64::from(PRODUCE_TIMEOUT_MS));
         self.ask_broker(broker, Purpose::DeadLetters, Outgoing::new(request), pending, now);
     }

@@ -8,6 +8,7 @@ use chronicle::EventKind;
 use locks::{Mutex, Queue};
 use metadata::config::NodeConfig;
 use metadata::{MetadataDelta, MetadataImage};
+use protocol::Offset;
 use protocol::records::{Batches, Scratch};
 use protocol::time::Now;
 use raft::{Endpoint, Endpoints, Quorum, QuorumConfig};
@@ -153,7 +154,7 @@ impl Node {
 /// Returns how the previous process ended, for [`EventKind::Started`].
 fn previous_end(metadata_dir: &LogDir, quorum: &Quorum, recorder: &Recorder) -> &'static str {
     match metadata_dir.same_boot {
-        _ if quorum.log_end().offset == 0 => "none",
+        _ if quorum.log_end().offset == Offset::ZERO => "none",
         _ if metadata_dir.was_clean => "stopped",
         Some(_) => "killed",
         // A sole voter has written to its log even at its first start.

@@ -58,7 +58,7 @@ impl Node {
         }
         self.schedule.require_full_turn();
         let controlled = self.config.controlled_shutdown_enable;
-        tracing::info!(node = self.config.node_id, controlled, "shutdown begins");
+        tracing::info!(node = self.config.node_id.0, controlled, "shutdown begins");
         self.record(EventKind::Stopping { is_controlled: controlled }, now);
         self.shutdown = Shutdown::Broker { until_ms: now.mono_ms };
         if controlled && self.registration.broker().is_some() {
@@ -165,7 +165,7 @@ impl Node {
                 Err(error) => return self.fail(format!("cannot flush the metadata log: {error}")),
             },
             Shutdown::Marks => {
-                tracing::info!(node = self.config.node_id, "stopped");
+                tracing::info!(node = self.config.node_id.0, "stopped");
                 self.effects.get_mut().push(Effect::Stopped);
                 Shutdown::Done
             }

@@ -13,6 +13,7 @@ use metadata::MetadataImage;
 use metadata::image::Topic;
 use protocol::api::ApiKey;
 use protocol::messages::{DescribeTopicPartitionsRequest, FindCoordinatorRequest, MetadataRequest};
+use protocol::{NodeId, Offset};
 
 use super::{Peers, Target};
 use crate::gateway::{Context, HeldRequest};
@@ -30,7 +31,7 @@ pub(crate) struct Doubt {
     probes: Vec<(Target, u64)>,
     since_ms: i64,
     /// The metadata offset and the count of the peers' changes when a leader was last found in doubt.
-    seen: Option<(i64, u64)>,
+    seen: Option<(Offset, u64)>,
 }
 
 impl Doubt {
@@ -54,12 +55,12 @@ impl Peers {
         waits.then_some(Doubt { probes, since_ms: world.now.mono_ms, seen: None })
     }
 
-    pub fn set_unready_leaders(&mut self, brokers: BTreeSet<i32>) {
+    pub fn set_unready_leaders(&mut self, brokers: BTreeSet<NodeId>) {
         self.monitors.changes += u64::from(brokers != self.unready_leaders);
         self.unready_leaders = brokers;
     }
 
-    fn is_any_in_doubt(&self, leaders: &BTreeSet<i32>, world: &World<'_>) -> bool {
+    fn is_any_in_doubt(&self, leaders: &BTreeSet<NodeId>, world: &World<'_>) -> bool {
         let session_ms = world.config.broker_session_timeout_ms;
         !self.unready_leaders.is_disjoint(leaders)
             || self.monitors.in_doubt(DOUBT_MS, session_ms, world.now).any(|broker| leaders.contains(&broker))
@@ -84,11 +85,11 @@ impl Peers {
 const DECODED_BYTES_MAX: usize = 64 << 10;
 
 /// The leaders that the response would name.
-fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeSet<i32> {
+fn leaders_asked_for(cx: &Context, body: &[u8], image: &MetadataImage) -> BTreeSet<NodeId> {
     let of_topic = |topic: &Topic| topic.partitions.values().map(|p| p.leader).collect::<Vec<_>>();
     // Nearly every broker leads a partition and fenced ones are not probed, so scanning all partitions is not worth it.
     let all = || image.brokers.keys().copied().collect();
-    let named = |names: Vec<&str>| -> Vec<i32> {
+    let named = |names: Vec<&str>| -> Vec<NodeId> {
         names.into_iter().filter_map(|name| image.topic(name)).flat_map(of_topic).collect()
     };
     match cx.reply.key {

@@ -13,8 +13,8 @@ mod silence;
 use std::collections::BTreeSet;
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
 use protocol::time::Now;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use crate::links::{Failure, Outgoing, Peer};
 use crate::world::World;
@@ -40,9 +40,9 @@ pub(crate) enum Question {
 pub(crate) enum Outcome {
     Ask(Peer, Outgoing, Question),
     /// The address of this node refuses connections.
-    Refused(i32),
+    Refused(NodeId),
     /// A peer says that this broker has stopped leading these partitions, each at this metadata offset.
-    LostLeaderships(Vec<(PartitionKey, i64)>),
+    LostLeaderships(Vec<(PartitionKey, Offset)>),
     /// An event for the recorder.
     Event(EventKind),
 }
@@ -52,7 +52,7 @@ pub(crate) struct Peers {
     monitors: Monitors,
     reach: Reach,
     /// These brokers have taken over partitions from this one and have not confirmed yet that they lead (rule 20).
-    unready_leaders: BTreeSet<i32>,
+    unready_leaders: BTreeSet<NodeId>,
     /// The outcomes that [`Peers::take_outcomes`] has not returned yet.
     outcomes: Vec<Outcome>,
 }

@@ -13,6 +13,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::config::SecurityProtocol;
 use metadata::image::{BrokerRegistration, Endpoint};
+use protocol::NodeId;
 use protocol::codec::decode_all;
 use protocol::enums::{config_resource_type, endpoint_type};
 use protocol::messages::describe_configs_request::DescribeConfigsResource;
@@ -40,13 +41,13 @@ const NODE_ID: &str = "node.id";
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Target {
     /// A broker with the epoch of its registration.
-    Broker(i32, i64),
+    Broker(NodeId, i64),
     /// The controller listener of the quorum's leader.
-    Controller(i32),
+    Controller(NodeId),
 }
 
 impl Target {
-    pub fn node(self) -> i32 {
+    pub fn node(self) -> NodeId {
         let (Target::Broker(id, _) | Target::Controller(id)) = self;
         id
     }
@@ -109,7 +110,7 @@ pub(crate) struct Monitors {
     /// Probes are numbered across all paths, so that a late answer never counts for a new monitor.
     probes_sent: u64,
     /// Brokers that were fenced without a controlled shutdown.
-    lost: BTreeMap<i32, Lost>,
+    lost: BTreeMap<NodeId, Lost>,
     /// Counts changes of any state.
     pub(super) changes: u64,
 }
@@ -167,7 +168,7 @@ impl Monitors {
     }
 
     /// Probes those of the brokers that are believed alive. Returns each with the lowest number that its probe can have.
-    pub(super) fn probe(&mut self, brokers: &BTreeSet<i32>) -> Vec<(Target, u64)> {
+    pub(super) fn probe(&mut self, brokers: &BTreeSet<NodeId>) -> Vec<(Target, u64)> {
         let mut probes = Vec::new();
         for (target, monitor) in &mut self.all {
             if monitor.state == PeerState::Answers && brokers.contains(&target.node()) {
@@ -180,14 +181,14 @@ impl Monitors {
     }
 
     /// Whether the process of this registration is known to have exited within the last `within_ms`.
-    pub fn is_gone(&self, broker: i32, epoch: i64, within_ms: i64, now: Now) -> bool {
+    pub fn is_gone(&self, broker: NodeId, epoch: i64, within_ms: i64, now: Now) -> bool {
         let monitor = self.all.get(&Target::Broker(broker, epoch)).filter(|monitor| monitor.state == PeerState::Gone);
         monitor.is_some_and(|monitor| now.mono_ms - monitor.broken_ms < within_ms)
     }
 
     /// The brokers that may be dead. A broken connection counts for `moment_ms`. A refusal counts for `session_ms`,
     /// because a controller may have to be elected before it can fence the broker.
-    pub fn in_doubt(&self, moment_ms: i64, session_ms: i64, now: Now) -> impl Iterator<Item = i32> {
+    pub fn in_doubt(&self, moment_ms: i64, session_ms: i64, now: Now) -> impl Iterator<Item = NodeId> {
         let is_in_doubt = move |monitor: &Monitor| match monitor.state {
             PeerState::Broken => now.mono_ms - monitor.broken_ms < moment_ms,
             PeerState::Gone => now.mono_ms - monitor.broken_ms < session_ms,
@@ -202,7 +203,7 @@ impl Monitors {
     }
 
     /// The broker has sent a request, so a refusal at its address does not mean that it has died.
-    pub fn on_request_from(&mut self, broker: i32, now: Now) {
+    pub fn on_request_from(&mut self, broker: NodeId, now: Now) {
         let Some((_, monitor)) = self.all.iter_mut().find(|(target, _)| target.node() == broker) else { return };
         if monitor.state == PeerState::Gone && now.mono_ms - monitor.broken_ms > UNDER_WAY_MS {
             monitor.state = PeerState::Unproven;
@@ -211,7 +212,7 @@ impl Monitors {
     }
 
     /// Whether this client's metadata still lists a fenced broker.
-    pub fn lists_once_more(&mut self, broker: i32, client: ConnId, now: Now) -> bool {
+    pub fn lists_once_more(&mut self, broker: NodeId, client: ConnId, now: Now) -> bool {
         self.lost.get_mut(&broker).is_some_and(|lost| now.mono_ms < lost.until_ms && lost.told.insert(client))
     }
 
@@ -390,7 +391,7 @@ impl Peers {
     pub(super) fn on_identity_failure(&mut self, target: Target, failure: Failure, now: Now) {
         self.monitors.changes += 1;
         if self.monitors.all.get_mut(&target).is_some_and(|monitor| monitor.on_failure(failure, now)) {
-            tracing::debug!(broker = target.node(), "the broker's address refuses connections");
+            tracing::debug!(broker = target.node().0, "the broker's address refuses connections");
             self.outcomes.push(Outcome::Refused(target.node()));
         }
     }

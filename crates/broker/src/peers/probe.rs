@@ -2,29 +2,29 @@
 //! without the field.
 
 use metadata::health::{HEALTH_TAG, finish, health_field, read_duration, read_list, write_duration, write_list};
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::messages::{ApiVersionsRequest, ApiVersionsResponse};
 use protocol::wire::{UnknownTags, Uuid, Writer};
+use protocol::{NodeId, Offset, PartitionKey};
 
 use crate::links::Outgoing;
 
 #[derive(Clone, Copy, Debug)]
 pub(crate) struct Probe {
-    pub sender: i32,
+    pub sender: NodeId,
     /// The last metadata offset that the sender has applied.
-    pub offset: i64,
+    pub offset: Offset,
 }
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Answer {
-    pub node: i32,
+    pub node: NodeId,
     /// The time for which the answering node has found the sender silent, or 0.
     pub silent_ms: i64,
     /// The log directories in which a write has waited noticeably, each with the time.
     pub disk_delays: Vec<(Uuid, i64)>,
     /// The partitions that the sender has stopped leading after its offset, each with the offset of that change.
-    pub lost: Vec<(PartitionKey, i64)>,
+    pub lost: Vec<(PartitionKey, Offset)>,
 }
 
 impl Probe {
@@ -32,8 +32,8 @@ impl Probe {
     pub fn request(probe: Option<Probe>) -> Outgoing {
         let tags = probe.map(|probe| {
             let mut w = Writer::new();
-            w.i32(probe.sender);
-            w.i64(probe.offset);
+            w.i32(probe.sender.0);
+            w.i64(probe.offset.0);
             UnknownTags::one(HEALTH_TAG, &finish(w))
         });
         let request = ApiVersionsRequest {
@@ -48,7 +48,7 @@ impl Probe {
     /// Returns `None` for an ordinary request.
     pub fn of(request: &ApiVersionsRequest<'_>) -> Option<Probe> {
         let mut r = health_field(&request.unknown_tags)?;
-        Some(Probe { sender: r.i32().ok()?, offset: r.i64().ok()? })
+        Some(Probe { sender: NodeId(r.i32().ok()?), offset: Offset(r.i64().ok()?) })
     }
 }
 
@@ -56,7 +56,7 @@ impl Answer {
     /// The response lists no APIs, because the link has negotiated them already.
     pub fn response(&self) -> ApiVersionsResponse<'static> {
         let mut w = Writer::new();
-        w.i32(self.node);
+        w.i32(self.node.0);
         write_duration(&mut w, self.silent_ms);
         write_list(&mut w, &self.disk_delays, |w, (directory, ms)| {
             w.uuid(*directory);
@@ -65,7 +65,7 @@ impl Answer {
         write_list(&mut w, &self.lost, |w, (key, offset)| {
             w.uuid(key.topic_id);
             w.i32(key.partition);
-            w.i64(*offset);
+            w.i64(offset.0);
         });
         ApiVersionsResponse { unknown_tags: UnknownTags::one(HEALTH_TAG, &finish(w)), ..Default::default() }
     }
@@ -75,10 +75,10 @@ impl Answer {
         let response: ApiVersionsResponse<'_> = decode_all(body, version).ok()?;
         let r = &mut health_field(&response.unknown_tags)?;
         Some(Answer {
-            node: r.i32().ok()?,
+            node: NodeId(r.i32().ok()?),
             silent_ms: read_duration(r).ok()?,
             disk_delays: read_list(r, |r| Ok(Some((r.uuid()?, read_duration(r)?)))).ok()?,
-            lost: read_list(r, |r| Ok(Some((PartitionKey::new(r.uuid()?, r.i32()?), r.i64()?)))).ok()?,
+            lost: read_list(r, |r| Ok(Some((PartitionKey::new(r.uuid()?, r.i32()?), Offset(r.i64()?))))).ok()?,
         })
     }
 }

@@ -5,6 +5,7 @@
 use std::collections::BTreeMap;
 
 use chronicle::EventKind;
+use protocol::NodeId;
 use protocol::codec::decode_all;
 use protocol::enums::endpoint_type;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
@@ -117,7 +118,7 @@ impl Peers {
     }
 
     /// Whether this voter's controller listener refuses connections.
-    pub fn is_refused_by_voter(&self, id: i32, raft: &Quorum) -> bool {
+    pub fn is_refused_by_voter(&self, id: NodeId, raft: &Quorum) -> bool {
         let endpoint = raft.voters().endpoint(id, &raft.config().listener_name);
         endpoint.is_some_and(|endpoint| self.reach.last(endpoint) == Some(Contact::Refused))
     }
@@ -126,7 +127,7 @@ impl Peers {
     /// paused, and the others will replace it.
     pub fn is_quorum_out_of_reach(&self, raft: &Quorum) -> bool {
         let (voters, listener) = (raft.voters(), &raft.config().listener_name);
-        let is_there = |id: &i32| {
+        let is_there = |id: &NodeId| {
             let last = voters.endpoint(*id, listener).and_then(|endpoint| self.reach.last(endpoint));
             *id == raft.config().node_id
                 || !matches!(last, Some(Contact::Refused | Contact::Unreached | Contact::Foreign))
@@ -139,7 +140,7 @@ impl Peers {
 fn report_failure(
     peer: &Peer,
     contact: Contact,
-    voter: Option<i32>,
+    voter: Option<NodeId>,
     for_ms: i64,
     world: &World<'_>,
 ) -> Option<EventKind> {
@@ -158,11 +159,11 @@ fn report_failure(
     };
     match peer.purpose {
         Purpose::Quorum | Purpose::Control | Purpose::Forwarding | Purpose::Access => {
-            tracing::warn!(voter, address, for_ms, "a controller cannot be reached: {why}");
+            tracing::warn!(voter = voter.map(|id| id.0), address, for_ms, "a controller cannot be reached: {why}");
         }
         Purpose::Replication(_) => {
             tracing::warn!(
-                leader = broker,
+                leader = broker.map(|id| id.0),
                 address,
                 for_ms,
                 "the leader of partitions that this broker follows cannot be reached at its advertised address: {why}"
@@ -176,15 +177,20 @@ fn report_failure(
         | Purpose::Comparison
         | Purpose::StopCheck
         | Purpose::ShareState => {
-            tracing::warn!(broker, address, for_ms, "a broker cannot be reached at its advertised address: {why}");
+            tracing::warn!(
+                broker = broker.map(|id| id.0),
+                address,
+                for_ms,
+                "a broker cannot be reached at its advertised address: {why}"
+            );
         }
     }
-    voter.or(broker).map(|node| EventKind::OutOfReach { node, address, ms: for_ms, why: why.to_owned() })
+    voter.or(broker).map(|node| EventKind::OutOfReach { node: node.0, address, ms: for_ms, why: why.to_owned() })
 }
 
-fn voter_at((host, port): &(String, u16), raft: &Quorum) -> Option<i32> {
+fn voter_at((host, port): &(String, u16), raft: &Quorum) -> Option<NodeId> {
     let (voters, listener) = (raft.voters(), &raft.config().listener_name);
-    let is_at = |id: &i32| voters.endpoint(*id, listener).is_some_and(|e| e.host == *host && e.port == *port);
+    let is_at = |id: &NodeId| voters.endpoint(*id, listener).is_some_and(|e| e.host == *host && e.port == *port);
     voters.ids().find(is_at)
 }
 

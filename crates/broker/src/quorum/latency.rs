@@ -2,6 +2,8 @@
 
 use std::collections::VecDeque;
 
+use protocol::Offset;
+
 use crate::status::LatencySample;
 
 /// Kafka's sensors keep two samples of this length.
@@ -41,7 +43,7 @@ pub(crate) struct Latencies {
     pub commits: Windows,
     pub elections: Windows,
     /// The last offset and the time of each append that is not committed yet.
-    pending: VecDeque<(i64, i64)>,
+    pending: VecDeque<(Offset, i64)>,
     /// When this voter lost its leader, if it has none.
     leaderless_since_ms: Option<i64>,
 }
@@ -52,13 +54,13 @@ impl Latencies {
         self.elections.tick(now_ms);
     }
 
-    pub fn on_append(&mut self, offset_last: i64, now_ms: i64) {
+    pub fn on_append(&mut self, offset_last: Offset, now_ms: i64) {
         if self.pending.len() < PENDING_MAX {
             self.pending.push_back((offset_last, now_ms));
         }
     }
 
-    pub fn on_commit(&mut self, high_watermark: i64, now_ms: i64) {
+    pub fn on_commit(&mut self, high_watermark: Offset, now_ms: i64) {
         while let Some((_, appended_ms)) = self.pending.pop_front_if(|(offset, _)| *offset < high_watermark) {
             self.commits.record(now_ms - appended_ms);
         }
@@ -83,10 +85,10 @@ mod tests {
     fn a_commit_is_measured_from_its_append_and_expires_after_two_windows() {
         let mut latencies = Latencies::default();
         latencies.tick(0);
-        latencies.on_append(4, 100);
-        latencies.on_append(7, 110);
-        latencies.on_commit(7, 120);
-        latencies.on_commit(8, 150);
+        latencies.on_append(Offset(4), 100);
+        latencies.on_append(Offset(7), 110);
+        latencies.on_commit(Offset(7), 120);
+        latencies.on_commit(Offset(8), 150);
         latencies.tick(WINDOW_MS);
         assert_eq!(latencies.commits.recent(), LatencySample { count: 2, sum_ms: 60, max_ms: 40 });
         latencies.tick(2 * WINDOW_MS);
@@ -96,11 +98,11 @@ mod tests {
     #[test]
     fn an_election_spans_all_its_rounds_and_drops_pending_appends() {
         let mut latencies = Latencies::default();
-        latencies.on_append(4, 0);
+        latencies.on_append(Offset(4), 0);
         latencies.on_leader_change(false, true, 100);
         latencies.on_leader_change(false, true, 300);
         latencies.on_leader_change(true, true, 350);
-        latencies.on_commit(9, 400);
+        latencies.on_commit(Offset(9), 400);
         assert_eq!(latencies.elections.recent(), LatencySample { count: 1, sum_ms: 250, max_ms: 250 });
         assert_eq!(latencies.commits.recent().count, 0);
     }

@@ -18,6 +18,7 @@ use protocol::codec::Message;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::EncodeError;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use raft::{AppendError, FetchToken, OffsetAndEpoch, Quorum, RequestToken, VoterChangeToken};
 use storage::FlushWork;
 
@@ -84,7 +85,7 @@ impl MetadataQuorum {
     }
 
     /// The last metadata offset that is in the image; −1 before the first.
-    pub fn applied(&self) -> i64 {
+    pub fn applied(&self) -> Offset {
         self.replay.next - 1
     }
 
@@ -130,24 +131,24 @@ impl MetadataQuorum {
         self.raft.on_log_written(result);
     }
 
-    pub fn on_leader_silent(&mut self, leader: i32, now: Now) {
+    pub fn on_leader_silent(&mut self, leader: NodeId, now: Now) {
         self.raft.on_leader_silent(leader, now);
     }
 
     // Leader operations.
 
     /// Appends the active controller's records, and returns the offset of the last one.
-    pub fn append(&mut self, epoch: i32, records: &[Vec<u8>], now: Now) -> Result<i64, AppendError> {
+    pub fn append(&mut self, epoch: LeaderEpoch, records: &[Vec<u8>], now: Now) -> Result<Offset, AppendError> {
         self.raft.append(epoch, records, now).inspect(|offset| self.latencies.on_append(*offset, now.mono_ms))
     }
 
-    pub fn resign(&mut self, epoch: i32, now: Now) {
+    pub fn resign(&mut self, epoch: LeaderEpoch, now: Now) {
         self.raft.resign(epoch, now);
     }
 
     pub fn raise_kraft_version(
         &mut self,
-        epoch: i32,
+        epoch: LeaderEpoch,
         level: i16,
         validate_only: bool,
         now: Now,
@@ -185,9 +186,9 @@ impl MetadataQuorum {
     }
 
     pub fn check(&self) {
-        let committed = self.raft.high_watermark().unwrap_or(i64::MAX);
+        let committed = self.raft.high_watermark().unwrap_or(Offset::MAX);
         assert!(
-            self.applied() < self.raft.log_end().offset.min(committed).max(0),
+            self.applied() < self.raft.log_end().offset.min(committed).max(Offset::ZERO),
             "only committed records are applied"
         );
     }

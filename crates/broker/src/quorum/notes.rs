@@ -9,11 +9,12 @@ use metadata::image::{MetadataImage, Partition, QuotaEntity};
 use protocol::enums::config_resource_type;
 use protocol::messages::{ClientQuotaRecord, ConfigRecord, MetadataRecord};
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset};
 
 /// A change with the offset of its record and the time at which it was written.
 pub(crate) struct Note {
     pub what: EventKind,
-    pub offset: i64,
+    pub offset: Offset,
     pub at_ms: i64,
 }
 
@@ -32,7 +33,7 @@ pub(super) fn before(record: &MetadataRecord<'_>, image: &MetadataImage) -> Opti
             image.partition(r.topic_id, r.partition_id).cloned().map(Previous::Partition)
         }
         MetadataRecord::RegisterBroker(r) => {
-            image.brokers.get(&r.broker_id).map(|b| Previous::LogDirs(b.log_dirs.clone()))
+            image.brokers.get(&NodeId(r.broker_id)).map(|b| Previous::LogDirs(b.log_dirs.clone()))
         }
         MetadataRecord::Config(r) => {
             let resource = ConfigResource { kind: r.resource_type, name: r.resource_name.to_string() };
@@ -191,7 +192,7 @@ fn partition_change(
     }
     let others = before.isr.iter().chain(&before.elr).copied();
     let others = others.filter(|id| now.replicas.contains(id));
-    let mut eligible: Vec<i32> =
+    let mut eligible: Vec<NodeId> =
         others.filter(|id| *id != before.leader && *id != now.leader && image.is_active_broker(*id)).collect();
     eligible.sort_unstable();
     eligible.dedup();
@@ -199,13 +200,13 @@ fn partition_change(
         topic,
         partition,
         partition_epoch: now.partition_epoch,
-        leader_before: before.leader,
-        leader: now.leader,
-        isr_before: before.isr.clone(),
-        isr: now.isr.clone(),
-        replicas_before: before.replicas.clone(),
-        replicas: now.replicas.clone(),
-        eligible: if before.leader == now.leader { Vec::new() } else { eligible },
+        leader_before: before.leader.0,
+        leader: now.leader.0,
+        isr_before: NodeId::to_wire(&before.isr),
+        isr: NodeId::to_wire(&now.isr),
+        replicas_before: NodeId::to_wire(&before.replicas),
+        replicas: NodeId::to_wire(&now.replicas),
+        eligible: if before.leader == now.leader { Vec::new() } else { NodeId::to_wire(&eligible) },
         unclean: now.is_recovering && now.has_leader() && (!before.is_recovering || before.has_forgotten_leadership()),
     })
 }

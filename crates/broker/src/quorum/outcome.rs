@@ -1,6 +1,7 @@
 //! The actions and events that the quorum hands to the node.
 
 use protocol::wire::EncodeError;
+use protocol::{LeaderEpoch, NodeId};
 use raft::RequestToken;
 use storage::FlushWork;
 
@@ -29,16 +30,16 @@ pub(crate) enum Outcome {
     Committed,
     /// The quorum has gained, changed or lost its leader.
     LeaderChanged {
-        leader: Option<i32>,
-        epoch: i32,
+        leader: Option<NodeId>,
+        epoch: LeaderEpoch,
         is_me: bool,
     },
     /// A committed record has changed the cluster.
     Event(Note),
     /// This voter wants a new leader, because the current one refuses connections or has timed out.
     LeaderLost {
-        leader: i32,
-        epoch: i32,
+        leader: NodeId,
+        epoch: LeaderEpoch,
         is_refused: bool,
     },
     ShutDown,

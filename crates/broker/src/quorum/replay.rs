@@ -5,6 +5,7 @@ use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::time::Now;
 use protocol::wire::EncodeError;
+use protocol::{LeaderEpoch, Offset};
 use raft::{CommittedRead, FrozenSnapshot, Lineage, OffsetAndEpoch};
 
 use super::notes::{self, Note};
@@ -17,15 +18,15 @@ const REPLAY_BYTES_MAX: usize = 1 << 20;
 #[derive(Debug)]
 pub(super) struct Replay {
     /// This is `None` until the first batch or snapshot has been read.
-    position: Option<i64>,
+    position: Option<Offset>,
     /// All records below this offset are in the image.
-    pub next: i64,
-    epoch: i32,
+    pub next: Offset,
+    epoch: LeaderEpoch,
     timestamp: i64,
     /// `timestamp` is that of a batch, and not the one that a snapshot states.
     ends_with_batch: bool,
     /// The records of an open metadata transaction (KIP-868). They are applied when it ends.
-    transaction: Option<Vec<(i64, Vec<u8>)>>,
+    transaction: Option<Vec<(Offset, Vec<u8>)>>,
     /// The records of `bootstrap.checkpoint` or snapshot 0-0, which the first controller of a new cluster writes.
     pub bootstrap: Vec<Vec<u8>>,
     bytes_since_snapshot: u64,
@@ -38,8 +39,8 @@ impl Replay {
     pub fn new(bootstrap: Vec<Vec<u8>>) -> Self {
         Self {
             position: None,
-            next: 0,
-            epoch: 0,
+            next: Offset::ZERO,
+            epoch: LeaderEpoch::ZERO,
             timestamp: -1,
             ends_with_batch: false,
             transaction: None,
@@ -87,8 +88,8 @@ impl MetadataQuorum {
     /// Whether this node's copy of the metadata continues the batch that was appended at this offset and time. If a snapshot has
     /// replaced that batch, the log's first one must not be older, and no recovery or restore may have followed it. A batch that the
     /// copy has counts as committed from then on.
-    pub fn confirm_history(&mut self, offset: i64, time: Option<i64>) -> bool {
-        if self.raft.lineage().skipped.iter().any(|skipped| (1..skipped.end).contains(&offset)) {
+    pub fn confirm_history(&mut self, offset: Offset, time: Option<i64>) -> bool {
+        if self.raft.lineage().skipped.iter().any(|skipped| (Offset(1)..skipped.end).contains(&offset)) {
             return false;
         }
         let start = self.raft.log_start_offset();
@@ -195,7 +196,7 @@ impl Replay {
 
     fn batch(&mut self, batch: &raft::DataBatch, target: &mut Target<'_>) -> Result<(), String> {
         let first = batch.last_offset + 1 - batch.records.len() as i64;
-        for (offset, record) in (first..).zip(&batch.records) {
+        for (offset, record) in first.until(batch.last_offset + 1).zip(&batch.records) {
             self.record(record, Some((offset, batch.append_timestamp)), target)?;
         }
         self.bytes_since_snapshot += batch.size_bytes as u64;
@@ -207,7 +208,7 @@ impl Replay {
     }
 
     /// `place` is the record's offset and append time, or `None` for a snapshot record.
-    fn record(&mut self, bytes: &[u8], place: Option<(i64, i64)>, target: &mut Target<'_>) -> Result<(), String> {
+    fn record(&mut self, bytes: &[u8], place: Option<(Offset, i64)>, target: &mut Target<'_>) -> Result<(), String> {
         let record = decode(bytes)?;
         self.has_changed |= !matches!(record, MetadataRecord::NoOp(_));
         match (&record, &mut self.transaction) {
@@ -219,7 +220,7 @@ impl Replay {
                 }
             }
             (_, Some(held)) => {
-                held.push((place.map_or(-1, |(offset, _)| offset), bytes.to_vec()));
+                held.push((place.map_or(Offset::NONE, |(offset, _)| offset), bytes.to_vec()));
                 return Ok(());
             }
             _ => {}
@@ -230,7 +231,7 @@ impl Replay {
     fn apply(
         &self,
         record: &MetadataRecord<'_>,
-        place: Option<(i64, i64)>,
+        place: Option<(Offset, i64)>,
         target: &mut Target<'_>,
     ) -> Result<(), String> {
         let Target { image, delta, notes } = target;

@@ -1,5 +1,6 @@
 //! Outgoing and incoming requests of the metadata quorum.
 
+use protocol::Offset;
 use protocol::api::ApiKey;
 use protocol::codec::Message;
 use protocol::error::ErrorCode;
@@ -46,7 +47,7 @@ impl MetadataQuorum {
             raft::Effect::Flush(work) => Outcome::Flush(FlushOf::Log, work),
             raft::Effect::Write(work) => Outcome::Flush(FlushOf::Vote, work),
             raft::Effect::Committed { .. } => {
-                self.latencies.on_commit(self.raft.high_watermark().unwrap_or(0), now.mono_ms);
+                self.latencies.on_commit(self.raft.high_watermark().unwrap_or(Offset::ZERO), now.mono_ms);
                 Outcome::Committed
             }
             raft::Effect::LeaderChanged { leader, epoch, is_me } => {

@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use chronicle::EventKind;
+use protocol::Offset;
 use protocol::time::Now;
 
 /// The interval between two records of an episode doubles within these bounds.
@@ -20,7 +21,7 @@ const SMALL_SOURCE_EPISODES: usize = 3;
 const KEY_CHARS_MAX: usize = 300;
 
 /// An event, with the wall-clock time and the metadata offset of its latest occurrence.
-pub(super) type Occurrence = (EventKind, i64, i64);
+pub(super) type Occurrence = (EventKind, i64, Offset);
 
 struct Episode {
     latest: Occurrence,
@@ -53,7 +54,7 @@ fn source(what: &EventKind) -> [&str; 2] {
 
 impl Episodes {
     /// Returns the event if it must be recorded now.
-    pub fn note(&mut self, mut what: EventKind, applied: i64, now: Now) -> Option<EventKind> {
+    pub fn note(&mut self, mut what: EventKind, applied: Offset, now: Now) -> Option<EventKind> {
         let Some((_, key)) = what.repeats() else { return Some(what) };
         let key = key.map(|part| part.chars().take(KEY_CHARS_MAX).collect::<String>());
         let episodes = self.0.entry(what.name()).or_default();
@@ -132,7 +133,7 @@ mod tests {
         for second in 0..3_800 {
             let now = Now { mono_ms: second * 1_000, wall_ms: 0 };
             if second < 3_600 {
-                recorded.extend(episodes.note(throttled(0, if second == 7 { 900 } else { 5 }), 0, now));
+                recorded.extend(episodes.note(throttled(0, if second == 7 { 900 } else { 5 }), Offset(0), now));
             }
             recorded.extend(episodes.take_due(now).into_iter().map(|(what, ..)| what));
         }
@@ -141,7 +142,7 @@ mod tests {
         assert!(
             matches!(recorded.last(), Some(EventKind::Throttled { ms_max: 900, repeats, .. }) if *repeats == totals)
         );
-        let crowd = (0..10_000).filter_map(|client| episodes.note(throttled(client, 1), 0, Now::default()));
+        let crowd = (0..10_000).filter_map(|client| episodes.note(throttled(client, 1), Offset(0), Now::default()));
         assert_eq!(crowd.count(), EPISODES_MAX);
     }
 
@@ -153,7 +154,7 @@ mod tests {
                 if let EventKind::Throttled { user, .. } = &mut what {
                     *user = name.to_owned();
                 }
-                episodes.note(what, 0, Now::default())
+                episodes.note(what, Offset(0), Now::default())
             });
             events.count()
         };

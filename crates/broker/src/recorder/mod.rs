@@ -15,6 +15,7 @@ use std::io;
 use std::path::{Path, PathBuf};
 
 use chronicle::{Event, EventKind, Query};
+use protocol::Offset;
 use protocol::time::Now;
 use storage::{Disk, DiskRef, FlushWork, OpenMode};
 
@@ -71,7 +72,7 @@ pub(crate) struct Recorder {
     /// The time of the last local event. It goes back only with a jump of the clock.
     at_ms: i64,
     /// The offset of the last recorded committed change.
-    committed: i64,
+    committed: Offset,
     is_dirty: bool,
     is_writing: bool,
     write_ms: i64,
@@ -99,7 +100,7 @@ impl Recorder {
             announcements: Vec::new(),
             seq_next: 0,
             at_ms: i64::MIN,
-            committed: -1,
+            committed: Offset::NONE,
             is_dirty: false,
             is_writing: false,
             write_ms: i64::MIN,
@@ -114,7 +115,7 @@ impl Recorder {
         for event in read(&*recorder.disk, &recorder.path) {
             recorder.seq_next = recorder.seq_next.max(event.seq.saturating_add(1));
             match event.kind.is_committed() {
-                true => recorder.committed = recorder.committed.max(event.offset),
+                true => recorder.committed = recorder.committed.max(Offset(event.offset)),
                 // A fast clock or a damaged file must not move new events into the future.
                 false => recorder.at_ms = recorder.at_ms.max(event.at_ms.min(now.wall_ms)),
             }
@@ -165,8 +166,8 @@ impl Recorder {
         std::mem::take(&mut self.announcements)
     }
 
-    fn push(&mut self, at_ms: i64, offset: i64, what: EventKind) {
-        let event = Event { seq: self.seq_next, at_ms, offset, kind: what };
+    fn push(&mut self, at_ms: i64, offset: Offset, what: EventKind) {
+        let event = Event { seq: self.seq_next, at_ms, offset: offset.0, kind: what };
         self.seq_next += 1;
         self.is_dirty = true;
         let bytes = event.to_bytes();
@@ -175,7 +176,7 @@ impl Recorder {
     }
 
     /// Records a local event. `applied` is the offset of the last applied metadata record.
-    pub fn record(&mut self, what: EventKind, applied: i64, now: Now) {
+    pub fn record(&mut self, what: EventKind, applied: Offset, now: Now) {
         if self.is_repetition(&what, now) {
             return;
         }
@@ -252,7 +253,7 @@ impl Recorder {
     }
 
     /// Records a committed metadata change, with the timestamp of the controller that wrote it.
-    pub fn committed(&mut self, what: EventKind, offset: i64, at_ms: i64) {
+    pub fn committed(&mut self, what: EventKind, offset: Offset, at_ms: i64) {
         if offset > self.committed {
             self.committed = offset;
             self.push(at_ms, offset, what);
@@ -295,9 +296,9 @@ impl Recorder {
     }
 
     /// Encodes the answer to a query: the recorded events, the latest totals of repeated ones, and the node's conditions.
-    pub fn report(&self, query: &Query, conditions: Vec<EventKind>, applied: i64, now: Now) -> Vec<u8> {
+    pub fn report(&self, query: &Query, conditions: Vec<EventKind>, applied: Offset, now: Now) -> Vec<u8> {
         let current = self.episodes.unrecorded().chain(conditions.into_iter().map(|what| (what, now.wall_ms, applied)));
-        let encode = |((kind, at_ms, offset), seq)| Event { seq, at_ms, offset, kind }.to_bytes();
+        let encode = |((kind, at_ms, Offset(offset)), seq)| Event { seq, at_ms, offset, kind }.to_bytes();
         let current: Vec<Vec<u8>> = current.zip(self.seq_next..).map(encode).collect();
         chronicle::encode(self.events(query).chain(current.iter().map(Vec::as_slice)))
     }

@@ -2,6 +2,7 @@
 
 use metadata::controller::{DamagedPeers, LogEndReport};
 use metadata::health::{Evacuation, HEALTH_TAG};
+use protocol::Offset;
 use protocol::error::ErrorCode;
 use protocol::messages::{BrokerHeartbeatResponse, BrokerRegistrationRequest, BrokerRegistrationResponse};
 use protocol::time::Now;
@@ -22,7 +23,7 @@ impl Registration {
             Due::Register => (Request::RegisterBroker, Outgoing::new(self.registration_request(replicas, world))),
             Due::Heartbeat => {
                 // Before the first publication no offset counts as applied, however much has been replayed.
-                let applied = if replicas.is_published() { world.offset } else { -1 };
+                let applied = if replicas.is_published() { world.offset } else { Offset::NONE };
                 let mut request = lifecycle.heartbeat(applied, replicas.cordoned_dirs(world));
                 request.unknown_tags = LogEndReport::encode_all(replicas.leaderless_log_ends());
                 if let Some(report) = health.report(world) {
@@ -56,7 +57,7 @@ impl Registration {
             own => own,
         };
         BrokerRegistrationRequest {
-            broker_id: world.config.node_id,
+            broker_id: world.config.node_id.0,
             cluster_id: self.cluster_id.clone().into(),
             incarnation_id: lifecycle.incarnation,
             listeners,
@@ -127,13 +128,13 @@ impl Registration {
         }
         if is_due && for_ms < world.config.broker_session_timeout_ms {
             tracing::warn!(
-                broker = id,
+                broker = id.0,
                 address,
                 "node.id is already registered; waiting for that broker's session to expire"
             );
         } else if is_due {
             tracing::error!(
-                broker = id,
+                broker = id.0,
                 address,
                 for_ms,
                 "another broker with this node.id is alive; stop one of the two"
@@ -151,7 +152,7 @@ impl Registration {
         }
         if before != State::Running && lifecycle.state == State::Running {
             // Scripts written for Kafka wait for this exact text.
-            tracing::info!(broker = lifecycle.node_id, "Transitioning from RECOVERY to RUNNING");
+            tracing::info!(broker = lifecycle.node_id.0, "Transitioning from RECOVERY to RUNNING");
         }
     }
 }

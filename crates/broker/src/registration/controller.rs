@@ -50,7 +50,7 @@ impl Registration {
         let (listeners, features) =
             listeners_and_features!(controller_registration_request, world.config.controller_advertised);
         let request = ControllerRegistrationRequest {
-            controller_id: world.config.node_id,
+            controller_id: world.config.node_id.0,
             incarnation_id: registration.incarnation,
             zk_migration_ready: false,
             listeners,

@@ -7,6 +7,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::{BrokerHeartbeatRequest, BrokerHeartbeatResponse, BrokerRegistrationResponse};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset};
 
 use crate::links::Failure;
 pub use crate::world::State;
@@ -29,7 +30,7 @@ pub enum Due {
 
 #[derive(Debug)]
 pub struct Lifecycle {
-    pub node_id: i32,
+    pub node_id: NodeId,
     pub incarnation: Uuid,
     pub state: State,
     /// The offset of this broker's registration in the metadata log, or −1 until it is registered.
@@ -125,11 +126,11 @@ impl Lifecycle {
 
     /// `cordoned` lists the directories that take no new replicas, if they are known and the metadata.version supports
     /// them.
-    pub fn heartbeat(&self, metadata_offset_applied: i64, cordoned: Option<Vec<Uuid>>) -> BrokerHeartbeatRequest {
+    pub fn heartbeat(&self, metadata_offset_applied: Offset, cordoned: Option<Vec<Uuid>>) -> BrokerHeartbeatRequest {
         BrokerHeartbeatRequest {
-            broker_id: self.node_id,
+            broker_id: self.node_id.0,
             broker_epoch: self.broker_epoch,
-            current_metadata_offset: metadata_offset_applied,
+            current_metadata_offset: metadata_offset_applied.0,
             want_fence: self.wants_fence,
             want_shut_down: self.shutdown_wanted,
             offline_log_dirs: self.offline_dirs.clone(),
@@ -180,7 +181,7 @@ impl Lifecycle {
                 }
                 self.conflict = None;
                 self.next_ms = now.mono_ms;
-                tracing::info!(broker = self.node_id, epoch = self.broker_epoch, "registered with the controller");
+                tracing::info!(broker = self.node_id.0, epoch = self.broker_epoch, "registered with the controller");
             }
             ErrorCode::DuplicateBrokerRegistration => {
                 let conflict = self.conflict.get_or_insert(IdConflict { since_ms: now.mono_ms, log_ms: now.mono_ms });
@@ -190,7 +191,7 @@ impl Lifecycle {
             ErrorCode::NotController => self.next_ms = now.mono_ms + RETRY_MS,
             error => {
                 tracing::error!(
-                    broker = self.node_id,
+                    broker = self.node_id.0,
                     error = error.name(),
                     "the controller rejected this broker's registration"
                 );
@@ -223,7 +224,7 @@ impl Lifecycle {
             // operator restarts it. Zwirn registers again, which has the same effect as that restart.
             ErrorCode::StaleBrokerEpoch | ErrorCode::BrokerIdNotRegistered if !self.shutdown_wanted => {
                 tracing::warn!(
-                    broker = self.node_id,
+                    broker = self.node_id.0,
                     epoch = self.broker_epoch,
                     "registration is gone; registering again"
                 );
@@ -232,7 +233,7 @@ impl Lifecycle {
                 return;
             }
             error => {
-                tracing::warn!(broker = self.node_id, error = error.name(), "heartbeat refused");
+                tracing::warn!(broker = self.node_id.0, error = error.name(), "heartbeat refused");
                 return;
             }
         }
@@ -240,7 +241,7 @@ impl Lifecycle {
             State::Recovery if !response.is_fenced => {
                 self.state = State::Running;
                 tracing::info!(
-                    broker = self.node_id,
+                    broker = self.node_id.0,
                     epoch = self.broker_epoch,
                     "this broker is unfenced and serves requests"
                 );
@@ -248,7 +249,7 @@ impl Lifecycle {
             State::Recovery => self.next_ms = now.mono_ms + RETRY_MS,
             State::ShuttingDown if response.should_shut_down => {
                 self.state = State::Released;
-                tracing::info!(broker = self.node_id, "the controller has moved our leaderships; shutting down");
+                tracing::info!(broker = self.node_id.0, "the controller has moved our leaderships; shutting down");
             }
             State::ShuttingDown => self.next_ms = now.mono_ms + RETRY_MS,
             _ => {}
@@ -258,6 +259,6 @@ impl Lifecycle {
     pub fn on_failure(&mut self, failure: Failure, now: Now) {
         self.in_flight = false;
         self.next_ms = now.mono_ms + RETRY_MS;
-        tracing::debug!(broker = self.node_id, ?failure, state = ?self.state, "the controller did not answer");
+        tracing::debug!(broker = self.node_id.0, ?failure, state = ?self.state, "the controller did not answer");
     }
 }

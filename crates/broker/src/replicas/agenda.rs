@@ -1,9 +1,9 @@
 //! The work that produce and fetch traffic leaves behind. A thread finishes its own [`Agenda`] in its next turn. A [`Notice`] needs
 //! the replicas to itself, so it waits for a pause, and every pause begins with the notices.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{NodeId, PartitionKey};
 use storage::{StorageError, Truncation};
 
 use super::fetch::read_queue::ReadQueries;
@@ -92,7 +92,7 @@ pub(super) enum Notice {
     // The follower.
     Truncate(PartitionKey, Truncation),
     AskOffset {
-        leader: i32,
+        leader: NodeId,
         key: PartitionKey,
         asks_latest: bool,
     },

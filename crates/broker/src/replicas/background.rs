@@ -7,10 +7,10 @@ use std::io;
 use metadata::MetadataDelta;
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::DamagedPeers;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use storage::compare::{DigestRefusal, DigestRequest};
 use storage::disposal::Deletion;
 use storage::quarantine::Entry;
@@ -60,7 +60,7 @@ impl Replicas {
     pub(super) fn on_partition_flushed(
         &mut self,
         key: PartitionKey,
-        upto: i64,
+        upto: Offset,
         result: io::Result<()>,
         world: &World<'_>,
     ) {
@@ -312,7 +312,7 @@ impl Replicas {
         self.upkeep.on_clock_jump(ms, now)
     }
 
-    pub fn load_retention(&mut self, config: &NodeConfig, has_history: impl FnMut(i64, Option<i64>) -> bool) {
+    pub fn load_retention(&mut self, config: &NodeConfig, has_history: impl FnMut(Offset, Option<i64>) -> bool) {
         self.upkeep.rollback_mut().load(
             config,
             has_history,

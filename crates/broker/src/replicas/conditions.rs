@@ -3,7 +3,7 @@
 use chronicle::{EventKind, Query};
 use metadata::controller::{LogEnd, LogEndReport};
 use metadata::image::{Partition, Topic};
-use protocol::PartitionKey;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use super::throttles::{DIR_RATE, FOLLOWER_RATE, LEADER_RATE};
 use super::{LogDirs, Repair, Replica, ReplicaTable, World};
@@ -100,12 +100,13 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     let copying = state.replicas.iter().filter(|id| state.is_reassigning() && !state.isr.contains(id));
     let copying = copying.filter(|id| !state.removing.contains(id));
     // The estimate assumes records of equal size.
-    let bytes_after = |offset: i64| {
+    let bytes_after = |offset: Offset| {
         let (start, end) = (log.log_start_offset(), log.end_offset());
         (log.size_bytes() as f64 * (end - offset.max(start)).max(0) as f64 / (end - start).max(1) as f64) as i64
     };
-    let unsent =
-        copying.clone().map(|id| bytes_after(partition.follower_offsets(*id).map_or(0, |offsets| offsets.end)));
+    let unsent = copying
+        .clone()
+        .map(|id| bytes_after(partition.follower_offsets(*id).map_or(Offset::ZERO, |offsets| offsets.end)));
     let is_sending = partition.is_leader() && replica.throttled().leading && copying.clone().next().is_some();
     let is_receiving = replica.throttled().following && copying.clone().any(|id| *id == world.config.node_id);
     let bytes_left = [
@@ -117,7 +118,7 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     let conditions = limits.map(|(RateLimit { key, bytes_per_s, is_default }, bytes_left)| EventKind::ThrottledMove {
         topic: partition.topic.clone(),
         partition: partition.key.partition,
-        replicas: state.replicas.clone(),
+        replicas: NodeId::to_wire(&state.replicas),
         key: key.to_owned(),
         bytes_per_s,
         is_default,
@@ -126,7 +127,7 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     conditions.collect()
 }
 
-fn is_online(broker: i32, state: &Partition, world: &World<'_>) -> bool {
+fn is_online(broker: NodeId, state: &Partition, world: &World<'_>) -> bool {
     world.image.brokers.get(&broker).is_some_and(|b| b.is_active() && b.has_online(state.directory_of(broker)))
 }
 
@@ -136,16 +137,16 @@ fn offline_partitions(topic: &Topic, world: &World<'_>) -> impl Iterator<Item = 
     offline.map(|(partition, state)| EventKind::NoReplicaOnline {
         topic: topic.name.clone(),
         partition: *partition,
-        replicas: state.replicas.clone(),
+        replicas: NodeId::to_wire(&state.replicas),
     })
 }
 
 fn no_leader(PartitionKey { topic_id: id, partition }: PartitionKey, world: &World<'_>) -> Option<EventKind> {
     let (topic, state) = (world.image.topics.get(&id)?.name.clone(), world.image.partition(id, partition)?);
-    let is_absent = |id: &i32| world.image.brokers.contains_key(id) && !is_online(*id, state, world);
+    let is_absent = |id: &NodeId| world.image.brokers.contains_key(id) && !is_online(*id, state, world);
     // Without ELR, an available ISR member that does not lead may have lost records.
-    let eligible = state.isr.iter().chain(&state.elr).copied().filter(is_absent).collect();
-    let absent = state.replicas.iter().copied().filter(is_absent).collect();
+    let eligible = state.isr.iter().chain(&state.elr).copied().filter(is_absent).map(|id| id.0).collect();
+    let absent = state.replicas.iter().copied().filter(is_absent).map(|id| id.0).collect();
     Some(EventKind::NoLeader { topic, partition, eligible, absent })
 }
 
@@ -162,8 +163,8 @@ fn under_min_isr(replica: &Replica) -> Option<EventKind> {
     partition.is_under_min_isr().then(|| EventKind::UnderMinIsr {
         topic: partition.topic.clone(),
         partition: partition.key.partition,
-        isr: partition.state().isr.clone(),
-        replicas: partition.state().replicas.clone(),
+        isr: NodeId::to_wire(&partition.state().isr),
+        replicas: NodeId::to_wire(&partition.state().replicas),
         min_isr: partition.effective_min_isr() as i32,
     })
 }
@@ -175,7 +176,7 @@ fn blocking_transaction(replica: &Replica) -> Option<EventKind> {
         topic: partition.topic.clone(),
         partition: partition.key.partition,
         producer_id,
-        first_offset,
+        first_offset: first_offset.0,
         blocked: partition.high_watermark() - first_offset,
     })
 }
@@ -186,10 +187,10 @@ fn partition_end(replica: &Replica) -> EventKind {
     EventKind::PartitionEnd {
         topic: partition.topic.clone(),
         partition: partition.key.partition,
-        log_start: partition.log().log_start_offset(),
-        high_watermark: partition.high_watermark(),
-        last_stable: partition.last_stable_offset(),
-        settled_end: replica.watermark_samples()[0],
+        log_start: partition.log().log_start_offset().0,
+        high_watermark: partition.high_watermark().0,
+        last_stable: partition.last_stable_offset().0,
+        settled_end: replica.watermark_samples()[0].0,
         markers_max: producers.filter(|producer| producer.coordinator_epoch >= 0).count() as i64,
     }
 }

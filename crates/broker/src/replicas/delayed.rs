@@ -3,8 +3,8 @@
 //! A change comes before its touch, and a request begins to wait before it looks again. Whichever of two threads is later
 //! therefore sees the other's step, and no request waits for a change that has already happened.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use protocol::{Offset, PartitionKey};
 use replication::SessionId;
 use storage::ReadAnswer;
 
@@ -152,7 +152,7 @@ impl Replicas {
     }
 
     /// Returns the smallest log start offset among the partition's replicas on active brokers.
-    pub fn low_watermark(&self, key: PartitionKey, world: &World<'_>) -> Result<i64, ErrorCode> {
+    pub fn low_watermark(&self, key: PartitionKey, world: &World<'_>) -> Result<Offset, ErrorCode> {
         let partition = self.get(key).filter(|_| self.service.is_published());
         let low = partition.and_then(|p| p.low_watermark(|id| world.image.is_active_broker(id)));
         low.ok_or(ErrorCode::NotLeaderOrFollower)

@@ -6,9 +6,9 @@ use std::collections::BTreeSet;
 use metadata::config::NodeConfig;
 use metadata::health::ISR_MIN;
 use metadata::image;
-use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, PartitionKey};
 use replication::{Partition, Reader};
 
 use super::leading::handover::Handovers;
@@ -22,19 +22,20 @@ const FETCH_OVERDUE_MS: i64 = 200;
 
 /// Whether the controller would refuse to let the follower join. It may admit one to replace a member that is evacuated
 /// too, so the leader asks in that case.
-pub(super) fn is_kept_out(peers: &PeerHealth, id: i32, state: &image::Partition, min_isr: usize) -> bool {
-    let is_evacuated = |id: &i32| is_evacuated(peers, *id, state);
+pub(super) fn is_kept_out(peers: &PeerHealth, id: NodeId, state: &image::Partition, min_isr: usize) -> bool {
+    let is_evacuated = |id: &NodeId| is_evacuated(peers, *id, state);
     is_evacuated(&id) && state.isr.len() >= min_isr.max(ISR_MIN) && !state.isr.iter().any(is_evacuated)
 }
 
-fn is_evacuated(peers: &PeerHealth, id: i32, state: &image::Partition) -> bool {
+fn is_evacuated(peers: &PeerHealth, id: NodeId, state: &image::Partition) -> bool {
     peers.evacuated.iter().any(|(broker, scope)| *broker == id && scope.covers(id, state))
 }
 
 /// Whether another broker may lead one of this broker's partitions of a topic by now. A successor stops fetching before
 /// it takes over, so an overdue fetch shows that sooner than the probes do.
 pub(super) fn may_be_replaced(topic: &str, sessions: &Sessions, peers: &PeerHealth, world: &World<'_>) -> bool {
-    let is_overdue = |id: &i32| sessions.fetch_end_ms(*id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
+    let is_overdue =
+        |id: &NodeId| sessions.fetch_end_ms(*id).is_some_and(|ms| world.now.mono_ms - ms > FETCH_OVERDUE_MS);
     let partitions = world.image.topic(topic).into_iter().flat_map(|topic| topic.partitions.values());
     let mut led = partitions.filter(|partition| partition.leader == world.config.node_id);
     peers.may_be_replaced() || led.any(|partition| partition.isr.iter().any(is_overdue))

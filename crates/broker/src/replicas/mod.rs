@@ -32,11 +32,11 @@ mod upkeep;
 use locks::{Queue, ReadGuard};
 use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionResponse, AssignReplicasToDirsResponse};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use replication::Partition;
 use storage::{FlushWork, StorageError};
 
@@ -110,12 +110,12 @@ pub(crate) enum Task {
 pub(crate) enum FlushOf {
     Partition {
         key: PartitionKey,
-        upto: i64,
+        upto: Offset,
     },
     /// A future replica's log.
     FutureReplica {
         key: PartitionKey,
-        upto: i64,
+        upto: Offset,
     },
     /// The bytes that a truncation is about to remove from a log.
     Quarantine(PartitionKey),
@@ -433,7 +433,7 @@ impl Replicas {
     }
 
     /// Returns the high watermark of a local replica.
-    pub fn end_of(&self, key: PartitionKey) -> Option<i64> {
+    pub fn end_of(&self, key: PartitionKey) -> Option<Offset> {
         self.table.get(key).map(|replica| replica.partition.high_watermark())
     }
 

@@ -3,10 +3,10 @@
 use std::collections::BTreeSet;
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AssignReplicasToDirsRequest, FetchRequest, ListOffsetsRequest};
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
 use storage::FlushWork;
 use storage::compare::{Digest, DigestRefusal};
 
@@ -45,11 +45,11 @@ pub(crate) enum PeerRequest {
     },
     /// A request for the digest of another broker's replica.
     Digest {
-        broker: i32,
+        broker: NodeId,
         request: protocol::messages::DescribeClusterRequest,
     },
     ListOffsets {
-        leader: i32,
+        leader: NodeId,
         key: PartitionKey,
         asks_latest: bool,
         peer: Peer,
@@ -97,7 +97,7 @@ pub(crate) enum Outcome {
         is_rebuilt: bool,
     },
     /// These successors of this broker have not confirmed yet that they lead.
-    UnreadyLeaders(BTreeSet<i32>),
+    UnreadyLeaders(BTreeSet<NodeId>),
     /// A log or a high watermark has moved.
     PartitionAdvanced(PartitionKey),
     /// A follower has received bytes from its leader.
@@ -112,8 +112,8 @@ pub(crate) enum Outcome {
     ConsumerOvertaken {
         conn: crate::effect::ConnId,
         key: PartitionKey,
-        offset: i64,
-        log_start: i64,
+        offset: Offset,
+        log_start: Offset,
     },
     /// Whether this broker asks to be fenced, so that other brokers take over all its partitions.
     WantsFence(bool),
@@ -128,7 +128,7 @@ impl Outcome {
 }
 
 /// Returns the address of a broker's inter-broker listener.
-pub(super) fn broker_peer(broker: i32, purpose: Purpose, world: &World<'_>) -> Option<Peer> {
+pub(super) fn broker_peer(broker: NodeId, purpose: Purpose, world: &World<'_>) -> Option<Peer> {
     let endpoint = world.image.brokers.get(&broker)?.endpoint(&world.config.inter_broker_listener_name)?;
     let (listener, host) = (endpoint.name.clone(), endpoint.host.clone());
     Some(Peer { purpose, listener, host, port: endpoint.port })

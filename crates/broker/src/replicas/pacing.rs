@@ -13,7 +13,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use chronicle::EventKind;
 use locks::{Guard, Mutex};
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
+use protocol::{NodeId, Offset, PartitionKey};
 use replication::{Partition, Reader};
 
 use super::throttles::RECHECK_MS;
@@ -42,9 +42,9 @@ const EVENT_INTERVAL_MS: i64 = 600_000;
 /// One fetch of a copy.
 #[derive(Clone, Copy)]
 pub(super) struct Chunk {
-    pub offset: i64,
+    pub offset: Offset,
     /// The leader's high watermark.
-    pub end: i64,
+    pub end: Offset,
     pub bytes: usize,
 }
 
@@ -83,10 +83,10 @@ struct CopyBudget {
     is_holding: bool,
     refilled_ms: i64,
     /// The last chunk of each copy and its time, by the other broker and the partition.
-    copies: BTreeMap<(i32, PartitionKey), (Chunk, i64)>,
+    copies: BTreeMap<(NodeId, PartitionKey), (Chunk, i64)>,
     paused: BTreeSet<PartitionKey>,
     /// The time of the last chunk to or from each broker.
-    served_ms: BTreeMap<i32, i64>,
+    served_ms: BTreeMap<NodeId, i64>,
     /// The producers' mean latency without copies.
     baseline_ms: Option<f64>,
     has_producers: bool,
@@ -121,19 +121,19 @@ impl Pacer {
 
     /// Whether the copies to or from a broker must pause.
     #[inline]
-    pub fn holds(&self, peer: i32, now_ms: i64) -> bool {
+    pub fn holds(&self, peer: NodeId, now_ms: i64) -> bool {
         self.active().is_some_and(|budget| budget.holds(peer, now_ms))
     }
 
     /// Whether a leader must withhold the records that a reader asks for at an offset.
     #[inline]
-    pub fn holds_fetch(&self, partition: &Partition, reader: Reader, offset: i64, world: &World<'_>) -> bool {
+    pub fn holds_fetch(&self, partition: &Partition, reader: Reader, offset: Offset, world: &World<'_>) -> bool {
         self.is_active() && copier(partition, reader, offset, world).is_some_and(|id| self.holds(id, world.now.mono_ms))
     }
 
     /// Counts the records that a leader has read for a fetch.
     #[inline]
-    pub fn on_sent(&self, partition: &Partition, reader: Reader, offset: i64, bytes: usize, world: &World<'_>) {
+    pub fn on_sent(&self, partition: &Partition, reader: Reader, offset: Offset, bytes: usize, world: &World<'_>) {
         if let Some(id) = copier(partition, reader, offset, world).filter(|_| bytes > 0) {
             let chunk = Chunk { offset, end: partition.high_watermark(), bytes };
             self.activate().on_chunk(id, partition.key, chunk, world.config, world.now.mono_ms);
@@ -196,11 +196,11 @@ impl Pacer {
 }
 
 impl CopyBudget {
-    fn holds(&self, peer: i32, now_ms: i64) -> bool {
+    fn holds(&self, peer: NodeId, now_ms: i64) -> bool {
         self.is_holding && self.served_ms.get(&peer).is_some_and(|at_ms| now_ms - at_ms < HOLD_MAX_MS)
     }
 
-    fn on_chunk(&mut self, peer: i32, key: PartitionKey, chunk: Chunk, config: &NodeConfig, now_ms: i64) {
+    fn on_chunk(&mut self, peer: NodeId, key: PartitionKey, chunk: Chunk, config: &NodeConfig, now_ms: i64) {
         if self.copies.is_empty() {
             self.limit = self.has_producers.then(|| START_FACTOR * rate_min(config));
             (self.budget, self.refilled_ms) = (0.0, now_ms);
@@ -211,7 +211,7 @@ impl CopyBudget {
             && chunk.offset > last.offset
         {
             let bytes_per_offset = last.bytes as f64 / (chunk.offset - last.offset) as f64;
-            self.budget += chunk.end.saturating_sub(last.end).max(0) as f64 * bytes_per_offset;
+            self.budget += chunk.end.saturating_since(last.end).max(0) as f64 * bytes_per_offset;
         }
         self.served_ms.insert(peer, now_ms);
         self.window.copied_bytes += chunk.bytes;
@@ -290,14 +290,14 @@ fn rate_min(config: &NodeConfig) -> f64 {
 
 /// Returns the reader of a fetch at an offset if it is a copy.
 #[inline]
-fn copier(partition: &Partition, reader: Reader, offset: i64, world: &World<'_>) -> Option<i32> {
+fn copier(partition: &Partition, reader: Reader, offset: Offset, world: &World<'_>) -> Option<NodeId> {
     let Reader::Follower { id, .. } = reader else { return None };
     (offset < partition.high_watermark() && is_copy(partition, id, world)).then_some(id)
 }
 
 /// Whether a replica that is behind may be paced. A partition below `min.insync.replicas` refuses writes, so its copy runs
 /// at full speed.
-fn is_copy(partition: &Partition, replica: i32, world: &World<'_>) -> bool {
+fn is_copy(partition: &Partition, replica: NodeId, world: &World<'_>) -> bool {
     let isr = &partition.state().isr;
     !isr.contains(&replica)
         && world.config.zwirn_copy_pacing_enable
@@ -334,10 +334,11 @@ mod tests {
                 pacer.end_window(rate_min(&config), now_ms);
             }
             pacer.refill(now_ms);
-            let is_sent = now_ms >= 0 && !pacer.holds(2, now_ms);
+            let is_sent = now_ms >= 0 && !pacer.holds(NodeId(2), now_ms);
             if is_sent {
-                let chunk = Chunk { offset, end: 100_000 * MB + growth * MB * now_ms / 1_000, bytes: MB as usize };
-                pacer.on_chunk(2, PartitionKey::new(Uuid::ZERO, 0), chunk, &config, now_ms);
+                let end = Offset(100_000 * MB + growth * MB * now_ms / 1_000);
+                let chunk = Chunk { offset: Offset(offset), end, bytes: MB as usize };
+                pacer.on_chunk(NodeId(2), PartitionKey::new(Uuid::ZERO, 0), chunk, &config, now_ms);
             }
             offsets.push(offset + if is_sent { MB } else { 0 });
         }

@@ -10,10 +10,10 @@ use metadata::config::NodeConfig;
 use metadata::controller::{
     CapacityReport, DamagedPeers, Impairment, LogEndReport, LogInventory, LossReport, ReplicaReport,
 };
-use protocol::PartitionKey;
 use protocol::messages::describe_log_dirs_response::DescribeLogDirsResult;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 
 use super::{Replicas, conditions, health};
 use crate::effect::ConnId;
@@ -170,7 +170,7 @@ impl Replicas {
         self.repair.replica_report(&self.table)
     }
 
-    pub fn applied_offset(&self) -> i64 {
+    pub fn applied_offset(&self) -> Offset {
         self.upkeep.rollback().applied_offset()
     }
 

@@ -5,10 +5,10 @@ use std::sync::Arc;
 
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use replication::{Partition, PartitionState, Settings};
 use storage::mem::MemDisk;
 use storage::{AppendOrigin, Backlog, Log, LogDir, Verification};
@@ -30,7 +30,7 @@ pub(super) fn config(more: &str) -> NodeConfig {
 }
 
 pub(super) fn world<'a>(image: &'a MetadataImage, config: &'a NodeConfig, ms: i64) -> World<'a> {
-    World { image, offset: 0, config, broker: None, is_active_controller: false, now: at(ms) }
+    World { image, offset: Offset(0), config, broker: None, is_active_controller: false, now: at(ms) }
 }
 
 /// Returns one partition for each ISR. Broker 1 leads them.
@@ -45,12 +45,12 @@ pub(super) fn table(config: &NodeConfig, isrs: &[&[i32]]) -> ReplicaTable {
             lag_time_max_ms: config.replica_lag_time_max_ms,
             planted: Default::default(),
         };
-        let mut partition = Partition::new(key, "t".to_owned(), 1, log, 0, settings);
+        let mut partition = Partition::new(key, "t".to_owned(), NodeId(1), log, Offset(0), settings);
         let state = PartitionState {
-            replicas: isr.to_vec(),
-            isr: isr.to_vec(),
-            leader: Some(1),
-            leader_epoch: 0,
+            replicas: NodeId::from_wire(isr),
+            isr: NodeId::from_wire(isr),
+            leader: Some(NodeId(1)),
+            leader_epoch: LeaderEpoch(0),
             partition_epoch: 0,
         };
         partition.apply(state, at(0)).expect("a memory disk");

@@ -6,6 +6,7 @@ use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 use locks::Mutex;
 use metadata::MetadataImage;
 use metadata::config::NodeConfig;
+use protocol::NodeId;
 use protocol::time::Now;
 
 use crate::rate::{Rate, Window};
@@ -38,7 +39,7 @@ impl ThrottleState {
     }
 }
 
-fn names_replica(list: &str, partition: i32, broker: i32) -> bool {
+fn names_replica(list: &str, partition: i32, broker: NodeId) -> bool {
     let list = list.trim();
     let is_ours = |entry: &str| {
         let (p, b) = entry.split_once(':').unwrap_or_default();
@@ -152,9 +153,9 @@ mod tests {
 
     #[test]
     fn lists_of_replicas() {
-        assert!(names_replica("*", 3, 1));
-        assert!(names_replica("0:1, 3:1", 3, 1));
-        assert!(!names_replica("3:2,1:3", 3, 1));
-        assert!(!names_replica("", 0, 0));
+        assert!(names_replica("*", 3, NodeId(1)));
+        assert!(names_replica("0:1, 3:1", 3, NodeId(1)));
+        assert!(!names_replica("3:2,1:3", 3, NodeId(1)));
+        assert!(!names_replica("", 0, NodeId(0)));
     }
 }

@@ -3,6 +3,7 @@
 //! The broker asks the active controller for its high watermark with DescribeQuorum, which Apache Kafka answers too. Once
 //! the broker has applied the log up to there, its image contains everything that a client could have seen before the query.
 
+use protocol::Offset;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_quorum_request::{PartitionData, TopicData};
 use protocol::messages::{DescribeQuorumRequest, DescribeQuorumResponse};
@@ -27,7 +28,7 @@ enum State {
     },
     CatchingUp {
         since_ms: i64,
-        offset: i64,
+        offset: Offset,
     },
     BackingOff {
         until_ms: i64,
@@ -67,7 +68,7 @@ impl MetadataBarrier {
     }
 
     /// `applied` is the offset of the last record in the image.
-    pub fn advance(&mut self, applied: i64, now: Now) {
+    pub fn advance(&mut self, applied: Offset, now: Now) {
         match self.state {
             State::CatchingUp { offset, .. } if offset <= applied => {
                 (self.state, self.passed) = (State::Idle, self.started);
@@ -94,7 +95,7 @@ impl MetadataBarrier {
         let partition = response.and_then(|response| response.topics.first()?.partitions.first());
         // A new controller has no high watermark until it has committed a record.
         self.state = match partition.filter(|partition| partition.error_code == 0 && partition.high_watermark >= 0) {
-            Some(partition) => State::CatchingUp { since_ms, offset: partition.high_watermark - 1 },
+            Some(partition) => State::CatchingUp { since_ms, offset: Offset(partition.high_watermark) - 1 },
             None if is_denied => State::BackingOff { until_ms: now.mono_ms + DENIAL_BACKOFF_MS },
             None => State::BackingOff { until_ms: now.mono_ms + FAILURE_BACKOFF_MS },
         };
@@ -128,9 +129,9 @@ mod tests {
         let partitions = vec![response::PartitionData { high_watermark: 10, ..Default::default() }];
         let topics = vec![response::TopicData { partitions, ..Default::default() }];
         barrier.on_response(Some(&DescribeQuorumResponse { topics, ..Default::default() }), at(2));
-        barrier.advance(8, at(2));
+        barrier.advance(Offset(8), at(2));
         assert!(!barrier.has_passed(first));
-        barrier.advance(9, at(3));
+        barrier.advance(Offset(9), at(3));
         assert!(barrier.has_passed(first) && !barrier.has_passed(second));
         assert!(barrier.poll_query(at(3)).is_some());
     }

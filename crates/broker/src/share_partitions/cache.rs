@@ -6,8 +6,8 @@ use chronicle::queues::DeadLetter;
 use coordinator::share_partition::{AcquiredRange, Output, SharePartition, WriteId};
 use coordinator::share_state::{SharePartitionKey, StoredState};
 use metadata::config::OffsetReset;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{Isolation, Partition, TimestampQuery};
 use storage::ReadAnswer;
 
@@ -26,7 +26,7 @@ enum Stage {
     /// The state has no start offset. A new leader knows its latest offset only once its followers have fetched.
     Resetting(StoredState),
     /// A worker searches the start offset by time. The number is the log's end before that search.
-    Searching(StoredState, i64),
+    Searching(StoredState, Offset),
     Active(SharePartition),
 }
 
@@ -37,13 +37,13 @@ pub(super) struct CachedPartition {
     /// The client whose fetch has loaded it.
     pub client: ClientKey,
     /// The partition's latest leader epoch. This broker has led it without a break since the state was read.
-    leader_epoch: i32,
+    leader_epoch: LeaderEpoch,
     /// The epoch with which the state was read, and is written.
-    load_epoch: i32,
+    load_epoch: LeaderEpoch,
     stage: Stage,
     pub lease: Lease,
     /// The high watermark at the first fetch, if the leader knew it.
-    latest_at_load: Option<i64>,
+    latest_at_load: Option<Offset>,
     /// The id of the latest turn in which it was the first partition of a response, or 0.
     pub turn: u64,
     pub reader: LogReader,
@@ -54,7 +54,7 @@ pub(super) struct CachedPartition {
     /// The time of its entry in the timers, or `i64::MAX`.
     timer_ms: i64,
     /// The start offset, and since when records in flight have kept it there. While loading, the time when that began.
-    pub start_since: (i64, i64),
+    pub start_since: (Offset, i64),
     /// The latest records that the group gave up on.
     pub failures: VecDeque<DeadLetter>,
     pub lock_timeouts: u64,
@@ -95,8 +95,8 @@ impl CachedPartition {
 }
 
 /// Returns `None` while a new leader does not know that offset.
-fn offset_of(partition: &Partition, query: TimestampQuery) -> Option<i64> {
-    Some(partition.offset_for(query, Isolation::HighWatermark, -1, false).ok()??.offset)
+fn offset_of(partition: &Partition, query: TimestampQuery) -> Option<Offset> {
+    Some(partition.offset_for(query, Isolation::HighWatermark, LeaderEpoch::NONE, false).ok()??.offset)
 }
 
 /// Returns what a client gets for an error of the share coordinator.
@@ -134,7 +134,7 @@ impl SharePartitions {
             waiters: BTreeSet::new(),
             dead_letters: DeadLetterQueue::default(),
             timer_ms: i64::MAX,
-            start_since: (-1, world.now.mono_ms),
+            start_since: (Offset::NONE, world.now.mono_ms),
             failures: VecDeque::new(),
             lock_timeouts: 0,
             acquired_sizes: RecentValues::default(),
@@ -175,7 +175,7 @@ impl SharePartitions {
     pub fn on_state_read(&mut self, id: u64, result: Result<StoredState, ErrorCode>, world: &World<'_>) {
         let Some((key, _)) = self.finish_operation(id) else { return };
         match result {
-            Ok(stored) if stored.start_offset >= 0 => self.activate(key, &stored, stored.start_offset, world),
+            Ok(stored) if stored.start_offset.is_known() => self.activate(key, &stored, stored.start_offset, world),
             Ok(stored) => {
                 self.partitions.entry(key).and_modify(|cached| cached.stage = Stage::Resetting(stored));
                 self.due.insert(key);
@@ -217,7 +217,7 @@ impl SharePartitions {
         }
     }
 
-    fn activate(&mut self, key: CacheKey, stored: &StoredState, start_offset: i64, world: &World<'_>) {
+    fn activate(&mut self, key: CacheKey, stored: &StoredState, start_offset: Offset, world: &World<'_>) {
         if self.partitions.contains_key(&key) && !self.admit_stored_ranges(key.1, stored.batches.len(), world) {
             return self.fail_load(key, ErrorCode::CoordinatorNotAvailable, world);
         }

@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use coordinator::share_partition::{FailureCause, OffsetRange};
+use protocol::Offset;
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Batches, Scratch};
 
 use crate::effect::EncodedDeadLetters;
@@ -26,7 +27,7 @@ pub(super) enum Originals {
     /// Whole batches, from that offset on.
     Batches(Vec<u8>),
     /// The records below this offset are deleted or unreadable, so their dead letters get only headers.
-    Unavailable { end: i64 },
+    Unavailable { end: Offset },
 }
 
 /// The origin of a batch's dead letters, and the rules for their encoding.
@@ -48,7 +49,7 @@ pub(super) struct Format {
 type Content<'a> = [Option<&'a [u8]>; 2];
 
 struct Encoder<'a> {
-    letters: &'a BTreeMap<i64, DeadLetters>,
+    letters: &'a BTreeMap<Offset, DeadLetters>,
     format: &'a Format,
     batch: BatchBuilder,
     decoded_bytes: usize,
@@ -58,21 +59,23 @@ struct Encoder<'a> {
 // DIFFERS: Kafka writes a dead letter for every offset of a failed range, including transaction markers and offsets that compaction
 // has removed. Zwirn writes one only where the log has a record.
 pub(super) fn encode(
-    letters: &BTreeMap<i64, DeadLetters>,
+    letters: &BTreeMap<Offset, DeadLetters>,
     originals: &Originals,
     format: &Format,
 ) -> EncodedDeadLetters {
     let mut encoder = Encoder { letters, format, batch: BatchBuilder::new(BatchSpec::default()), decoded_bytes: 0 };
     let (Ok(end) | Err(end)) = match originals {
         Originals::Batches(log) => encoder.add_log(log, &mut Scratch::default()),
-        Originals::Unavailable { end } => encoder.add_without_content(OffsetRange::new(0, *end)).map(|()| *end),
+        Originals::Unavailable { end } => {
+            encoder.add_without_content(OffsetRange::new(Offset::ZERO, *end)).map(|()| *end)
+        }
     };
     let count = encoder.batch.count();
     EncodedDeadLetters { bytes: if count > 0 { encoder.batch.build() } else { Vec::new() }, count, end }
 }
 
 /// Returns the parts of `letters` within `offsets`.
-fn within(letters: &BTreeMap<i64, DeadLetters>, offsets: OffsetRange) -> impl Iterator<Item = DeadLetters> {
+fn within(letters: &BTreeMap<Offset, DeadLetters>, offsets: OffsetRange) -> impl Iterator<Item = DeadLetters> {
     let from = letters.range(..=offsets.start).next_back().map_or(offsets.start, |(start, _)| *start);
     let parts = letters.range(from..offsets.end.max(from));
     parts
@@ -83,8 +86,8 @@ fn within(letters: &BTreeMap<i64, DeadLetters>, offsets: OffsetRange) -> impl It
 /// The methods that add dead letters fail with the first offset that does not fit into the batch.
 impl Encoder<'_> {
     /// Returns the offset after the last log batch that it has looked at.
-    fn add_log(&mut self, log: &[u8], scratch: &mut Scratch) -> Result<i64, i64> {
-        let mut end = 0;
+    fn add_log(&mut self, log: &[u8], scratch: &mut Scratch) -> Result<Offset, Offset> {
+        let mut end = Offset::ZERO;
         for batch in Batches::new(log).map_while(Result::ok) {
             // The header of a compressed message of the old formats has only its last offset.
             let start = if batch.header.is_old() { end } else { batch.header.base_offset };
@@ -100,7 +103,7 @@ impl Encoder<'_> {
         Ok(end)
     }
 
-    fn add_batch(&mut self, batch: &Batch<'_>, mut offsets: OffsetRange, scratch: &mut Scratch) -> Result<(), i64> {
+    fn add_batch(&mut self, batch: &Batch<'_>, mut offsets: OffsetRange, scratch: &mut Scratch) -> Result<(), Offset> {
         let has_no_gaps = !batch.header.is_old() && i64::from(batch.header.records_count) == offsets.len();
         if has_no_gaps && !self.format.copies {
             return self.add_without_content(offsets);
@@ -120,22 +123,22 @@ impl Encoder<'_> {
         Ok(())
     }
 
-    fn add_without_content(&mut self, offsets: OffsetRange) -> Result<(), i64> {
+    fn add_without_content(&mut self, offsets: OffsetRange) -> Result<(), Offset> {
         within(self.letters, offsets).try_for_each(|part| {
-            (part.offsets.start..part.offsets.end).try_for_each(|offset| self.add(offset, &part, [None, None]))
+            part.offsets.start.until(part.offsets.end).try_for_each(|offset| self.add(offset, &part, [None, None]))
         })
     }
 
     /// A batch's first dead letter may use the topic's whole limit.
     // DIFFERS: Kafka loses a dead letter whose copied record fits into the topic's `max.message.bytes` only without the headers.
     // Zwirn writes it without the key and the value.
-    fn add(&mut self, offset: i64, letter: &DeadLetters, content: Content<'_>) -> Result<(), i64> {
+    fn add(&mut self, offset: Offset, letter: &DeadLetters, content: Content<'_>) -> Result<(), Offset> {
         let Format { ref group, ref topic, partition, now_ms, needs_keys, bytes_max, count_max, .. } = *self.format;
         let message = match letter.cause {
             FailureCause::Rejected => "Offset rejected by client.",
             _ => "Offset delivery count exceeded the threshold.",
         };
-        let texts = [partition.into(), offset, letter.delivery_count.into()].map(|number: i64| number.to_string());
+        let texts = [partition.into(), offset.0, letter.delivery_count.into()].map(|number: i64| number.to_string());
         let headers = [
             ("__dlq.errors.topic", topic.as_str()),
             ("__dlq.errors.partition", &texts[0]),

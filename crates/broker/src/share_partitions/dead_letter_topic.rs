@@ -1,6 +1,6 @@
 //! Decides where a share partition's dead letters go, and whether they may have the keys and values of their originals.
 
-use protocol::PartitionKey;
+use protocol::{NodeId, PartitionKey};
 use security::acl::{Operation, ResourceType};
 
 use super::{CacheKey, Outcome, SharePartitions};
@@ -14,7 +14,7 @@ const REQUEST_OVERHEAD: i32 = 1 << 10;
 /// A partition of a dead-letter topic.
 pub(super) struct Target {
     pub partition: PartitionKey,
-    pub leader: i32,
+    pub leader: NodeId,
     /// The largest batch that it accepts.
     pub bytes_max: usize,
     pub is_compacted: bool,

@@ -9,12 +9,12 @@
 use std::collections::BTreeMap;
 
 use coordinator::share_partition::{FailedRecords, OffsetRange};
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
 use protocol::messages::{ProduceRequest, ProduceResponse};
 use protocol::wire::Records;
+use protocol::{Offset, PartitionKey};
 use storage::{LoadedRecords, ReadAnswer, RecordQuery};
 
 use super::dead_letter_records::{self, DeadLetters, Format, Originals};
@@ -46,7 +46,7 @@ enum Step {
     Reading,
     /// A worker encodes the first of the dead letters that begin at these offsets.
     Encoding {
-        starts: Vec<i64>,
+        starts: Vec<Offset>,
         target: Target,
         may_have_copies: bool,
     },
@@ -79,7 +79,7 @@ struct Outage {
 #[derive(Default)]
 pub(super) struct DeadLetterQueue {
     /// The dead letters that no request carries, by their first offset.
-    letters: BTreeMap<i64, DeadLetters>,
+    letters: BTreeMap<Offset, DeadLetters>,
     step: Step,
     outage: Option<Outage>,
     refusal: Option<Refusal>,
@@ -125,7 +125,7 @@ impl DeadLetterQueue {
         self.outage.as_ref().map(|outage| outage.reason.as_str()).or(unreadable).filter(|_| !self.is_empty())
     }
 
-    fn take_below(&mut self, end: i64) -> Vec<DeadLetters> {
+    fn take_below(&mut self, end: Offset) -> Vec<DeadLetters> {
         let rest = self.letters.split_off(&end);
         let mut taken: Vec<DeadLetters> = std::mem::replace(&mut self.letters, rest).into_values().collect();
         if let Some(last) = taken.last_mut().filter(|last| last.offsets.end > end) {
@@ -179,7 +179,7 @@ impl SharePartitions {
             Ok(target) => return Some(target),
             Err(obstacle) => obstacle,
         };
-        let all = self.partitions.get_mut(&key)?.dead_letters.take_below(i64::MAX);
+        let all = self.partitions.get_mut(&key)?.dead_letters.take_below(Offset::MAX);
         self.on_dead_letters_failed(key, all, obstacle, world);
         None
     }
@@ -192,7 +192,7 @@ impl SharePartitions {
         let (queue, log) = (&mut cached.dead_letters, partition.log());
         let Some(OffsetRange { start: offset, end }) = queue.span() else { return };
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
-        let upto = if queue.unreadable_since_ms.is_some() { i64::MAX } else { end };
+        let upto = if queue.unreadable_since_ms.is_some() { Offset::MAX } else { end };
         let query = RecordQuery { offset, upto, bytes_max: READ_BYTES, with_aborted: false, with_bytes: true };
         let Some(read) = log.cold_read(query) else {
             let end = if offset < log.log_start_offset() { log.log_start_offset() } else { end };
@@ -212,7 +212,7 @@ impl SharePartitions {
     /// `offset` is where the read began.
     pub(super) fn on_dead_letters_read(
         &mut self,
-        (key, offset): (CacheKey, i64),
+        (key, offset): (CacheKey, Offset),
         result: Result<ReadAnswer, ErrorCode>,
         world: &World<'_>,
     ) {

@@ -6,8 +6,8 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use coordinator::share_partition::AcquireLimits;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use protocol::{Offset, PartitionKey};
 use security::acl::{Operation, ResourceType};
 
 use super::memory::Allowance;
@@ -74,7 +74,7 @@ enum Supply {
     Blocked,
     Empty,
     /// The log has records at this offset that may be acquired.
-    Records(i64),
+    Records(Offset),
 }
 
 /// The state of a fetch's partitions.
@@ -197,7 +197,7 @@ impl SharePartitions {
     }
 
     /// Counts a partition's new bytes for a fetch that waits for `min_bytes`, so that a change need not survey all its partitions.
-    fn may_have_enough(&mut self, id: RequestId, key: CacheKey, offset: i64, replicas: &Replicas) -> bool {
+    fn may_have_enough(&mut self, id: RequestId, key: CacheKey, offset: Offset, replicas: &Replicas) -> bool {
         let fetch = self.requests.get_mut(&id).and_then(|request| request.fetch.as_mut());
         let Some(fetch) = fetch.filter(|fetch| fetch.missing_bytes > 1) else { return true };
         let Ok(index) = fetch.partitions.binary_search_by_key(&key.0, |part| part.key) else { return true };

@@ -25,8 +25,8 @@ use std::sync::Arc;
 use coordinator::share_partition::{PlantedSharePartitionFaults, WriteId};
 use metadata::MetadataDelta;
 use metadata::features::SHARE_GROUPS;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use protocol::{Offset, PartitionKey};
 use replication::Isolation;
 
 use crate::effect::ConnId;
@@ -80,7 +80,7 @@ enum OperationKind {
     SearchStart,
     ReadRecords(Isolation),
     /// A worker reads the original records from this offset on.
-    ReadDeadLetters(i64),
+    ReadDeadLetters(Offset),
     EncodeDeadLetters,
     ProduceDeadLetters,
 }

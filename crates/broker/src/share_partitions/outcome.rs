@@ -3,9 +3,9 @@
 use chronicle::EventKind;
 use coordinator::share_partition::{AcknowledgeError, AcquiredRange};
 use coordinator::share_state::{SharePartitionKey, StateWrite};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::ProduceRequest;
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use storage::ReadPlan;
 
 use super::ResponseRoute;
@@ -18,7 +18,7 @@ pub(crate) enum Outcome {
     ReadState {
         id: u64,
         key: SharePartitionKey,
-        leader_epoch: i32,
+        leader_epoch: LeaderEpoch,
     },
     /// The result comes back to `on_state_written`.
     WriteState {
@@ -34,7 +34,7 @@ pub(crate) enum Outcome {
     /// The response or failure comes back to `on_dead_letters_produced`.
     Produce {
         id: u64,
-        broker: i32,
+        broker: NodeId,
         request: ProduceRequest<'static>,
     },
     CreateDeadLetterTopic(String),

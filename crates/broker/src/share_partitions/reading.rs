@@ -7,9 +7,9 @@ use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 
 use coordinator::share_partition::{AcquireLimits, LogBatch, Member, OffsetRange};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::records::BatchHeader;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{Isolation, Partition, ReadRequest};
 use storage::{LoadedRecords, ReadAnswer, ReadPlan, RecordQuery};
 
@@ -145,7 +145,7 @@ impl LogReader {
     }
 
     /// Counts the bytes from `offset` on, until there are `enough`.
-    pub fn readable_bytes(&self, key: PartitionKey, offset: i64, enough: u64, replicas: &Replicas) -> u64 {
+    pub fn readable_bytes(&self, key: PartitionKey, offset: Offset, enough: u64, replicas: &Replicas) -> u64 {
         let count = |partition: &Partition| {
             partition.log().bytes_from(offset, partition.readable_end(self.isolation), None, enough)
         };
@@ -153,7 +153,7 @@ impl LogReader {
     }
 
     /// Returns the window's batches from `offset` on, if it has that offset.
-    fn window_at(&self, offset: i64, partition: &Partition) -> Option<(&ReadPlan, &[LogBatch])> {
+    fn window_at(&self, offset: Offset, partition: &Partition) -> Option<(&ReadPlan, &[LogBatch])> {
         let Window { records, batches, .. } = self.window.as_ref().filter(|window| window.records.offset <= offset)?;
         let batches = &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
         (!batches.is_empty() && partition.log().may_serve(records)).then_some((&records.plan, batches))
@@ -208,8 +208,8 @@ fn read_latest(
         bytes_max: total,
         whole_first: true,
         isolation,
-        leader_epoch: -1,
-        last_fetched_epoch: -1,
+        leader_epoch: LeaderEpoch::NONE,
+        last_fetched_epoch: LeaderEpoch::NONE,
     };
     let Some(read) = replicas.read_if_hot(key, &request, world)? else { return Ok(None) };
     // Only the headers say which batches belong to an aborted transaction.
@@ -221,10 +221,10 @@ fn read_latest(
 fn log_batches(records: &mut LoadedRecords) -> Vec<LogBatch> {
     let aborted = std::mem::take(&mut records.aborted).into_iter();
     let aborted = aborted.map(|txn| ((txn.producer_id, txn.first_offset), txn.last_offset));
-    let aborted: BTreeMap<(i64, i64), i64> = aborted.collect();
+    let aborted: BTreeMap<(i64, Offset), Offset> = aborted.collect();
     let is_aborted = |header: &BatchHeader| {
         let latest =
-            aborted.range((header.producer_id, i64::MIN)..=(header.producer_id, header.base_offset)).next_back();
+            aborted.range((header.producer_id, Offset::MIN)..=(header.producer_id, header.base_offset)).next_back();
         header.is_transactional()
             && !header.is_control()
             && latest.is_some_and(|(_, marker)| header.base_offset < *marker)

@@ -3,6 +3,7 @@
 use chronicle::queues::{DeadLetter, DeadLetterCause, QueuePartition, QueueReport, RangeState, RecordRange};
 use chronicle::{EventKind, Query, Repeats, STALLED_MS};
 use coordinator::share_partition::{FailedRecords, FailureCause, InFlight, Member, OffsetRange, RecordState};
+use protocol::Offset;
 use protocol::error::ErrorCode;
 
 use super::dead_letter_records::DeadLetters;
@@ -30,8 +31,8 @@ fn record_range(offsets: OffsetRange, records: &InFlight, now_ms: i64) -> Option
     };
     let text = |field: fn(&Member) -> &String| lock.map(|lock| field(&lock.member).clone()).unwrap_or_default();
     Some(RecordRange {
-        first_offset: offsets.start,
-        last_offset: offsets.last(),
+        first_offset: offsets.start.0,
+        last_offset: offsets.last().0,
         state,
         delivery_count: records.delivery_count.into(),
         member: text(|member| &member.id),
@@ -61,10 +62,19 @@ impl SharePartitions {
     }
 
     #[cold]
-    pub(super) fn report_overtaken(&mut self, key: CacheKey, offset: i64, log_start: i64) {
+    pub(super) fn report_overtaken(&mut self, key: CacheKey, offset: Offset, log_start: Offset) {
         let ((group, topic), (client, host)) = (self.names(key), Default::default());
         let (partition, repeats) = (key.0.partition, Repeats::ONCE);
-        let event = EventKind::ReaderOvertaken { topic, partition, offset, log_start, group, client, host, repeats };
+        let event = EventKind::ReaderOvertaken {
+            topic,
+            partition,
+            offset: offset.0,
+            log_start: log_start.0,
+            group,
+            client,
+            host,
+            repeats,
+        };
         self.outcomes.push(Outcome::Event(event));
     }
 
@@ -75,8 +85,8 @@ impl SharePartitions {
             group,
             topic,
             partition: key.0.partition,
-            first_offset: offsets.start,
-            last_offset: offsets.last(),
+            first_offset: offsets.start.0,
+            last_offset: offsets.last().0,
             records: offsets.len(),
             client: member.client.clone(),
             host: member.host.clone(),
@@ -89,8 +99,8 @@ impl SharePartitions {
         let Some(member) = &failed.member else { return };
         let target = &self.groups[&key.1].settings.dead_letter_topic;
         let letter = DeadLetter {
-            first_offset: failed.offsets.start,
-            last_offset: failed.offsets.last(),
+            first_offset: failed.offsets.start.0,
+            last_offset: failed.offsets.last().0,
             delivery_count: failed.delivery_count.into(),
             cause: match failed.cause {
                 FailureCause::Rejected => DeadLetterCause::Rejected,
@@ -129,8 +139,8 @@ impl SharePartitions {
             group,
             topic,
             partition: key.0.partition,
-            first_offset: first.offsets.start,
-            last_offset: last.offsets.last(),
+            first_offset: first.offsets.start.0,
+            last_offset: last.offsets.last().0,
             records,
             dead_letter_topic: self.groups[&key.1].settings.dead_letter_topic.clone(),
             reason: reason.to_owned(),
@@ -149,9 +159,9 @@ impl SharePartitions {
         Some(QueuePartition {
             topic: cached.topic.clone(),
             partition: key.0.partition,
-            start_offset: state.in_flight().start,
-            end_offset: state.in_flight().end,
-            high_watermark: replicas.end_of(key.0)?,
+            start_offset: state.in_flight().start.0,
+            end_offset: state.in_flight().end.0,
+            high_watermark: replicas.end_of(key.0)?.0,
             available: count(|state| *state == RecordState::Available),
             acquired: count(|state| matches!(state, RecordState::Acquired(_))),
             completed: count(|state| *state == RecordState::Complete),

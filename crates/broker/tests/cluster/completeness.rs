@@ -126,9 +126,10 @@ fn assert_only_follower_is_elected(cluster: &mut Cluster, topic: Uuid, [leader, 
         let node = c.members[&third].node.as_ref().expect("it runs");
         node.image().partition(topic, 0).expect("the partition is there").clone()
     };
-    cluster.run_until("only the follower is eligible", |c| state(c).isr.is_empty() && state(c).elr == [follower]);
+    cluster
+        .run_until("only the follower is eligible", |c| state(c).isr.is_empty() && state(c).elr == [NodeId(follower)]);
     cluster.start(follower);
-    cluster.run_until("the follower leads", |c| state(c).leader == follower);
+    cluster.run_until("the follower leads", |c| state(c).leader == NodeId(follower));
     cluster.run(2_000);
     assert_eq!(cluster.fetch(follower, topic, 0).1, ["kept"]);
 }

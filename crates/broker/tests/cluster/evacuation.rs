@@ -19,10 +19,15 @@ fn cluster_with_leader(more: &str, configs: &[(&'static str, &'static str)]) -> 
 
 impl Cluster {
     /// Pauses a broker for less than its session timeout, and returns the partition as another broker then sees it.
-    fn pause_for(&mut self, id: i32, ms: i64, key: PartitionKey) -> metadata::image::Partition {
+    fn pause_for(&mut self, id: i32, ms: i64, key: PartitionKey) -> PartitionView {
         self.paused.insert(id);
         self.run(ms);
-        let seen = self.node(id % 3 + 1).expect("it runs").image().partition(key.topic_id, key.partition).cloned();
+        let seen = self
+            .node(id % 3 + 1)
+            .expect("it runs")
+            .image()
+            .partition(key.topic_id, key.partition)
+            .map(PartitionView::from);
         self.resume(id);
         seen.expect("the partition exists")
     }

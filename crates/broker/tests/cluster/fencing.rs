@@ -7,7 +7,7 @@ use super::*;
 impl Cluster {
     fn fenced(&self) -> Vec<i32> {
         let alive = self.members.values().find_map(|member| member.node.as_ref()).expect("a node runs");
-        alive.image().brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id).collect()
+        alive.image().brokers.values().filter(|broker| broker.fenced).map(|broker| broker.id.0).collect()
     }
 
     pub(super) fn active_controller(&self) -> i32 {
@@ -21,8 +21,12 @@ impl Cluster {
         let dir = Path::new("/data");
         disk.create_dir_all(dir).expect("a memory disk takes directories");
         let directory_id = Some(Uuid::from_random([host as u8; 16]));
-        let meta =
-            MetaProperties { version: 1, cluster_id: Some(CLUSTER.to_owned()), node_id: Some(node_id), directory_id };
+        let meta = MetaProperties {
+            version: 1,
+            cluster_id: Some(CLUSTER.to_owned()),
+            node_id: Some(NodeId(node_id)),
+            directory_id,
+        };
         meta.write(&disk, dir).expect("a memory disk takes files");
         let text = format!(
             "process.roles=broker\nnode.id={node_id}\nlisteners=PLAINTEXT://host{host}:9092\nlog.dirs=/data\n\
@@ -64,7 +68,7 @@ fn a_broker_that_stops_waits_for_the_next_controller() {
     cluster.run(5_000);
     let left = 6 - frozen - stopping;
     let image = cluster.node(left).expect("it runs").image();
-    let leaders: Vec<i32> = image.topics[&topic].partitions.values().map(|p| p.leader).collect();
+    let leaders: Vec<i32> = image.topics[&topic].partitions.values().map(|p| p.leader.0).collect();
     assert!(leaders.iter().all(|leader| *leader == left || *leader == frozen), "{leaders:?}");
     // The frozen broker has not seen the change, so the cluster must assume that it still serves.
     cluster.run(10_000);
@@ -226,7 +230,7 @@ fn a_failover_of_many_partitions_reaches_every_node() {
     cluster.run(100);
     for id in cluster.ids() {
         let partitions = &cluster.node(id).unwrap().image().topics[&topic].partitions;
-        let moved = partitions.values().filter(|p| p.has_leader() && !p.isr.contains(&victim));
+        let moved = partitions.values().filter(|p| p.has_leader() && !p.isr.contains(&NodeId(victim)));
         assert_eq!(moved.count(), 600, "node {id}");
     }
 }

@@ -66,7 +66,7 @@ fn a_full_broker_keeps_serving_its_unreplicated_partitions() {
         let full = cluster.leader(own);
         let shared = cluster.create_topic(1, "shared", 6, 3);
         cluster.run(500);
-        let dir = cluster.partition(own, 0).directories[0];
+        let dir = cluster.partition(own, 0).image.directories[0];
         let is_beside = |index: &i32| cluster.partition(shared, *index).directory_of(full) == Some(dir);
         let beside: Vec<i32> = (0..6).filter(is_beside).collect();
         assert!(!beside.is_empty());
@@ -92,7 +92,7 @@ fn a_full_broker_keeps_serving_its_unreplicated_partitions() {
         for index in 0..6 {
             let partition = cluster.partition(shared, index);
             assert_eq!(partition.isr.len(), 3, "{partition:?}");
-            assert!(partition.directories.iter().all(|dir| !dir.is_reserved()), "{partition:?}");
+            assert!(partition.image.directories.iter().all(|dir| !dir.is_reserved()), "{partition:?}");
         }
     }
 }
@@ -138,7 +138,10 @@ fn of_two_replicas_that_are_full_at_once_one_leads_and_the_other_stays_eligible(
         for _ in 0..full_ms / 50 {
             cluster.run(50);
             let partition = cluster.partition(topic, 0);
-            assert!(partition.has_leader() && partition.isr.len() + partition.elr.len() == 2, "{partition:?}");
+            assert!(
+                partition.image.has_leader() && partition.isr.len() + partition.image.elr.len() == 2,
+                "{partition:?}"
+            );
         }
         if full_ms == 5_000 {
             assert_eq!(cluster.partition(topic, 0).isr.len(), 1);

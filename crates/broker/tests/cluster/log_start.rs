@@ -118,7 +118,7 @@ impl Cluster {
     fn expired_by_leader(&self, id: i32) -> Vec<i64> {
         let entries = storage::quarantine::list(&self.members[&id].disk, Path::new("/data")).expect("a directory");
         assert!(entries.iter().all(|entry| entry.reason == storage::quarantine::Reason::ExpiredByLeader));
-        entries.iter().flat_map(|entry| entry.summary.first_offset..=entry.summary.last_offset).collect()
+        entries.iter().flat_map(|entry| entry.summary.first_offset.0..=entry.summary.last_offset.0).collect()
     }
 
     /// Restarts a broker with a retention of one second in its file.

@@ -44,9 +44,9 @@ fn a_copy_slows_down_for_delayed_producers_and_still_ends() {
     cluster.ask(leader, ApiKey::AlterPartitionReassignments, 1, &request);
     (0..10).for_each(|_| cluster.produce_slowly((leader, follower), topic));
     let copies = cluster.node(leader).and_then(|node| node.status().broker).expect("a broker").copies;
-    assert!(cluster.partition(topic, 0).is_reassigning() && copies.slowdowns > 0, "{copies:?}");
+    assert!(cluster.partition(topic, 0).image.is_reassigning() && copies.slowdowns > 0, "{copies:?}");
     assert!((40_000..300_000).contains(&copies.bytes), "{copies:?}");
-    cluster.run_until("the copy ends", |cluster| !cluster.partition(topic, 0).is_reassigning());
+    cluster.run_until("the copy ends", |cluster| !cluster.partition(topic, 0).image.is_reassigning());
 }
 
 #[test]

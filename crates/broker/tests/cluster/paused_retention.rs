@@ -12,7 +12,8 @@ fn paused_topics(cluster: &Cluster, id: i32) -> usize {
 }
 
 fn adopt_with_short_retention(cluster: &mut Cluster, topic_id: Uuid) {
-    let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
+    let partitions =
+        vec![AdoptedPartition { number: 0, leader_epoch: LeaderEpoch(0), holders: vec![(NodeId(1), Uuid::ZERO)] }];
     let topic = CreatableTopic {
         name: "t".into(),
         replication_factor: -1,

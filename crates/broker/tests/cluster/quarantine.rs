@@ -15,8 +15,13 @@ const START_MS: i64 = 1_700_000_000_000;
 
 /// An entry of 1,000 bytes at one offset, by which the tests tell entries apart. A higher offset is a younger entry.
 fn entry(topic: &str, topic_id: Uuid, reason: Reason, offset: i64) -> Entry {
-    let summary =
-        Summary { first_offset: offset, last_offset: offset, first_epoch: 0, last_epoch: 0, max_timestamp: -1 };
+    let summary = Summary {
+        first_offset: Offset(offset),
+        last_offset: Offset(offset),
+        first_epoch: LeaderEpoch(0),
+        last_epoch: LeaderEpoch(0),
+        max_timestamp: -1,
+    };
     let (log_dir, topic, time_ms) = ("/data".into(), topic.to_owned(), START_MS - 20_000 + offset);
     Entry { log_dir, topic, partition: 0, topic_id, reason, summary, time_ms, bytes: 1_000 }
 }
@@ -41,7 +46,7 @@ fn plant(cluster: &mut Cluster, entries: &[Entry]) {
 fn after_upkeep(cluster: &mut Cluster) -> Vec<i64> {
     cluster.run(UPKEEP_MS);
     let entries = storage::quarantine::list(&cluster.members[&1].disk, Path::new("/data")).expect("a directory");
-    entries.iter().map(|entry| entry.summary.first_offset).collect()
+    entries.iter().map(|entry| entry.summary.first_offset.0).collect()
 }
 
 fn ask_raw(cluster: &mut Cluster, request: &[u8]) -> Response {
@@ -191,7 +196,7 @@ fn retention_applies_where_the_policy_deletes() {
 fn delete_records_removes_entries_that_lie_wholly_below() {
     let (mut cluster, topic) = start(1, "");
     let mut entries = [-1, 0, 1, 2].map(|offset| entry("t", topic, Reason::LostByLeader, offset));
-    entries[1].summary.last_offset = 2;
+    entries[1].summary.last_offset = Offset(2);
     plant(&mut cluster, &entries);
     (0..3).for_each(|offset| assert_eq!(cluster.produce(1, topic, "a"), (ErrorCode::None, offset)));
     assert_eq!(cluster.delete_records(1, "t", 2), (ErrorCode::None, 2));

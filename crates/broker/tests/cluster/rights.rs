@@ -98,7 +98,8 @@ fn only_a_super_user_gets_a_backup_or_adopts_logs() {
             let (_, response) = decode_response::<DescribeClusterRequest>(&bytes, 1).expect("decodes");
             assert_eq!((response.error_code == 0, !response.unknown_tags.is_empty()), (is_super_user, is_super_user));
         }
-        let partitions = vec![AdoptedPartition { number: 0, leader_epoch: 0, holders: vec![(1, Uuid::ZERO)] }];
+        let partitions =
+            vec![AdoptedPartition { number: 0, leader_epoch: LeaderEpoch(0), holders: vec![(NodeId(1), Uuid::ZERO)] }];
         let unknown_tags = Adoption { topic_id: Uuid([7; 16]), partitions }.to_tags();
         let topic = create_topics_request::CreatableTopic {
             name: "old".into(),

@@ -73,7 +73,7 @@ fn damage_on_all_replicas_after_an_earlier_pass_is_repaired_within_a_minute_and_
             "{id}"
         );
     }
-    assert_eq!(cluster.partition(topic, 0).partition_epoch, before.partition_epoch);
+    assert_eq!(cluster.partition(topic, 0).image.partition_epoch, before.image.partition_epoch);
     cluster
         .expect_told(&about("t"), &["broker 3 found damage at offset 11 of t-0", "broker 3 repaired offset 11 of t-0"]);
 }
@@ -289,8 +289,8 @@ fn a_broker_needs_only_cluster_action_to_read_another_replica() {
     let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
     assert_eq!(response.responses[0].partitions[0].error_code, ErrorCode::TopicAuthorizationFailed as i16);
 
-    let query = DigestQuery { granularity: Granularity::Record, from: 4, until: 12 };
-    let leader_epoch = cluster.partition(topic, 0).leader_epoch;
+    let query = DigestQuery { granularity: Granularity::Record, from: Offset(4), until: Offset(12) };
+    let leader_epoch = cluster.partition(topic, 0).image.leader_epoch;
     let request = DigestRequest { topic_id: topic, partition: 0, leader_epoch, is_after_repair: false, query };
     let unknown_tags = protocol::wire::UnknownTags::one(chronicle::DIGEST_TAG, &request.encode());
     let bytes =

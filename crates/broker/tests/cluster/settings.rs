@@ -132,8 +132,8 @@ fn cordoned_directories_take_no_new_replicas() {
     assert_eq!(cluster.try_to_create("v", 6, 1), ErrorCode::None);
     let image = cluster.node(1).expect("alive").image();
     let placed = image.topics.values().find(|t| t.name == "v").expect("it was created");
-    assert!(placed.partitions.values().all(|p| p.replicas == [3]));
-    assert_eq!(image.brokers[&1].cordoned_log_dirs.as_ref().map(Vec::len), Some(2));
+    assert!(placed.partitions.values().all(|p| p.replicas == [NodeId(3)]));
+    assert_eq!(image.brokers[&NodeId(1)].cordoned_log_dirs.as_ref().map(Vec::len), Some(2));
     assert_eq!(cluster.dirs_used(3), (more, data));
 }
 

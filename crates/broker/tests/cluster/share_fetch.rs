@@ -216,7 +216,7 @@ impl Cluster {
                 .map(|range| (range.first_offset, range.last_offset, range.delivery_count))
                 .collect(),
             batches: Batches::new(part.records.bytes())
-                .map(|batch| batch.expect("it is whole").header.base_offset)
+                .map(|batch| batch.expect("it is whole").header.base_offset.0)
                 .collect(),
             error: part.error_code,
             acknowledge_error: part.acknowledge_error_code,

@@ -201,7 +201,7 @@ fn a_reset_fails_while_a_leader_does_not_confirm_it() {
     let image = cluster.node(1).expect("it runs").image();
     let group_partition = coordinator::partition_of("g", 3);
     let busy = [("__share_group_state", 0), ("__consumer_offsets", group_partition)]
-        .map(|(name, index)| image.partition(image.topic_ids[name], index).expect("it exists").leader);
+        .map(|(name, index)| image.partition(image.topic_ids[name], index).expect("it exists").leader.0);
     let leader = (1..=3).find(|id| !busy.contains(id)).expect("two roles leave one of three brokers");
     cluster.delete_topic(1, "t");
     cluster.create_topic_on(&[leader], "t");
@@ -256,7 +256,7 @@ fn an_offset_that_cannot_be_read_is_an_error_and_not_missing() {
 
     let (mut cluster, _) = queue(3, 0, &[]);
     let image = cluster.node(1).expect("it runs").image();
-    let leader = image.partition(image.topic_ids["__share_group_state"], 0).expect("it exists").leader;
+    let leader = image.partition(image.topic_ids["__share_group_state"], 0).expect("it exists").leader.0;
     let asked = leader % 3 + 1;
     // Without a quorum, nobody takes over.
     cluster.kill(leader);

@@ -43,7 +43,7 @@ fn flip_epoch(disk: &MemDisk, offset: usize, bit: u8) {
     for path in disk.paths().iter().filter(is_segment) {
         let (bytes, mut at) = (disk.read(path).expect("a file"), 0);
         for batch in Batches::new(&bytes).map_while(Result::ok) {
-            if batch.header.base_offset == offset as i64 {
+            if batch.header.base_offset == Offset(offset as i64) {
                 return disk.flip_bits(path, at + EPOCH_AT, bit);
             }
             at += batch.bytes.len();
@@ -177,7 +177,7 @@ fn a_lowered_epoch_in_an_epochs_first_batch_leaves_no_abandoned_record() {
     let (mut cluster, topic, [new, old]) = with_abandoned_records(1);
     let batches = cluster.segment_bytes(new);
     let epoch = Batches::new(&batches).nth(3).expect("a batch").expect("intact").header.partition_leader_epoch;
-    cluster.restart_changed(&[new], |_, disk| flip_epoch(disk, 3, 1 << epoch.ilog2()));
+    cluster.restart_changed(&[new], |_, disk| flip_epoch(disk, 3, 1 << epoch.0.ilog2()));
     expect_no_abandoned_records(&mut cluster, topic, [new, old]);
 }
 
@@ -192,7 +192,7 @@ fn a_copy_of_a_compacted_log_knows_where_its_epochs_begin() {
     cluster.run(30_000);
     (0..12).for_each(|_| _ = cluster.produce_with(leader, topic, Some("key"), "x"));
     cluster.run(60_000);
-    assert!(Batches::new(&cluster.segment_bytes(leader)).flatten().all(|batch| batch.header.base_offset != 1));
+    assert!(Batches::new(&cluster.segment_bytes(leader)).flatten().all(|batch| batch.header.base_offset != Offset(1)));
     cluster.start(follower);
     cluster.run(6_000);
     // Without its witness and its recovery point, the next start reads all epochs from the batches.
@@ -290,8 +290,8 @@ fn a_lowered_epoch_in_the_last_batch_leaves_the_epoch_file_alone() {
     let entries = |bytes: Vec<u8>| -> Vec<String> {
         String::from_utf8_lossy(&bytes).lines().skip(2).take(3).map(str::to_owned).collect()
     };
-    let (before, epoch) = (entries(epochs()), cluster.partition(topic, 0).leader_epoch);
-    cluster.restart_changed(&[leader], |_, disk| flip_epoch(disk, RECORDS - 1, 1 << epoch.ilog2()));
+    let (before, epoch) = (entries(epochs()), cluster.partition(topic, 0).image.leader_epoch);
+    cluster.restart_changed(&[leader], |_, disk| flip_epoch(disk, RECORDS - 1, 1 << epoch.0.ilog2()));
     assert_eq!(entries(epochs()), before);
     cluster.start(follower);
     expect_healed(&mut cluster, topic, "");
@@ -330,7 +330,7 @@ fn a_requested_rebuild_gets_past_a_flipped_leader_epoch_of_its_follower() {
 #[test]
 fn a_requested_rebuild_gets_past_the_diverged_batches_of_its_follower() {
     let (mut cluster, topic, [leader, follower]) = with_lagging_follower(4);
-    let spec = BatchSpec { base_offset: 4, partition_leader_epoch: 0, ..Default::default() };
+    let spec = BatchSpec { base_offset: Offset(4), partition_leader_epoch: LeaderEpoch(0), ..Default::default() };
     let mut diverged = BatchBuilder::new(spec);
     (0..2).for_each(|_| diverged.append(0, None, Some(b"diverged"), &[]));
     let entry = format!("/data/quarantine.t.0.{topic}.diverged.4.5.0.0.-1.{}.records", i64::MAX / 2);

@@ -5,7 +5,6 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::encode_all;
 use protocol::error::ErrorCode;
@@ -17,6 +16,7 @@ use protocol::messages::txn_offset_commit_request::{TxnOffsetCommitRequestPartit
 use protocol::messages::*;
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, Scratch};
 use protocol::wire::{Records, Uuid};
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use security::acl::{Operation, ResourceType};
 use storage::Disk;
@@ -354,7 +354,7 @@ impl Cluster {
         for batch in Batches::new(part.records.as_ref().map_or(&[][..], |r| r.bytes())) {
             let batch = batch.expect("a batch");
             let producer = batch.header.producer_id;
-            let begins = aborted.get(&producer).is_some_and(|firsts| firsts.contains(&batch.header.base_offset));
+            let begins = aborted.get(&producer).is_some_and(|firsts| firsts.contains(&batch.header.base_offset.0));
             if begins {
                 is_aborted.insert(producer, true);
             }
@@ -636,7 +636,11 @@ fn a_transaction_in_the_last_epoch_times_out_under_a_new_coordinator() {
         ..Default::default()
     };
     let versioned = |bytes: Result<Vec<u8>, _>| [vec![0, 0], bytes.expect("encodes")].concat();
-    let mut record = BatchBuilder::new(BatchSpec { base_offset: 1, partition_leader_epoch: 0, ..Default::default() });
+    let mut record = BatchBuilder::new(BatchSpec {
+        base_offset: Offset(1),
+        partition_leader_epoch: LeaderEpoch(0),
+        ..Default::default()
+    });
     record.append(0, Some(&versioned(encode_all(&key, 0))), Some(&versioned(encode_all(&value, 0))), &[]);
     let record = record.build();
     cluster.restart_with("", |disk| {

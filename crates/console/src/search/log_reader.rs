@@ -252,8 +252,8 @@ impl Fetch<'_> {
         let (mut unpacker, mut work) = (Unpacker::new(self.memory), 0);
         for batch in Batches::new(&self.batches.bytes) {
             let batch = batch?;
-            progress.next_offset = progress.next_offset.max(batch.header.next_offset());
-            if batch.header.base_offset >= wanted.end {
+            progress.next_offset = progress.next_offset.max(batch.header.next_offset().0);
+            if batch.header.base_offset.0 >= wanted.end {
                 break;
             }
             progress.bytes_in_range += batch.bytes.len();
@@ -262,12 +262,12 @@ impl Fetch<'_> {
             }
             batch.verify_crc()?;
             let skipped = unpacker.for_each(&batch, |record| {
-                work += RECORD_COST + size(record) + if wanted.contains(&record.offset) { take(record)? } else { 0 };
+                work += RECORD_COST + size(record) + if wanted.contains(&record.offset.0) { take(record)? } else { 0 };
                 Ok(())
             })?;
             if let Some(shortage) = skipped {
                 progress.skipped =
-                    Some((batch.header.base_offset..batch.header.next_offset().min(wanted.end), shortage));
+                    Some((batch.header.base_offset.0..batch.header.next_offset().0.min(wanted.end), shortage));
                 work += TURN_BYTES_MAX + self.memory.account.limit() / 2;
             }
             self.turn.bytes = work.max(self.batches.bytes.len());
@@ -297,12 +297,12 @@ impl Fetch<'_> {
         let (mut unpacker, outcomes) = (Unpacker::new(self.memory), self.batches.outcomes());
         for batch in Batches::new(&self.batches.bytes).map_while(Result::ok).filter(|batch| !batch.header.is_control())
         {
-            if offsets.range(batch.header.base_offset..).next().is_some_and(|first| *first < batch.header.next_offset())
-            {
+            let (start, end) = (batch.header.base_offset.0, batch.header.next_offset().0);
+            if offsets.range(start..).next().is_some_and(|first| *first < end) {
                 batch.verify_crc()?;
                 let outcome = outcomes.get(&batch.header.base_offset).copied();
                 let skipped = unpacker.for_each(&batch, |record| {
-                    self.turn.bytes += if offsets.contains(&record.offset) { take(record, outcome)? } else { 0 };
+                    self.turn.bytes += if offsets.contains(&record.offset.0) { take(record, outcome)? } else { 0 };
                     Ok(())
                 })?;
                 skipped.map_or(Ok(()), Err)?;

@@ -48,12 +48,12 @@ impl<'a, 'd> Matcher<'a, 'd> {
     }
 
     pub fn examine(&mut self, record: &Record<'_>) -> Work {
-        self.examined.records.add(record.offset..record.offset + 1);
+        self.examined.records.add(record.offset.0..record.offset.0 + 1);
         if !self.filter.covers(record.timestamp) {
             return Ok(0);
         }
         if !self.filter.reads_content() {
-            return self.note(record.offset, Ok(true)).map(|()| 0);
+            return self.note(record.offset.0, Ok(true)).map(|()| 0);
         }
         let parts = self.decoder.parts(record);
         let verdict = if self.filter.parses_json() || parts.iter().flatten().any(Part::needs_parser) {
@@ -64,7 +64,7 @@ impl<'a, 'd> Matcher<'a, 'd> {
         } else {
             self.compare(record, parts)
         };
-        self.note(record.offset, verdict).map(|()| 0)
+        self.note(record.offset.0, verdict).map(|()| 0)
     }
 
     /// Returns the matches, and the bytes of the last work.
@@ -83,7 +83,7 @@ impl<'a, 'd> Matcher<'a, 'd> {
     }
 
     fn queue(&mut self, record: &Record<'_>, question: Question) -> Work {
-        self.group.push((record.offset, question));
+        self.group.push((record.offset.0, question));
         self.group_bytes += size(record);
         if self.group.len() >= GROUP_RECORDS || self.group_bytes >= GROUP_BYTES { self.flush() } else { Ok(0) }
     }

@@ -214,7 +214,7 @@ impl<S: RecordSource> Scan<'_, S> {
         let mut fetch = reader.fetch(range.partition, position, fetch_bytes)?;
         let mut matcher = Matcher::new(filter, decoder, keep, &mut step.examined);
         let read = fetch.visit(first..range.end, |record| {
-            step.first_offset.get_or_insert(record.offset);
+            step.first_offset.get_or_insert(record.offset.0);
             step.first_ms.get_or_insert(record.timestamp);
             step.last_ms = Some(record.timestamp);
             matcher.examine(record)
@@ -240,7 +240,7 @@ impl<S: RecordSource> Scan<'_, S> {
                 (decoder.spent(), record_json(range.partition, matched, outcome, PREVIEW_BYTES, decoder)?);
             step.found_bytes += record.lease.bytes();
             let (offset, timestamp) = (matched.offset, matched.timestamp);
-            step.found.push_back(Match { offset, timestamp, record, rest: Tally::default() });
+            step.found.push_back(Match { offset: offset.0, timestamp, record, rest: Tally::default() });
             while let Keep::Newest(wanted) = keep
                 && (step.found.len() > wanted || step.found.len() > 1 && step.found_bytes > found_bytes_max)
             {
@@ -266,6 +266,7 @@ impl ScanResult {
 
 #[cfg(test)]
 mod tests {
+    use protocol::Offset;
     use protocol::records::{BatchBuilder, BatchSpec, Compression};
     use protocol::wire::Uuid;
 
@@ -301,7 +302,7 @@ mod tests {
             let log: &mut Vec<(i64, Vec<u8>)> = &mut logs[batch % 3];
             let base_offset = log.last().map_or(0, |(next, _)| *next) + if batch == 90 { 1 << 33 } else { 0 };
             let is_large = batch % 3 == 0 && (30..90).contains(&batch);
-            let mut builder = BatchBuilder::new(BatchSpec { base_offset, ..Default::default() });
+            let mut builder = BatchBuilder::new(BatchSpec { base_offset: Offset(base_offset), ..Default::default() });
             for _ in 0..if is_large { 1 } else { 1 + batch % 11 } {
                 let time = all.len() as i64;
                 let mut value = if time % 7 == 0 { b"a HIT".to_vec() } else { b"a miss".to_vec() };
@@ -387,7 +388,8 @@ mod tests {
     /// One partition with a batch for each value. Timestamps equal offsets.
     fn log_of(values: &[Vec<u8>], compression: Compression) -> MemoryLogs {
         let batch = |(base_offset, value): (i64, &Vec<u8>)| {
-            let mut builder = BatchBuilder::new(BatchSpec { base_offset, compression, ..Default::default() });
+            let mut builder =
+                BatchBuilder::new(BatchSpec { base_offset: Offset(base_offset), compression, ..Default::default() });
             builder.append(base_offset, None, Some(value), &[]);
             (base_offset + 1, builder.build())
         };

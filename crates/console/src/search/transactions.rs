@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::Offset;
 use protocol::records::{Batch, Batches, ControlRecordType, Scratch};
 
 /// A marker's record is this small even if its batch claims to be compressed.
@@ -24,18 +25,18 @@ impl FetchedBatches {
     /// A `read_committed` fetch would tell the outcome of one of the batches.
     pub fn has_stable_transaction(&self) -> bool {
         self.transactional()
-            .any(|batch| !batch.header.is_control() && batch.header.base_offset < self.last_stable_offset)
+            .any(|batch| !batch.header.is_control() && batch.header.base_offset.0 < self.last_stable_offset)
     }
 
     /// Returns the outcome of the transaction that wrote a batch, by the batch's base offset. A batch from the last stable offset on
     /// is `pending`.
-    pub fn outcomes(&self) -> BTreeMap<i64, &'static str> {
+    pub fn outcomes(&self) -> BTreeMap<Offset, &'static str> {
         let mut upcoming = self.aborted.clone().unwrap_or_default();
         upcoming.sort_unstable_by(|a, b| b.cmp(a));
         let (mut aborting, mut outcomes) = (BTreeSet::new(), BTreeMap::new());
         for batch in self.transactional() {
             let header = batch.header;
-            while let Some((_, producer)) = upcoming.pop_if(|(first, _)| *first <= header.last_offset()) {
+            while let Some((_, producer)) = upcoming.pop_if(|(first, _)| *first <= header.last_offset().0) {
                 aborting.insert(producer);
             }
             let outcome = if header.is_control() {
@@ -43,7 +44,7 @@ impl FetchedBatches {
                     aborting.remove(&header.producer_id);
                 }
                 continue;
-            } else if header.base_offset >= self.last_stable_offset {
+            } else if header.base_offset.0 >= self.last_stable_offset {
                 "pending"
             } else if self.aborted.is_none() {
                 "unknown"

@@ -5,7 +5,6 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::alter_share_group_offsets_request::AlterShareGroupOffsetsRequestTopic;
 use protocol::messages::alter_share_group_offsets_response::{
@@ -14,6 +13,7 @@ use protocol::messages::alter_share_group_offsets_response::{
 use protocol::messages::delete_share_group_offsets_response::DeleteShareGroupOffsetsResponseTopic;
 use protocol::messages::*;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 
 use super::group::{ShareGroup, StatePartitions};
 use super::load::LoadGuard;
@@ -74,7 +74,7 @@ impl ShareGroup {
             // `share.auto.offset.reset` says (KAFKA-20742).
             // DIFFERS: if a share group's first initialization of a topic is interrupted, Kafka 4.4.0 repeats it with
             // the start offset 0. Zwirn still applies `share.auto.offset.reset`.
-            let start_offset = if self.partitions.initialized.has_topic(topic) { 0 } else { -1 };
+            let start_offset = if self.partitions.initialized.has_topic(topic) { Offset::ZERO } else { Offset::NONE };
             let partitions =
                 (0..cluster.partition_count(topic).unwrap_or(0)).map(|partition| PartitionKey::new(topic, partition));
             let is_missing = |key: &PartitionKey| {
@@ -116,7 +116,7 @@ impl ShareGroup {
     /// The state epoch is the group epoch.
     fn begin_initialization(
         &mut self,
-        offsets: BTreeMap<PartitionKey, i64>,
+        offsets: BTreeMap<PartitionKey, Offset>,
         purpose: Purpose,
         cluster: &dyn ClusterView,
         cx: &mut Context,
@@ -332,7 +332,7 @@ fn validate_altered(
     topic: &AlterShareGroupOffsetsRequestTopic<'_>,
     may_read: &dyn Fn(&str) -> bool,
     cluster: &dyn ClusterView,
-    offsets: &mut BTreeMap<PartitionKey, i64>,
+    offsets: &mut BTreeMap<PartitionKey, Offset>,
 ) -> (bool, AlterShareGroupOffsetsResponseTopic<'static>) {
     let is_allowed = may_read(&topic.topic_name);
     let known = cluster.topic_id(&topic.topic_name).filter(|_| is_allowed);
@@ -344,7 +344,7 @@ fn validate_altered(
             ..0 if known.is_some() => ErrorCode::InvalidRequest,
             _ if !(0..count).contains(&partition_index) => ErrorCode::UnknownTopicOrPartition,
             _ => {
-                offsets.insert(PartitionKey::new(topic_id, partition_index), partition.start_offset);
+                offsets.insert(PartitionKey::new(topic_id, partition_index), Offset(partition.start_offset));
                 ErrorCode::None
             }
         };

@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::error::ErrorCode;
 
 use super::{
@@ -100,7 +101,7 @@ impl SharePartition {
     pub fn added_ranges(&self, acknowledgements: &[Acknowledgement]) -> usize {
         let finishes = |one: &Acknowledgement| matches!(one.kind, AcknowledgeType::Accept | AcknowledgeType::Gap);
         let runs = acknowledgements.chunk_by(|a, b| a.offsets.end == b.offsets.start && finishes(a) && finishes(b));
-        let mut bounds: Vec<i64> =
+        let mut bounds: Vec<Offset> =
             runs.flat_map(|run| [run[0].offsets.start, run[run.len() - 1].offsets.end]).collect();
         bounds.dedup();
         bounds.into_iter().filter(|bound| self.ranges.is_inside_range(*bound)).count()

@@ -2,6 +2,8 @@
 
 use std::sync::Arc;
 
+use protocol::Offset;
+
 use super::{AcquisitionLock, InFlight, Member, OffsetRange, RecordState, SharePartition};
 
 /// A response has one contiguous part of the log. It ends before it would carry more than this between two acquired ranges.
@@ -57,7 +59,7 @@ fn overlapping(batches: &[LogBatch], offsets: OffsetRange) -> impl Iterator<Item
 
 impl SharePartition {
     /// The offset at which the next acquisition begins, or `None` while too many records are in flight.
-    pub fn next_offset(&self) -> Option<i64> {
+    pub fn next_offset(&self) -> Option<Offset> {
         self.ranges.first_available().or((self.room() > 0).then_some(self.in_flight.end))
     }
 
@@ -104,7 +106,7 @@ impl SharePartition {
         if self.ranges.len() >= acquisition.limits.ranges_max && next > self.in_flight.start {
             return false;
         }
-        let from = |offset: i64| &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
+        let from = |offset: Offset| &batches[batches.partition_point(|batch| batch.offsets.end <= offset)..];
         let rest = from(next);
         let (Some(first), Some(last)) = (rest.first(), rest.last()) else { return false };
         if first.offsets.start > next {

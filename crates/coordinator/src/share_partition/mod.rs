@@ -15,6 +15,7 @@ use std::sync::Arc;
 
 use crate::share_state::{StateBatch, StateWrite, StoredState};
 use faults::Fault;
+use protocol::{LeaderEpoch, Offset};
 use ranges::InFlightRanges;
 
 pub use acknowledge::{AcknowledgeError, AcknowledgeType, Acknowledgement};
@@ -128,11 +129,11 @@ pub struct SharePartition {
     config: DeliveryConfig,
     planted: PlantedSharePartitionFaults,
     state_epoch: i32,
-    leader_epoch: i32,
+    leader_epoch: LeaderEpoch,
     /// The start offset, and the first offset that was never acquired.
     in_flight: OffsetRange,
     /// The offsets below this one are deleted, and do not count as in flight.
-    log_start: i64,
+    log_start: Offset,
     /// This is false while the start offset only follows from `share.auto.offset.reset`.
     is_start_stored: bool,
     ranges: InFlightRanges,
@@ -147,8 +148,8 @@ impl SharePartition {
     /// are malformed.
     pub fn load(
         stored: &StoredState,
-        start_offset: i64,
-        leader_epoch: i32,
+        start_offset: Offset,
+        leader_epoch: LeaderEpoch,
         config: DeliveryConfig,
         planted: PlantedSharePartitionFaults,
     ) -> Option<SharePartition> {
@@ -158,8 +159,8 @@ impl SharePartition {
             state_epoch: stored.state_epoch,
             leader_epoch,
             in_flight: OffsetRange::new(start_offset, start_offset),
-            log_start: 0,
-            is_start_stored: stored.start_offset >= 0,
+            log_start: Offset::ZERO,
+            is_start_stored: stored.start_offset.is_known(),
             ranges: InFlightRanges::default(),
             next_expiry_ms: i64::MAX,
             next_write: 0,
@@ -250,7 +251,7 @@ impl SharePartition {
     }
 
     /// Completes the records below the log start offset, except those that a member holds or that wait for their dead letters.
-    pub fn skip_deleted(&mut self, log_start: i64) {
+    pub fn skip_deleted(&mut self, log_start: Offset) {
         self.log_start = log_start;
         self.skip_gap(OffsetRange::new(self.in_flight.start, log_start));
     }
@@ -326,7 +327,7 @@ impl SharePartition {
         let mut finished_end = None;
         for &Transition { offsets, delivery_count, to, .. } in transitions {
             let is_finished = to.in_memory() == RecordState::Complete && transitions.len() > UNJOINED_BATCHES_MAX;
-            let continues = |end: i64| {
+            let continues = |end: Offset| {
                 let mut between = self.ranges.within(OffsetRange::new(end, offsets.start));
                 is_finished
                     && end <= offsets.start
@@ -370,7 +371,7 @@ impl SharePartition {
         self.move_start(unfinished.map_or(self.in_flight.end, |(offsets, _)| offsets.start));
     }
 
-    fn move_start(&mut self, start: i64) {
+    fn move_start(&mut self, start: Offset) {
         self.ranges.remove_below(start);
         self.in_flight = OffsetRange::new(self.in_flight.start.max(start), self.in_flight.end.max(start));
     }

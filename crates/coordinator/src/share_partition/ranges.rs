@@ -3,27 +3,29 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
+use protocol::Offset;
+
 /// The offsets from `start` up to `end`, which is exclusive.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct OffsetRange {
-    pub start: i64,
-    pub end: i64,
+    pub start: Offset,
+    pub end: Offset,
 }
 
 impl OffsetRange {
-    pub const fn new(start: i64, end: i64) -> OffsetRange {
+    pub const fn new(start: Offset, end: Offset) -> OffsetRange {
         OffsetRange { start, end }
     }
 
     pub fn len(self) -> i64 {
-        self.end.saturating_sub(self.start).max(0)
+        self.end.saturating_since(self.start).max(0)
     }
 
     pub fn is_empty(self) -> bool {
         self.end <= self.start
     }
 
-    pub fn last(self) -> i64 {
+    pub fn last(self) -> Offset {
         self.end - 1
     }
 
@@ -96,8 +98,8 @@ impl InFlight {
 #[derive(Default)]
 pub(super) struct InFlightRanges {
     /// Maps each range's start to its end and state.
-    ranges: BTreeMap<i64, (i64, InFlight)>,
-    available: BTreeSet<i64>,
+    ranges: BTreeMap<Offset, (Offset, InFlight)>,
+    available: BTreeSet<Offset>,
     complete: i64,
 }
 
@@ -110,7 +112,7 @@ impl InFlightRanges {
         self.complete
     }
 
-    pub fn first_available(&self) -> Option<i64> {
+    pub fn first_available(&self) -> Option<Offset> {
         self.available.first().copied()
     }
 
@@ -128,7 +130,7 @@ impl InFlightRanges {
     }
 
     /// Whether `offset` lies in a range and is not its first.
-    pub fn is_inside_range(&self, offset: i64) -> bool {
+    pub fn is_inside_range(&self, offset: Offset) -> bool {
         self.ranges.range(..offset).next_back().is_some_and(|(_, (end, _))| offset < *end)
     }
 
@@ -140,7 +142,7 @@ impl InFlightRanges {
         let touching = self.ranges.range(..=offsets.end).rev().take_while(|(_, (end, _))| *end >= offsets.start);
         let touching =
             touching.filter(|(start, (end, old))| (**start < offsets.end && *end > offsets.start) || *old == records);
-        let starts: Vec<i64> = touching.map(|(start, _)| *start).collect();
+        let starts: Vec<Offset> = touching.map(|(start, _)| *start).collect();
         let mut joined = offsets;
         for start in starts {
             let (old, old_records) = self.remove(start);
@@ -162,7 +164,7 @@ impl InFlightRanges {
         parts.into_iter().for_each(|(part, records)| self.set(part, records));
     }
 
-    pub fn remove_below(&mut self, offset: i64) {
+    pub fn remove_below(&mut self, offset: Offset) {
         while let Some(start) = self.ranges.keys().next().copied().filter(|start| *start < offset) {
             let (old, records) = self.remove(start);
             self.insert(OffsetRange::new(offset, old.end), records);
@@ -180,7 +182,7 @@ impl InFlightRanges {
         self.ranges.insert(offsets.start, (offsets.end, records));
     }
 
-    fn remove(&mut self, start: i64) -> (OffsetRange, InFlight) {
+    fn remove(&mut self, start: Offset) -> (OffsetRange, InFlight) {
         let (end, records) = self.ranges.remove(&start).expect("the caller has found the range");
         if records.state == RecordState::Available {
             self.available.remove(&start);

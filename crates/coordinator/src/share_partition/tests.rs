@@ -21,9 +21,13 @@ fn member(id: &str) -> Arc<Member> {
     Arc::new(Member { id: id.to_owned(), ..Default::default() })
 }
 
+fn range(start: i64, end: i64) -> OffsetRange {
+    OffsetRange::new(Offset(start), Offset(end))
+}
+
 fn batch(start: i64, end: i64) -> LogBatch {
     LogBatch {
-        offsets: OffsetRange::new(start, end),
+        offsets: range(start, end),
         at: start as u32,
         bytes: (end - start) as u32,
         is_aborted: false,
@@ -44,13 +48,14 @@ impl Scenario {
     /// The log has 30 batches of 10 records. A stored batch is its first offset, last offset, state and count.
     fn new(config: DeliveryConfig, stored: &[(i64, i64, i8, i16)]) -> Scenario {
         let row = |&(first_offset, last_offset, delivery_state, delivery_count): &_| StateBatch {
-            first_offset,
-            last_offset,
+            first_offset: Offset(first_offset),
+            last_offset: Offset(last_offset),
             delivery_state,
             delivery_count,
         };
-        let stored = StoredState { state_epoch: 1, start_offset: 0, batches: stored.iter().map(row).collect() };
-        let partition = SharePartition::load(&stored, 0, 7, config, Default::default()).expect("the batches are valid");
+        let stored = StoredState { state_epoch: 1, start_offset: Offset(0), batches: stored.iter().map(row).collect() };
+        let partition = SharePartition::load(&stored, Offset(0), LeaderEpoch(7), config, Default::default())
+            .expect("the batches are valid");
         let log = (0..30).map(|index| batch(10 * index, 10 * index + 10)).collect();
         Scenario { partition, log, writes: Vec::new(), failed: Vec::new(), now_ms: 0 }
     }
@@ -77,7 +82,7 @@ impl Scenario {
     fn acquire(&mut self, id: &str, limits: AcquireLimits) -> Vec<(i64, i64, i16)> {
         let acquired = self.partition.acquire(&member(id), limits, &self.log, self.now_ms);
         self.settle();
-        acquired.iter().map(|range| (range.offsets.start, range.offsets.last(), range.delivery_count)).collect()
+        acquired.iter().map(|range| (range.offsets.start.0, range.offsets.last().0, range.delivery_count)).collect()
     }
 
     fn fetch(&mut self, id: &str, max_records: i64) -> Vec<(i64, i64, i16)> {
@@ -88,8 +93,7 @@ impl Scenario {
     }
 
     fn acknowledge(&mut self, id: &str, ranges: &[(i64, i64, AcknowledgeType)]) -> ErrorCode {
-        let one =
-            |&(first, last, kind): &(i64, i64, _)| Acknowledgement { offsets: OffsetRange::new(first, last + 1), kind };
+        let one = |&(first, last, kind): &(i64, i64, _)| Acknowledgement { offsets: range(first, last + 1), kind };
         let result = self.partition.acknowledge(&member(id), &ranges.iter().map(one).collect::<Vec<_>>(), self.now_ms);
         self.settle();
         result.map_or_else(|error| error.code, |_| ErrorCode::None)
@@ -117,7 +121,7 @@ fn the_modes_round_to_batches_or_stop_at_the_limit() {
     assert_eq!(s.acknowledge("a", &[(0, 9, Accept)]), ErrorCode::None);
     assert_eq!(s.fetch("a", 500), [(100, 109, 1)]);
     let last = s.writes.last().expect("an acknowledgement is written");
-    assert_eq!((last.start_offset, last.delivery_complete_count, last.leader_epoch), (0, 30, 7));
+    assert_eq!((last.start_offset, last.delivery_complete_count, last.leader_epoch), (Offset(0), 30, LeaderEpoch(7)));
 }
 
 #[test]
@@ -137,9 +141,9 @@ fn a_bad_record_is_isolated_and_archived_at_the_limit() {
     let [FailedRecords { offsets, cause: FailureCause::LockExpired, is_dead_letter: true, .. }] = s.failed[..] else {
         panic!("{:?}", s.failed)
     };
-    assert_eq!((offsets, s.partition.in_flight().start), (OffsetRange::new(1, 2), 1));
+    assert_eq!((offsets, s.partition.in_flight().start), (range(1, 2), Offset(1)));
     s.partition.archive([(offsets, 5)]);
-    assert_eq!(s.partition.in_flight(), OffsetRange::new(20, 20));
+    assert_eq!(s.partition.in_flight(), range(20, 20));
 }
 
 #[test]
@@ -167,7 +171,7 @@ fn a_new_leader_delivers_the_gaps_between_stored_batches_and_resumes_dead_letter
     let mut s = Scenario::new(CONFIG, &[(0, 4, 2, 1), (12, 14, 3, 1), (15, 16, 0, 2), (25, 29, 4, 1)]);
     assert_eq!(s.fetch("a", 25), [(5, 11, 1), (15, 16, 3), (17, 24, 1), (30, 39, 1)]);
     assert_eq!(
-        s.failed.iter().map(|failed| (failed.offsets.start, failed.cause)).collect::<Vec<_>>(),
+        s.failed.iter().map(|failed| (failed.offsets.start.0, failed.cause)).collect::<Vec<_>>(),
         [(12, FailureCause::Rejected)]
     );
 }
@@ -178,12 +182,12 @@ fn compacted_aborted_and_deleted_records_are_skipped() {
     let aborted = |start, end| LogBatch { is_aborted: true, ..batch(start, end) };
     s.log = vec![aborted(5_000, 5_010), batch(5_010, 5_012), aborted(5_012, 5_020), batch(5_020, 5_021)];
     assert_eq!(s.fetch("a", 50), [(5_010, 5_011, 1), (5_020, 5_020, 1)]);
-    s.partition.skip_deleted(5_020);
+    s.partition.skip_deleted(Offset(5_020));
     let acknowledgements = [(5_010, 5_010, Release), (5_011, 5_011, Reject), (5_020, 5_020, Gap)];
     assert_eq!(s.acknowledge("a", &acknowledgements), ErrorCode::None);
-    assert!(s.failed.iter().any(|failed| (failed.offsets.start, failed.cause) == (5_011, FailureCause::Rejected)));
-    s.partition.skip_deleted(5_020);
-    assert_eq!(s.partition.in_flight(), OffsetRange::new(5_021, 5_021));
+    assert!(s.failed.iter().any(|failed| (failed.offsets.start.0, failed.cause) == (5_011, FailureCause::Rejected)));
+    s.partition.skip_deleted(Offset(5_020));
+    assert_eq!(s.partition.in_flight(), range(5_021, 5_021));
 }
 
 #[test]
@@ -198,9 +202,9 @@ fn a_small_fetch_passes_an_aborted_batch_at_once_and_ranges_are_limited() {
     let limits = AcquireLimits { max_records: 5, is_record_limit: false, ..limits };
     assert_eq!(s.acquire("a", limits), [(1_001, 1_001, 1), (1_002, 1_005, 1)]);
     assert_eq!(s.acquire("a", limits), []);
-    let accept = |start, end| [Acknowledgement { offsets: OffsetRange::new(start, end), kind: Accept }];
+    let accept = |start, end| [Acknowledgement { offsets: range(start, end), kind: Accept }];
     assert_eq!([accept(1_001, 1_006), accept(1_003, 1_004)].map(|all| s.partition.added_ranges(&all)), [0, 2]);
-    let marker = Acknowledgement { offsets: OffsetRange::new(1_004, 1_006), kind: Gap };
+    let marker = Acknowledgement { offsets: range(1_004, 1_006), kind: Gap };
     assert_eq!(s.partition.added_ranges(&[accept(1_002, 1_004)[0], marker]), 0);
 }
 
@@ -211,14 +215,14 @@ fn records_between_aborted_ones_obey_the_limit_on_ranges_and_are_stored_as_one()
     let limits = AcquireLimits { max_records: 60, batch_size: 60, is_record_limit: false, ranges_max: 20 };
     assert_eq!((s.acquire("a", limits).len(), s.partition.range_count()), (10, 20));
     let accept = |at: i64| Transition {
-        offsets: OffsetRange::new(2 * at, 2 * at + 1),
+        offsets: range(2 * at, 2 * at + 1),
         delivery_count: 1,
         to: DeliveryState::Acknowledged,
         failure: None,
     };
     let stored = s.partition.stored_batches(&(0..10).filter(|at| *at != 4).map(accept).collect::<Vec<_>>());
     assert_eq!(
-        stored.iter().map(|batch| (batch.first_offset, batch.last_offset)).collect::<Vec<_>>(),
+        stored.iter().map(|batch| (batch.first_offset.0, batch.last_offset.0)).collect::<Vec<_>>(),
         [(0, 6), (10, 18)]
     );
 }
@@ -228,7 +232,7 @@ fn markers_are_delivered_only_with_records() {
     let mut s = Scenario::new(CONFIG, &[]);
     let marker = |offset| LogBatch { is_marker: true, ..batch(offset, offset + 1) };
     s.log = vec![LogBatch { is_aborted: true, ..batch(0, 2) }, marker(2)];
-    assert_eq!((s.fetch("a", 50), s.partition.in_flight()), (Vec::new(), OffsetRange::new(3, 3)));
+    assert_eq!((s.fetch("a", 50), s.partition.in_flight()), (Vec::new(), range(3, 3)));
     s.log.extend([batch(3, 4), marker(4)]);
     assert_eq!(s.fetch("a", 50), [(3, 4, 1)]);
 }
@@ -239,7 +243,7 @@ fn a_held_record_below_the_log_start_does_not_block_new_ones() {
     s.log = vec![batch(0, 1)];
     assert_eq!(s.fetch("a", 1), [(0, 0, 1)]);
     s.log = vec![batch(5_000, 5_010)];
-    s.partition.skip_deleted(5_000);
+    s.partition.skip_deleted(Offset(5_000));
     assert_eq!(s.fetch("b", 50), [(5_000, 5_009, 1)]);
 }
 
@@ -266,7 +270,7 @@ struct Model {
     partition: SharePartition,
     log: Vec<LogBatch>,
     records: Vec<ModelRecord>,
-    stored_start: i64,
+    stored_start: Offset,
     writes: VecDeque<(WriteId, StateWrite)>,
     acknowledgements: BTreeMap<WriteId, Vec<Acknowledgement>>,
     dead_letters: Vec<(OffsetRange, i16)>,
@@ -288,8 +292,9 @@ impl Model {
             end += rng.i64(1..9);
             log.push(LogBatch { is_aborted: rng.u8(..10) == 0, ..batch(start, end) });
         }
-        let empty = StoredState { state_epoch: 0, start_offset: 0, batches: Vec::new() };
-        let partition = SharePartition::load(&empty, 0, 0, config, planted).expect("an empty state is valid");
+        let empty = StoredState { state_epoch: 0, start_offset: Offset(0), batches: Vec::new() };
+        let partition =
+            SharePartition::load(&empty, Offset(0), LeaderEpoch(0), config, planted).expect("an empty state is valid");
         let (records, (writes, acknowledgements, dead_letters)) =
             (vec![ModelRecord::default(); end as usize], Default::default());
         Model {
@@ -299,7 +304,7 @@ impl Model {
             partition,
             log,
             records,
-            stored_start: 0,
+            stored_start: Offset(0),
             writes,
             acknowledgements,
             dead_letters,
@@ -308,7 +313,7 @@ impl Model {
     }
 
     fn records(&mut self, offsets: OffsetRange) -> &mut [ModelRecord] {
-        &mut self.records[offsets.start as usize..offsets.end as usize]
+        &mut self.records[offsets.start.0 as usize..offsets.end.0 as usize]
     }
 
     fn fetch(&mut self, id: usize) {
@@ -342,10 +347,10 @@ impl Model {
         if in_flight.is_empty() {
             return;
         }
-        let start = self.rng.i64(in_flight.start..in_flight.end);
+        let start = self.rng.i64(in_flight.start.0..in_flight.end.0);
         let holder_of = |record: &ModelRecord| record.holder.filter(|_| !record.is_acknowledging).map(|(id, _)| id);
         let id = holder_of(&self.records[start as usize]).filter(|_| self.rng.u8(..10) > 0).unwrap_or(0);
-        let offsets = OffsetRange::new(start, in_flight.end).prefix(self.rng.i64(1..6));
+        let offsets = OffsetRange::new(Offset(start), in_flight.end).prefix(self.rng.i64(1..6));
         let acknowledgement = Acknowledgement { offsets, kind: kinds[self.rng.usize(..kinds.len())] };
         let result = self.partition.acknowledge(&member(&id.to_string()), &[acknowledgement], self.now_ms);
         assert_eq!(
@@ -393,13 +398,13 @@ impl Model {
     }
 
     fn change_leader(&mut self) {
-        let rows = self.records.iter().zip(0..).filter_map(|(record, offset)| {
+        let rows = self.records.iter().zip((0..).map(Offset)).filter_map(|(record, offset)| {
             let (delivery_count, delivery_state) = record.stored?;
             Some(StateBatch { first_offset: offset, last_offset: offset, delivery_state, delivery_count })
         });
         let stored = StoredState { state_epoch: 0, start_offset: self.stored_start, batches: rows.collect() };
-        self.partition =
-            SharePartition::load(&stored, self.stored_start, 0, self.config, self.planted).expect("it is valid");
+        self.partition = SharePartition::load(&stored, self.stored_start, LeaderEpoch(0), self.config, self.planted)
+            .expect("it is valid");
         (self.writes, self.acknowledgements, self.dead_letters) = Default::default();
         for record in &mut self.records {
             (record.holder, record.is_acknowledging, record.count) =
@@ -450,7 +455,7 @@ impl Model {
 
     fn run(mut self) {
         (0..600).for_each(|_| self.step(true));
-        let end = self.records.len() as i64;
+        let end = Offset(self.records.len() as i64);
         assert!(
             (0..50_000).any(|_| {
                 self.step(false);

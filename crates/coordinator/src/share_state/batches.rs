@@ -2,17 +2,19 @@
 
 use std::collections::BinaryHeap;
 
+use protocol::Offset;
+
 use super::StateBatch;
 
 /// Returns sorted, disjoint batches from `start_offset` on. Where batches overlap, the higher delivery count wins, and
 /// then the higher state. The result therefore does not depend on the order or the repetition of writes.
-pub(super) fn combine(stored: &[StateBatch], added: &[StateBatch], start_offset: i64) -> Vec<StateBatch> {
+pub(super) fn combine(stored: &[StateBatch], added: &[StateBatch], start_offset: Offset) -> Vec<StateBatch> {
     let mut unopened: Vec<&StateBatch> = stored.iter().chain(added).collect();
     unopened.sort_by_key(|batch| batch.first_offset);
     let mut unopened = unopened.into_iter().peekable();
-    let mut open: BinaryHeap<(i16, i8, i64)> = BinaryHeap::new();
+    let mut open: BinaryHeap<(i16, i8, Offset)> = BinaryHeap::new();
     let mut combined: Vec<StateBatch> = Vec::new();
-    let mut at = if start_offset == -1 { i64::MIN } else { start_offset };
+    let mut at = if start_offset == Offset::NONE { Offset::MIN } else { start_offset };
     loop {
         while let Some(batch) = unopened.next_if(|batch| batch.first_offset <= at) {
             open.push((batch.delivery_count, batch.delivery_state, batch.last_offset));

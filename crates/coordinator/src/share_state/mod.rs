@@ -20,6 +20,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::{ShareSnapshotKey, ShareUpdateKey};
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 
 use self::state::{PartitionState, Update, snapshot_record};
 pub use self::types::*;
@@ -59,10 +60,10 @@ pub struct ShareStateShard {
     states: BTreeMap<SharePartitionKey, PartitionState>,
     writes: Writes,
     /// The next record is at this offset or above it.
-    position: i64,
+    position: Offset,
     /// The first offset that was needed at the last pruning, and the write that must be committed before that holds.
-    next_prunable: Option<(i64, Option<Ticket>)>,
-    prunable: Option<i64>,
+    next_prunable: Option<(Offset, Option<Ticket>)>,
+    prunable: Option<Offset>,
     prune_due_ms: i64,
     cold_snapshot_due_ms: i64,
 }
@@ -83,7 +84,7 @@ impl ShareStateShard {
             config,
             states: BTreeMap::new(),
             writes: Writes::default(),
-            position: 0,
+            position: Offset::ZERO,
             next_prunable: None,
             prunable: None,
             prune_due_ms: now.mono_ms + config.prune_interval_ms,
@@ -139,7 +140,7 @@ impl ShareStateShard {
         if key.partition < 0 {
             return Err(invalid("The partition id cannot be a negative number."));
         }
-        if leader_epoch.is_some_and(i32::is_negative) {
+        if leader_epoch.is_some_and(|epoch| !epoch.is_known()) {
             return Err(invalid("The leader epoch cannot be a negative number."));
         }
         if state_epoch.is_some_and(i32::is_negative) {
@@ -182,7 +183,7 @@ impl ShareStateShard {
         StateResponse::Done
     }
 
-    fn initialize(&mut self, key: &SharePartitionKey, state_epoch: i32, start_offset: i64, now: Now) {
+    fn initialize(&mut self, key: &SharePartitionKey, state_epoch: i32, start_offset: Offset, now: Now) {
         let known = self.states.get(key);
         // DIFFERS: Kafka 4.4.0 resets a share partition again if an InitializeShareGroupState request is repeated with
         // the same state epoch and start offset. Zwirn keeps the state, because a late retry would undo acknowledgements.
@@ -193,9 +194,9 @@ impl ShareStateShard {
             snapshot_epoch: known.map_or(-1, |state| state.snapshot_epoch),
             state_epoch,
             start_offset,
-            delivery_complete_count: if start_offset == -1 { -1 } else { 0 },
+            delivery_complete_count: if start_offset == Offset::NONE { -1 } else { 0 },
             created_ms: now.wall_ms,
-            fencing_epoch: known.map_or(0, |state| state.fencing_epoch),
+            fencing_epoch: known.map_or(LeaderEpoch::ZERO, |state| state.fencing_epoch),
             is_fence_replayed: known.is_some_and(|state| state.is_fence_replayed),
             initial_offset: Some(start_offset),
             ..PartitionState::default()
@@ -204,7 +205,7 @@ impl ShareStateShard {
         self.states.insert(key.clone(), state);
     }
 
-    fn read(&mut self, key: &SharePartitionKey, leader_epoch: i32, now: Now) -> StoredState {
+    fn read(&mut self, key: &SharePartitionKey, leader_epoch: LeaderEpoch, now: Now) -> StoredState {
         let state = self.states.get_mut(key).expect("the request was validated");
         state.is_fence_replayed = false;
         let (start_offset, delivery_complete_count) = (state.start_offset, state.delivery_complete_count);
@@ -262,7 +263,12 @@ impl ShareStateShard {
     }
 
     fn summary(&self, key: &SharePartitionKey) -> StateSummary {
-        let unknown = StateSummary { state_epoch: 0, leader_epoch: 0, start_offset: -1, delivery_complete_count: -1 };
+        let unknown = StateSummary {
+            state_epoch: 0,
+            leader_epoch: LeaderEpoch::ZERO,
+            start_offset: Offset::NONE,
+            delivery_complete_count: -1,
+        };
         self.states.get(key).map_or(unknown, |state| StateSummary {
             state_epoch: state.state_epoch,
             leader_epoch: state.leader_epoch,
@@ -280,7 +286,7 @@ impl ShareStateShard {
     }
 
     /// Returns an offset below which the owner should delete the log's records.
-    pub fn take_prunable_offset(&mut self) -> Option<i64> {
+    pub fn take_prunable_offset(&mut self) -> Option<Offset> {
         self.prunable.take()
     }
 
@@ -328,13 +334,17 @@ impl Shard for ShareStateShard {
             }
         } else if let Some(value) = record.value()?.filter(|_| !self.config.planted.skip_updates.is_on()) {
             // The log may start between a snapshot and its updates. A later snapshot or tombstone then replaces them.
-            let pruned = PartitionState { start_offset: -1, needed_offset: self.position, ..PartitionState::default() };
+            let pruned = PartitionState {
+                start_offset: Offset::NONE,
+                needed_offset: self.position,
+                ..PartitionState::default()
+            };
             self.states.entry(key).or_insert(pruned).apply_update(&Update::from_value(&value));
         }
         Ok(())
     }
 
-    fn on_position(&mut self, offset: i64) {
+    fn on_position(&mut self, offset: Offset) {
         self.position = offset;
     }
 

@@ -3,25 +3,33 @@
 
 use protocol::messages::{ShareSnapshotKey, ShareSnapshotValue, ShareUpdateKey, ShareUpdateValue};
 use protocol::messages::{share_snapshot_value, share_update_value};
+use protocol::{LeaderEpoch, Offset};
 
 use super::batches::combine;
 use super::{SharePartitionKey, StateBatch};
 use crate::records::{Record, record};
 
-/// Converts state batches between the types that the codec generates for each message.
+/// Converts state batches from the type that the codec generates for a message, or to it. `$rest` has that type's other fields.
 #[macro_export]
 macro_rules! convert_batches {
-    ($batches:expr => $to:path $(, $rest:expr)?) => {
+    (@map $batches:expr, $offset:expr, $to:path $(, $rest:expr)?) => {
         $batches.iter().map(|batch| {
             use $to as To;
+            let [first_offset, last_offset] = [batch.first_offset, batch.last_offset].map($offset);
             To {
-                first_offset: batch.first_offset,
-                last_offset: batch.last_offset,
+                first_offset,
+                last_offset,
                 delivery_state: batch.delivery_state,
                 delivery_count: batch.delivery_count,
                 $(..$rest)?
             }
         }).collect::<Vec<_>>()
+    };
+    ($batches:expr => $to:path) => {
+        $crate::convert_batches!(@map $batches, ::protocol::Offset, $to)
+    };
+    ($batches:expr => $to:path, $rest:expr) => {
+        $crate::convert_batches!(@map $batches, |offset| offset.0, $to, $rest)
     };
 }
 
@@ -31,29 +39,29 @@ macro_rules! convert_batches {
 pub(super) struct PartitionState {
     pub snapshot_epoch: i32,
     pub state_epoch: i32,
-    pub leader_epoch: i32,
-    pub start_offset: i64,
+    pub leader_epoch: LeaderEpoch,
+    pub start_offset: Offset,
     pub delivery_complete_count: i32,
     pub batches: Vec<StateBatch>,
     /// The wall-clock time of the last snapshot that a request caused, and that of the last snapshot.
     pub created_ms: i64,
     pub written_ms: i64,
     /// The highest leader epoch so far. An initialization resets `leader_epoch`, but not this one.
-    pub fencing_epoch: i32,
+    pub fencing_epoch: LeaderEpoch,
     /// `fencing_epoch` comes from the log, and no leader has read the state from this coordinator since.
     pub is_fence_replayed: bool,
     /// The number of updates since the last snapshot.
     pub updates: u32,
     /// The log is needed from this offset on to rebuild the state.
-    pub needed_offset: i64,
+    pub needed_offset: Offset,
     /// The start offset with which this coordinator has initialized the current state epoch.
-    pub initial_offset: Option<i64>,
+    pub initial_offset: Option<Offset>,
 }
 
 /// The content of an update record. −1 leaves the leader epoch or the start offset unchanged.
 pub(super) struct Update {
-    pub leader_epoch: i32,
-    pub start_offset: i64,
+    pub leader_epoch: LeaderEpoch,
+    pub start_offset: Offset,
     pub delivery_complete_count: i32,
     pub batches: Vec<StateBatch>,
 }
@@ -61,8 +69,8 @@ pub(super) struct Update {
 impl Update {
     pub fn from_value(value: &ShareUpdateValue) -> Self {
         Self {
-            leader_epoch: value.leader_epoch,
-            start_offset: value.start_offset,
+            leader_epoch: LeaderEpoch(value.leader_epoch),
+            start_offset: Offset(value.start_offset),
             delivery_complete_count: value.delivery_complete_count,
             batches: convert_batches!(value.state_batches => StateBatch),
         }
@@ -71,8 +79,8 @@ impl Update {
     pub fn to_record(&self, key: &SharePartitionKey, snapshot_epoch: i32) -> Record {
         let value = ShareUpdateValue {
             snapshot_epoch,
-            leader_epoch: self.leader_epoch,
-            start_offset: self.start_offset,
+            leader_epoch: self.leader_epoch.0,
+            start_offset: self.start_offset.0,
             delivery_complete_count: self.delivery_complete_count,
             state_batches: convert_batches!(self.batches => share_update_value::StateBatch, Default::default()),
             ..Default::default()
@@ -83,17 +91,18 @@ impl Update {
 }
 
 impl PartitionState {
-    pub fn apply_snapshot(&mut self, value: &ShareSnapshotValue, offset: i64) {
+    pub fn apply_snapshot(&mut self, value: &ShareSnapshotValue, offset: Offset) {
+        let (leader_epoch, start_offset) = (LeaderEpoch(value.leader_epoch), Offset(value.start_offset));
         *self = Self {
             snapshot_epoch: value.snapshot_epoch,
             state_epoch: value.state_epoch,
-            leader_epoch: value.leader_epoch,
-            start_offset: value.start_offset,
+            leader_epoch,
+            start_offset,
             delivery_complete_count: value.delivery_complete_count,
-            batches: combine(&convert_batches!(value.state_batches => StateBatch), &[], value.start_offset),
+            batches: combine(&convert_batches!(value.state_batches => StateBatch), &[], start_offset),
             created_ms: value.create_timestamp,
             written_ms: value.write_timestamp,
-            fencing_epoch: self.fencing_epoch.max(value.leader_epoch),
+            fencing_epoch: self.fencing_epoch.max(leader_epoch),
             is_fence_replayed: true,
             updates: 0,
             needed_offset: offset,
@@ -102,11 +111,11 @@ impl PartitionState {
     }
 
     pub fn apply_update(&mut self, update: &Update) {
-        if update.leader_epoch != -1 {
+        if update.leader_epoch != LeaderEpoch::NONE {
             self.leader_epoch = update.leader_epoch;
             self.fencing_epoch = self.fencing_epoch.max(update.leader_epoch);
         }
-        if update.start_offset != -1 {
+        if update.start_offset != Offset::NONE {
             self.start_offset = update.start_offset;
         }
         self.delivery_complete_count = update.delivery_complete_count;
@@ -115,14 +124,14 @@ impl PartitionState {
     }
 
     /// Returns the record of the next snapshot, which the log will hold at `offset` or later.
-    pub fn take_snapshot(&mut self, key: &SharePartitionKey, offset: i64, wall_ms: i64) -> Record {
+    pub fn take_snapshot(&mut self, key: &SharePartitionKey, offset: Offset, wall_ms: i64) -> Record {
         self.snapshot_epoch = self.snapshot_epoch.wrapping_add(1);
         (self.written_ms, self.updates, self.needed_offset) = (wall_ms, 0, offset);
         let value = ShareSnapshotValue {
             snapshot_epoch: self.snapshot_epoch,
             state_epoch: self.state_epoch,
-            leader_epoch: self.leader_epoch,
-            start_offset: self.start_offset,
+            leader_epoch: self.leader_epoch.0,
+            start_offset: self.start_offset.0,
             delivery_complete_count: self.delivery_complete_count,
             create_timestamp: self.created_ms,
             write_timestamp: self.written_ms,
@@ -140,7 +149,10 @@ impl PartitionState {
     pub fn check(&self) {
         assert!(self.batches.windows(2).all(|pair| pair[0].last_offset < pair[1].first_offset), "batches overlap");
         let is_below = |batch: &StateBatch| batch.first_offset < self.start_offset;
-        assert!(self.start_offset == -1 || !self.batches.first().is_some_and(is_below), "a batch is below the start");
+        assert!(
+            self.start_offset == Offset::NONE || !self.batches.first().is_some_and(is_below),
+            "a batch is below the start"
+        );
         assert!(self.fencing_epoch >= self.leader_epoch, "the stored leader epoch does not fence its predecessors");
     }
 }

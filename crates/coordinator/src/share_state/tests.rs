@@ -43,13 +43,13 @@ impl Harness {
                 Output::Respond(_, result) => responses.push(result.map_err(|error| error.code)),
                 Output::Write(ticket, records) => {
                     self.log.extend(records);
-                    self.shard.on_position(self.log.len() as i64);
+                    self.shard.on_position(Offset(self.log.len() as i64));
                     self.uncommitted.push(ticket);
                 }
                 Output::WriteInTransaction(..) => unreachable!("the share coordinator has no transactions"),
             }
         }
-        self.log_start = self.shard.take_prunable_offset().map_or(self.log_start, |offset| offset as usize);
+        self.log_start = self.shard.take_prunable_offset().map_or(self.log_start, |offset| offset.0 as usize);
         responses
     }
 
@@ -71,8 +71,8 @@ impl Harness {
     }
 
     fn read(&mut self, partition: i32, leader_epoch: i32) -> (i64, Vec<StateBatch>) {
-        match self.call(partition, StateRequest::Read { leader_epoch }) {
-            Ok(StateResponse::State(state)) => (state.start_offset, state.batches),
+        match self.call(partition, StateRequest::Read { leader_epoch: LeaderEpoch(leader_epoch) }) {
+            Ok(StateResponse::State(state)) => (state.start_offset.0, state.batches),
             other => panic!("the read returned {other:?}"),
         }
     }
@@ -92,22 +92,23 @@ impl Harness {
     fn fail_over(&mut self) {
         self.shard = ShareStateShard::new(CONFIG, self.now);
         for (offset, record) in self.log.iter().enumerate().skip(self.log_start) {
-            self.shard.on_position(offset as i64);
+            self.shard.on_position(Offset(offset as i64));
             self.shard.replay(None, &record.key, record.value.as_deref(), self.now).expect("own records");
         }
-        self.shard.on_position(self.log.len() as i64);
+        self.shard.on_position(Offset(self.log.len() as i64));
     }
 }
 
-fn batch(first_offset: i64, last_offset: i64, delivery_state: i8, delivery_count: i16) -> StateBatch {
-    StateBatch { first_offset, last_offset, delivery_state, delivery_count }
+fn batch(first: i64, last: i64, delivery_state: i8, delivery_count: i16) -> StateBatch {
+    StateBatch { first_offset: Offset(first), last_offset: Offset(last), delivery_state, delivery_count }
 }
 
 fn initialize(state_epoch: i32, start_offset: i64) -> StateRequest {
-    StateRequest::Initialize { state_epoch, start_offset }
+    StateRequest::Initialize { state_epoch, start_offset: Offset(start_offset) }
 }
 
 fn write(leader_epoch: i32, start_offset: i64, batches: &[StateBatch]) -> StateWrite {
+    let (leader_epoch, start_offset) = (LeaderEpoch(leader_epoch), Offset(start_offset));
     StateWrite { state_epoch: 1, leader_epoch, start_offset, delivery_complete_count: 0, batches: batches.to_vec() }
 }
 
@@ -118,14 +119,14 @@ fn random_batches(rng: &mut fastrand::Rng) -> Vec<StateBatch> {
 #[test]
 fn combined_batches_have_the_strongest_state_of_each_offset() {
     let mut rng = fastrand::Rng::with_seed(1);
-    let at = |batches: &[StateBatch], offset: i64| {
+    let at = |batches: &[StateBatch], offset: Offset| {
         let covering = batches.iter().filter(|batch| (batch.first_offset..=batch.last_offset).contains(&offset));
         covering.map(|batch| (batch.delivery_count, batch.delivery_state)).max()
     };
     for _ in 0..2_000 {
-        let (stored, added, start) = (random_batches(&mut rng), random_batches(&mut rng), rng.i64(-1..8));
+        let (stored, added, start) = (random_batches(&mut rng), random_batches(&mut rng), Offset(rng.i64(-1..8)));
         let combined = combine(&stored, &added, start);
-        for offset in 0..20 {
+        for offset in (0..20).map(Offset) {
             let expected = at(&stored, offset).max(at(&added, offset)).filter(|_| offset >= start);
             assert_eq!(at(&combined, offset), expected, "offset {offset} of {stored:?} and {added:?} from {start}");
         }
@@ -135,7 +136,7 @@ fn combined_batches_have_the_strongest_state_of_each_offset() {
         }
     }
     let extreme = [batch(i64::MIN, i64::MAX, 0, 1)];
-    assert_eq!(combine(&extreme, &extreme, -1), extreme);
+    assert_eq!(combine(&extreme, &extreme, Offset::NONE), extreme);
 }
 
 #[test]
@@ -202,8 +203,8 @@ fn an_epoch_from_before_a_loss_of_metadata_does_not_fence_the_current_leader() {
     let mut h = Harness::new();
     h.call(0, initialize(1, 0)).unwrap();
     h.read(0, 2_001);
-    h.cluster.leader_epoch = Some(1_001);
-    let stale = h.call(0, StateRequest::Read { leader_epoch: 1_001 });
+    h.cluster.leader_epoch = Some(LeaderEpoch(1_001));
+    let stale = h.call(0, StateRequest::Read { leader_epoch: LeaderEpoch(1_001) });
     assert_eq!(stale, Err(ErrorCode::FencedLeaderEpoch), "the coordinator's metadata may lag");
     for start_offset in [3, 6] {
         h.fail_over();
@@ -243,7 +244,7 @@ fn a_pruned_log_rebuilds_busy_cold_and_deleted_partitions() {
     assert!(h.log.len() - h.log_start < 20, "{} of {} records are pruned", h.log_start, h.log.len());
     h.fail_over();
     assert_eq!((h.read(0, 0), h.read(1, 0)), ((2, vec![batch(4, 4, 0, 2)]), (29, vec![batch(29, 31, 2, 1)])));
-    assert_eq!(h.call(2, StateRequest::Read { leader_epoch: 0 }), Err(ErrorCode::InvalidRequest));
+    assert_eq!(h.call(2, StateRequest::Read { leader_epoch: LeaderEpoch(0) }), Err(ErrorCode::InvalidRequest));
     h.pass_intervals(2);
     let idle = h.log.len();
     h.pass_intervals(3);
@@ -288,7 +289,8 @@ fn the_same_requests_write_the_same_bytes_as_kafka() {
     let batches = [(0, 3, 2), (4, 4, 4), (5, 5, 2), (6, 6, 0), (7, 8, 2), (9, 9, 4)];
     let batches = batches.map(|(first, last, state)| batch(first, last, state, 1));
     let update = StateWrite { state_epoch: 2, delivery_complete_count: 9, ..write(0, 0, &batches) };
-    for request in [initialize(2, -1), StateRequest::Read { leader_epoch: 0 }, StateRequest::Write(update)] {
+    for request in [initialize(2, -1), StateRequest::Read { leader_epoch: LeaderEpoch(0) }, StateRequest::Write(update)]
+    {
         h.shard.handle(&key, &request, &h.cluster, Token(0), h.now);
     }
     h.commit();

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 
 use super::batches::combine;
 
@@ -45,8 +46,8 @@ impl KeyRouter {
 /// A range of offsets whose records have the same state and delivery count.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateBatch {
-    pub first_offset: i64,
-    pub last_offset: i64,
+    pub first_offset: Offset,
+    pub last_offset: Offset,
     pub delivery_state: i8,
     pub delivery_count: i16,
 }
@@ -55,9 +56,9 @@ pub struct StateBatch {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct StateWrite {
     pub state_epoch: i32,
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// −1 leaves the start offset unchanged.
-    pub start_offset: i64,
+    pub start_offset: Offset,
     /// The number of acknowledged or archived records at or above the start offset (KIP-1226).
     pub delivery_complete_count: i32,
     pub batches: Vec<StateBatch>,
@@ -72,7 +73,7 @@ impl StateWrite {
     }
 
     /// Returns the start offset and the delivery-complete count after this write. A late write sets neither back.
-    pub(super) fn progress_after(&self, start_offset: i64, delivery_complete_count: i32) -> (i64, i32) {
+    pub(super) fn progress_after(&self, start_offset: Offset, delivery_complete_count: i32) -> (Offset, i32) {
         (start_offset, delivery_complete_count).max((self.start_offset, self.delivery_complete_count))
     }
 }
@@ -82,14 +83,14 @@ impl StateWrite {
 pub struct StoredState {
     pub state_epoch: i32,
     /// −1 until a share partition has applied `share.auto.offset.reset`.
-    pub start_offset: i64,
+    pub start_offset: Offset,
     /// The batches are sorted and do not overlap.
     pub batches: Vec<StateBatch>,
 }
 
 impl StoredState {
     /// Sorts and merges the batches, which may come from another node.
-    pub fn new(state_epoch: i32, start_offset: i64, batches: &[StateBatch]) -> Self {
+    pub fn new(state_epoch: i32, start_offset: Offset, batches: &[StateBatch]) -> Self {
         Self { state_epoch, start_offset, batches: combine(batches, &[], start_offset) }
     }
 }
@@ -98,8 +99,8 @@ impl StoredState {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct StateSummary {
     pub state_epoch: i32,
-    pub leader_epoch: i32,
-    pub start_offset: i64,
+    pub leader_epoch: LeaderEpoch,
+    pub start_offset: Offset,
     /// −1 if the count is unknown.
     pub delivery_complete_count: i32,
 }
@@ -109,11 +110,11 @@ pub struct StateSummary {
 pub enum StateRequest {
     Initialize {
         state_epoch: i32,
-        start_offset: i64,
+        start_offset: Offset,
     },
     /// A read also fences the leaders of earlier epochs.
     Read {
-        leader_epoch: i32,
+        leader_epoch: LeaderEpoch,
     },
     Write(StateWrite),
     Delete,

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::LeaderEpoch;
 use protocol::wire::Uuid;
 
 use crate::{ClusterView, GroupSettings, StreamsSettings};
@@ -18,7 +19,7 @@ pub struct TestCluster {
     pub version: i64,
     pub topics: BTreeMap<Uuid, TestTopic>,
     /// All partitions have this one.
-    pub leader_epoch: Option<i32>,
+    pub leader_epoch: Option<LeaderEpoch>,
     pub settings: GroupSettings,
     pub streams: StreamsSettings,
 }
@@ -49,7 +50,7 @@ impl ClusterView for TestCluster {
         self.topics.get(&id).map(|topic| topic.partitions)
     }
 
-    fn leader_epoch(&self, _: Uuid, _: i32) -> Option<i32> {
+    fn leader_epoch(&self, _: Uuid, _: i32) -> Option<LeaderEpoch> {
         self.leader_epoch
     }
 

@@ -68,7 +68,7 @@ impl Harness {
 /// The state epochs and start offsets of an initialization.
 fn initializations(operation: &StateOperation) -> Vec<(i32, i64)> {
     let fields = |request: &StateRequest| match request {
-        StateRequest::Initialize { state_epoch, start_offset } => (*state_epoch, *start_offset),
+        StateRequest::Initialize { state_epoch, start_offset } => (*state_epoch, start_offset.0),
         other => panic!("{other:?} is no initialization"),
     };
     operation.requests.values().map(fields).collect()

@@ -6,6 +6,7 @@ use std::fmt;
 use std::ops::{Deref, DerefMut};
 use std::path::{Path, PathBuf};
 
+use protocol::NodeId;
 use security::acl::Authorizer;
 use security::tokens::TokenSecret;
 
@@ -39,7 +40,7 @@ pub struct Roles {
 /// `config.broker_session_timeout_ms`, `config.default_replication_factor`, …
 #[derive(Clone, Debug)]
 pub struct NodeConfig {
-    pub node_id: i32,
+    pub node_id: NodeId,
     pub roles: Roles,
     pub log_dirs: Vec<PathBuf>,
     /// The first of `log_dirs`, unless the file names another.
@@ -54,7 +55,7 @@ pub struct NodeConfig {
     pub protocols: BTreeMap<String, SecurityProtocol>,
     pub sasl: Sasl,
     pub tls: Tls,
-    pub controller_quorum_voters: Vec<(i32, String, u16)>,
+    pub controller_quorum_voters: Vec<(NodeId, String, u16)>,
     pub controller_quorum_bootstrap_servers: Vec<(String, u16)>,
     /// From `log.retention.ms`, `.minutes` or `.hours`, in this order; −1 without limit.
     pub log_retention_ms: i64,
@@ -445,7 +446,7 @@ fn read(values: &BTreeMap<&str, &str>, logins: LoginFile, problems: &mut Problem
     let get = |key: &str| values.get(key).copied().map(str::trim);
     let roles = list(get("process.roles").unwrap_or(""));
     let roles = Roles { broker: roles.contains(&"broker"), controller: roles.contains(&"controller") };
-    let node_id = get("node.id").and_then(|id| id.parse().ok()).unwrap_or(-1);
+    let node_id = get("node.id").and_then(|id| id.parse().ok()).unwrap_or(NodeId::NONE);
     let voters = voters(get("controller.quorum.voters").unwrap_or(""), problems);
     let own_voter = voters.iter().find(|(id, ..)| *id == node_id).map(|(_, host, port)| (host.as_str(), *port));
     let Network {
@@ -522,13 +523,13 @@ impl LogTimes {
     }
 }
 
-fn voters(text: &str, problems: &mut Problems<'_>) -> Vec<(i32, String, u16)> {
-    let mut voters: Vec<(i32, String, u16)> = Vec::new();
+fn voters(text: &str, problems: &mut Problems<'_>) -> Vec<(NodeId, String, u16)> {
+    let mut voters: Vec<(NodeId, String, u16)> = Vec::new();
     for entry in list(text) {
         let read = entry.split_once('@').and_then(|(id, address)| {
             let (host, port) = split_host_port(address)?;
-            let id: i32 = id.parse().ok()?;
-            (id >= 0 && !host.is_empty()).then(|| (id, host.to_owned(), port))
+            let id: NodeId = id.parse().ok()?;
+            (id.is_known() && !host.is_empty()).then(|| (id, host.to_owned(), port))
         });
         match read {
             Some((id, ..)) if voters.iter().any(|(other, ..)| *other == id) => {
@@ -673,7 +674,7 @@ mod tests {
         assert_eq!(config.roles, Roles { broker: true, controller: true });
         assert_eq!(config.metadata_log_dir, PathBuf::from("/a"));
         assert_eq!(config.log_dirs.len(), 2);
-        assert_eq!(config.controller_quorum_voters[1], (2, "b".to_owned(), 9093));
+        assert_eq!(config.controller_quorum_voters[1], (NodeId(2), "b".to_owned(), 9093));
         assert_eq!(config.log_retention_ms, 3_600_000);
         assert_eq!(config.default_topic_configs().retention_ms, 3_600_000);
         assert_eq!(config.inter_broker_listener_name, "PLAINTEXT");

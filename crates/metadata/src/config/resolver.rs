@@ -3,6 +3,8 @@
 
 use std::collections::BTreeMap;
 
+use protocol::NodeId;
+
 use super::describe::ConfigSource;
 use super::keys::{ConfigKey, broker_key, topic_key};
 use super::validate::{canonical, check};
@@ -21,7 +23,7 @@ pub struct DynamicConfigs<'a> {
 }
 
 impl<'a> DynamicConfigs<'a> {
-    pub fn of(image: &'a MetadataImage, node_id: i32) -> Self {
+    pub fn of(image: &'a MetadataImage, node_id: NodeId) -> Self {
         DynamicConfigs {
             broker: image.configs.get(&ConfigResource::broker(node_id)),
             cluster: image.configs.get(&ConfigResource::all_brokers()),

@@ -10,6 +10,7 @@ use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::{MetadataRecord, TopicRecord};
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, UnknownTags, Uuid, Writer};
+use protocol::{LeaderEpoch, NodeId};
 
 use super::activation::config_record;
 use super::{ApiError, Controller, RECORDS_MAX_PER_OPERATION, Record, own};
@@ -23,9 +24,9 @@ const ADOPTION_TAG: u32 = 0x5a57;
 pub struct AdoptedPartition {
     pub number: i32,
     /// The latest leader epoch in any of the logs.
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// The brokers, each with the directory that has its log.
-    pub holders: Vec<(i32, Uuid)>,
+    pub holders: Vec<(NodeId, Uuid)>,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -42,10 +43,10 @@ impl Adoption {
         w.length(true, Some(self.partitions.len()));
         for partition in &self.partitions {
             w.i32(partition.number);
-            w.i32(partition.leader_epoch);
+            w.i32(partition.leader_epoch.0);
             w.length(true, Some(partition.holders.len()));
             for (broker, directory) in &partition.holders {
-                w.i32(*broker);
+                w.i32(broker.0);
                 w.uuid(*directory);
             }
         }
@@ -59,8 +60,12 @@ impl Adoption {
     fn decode(tags: &UnknownTags) -> Result<Adoption, DecodeError> {
         let r = &mut Reader::new(tags.get(ADOPTION_TAG).unwrap_or_default());
         let partition = |r: &mut Reader<'_>| {
-            let (number, leader_epoch) = (r.i32()?, r.i32()?);
-            Ok(AdoptedPartition { number, leader_epoch, holders: r.array(true, 20, |r| Ok((r.i32()?, r.uuid()?)))? })
+            let (number, leader_epoch) = (r.i32()?, LeaderEpoch(r.i32()?));
+            Ok(AdoptedPartition {
+                number,
+                leader_epoch,
+                holders: r.array(true, 20, |r| Ok((NodeId(r.i32()?), r.uuid()?)))?,
+            })
         };
         Ok(Adoption { topic_id: r.uuid()?, partitions: r.array(true, 29, partition)? })
     }
@@ -101,8 +106,8 @@ impl Controller {
                 return Err(invalid("the partitions must ascend and leave no gap"));
             }
             count = count.max(number + 1);
-            let brokers: BTreeSet<i32> = holders.iter().map(|(broker, _)| *broker).collect();
-            if brokers.is_empty() || brokers.len() < holders.len() || leader_epoch >= i32::MAX / 2 {
+            let brokers: BTreeSet<NodeId> = holders.iter().map(|(broker, _)| *broker).collect();
+            if brokers.is_empty() || brokers.len() < holders.len() || leader_epoch >= LeaderEpoch(i32::MAX / 2) {
                 return Err(invalid("a partition has no broker, one broker twice, or a damaged leader epoch"));
             }
             for (broker, directory) in &mut holders {

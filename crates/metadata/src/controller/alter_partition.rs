@@ -1,6 +1,5 @@
 //! ISR changes that partition leaders request (`ReplicationControlManager.alterPartition`; KIP-497, KIP-841, KIP-903).
 
-use protocol::PartitionKey;
 use protocol::enums::leader_recovery_state::{RECOVERED, RECOVERING};
 use protocol::error::ErrorCode;
 use protocol::messages::alter_partition_request::{BrokerState, PartitionData as Proposal};
@@ -8,6 +7,7 @@ use protocol::messages::alter_partition_response::{PartitionData, TopicData};
 use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use super::{Controller, ControllerResult, Impairment, refused};
 use crate::image::Partition;
@@ -20,7 +20,8 @@ impl Controller {
         now: Now,
     ) -> ControllerResult<AlterPartitionResponse> {
         self.note_time(now);
-        if let Err(error) = self.check_broker_epoch(request.broker_id, request.broker_epoch) {
+        let broker = NodeId(request.broker_id);
+        if let Err(error) = self.check_broker_epoch(broker, request.broker_epoch) {
             return refused(AlterPartitionResponse { error_code: error.code(), ..Default::default() });
         }
         let mut records = Vec::new();
@@ -32,7 +33,7 @@ impl Controller {
                 let has_epochs = version >= Proposal::NEW_ISR_WITH_EPOCHS_SINCE;
                 let isr =
                     if has_epochs { proposal.new_isr_with_epochs.clone() } else { without_epochs(&proposal.new_isr) };
-                let (data, record) = self.alter_one(request.broker_id, topic.topic_id, proposal, &isr);
+                let (data, record) = self.alter_one(broker, topic.topic_id, proposal, &isr);
                 if let Some(record) = record {
                     // A request may name a partition twice, and the second change must see the first.
                     records.extend(self.emit(vec![MetadataRecord::PartitionChange(record)]));
@@ -46,14 +47,14 @@ impl Controller {
 
     fn alter_one(
         &self,
-        broker: i32,
+        broker: NodeId,
         topic: Uuid,
         proposal: &Proposal,
         isr: &[BrokerState],
     ) -> (PartitionData, Option<PartitionChangeRecord>) {
         let number = proposal.partition_index;
         let refusal = |error: ErrorCode| {
-            tracing::info!(%topic, partition = number, broker, error = error.name(), "AlterPartition refused");
+            tracing::info!(%topic, partition = number, broker = broker.0, error = error.name(), "AlterPartition refused");
             (PartitionData { partition_index: number, error_code: error as i16, ..Default::default() }, None)
         };
         let Some(found) = self.image.topics.get(&topic) else { return refusal(ErrorCode::UnknownTopicId) };
@@ -64,13 +65,13 @@ impl Controller {
             return refusal(error);
         }
         // The last fetch of a follower with a full disk may still be waiting at its leader.
-        let is_full = |id: i32| self.reports.has(id, PartitionKey::new(topic, number), Impairment::FullDisk);
-        let mut joining = isr.iter().map(|r| r.broker_id).filter(|id| !partition.isr.contains(id));
+        let is_full = |id: NodeId| self.reports.has(id, PartitionKey::new(topic, number), Impairment::FullDisk);
+        let mut joining = isr.iter().map(|r| NodeId(r.broker_id)).filter(|id| !partition.isr.contains(id));
         if joining.any(|id| is_full(id) || self.is_kept_out(id, topic, partition)) {
             return refusal(ErrorCode::IneligibleReplica);
         }
         let mut change = self.change(topic, number, partition);
-        change.isr = isr.iter().map(|r| r.broker_id).collect();
+        change.isr = isr.iter().map(|r| NodeId(r.broker_id)).collect();
         change.is_recovering = proposal.leader_recovery_state == RECOVERING;
         let mut after = partition.clone();
         let record = change.build();
@@ -87,9 +88,9 @@ impl Controller {
         let data = PartitionData {
             partition_index: number,
             error_code: 0,
-            leader_id: after.leader,
-            leader_epoch: after.leader_epoch,
-            isr: after.isr,
+            leader_id: after.leader.0,
+            leader_epoch: after.leader_epoch.0,
+            isr: NodeId::to_wire(&after.isr),
             leader_recovery_state: i8::from(after.is_recovering),
             partition_epoch: after.partition_epoch,
             ..Default::default()
@@ -100,16 +101,17 @@ impl Controller {
     /// `validateAlterPartitionData`. The order decides which error a leader sees.
     fn check_alteration(
         &self,
-        broker: i32,
+        broker: NodeId,
         partition: &Partition,
         proposal: &Proposal,
         isr: &[BrokerState],
     ) -> Result<(), ErrorCode> {
+        let leader_epoch = LeaderEpoch(proposal.leader_epoch);
         // If the leader has newer epochs than this controller, this controller is no longer the active one.
-        if proposal.leader_epoch > partition.leader_epoch || proposal.partition_epoch > partition.partition_epoch {
+        if leader_epoch > partition.leader_epoch || proposal.partition_epoch > partition.partition_epoch {
             return Err(ErrorCode::NotController);
         }
-        if proposal.leader_epoch < partition.leader_epoch {
+        if leader_epoch < partition.leader_epoch {
             return Err(ErrorCode::FencedLeaderEpoch);
         }
         if broker != partition.leader {
@@ -118,9 +120,9 @@ impl Controller {
         if proposal.partition_epoch < partition.partition_epoch {
             return Err(ErrorCode::InvalidUpdateVersion);
         }
-        let is_replica = |r: &BrokerState| partition.replicas.contains(&r.broker_id);
+        let is_replica = |r: &BrokerState| partition.replicas.contains(&NodeId(r.broker_id));
         let is_repeated = |(i, r): (usize, &BrokerState)| isr[..i].iter().any(|s| s.broker_id == r.broker_id);
-        let has_leader = isr.iter().any(|r| r.broker_id == partition.leader);
+        let has_leader = isr.iter().any(|r| NodeId(r.broker_id) == partition.leader);
         if isr.is_empty() || !has_leader || !isr.iter().all(is_replica) || isr.iter().enumerate().any(is_repeated) {
             return Err(ErrorCode::InvalidRequest);
         }
@@ -134,10 +136,10 @@ impl Controller {
             return Err(ErrorCode::InvalidRequest);
         }
         let is_eligible = |r: &BrokerState| {
-            let registration = self.image.brokers.get(&r.broker_id);
+            let registration = self.image.brokers.get(&NodeId(r.broker_id));
             // DIFFERS: Kafka lets a replica join the ISR while its directory is offline or lost. Zwirn answers
             // INELIGIBLE_REPLICA.
-            let is_member = partition.isr.contains(&r.broker_id);
+            let is_member = partition.isr.contains(&NodeId(r.broker_id));
             let registration = registration.filter(|b| is_member || b.has_online(partition.directory_of(b.id)));
             registration.is_some_and(|b| b.is_active() && (r.broker_epoch == -1 || r.broker_epoch == b.epoch))
         };

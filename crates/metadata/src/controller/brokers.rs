@@ -5,6 +5,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset};
 
 use super::completeness::IncompleteReplicas;
 use super::log_inventory::LogInventory;
@@ -32,14 +33,14 @@ impl Controller {
     pub fn register_broker(
         &mut self,
         request: &BrokerRegistrationRequest<'_>,
-        offset_next: i64,
+        offset_next: Offset,
         now: Now,
     ) -> ControllerResult<BrokerRegistrationResponse> {
         if let Err(error) = self.check_registration(request, now) {
             tracing::info!(broker = request.broker_id, error = ?error, "registration refused");
             return refused(BrokerRegistrationResponse { error_code: error.code(), ..Default::default() });
         }
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         let is_new = self.image.brokers.get(&broker).is_none_or(|b| b.incarnation != request.incarnation_id);
         let inventory = LogInventory::decode(&request.unknown_tags).filter(|_| is_new);
         // These records lie below the broker epoch, so the broker has applied them when it opens its replicas.
@@ -65,7 +66,7 @@ impl Controller {
                 record.broker_epoch = old.epoch;
             }
             None => {
-                record.broker_epoch = offset_next;
+                record.broker_epoch = offset_next.0;
                 records = self.replicas_restarted(broker, &incomplete, &record.log_dirs);
                 self.postpone_unclean_elections(now);
             }
@@ -76,7 +77,7 @@ impl Controller {
         if is_same {
             let session = self.sessions.get_mut(broker).expect("a registered broker has a session");
             session.register_offset = register_offset;
-            session.metadata_offset = -1;
+            session.metadata_offset = Offset::NONE;
         } else {
             self.sessions.replace(broker, broker_epoch, register_offset);
         }
@@ -84,7 +85,7 @@ impl Controller {
         if is_restart {
             self.note_restart(broker, incomplete);
         }
-        tracing::info!(broker, epoch = broker_epoch, amended = is_same, "broker registered");
+        tracing::info!(broker = broker.0, epoch = broker_epoch, amended = is_same, "broker registered");
         ControllerResult {
             records: encoded,
             response: BrokerRegistrationResponse { broker_epoch, ..Default::default() },
@@ -92,14 +93,14 @@ impl Controller {
     }
 
     fn check_registration(&self, request: &BrokerRegistrationRequest<'_>, now: Now) -> Result<(), ApiError> {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         let invalid = |why: &str| Err(ApiError::new(ErrorCode::InvalidRegistration, why));
         let existing = self.image.brokers.get(&broker);
         if existing.is_some_and(|b| b.incarnation != request.incarnation_id) && self.sessions.is_valid(broker, now) {
             let why = "another process with this id has a live session";
             return Err(ApiError::new(ErrorCode::DuplicateBrokerRegistration, why));
         }
-        if broker < 0 {
+        if !broker.is_known() {
             return invalid("the broker id is negative");
         }
         if request.is_migrating_zk_broker {
@@ -157,10 +158,10 @@ impl Controller {
     pub fn heartbeat(
         &mut self,
         request: &BrokerHeartbeatRequest,
-        offset_next: i64,
+        offset_next: Offset,
         now: Now,
     ) -> ControllerResult<BrokerHeartbeatResponse> {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         if let Err(error) = self.check_broker_epoch(broker, request.broker_epoch) {
             return refused(BrokerHeartbeatResponse { error_code: error.code(), ..Default::default() });
         }
@@ -172,7 +173,7 @@ impl Controller {
         let next = self.next_control_state(current, request);
         let mut records = Vec::new();
         if current != next {
-            tracing::info!(broker, from = ?current, to = ?next, "broker changes state");
+            tracing::info!(broker = broker.0, from = ?current, to = ?next, "broker changes state");
             records = match next {
                 ControlState::Fenced | ControlState::ShutdownNow => self.fence_records(broker),
                 ControlState::Unfenced => self.unfence_records(broker),
@@ -188,8 +189,8 @@ impl Controller {
         self.log_recovery_waits(now);
         let end_offset = offset_next + encoded.len() as i64 - 1;
         let session = self.sessions.get_mut(broker).expect("a registered broker has a session");
-        session.metadata_offset = request.current_metadata_offset;
-        let is_caught_up = request.current_metadata_offset >= session.register_offset;
+        session.metadata_offset = Offset(request.current_metadata_offset);
+        let is_caught_up = session.metadata_offset >= session.register_offset;
         if next == ControlState::ControlledShutdown {
             session.controlled_shutdown_offset.get_or_insert(end_offset);
         } else if next.is_fenced() {
@@ -210,7 +211,7 @@ impl Controller {
         ControllerResult { records: encoded, response }
     }
 
-    fn control_state(&self, broker: i32) -> ControlState {
+    fn control_state(&self, broker: NodeId) -> ControlState {
         if self.sessions.is_shutting_down(broker) {
             ControlState::ControlledShutdown
         } else if self.image.brokers.get(&broker).is_none_or(|b| b.fenced) {
@@ -222,13 +223,13 @@ impl Controller {
 
     /// `BrokerHeartbeatManager.calculateNextBrokerState`.
     fn next_control_state(&self, current: ControlState, request: &BrokerHeartbeatRequest) -> ControlState {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         let session = self.sessions.get(broker).expect("a registered broker has a session");
         let want_fence = self.grants_fence(request);
         match current {
             ControlState::Fenced if request.want_shut_down => ControlState::ShutdownNow,
             ControlState::Fenced => {
-                let is_caught_up = request.current_metadata_offset >= session.register_offset;
+                let is_caught_up = Offset(request.current_metadata_offset) >= session.register_offset;
                 if !want_fence && is_caught_up { ControlState::Unfenced } else { ControlState::Fenced }
             }
             ControlState::Unfenced if want_fence && request.want_shut_down => ControlState::ShutdownNow,
@@ -244,7 +245,7 @@ impl Controller {
             ControlState::ControlledShutdown => {
                 // Every active broker must have applied the leader changes first, so that clients can find the new
                 // leaders.
-                let granted_at = session.controlled_shutdown_offset.unwrap_or(i64::MAX);
+                let granted_at = session.controlled_shutdown_offset.unwrap_or(Offset::MAX);
                 let seen_by_all = granted_at <= self.sessions.lowest_active_offset(&self.image);
                 if !self.has_leaderships(broker) && seen_by_all {
                     ControlState::ShutdownNow
@@ -256,23 +257,23 @@ impl Controller {
         }
     }
 
-    fn has_leaderships(&self, broker: i32) -> bool {
+    fn has_leaderships(&self, broker: NodeId) -> bool {
         self.image.topics.values().flat_map(|t| t.partitions.values()).any(|p| p.leader == broker)
     }
 
-    fn fence_records(&self, broker: i32) -> Vec<Record> {
+    fn fence_records(&self, broker: NodeId) -> Vec<Record> {
         let mut records = self.replicas_fenced(broker);
         records.extend(self.registration_change(broker, |r| r.fenced = 1));
         records
     }
 
-    fn unfence_records(&self, broker: i32) -> Vec<Record> {
+    fn unfence_records(&self, broker: NodeId) -> Vec<Record> {
         let mut records: Vec<Record> = self.registration_change(broker, |r| r.fenced = -1).into_iter().collect();
         records.extend(self.replicas_unfenced(broker));
         records
     }
 
-    fn controlled_shutdown_records(&self, broker: i32) -> Vec<Record> {
+    fn controlled_shutdown_records(&self, broker: NodeId) -> Vec<Record> {
         let mut records = Vec::new();
         if self.image.brokers.get(&broker).is_some_and(|b| !b.in_controlled_shutdown) {
             records.extend(self.registration_change(broker, |r| r.in_controlled_shutdown = 1));
@@ -283,12 +284,12 @@ impl Controller {
 
     pub(super) fn registration_change(
         &self,
-        broker: i32,
+        broker: NodeId,
         change: impl FnOnce(&mut BrokerRegistrationChangeRecord),
     ) -> Option<Record> {
         let epoch = self.image.brokers.get(&broker)?.epoch;
         let mut record =
-            BrokerRegistrationChangeRecord { broker_id: broker, broker_epoch: epoch, ..Default::default() };
+            BrokerRegistrationChangeRecord { broker_id: broker.0, broker_epoch: epoch, ..Default::default() };
         change(&mut record);
         Some(MetadataRecord::BrokerRegistrationChange(record))
     }
@@ -298,14 +299,14 @@ impl Controller {
     ///
     /// DIFFERS: Kafka always waits for `broker.session.timeout.ms` before it fences a dead broker. In Zwirn only
     /// unclean elections wait that long.
-    pub fn broker_died(&mut self, broker: i32, now: Now) -> Vec<Vec<u8>> {
+    pub fn broker_died(&mut self, broker: NodeId, now: Now) -> Vec<Vec<u8>> {
         let Some(registration) = self.image.brokers.get(&broker) else { return Vec::new() };
         let mut records = Vec::new();
         if !registration.fenced {
             records = self.replicas_died(broker);
             records.extend(self.registration_change(broker, |r| r.fenced = 1));
             self.postpone_unclean_elections(now);
-            tracing::warn!(broker, "fenced the broker because its process is dead");
+            tracing::warn!(broker = broker.0, "fenced the broker because its process is dead");
         }
         self.sessions.end(broker);
         self.emit(records)
@@ -323,7 +324,7 @@ impl Controller {
             let is_fenced = self.image.brokers.get(&broker).is_none_or(|b| b.fenced);
             let records = if is_fenced { Vec::new() } else { self.fence_records(broker) };
             if !records.is_empty() {
-                tracing::warn!(broker, "fenced the broker because its session expired");
+                tracing::warn!(broker = broker.0, "fenced the broker because its session expired");
                 let contact_ms = self.sessions.get(broker).and_then(|session| session.contact_ms);
                 self.expired.push((broker, now.mono_ms - contact_ms.unwrap_or(now.mono_ms)));
             }
@@ -337,7 +338,7 @@ impl Controller {
         &mut self,
         request: &UnregisterBrokerRequest,
     ) -> ControllerResult<UnregisterBrokerResponse<'static>> {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         let Some(registration) = self.image.brokers.get(&broker) else {
             // Tools print this message.
             let why = format!("Broker ID {broker} is not currently registered");
@@ -345,7 +346,7 @@ impl Controller {
             return refused(UnregisterBrokerResponse { error_code, error_message, ..Default::default() });
         };
         let record =
-            UnregisterBrokerRecord { broker_id: broker, broker_epoch: registration.epoch, ..Default::default() };
+            UnregisterBrokerRecord { broker_id: broker.0, broker_epoch: registration.epoch, ..Default::default() };
         let mut records = self.replicas_unregistered(broker);
         records.push(MetadataRecord::UnregisterBroker(record));
         self.sessions.remove(broker);
@@ -398,7 +399,7 @@ impl Controller {
         &mut self,
         request: &UnregisterControllerRequest,
     ) -> ControllerResult<UnregisterControllerResponse<'static>> {
-        let id = request.controller_id;
+        let id = NodeId(request.controller_id);
         // Tools print these messages.
         let checked = if id == self.settings.node.node_id {
             Err(ApiError::new(ErrorCode::InvalidRequest, "Controller cannot unregister itself while it is active."))
@@ -415,13 +416,13 @@ impl Controller {
             let (error_code, error_message) = outcome(checked);
             return refused(UnregisterControllerResponse { error_code, error_message, ..Default::default() });
         }
-        let record = UnregisterControllerRecord { controller_id: id, ..Default::default() };
+        let record = UnregisterControllerRecord { controller_id: id.0, ..Default::default() };
         let records = self.emit(vec![MetadataRecord::UnregisterController(record)]);
         ControllerResult { records, response: UnregisterControllerResponse::default() }
     }
 
     /// Rejects a request that carries the epoch of an older registration.
-    pub(super) fn check_broker_epoch(&self, broker: i32, epoch: i64) -> Result<(), ApiError> {
+    pub(super) fn check_broker_epoch(&self, broker: NodeId, epoch: i64) -> Result<(), ApiError> {
         match self.image.brokers.get(&broker) {
             Some(registration) if registration.epoch == epoch => Ok(()),
             _ => Err(ErrorCode::StaleBrokerEpoch.into()),

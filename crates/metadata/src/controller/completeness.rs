@@ -5,9 +5,9 @@
 
 use std::collections::BTreeSet;
 
-use protocol::PartitionKey;
 use protocol::messages::BrokerRegistrationRequest;
 use protocol::wire::{DecodeError, Reader, UnknownTags, Uuid, Writer};
+use protocol::{NodeId, PartitionKey};
 
 use crate::image::MetadataImage;
 
@@ -69,7 +69,7 @@ impl LossReport {
     }
 
     /// Returns the broker's replicas that the report covers.
-    fn resolve(&self, broker: i32, image: &MetadataImage) -> BTreeSet<PartitionKey> {
+    fn resolve(&self, broker: NodeId, image: &MetadataImage) -> BTreeSet<PartitionKey> {
         let named = self.named_partitions.iter().filter_map(|(topic, number)| image.partition_key(topic, *number));
         let mut keys: BTreeSet<PartitionKey> = self.partitions.iter().copied().chain(named).collect();
         keys.retain(|key| image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&broker)));
@@ -109,7 +109,8 @@ impl IncompleteReplicas {
     /// A broker proves that it lost nothing by sending the epoch that it stored at a clean shutdown (KIP-966), or by
     /// listing its previous incarnation as intact. A loss report needs the same proof for the replicas that it omits.
     pub fn of(request: &BrokerRegistrationRequest<'_>, image: &MetadataImage) -> IncompleteReplicas {
-        let Some(previous) = image.brokers.get(&request.broker_id) else { return IncompleteReplicas::All };
+        let broker = NodeId(request.broker_id);
+        let Some(previous) = image.brokers.get(&broker) else { return IncompleteReplicas::All };
         let tags = &request.unknown_tags;
         let is_listed = |ids: &[u8]| ids.chunks(16).any(|id| id == previous.incarnation.0);
         if previous.epoch == request.previous_broker_epoch || tags.get(INTACT_INCARNATIONS_TAG).is_some_and(is_listed) {
@@ -119,7 +120,7 @@ impl IncompleteReplicas {
             Some(report)
                 if report.broker_epoch == previous.epoch || report.incarnations.contains(&previous.incarnation) =>
             {
-                IncompleteReplicas::Only(report.resolve(request.broker_id, image))
+                IncompleteReplicas::Only(report.resolve(broker, image))
             }
             _ => IncompleteReplicas::All,
         }

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::NodeId;
 use protocol::enums::config_operation::{APPEND, DELETE, SET, SUBTRACT};
 use protocol::enums::config_resource_type::{BROKER, BROKER_LOGGER, CLIENT_METRICS, GROUP, TOPIC};
 use protocol::error::ErrorCode;
@@ -194,9 +195,9 @@ impl Controller {
                 Err(ApiError::new(ErrorCode::UnknownTopicOrPartition, why))
             }
             BROKER if target.name.is_empty() => self.check_broker_configs(after, None),
-            BROKER => match target.name.parse::<i32>() {
+            BROKER => match target.name.parse::<NodeId>() {
                 Err(_) => invalid("Unable to parse broker name as a base 10 number."),
-                Ok(id) if id < 0 => invalid("Invalid negative broker ID."),
+                Ok(id) if !id.is_known() => invalid("Invalid negative broker ID."),
                 Ok(id) if self.image.brokers.contains_key(&id) || self.image.controllers.contains_key(&id) => {
                     self.check_broker_configs(after, Some(id))
                 }
@@ -227,7 +228,7 @@ impl Controller {
 
     /// Each node checks the rules that depend on its own file ([`super::preprocess`]). This node checks them here if
     /// the change applies to it or to all brokers.
-    fn check_broker_configs(&self, after: &BTreeMap<String, String>, id: Option<i32>) -> Result<(), ApiError> {
+    fn check_broker_configs(&self, after: &BTreeMap<String, String>, id: Option<NodeId>) -> Result<(), ApiError> {
         let node = &self.settings.node;
         let current = self.dynamic_configs();
         let proposed = match id {

@@ -3,13 +3,13 @@
 
 use std::collections::BTreeMap;
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::CreatableTopic;
 use protocol::messages::create_topics_response::{CreatableTopicConfigs, CreatableTopicResult};
 use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::{Str, Uuid};
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use super::activation::config_record;
 use super::topics::{CLUSTER_METADATA_TOPIC, validate_topic_name};
@@ -22,7 +22,7 @@ struct NewTopic {
     id: Uuid,
     configs: BTreeMap<String, String>,
     /// Replicas of each partition.
-    partitions: Vec<Vec<i32>>,
+    partitions: Vec<Vec<NodeId>>,
     records: Vec<Record>,
 }
 
@@ -101,7 +101,7 @@ impl Controller {
         let resource = ConfigResource::topic(&topic.name);
         records.extend(configs.iter().map(|(name, value)| config_record(&resource, name, Some(value))));
         for (number, replicas) in partitions.iter().enumerate() {
-            records.push(self.partition_record(PartitionKey::new(id, number as i32), replicas.clone(), 0)?);
+            records.push(self.partition_record(PartitionKey::new(id, number as i32), replicas, LeaderEpoch::ZERO)?);
         }
         if records_before + records.len() > RECORDS_MAX_PER_OPERATION {
             let why = "Excessively large number of partitions per request.";
@@ -143,7 +143,7 @@ impl Controller {
         Ok(configs)
     }
 
-    fn new_assignment(&mut self, topic: &CreatableTopic<'_>) -> Result<Vec<Vec<i32>>, ApiError> {
+    fn new_assignment(&mut self, topic: &CreatableTopic<'_>) -> Result<Vec<Vec<NodeId>>, ApiError> {
         if !topic.assignments.is_empty() {
             return self.manual_assignment(topic);
         }
@@ -168,7 +168,7 @@ impl Controller {
         })
     }
 
-    fn manual_assignment(&self, topic: &CreatableTopic<'_>) -> Result<Vec<Vec<i32>>, ApiError> {
+    fn manual_assignment(&self, topic: &CreatableTopic<'_>) -> Result<Vec<Vec<NodeId>>, ApiError> {
         if topic.replication_factor != -1 {
             let why = "a manual partition assignment requires a replication factor of -1";
             return Err(ApiError::new(ErrorCode::InvalidRequest, why));
@@ -181,9 +181,10 @@ impl Controller {
         let mut factor = None;
         for assignment in &topic.assignments {
             let number = assignment.partition_index;
-            self.check_manual_assignment(&assignment.broker_ids, &[], factor)?;
-            factor = Some(assignment.broker_ids.len());
-            if partitions.insert(number, assignment.broker_ids.clone()).is_some() {
+            let replicas = NodeId::from_wire(&assignment.broker_ids);
+            self.check_manual_assignment(&replicas, &[], factor)?;
+            factor = Some(replicas.len());
+            if partitions.insert(number, replicas).is_some() {
                 let why = format!("Found multiple manual partition assignments for partition {number}");
                 return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
             }

@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use crate::health::{Observation, Scope, Symptom};
 use faults::Fault;
+use protocol::NodeId;
 
 /// No broker is sick on the word of fewer brokers.
 const WITNESSES_MIN: usize = 2;
@@ -11,9 +12,9 @@ const WITNESSES_MIN: usize = 2;
 /// A part of a broker that other brokers find sick.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Finding {
-    pub broker: i32,
+    pub broker: NodeId,
     pub scope: Scope,
-    pub witnesses: Vec<i32>,
+    pub witnesses: Vec<NodeId>,
     /// The longest time for which a witness has seen the symptom.
     pub for_ms: i64,
 }
@@ -24,7 +25,7 @@ pub(super) struct Diagnosis {
     /// These brokers have symptoms, but so do their witnesses.
     pub no_worse: Vec<Finding>,
     /// At least one credible witness has a complaint about each of these brokers, so they make bad leaders.
-    pub suspects: BTreeSet<i32>,
+    pub suspects: BTreeSet<NodeId>,
 }
 
 /// The brokers that count for a diagnosis.
@@ -39,21 +40,21 @@ pub(super) struct Electorate {
 }
 
 /// The witnesses of one symptom, each with the time for which it has seen it.
-type Witnesses = BTreeMap<i32, i64>;
+type Witnesses = BTreeMap<NodeId, i64>;
 
 /// `observations` has the current observations of the active brokers, each with its reporter.
-pub(super) fn diagnose(observations: &[(i32, Observation)], electorate: Electorate) -> Diagnosis {
+pub(super) fn diagnose(observations: &[(NodeId, Observation)], electorate: Electorate) -> Diagnosis {
     let is_of_network = |symptom| matches!(symptom, Symptom::Silent | Symptom::CannotReachReporter);
-    let mut unreachable: BTreeMap<i32, BTreeSet<i32>> = BTreeMap::new();
+    let mut unreachable: BTreeMap<NodeId, BTreeSet<NodeId>> = BTreeMap::new();
     for (reporter, observation) in observations.iter().filter(|(_, o)| is_of_network(o.symptom)) {
         unreachable.entry(*reporter).or_default().insert(observation.broker);
     }
     // A broker that has lost most of the others is more likely cut off than they are.
-    let is_credible = |id: i32| {
+    let is_credible = |id: NodeId| {
         electorate.trusts_any_witness.is_on() || 2 * unreachable.get(&id).map_or(0, BTreeSet::len) < electorate.brokers
     };
-    let mut credible: BTreeMap<(i32, Scope), Witnesses> = BTreeMap::new();
-    let mut doubtful: BTreeMap<(i32, Scope), Witnesses> = BTreeMap::new();
+    let mut credible: BTreeMap<(NodeId, Scope), Witnesses> = BTreeMap::new();
+    let mut doubtful: BTreeMap<(NodeId, Scope), Witnesses> = BTreeMap::new();
     for (reporter, observation) in observations {
         let (witnesses, scope) = match observation.symptom {
             Symptom::SlowDisk(directory) => (&mut credible, Scope::Directory(directory)),
@@ -69,7 +70,7 @@ pub(super) fn diagnose(observations: &[(i32, Observation)], electorate: Electora
     };
     let mut sick: Vec<Finding> =
         credible.iter().filter(|(_, w)| is_majority(w)).map(|(at, w)| finding(*at, w)).collect();
-    let sick_brokers: BTreeSet<i32> = sick.iter().map(|finding| finding.broker).collect();
+    let sick_brokers: BTreeSet<NodeId> = sick.iter().map(|finding| finding.broker).collect();
     for (follower, observation) in observations.iter().filter(|(_, o)| o.symptom == Symptom::Silent) {
         // Only the link between two brokers is broken if both say so and both reach most of the others.
         let (follower, leader) = (*follower, observation.broker);
@@ -90,7 +91,7 @@ pub(super) fn diagnose(observations: &[(i32, Observation)], electorate: Electora
     }
 }
 
-fn finding((broker, scope): (i32, Scope), witnesses: &Witnesses) -> Finding {
+fn finding((broker, scope): (NodeId, Scope), witnesses: &Witnesses) -> Finding {
     let for_ms = witnesses.values().copied().max().unwrap_or(0);
     Finding { broker, scope, witnesses: witnesses.keys().copied().collect(), for_ms }
 }
@@ -103,10 +104,14 @@ mod tests {
     /// one silent.
     fn silent(brokers: usize, pairs: &[(i32, i32)]) -> (Vec<(i32, Scope)>, Vec<i32>) {
         let observe = |broker| Observation { broker, epoch: 0, symptom: Symptom::Silent, for_ms: 1_000 };
-        let observations: Vec<_> = pairs.iter().map(|(reporter, broker)| (*reporter, observe(*broker))).collect();
+        let observations: Vec<_> =
+            pairs.iter().map(|(reporter, broker)| (NodeId(*reporter), observe(NodeId(*broker)))).collect();
         let found =
             diagnose(&observations, Electorate { brokers, reporters: brokers, trusts_any_witness: Fault::default() });
-        (found.sick.iter().map(|f| (f.broker, f.scope)).collect(), found.no_worse.iter().map(|f| f.broker).collect())
+        (
+            found.sick.iter().map(|f| (f.broker.0, f.scope)).collect(),
+            found.no_worse.iter().map(|f| f.broker.0).collect(),
+        )
     }
 
     /// Every broker of one side finds every broker of the other side silent.
@@ -135,7 +140,7 @@ mod tests {
 
     #[test]
     fn a_broken_link_concerns_only_its_ends() {
-        assert_eq!(silent(3, &split(&[1], &[2])).0, [(1, Scope::Leader(2)), (2, Scope::Leader(1))]);
+        assert_eq!(silent(3, &split(&[1], &[2])).0, [(1, Scope::Leader(NodeId(2))), (2, Scope::Leader(NodeId(1)))]);
         assert_eq!(silent(3, &[(1, 2), (1, 3), (2, 1)]).0, [], "broker 1 is cut off, and the third report is late");
     }
 }

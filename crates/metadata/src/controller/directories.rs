@@ -1,10 +1,10 @@
 //! Assigns replicas to log directories and handles directory failures (KIP-858, KIP-1066).
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::assign_replicas_to_dirs_response::{DirectoryData, PartitionData, TopicData};
 use protocol::messages::*;
 use protocol::wire::Uuid;
+use protocol::{NodeId, PartitionKey};
 
 use super::{Controller, ControllerResult, Record, refused};
 use crate::image::DIRECTORY_LOST;
@@ -14,7 +14,7 @@ impl Controller {
         &mut self,
         request: &AssignReplicasToDirsRequest,
     ) -> ControllerResult<AssignReplicasToDirsResponse> {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         if !self.image.metadata_version().has_directories() {
             let error_code = ErrorCode::UnsupportedVersion as i16;
             return refused(AssignReplicasToDirsResponse { error_code, ..Default::default() });
@@ -50,7 +50,7 @@ impl Controller {
 
     fn assign_replica(
         &self,
-        broker: i32,
+        broker: NodeId,
         directory: Uuid,
         topic: Uuid,
         number: i32,
@@ -77,7 +77,7 @@ impl Controller {
 
     /// Returns the records for the failed and cordoned directories that a heartbeat reports.
     pub(super) fn directory_changes(&self, request: &BrokerHeartbeatRequest) -> Vec<Record> {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         let level = self.image.metadata_version();
         let Some(registration) = self.image.brokers.get(&broker) else { return Vec::new() };
         let mut records = Vec::new();
@@ -85,7 +85,7 @@ impl Controller {
         let failed: Vec<Uuid> = registration.log_dirs.iter().filter(is_offline).copied().collect();
         if level.has_directories() && !failed.is_empty() {
             let online = registration.log_dirs.iter().filter(|dir| !is_offline(dir)).copied().collect();
-            tracing::warn!(broker, directories = ?failed, "log directories failed");
+            tracing::warn!(broker = broker.0, directories = ?failed, "log directories failed");
             records.extend(self.replicas_offline(broker, &failed));
             records.extend(self.registration_change(broker, |r| r.log_dirs = online));
         }

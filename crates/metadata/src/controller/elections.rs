@@ -3,11 +3,11 @@
 
 use std::collections::BTreeSet;
 
-use protocol::PartitionKey;
 use protocol::enums::election_type;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::Uuid;
+use protocol::{NodeId, PartitionKey};
 
 use super::completeness::IncompleteReplicas;
 use super::partition_change::{Election, PartitionChange};
@@ -81,7 +81,7 @@ impl Controller {
     }
 
     /// Removes the broker from every ISR and moves its leaderships.
-    pub(super) fn replicas_fenced(&self, broker: i32) -> Vec<Record> {
+    pub(super) fn replicas_fenced(&self, broker: NodeId) -> Vec<Record> {
         self.updates(self.partitions(|p| p.isr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
             change.fenced = Some(broker);
@@ -90,7 +90,7 @@ impl Controller {
 
     /// Like [`Controller::replicas_fenced`], but without unclean elections: the broker may return with all its records
     /// before its session would have expired.
-    pub(super) fn replicas_died(&self, broker: i32) -> Vec<Record> {
+    pub(super) fn replicas_died(&self, broker: NodeId) -> Vec<Record> {
         self.updates(self.partitions(|p| p.isr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
             change.fenced = Some(broker);
@@ -99,7 +99,7 @@ impl Controller {
     }
 
     /// Elects leaders for leaderless partitions now that the broker is unfenced.
-    pub(super) fn replicas_unfenced(&self, broker: i32) -> Vec<Record> {
+    pub(super) fn replicas_unfenced(&self, broker: NodeId) -> Vec<Record> {
         self.updates(self.partitions(|p| !p.has_leader()), |change| change.unfenced = Some(broker))
     }
 
@@ -107,7 +107,7 @@ impl Controller {
     /// has acknowledged, so it leaves the ELR as well as the ISR (rule 16).
     pub(super) fn replicas_restarted(
         &self,
-        broker: i32,
+        broker: NodeId,
         incomplete: &IncompleteReplicas,
         directories: &[Uuid],
     ) -> Vec<Record> {
@@ -128,7 +128,7 @@ impl Controller {
         })
     }
 
-    pub(super) fn replicas_unregistered(&self, broker: i32) -> Vec<Record> {
+    pub(super) fn replicas_unregistered(&self, broker: NodeId) -> Vec<Record> {
         self.updates(self.partitions(|p| p.isr.contains(&broker) || p.elr.contains(&broker)), |change| {
             change.isr.retain(|r| *r != broker);
             change.fenced = Some(broker);
@@ -136,7 +136,7 @@ impl Controller {
     }
 
     /// Removes the broker's replicas in the failed directories from their ISRs.
-    pub(super) fn replicas_offline(&self, broker: i32, directories: &[Uuid]) -> Vec<Record> {
+    pub(super) fn replicas_offline(&self, broker: NodeId, directories: &[Uuid]) -> Vec<Record> {
         let is_affected =
             |p: &Partition| p.isr.contains(&broker) && p.directory_of(broker).is_some_and(|d| directories.contains(&d));
         self.updates(self.partitions(is_affected), |change| {
@@ -153,7 +153,7 @@ impl Controller {
     /// Does the same for the partitions whose preferred replica is on a wanted broker.
     pub(super) fn preferred_elections_of<'a>(
         &'a self,
-        is_wanted: impl Fn(i32) -> bool + 'a,
+        is_wanted: impl Fn(NodeId) -> bool + 'a,
     ) -> impl Iterator<Item = Record> {
         let imbalanced = self.partitions(move |p| p.replicas.first().is_some_and(|r| *r != p.leader && is_wanted(*r)));
         imbalanced.filter_map(|(topic, number, partition)| {

@@ -10,10 +10,10 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
 use faults::Fault;
-use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord, PartitionChangeRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{NodeId, PartitionKey};
 
 use super::diagnosis::{Diagnosis, Electorate, Finding, diagnose};
 use super::partition_change::Election;
@@ -79,7 +79,7 @@ pub enum EvacuationStep {
     },
     /// The broker has been well for its hold time, and may join ISRs again.
     Release {
-        broker: i32,
+        broker: NodeId,
         well_ms: i64,
     },
     /// The broker's probation is over, and these records give its leaderships back.
@@ -93,14 +93,14 @@ pub enum EvacuationStep {
 pub(super) struct Evacuations {
     pub planted: PlantedEvacuationFaults,
     /// Each broker's last report and its time. The report is `None` if the broker's heartbeats carry none.
-    reports: BTreeMap<i32, (Option<HealthReport>, i64)>,
+    reports: BTreeMap<NodeId, (Option<HealthReport>, i64)>,
     all: Vec<Evacuation>,
     /// The brokers with a hold time that was running at the last heartbeat.
-    held: BTreeSet<i32>,
+    held: BTreeSet<NodeId>,
     /// The time at which each broken link was first seen.
-    links: BTreeMap<(i32, Scope), i64>,
+    links: BTreeMap<(NodeId, Scope), i64>,
     starts: VecDeque<i64>,
-    withheld: BTreeMap<(i32, Restraint), i64>,
+    withheld: BTreeMap<(NodeId, Restraint), i64>,
     rescan_ms: i64,
     /// Reports that arrive before this time were sent while this controller was stalled.
     stale_until_ms: i64,
@@ -109,7 +109,7 @@ pub(super) struct Evacuations {
 }
 
 impl Evacuations {
-    fn covering<'a>(&'a self, broker: i32, partition: &'a Partition) -> impl Iterator<Item = &'a Evacuation> {
+    fn covering<'a>(&'a self, broker: NodeId, partition: &'a Partition) -> impl Iterator<Item = &'a Evacuation> {
         self.all.iter().filter(move |e| e.broker == broker && e.scope.covers(broker, partition))
     }
 
@@ -117,17 +117,17 @@ impl Evacuations {
         self.now.mono_ms - evacuation.sick_ms < SICK_MS
     }
 
-    fn is_sick(&self, broker: i32, partition: &Partition) -> bool {
+    fn is_sick(&self, broker: NodeId, partition: &Partition) -> bool {
         self.covering(broker, partition).any(|evacuation| self.is_recent(evacuation))
     }
 
-    fn is_held(&self, broker: i32, partition: &Partition) -> bool {
+    fn is_held(&self, broker: NodeId, partition: &Partition) -> bool {
         self.covering(broker, partition).any(|evacuation| evacuation.is_held(self.now))
     }
 
     /// The replicas that an election should pass over. Only the controller's own preferred elections wait for the end of
     /// a probation.
-    pub fn unfit_leaders(&self, partition: &Partition, with_probation: bool) -> Vec<i32> {
+    pub fn unfit_leaders(&self, partition: &Partition, with_probation: bool) -> Vec<NodeId> {
         let applies = |e: &&Evacuation| (with_probation || e.is_held(self.now)) && e.scope.covers(e.broker, partition);
         self.all.iter().filter(applies).map(|evacuation| evacuation.broker).collect()
     }
@@ -160,7 +160,7 @@ impl Controller {
 
     /// Takes the health report of a heartbeat and acts on all current reports. Call it before [`Controller::heartbeat`].
     pub fn on_health_report(&mut self, request: &BrokerHeartbeatRequest, now: Now) -> Vec<EvacuationStep> {
-        if self.check_broker_epoch(request.broker_id, request.broker_epoch).is_err() {
+        if self.check_broker_epoch(NodeId(request.broker_id), request.broker_epoch).is_err() {
             return Vec::new();
         }
         self.note_time(now);
@@ -196,7 +196,8 @@ impl Controller {
     fn store_report(&mut self, request: &BrokerHeartbeatRequest, now: Now) {
         let (state, brokers) = (&mut self.evacuations, &self.image.brokers);
         let report = HealthReport::decode(&request.unknown_tags, now);
-        if !state.reports.contains_key(&request.broker_id) {
+        let reporter = NodeId(request.broker_id);
+        if !state.reports.contains_key(&reporter) {
             // The first report of each broker carries the previous controller's evacuations.
             for inherited in report.iter().flat_map(|report| &report.evacuations) {
                 match state.all.iter_mut().find(|e| (e.broker, e.scope) == (inherited.broker, inherited.scope)) {
@@ -208,7 +209,7 @@ impl Controller {
                 }
             }
         }
-        state.reports.insert(request.broker_id, (report, now.mono_ms));
+        state.reports.insert(reporter, (report, now.mono_ms));
         state.reports.retain(|id, _| brokers.contains_key(id));
         state.all.retain_mut(|evacuation| {
             let Some(broker) = brokers.get(&evacuation.broker).filter(|b| b.epoch == evacuation.epoch) else {
@@ -225,7 +226,7 @@ impl Controller {
     fn diagnose_brokers(&mut self, now: Now) -> Diagnosis {
         let (state, image) = (&mut self.evacuations, &self.image);
         let session_ms = explicit_session_ms(&self.settings.node);
-        let counts = |reporter: i32, o: &Observation| {
+        let counts = |reporter: NodeId, o: &Observation| {
             let is_current = image.brokers.get(&o.broker).is_some_and(|b| b.is_active() && b.epoch == o.epoch);
             let is_allowed =
                 matches!(o.symptom, Symptom::Silent | Symptom::CannotReachReporter) && o.for_ms < session_ms;
@@ -282,13 +283,13 @@ impl Controller {
     }
 
     /// Fewer than half of the active brokers may be evacuated and sick at a time, and only so many in a minute.
-    fn take_budget(&mut self, broker: i32, now: Now) -> Result<(), Restraint> {
+    fn take_budget(&mut self, broker: NodeId, now: Now) -> Result<(), Restraint> {
         let (state, image) = (&mut self.evacuations, &self.image);
         let active = image.brokers.values().filter(|broker| broker.is_active()).count();
         let counts = |e: &&Evacuation| {
             !matches!(e.scope, Scope::Leader(_)) && state.is_recent(e) && image.is_active_broker(e.broker)
         };
-        let mut sick: BTreeSet<i32> = state.all.iter().filter(counts).map(|e| e.broker).collect();
+        let mut sick: BTreeSet<NodeId> = state.all.iter().filter(counts).map(|e| e.broker).collect();
         // The directories of one broker often fall sick together, and count once.
         if !sick.insert(broker) {
             return Ok(());
@@ -311,7 +312,12 @@ impl Controller {
         Some(EvacuationStep::Withhold { finding, restraint })
     }
 
-    fn evacuate(&mut self, finding: Finding, hold_ms: Option<i64>, suspects: &BTreeSet<i32>) -> Option<EvacuationStep> {
+    fn evacuate(
+        &mut self,
+        finding: Finding,
+        hold_ms: Option<i64>,
+        suspects: &BTreeSet<NodeId>,
+    ) -> Option<EvacuationStep> {
         let (broker, scope) = (finding.broker, finding.scope);
         let may_evict = !has_explicit_lag_time(&self.settings.node)
             && !self.evacuations.settings().any(|report| report.has_explicit_lag_time);
@@ -332,22 +338,22 @@ impl Controller {
 
     fn evacuate_partition(
         &self,
-        broker: i32,
+        broker: NodeId,
         (topic, number, partition): (Uuid, i32, &Partition),
         may_evict: bool,
-        suspects: &BTreeSet<i32>,
+        suspects: &BTreeSet<NodeId>,
     ) -> Option<PartitionChangeRecord> {
         let state = &self.evacuations;
         let leader = match partition.leader {
             leader if leader != broker => leader,
             _ if state.planted.keep_sick_leaders.is_on() => return None,
             _ => {
-                let is_well = |id: &i32| {
+                let is_well = |id: &NodeId| {
                     let is_online = |b: &crate::image::BrokerRegistration| b.has_online(partition.directory_of(*id));
                     let is_active = self.image.brokers.get(id).is_some_and(|b| b.is_active() && is_online(b));
                     *id != broker && is_active && partition.isr.contains(id) && !state.is_sick(*id, partition)
                 };
-                let rank = |id: &i32| {
+                let rank = |id: &NodeId| {
                     let impairment = self.reports.worst(*id, PartitionKey::new(topic, number));
                     (suspects.contains(id), impairment, state.covering(*id, partition).count())
                 };
@@ -380,7 +386,7 @@ impl Controller {
 
     /// Whether an evacuation keeps the broker out of this ISR. It may join early if the ISR is too small without it, or if
     /// it can replace a member that is sick now.
-    pub(super) fn is_kept_out(&self, broker: i32, topic: Uuid, partition: &Partition) -> bool {
+    pub(super) fn is_kept_out(&self, broker: NodeId, topic: Uuid, partition: &Partition) -> bool {
         let state = &self.evacuations;
         if !state.is_held(broker, partition) || partition.isr.len() < self.isr_min(topic) {
             return false;
@@ -399,7 +405,7 @@ impl Controller {
         let mut steps: Vec<EvacuationStep> = released.collect();
         let over: Vec<Evacuation> = state.all.extract_if(.., |evacuation| evacuation.is_over(now)).collect();
         let has_led = |e: &&Evacuation| !matches!(e.scope, Scope::Leader(_));
-        let brokers: BTreeSet<i32> = over.iter().filter(has_led).map(|evacuation| evacuation.broker).collect();
+        let brokers: BTreeSet<NodeId> = over.iter().filter(has_led).map(|evacuation| evacuation.broker).collect();
         if !brokers.is_empty() && self.settings.node.auto_leader_rebalance_enable {
             let records: Vec<Record> = self.preferred_elections_of(|id| brokers.contains(&id)).collect();
             steps.push(EvacuationStep::Restore { records: self.emit(records) });

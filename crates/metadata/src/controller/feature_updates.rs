@@ -1,5 +1,6 @@
 //! UpdateFeatures (`FeatureControlManager`): a level is finalized only if every broker and controller supports it.
 
+use protocol::NodeId;
 use protocol::enums::upgrade_type::{SAFE_DOWNGRADE, UNSAFE_DOWNGRADE, UPGRADE};
 use protocol::error::ErrorCode;
 use protocol::messages::*;
@@ -160,7 +161,7 @@ impl Controller {
             if !self.image.metadata_version().has_controller_registration() {
                 return None;
             }
-            let unknown = |id: &&i32| **id != node && !self.image.controllers.contains_key(id);
+            let unknown = |id: &&NodeId| **id != node && !self.image.controllers.contains_key(id);
             others().or_else(|| {
                 let unregistered = self.settings.voters.iter().find(unknown)?;
                 Some(format!("controller {unregistered} has not registered, and may not support this feature"))

@@ -4,11 +4,11 @@
 //! DIFFERS: a restored Kafka controller repeats leader epochs and producer ids, and elects from ISRs that are out of date. A
 //! Zwirn controller continues behind the values in the logs, and elects the most complete log.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{MetadataRecord, ProducerIdsRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use super::{ApiError, Controller, Record};
 use crate::image::{ConfigResource, DIRECTORY_UNASSIGNED, MetadataImage, NO_LEADER, Partition, RESTORE_KEY, Topic};
@@ -29,7 +29,7 @@ const PRODUCER_ID_LEAD_MAX: i64 = 1_000 * PRODUCER_ID_JUMP;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogSummary {
     pub partition: PartitionKey,
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     pub producer_id: i64,
 }
 
@@ -42,7 +42,7 @@ impl LogInventory {
         let mut bytes = Vec::with_capacity(self.0.len() * ENTRY_BYTES);
         for LogSummary { partition: key, leader_epoch, producer_id } in &self.0 {
             bytes.extend(
-                key.topic_id.0.into_iter().chain(key.partition.to_be_bytes()).chain(leader_epoch.to_be_bytes()),
+                key.topic_id.0.into_iter().chain(key.partition.to_be_bytes()).chain(leader_epoch.0.to_be_bytes()),
             );
             bytes.extend(producer_id.to_be_bytes());
         }
@@ -56,7 +56,7 @@ impl LogInventory {
             let producer_id = i64::from_be_bytes(*entry.get(24..)?.first_chunk()?);
             Some(LogSummary {
                 partition: PartitionKey::new(Uuid(*entry.first_chunk()?), int(16)?),
-                leader_epoch: int(20)?,
+                leader_epoch: LeaderEpoch(int(20)?),
                 producer_id,
             })
         };
@@ -81,12 +81,12 @@ impl Partition {
 
     /// Whether a log that ends in this leader epoch belongs to an earlier partition with the same number. Each new leader epoch raises
     /// the partition epoch too, so their difference is at most the partition's first leader epoch.
-    pub fn was_added_after(&self, log_epoch: i32) -> bool {
-        log_epoch.max(0) < self.leader_epoch.saturating_sub(self.partition_epoch)
+    pub fn was_added_after(&self, log_epoch: LeaderEpoch) -> bool {
+        log_epoch.max(LeaderEpoch::ZERO) < self.leader_epoch.saturating_sub(self.partition_epoch)
     }
 
     /// Forgets the leadership, and moves to an epoch far beyond `log_epoch`. `holders` become replicas, each with its directory.
-    pub(super) fn await_recovery(&mut self, log_epoch: i32, holders: &[(i32, Uuid)]) {
+    pub(super) fn await_recovery(&mut self, log_epoch: LeaderEpoch, holders: &[(NodeId, Uuid)]) {
         for (broker, directory) in holders {
             if !self.replicas.contains(broker) {
                 self.replicas.push(*broker);
@@ -95,7 +95,7 @@ impl Partition {
         }
         self.forget_leadership();
         self.leader_epoch = self.leader_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
-        self.partition_epoch = self.partition_epoch.max(log_epoch).saturating_add(PARTITION_EPOCH_JUMP);
+        self.partition_epoch = self.partition_epoch.max(log_epoch.0).saturating_add(PARTITION_EPOCH_JUMP);
     }
 }
 
@@ -104,9 +104,9 @@ impl Topic {
     /// and only the epochs tell its logs from the new ones.
     // DIFFERS: Kafka starts every partition at leader epoch 0. Here an added one starts at its topic's highest leader epoch if that is
     // at least 1,000, as it is after a recovery, a restore or an adoption.
-    pub(super) fn first_leader_epoch(&self) -> i32 {
+    pub(super) fn first_leader_epoch(&self) -> LeaderEpoch {
         let epochs = self.partitions.values().map(|partition| partition.leader_epoch);
-        epochs.filter(|epoch| *epoch >= PARTITION_EPOCH_JUMP).max().unwrap_or(0)
+        epochs.filter(|epoch| *epoch >= LeaderEpoch(PARTITION_EPOCH_JUMP)).max().unwrap_or(LeaderEpoch::ZERO)
     }
 }
 
@@ -114,7 +114,7 @@ impl MetadataImage {
     /// Drops what a backup says about leaders, ISRs and running brokers, and holds the elections back for the operator.
     pub fn begin_restore(&mut self) {
         let partitions = self.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
-        partitions.for_each(|partition| partition.await_recovery(-1, &[]));
+        partitions.for_each(|partition| partition.await_recovery(LeaderEpoch::NONE, &[]));
         self.brokers.values_mut().for_each(|broker| broker.fenced = true);
         self.configs.entry(ConfigResource::all_brokers()).or_default().insert(RESTORE_KEY.into(), "true".into());
     }
@@ -132,19 +132,19 @@ impl Controller {
     }
 
     /// Moves the producer ids far behind `highest`, and behind those that any earlier history can have handed out.
-    pub(super) fn producer_id_jump(&self, broker_id: i32, highest: i64, now: Now) -> Record {
+    pub(super) fn producer_id_jump(&self, broker: NodeId, highest: i64, now: Now) -> Record {
         let next_producer_id = self.producer_id_floor(now).max(highest).saturating_add(PRODUCER_ID_JUMP);
-        MetadataRecord::ProducerIds(ProducerIdsRecord { broker_id, next_producer_id, ..Default::default() })
+        MetadataRecord::ProducerIds(ProducerIdsRecord { broker_id: broker.0, next_producer_id, ..Default::default() })
     }
 
     /// Producer ids jump in any case, because the brokers that have later ones may not have started yet.
-    pub(super) fn reconciliation_records(&self, broker: i32, inventory: &LogInventory, now: Now) -> Vec<Record> {
+    pub(super) fn reconciliation_records(&self, broker: NodeId, inventory: &LogInventory, now: Now) -> Vec<Record> {
         let directory = if self.image.metadata_version().has_directories() { DIRECTORY_UNASSIGNED } else { Uuid::ZERO };
         let reconcile = |log: &LogSummary| {
             let PartitionKey { topic_id: topic, partition: number } = log.partition;
             let known = self.image.partition(topic, number).filter(|p| p.leader_epoch < log.leader_epoch);
             // Such an epoch is a flipped bit, and following it would use up the partition's epochs.
-            let mut partition = known.filter(|_| log.leader_epoch < i32::MAX / 2)?.clone();
+            let mut partition = known.filter(|_| log.leader_epoch < LeaderEpoch(i32::MAX / 2))?.clone();
             partition.await_recovery(log.leader_epoch, &[(broker, directory)]);
             Some(partition_record(topic, number, &partition))
         };
@@ -156,7 +156,7 @@ impl Controller {
         records.push(self.producer_id_jump(broker, producer_id.unwrap_or(0), now));
         if partitions > 0 || producer_id.is_some() {
             tracing::error!(
-                broker,
+                broker = broker.0,
                 partitions,
                 producer_id,
                 "the broker's logs are newer than the metadata, which was restored or formatted. Leader epochs and producer ids continue behind them; see docs/disasters.md"

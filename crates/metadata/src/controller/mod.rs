@@ -55,9 +55,12 @@ mod tests_replacement;
 mod tests_reports;
 #[cfg(test)]
 mod tests_tokens;
+#[cfg(test)]
+mod tests_topics;
 
 use std::sync::Arc;
 
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::time::Now;
@@ -117,7 +120,7 @@ pub struct ControllerSettings {
     /// The level of kraft.version, which lives in the quorum's control records and not in the image.
     pub kraft_version: i16,
     /// The ids of the quorum's voters: each must support a feature level before it is finalized.
-    pub voters: Vec<i32>,
+    pub voters: Vec<NodeId>,
     /// The records that initialize an empty log.
     pub bootstrap: Bootstrap,
 }
@@ -143,7 +146,7 @@ pub struct Controller {
     rebalance_at_ms: i64,
     unclean_election_at_ms: i64,
     /// The brokers that were fenced because their sessions expired, each with the time since its last heartbeat.
-    expired: Vec<(i32, i64)>,
+    expired: Vec<(NodeId, i64)>,
     token_index: TokenIndex,
     tokens_at_ms: i64,
 }
@@ -184,7 +187,7 @@ impl Controller {
     }
 
     /// Returns the brokers that the last tick fenced, each with the milliseconds since its last heartbeat.
-    pub fn take_expired(&mut self) -> Vec<(i32, i64)> {
+    pub fn take_expired(&mut self) -> Vec<(NodeId, i64)> {
         std::mem::take(&mut self.expired)
     }
 
@@ -193,7 +196,7 @@ impl Controller {
     }
 
     /// Call this when the quorum's voters or kraft.version change.
-    pub fn set_quorum(&mut self, kraft_version: i16, voters: Vec<i32>) {
+    pub fn set_quorum(&mut self, kraft_version: i16, voters: Vec<NodeId>) {
         self.settings.kraft_version = kraft_version;
         self.settings.voters = voters;
     }
@@ -246,7 +249,7 @@ impl Controller {
         &mut self,
         request: &AllocateProducerIdsRequest,
     ) -> ControllerResult<AllocateProducerIdsResponse> {
-        if let Err(error) = self.check_broker_epoch(request.broker_id, request.broker_epoch) {
+        if let Err(error) = self.check_broker_epoch(NodeId(request.broker_id), request.broker_epoch) {
             return refused(AllocateProducerIdsResponse { error_code: error.code(), ..Default::default() });
         }
         let start = self.image.producer_ids_next;

@@ -1,10 +1,10 @@
 //! Builds the record for one change of one partition (`PartitionChangeBuilder`). It completes reassignments, elects a
 //! leader, maintains the eligible leader replicas (KIP-966) and writes only the fields that differ.
 
-use protocol::PartitionKey;
 use protocol::enums::leader_recovery_state;
 use protocol::messages::PartitionChangeRecord;
 use protocol::wire::Uuid;
+use protocol::{NodeId, PartitionKey};
 
 use super::replica_reports::{Impairment, ReplicaReports};
 use super::unclean_recovery::{Candidates, UncleanRecovery};
@@ -31,24 +31,24 @@ pub(super) struct PartitionChange<'a> {
     is_elr_enabled: bool,
     level: MetadataVersion,
     pub election: Election,
-    pub isr: Vec<i32>,
-    pub elr: Vec<i32>,
-    pub replicas: Vec<i32>,
-    pub removing: Vec<i32>,
-    pub adding: Vec<i32>,
+    pub isr: Vec<NodeId>,
+    pub elr: Vec<NodeId>,
+    pub replicas: Vec<NodeId>,
+    pub removing: Vec<NodeId>,
+    pub adding: Vec<NodeId>,
     pub is_recovering: bool,
     /// A replica that this change assigns to a directory.
-    pub directory: Option<(i32, Uuid)>,
+    pub directory: Option<(NodeId, Uuid)>,
     /// This broker may lead and stay in the ISR, although the image still shows it as fenced.
-    pub unfenced: Option<i32>,
+    pub unfenced: Option<NodeId>,
     /// This broker may not lead, although the image still shows it as active.
-    pub fenced: Option<i32>,
+    pub fenced: Option<NodeId>,
     /// This broker shut down uncleanly, so its log may lack acknowledged records.
-    pub unclean: Option<i32>,
+    pub unclean: Option<NodeId>,
     /// These replicas are evacuated. They become the leader only if no other can.
-    pub unfit: Vec<i32>,
+    pub unfit: Vec<NodeId>,
     /// See [`PartitionChange::replace_log`].
-    replaced: Option<i32>,
+    replaced: Option<NodeId>,
     /// Without it the change elects only from the ISR and the ELR.
     pub recovery: Option<&'a UncleanRecovery>,
     /// Without them no replica counts as impaired.
@@ -93,34 +93,35 @@ impl<'a> PartitionChange<'a> {
         PartitionKey::new(self.topic, self.number)
     }
 
-    pub fn is_leader(&self, replica: i32) -> bool {
+    pub fn is_leader(&self, replica: NodeId) -> bool {
         self.partition.leader == replica
     }
 
     /// The other ISR members that could lead now and are not evacuated.
-    pub fn successors(&self, replica: i32) -> impl Iterator<Item = i32> {
+    pub fn successors(&self, replica: NodeId) -> impl Iterator<Item = NodeId> {
         self.isr.iter().copied().filter(move |r| *r != replica && self.is_eligible(*r) && !self.unfit.contains(r))
     }
 
-    fn impairment(&self, replica: i32) -> Option<Impairment> {
+    fn impairment(&self, replica: NodeId) -> Option<Impairment> {
         self.reports?.worst(replica, self.key())
     }
 
-    fn is_damaged(&self, replica: i32) -> bool {
+    fn is_damaged(&self, replica: NodeId) -> bool {
         self.reports.is_some_and(|reports| reports.is_damaged(replica, self.key()))
     }
 
     /// Rule 23: whether a removing replica may have the only intact copy of a record. It may even if it is down, out of sync
     /// or damaged, until its broker is unregistered. A remaining replica may be damaged until its broker has reported.
-    fn would_drop_intact_copy(&self, remaining_isr: &[i32]) -> bool {
-        let is_intact =
-            |r: &i32| self.reports.is_none_or(|reports| !reports.is_undecided(*r, self.key())) && !self.is_damaged(*r);
+    fn would_drop_intact_copy(&self, remaining_isr: &[NodeId]) -> bool {
+        let is_intact = |r: &NodeId| {
+            self.reports.is_none_or(|reports| !reports.is_undecided(*r, self.key())) && !self.is_damaged(*r)
+        };
         !remaining_isr.iter().any(is_intact) && self.removing.iter().any(|r| self.image.brokers.contains_key(r))
     }
 
     /// Rule 16: the replica's log may be a new, empty one. The replica loses its place in the ISR, in the ELR and as the
     /// last known leader, unless it is the only replica.
-    pub fn replace_log(&mut self, replica: i32) {
+    pub fn replace_log(&mut self, replica: NodeId) {
         if self.replicas.len() > 1 {
             self.isr.retain(|r| *r != replica);
             self.replaced = Some(replica);
@@ -131,7 +132,7 @@ impl<'a> PartitionChange<'a> {
     }
 
     /// Returns the replica's directory after this change.
-    pub fn directory_of(&self, replica: i32) -> Option<Uuid> {
+    pub fn directory_of(&self, replica: NodeId) -> Option<Uuid> {
         match self.directory {
             Some((broker, directory)) if broker == replica => Some(directory),
             _ => self.partition.directory_of(replica),
@@ -148,7 +149,7 @@ impl<'a> PartitionChange<'a> {
             .is_some_and(|recovery| recovery.is_isr_suspect(PartitionKey::new(self.topic, self.number), self.partition))
     }
 
-    fn is_log_online(&self, replica: i32) -> bool {
+    fn is_log_online(&self, replica: NodeId) -> bool {
         self.image.brokers.get(&replica).is_some_and(|broker| broker.has_online(self.directory_of(replica)))
     }
 
@@ -162,21 +163,21 @@ impl<'a> PartitionChange<'a> {
         let old = self.partition;
         if record.leader == LEADER_UNCHANGED && old.replicas.iter().any(|r| !self.replicas.contains(r)) {
             // Naming the leader bumps its epoch, which stops the removed replicas from fetching.
-            record.leader = old.leader;
+            record.leader = old.leader.0;
         }
         if is_unclean || !self.is_elr_enabled {
             self.elr.clear();
         }
         if self.elr != old.elr {
-            record.eligible_leader_replicas = Some(self.elr.clone());
+            record.eligible_leader_replicas = Some(NodeId::to_wire(&self.elr));
         }
         if record.isr.is_none() && (!self.isr.is_empty() || self.may_empty_isr()) && self.isr != old.isr {
-            record.isr = Some(self.isr.clone());
+            record.isr = Some(NodeId::to_wire(&self.isr));
         }
         if self.level.bumps_epoch_on_shrink() && record.leader == LEADER_UNCHANGED {
             // KAFKA-15021: at these levels, brokers notice an ISR shrink only through a new leader epoch.
-            if record.isr.as_ref().is_some_and(|isr| old.isr.iter().any(|r| !isr.contains(r))) {
-                record.leader = old.leader;
+            if record.isr.as_ref().is_some_and(|isr| old.isr.iter().any(|r| !isr.contains(&r.0))) {
+                record.leader = old.leader.0;
             }
         }
         self.update_last_known_leader(&mut record);
@@ -194,9 +195,9 @@ impl<'a> PartitionChange<'a> {
         if self.removing.is_empty() && self.adding.is_empty() {
             return;
         }
-        let stays = |r: &&i32| !self.removing.contains(r);
-        let isr: Vec<i32> = self.isr.iter().filter(stays).copied().collect();
-        let replicas: Vec<i32> = self.replicas.iter().filter(stays).copied().collect();
+        let stays = |r: &&NodeId| !self.removing.contains(r);
+        let isr: Vec<NodeId> = self.isr.iter().filter(stays).copied().collect();
+        let replicas: Vec<NodeId> = self.replicas.iter().filter(stays).copied().collect();
         if !self.removing.is_empty() && (isr.is_empty() || replicas.is_empty()) {
             return;
         }
@@ -237,7 +238,7 @@ impl<'a> PartitionChange<'a> {
             self.elr.clear();
             return;
         }
-        let mut candidates: Vec<i32> = self.elr.iter().chain(&self.partition.isr).copied().collect();
+        let mut candidates: Vec<NodeId> = self.elr.iter().chain(&self.partition.isr).copied().collect();
         candidates.sort_unstable();
         candidates.dedup();
         candidates.retain(|r| !self.isr.contains(r) && self.unclean != Some(*r) && self.replaced != Some(*r));
@@ -261,10 +262,10 @@ impl<'a> PartitionChange<'a> {
             self.isr = vec![node];
             self.elr.retain(|r| *r != node);
         }
-        record.leader = node;
+        record.leader = node.0;
         if is_unclean {
-            tracing::warn!(topic = %self.topic, partition = self.number, leader = node, "unclean leader election");
-            record.isr = Some(vec![node]);
+            tracing::warn!(topic = %self.topic, partition = self.number, leader = node.0, "unclean leader election");
+            record.isr = Some(vec![node.0]);
             if !self.partition.is_recovering {
                 record.leader_recovery_state = leader_recovery_state::RECOVERING;
                 self.is_recovering = true;
@@ -274,11 +275,11 @@ impl<'a> PartitionChange<'a> {
     }
 
     /// Returns the new leader and whether electing it may lose records.
-    fn candidate(&self) -> (i32, bool) {
+    fn candidate(&self) -> (NodeId, bool) {
         let preferred = self.replicas.first().filter(|r| self.election == Election::Preferred && self.is_eligible(**r));
         let eligible = || self.replicas.iter().copied().filter(|r| self.is_eligible(*r));
-        let rank = |r: &i32| (self.unfit.contains(r), self.impairment(*r));
-        let is_best = |r: &&i32| !self.unfit.contains(r) && eligible().all(|other| rank(r) <= rank(&other));
+        let rank = |r: &NodeId| (self.unfit.contains(r), self.impairment(*r));
+        let is_best = |r: &&NodeId| !self.unfit.contains(r) && eligible().all(|other| rank(r) <= rank(&other));
         if let Some(preferred) = preferred.filter(is_best) {
             return (*preferred, false);
         }
@@ -291,13 +292,13 @@ impl<'a> PartitionChange<'a> {
         self.unclean_candidate().map_or((NO_LEADER, false), |replica| (replica, !self.isr.contains(&replica)))
     }
 
-    fn is_eligible(&self, replica: i32) -> bool {
+    fn is_eligible(&self, replica: NodeId) -> bool {
         let is_in_sync = self.isr.contains(&replica) || (self.isr.is_empty() && self.elr.contains(&replica));
         is_in_sync && !self.is_isr_suspect() && self.is_acceptable(replica)
     }
 
     /// Whether the replica's broker is active and its directory is online (`LeaderAcceptor`).
-    fn is_acceptable(&self, replica: i32) -> bool {
+    fn is_acceptable(&self, replica: NodeId) -> bool {
         if self.fenced == Some(replica) || self.unclean == Some(replica) {
             return false;
         }
@@ -310,7 +311,7 @@ impl<'a> PartitionChange<'a> {
     }
 
     /// Returns the replica with the most complete log, if an unclean election is allowed or an unclean recovery can decide.
-    fn unclean_candidate(&self) -> Option<i32> {
+    fn unclean_candidate(&self) -> Option<NodeId> {
         let recovery = self.recovery.filter(|_| !self.image.is_restoring())?;
         let is_suspect = self.is_isr_suspect();
         let needs_recovery = is_suspect || (self.isr.is_empty() && self.elr.is_empty() && self.may_empty_isr());
@@ -344,10 +345,13 @@ impl<'a> PartitionChange<'a> {
         if !self.is_elr_enabled {
             return;
         }
-        let is_replaced = |replica: &i32| self.replaced == Some(*replica);
-        if record.leader == NO_LEADER && old.last_known_elr.is_empty() && old.has_leader() && !is_replaced(&old.leader)
+        let is_replaced = |replica: &NodeId| self.replaced == Some(*replica);
+        if record.leader == NO_LEADER.0
+            && old.last_known_elr.is_empty()
+            && old.has_leader()
+            && !is_replaced(&old.leader)
         {
-            record.last_known_elr = Some(vec![old.leader]);
+            record.last_known_elr = Some(vec![old.leader.0]);
         } else if !old.last_known_elr.is_empty() && (record.leader >= 0 || old.last_known_elr.iter().any(is_replaced)) {
             record.last_known_elr = Some(Vec::new());
         }
@@ -356,27 +360,27 @@ impl<'a> PartitionChange<'a> {
     fn update_assignment(&self, record: &mut PartitionChangeRecord) {
         let old = self.partition;
         if self.level.has_directories() {
-            let directory = |r: &i32| self.directory_of(*r).unwrap_or_else(|| default_directory(self.image, *r));
+            let directory = |r: &NodeId| self.directory_of(*r).unwrap_or_else(|| default_directory(self.image, *r));
             let directories: Vec<Uuid> = self.replicas.iter().map(directory).collect();
             if directories != old.directories {
                 record.directories = Some(directories);
             }
         }
         if self.replicas != old.replicas {
-            record.replicas = Some(self.replicas.clone());
+            record.replicas = Some(NodeId::to_wire(&self.replicas));
         }
         if self.removing != old.removing {
-            record.removing_replicas = Some(self.removing.clone());
+            record.removing_replicas = Some(NodeId::to_wire(&self.removing));
         }
         if self.adding != old.adding {
-            record.adding_replicas = Some(self.adding.clone());
+            record.adding_replicas = Some(NodeId::to_wire(&self.adding));
         }
     }
 }
 
 /// The directory of a new replica: the broker's only directory, or a placeholder until the broker assigns one
 /// (`ClusterControlManager.defaultDir`).
-pub(super) fn default_directory(image: &MetadataImage, broker: i32) -> Uuid {
+pub(super) fn default_directory(image: &MetadataImage, broker: NodeId) -> Uuid {
     match image.brokers.get(&broker).map(|b| &b.log_dirs[..]) {
         None => DIRECTORY_UNASSIGNED,
         Some([]) => DIRECTORY_MIGRATING,

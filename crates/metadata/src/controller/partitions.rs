@@ -1,12 +1,12 @@
 //! The placement and records of new partitions, and CreatePartitions.
 
-use protocol::PartitionKey;
 use protocol::enums::leader_recovery_state;
 use protocol::error::ErrorCode;
 use protocol::messages::create_partitions_request::CreatePartitionsTopic;
 use protocol::messages::create_partitions_response::CreatePartitionsTopicResult;
 use protocol::messages::*;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use super::partition_change::default_directory;
 use super::placement::{Placer, usable_brokers};
@@ -14,13 +14,13 @@ use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_P
 
 impl Controller {
     /// Returns the replicas of each new partition, or the reason why they cannot be placed.
-    pub(super) fn place(&mut self, partitions: usize, replication_factor: i32) -> Result<Vec<Vec<i32>>, String> {
+    pub(super) fn place(&mut self, partitions: usize, replication_factor: i32) -> Result<Vec<Vec<NodeId>>, String> {
         let usable = usable_brokers(&self.image, |broker| self.sessions.is_shutting_down(broker));
         let mut placer = Placer::new(usable, &mut self.rng);
         if let Some(why) = placer.refusal(replication_factor) {
             return Err(why);
         }
-        let placed: Vec<Vec<i32>> =
+        let placed: Vec<Vec<NodeId>> =
             (0..partitions).map(|_| placer.place(replication_factor as usize, &mut self.rng)).collect();
         if placed.iter().any(|replicas| !replicas.iter().any(|r| self.image.is_active_broker(*r))) {
             return Err("All brokers are currently fenced or in controlled shutdown.".to_owned());
@@ -32,10 +32,10 @@ impl Controller {
     pub(super) fn partition_record(
         &self,
         PartitionKey { topic_id: topic, partition: number }: PartitionKey,
-        replicas: Vec<i32>,
-        leader_epoch: i32,
+        replicas: &[NodeId],
+        leader_epoch: LeaderEpoch,
     ) -> Result<Record, ApiError> {
-        let isr: Vec<i32> = replicas.iter().copied().filter(|r| self.image.is_active_broker(*r)).collect();
+        let isr: Vec<NodeId> = replicas.iter().copied().filter(|r| self.image.is_active_broker(*r)).collect();
         let Some(leader) = isr.first().copied() else {
             let why = format!(
                 "All brokers specified in the manual partition assignment for partition {number} are fenced or in \
@@ -50,11 +50,11 @@ impl Controller {
         Ok(MetadataRecord::Partition(PartitionRecord {
             partition_id: number,
             topic_id: topic,
-            replicas,
-            isr,
-            leader,
+            replicas: NodeId::to_wire(replicas),
+            isr: NodeId::to_wire(&isr),
+            leader: leader.0,
             leader_recovery_state: leader_recovery_state::RECOVERED,
-            leader_epoch,
+            leader_epoch: leader_epoch.0,
             partition_epoch: 0,
             directories,
             ..Default::default()
@@ -66,8 +66,8 @@ impl Controller {
     // accepts that broker if it has the partition already, so that a drain does not block moves of the other replicas.
     pub(super) fn check_manual_assignment(
         &self,
-        replicas: &[i32],
-        current: &[i32],
+        replicas: &[NodeId],
+        current: &[NodeId],
         replication_factor: Option<usize>,
     ) -> Result<(), ApiError> {
         let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
@@ -183,10 +183,11 @@ impl Controller {
                 return Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
             }
             Some(manual) => {
-                for assignment in manual {
-                    self.check_manual_assignment(&assignment.broker_ids, &[], Some(factor))?;
+                let assignments: Vec<_> = manual.iter().map(|a| NodeId::from_wire(&a.broker_ids)).collect();
+                for replicas in &assignments {
+                    self.check_manual_assignment(replicas, &[], Some(factor))?;
                 }
-                manual.iter().map(|a| a.broker_ids.clone()).collect()
+                assignments
             }
             None => {
                 let placed = self.place(additional, factor as i32);
@@ -197,7 +198,7 @@ impl Controller {
         let numbered = assignments.into_iter().enumerate();
         numbered
             .map(|(i, replicas)| {
-                self.partition_record(PartitionKey::new(id, (existing + i) as i32), replicas, leader_epoch)
+                self.partition_record(PartitionKey::new(id, (existing + i) as i32), &replicas, leader_epoch)
             })
             .collect()
     }

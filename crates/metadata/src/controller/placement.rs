@@ -2,12 +2,14 @@
 //! from random starting points. Leaders are always unfenced. A follower is placed on a fenced broker only if its rack
 //! has no other.
 
+use protocol::NodeId;
+
 use crate::image::MetadataImage;
 
 /// A broker that may hold new replicas.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UsableBroker {
-    pub id: i32,
+    pub id: NodeId,
     pub rack: Option<String>,
     pub fenced: bool,
 }
@@ -32,7 +34,7 @@ struct Rack {
 /// A ring of brokers. Each round starts one position further.
 #[derive(Default)]
 struct Stripe {
-    brokers: Vec<i32>,
+    brokers: Vec<NodeId>,
     used: usize,
     start: usize,
     round: usize,
@@ -45,7 +47,7 @@ impl Stripe {
     }
 
     /// The next broker that this round has not used, if there is one.
-    fn next(&mut self, round: usize) -> Option<i32> {
+    fn next(&mut self, round: usize) -> Option<NodeId> {
         if self.brokers.is_empty() {
             return None;
         }
@@ -107,7 +109,7 @@ impl Placer {
 
     /// Returns the replicas of the next partition, preferred leader first. [`Placer::refusal`] must have returned
     /// `None`.
-    pub fn place(&mut self, replication_factor: usize, rng: &mut fastrand::Rng) -> Vec<i32> {
+    pub fn place(&mut self, replication_factor: usize, rng: &mut fastrand::Rng) -> Vec<NodeId> {
         assert!(replication_factor >= 1 && replication_factor <= self.brokers && self.unfenced > 0);
         // The assignments would repeat after as many partitions as there are unfenced brokers. With a single broker
         // there is nothing to shuffle, and the round number must keep growing so that its stripe resets.
@@ -161,7 +163,7 @@ pub(super) fn has_uncordoned_dir(broker: &crate::image::BrokerRegistration) -> b
 
 /// Returns the brokers that may take new replicas. They are not shutting down and have a directory that is not cordoned
 /// (KIP-1066).
-pub(super) fn usable_brokers(image: &MetadataImage, is_shutting_down: impl Fn(i32) -> bool) -> Vec<UsableBroker> {
+pub(super) fn usable_brokers(image: &MetadataImage, is_shutting_down: impl Fn(NodeId) -> bool) -> Vec<UsableBroker> {
     let usable = image.brokers.values().filter(|b| !is_shutting_down(b.id) && has_uncordoned_dir(b));
     usable.map(|b| UsableBroker { id: b.id, rack: b.rack.clone(), fenced: b.fenced }).collect()
 }

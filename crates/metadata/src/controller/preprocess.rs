@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::NodeId;
 use protocol::enums::config_resource_type::{BROKER, BROKER_LOGGER};
 use protocol::messages::*;
 
@@ -72,7 +73,7 @@ fn check_own(
     changes: Vec<Change>,
     is_incremental: bool,
 ) -> Result<Trial, String> {
-    match name.parse::<i32>() {
+    match name.parse::<NodeId>() {
         Err(_) => return Err(format!("{name} is not the id of a broker")),
         Ok(id) if id != file.node_id => {
             return Err(format!("this is broker {}; ask broker {name} to change its settings", file.node_id));

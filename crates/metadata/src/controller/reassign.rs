@@ -4,7 +4,6 @@
 //! reassignment with the next ISR change. The adding and removing replicas are stored in the partition, so a new
 //! controller continues where its predecessor stopped.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::alter_partition_reassignments_response::{
     ReassignablePartitionResponse, ReassignableTopicResponse,
@@ -14,6 +13,7 @@ use protocol::messages::list_partition_reassignments_response::{
 };
 use protocol::messages::*;
 use protocol::wire::Uuid;
+use protocol::{NodeId, PartitionKey};
 
 use super::partition_change::PartitionChange;
 use super::{ApiError, Controller, ControllerResult, RECORDS_MAX_PER_OPERATION, outcome, own, refused};
@@ -30,8 +30,9 @@ impl Controller {
             let mut partitions = Vec::with_capacity(topic.partitions.len());
             for requested in &topic.partitions {
                 let number = requested.partition_index;
-                let wanted = requested.replicas.as_deref();
-                let altered = self.reassign(&topic.name, number, wanted, request.allow_replication_factor_change);
+                let wanted = requested.replicas.as_deref().map(NodeId::from_wire);
+                let altered =
+                    self.reassign(&topic.name, number, wanted.as_deref(), request.allow_replication_factor_change);
                 let altered = altered.and_then(|record| {
                     if records.len() >= RECORDS_MAX_PER_OPERATION {
                         let why = "the request moves too many partitions at once";
@@ -65,7 +66,7 @@ impl Controller {
         &self,
         topic: &str,
         number: i32,
-        wanted: Option<&[i32]>,
+        wanted: Option<&[NodeId]>,
         may_change_factor: bool,
     ) -> Result<Option<PartitionChangeRecord>, ApiError> {
         let unknown = |what: String| ApiError::new(ErrorCode::UnknownTopicOrPartition, what);
@@ -84,7 +85,7 @@ impl Controller {
         topic: Uuid,
         number: i32,
         partition: &Partition,
-        wanted: &[i32],
+        wanted: &[NodeId],
         may_change_factor: bool,
     ) -> Result<Option<PartitionChangeRecord>, ApiError> {
         self.check_manual_assignment(wanted, &partition.replicas, None)?;
@@ -98,7 +99,7 @@ impl Controller {
         change.recovery = Some(&self.recovery);
         change.reports = Some(&self.reports);
         let mut dropped = droppable(partition, wanted, min_isr);
-        let remaining: Vec<i32> = partition.replicas.iter().copied().filter(|r| !dropped.contains(r)).collect();
+        let remaining: Vec<NodeId> = partition.replicas.iter().copied().filter(|r| !dropped.contains(r)).collect();
         dropped.retain(|r| !self.may_have_only_copy(PartitionKey::new(topic, number), partition, *r, &remaining));
         change.isr.retain(|r| !dropped.contains(r));
         let mut removing = partition.replicas.clone();
@@ -106,8 +107,8 @@ impl Controller {
         // DIFFERS: when a plan replaces a running reassignment, Kafka may forget which replicas it was adding, remove one
         // that is to stay, or wait forever for one that is no longer wanted. Zwirn keeps track of the original replicas, so
         // the new plan completes and a cancellation restores them.
-        let is_new = |r: &i32| !partition.replicas.contains(r) || partition.adding.contains(r);
-        let mut adding: Vec<i32> = wanted.iter().chain(&removing).copied().filter(is_new).collect();
+        let is_new = |r: &NodeId| !partition.replicas.contains(r) || partition.adding.contains(r);
+        let mut adding: Vec<NodeId> = wanted.iter().chain(&removing).copied().filter(is_new).collect();
         removing.sort_unstable();
         adding.sort_unstable();
         change.replicas = wanted.iter().chain(&removing).copied().collect();
@@ -126,9 +127,9 @@ impl Controller {
         if !partition.is_reassigning() {
             return Err(ErrorCode::NoReassignmentInProgress.into());
         }
-        let stays = |r: &&i32| !partition.adding.contains(r);
-        let replicas: Vec<i32> = partition.replicas.iter().filter(stays).copied().collect();
-        let isr: Vec<i32> = partition.isr.iter().filter(stays).copied().collect();
+        let stays = |r: &&NodeId| !partition.adding.contains(r);
+        let replicas: Vec<NodeId> = partition.replicas.iter().filter(stays).copied().collect();
+        let isr: Vec<NodeId> = partition.isr.iter().filter(stays).copied().collect();
         let invalid = |why: String| Err(ApiError::new(ErrorCode::InvalidReplicaAssignment, why));
         if replicas.is_empty() {
             return invalid("the reassignment cannot be cancelled because all replicas are being added".to_owned());
@@ -161,10 +162,16 @@ impl Controller {
 
     /// Rule 23: whether a replica has to stay, because a remaining one is damaged and no other can repair it. As at the end
     /// of a reassignment, the replica may be down, out of sync or damaged itself.
-    fn may_have_only_copy(&self, key: PartitionKey, partition: &Partition, replica: i32, remaining: &[i32]) -> bool {
-        let is_unreported = |r: &i32| partition.isr.contains(r) && self.reports.is_undecided(*r, key);
-        let may_be_damaged = |r: &i32| self.reports.is_damaged(*r, key) || is_unreported(r);
-        let is_intact = |r: &i32| partition.isr.contains(r) && !may_be_damaged(r);
+    fn may_have_only_copy(
+        &self,
+        key: PartitionKey,
+        partition: &Partition,
+        replica: NodeId,
+        remaining: &[NodeId],
+    ) -> bool {
+        let is_unreported = |r: &NodeId| partition.isr.contains(r) && self.reports.is_undecided(*r, key);
+        let may_be_damaged = |r: &NodeId| self.reports.is_damaged(*r, key) || is_unreported(r);
+        let is_intact = |r: &NodeId| partition.isr.contains(r) && !may_be_damaged(r);
         let is_any_damaged = remaining.iter().any(may_be_damaged);
         self.image.brokers.contains_key(&replica) && is_any_damaged && !remaining.iter().any(is_intact)
     }
@@ -188,8 +195,8 @@ impl Controller {
 ///
 /// A replica whose records may be needed stays, listed as both adding and removing, so that completion and cancellation
 /// both remove it. A controller of Apache Kafka cannot complete that state, so it is kept rare.
-fn droppable(partition: &Partition, wanted: &[i32], min_isr: usize) -> Vec<i32> {
-    let mut unwanted: Vec<i32> = partition.adding.iter().copied().filter(|r| !wanted.contains(r)).collect();
+fn droppable(partition: &Partition, wanted: &[NodeId], min_isr: usize) -> Vec<NodeId> {
+    let mut unwanted: Vec<NodeId> = partition.adding.iter().copied().filter(|r| !wanted.contains(r)).collect();
     let others_suffice = partition.isr.iter().filter(|r| !unwanted.contains(r)).count() >= min_isr;
     unwanted.retain(|r| {
         let is_complete = partition.isr.contains(r) || partition.elr.contains(r);
@@ -207,9 +214,9 @@ fn ongoing_reassignments(topic: &Topic, requested: Option<&Vec<i32>>) -> Option<
     let partitions: Vec<_> = partitions
         .map(|(number, p)| OngoingPartitionReassignment {
             partition_index: *number,
-            replicas: p.replicas.clone(),
-            adding_replicas: p.adding.clone(),
-            removing_replicas: p.removing.clone(),
+            replicas: NodeId::to_wire(&p.replicas),
+            adding_replicas: NodeId::to_wire(&p.adding),
+            removing_replicas: NodeId::to_wire(&p.removing),
             ..Default::default()
         })
         .collect();

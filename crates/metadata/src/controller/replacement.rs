@@ -11,9 +11,9 @@ use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
 use faults::Fault;
-use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
+use protocol::{NodeId, PartitionKey};
 
 use super::Controller;
 use super::capacity::CapacityReport;
@@ -39,34 +39,34 @@ pub struct PlantedReplacementFaults {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum ReplacementNotice {
     Started {
-        broker: i32,
+        broker: NodeId,
         gone_ms: i64,
         replicas: usize,
     },
     /// The controller has begun to recreate a live broker's offline replicas elsewhere.
     HealingStarted {
-        broker: i32,
+        broker: NodeId,
         offline_ms: i64,
         replicas: usize,
     },
     /// Some partitions cannot leave the broker. `example` names one of them.
     Blocked {
-        broker: i32,
+        broker: NodeId,
         obstacle: Obstacle,
         partitions: usize,
         example: String,
     },
     /// More brokers are gone than `zwirn.replacement.max.brokers` allows.
     Suspended {
-        gone: Vec<i32>,
+        gone: Vec<NodeId>,
         brokers_max: usize,
     },
     /// The broker came back while it still had replicas.
     Returned {
-        broker: i32,
+        broker: NodeId,
     },
     Finished {
-        broker: i32,
+        broker: NodeId,
     },
 }
 
@@ -97,11 +97,11 @@ pub(super) struct Replacement {
     /// The delay and the broker limit, or `None` if the feature is off.
     policy: Option<(i64, usize)>,
     next_round_ms: i64,
-    absences: BTreeMap<i32, Absence>,
-    failed_dirs: BTreeMap<i32, Absence>,
-    reports: BTreeMap<i32, CapacityReport>,
+    absences: BTreeMap<NodeId, Absence>,
+    failed_dirs: BTreeMap<NodeId, Absence>,
+    reports: BTreeMap<NodeId, CapacityReport>,
     /// The brokers of the last `Suspended` notice, while it holds.
-    suspended_for: Vec<i32>,
+    suspended_for: Vec<NodeId>,
     notices: Vec<ReplacementNotice>,
     status: ReplacementStatus,
     planted: PlantedReplacementFaults,
@@ -114,7 +114,7 @@ impl Replacement {
 
     /// Any heartbeat ends an absence, even that of a broker which stays fenced while it recovers its logs.
     pub fn on_heartbeat(&mut self, request: &BrokerHeartbeatRequest) {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         match CapacityReport::decode(&request.unknown_tags) {
             Some(report) => self.reports.insert(broker, report),
             None => self.reports.remove(&broker),
@@ -166,8 +166,8 @@ impl Controller {
         let gone = self.track_absences(now);
         let failed_dirs = self.track_failed_dirs(now, delay_ms);
         let state = &mut self.replacement;
-        let is_due = |id: &i32| now.mono_ms - state.absences[id].since_ms >= delay_ms;
-        let due: BTreeSet<i32> = gone.keys().copied().filter(is_due).collect();
+        let is_due = |id: &NodeId| now.mono_ms - state.absences[id].since_ms >= delay_ms;
+        let due: BTreeSet<NodeId> = gone.keys().copied().filter(is_due).collect();
         let suspended_for = std::mem::take(&mut state.suspended_for);
         if due.is_empty() && (failed_dirs.is_empty() || gone.len() > brokers_max) {
             return Vec::new();
@@ -217,9 +217,9 @@ impl Controller {
     }
 
     /// Returns the unfenced brokers that have had offline replicas for the whole delay.
-    fn track_failed_dirs(&mut self, now: Now, delay_ms: i64) -> BTreeSet<i32> {
+    fn track_failed_dirs(&mut self, now: Now, delay_ms: i64) -> BTreeSet<NodeId> {
         let partitions = self.image.topics.values().flat_map(|topic| topic.partitions.values());
-        let mut failed: BTreeSet<i32> =
+        let mut failed: BTreeSet<NodeId> =
             partitions.flat_map(|partition| offline_replicas(&self.image, partition)).collect();
         let state = &mut self.replacement;
         failed.retain(|id| !state.absences.contains_key(id));
@@ -230,8 +230,8 @@ impl Controller {
     }
 
     /// Updates the absences, and returns the number of replicas of each broker that is gone now.
-    fn track_absences(&mut self, now: Now) -> BTreeMap<i32, usize> {
-        let mut replicas: BTreeMap<i32, usize> = BTreeMap::new();
+    fn track_absences(&mut self, now: Now) -> BTreeMap<NodeId, usize> {
+        let mut replicas: BTreeMap<NodeId, usize> = BTreeMap::new();
         for partition in self.image.topics.values().flat_map(|topic| topic.partitions.values()) {
             partition.replicas.iter().for_each(|id| *replicas.entry(*id).or_default() += 1);
         }
@@ -294,13 +294,13 @@ impl Controller {
         &mut self,
         layout: &Layout,
         keys: &[PartitionKey],
-        moves: &BTreeMap<usize, Vec<i32>>,
+        moves: &BTreeMap<usize, Vec<NodeId>>,
     ) -> Vec<Vec<u8>> {
-        let mut copies: BTreeMap<i32, usize> = BTreeMap::new();
+        let mut copies: BTreeMap<NodeId, usize> = BTreeMap::new();
         for p in layout.partitions.iter().filter(|p| p.leader.is_some()) {
             p.adding.iter().filter(|id| !p.isr.contains(id)).for_each(|id| *copies.entry(*id).or_default() += 1);
         }
-        let mut moves: Vec<(&usize, &Vec<i32>)> = moves.iter().collect();
+        let mut moves: Vec<(&usize, &Vec<NodeId>)> = moves.iter().collect();
         moves.sort_by_key(|(index, _)| {
             (layout.partitions[**index].isr.len(), Reverse(layout.partitions[**index].bytes))
         });
@@ -335,8 +335,8 @@ impl Controller {
 }
 
 /// Returns the unfenced brokers that cannot serve their replica of the partition.
-fn offline_replicas(image: &MetadataImage, partition: &Partition) -> impl Iterator<Item = i32> {
+fn offline_replicas(image: &MetadataImage, partition: &Partition) -> impl Iterator<Item = NodeId> {
     let is_offline =
-        |id: &i32| image.brokers.get(id).is_some_and(|b| !b.fenced && !b.has_online(partition.directory_of(*id)));
+        |id: &NodeId| image.brokers.get(id).is_some_and(|b| !b.fenced && !b.has_online(partition.directory_of(*id)));
     partition.replicas.iter().copied().filter(|id| !partition.isr.contains(id)).filter(is_offline)
 }

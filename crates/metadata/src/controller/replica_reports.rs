@@ -8,9 +8,9 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{NodeId, PartitionKey};
 
 use super::partition_change::{Election, PartitionChange};
 use super::{Controller, Record};
@@ -58,12 +58,12 @@ impl ReplicaReport {
 
 /// The damaged replicas of the partitions that a broker hosts, as partition and broker.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub struct DamagedPeers(pub BTreeSet<(PartitionKey, i32)>);
+pub struct DamagedPeers(pub BTreeSet<(PartitionKey, NodeId)>);
 
 impl DamagedPeers {
     /// Reads a heartbeat response. Returns `None` if the controller ignores replica reports.
     pub fn decode(tags: &UnknownTags) -> Option<DamagedPeers> {
-        Some(DamagedPeers(entries(tags)?.take(PEERS_MAX).collect()))
+        Some(DamagedPeers(entries(tags)?.take(PEERS_MAX).map(|(key, broker)| (key, NodeId(broker))).collect()))
     }
 }
 
@@ -96,14 +96,14 @@ struct StoredReport {
 
 #[derive(Default)]
 pub(super) struct ReplicaReports {
-    brokers: BTreeMap<i32, StoredReport>,
+    brokers: BTreeMap<NodeId, StoredReport>,
     /// The heartbeats of all brokers are numbered in their order of arrival, starting with 1.
     sequence: u64,
 }
 
 impl ReplicaReports {
     /// Returns whether the report differs from the previous one.
-    fn store(&mut self, broker: i32, report: ReplicaReport, wants_fence: bool) -> bool {
+    fn store(&mut self, broker: NodeId, report: ReplicaReport, wants_fence: bool) -> bool {
         self.sequence += 1;
         let is_first = !self.is_known(broker);
         let stored = self.brokers.entry(broker).or_default();
@@ -117,43 +117,43 @@ impl ReplicaReports {
         has_changed
     }
 
-    pub fn forget(&mut self, broker: i32) {
+    pub fn forget(&mut self, broker: NodeId) {
         self.brokers.remove(&broker);
     }
 
     /// Whether the broker has sent a heartbeat to this controller since it opened its replicas.
-    pub fn is_known(&self, broker: i32) -> bool {
+    pub fn is_known(&self, broker: NodeId) -> bool {
         self.brokers.contains_key(&broker)
     }
 
     /// Whether a heartbeat of `broker` has arrived after `full` reported its full disk.
-    fn has_heartbeat_after(&self, broker: i32, full: i32) -> bool {
+    fn has_heartbeat_after(&self, broker: NodeId, full: NodeId) -> bool {
         let both = self.brokers.get(&broker).zip(self.brokers.get(&full));
         both.is_some_and(|(stored, full)| stored.heartbeat > full.full_heartbeat)
     }
 
     /// The other brokers that have reported a full disk between this broker's last two heartbeats.
-    fn newly_full(&self, broker: i32) -> Vec<i32> {
+    fn newly_full(&self, broker: NodeId) -> Vec<NodeId> {
         let Some(own) = self.brokers.get(&broker) else { return Vec::new() };
         let others = self.brokers.iter().filter(|(id, _)| **id != broker);
         others.filter(|(_, other)| other.full_heartbeat > own.previous_heartbeat).map(|(id, _)| *id).collect()
     }
 
-    pub fn has(&self, broker: i32, key: PartitionKey, impairment: Impairment) -> bool {
+    pub fn has(&self, broker: NodeId, key: PartitionKey, impairment: Impairment) -> bool {
         self.brokers.get(&broker).is_some_and(|stored| stored.report.0.contains(&(key, impairment)))
     }
 
-    pub fn is_damaged(&self, broker: i32, key: PartitionKey) -> bool {
+    pub fn is_damaged(&self, broker: NodeId, key: PartitionKey) -> bool {
         self.has(broker, key, Impairment::DamagedLog) || self.has(broker, key, Impairment::DamagedRanges)
     }
 
     /// Whether the replica has not reported yet, or may be about to report damage.
-    pub fn is_undecided(&self, broker: i32, key: PartitionKey) -> bool {
+    pub fn is_undecided(&self, broker: NodeId, key: PartitionKey) -> bool {
         !self.is_known(broker) || self.has(broker, key, Impairment::Refetching)
     }
 
     /// Elections prefer the replica with the least result.
-    pub fn worst(&self, broker: i32, key: PartitionKey) -> Option<Impairment> {
+    pub fn worst(&self, broker: NodeId, key: PartitionKey) -> Option<Impairment> {
         Impairment::WORST_FIRST.into_iter().find(|impairment| self.has(broker, key, *impairment))
     }
 }
@@ -162,7 +162,7 @@ impl Controller {
     /// Stores a heartbeat's report, and returns whether it differs from the previous one. It keeps only the broker's own
     /// replicas, so the image bounds its size.
     pub(super) fn store_replica_report(&mut self, request: &BrokerHeartbeatRequest) -> bool {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         // A starting broker has not opened its replicas yet, so its empty report does not show that they are undamaged.
         if request.current_metadata_offset < request.broker_epoch {
             return false;
@@ -187,16 +187,18 @@ impl Controller {
                 .0
                 .iter()
                 .filter(|(_, kind)| matches!(kind, Impairment::DamagedRanges | Impairment::DamagedLog));
-            entries.map(|(key, _)| (*key, *broker))
+            entries.map(|(key, _)| (*key, broker.0))
         });
         let is_hosted = |key: &PartitionKey| {
-            self.image.partition(key.topic_id, key.partition).is_some_and(|p| p.replicas.contains(&request.broker_id))
+            self.image
+                .partition(key.topic_id, key.partition)
+                .is_some_and(|p| p.replicas.contains(&NodeId(request.broker_id)))
         };
         tags.and(REPLICA_REPORT_TAG, &encode(damaged.filter(|(key, _)| is_hosted(key)).take(PEERS_MAX)))
     }
 
     /// Carries out what the broker's stored report calls for. Each step sees the records of the one before.
-    pub(super) fn act_on_replica_report(&mut self, broker: i32, has_changed: bool) -> Vec<Vec<u8>> {
+    pub(super) fn act_on_replica_report(&mut self, broker: NodeId, has_changed: bool) -> Vec<Vec<u8>> {
         let mut encoded = self.emit(self.full_disk_records(broker));
         for full in self.reports.newly_full(broker) {
             encoded.extend(self.emit(self.full_disk_records(full)));
@@ -208,19 +210,19 @@ impl Controller {
         encoded
     }
 
-    fn reported(&self, broker: i32, impairment: Impairment) -> impl Iterator<Item = (Uuid, i32, &Partition)> {
+    fn reported(&self, broker: NodeId, impairment: Impairment) -> impl Iterator<Item = (Uuid, i32, &Partition)> {
         let stored = self.reports.brokers.get(&broker);
         let keys = stored.into_iter().flat_map(move |stored| stored.report.partitions_with(impairment));
         keys.filter_map(|key| Some((key.topic_id, key.partition, self.image.partition(key.topic_id, key.partition)?)))
     }
 
     /// Rule 26: whether the partition does without this replica. A damaged log is no substitute for an undamaged one.
-    fn has_substitute(&self, broker: i32, change: &PartitionChange<'_>) -> bool {
-        let has = |replica: i32, impairment| self.reports.has(replica, change.key(), impairment);
+    fn has_substitute(&self, broker: NodeId, change: &PartitionChange<'_>) -> bool {
+        let has = |replica: NodeId, impairment| self.reports.has(replica, change.key(), impairment);
         // A frozen broker keeps its session for a while, so only a later heartbeat shows that the substitute runs. A fenced
         // broker has already stepped back, and a new controller leaves it fenced.
         let is_fenced = self.image.brokers.get(&broker).is_some_and(|b| b.fenced);
-        let is_alive = |other: &i32| is_fenced || self.reports.has_heartbeat_after(*other, broker);
+        let is_alive = |other: &NodeId| is_fenced || self.reports.has_heartbeat_after(*other, broker);
         change.successors(broker).filter(is_alive).any(|other| {
             let is_worse = has(other, Impairment::DamagedLog) && !has(broker, Impairment::DamagedLog);
             // A full follower is about to leave the ISR, so moving the leadership to it gains nothing.
@@ -231,7 +233,7 @@ impl Controller {
 
     /// Rule 26: removes the broker's full replicas from the ISRs that do without them. They have lost nothing, so they
     /// enter the ELR like any other replica that falls behind.
-    fn full_disk_records(&self, broker: i32) -> Vec<Record> {
+    fn full_disk_records(&self, broker: NodeId) -> Vec<Record> {
         let in_sync = self.reported(broker, Impairment::FullDisk).filter(|(.., p)| p.isr.contains(&broker));
         let granted = self.changes(in_sync).filter(|change| self.has_substitute(broker, change));
         let records = granted.filter_map(|mut change| {
@@ -243,25 +245,26 @@ impl Controller {
     }
 
     /// Rule 23: moves leaderships away from the broker's damaged logs. They stay in the ISR.
-    fn damaged_leader_records(&self, broker: i32) -> Vec<Record> {
+    fn damaged_leader_records(&self, broker: NodeId) -> Vec<Record> {
         let led = self.reported(broker, Impairment::DamagedLog).filter(|(.., p)| p.leader == broker);
         let records = self.changes(led).filter_map(|mut change| {
             let key = change.key();
-            let is_better = |r: &i32| self.reports.is_known(*r) && !self.reports.has(*r, key, Impairment::DamagedLog);
-            let better: Vec<i32> = change.successors(broker).filter(is_better).collect();
+            let is_better =
+                |r: &NodeId| self.reports.is_known(*r) && !self.reports.has(*r, key, Impairment::DamagedLog);
+            let better: Vec<NodeId> = change.successors(broker).filter(is_better).collect();
             if better.is_empty() {
                 return None;
             }
             change.unfit = change.isr.iter().copied().filter(|r| !better.contains(r)).collect();
             change.fenced = Some(broker);
-            tracing::warn!(topic = %self.image.topics[&key.topic_id].name, partition = key.partition, broker, "the leader's log is damaged, so another in-sync replica takes over");
+            tracing::warn!(topic = %self.image.topics[&key.topic_id].name, partition = key.partition, broker = broker.0, "the leader's log is damaged, so another in-sync replica takes over");
             online_election(change)
         });
         records.collect()
     }
 
     /// Completes the reassignments that waited for the broker's report, for the end of its damage or for its unregistration.
-    pub(super) fn reassignment_records(&self, broker: i32) -> Vec<Record> {
+    pub(super) fn reassignment_records(&self, broker: NodeId) -> Vec<Record> {
         let waiting = self.partitions(|p| !p.removing.is_empty() && p.has_leader() && p.replicas.contains(&broker));
         self.changes(waiting).filter_map(online_election).collect()
     }
@@ -271,7 +274,7 @@ impl Controller {
     /// DIFFERS: a Kafka controller fences every broker that asks for it. A Zwirn controller does not fence a Zwirn broker
     /// that has the last replica that can serve a partition.
     pub(super) fn grants_fence(&self, request: &BrokerHeartbeatRequest) -> bool {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         if !request.want_fence || self.recovery.runs_kafka(broker) {
             return request.want_fence;
         }

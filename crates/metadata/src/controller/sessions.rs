@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use protocol::time::Now;
+use protocol::{NodeId, Offset};
 
 use crate::image::MetadataImage;
 
@@ -14,20 +15,20 @@ pub(super) struct Session {
     /// The broker epoch of the registration that the session belongs to.
     pub epoch: i64,
     /// The offset of the registration record. The broker is caught up once it has applied that record.
-    pub register_offset: i64,
+    pub register_offset: Offset,
     /// The time of the last heartbeat, or `None` if the session ended or never began.
     pub contact_ms: Option<i64>,
     /// This controller received a heartbeat. Otherwise the broker only counts as alive because the previous controller
     /// had not fenced it.
     pub has_heartbeat: bool,
     /// The last metadata offset that the broker reported as applied.
-    pub metadata_offset: i64,
+    pub metadata_offset: Offset,
     /// The end of the log when the broker's controlled shutdown was granted.
-    pub controlled_shutdown_offset: Option<i64>,
+    pub controlled_shutdown_offset: Option<Offset>,
 }
 
 pub(super) struct Sessions {
-    brokers: BTreeMap<i32, Session>,
+    brokers: BTreeMap<NodeId, Session>,
     timeout_ms: i64,
 }
 
@@ -36,27 +37,27 @@ impl Sessions {
     pub fn activate(image: &MetadataImage, timeout_ms: i64, now: Now) -> Self {
         let mut brokers = BTreeMap::new();
         for broker in image.brokers.values() {
-            let mut session = Session::new(broker.epoch, broker.epoch);
+            let mut session = Session::new(broker.epoch, Offset(broker.epoch));
             session.contact_ms = (!broker.fenced).then_some(now.mono_ms);
             brokers.insert(broker.id, session);
         }
         Self { brokers, timeout_ms }
     }
 
-    pub fn get(&self, broker: i32) -> Option<&Session> {
+    pub fn get(&self, broker: NodeId) -> Option<&Session> {
         self.brokers.get(&broker)
     }
 
-    pub fn get_mut(&mut self, broker: i32) -> Option<&mut Session> {
+    pub fn get_mut(&mut self, broker: NodeId) -> Option<&mut Session> {
         self.brokers.get_mut(&broker)
     }
 
     /// Starts the session of a new incarnation and discards the old one.
-    pub fn replace(&mut self, broker: i32, epoch: i64, register_offset: i64) {
+    pub fn replace(&mut self, broker: NodeId, epoch: i64, register_offset: Offset) {
         self.brokers.insert(broker, Session::new(epoch, register_offset));
     }
 
-    pub fn remove(&mut self, broker: i32) {
+    pub fn remove(&mut self, broker: NodeId) {
         self.brokers.remove(&broker);
     }
 
@@ -66,12 +67,12 @@ impl Sessions {
     /// controller, so a cluster that was killed and restarted waits for `broker.session.timeout.ms`. Zwirn accepts it:
     /// a live broker sends a heartbeat within one interval, and a new registration shows that the old incarnation is
     /// gone.
-    pub fn is_valid(&self, broker: i32, now: Now) -> bool {
+    pub fn is_valid(&self, broker: NodeId, now: Now) -> bool {
         let session = self.brokers.get(&broker).filter(|s| s.has_heartbeat);
         session.and_then(|s| s.contact_ms).is_some_and(|contact| contact + self.timeout_ms > now.mono_ms)
     }
 
-    pub fn record_heartbeat(&mut self, broker: i32, now: Now) {
+    pub fn record_heartbeat(&mut self, broker: NodeId, now: Now) {
         if let Some(session) = self.brokers.get_mut(&broker) {
             session.contact_ms = Some(now.mono_ms);
             session.has_heartbeat = true;
@@ -79,14 +80,14 @@ impl Sessions {
     }
 
     /// Ends a session that timed out or whose process is known to be dead.
-    pub fn end(&mut self, broker: i32) {
+    pub fn end(&mut self, broker: NodeId) {
         if let Some(session) = self.brokers.get_mut(&broker) {
             session.contact_ms = None;
             session.controlled_shutdown_offset = None;
         }
     }
 
-    pub fn expired(&self, now: Now) -> Vec<i32> {
+    pub fn expired(&self, now: Now) -> Vec<NodeId> {
         let is_expired = |s: &Session| s.contact_ms.is_some_and(|contact| contact + self.timeout_ms <= now.mono_ms);
         self.brokers.iter().filter(|(_, s)| is_expired(s)).map(|(id, _)| *id).collect()
     }
@@ -95,14 +96,14 @@ impl Sessions {
         self.brokers.values().filter_map(|s| s.contact_ms).min().map(|contact| contact + self.timeout_ms)
     }
 
-    /// The lowest metadata offset that the active brokers have applied, or `i64::MAX` if there are none.
-    pub fn lowest_active_offset(&self, image: &MetadataImage) -> i64 {
-        let is_unfenced = |id: &i32| image.brokers.get(id).is_some_and(|b| !b.fenced);
+    /// The lowest metadata offset that the active brokers have applied, or `Offset::MAX` if there are none.
+    pub fn lowest_active_offset(&self, image: &MetadataImage) -> Offset {
+        let is_unfenced = |id: &NodeId| image.brokers.get(id).is_some_and(|b| !b.fenced);
         let active = self.brokers.iter().filter(|(id, s)| is_unfenced(id) && s.controlled_shutdown_offset.is_none());
-        active.map(|(_, s)| s.metadata_offset).min().unwrap_or(i64::MAX)
+        active.map(|(_, s)| s.metadata_offset).min().unwrap_or(Offset::MAX)
     }
 
-    pub fn is_shutting_down(&self, broker: i32) -> bool {
+    pub fn is_shutting_down(&self, broker: NodeId) -> bool {
         self.get(broker).is_some_and(|s| s.controlled_shutdown_offset.is_some())
     }
 
@@ -121,13 +122,13 @@ impl Sessions {
 }
 
 impl Session {
-    fn new(epoch: i64, register_offset: i64) -> Self {
+    fn new(epoch: i64, register_offset: Offset) -> Self {
         Self {
             epoch,
             register_offset,
             contact_ms: None,
             has_heartbeat: false,
-            metadata_offset: -1,
+            metadata_offset: Offset::NONE,
             controlled_shutdown_offset: None,
         }
     }

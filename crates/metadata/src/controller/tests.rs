@@ -7,6 +7,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use super::{Bootstrap, Controller, ControllerSettings, MutationQuota};
 use crate::config::NodeConfig;
@@ -29,7 +30,12 @@ pub(super) fn settings_with(own: (&str, &str)) -> ControllerSettings {
     ];
     let properties = properties.map(|(key, value)| (key.to_owned(), value.to_owned()));
     let (node, _) = NodeConfig::from_properties(&properties, "test").expect("a good configuration");
-    ControllerSettings { node: Arc::new(node), kraft_version: 1, voters: vec![1], bootstrap: Bootstrap::default() }
+    ControllerSettings {
+        node: Arc::new(node),
+        kraft_version: 1,
+        voters: vec![NodeId(1)],
+        bootstrap: Bootstrap::default(),
+    }
 }
 
 /// A controller, the log it writes to, and brokers that apply all of it at once.
@@ -59,7 +65,7 @@ impl Cluster {
     /// Three unfenced brokers.
     pub fn of_three() -> Cluster {
         let mut cluster = Cluster::new(settings());
-        for broker in 1..=3 {
+        for broker in (1..=3).map(NodeId) {
             cluster.start(broker, -1);
         }
         cluster
@@ -80,7 +86,7 @@ impl Cluster {
         self.controller.check();
     }
 
-    pub fn registration(broker: i32, incarnation: u8, previous_epoch: i64) -> BrokerRegistrationRequest<'static> {
+    pub fn registration(broker: NodeId, incarnation: u8, previous_epoch: i64) -> BrokerRegistrationRequest<'static> {
         let feature = |f: &crate::features::Feature| broker_registration_request::Feature {
             name: f.name.into(),
             min_supported_version: f.min,
@@ -88,18 +94,18 @@ impl Cluster {
             ..Default::default()
         };
         BrokerRegistrationRequest {
-            broker_id: broker,
+            broker_id: broker.0,
             incarnation_id: Uuid([incarnation; 16]),
             features: SUPPORTED.iter().map(feature).collect(),
             rack: None,
-            log_dirs: vec![Uuid([100 + broker as u8; 16])],
+            log_dirs: vec![Uuid([100 + broker.0 as u8; 16])],
             previous_broker_epoch: previous_epoch,
             ..Default::default()
         }
     }
 
     pub fn register(&mut self, request: &BrokerRegistrationRequest<'_>) -> Result<i64, ErrorCode> {
-        let result = self.controller.register_broker(request, self.log.len() as i64, self.now());
+        let result = self.controller.register_broker(request, Offset(self.log.len() as i64), self.now());
         self.append(result.records);
         match result.response.error_code {
             0 => Ok(result.response.broker_epoch),
@@ -107,7 +113,7 @@ impl Cluster {
         }
     }
 
-    pub fn start(&mut self, broker: i32, previous_epoch: i64) -> i64 {
+    pub fn start(&mut self, broker: NodeId, previous_epoch: i64) -> i64 {
         self.incarnations += 1;
         let request = Self::registration(broker, self.incarnations, previous_epoch);
         let epoch = self.register(&request).expect("registered");
@@ -118,28 +124,28 @@ impl Cluster {
         epoch
     }
 
-    pub fn epoch(&self, broker: i32) -> i64 {
+    pub fn epoch(&self, broker: NodeId) -> i64 {
         self.committed.brokers[&broker].epoch
     }
 
     pub fn heartbeat(
         &mut self,
-        broker: i32,
+        broker: NodeId,
         with: impl FnOnce(&mut BrokerHeartbeatRequest),
     ) -> BrokerHeartbeatResponse {
         let mut request = BrokerHeartbeatRequest {
-            broker_id: broker,
+            broker_id: broker.0,
             broker_epoch: self.epoch(broker),
             current_metadata_offset: self.log.len() as i64 - 1,
             ..Default::default()
         };
         with(&mut request);
-        let result = self.controller.heartbeat(&request, self.log.len() as i64, self.now());
+        let result = self.controller.heartbeat(&request, Offset(self.log.len() as i64), self.now());
         self.append(result.records);
         result.response
     }
 
-    pub fn kill(&mut self, broker: i32) {
+    pub fn kill(&mut self, broker: NodeId) {
         let records = self.controller.broker_died(broker, self.now());
         self.append(records);
     }
@@ -170,27 +176,27 @@ impl Cluster {
         *self.committed.topic(topic).expect("topic").partitions[&0].clone()
     }
 
-    pub fn alter_isr(&mut self, topic: &str, isr: &[i32]) -> ErrorCode {
-        let isr: Vec<(i32, i64)> = isr.iter().map(|r| (*r, self.epoch(*r))).collect();
+    pub fn alter_isr(&mut self, topic: &str, isr: &[NodeId]) -> ErrorCode {
+        let isr: Vec<(NodeId, i64)> = isr.iter().map(|r| (*r, self.epoch(*r))).collect();
         self.alter(topic, &isr, |_, _| {})
     }
 
     fn alter(
         &mut self,
         topic: &str,
-        isr: &[(i32, i64)],
+        isr: &[(NodeId, i64)],
         with: impl FnOnce(&mut AlterPartitionRequest, &Partition),
     ) -> ErrorCode {
         use alter_partition_request::{BrokerState, PartitionData, TopicData};
         let p = self.partition(topic);
-        let state = |(broker_id, broker_epoch): &(i32, i64)| BrokerState {
-            broker_id: *broker_id,
+        let state = |(broker_id, broker_epoch): &(NodeId, i64)| BrokerState {
+            broker_id: broker_id.0,
             broker_epoch: *broker_epoch,
             ..Default::default()
         };
         let data = PartitionData {
             partition_index: 0,
-            leader_epoch: p.leader_epoch,
+            leader_epoch: p.leader_epoch.0,
             partition_epoch: p.partition_epoch,
             new_isr_with_epochs: isr.iter().map(state).collect(),
             leader_recovery_state: 0,
@@ -198,7 +204,7 @@ impl Cluster {
         };
         let topic_id = self.committed.topic_ids[topic];
         let mut request = AlterPartitionRequest {
-            broker_id: p.leader,
+            broker_id: p.leader.0,
             broker_epoch: self.committed.brokers.get(&p.leader).map_or(-1, |b| b.epoch),
             topics: vec![TopicData { topic_id, partitions: vec![data], ..Default::default() }],
             ..Default::default()
@@ -235,14 +241,14 @@ fn topic_is_spread_and_a_dead_leader_is_replaced() {
     assert_eq!(cluster.create("peter-test01", 1, 3, &[("min.insync.replicas", "2")]), ErrorCode::None);
     let p = cluster.partition("peter-test01");
     assert_eq!(p.replicas.iter().collect::<BTreeSet<_>>().len(), 3);
-    assert_eq!((p.leader, p.leader_epoch, p.partition_epoch), (p.replicas[0], 0, 0));
+    assert_eq!((p.leader, p.leader_epoch, p.partition_epoch), (p.replicas[0], LeaderEpoch(0), 0));
     assert_eq!(p.isr, p.replicas);
-    let directories: Vec<Uuid> = p.replicas.iter().map(|r| Uuid([100 + *r as u8; 16])).collect();
+    let directories: Vec<Uuid> = p.replicas.iter().map(|r| Uuid([100 + r.0 as u8; 16])).collect();
     assert_eq!(p.directories, directories, "a broker with one directory has its replicas there");
 
     cluster.kill(p.leader);
     let after = cluster.partition("peter-test01");
-    assert_eq!((after.leader, after.leader_epoch), (p.replicas[1], 1));
+    assert_eq!((after.leader, after.leader_epoch), (p.replicas[1], LeaderEpoch(1)));
     assert_eq!(after.isr, p.replicas[1..]);
     assert!(after.elr.is_empty(), "two of two: nobody needs to be eligible");
 
@@ -288,7 +294,7 @@ fn killed_all_at_once_under_a_new_controller() {
     let (controller, records) = Controller::activate(cluster.committed.clone(), settings(), 3, cluster.now());
     cluster.controller = controller;
     cluster.append(records);
-    for broker in 1..=3 {
+    for broker in (1..=3).map(NodeId) {
         cluster.incarnations += 1;
         let request = Cluster::registration(broker, cluster.incarnations, -1);
         cluster.register(&request).expect("nobody has heard of the old incarnation");
@@ -296,7 +302,7 @@ fn killed_all_at_once_under_a_new_controller() {
     let p = cluster.partition("t");
     assert_eq!((p.leader, p.isr.len(), p.elr.len(), p.last_known_elr.len()), (NO_LEADER, 0, 0, 1));
     let last = p.last_known_elr[0];
-    for broker in [1, 2, 3].iter().filter(|b| **b != last).chain([&last]) {
+    for broker in [1, 2, 3].map(NodeId).iter().filter(|b| **b != last).chain([&last]) {
         assert!(!cluster.heartbeat(*broker, |_| {}).is_fenced);
     }
     let p = cluster.partition("t");
@@ -309,32 +315,32 @@ fn killed_all_at_once_under_a_new_controller() {
 fn sessions_decide_who_may_register() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 3, 3, &[]);
-    let other = Cluster::registration(1, 99, -1);
+    let other = Cluster::registration(NodeId(1), 99, -1);
     assert_eq!(cluster.register(&other), Err(ErrorCode::DuplicateBrokerRegistration));
-    let same = Cluster::registration(1, 1, -1);
-    let epoch = cluster.epoch(1);
+    let same = Cluster::registration(NodeId(1), 1, -1);
+    let epoch = cluster.epoch(NodeId(1));
     assert_eq!(cluster.register(&same), Ok(epoch), "the same incarnation only amends");
-    assert!(!cluster.committed.brokers[&1].fenced);
+    assert!(!cluster.committed.brokers[&NodeId(1)].fenced);
 
     cluster.now_ms += 8_999;
-    cluster.heartbeat(2, |_| {});
-    cluster.heartbeat(3, |_| {});
+    cluster.heartbeat(NodeId(2), |_| {});
+    cluster.heartbeat(NodeId(3), |_| {});
     cluster.now_ms += 1;
     let records = cluster.controller.tick(cluster.now());
     cluster.append(records);
-    assert!(cluster.committed.brokers[&1].fenced && !cluster.committed.brokers[&2].fenced);
+    assert!(cluster.committed.brokers[&NodeId(1)].fenced && !cluster.committed.brokers[&NodeId(2)].fenced);
     for p in cluster.committed.topic("t").unwrap().partitions.values() {
-        assert!(p.leader != 1 && !p.isr.contains(&1));
+        assert!(p.leader != NodeId(1) && !p.isr.contains(&NodeId(1)));
     }
     assert!(cluster.register(&other).is_ok());
     let stale = BrokerHeartbeatRequest { broker_id: 1, broker_epoch: epoch, ..Default::default() };
-    let result = cluster.controller.heartbeat(&stale, 0, cluster.now());
+    let result = cluster.controller.heartbeat(&stale, Offset(0), cluster.now());
     assert_eq!(result.response.error_code, ErrorCode::StaleBrokerEpoch as i16);
 
-    let mut bad = Cluster::registration(4, 50, -1);
+    let mut bad = Cluster::registration(NodeId(4), 50, -1);
     bad.log_dirs = vec![Uuid([102; 16])];
     assert_eq!(cluster.register(&bad), Err(ErrorCode::InvalidRegistration), "a directory of broker 2");
-    let mut old = Cluster::registration(4, 50, -1);
+    let mut old = Cluster::registration(NodeId(4), 50, -1);
     old.features.retain(|f| f.name != "transaction.version");
     assert_eq!(cluster.register(&old), Err(ErrorCode::UnsupportedVersion));
 }
@@ -353,7 +359,7 @@ fn alter_partition_is_validated() {
     assert_eq!(cluster.alter("t", &all, |r, _| r.topics[0].topic_id = Uuid([9; 16])), ErrorCode::UnknownTopicId);
     let unknown = |r: &mut AlterPartitionRequest, _: &Partition| r.topics[0].partitions[0].partition_index = 1;
     assert_eq!(cluster.alter("t", &all, unknown), ErrorCode::UnknownTopicOrPartition);
-    let mut change = |with: fn(&mut alter_partition_request::PartitionData), isr: &[(i32, i64)]| {
+    let mut change = |with: fn(&mut alter_partition_request::PartitionData), isr: &[(NodeId, i64)]| {
         cluster.alter("t", isr, |r, _| {
             let mut partition = data(r);
             with(&mut partition);
@@ -366,18 +372,22 @@ fn alter_partition_is_validated() {
     assert_eq!(change(|p| p.partition_epoch -= 1, &all), ErrorCode::InvalidUpdateVersion);
     assert_eq!(change(|p| p.leader_recovery_state = 1, &all[..1]), ErrorCode::InvalidRequest);
     assert_eq!(change(|_| {}, &all[1..]), ErrorCode::InvalidRequest, "without the leader");
-    assert_eq!(change(|_| {}, &[all[0], (9, 1)]), ErrorCode::InvalidRequest, "not a replica");
+    assert_eq!(change(|_| {}, &[all[0], (NodeId(9), 1)]), ErrorCode::InvalidRequest, "not a replica");
     assert_eq!(change(|_| {}, &[all[0], all[0]]), ErrorCode::InvalidRequest, "twice");
     assert_eq!(change(|_| {}, &[all[0], (second, e2 + 1)]), ErrorCode::IneligibleReplica);
     assert_eq!(change(|_| {}, &all[..2]), ErrorCode::None, "shrink");
     assert_eq!(change(|_| {}, &[all[0], (second, -1), all[2]]), ErrorCode::None, "expand");
-    let other = cluster.alter("t", &all, |r, _| (r.broker_id, r.broker_epoch) = (second, e2));
+    let other = cluster.alter("t", &all, |r, _| (r.broker_id, r.broker_epoch) = (second.0, e2));
     assert_eq!(other, ErrorCode::InvalidRequest, "not the leader");
 
     cluster.kill(third);
     assert_eq!(cluster.alter("t", &all, |_, _| {}), ErrorCode::IneligibleReplica, "fenced");
     let shrunk = cluster.partition("t");
-    assert_eq!((shrunk.leader, shrunk.leader_epoch), (leader, 0), "the leader stayed and its epoch with it");
+    assert_eq!(
+        (shrunk.leader, shrunk.leader_epoch),
+        (leader, LeaderEpoch(0)),
+        "the leader stayed and its epoch with it"
+    );
     assert_eq!(cluster.alter_isr("t", &[leader]), ErrorCode::None);
     assert_eq!(cluster.partition("t").elr, [second], "one of two: who leaves stays eligible");
 }
@@ -387,7 +397,7 @@ fn controlled_shutdown_moves_leaders_and_waits_for_all_brokers() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 6, 3, &[]);
     let leaving = cluster.committed.topic("t").unwrap().partitions[&0].leader;
-    let others: Vec<i32> = (1..=3).filter(|b| *b != leaving).collect();
+    let others: Vec<NodeId> = (1..=3).map(NodeId).filter(|b| *b != leaving).collect();
     let answer = cluster.heartbeat(leaving, |r| r.want_shut_down = true);
     assert!(!answer.should_shut_down && !answer.is_fenced);
     assert!(cluster.committed.brokers[&leaving].in_controlled_shutdown);
@@ -428,7 +438,7 @@ fn preferred_leaders_are_elected_on_request_and_periodically() {
     assert_eq!(elect(&mut cluster), ErrorCode::PreferredLeaderNotAvailable);
     cluster.start(preferred, -1);
     let leader = cluster.partition("t").leader;
-    let isr: Vec<i32> = cluster.partition("t").isr.iter().copied().chain([preferred]).collect();
+    let isr: Vec<NodeId> = cluster.partition("t").isr.iter().copied().chain([preferred]).collect();
     assert_eq!(cluster.alter_isr("t", &isr), ErrorCode::None);
     assert_eq!(cluster.partition("t").leader, leader);
     assert_eq!(elect(&mut cluster), ErrorCode::None);
@@ -440,7 +450,7 @@ fn preferred_leaders_are_elected_on_request_and_periodically() {
     assert_ne!(cluster.partition("t").leader, preferred);
     for _ in 0..70 {
         cluster.now_ms += 5_000;
-        for broker in 1..=3 {
+        for broker in (1..=3).map(NodeId) {
             cluster.heartbeat(broker, |_| {});
         }
         assert!(cluster.controller.next_deadline() <= cluster.now_ms, "a NoOp is due at the latest");
@@ -487,161 +497,6 @@ fn a_killed_broker_that_is_back_at_once_leads_again_with_all_records() {
     cluster.start(leader, epoch);
     let p = cluster.partition("t");
     assert_eq!((p.leader, &p.isr[..], p.is_recovering), (leader, &[leader][..], false));
-}
-
-#[test]
-fn placement_spreads_leaders_and_racks() {
-    let mut cluster = Cluster::new(settings());
-    for (broker, rack) in [(1, "a"), (2, "a"), (3, "b"), (4, "b"), (5, "c")] {
-        let mut request = Cluster::registration(broker, broker as u8, -1);
-        request.rack = Some(rack.into());
-        cluster.register(&request).unwrap();
-        cluster.heartbeat(broker, |_| {});
-    }
-    assert_eq!(cluster.create("t", 60, 3, &[]), ErrorCode::None);
-    let rack = |broker: &i32| cluster.committed.brokers[broker].rack.clone();
-    let mut leaders = [0; 6];
-    let partitions = &cluster.committed.topic("t").unwrap().partitions;
-    assert_eq!(partitions.len(), 60);
-    for p in partitions.values() {
-        assert_eq!(p.replicas.iter().map(rack).collect::<BTreeSet<_>>().len(), 3, "{:?}", p.replicas);
-        leaders[p.leader as usize] += 1;
-    }
-    assert!(leaders[1..].iter().all(|n| *n >= 5), "leaders are spread over racks, not brokers: {leaders:?}");
-
-    // Many partitions on few brokers, some fenced: the placer must neither loop nor repeat a broker.
-    cluster.kill(5);
-    cluster.kill(4);
-    for factor in 1..=5 {
-        assert_eq!(cluster.create(&format!("f{factor}"), 100, factor, &[]), ErrorCode::None);
-        for p in cluster.committed.topic(&format!("f{factor}")).unwrap().partitions.values() {
-            assert_eq!(p.replicas.iter().collect::<BTreeSet<_>>().len(), factor as usize);
-            assert!(![4, 5].contains(&p.leader));
-        }
-    }
-}
-
-#[test]
-fn bad_topics_are_refused_one_by_one() {
-    let mut cluster = Cluster::of_three();
-    for name in ["a.b", "c_d_e", "f.g_h"] {
-        assert_eq!(cluster.create(name, 1, 3, &[]), ErrorCode::None);
-    }
-    for (name, partitions, factor, expected) in [
-        ("", 1, 1, ErrorCode::InvalidTopicException),
-        ("..", 1, 1, ErrorCode::InvalidTopicException),
-        ("bad name!", 1, 1, ErrorCode::InvalidTopicException),
-        ("a_b", 1, 1, ErrorCode::InvalidTopicException),
-        ("c.d_e", 1, 1, ErrorCode::InvalidTopicException),
-        ("f_g.h", 1, 1, ErrorCode::InvalidTopicException),
-        ("a.b", 1, 1, ErrorCode::TopicAlreadyExists),
-        ("__cluster_metadata", 1, 1, ErrorCode::InvalidRequest),
-        ("t", 0, 1, ErrorCode::InvalidPartitions),
-        ("t", -2, 1, ErrorCode::InvalidPartitions),
-        ("t", 1, 0, ErrorCode::InvalidReplicationFactor),
-        ("t", 1, 4, ErrorCode::InvalidReplicationFactor),
-        ("t", 10_001, 1, ErrorCode::PolicyViolation),
-        ("t", i32::MAX, 1, ErrorCode::PolicyViolation),
-    ] {
-        assert_eq!(cluster.create(name, partitions, factor, &[]), expected, "{name} {partitions} {factor}");
-    }
-    assert_eq!(cluster.create(&"x".repeat(250), 1, 1, &[]), ErrorCode::InvalidTopicException);
-    assert_eq!(cluster.create(&"x".repeat(249), 1, 1, &[]), ErrorCode::None);
-
-    let topic = |name: &'static str, assignment: &[&[i32]]| create_topics_request::CreatableTopic {
-        name: name.into(),
-        num_partitions: -1,
-        replication_factor: -1,
-        assignments: assignment
-            .iter()
-            .enumerate()
-            .map(|(i, brokers)| create_topics_request::CreatableReplicaAssignment {
-                partition_index: i as i32,
-                broker_ids: brokers.to_vec(),
-                ..Default::default()
-            })
-            .collect(),
-        ..Default::default()
-    };
-    let request = CreateTopicsRequest {
-        topics: vec![
-            topic("m1", &[&[2, 1], &[3, 2]]),
-            topic("m2", &[&[2, 2]]),
-            topic("m3", &[&[2, 9]]),
-            topic("m4", &[&[1], &[1, 2]]),
-            topic("twice", &[&[1]]),
-            topic("twice", &[&[1]]),
-        ],
-        validate_only: true,
-        ..Default::default()
-    };
-    assert_eq!(cluster.create("t", 1, 1, &[("no.such.config", "1")]), ErrorCode::InvalidConfig);
-    assert_eq!(cluster.create("t", 1, 1, &[("retention.ms", "abc")]), ErrorCode::InvalidConfig);
-    let result = cluster.controller.create_topics(&request, &mut MutationQuota::unlimited());
-    assert!(result.records.is_empty(), "validate only");
-    let codes: Vec<(String, i16)> = result.response.topics.iter().map(|t| (t.name.to_string(), t.error_code)).collect();
-    let bad = ErrorCode::InvalidReplicaAssignment as i16;
-    let invalid = ErrorCode::InvalidRequest as i16;
-    let expected = [("m1", 0), ("m2", bad), ("m3", bad), ("m4", bad), ("twice", invalid)];
-    assert_eq!(codes, expected.map(|(name, code)| (name.to_owned(), code)));
-}
-
-#[test]
-fn disabled_deletion_does_not_reveal_which_topics_exist() {
-    let mut cluster = Cluster::new(settings_with(("delete.topic.enable", "false")));
-    let state = delete_topics_request::DeleteTopicState { name: Some("nope".into()), ..Default::default() };
-    let request = DeleteTopicsRequest { topics: vec![state], ..Default::default() };
-    let result = cluster.controller.delete_topics(&request, 6, &mut MutationQuota::unlimited());
-    assert_eq!(ErrorCode::from_i16(result.response.responses[0].error_code), ErrorCode::TopicDeletionDisabled);
-}
-
-#[test]
-fn partitions_are_added_and_topics_deleted() {
-    let mut cluster = Cluster::of_three();
-    cluster.create("t", 1, 2, &[]);
-    let add = |cluster: &mut Cluster, name: &'static str, count| {
-        let topic = create_partitions_request::CreatePartitionsTopic {
-            name: name.into(),
-            count,
-            assignments: None,
-            ..Default::default()
-        };
-        let request = CreatePartitionsRequest { topics: vec![topic], ..Default::default() };
-        let result = cluster.controller.create_partitions(&request, &mut MutationQuota::unlimited());
-        cluster.append(result.records);
-        let entry = &result.response.results[0];
-        (ErrorCode::from_i16(entry.error_code), entry.error_message.as_deref().unwrap_or("").to_owned())
-    };
-    cluster.create("__consumer_offsets", 1, 2, &[]);
-    assert_eq!(add(&mut cluster, "__consumer_offsets", 4).0, ErrorCode::InvalidTopicException);
-    assert_eq!(add(&mut cluster, "t", 4).0, ErrorCode::None);
-    assert!(cluster.committed.topic("t").unwrap().partitions.values().all(|p| p.replicas.len() == 2));
-    let fewer = "The topic t currently has 4 partition(s); 2 would not be an increase.".to_owned();
-    assert_eq!(add(&mut cluster, "t", 2), (ErrorCode::InvalidPartitions, fewer));
-    assert_eq!(add(&mut cluster, "nope", 2).0, ErrorCode::UnknownTopicOrPartition);
-    let why =
-        cluster.controller.check_manual_assignment(&[1, 2, 3], &[], Some(2)).unwrap_err().message.unwrap_or_default();
-    assert!(why.ends_with("but the previous partitions to 2"), "{why}");
-
-    let state = |name: Option<&'static str>, topic_id| delete_topics_request::DeleteTopicState {
-        name: name.map(Into::into),
-        topic_id,
-        ..Default::default()
-    };
-    let id = cluster.committed.topic_ids["t"];
-    let mut delete = |topics: Vec<delete_topics_request::DeleteTopicState<'static>>| {
-        let request = DeleteTopicsRequest { topics, ..Default::default() };
-        let result = cluster.controller.delete_topics(&request, 6, &mut MutationQuota::unlimited());
-        cluster.append(result.records);
-        result.response.responses.iter().map(|r| ErrorCode::from_i16(r.error_code)).collect::<Vec<_>>()
-    };
-    assert_eq!(delete(vec![state(Some("t"), id)]), [ErrorCode::InvalidRequest]);
-    let twice = vec![state(Some("t"), Uuid::ZERO), state(Some("t"), Uuid::ZERO)];
-    assert_eq!(delete(twice), [ErrorCode::InvalidRequest]);
-    assert_eq!(delete(vec![state(None, Uuid([3; 16]))]), [ErrorCode::UnknownTopicId]);
-    assert_eq!(delete(vec![state(Some("u"), Uuid::ZERO)]), [ErrorCode::UnknownTopicOrPartition]);
-    assert_eq!(delete(vec![state(None, id)]), [ErrorCode::None]);
-    assert_eq!(delete(vec![state(None, id)]), [ErrorCode::UnknownTopicId]);
 }
 
 impl Cluster {
@@ -691,11 +546,11 @@ fn min_isr_changes_clear_the_eligible_replicas() {
 fn failed_directory_and_producer_ids() {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 3, 3, &[]);
-    cluster.heartbeat(2, |r| r.offline_log_dirs = vec![Uuid([102; 16])]);
+    cluster.heartbeat(NodeId(2), |r| r.offline_log_dirs = vec![Uuid([102; 16])]);
     for p in cluster.committed.topic("t").unwrap().partitions.values() {
-        assert!(p.leader != 2 && !p.isr.contains(&2));
+        assert!(p.leader != NodeId(2) && !p.isr.contains(&NodeId(2)));
     }
-    let broker_epoch = cluster.epoch(1);
+    let broker_epoch = cluster.epoch(NodeId(1));
     let request = AllocateProducerIdsRequest { broker_id: 1, broker_epoch, ..Default::default() };
     let blocks: Vec<i64> = (0..2)
         .map(|_| {
@@ -721,7 +576,7 @@ fn random_histories_keep_the_invariants() {
 
 impl Cluster {
     pub fn random_step(&mut self, rng: &mut fastrand::Rng) {
-        let broker = rng.i32(1..=4);
+        let broker = NodeId(rng.i32(1..=4));
         let registered = self.committed.brokers.contains_key(&broker);
         self.now_ms += rng.i64(0..1_500);
         let topics: Vec<String> = self.committed.topic_ids.keys().cloned().collect();
@@ -735,7 +590,7 @@ impl Cluster {
             2..=5 if registered => {
                 let (fence, shut_down) = (rng.u8(0..12) == 0, rng.u8(0..8) == 0);
                 let behind = rng.i64(0..3);
-                let offline = if rng.u8(0..20) == 0 { vec![Uuid([100 + broker as u8; 16])] } else { Vec::new() };
+                let offline = if rng.u8(0..20) == 0 { vec![Uuid([100 + broker.0 as u8; 16])] } else { Vec::new() };
                 self.heartbeat(broker, |r| {
                     (r.want_fence, r.want_shut_down, r.offline_log_dirs) = (fence, shut_down, offline);
                     r.current_metadata_offset -= behind;
@@ -743,7 +598,7 @@ impl Cluster {
             }
             6 => self.kill(broker),
             7 if rng.u8(0..6) == 0 => {
-                let request = UnregisterBrokerRequest { broker_id: broker, ..Default::default() };
+                let request = UnregisterBrokerRequest { broker_id: broker.0, ..Default::default() };
                 let result = self.controller.unregister_broker(&request);
                 self.append(result.records);
             }
@@ -762,7 +617,7 @@ impl Cluster {
             10 | 11 if !topics.is_empty() => {
                 let name = &topics[rng.usize(..topics.len())];
                 let p = self.partition(name);
-                let mut isr: Vec<(i32, i64)> = p.replicas.iter().map(|r| (*r, -1)).collect();
+                let mut isr: Vec<(NodeId, i64)> = p.replicas.iter().map(|r| (*r, -1)).collect();
                 isr.retain(|_| rng.u8(0..4) > 0);
                 self.alter(name, &isr, |_, _| {});
             }
@@ -774,7 +629,7 @@ impl Cluster {
             }
             14 | 15 if !topics.is_empty() => {
                 let name = topics[rng.usize(..topics.len())].clone();
-                let mut replicas: Vec<i32> = (1..=4).filter(|_| rng.bool()).collect();
+                let mut replicas: Vec<NodeId> = (1..=4).map(NodeId).filter(|_| rng.bool()).collect();
                 rng.shuffle(&mut replicas);
                 // One in four reassignments is a cancellation.
                 let _ = self.reassign(&name, (rng.u8(0..4) > 0).then_some(&replicas));
@@ -793,7 +648,11 @@ impl Cluster {
     }
 }
 
-fn sorted(ids: &[i32]) -> Vec<i32> {
+pub(super) fn ids(numbers: &[i32]) -> Vec<NodeId> {
+    NodeId::from_wire(numbers)
+}
+
+fn sorted(ids: &[NodeId]) -> Vec<NodeId> {
     let mut ids = ids.to_vec();
     ids.sort_unstable();
     ids

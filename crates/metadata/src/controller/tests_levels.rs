@@ -1,6 +1,7 @@
 //! Runs a controller at every level of metadata.version. The oldest node that supports a level must be able to read
 //! what the controller writes at that level.
 
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::Uuid;
@@ -92,7 +93,7 @@ fn upgrade(cluster: &mut Cluster, feature: &str, level: i16, upgrade_type: i8) -
 
 /// Runs an operation that [`Cluster::random_step`] omits because it does not affect partition leaders.
 fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
-    let broker = rng.i32(1..=3);
+    let broker = NodeId(rng.i32(1..=3));
     match rng.u8(0..6) {
         0 => {
             use alter_user_scram_credentials_request::ScramCredentialUpsertion;
@@ -110,8 +111,8 @@ fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
         }
         1 => {
             let request = ControllerRegistrationRequest {
-                controller_id: broker,
-                incarnation_id: Uuid([broker as u8; 16]),
+                controller_id: broker.0,
+                incarnation_id: Uuid([broker.0 as u8; 16]),
                 features: vec![controller_registration_request::Feature {
                     name: METADATA_VERSION.into(),
                     min_supported_version: 7,
@@ -125,7 +126,7 @@ fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
         }
         2 if cluster.committed.brokers.contains_key(&broker) => {
             let broker_epoch = cluster.epoch(broker);
-            let request = AllocateProducerIdsRequest { broker_id: broker, broker_epoch, ..Default::default() };
+            let request = AllocateProducerIdsRequest { broker_id: broker.0, broker_epoch, ..Default::default() };
             let result = cluster.controller.allocate_producer_ids(&request);
             cluster.append(result.records);
         }
@@ -136,10 +137,10 @@ fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
                 partitions: vec![PartitionData { partition_index: 0, ..Default::default() }],
                 ..Default::default()
             });
-            let id = Uuid([100 + broker as u8; 16]);
+            let id = Uuid([100 + broker.0 as u8; 16]);
             let directory = DirectoryData { id, topics: topics.collect(), ..Default::default() };
             let request = AssignReplicasToDirsRequest {
-                broker_id: broker,
+                broker_id: broker.0,
                 broker_epoch: cluster.epoch(broker),
                 directories: vec![directory],
                 ..Default::default()
@@ -148,7 +149,7 @@ fn other_step(cluster: &mut Cluster, rng: &mut fastrand::Rng) {
             cluster.append(result.records);
         }
         5 if cluster.committed.brokers.contains_key(&broker) => {
-            cluster.heartbeat(broker, |r| r.cordoned_log_dirs = Some(vec![Uuid([100 + broker as u8; 16])]));
+            cluster.heartbeat(broker, |r| r.cordoned_log_dirs = Some(vec![Uuid([100 + broker.0 as u8; 16])]));
         }
         _ => {}
     }
@@ -160,7 +161,7 @@ fn every_level_writes_only_the_records_it_allows() {
         for seed in 0..3 {
             let mut rng = fastrand::Rng::with_seed(seed);
             let mut cluster = Cluster::new(at(*level));
-            for broker in 1..=3 {
+            for broker in (1..=3).map(NodeId) {
                 cluster.start(broker, -1);
             }
             for _ in 0..150 {
@@ -184,12 +185,12 @@ fn every_level_writes_only_the_records_it_allows() {
 fn brokers_cordon_directories_since_4_3() {
     const KEY: &str = "cordoned.log.dirs";
     let mut cluster = Cluster::new(at(29));
-    cluster.start(2, -1);
+    cluster.start(NodeId(2), -1);
     let of = (4, "2");
     assert_eq!(cluster.alter_config(true, of, (KEY, 0, Some("/a"))), ErrorCode::InvalidConfig);
     assert_eq!(cluster.alter_config(true, of, (KEY, 1, None)), ErrorCode::InvalidConfig);
     let mut cluster = Cluster::new(at(30));
-    cluster.start(2, -1);
+    cluster.start(NodeId(2), -1);
     assert_eq!(cluster.alter_config(false, of, (KEY, 0, Some("/a"))), ErrorCode::InvalidConfig);
     assert_eq!(cluster.alter_config(true, of, (KEY, 0, Some("/a,/b"))), ErrorCode::None);
     assert_eq!(cluster.alter_config(false, of, (KEY, 0, Some("*"))), ErrorCode::InvalidConfig);
@@ -214,7 +215,7 @@ fn a_controller_is_unregistered_only_at_a_level_with_that_record() {
         };
         assert_eq!(unregister(1), ErrorCode::InvalidRequest, "the active controller");
         assert_eq!(unregister(2), expected);
-        assert_eq!(cluster.committed.controllers.contains_key(&2), expected != ErrorCode::None);
+        assert_eq!(cluster.committed.controllers.contains_key(&NodeId(2)), expected != ErrorCode::None);
     }
 }
 
@@ -234,7 +235,7 @@ fn a_cluster_upgrades_from_the_lowest_level_to_the_latest() {
     for seed in 0..5 {
         let mut rng = fastrand::Rng::with_seed(seed);
         let mut cluster = Cluster::new(at(7));
-        for broker in 1..=3 {
+        for broker in (1..=3).map(NodeId) {
             cluster.start(broker, -1);
         }
         for (level, name) in METADATA_VERSIONS {
@@ -252,8 +253,8 @@ fn a_cluster_upgrades_from_the_lowest_level_to_the_latest() {
 #[test]
 fn an_older_node_blocks_an_upgrade() {
     let mut cluster = Cluster::new(at(21));
-    cluster.start(1, -1);
-    let mut older = Cluster::registration(2, 77, -1);
+    cluster.start(NodeId(1), -1);
+    let mut older = Cluster::registration(NodeId(2), 77, -1);
     for feature in older.features.iter_mut().filter(|f| f.name == METADATA_VERSION) {
         feature.max_supported_version = 21;
     }
@@ -291,7 +292,7 @@ fn levels_above_ours_and_unknown_features_are_refused() {
 #[test]
 fn clusters_below_the_lowest_level_and_migrations_are_not_served() {
     let mut cluster = Cluster::new(at(7));
-    cluster.start(1, -1);
+    cluster.start(NodeId(1), -1);
     let image = cluster.committed.clone();
     assert_eq!(MetadataImage::default().unsupported_cluster_reason(), None, "an empty log is a new cluster");
     assert_eq!(image.unsupported_cluster_reason(), None);

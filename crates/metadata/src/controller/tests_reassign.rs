@@ -2,19 +2,20 @@
 
 use protocol::error::ErrorCode;
 use protocol::messages::*;
+use protocol::{LeaderEpoch, NodeId};
 
 use super::MutationQuota;
-use super::tests::Cluster;
+use super::tests::{Cluster, ids};
 
 impl Cluster {
     /// Reassigns partition 0 of a topic. Without replicas it cancels the reassignment.
-    pub fn reassign(&mut self, topic: &str, replicas: Option<&[i32]>) -> ErrorCode {
+    pub fn reassign(&mut self, topic: &str, replicas: Option<&[NodeId]>) -> ErrorCode {
         self.reassign_within(topic, replicas, true)
     }
 
-    fn reassign_within(&mut self, topic: &str, replicas: Option<&[i32]>, may_change_factor: bool) -> ErrorCode {
+    fn reassign_within(&mut self, topic: &str, replicas: Option<&[NodeId]>, may_change_factor: bool) -> ErrorCode {
         use alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
-        let partition = ReassignablePartition { replicas: replicas.map(<[i32]>::to_vec), ..Default::default() };
+        let partition = ReassignablePartition { replicas: replicas.map(NodeId::to_wire), ..Default::default() };
         let topic = ReassignableTopic { name: topic.into(), partitions: vec![partition], ..Default::default() };
         let request = AlterPartitionReassignmentsRequest {
             topics: vec![topic],
@@ -45,8 +46,8 @@ impl Cluster {
 
     fn of_five() -> Cluster {
         let mut cluster = Cluster::of_three();
-        cluster.start(4, -1);
-        cluster.start(5, -1);
+        cluster.start(NodeId(4), -1);
+        cluster.start(NodeId(5), -1);
         cluster
     }
 
@@ -62,22 +63,19 @@ impl Cluster {
 fn a_reassignment_completes_when_all_new_replicas_are_in_sync() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1, 2, 3]);
-    assert_eq!(cluster.reassign("t", Some(&[4, 5, 3])), ErrorCode::None);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[4, 5, 3]))), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!(
-        (p.replicas.as_slice(), p.adding.as_slice(), p.removing.as_slice()),
-        (&[4, 5, 3, 1, 2][..], &[4, 5][..], &[1, 2][..])
-    );
-    assert_eq!((p.leader, p.isr.as_slice()), (1, &[1, 2, 3][..]), "nothing else changed yet");
+    assert_eq!((&p.replicas, &p.adding, &p.removing), (&ids(&[4, 5, 3, 1, 2]), &ids(&[4, 5]), &ids(&[1, 2])));
+    assert_eq!((p.leader.0, &p.isr), (1, &ids(&[1, 2, 3])), "nothing else changed yet");
     assert_eq!(cluster.listed(), [(vec![4, 5, 3, 1, 2], vec![4, 5], vec![1, 2])]);
-    assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4]), ErrorCode::None);
+    assert_eq!(cluster.alter_isr("t", &ids(&[1, 2, 3, 4])), ErrorCode::None);
     assert!(cluster.partition("t").is_reassigning(), "5 is missing");
     // The last new replica joins the ISR, which removes the leader. Its request takes effect despite the error.
-    assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4, 5]), ErrorCode::NewLeaderElected);
+    assert_eq!(cluster.alter_isr("t", &ids(&[1, 2, 3, 4, 5])), ErrorCode::NewLeaderElected);
     let p = cluster.partition("t");
-    assert_eq!((p.replicas.as_slice(), p.leader, p.is_reassigning()), (&[4, 5, 3][..], 4, false));
-    assert_eq!(p.isr, [3, 4, 5]);
-    assert!(p.leader_epoch > 0 && p.directories.len() == 3);
+    assert_eq!((&p.replicas, p.leader.0, p.is_reassigning()), (&ids(&[4, 5, 3]), 4, false));
+    assert_eq!(p.isr, ids(&[3, 4, 5]));
+    assert!(p.leader_epoch > LeaderEpoch(0) && p.directories.len() == 3);
     assert!(cluster.listed().is_empty());
 }
 
@@ -85,21 +83,21 @@ fn a_reassignment_completes_when_all_new_replicas_are_in_sync() {
 fn replicas_can_be_reordered_or_only_removed() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1, 2, 3]);
-    assert_eq!(cluster.reassign("t", Some(&[3, 1, 2])), ErrorCode::None);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[3, 1, 2]))), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!((p.replicas.as_slice(), p.leader, p.is_reassigning()), (&[3, 1, 2][..], 1, false), "the leader stays");
-    assert_eq!(cluster.reassign_within("t", Some(&[1]), false), ErrorCode::InvalidReplicationFactor);
-    assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
+    assert_eq!((&p.replicas, p.leader.0, p.is_reassigning()), (&ids(&[3, 1, 2]), 1, false), "the leader stays");
+    assert_eq!(cluster.reassign_within("t", Some(&ids(&[1])), false), ErrorCode::InvalidReplicationFactor);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[2, 3]))), ErrorCode::None);
     let p = cluster.partition("t");
     assert_eq!(
-        (p.replicas.as_slice(), p.leader, p.is_reassigning()),
-        (&[2, 3][..], 2, false),
+        (&p.replicas, p.leader.0, p.is_reassigning()),
+        (&ids(&[2, 3]), 2, false),
         "at once, and led by one that stays"
     );
-    cluster.kill(3);
-    assert_eq!(cluster.reassign("t", Some(&[3])), ErrorCode::None);
+    cluster.kill(NodeId(3));
+    assert_eq!(cluster.reassign("t", Some(&ids(&[3]))), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!((p.leader, p.is_reassigning()), (2, true), "the one that is to stay is not in sync");
+    assert_eq!((p.leader.0, p.is_reassigning()), (2, true), "the one that is to stay is not in sync");
 }
 
 #[test]
@@ -107,16 +105,16 @@ fn a_reassignment_can_be_cancelled_or_replaced() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1, 2, 3]);
     assert_eq!(cluster.reassign("t", None), ErrorCode::NoReassignmentInProgress);
-    assert_eq!(cluster.reassign("t", Some(&[4, 2, 3])), ErrorCode::None);
-    assert_eq!(cluster.reassign("t", Some(&[4, 2, 3])), ErrorCode::None, "said again");
+    assert_eq!(cluster.reassign("t", Some(&ids(&[4, 2, 3]))), ErrorCode::None);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[4, 2, 3]))), ErrorCode::None, "said again");
     assert_eq!(cluster.listed(), [(vec![4, 2, 3, 1], vec![4], vec![1])]);
-    assert_eq!(cluster.reassign("t", Some(&[1, 4, 5])), ErrorCode::None, "1 may stay after all, 5 comes as well");
+    assert_eq!(cluster.reassign("t", Some(&ids(&[1, 4, 5]))), ErrorCode::None, "1 may stay after all, 5 comes as well");
     assert_eq!(cluster.listed(), [(vec![1, 4, 5, 2, 3], vec![4, 5], vec![2, 3])]);
-    assert_eq!(cluster.alter_isr("t", &[1, 2, 3, 4]), ErrorCode::None);
+    assert_eq!(cluster.alter_isr("t", &ids(&[1, 2, 3, 4])), ErrorCode::None);
     assert_eq!(cluster.reassign("t", None), ErrorCode::None);
     let p = cluster.partition("t");
-    assert_eq!((p.replicas.as_slice(), p.isr.as_slice(), p.is_reassigning()), (&[1, 2, 3][..], &[1, 2, 3][..], false));
-    assert_eq!(p.leader, 1);
+    assert_eq!((&p.replicas, &p.isr, p.is_reassigning()), (&ids(&[1, 2, 3]), &ids(&[1, 2, 3]), false));
+    assert_eq!(p.leader.0, 1);
 }
 
 #[test]
@@ -124,7 +122,7 @@ fn a_cancellation_keeps_the_only_in_sync_replica_even_if_elections_may_be_unclea
     let mut cluster = Cluster::of_five();
     cluster.create("t", 1, 1, &[("unclean.leader.election.enable", "true")]);
     let original = cluster.partition("t").leader;
-    let new = [original % 5 + 1, (original + 1) % 5 + 1];
+    let new = [original.0 % 5 + 1, (original.0 + 1) % 5 + 1].map(NodeId);
     assert_eq!(cluster.reassign("t", Some(&new)), ErrorCode::None);
     assert_eq!(cluster.alter_isr("t", &[original, new[0]]), ErrorCode::None);
     cluster.kill(original);
@@ -138,13 +136,13 @@ fn a_cancellation_restores_the_original_replicas_after_any_change_of_plan() {
         for second in [&[2][..], &[4], &[1, 2], &[3, 4]] {
             let mut cluster = Cluster::of_five();
             cluster.assigned("t", &[1]);
-            assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
-            assert_eq!(cluster.alter_isr("t", isr), ErrorCode::None);
-            assert_eq!(cluster.reassign("t", Some(second)), ErrorCode::None);
-            assert_eq!(cluster.partition("t").replicas.contains(&3), second.contains(&3));
+            assert_eq!(cluster.reassign("t", Some(&ids(&[2, 3]))), ErrorCode::None);
+            assert_eq!(cluster.alter_isr("t", &ids(isr)), ErrorCode::None);
+            assert_eq!(cluster.reassign("t", Some(&ids(second))), ErrorCode::None);
+            assert_eq!(cluster.partition("t").replicas.contains(&NodeId(3)), second.contains(&3));
             assert_eq!(cluster.reassign("t", None), ErrorCode::None);
             let p = cluster.partition("t");
-            assert_eq!((&p.replicas[..], &p.isr[..]), (&[1][..], &[1][..]), "{isr:?}, {second:?}");
+            assert_eq!((p.replicas, p.isr), (ids(&[1]), ids(&[1])), "{isr:?}, {second:?}");
         }
     }
 }
@@ -153,39 +151,39 @@ fn a_cancellation_restores_the_original_replicas_after_any_change_of_plan() {
 fn a_change_of_plan_keeps_the_only_complete_replica_until_it_is_copied() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1]);
-    assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
-    assert_eq!(cluster.alter_isr("t", &[1, 3]), ErrorCode::None);
-    cluster.kill(1);
-    assert_eq!(cluster.reassign("t", Some(&[2])), ErrorCode::None);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[2, 3]))), ErrorCode::None);
+    assert_eq!(cluster.alter_isr("t", &ids(&[1, 3])), ErrorCode::None);
+    cluster.kill(NodeId(1));
+    assert_eq!(cluster.reassign("t", Some(&ids(&[2]))), ErrorCode::None);
     assert_eq!(cluster.listed(), [(vec![2, 1, 3], vec![2, 3], vec![1, 3])]);
     assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
-    assert_eq!(cluster.alter_isr("t", &[3, 2]), ErrorCode::NewLeaderElected);
-    assert_eq!(cluster.partition("t").replicas, [2]);
+    assert_eq!(cluster.alter_isr("t", &ids(&[3, 2])), ErrorCode::NewLeaderElected);
+    assert_eq!(cluster.partition("t").replicas, ids(&[2]));
 }
 
 #[test]
 fn a_move_back_must_not_lose_records() {
     let mut cluster = Cluster::of_five();
     cluster.assigned("t", &[1]);
-    assert_eq!(cluster.reassign("t", Some(&[4, 5])), ErrorCode::None);
-    assert_eq!(cluster.alter_isr("t", &[1, 4]), ErrorCode::None);
-    cluster.kill(1);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[4, 5]))), ErrorCode::None);
+    assert_eq!(cluster.alter_isr("t", &ids(&[1, 4])), ErrorCode::None);
+    cluster.kill(NodeId(1));
     let p = cluster.partition("t");
-    assert_eq!((p.leader, p.isr.as_slice(), p.is_reassigning()), (4, &[4][..], true));
+    assert_eq!((p.leader.0, &p.isr, p.is_reassigning()), (4, &ids(&[4]), true));
     assert_eq!(cluster.reassign("t", None), ErrorCode::InvalidReplicaAssignment);
-    assert_eq!(cluster.alter_isr("t", &[4, 5]), ErrorCode::None);
-    assert_eq!(cluster.partition("t").replicas, [4, 5], "what was to go is gone already");
+    assert_eq!(cluster.alter_isr("t", &ids(&[4, 5])), ErrorCode::None);
+    assert_eq!(cluster.partition("t").replicas, ids(&[4, 5]), "what was to go is gone already");
 }
 
 #[test]
 fn invalid_reassignments_are_refused() {
     let mut cluster = Cluster::of_three();
     cluster.assigned("t", &[1, 2]);
-    assert_eq!(cluster.reassign("u", Some(&[1])), ErrorCode::UnknownTopicOrPartition);
+    assert_eq!(cluster.reassign("u", Some(&ids(&[1]))), ErrorCode::UnknownTopicOrPartition);
     for wrong in [&[][..], &[1, 1], &[1, 9], &[-1]] {
-        assert_eq!(cluster.reassign("t", Some(wrong)), ErrorCode::InvalidReplicaAssignment, "{wrong:?}");
+        assert_eq!(cluster.reassign("t", Some(&ids(wrong))), ErrorCode::InvalidReplicaAssignment, "{wrong:?}");
     }
-    assert_eq!(cluster.reassign("t", Some(&[2, 3])), ErrorCode::None);
+    assert_eq!(cluster.reassign("t", Some(&ids(&[2, 3]))), ErrorCode::None);
     let request = DeleteTopicsRequest { topic_names: vec!["t".into()], ..Default::default() };
     let result = cluster.controller.delete_topics(&request, 5, &mut MutationQuota::unlimited());
     cluster.append(result.records);

@@ -1,10 +1,10 @@
 //! Elections after a replica may have lost records, with and without ELR.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::assign_replicas_to_dirs_request::{DirectoryData, PartitionData, TopicData};
 use protocol::messages::*;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 use super::tests::Cluster;
 use super::unclean_recovery::RECOVERY_TIMEOUT_MS;
@@ -13,12 +13,12 @@ use crate::image::{DIRECTORY_LOST, NO_LEADER};
 
 const NEW_DIRECTORY: Uuid = Uuid([200; 16]);
 
-pub(super) fn directory(broker: i32) -> Uuid {
-    Uuid([100 + broker as u8; 16])
+pub(super) fn directory(broker: NodeId) -> Uuid {
+    Uuid([100 + broker.0 as u8; 16])
 }
 
 /// Returns a cluster with the topic `t`, and the replicas of its partition. The first replica leads.
-pub(super) fn with_topic<const N: usize>(has_elr: bool, min_isr: &str) -> (Cluster, [i32; N]) {
+pub(super) fn with_topic<const N: usize>(has_elr: bool, min_isr: &str) -> (Cluster, [NodeId; N]) {
     let mut cluster = Cluster::of_three();
     if !has_elr {
         let off = FeatureLevelRecord { name: "eligible.leader.replicas.version".into(), ..Default::default() };
@@ -32,7 +32,7 @@ pub(super) fn with_topic<const N: usize>(has_elr: bool, min_isr: &str) -> (Clust
 }
 
 /// The follower stops, then the leader.
-fn stopped(has_elr: bool, min_isr: &str) -> (Cluster, [i32; 2]) {
+fn stopped(has_elr: bool, min_isr: &str) -> (Cluster, [NodeId; 2]) {
     let (mut cluster, [leader, follower]) = with_topic(has_elr, min_isr);
     cluster.kill(follower);
     cluster.kill(leader);
@@ -40,7 +40,7 @@ fn stopped(has_elr: bool, min_isr: &str) -> (Cluster, [i32; 2]) {
 }
 
 impl Cluster {
-    fn restart_with(&mut self, broker: i32, is_clean: bool, directory: Uuid) {
+    fn restart_with(&mut self, broker: NodeId, is_clean: bool, directory: Uuid) {
         self.incarnations += 1;
         let mut request = Self::registration(broker, self.incarnations, if is_clean { self.epoch(broker) } else { -1 });
         request.log_dirs = vec![directory];
@@ -48,29 +48,29 @@ impl Cluster {
     }
 
     /// Sends a heartbeat with a log end, or without one as Apache Kafka does. Returns the leader.
-    fn report(&mut self, broker: i32, end: Option<(i32, i64)>) -> i32 {
+    fn report(&mut self, broker: NodeId, end: Option<(i32, i64)>) -> NodeId {
         self.report_with_start(broker, end, 0)
     }
 
-    fn report_with_start(&mut self, broker: i32, end: Option<(i32, i64)>, deleted_end: i64) -> i32 {
+    fn report_with_start(&mut self, broker: NodeId, end: Option<(i32, i64)>, deleted_end: i64) -> NodeId {
         let (partition, leader_epoch) =
             (PartitionKey::new(self.committed.topic_ids["t"], 0), self.partition("t").leader_epoch);
         let report = end.map(|(epoch, offset)| LogEndReport {
             partition,
             leader_epoch,
-            end: LogEnd { epoch, offset },
-            deleted_end,
+            end: LogEnd { epoch: LeaderEpoch(epoch), offset: Offset(offset) },
+            deleted_end: Offset(deleted_end),
         });
         self.heartbeat(broker, |r| r.unknown_tags = report.map(|r| LogEndReport::encode_all([r])).unwrap_or_default());
         self.partition("t").leader
     }
 
     /// Returns the leader.
-    pub(super) fn assign_directory(&mut self, broker_id: i32, id: Uuid) -> i32 {
+    pub(super) fn assign_directory(&mut self, broker: NodeId, id: Uuid) -> NodeId {
         let topic_id = self.committed.topic_ids["t"];
         let topics = vec![TopicData { topic_id, partitions: vec![PartitionData::default()], ..Default::default() }];
         let directories = vec![DirectoryData { id, topics, ..Default::default() }];
-        let broker_epoch = self.epoch(broker_id);
+        let (broker_id, broker_epoch) = (broker.0, self.epoch(broker));
         let request = AssignReplicasToDirsRequest { broker_id, broker_epoch, directories, ..Default::default() };
         let result = self.controller.assign_replicas_to_dirs(&request);
         self.append(result.records);
@@ -133,12 +133,12 @@ fn of_two_equal_logs_the_one_that_has_missed_a_deletion_loses() {
 }
 
 /// Returns the replicas of a partition with unclean elections, as a recovery of the metadata leaves it.
-fn recovered() -> (Cluster, [i32; 3]) {
+fn recovered() -> (Cluster, [NodeId; 3]) {
     let mut cluster = Cluster::of_three();
     cluster.create("t", 1, 3, &[("unclean.leader.election.enable", "true")]);
     let (topic, mut partition) = (cluster.committed.topic_ids["t"], cluster.partition("t"));
-    (1..=3).for_each(|broker| _ = cluster.report(broker, Some((0, 0))));
-    partition.await_recovery(0, &[]);
+    (1..=3).map(NodeId).for_each(|broker| _ = cluster.report(broker, Some((0, 0))));
+    partition.await_recovery(LeaderEpoch(0), &[]);
     let records = cluster.controller.emit(vec![crate::snapshot::partition_record(topic, 0, &partition)]);
     cluster.append(records);
     (cluster, partition.replicas.try_into().expect("three replicas"))
@@ -170,11 +170,12 @@ fn a_partition_that_is_added_after_a_recovery_repeats_no_leader_epoch_of_a_lost_
     cluster.append(result.records);
     let topic = cluster.committed.topic_ids["t"];
     let [old, added] = [0, 1].map(|number| cluster.committed.partition(topic, number).expect("it exists"));
-    assert_eq!([old, added].map(|partition| partition.was_added_after(2)), [false, true]);
+    assert_eq!([old, added].map(|partition| partition.was_added_after(LeaderEpoch(2))), [false, true]);
     assert!(!added.was_added_after(added.leader_epoch));
-    let lost = super::LogSummary { partition: PartitionKey::new(topic, 1), leader_epoch: 2, producer_id: -1 };
+    let lost =
+        super::LogSummary { partition: PartitionKey::new(topic, 1), leader_epoch: LeaderEpoch(2), producer_id: -1 };
     let now = protocol::time::Now { mono_ms: 0, wall_ms: 0 };
-    let records = cluster.controller.reconciliation_records(1, &super::LogInventory(vec![lost]), now);
+    let records = cluster.controller.reconciliation_records(NodeId(1), &super::LogInventory(vec![lost]), now);
     assert!(matches!(records[..], [MetadataRecord::ProducerIds(_)]), "the lost log starts no election");
 }
 
@@ -256,7 +257,7 @@ fn a_sole_replica_leads_again_once_it_has_a_directory() {
 #[test]
 fn a_reassignment_keeps_the_old_replica_until_every_new_one_is_in_sync() {
     let (mut cluster, [old]) = with_topic(true, "1");
-    let new = [old % 3 + 1, (old + 1) % 3 + 1];
+    let new = [old.0 % 3 + 1, (old.0 + 1) % 3 + 1].map(NodeId);
     cluster.reassign("t", Some(&new));
     cluster.alter_isr("t", &[old, new[0]]);
     cluster.assign_directory(new[0], DIRECTORY_LOST);

@@ -1,10 +1,10 @@
 //! The controller's reactions to incomplete, damaged and full replicas that brokers report.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{ElectLeadersRequest, UnregisterBrokerRequest};
 use protocol::time::Now;
 use protocol::wire::UnknownTags;
+use protocol::{NodeId, PartitionKey};
 
 use super::Impairment::{self, DamagedLog, DamagedRanges, FullDisk};
 use super::tests::{Cluster, settings};
@@ -14,7 +14,7 @@ use crate::image::NO_LEADER;
 
 impl Cluster {
     /// Sends a Zwirn broker's heartbeat about `t`, and returns the leader. A full broker also asks to be fenced.
-    fn impair(&mut self, broker: i32, impairment: Option<Impairment>) -> i32 {
+    fn impair(&mut self, broker: NodeId, impairment: Option<Impairment>) -> NodeId {
         let report = ReplicaReport(
             impairment.map(|it| (PartitionKey::new(self.committed.topic_ids["t"], 0), it)).into_iter().collect(),
         );
@@ -25,7 +25,7 @@ impl Cluster {
         self.partition("t").leader
     }
 
-    fn elect_preferred(&mut self) -> i32 {
+    fn elect_preferred(&mut self) -> NodeId {
         let request = ElectLeadersRequest { election_type: 0, topic_partitions: None, ..Default::default() };
         let result = self.controller.elect_leaders(&request);
         self.append(result.records);
@@ -33,7 +33,7 @@ impl Cluster {
     }
 
     /// Restarts a broker after a clean shutdown, up to a heartbeat that it sends before it has opened its replicas.
-    fn begin_restart(&mut self, broker: i32) {
+    fn begin_restart(&mut self, broker: NodeId) {
         self.kill(broker);
         self.incarnations += 1;
         self.register(&Self::registration(broker, self.incarnations, self.epoch(broker))).expect("registered");
@@ -47,7 +47,7 @@ impl Cluster {
         self.append(records);
     }
 
-    fn restart_with_loss(&mut self, broker: i32, report: &LossReport) -> i32 {
+    fn restart_with_loss(&mut self, broker: NodeId, report: &LossReport) -> NodeId {
         self.incarnations += 1;
         let mut request = Self::registration(broker, self.incarnations, -1);
         request.unknown_tags = report.add_to(UnknownTags::default());
@@ -156,7 +156,7 @@ fn a_reassignment_keeps_the_undamaged_replica_until_its_broker_is_unregistered()
         cluster.impair(stays, Some(DamagedLog));
         cluster.kill(leaves);
         assert_eq!(cluster.partition("t").removing, [leaves], "{has_elr}");
-        let request = UnregisterBrokerRequest { broker_id: leaves, ..Default::default() };
+        let request = UnregisterBrokerRequest { broker_id: leaves.0, ..Default::default() };
         let result = cluster.controller.unregister_broker(&request);
         cluster.append(result.records);
         assert_eq!((cluster.partition("t").replicas, cluster.partition("t").leader), (vec![stays], stays));
@@ -166,7 +166,7 @@ fn a_reassignment_keeps_the_undamaged_replica_until_its_broker_is_unregistered()
 #[test]
 fn a_cancellation_waits_while_a_new_replica_has_the_only_intact_copy() {
     let (mut cluster, [old]) = with_topic(true, "1");
-    let others: Vec<i32> = cluster.committed.brokers.keys().copied().filter(|id| *id != old).collect();
+    let others: Vec<NodeId> = cluster.committed.brokers.keys().copied().filter(|id| *id != old).collect();
     cluster.reassign("t", Some(&others));
     cluster.alter_isr("t", &[old, others[0]]);
     cluster.impair(old, Some(DamagedRanges));

@@ -5,10 +5,10 @@
 
 use std::collections::BTreeMap;
 
-use protocol::PartitionKey;
 use protocol::messages::{BrokerHeartbeatRequest, MetadataRecord};
 use protocol::time::Now;
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 
 use super::completeness::IncompleteReplicas;
 use super::partition_change::Election;
@@ -30,18 +30,18 @@ const REMINDERS_MAX: usize = 10;
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub struct LogEnd {
     /// The latest leader epoch in the log, or −1.
-    pub epoch: i32,
-    pub offset: i64,
+    pub epoch: LeaderEpoch,
+    pub offset: Offset,
 }
 
 /// A broker's log end for a leaderless partition. The log cannot grow while `leader_epoch` lasts.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct LogEndReport {
     pub partition: PartitionKey,
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     pub end: LogEnd,
     /// Users have deleted the records below this offset.
-    pub deleted_end: i64,
+    pub deleted_end: Offset,
 }
 
 impl LogEndReport {
@@ -49,10 +49,10 @@ impl LogEndReport {
     pub fn encode_all(reports: impl IntoIterator<Item = LogEndReport>) -> UnknownTags {
         let (mut bytes, mut deleted_ends) = (Vec::new(), Vec::new());
         for LogEndReport { partition: key, leader_epoch, end, deleted_end } in reports {
-            deleted_ends.extend(deleted_end.to_be_bytes());
+            deleted_ends.extend(deleted_end.0.to_be_bytes());
             bytes.extend(key.topic_id.0);
-            bytes.extend([key.partition, leader_epoch, end.epoch].into_iter().flat_map(i32::to_be_bytes));
-            bytes.extend(end.offset.to_be_bytes());
+            bytes.extend([key.partition, leader_epoch.0, end.epoch.0].into_iter().flat_map(i32::to_be_bytes));
+            bytes.extend(end.offset.0.to_be_bytes());
         }
         UnknownTags::one(DELETED_ENDS_TAG, &deleted_ends).and(LOG_ENDS_TAG, &bytes)
     }
@@ -60,17 +60,18 @@ impl LogEndReport {
     /// Returns `None` if the sender runs Apache Kafka.
     fn decode_all(tags: &UnknownTags) -> Option<impl Iterator<Item = LogEndReport>> {
         let deleted_ends = tags.get(DELETED_ENDS_TAG).unwrap_or_default().as_chunks().0.iter();
-        let deleted_ends = deleted_ends.map(|bytes| i64::from_be_bytes(*bytes)).chain(std::iter::repeat(0));
+        let deleted_ends = deleted_ends.map(|bytes| i64::from_be_bytes(*bytes)).chain(std::iter::repeat(0)).map(Offset);
         Some(tags.get(LOG_ENDS_TAG)?.chunks(REPORT_BYTES).zip(deleted_ends).filter_map(LogEndReport::decode))
     }
 
-    fn decode((bytes, deleted_end): (&[u8], i64)) -> Option<LogEndReport> {
+    fn decode((bytes, deleted_end): (&[u8], Offset)) -> Option<LogEndReport> {
         let int = |at: usize| Some(i32::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
-        let offset = i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?);
-        let end = LogEnd { epoch: if offset > 0 { int(24)? } else { -1 }, offset };
+        let offset = Offset(i64::from_be_bytes(*bytes.get(28..)?.first_chunk()?));
+        let end =
+            LogEnd { epoch: if offset > Offset::ZERO { LeaderEpoch(int(24)?) } else { LeaderEpoch::NONE }, offset };
         Some(LogEndReport {
             partition: PartitionKey::new(Uuid(*bytes.first_chunk()?), int(16)?),
-            leader_epoch: int(20)?,
+            leader_epoch: LeaderEpoch(int(20)?),
             end,
             deleted_end,
         })
@@ -97,25 +98,25 @@ enum LogState {
 /// The replicas among which an unclean recovery chooses.
 pub(super) struct Candidates {
     /// These replicas can lead now. They are in assignment order.
-    pub available: Vec<i32>,
+    pub available: Vec<NodeId>,
     /// These replicas report damage.
-    pub damaged: Vec<i32>,
+    pub damaged: Vec<NodeId>,
     /// A registered broker has a replica that is not available.
     pub is_any_absent: bool,
     /// `None` if the last leader is unknown or its log was replaced.
-    pub last_leader: Option<i32>,
+    pub last_leader: Option<NodeId>,
 }
 
 /// This state is not in the metadata log. A new controller receives the reports with the next heartbeats.
 #[derive(Default)]
 pub(super) struct UncleanRecovery {
     /// The reports in each broker's latest heartbeat, or `None` if it lacked the tagged field.
-    reports: BTreeMap<i32, Option<BTreeMap<PartitionKey, StoredReport>>>,
+    reports: BTreeMap<NodeId, Option<BTreeMap<PartitionKey, StoredReport>>>,
     /// The replicas that may have lost records before each broker's last registration.
-    incomplete: BTreeMap<i32, IncompleteReplicas>,
+    incomplete: BTreeMap<NodeId, IncompleteReplicas>,
     /// Without ELR the last ISR member stays in the ISR after an unclean shutdown. The value is the leader epoch in which
     /// that happened.
-    suspect_isrs: BTreeMap<PartitionKey, i32>,
+    suspect_isrs: BTreeMap<PartitionKey, LeaderEpoch>,
     reminder_at_ms: i64,
 }
 
@@ -125,23 +126,23 @@ impl UncleanRecovery {
     }
 
     /// Whether the broker's latest heartbeat lacked the field that Zwirn always sends.
-    pub fn runs_kafka(&self, broker: i32) -> bool {
+    pub fn runs_kafka(&self, broker: NodeId) -> bool {
         matches!(self.reports.get(&broker), Some(None))
     }
 
-    pub fn forget_report(&mut self, broker: i32, key: PartitionKey) {
+    pub fn forget_report(&mut self, broker: NodeId, key: PartitionKey) {
         if let Some(Some(reports)) = self.reports.get_mut(&broker) {
             reports.remove(&key);
         }
     }
 
-    fn report(&self, broker: i32, key: PartitionKey, leader_epoch: i32) -> Option<&StoredReport> {
+    fn report(&self, broker: NodeId, key: PartitionKey, leader_epoch: LeaderEpoch) -> Option<&StoredReport> {
         self.reports.get(&broker)?.as_ref()?.get(&key).filter(|stored| stored.report.leader_epoch == leader_epoch)
     }
 
-    fn log_state(&self, broker: i32, key: PartitionKey, leader_epoch: i32) -> LogState {
+    fn log_state(&self, broker: NodeId, key: PartitionKey, leader_epoch: LeaderEpoch) -> LogState {
         match self.report(broker, key, leader_epoch) {
-            Some(stored) if stored.report.end.offset > 0 => LogState::EndsAt(stored.report.end),
+            Some(stored) if stored.report.end.offset > Offset::ZERO => LogState::EndsAt(stored.report.end),
             Some(_) => LogState::Empty,
             None if self.runs_kafka(broker) => LogState::Unknown,
             None => LogState::Pending,
@@ -149,9 +150,9 @@ impl UncleanRecovery {
     }
 
     /// Rule 17: returns whether the controller knows enough to elect [`UncleanRecovery::best`] without an operator.
-    pub fn can_decide(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> bool {
+    pub fn can_decide(&self, key: PartitionKey, leader_epoch: LeaderEpoch, candidates: &Candidates) -> bool {
         let Candidates { available, is_any_absent, last_leader, .. } = candidates;
-        let state = |broker: &i32| self.log_state(*broker, key, leader_epoch);
+        let state = |broker: &NodeId| self.log_state(*broker, key, leader_epoch);
         let count = |wanted: LogState| available.iter().filter(|r| state(r) == wanted).count();
         let has_all = !is_any_absent && (available.len() == 1 || !self.awaits_report(key, leader_epoch, candidates));
         let Some(last) = last_leader else {
@@ -165,7 +166,7 @@ impl UncleanRecovery {
     pub fn awaits_report(
         &self,
         key: PartitionKey,
-        leader_epoch: i32,
+        leader_epoch: LeaderEpoch,
         Candidates { available, .. }: &Candidates,
     ) -> bool {
         available.iter().any(|r| self.log_state(*r, key, leader_epoch) == LogState::Pending)
@@ -173,16 +174,16 @@ impl UncleanRecovery {
 
     /// Returns the available replica with the most complete log. The last leader loses only to a log that is known to
     /// be better.
-    pub fn best(&self, key: PartitionKey, leader_epoch: i32, candidates: &Candidates) -> Option<i32> {
-        let state = |broker: i32| self.log_state(broker, key, leader_epoch);
+    pub fn best(&self, key: PartitionKey, leader_epoch: LeaderEpoch, candidates: &Candidates) -> Option<NodeId> {
+        let state = |broker: NodeId| self.log_state(broker, key, leader_epoch);
         let last = candidates.last_leader.filter(|last| candidates.available.contains(last));
-        let may_win = |broker: &i32| match (last.map(state), state(*broker)) {
+        let may_win = |broker: &NodeId| match (last.map(state), state(*broker)) {
             (None | Some(LogState::Empty), _) => true,
             // A shorter log with a later epoch ends in records that were never committed.
             (Some(LogState::EndsAt(of_last)), LogState::EndsAt(end)) => end.offset >= of_last.offset,
             _ => Some(*broker) == last,
         };
-        let rank = |broker: &i32| {
+        let rank = |broker: &NodeId| {
             // Of two logs with the same end, the one that was shut down uncleanly may be damaged further down.
             let is_unclean = self.incomplete.get(broker).is_some_and(|replicas| replicas.contains(key));
             let is_intact = matches!(state(*broker), LogState::EndsAt(_)) && !is_unclean;
@@ -196,7 +197,7 @@ impl UncleanRecovery {
 
 impl Controller {
     /// The image shows that the broker's registration was replaced or removed.
-    pub(super) fn note_restart(&mut self, broker: i32, incomplete: IncompleteReplicas) {
+    pub(super) fn note_restart(&mut self, broker: NodeId, incomplete: IncompleteReplicas) {
         self.reports.forget(broker);
         let (image, recovery) = (&self.image, &mut self.recovery);
         recovery.reports.remove(&broker);
@@ -243,8 +244,8 @@ impl Controller {
         }
         let waits = self.recovery_waits();
         for (key, p) in waits.iter().take(REMINDERS_MAX) {
-            let has_report = |r: &i32| self.recovery.report(*r, *key, p.leader_epoch).is_some();
-            let awaited: Vec<i32> =
+            let has_report = |r: &NodeId| self.recovery.report(*r, *key, p.leader_epoch).is_some();
+            let awaited: Vec<NodeId> =
                 p.replicas.iter().copied().filter(|r| !self.image.is_active_broker(*r) || !has_report(r)).collect();
             tracing::error!(
                 topic = %self.image.topics[&key.topic_id].name, partition = key.partition, ?awaited, waiting_partitions = waits.len(),
@@ -255,7 +256,7 @@ impl Controller {
 
     /// Stores a heartbeat's reports. Returns whether it is the first heartbeat of this incarnation to this controller.
     pub(super) fn store_log_ends(&mut self, request: &BrokerHeartbeatRequest, now: Now) -> bool {
-        let broker = request.broker_id;
+        let broker = NodeId(request.broker_id);
         let store = |report: LogEndReport| {
             let key = report.partition;
             let partition =
@@ -268,7 +269,7 @@ impl Controller {
                 && !self.image.is_restoring()
             {
                 let topic = &self.image.topics.get(&key.topic_id)?.name;
-                tracing::info!(%topic, partition = key.partition, broker, log_end = report.end.offset, replicas = ?partition.replicas, "no replica is known to be complete; the election waits for the log ends of all replicas");
+                tracing::info!(%topic, partition = key.partition, broker = broker.0, log_end = report.end.offset.0, replicas = ?partition.replicas, "no replica is known to be complete; the election waits for the log ends of all replicas");
             }
             let first_ms = before.map_or(now.mono_ms, |stored| stored.first_ms);
             Some((key, StoredReport { report, first_ms, latest_ms: now.mono_ms }))
@@ -279,7 +280,7 @@ impl Controller {
 
     /// Returns the elections that a broker's latest heartbeat makes possible. The first heartbeat concerns all of its
     /// partitions, because it shows whether the broker sends reports at all.
-    pub(super) fn recovery_elections(&self, broker: i32, is_first: bool) -> Vec<Record> {
+    pub(super) fn recovery_elections(&self, broker: NodeId, is_first: bool) -> Vec<Record> {
         let keys: Vec<PartitionKey> = match is_first {
             true => self
                 .partitions(|p| !p.has_leader())

@@ -4,6 +4,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
+use protocol::NodeId;
+
 use super::{Planner, TOLERANCE_PERCENT};
 
 /// An exchange considers this many partitions of each of its two brokers.
@@ -13,11 +15,11 @@ const EXCHANGE_CANDIDATES: usize = 32;
 struct Leaders<'p, 'a> {
     planner: &'p mut Planner<'a>,
     /// The number and the weight of the partitions that each broker leads. Only brokers that take replicas are listed.
-    counts: BTreeMap<i32, usize>,
-    weights: BTreeMap<i32, u64>,
-    by_topic: BTreeMap<(&'a str, i32), usize>,
+    counts: BTreeMap<NodeId, usize>,
+    weights: BTreeMap<NodeId, u64>,
+    by_topic: BTreeMap<(&'a str, NodeId), usize>,
     /// For each broker and each other broker, the partitions whose leadership the first can pass to the second.
-    handovers: BTreeMap<(i32, i32), BTreeSet<usize>>,
+    handovers: BTreeMap<(NodeId, NodeId), BTreeSet<usize>>,
 }
 
 impl Planner<'_> {
@@ -67,20 +69,20 @@ impl<'p, 'a> Leaders<'p, 'a> {
         }
     }
 
-    fn pass(&mut self, index: usize, to: i32) {
+    fn pass(&mut self, index: usize, to: NodeId) {
         self.count(index, -1, true);
         self.planner.replicas[index].sort_by_key(|id| *id != to);
         self.count(index, 1, true);
     }
 
     /// Whether the handover leaves the partition's topic at least as even as it is.
-    fn keeps_topic_even(&self, index: usize, (from, to): (i32, i32)) -> bool {
-        let led = |id: i32| self.by_topic.get(&(self.topic(index), id)).copied().unwrap_or(0);
+    fn keeps_topic_even(&self, index: usize, (from, to): (NodeId, NodeId)) -> bool {
+        let led = |id: NodeId| self.by_topic.get(&(self.topic(index), id)).copied().unwrap_or(0);
         led(from) > led(to)
     }
 
     /// Returns a partition that can pass between the two brokers as one step of a chain.
-    fn step(&self, pair: (i32, i32)) -> Option<usize> {
+    fn step(&self, pair: (NodeId, NodeId)) -> Option<usize> {
         // Within one topic, the chain as a whole evens it out.
         let topics = self.by_topic.first_key_value().zip(self.by_topic.last_key_value());
         let is_one_topic = topics.is_some_and(|(((first, _), _), ((last, _), _))| first == last);
@@ -95,9 +97,9 @@ impl<'p, 'a> Leaders<'p, 'a> {
 
     /// Finds the shortest chain of handovers from a broker to one that leads at least two partitions fewer. Two brokers
     /// without a common partition need a third in between.
-    fn next_chain(&self) -> Option<Vec<(usize, i32)>> {
+    fn next_chain(&self) -> Option<Vec<(usize, NodeId)>> {
         let (counts, fewest) = (&self.counts, *self.counts.values().min()?);
-        let mut busiest: Vec<i32> = counts.keys().copied().filter(|id| counts[id] >= fewest + 2).collect();
+        let mut busiest: Vec<NodeId> = counts.keys().copied().filter(|id| counts[id] >= fewest + 2).collect();
         busiest.sort_by_key(|id| Reverse(counts[id]));
         busiest.into_iter().find_map(|start| {
             let (mut steps, mut queue) = (BTreeMap::new(), VecDeque::from([start]));
@@ -119,8 +121,8 @@ impl<'p, 'a> Leaders<'p, 'a> {
     }
 
     /// Finds two brokers whose weights come closer if they exchange a heavy partition for a light one.
-    fn next_exchange(&self) -> Option<[(usize, i32); 2]> {
-        let mut brokers: Vec<i32> = self.weights.keys().copied().collect();
+    fn next_exchange(&self) -> Option<[(usize, NodeId); 2]> {
+        let mut brokers: Vec<NodeId> = self.weights.keys().copied().collect();
         brokers.sort_by_key(|id| self.weights[id]);
         let mean =
             self.weights.values().fold(0u64, |sum, weight| sum.saturating_add(*weight)) / brokers.len().max(1) as u64;

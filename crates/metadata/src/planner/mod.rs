@@ -4,6 +4,8 @@
 //! own moves will free, so its moves can run in any order. No partition survives the loss of fewer racks than before, with or without its dead replicas.
 
 mod leaders;
+use protocol::NodeId;
+
 #[cfg(test)]
 mod properties;
 mod rebalance;
@@ -38,13 +40,13 @@ pub struct PartitionState {
     pub topic: String,
     pub number: i32,
     /// The replicas once a running reassignment has completed.
-    pub replicas: Vec<i32>,
-    pub adding: Vec<i32>,
-    pub removing: Vec<i32>,
-    pub isr: Vec<i32>,
+    pub replicas: Vec<NodeId>,
+    pub adding: Vec<NodeId>,
+    pub removing: Vec<NodeId>,
+    pub isr: Vec<NodeId>,
     /// The live brokers that cannot serve their replica, usually because its directory has failed.
-    pub offline: Vec<i32>,
-    pub leader: Option<i32>,
+    pub offline: Vec<NodeId>,
+    pub leader: Option<NodeId>,
     pub bytes: u64,
 }
 
@@ -61,7 +63,7 @@ impl PartitionState {
 #[derive(Clone, Debug, Default)]
 pub struct Layout {
     /// The registered brokers.
-    pub brokers: BTreeMap<i32, BrokerState>,
+    pub brokers: BTreeMap<NodeId, BrokerState>,
     pub partitions: Vec<PartitionState>,
 }
 
@@ -73,7 +75,7 @@ pub enum Obstacle {
     /// Another reassignment has to end first.
     Reassigning,
     /// The partition also has a replica on this unregistered broker, and the controller refuses such an assignment.
-    Unregistered(i32),
+    Unregistered(NodeId),
     /// Every broker that takes replicas already has one.
     NoBroker,
     /// The loss of some racks would cost the partition more replicas than before.
@@ -85,17 +87,17 @@ pub enum Obstacle {
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Plan {
     /// The new replicas of each partition that changes, with the preferred leader first.
-    pub moves: BTreeMap<usize, Vec<i32>>,
+    pub moves: BTreeMap<usize, Vec<NodeId>>,
     pub obstacles: BTreeMap<usize, Obstacle>,
 }
 
 impl Layout {
-    pub fn is_alive(&self, broker: i32) -> bool {
+    pub fn is_alive(&self, broker: NodeId) -> bool {
         self.brokers.get(&broker).is_some_and(|broker| broker.is_alive)
     }
 
     /// Returns the live brokers without a rack, if other brokers have one.
-    pub fn brokers_without_rack(&self) -> Vec<i32> {
+    pub fn brokers_without_rack(&self) -> Vec<NodeId> {
         let has_racks = self.brokers.values().any(|broker| broker.rack.is_some());
         let lacks = self.brokers.iter().filter(|(_, broker)| has_racks && broker.is_alive && broker.rack.is_none());
         lacks.map(|(id, _)| *id).collect()
@@ -108,7 +110,7 @@ struct RackSpread(Vec<usize>);
 
 impl RackSpread {
     /// A broker without a known rack may stand in any, so it counts in the worst one.
-    fn of(layout: &Layout, replicas: impl IntoIterator<Item = i32>) -> RackSpread {
+    fn of(layout: &Layout, replicas: impl IntoIterator<Item = NodeId>) -> RackSpread {
         let mut racks: Vec<Option<&str>> =
             replicas.into_iter().map(|id| layout.brokers.get(&id).and_then(|broker| broker.rack.as_deref())).collect();
         racks.sort_unstable();
@@ -133,12 +135,12 @@ impl RackSpread {
 /// The layout with the moves that were planned so far.
 struct Planner<'a> {
     layout: &'a Layout,
-    replicas: Vec<Vec<i32>>,
+    replicas: Vec<Vec<NodeId>>,
     /// The remaining room of the brokers that take replicas.
-    rooms: BTreeMap<i32, Room>,
+    rooms: BTreeMap<NodeId, Room>,
     /// The sum of the weights of each broker's replicas.
-    loads: BTreeMap<i32, u64>,
-    topic_replicas: BTreeMap<(&'a str, i32), i64>,
+    loads: BTreeMap<NodeId, u64>,
+    topic_replicas: BTreeMap<(&'a str, NodeId), i64>,
     empty_weight: u64,
 }
 
@@ -164,40 +166,40 @@ impl<'a> Planner<'a> {
         self.layout.partitions[index].bytes.saturating_add(self.empty_weight).min(1 << 46)
     }
 
-    fn load(&self, broker: i32) -> u64 {
+    fn load(&self, broker: NodeId) -> u64 {
         self.loads.get(&broker).copied().unwrap_or(0)
     }
 
-    fn topic_count(&self, index: usize, broker: i32) -> i64 {
+    fn topic_count(&self, index: usize, broker: NodeId) -> i64 {
         self.topic_replicas.get(&(self.layout.partitions[index].topic.as_str(), broker)).copied().unwrap_or(0)
     }
 
     /// Counts a replica in (`sign` 1) or out (−1).
-    fn count(&mut self, index: usize, broker: i32, sign: i64) {
+    fn count(&mut self, index: usize, broker: NodeId, sign: i64) {
         self.loads.insert(broker, self.load(broker).saturating_add_signed(sign * self.weight(index) as i64));
         *self.topic_replicas.entry((&self.layout.partitions[index].topic, broker)).or_default() += sign;
     }
 
     /// A running reassignment may be about to remove a replica that is complete.
-    fn has_copy(&self, index: usize, broker: i32) -> bool {
+    fn has_copy(&self, index: usize, broker: NodeId) -> bool {
         self.layout.partitions[index].isr.contains(&broker)
     }
 
-    fn fits(&self, index: usize, broker: i32) -> bool {
+    fn fits(&self, index: usize, broker: NodeId) -> bool {
         let bytes = self.layout.partitions[index].bytes;
         self.rooms.get(&broker).is_some_and(|room| room.fits(bytes) || self.has_copy(index, broker))
     }
 
-    fn spread(&self, replicas: impl IntoIterator<Item = i32>) -> RackSpread {
+    fn spread(&self, replicas: impl IntoIterator<Item = NodeId>) -> RackSpread {
         RackSpread::of(self.layout, replicas)
     }
 
-    fn spread_after(&self, index: usize, from: i32, to: i32) -> RackSpread {
+    fn spread_after(&self, index: usize, from: NodeId, to: NodeId) -> RackSpread {
         self.spread(self.replicas[index].iter().map(|id| if *id == from { to } else { *id }))
     }
 
     /// The new replica takes the old one's position, and with it the role of preferred leader.
-    fn relocate(&mut self, index: usize, from: i32, to: i32) {
+    fn relocate(&mut self, index: usize, from: NodeId, to: NodeId) {
         self.replicas[index].iter_mut().filter(|id| **id == from).for_each(|id| *id = to);
         self.count(index, from, -1);
         self.count(index, to, 1);

@@ -14,14 +14,14 @@ const RACKS: [&str; 4] = ["a", "b", "c", "d"];
 fn random_layout(rng: &mut Rng) -> Layout {
     let (racks, has_trouble) = (rng.usize(0..=RACKS.len()), rng.bool());
     let mut layout = Layout::default();
-    for id in 1..=rng.i32(3..=9) {
+    for id in (1..=rng.i32(3..=9)).map(NodeId) {
         let rack =
             (racks > 0 && rng.u8(..12) > 0).then(|| RACKS[rng.usize(..racks).min(rng.usize(..racks))].to_owned());
         let is_alive = !has_trouble || rng.u8(..8) > 0;
         let room = Room((0..rng.u8(1..=3)).map(|_| rng.u64(1..400) * GB).collect());
         layout.brokers.insert(id, BrokerState { rack, is_alive, room: (is_alive && rng.u8(..10) > 0).then_some(room) });
     }
-    let mut ids: Vec<i32> = layout.brokers.keys().copied().collect();
+    let mut ids: Vec<NodeId> = layout.brokers.keys().copied().collect();
     for topic in 0..rng.u8(1..=5) {
         let (factor, size) = (rng.usize(1..=ids.len().min(5)), rng.u64(0..30));
         for number in 0..rng.i32(1..=8) {
@@ -33,7 +33,7 @@ fn random_layout(rng: &mut Rng) -> Layout {
                 1 if has_trouble && layout.is_alive(ids[0]) => p.offline = vec![ids[0]],
                 _ => {}
             }
-            let is_in_sync = |id: &i32| layout.is_alive(*id) && !p.adding.contains(id) && !p.offline.contains(id);
+            let is_in_sync = |id: &NodeId| layout.is_alive(*id) && !p.adding.contains(id) && !p.offline.contains(id);
             p.isr = p.replicas.iter().chain(&p.removing).copied().filter(is_in_sync).collect();
             p.leader = p.isr.first().copied();
             layout.partitions.push(p);
@@ -43,21 +43,21 @@ fn random_layout(rng: &mut Rng) -> Layout {
 }
 
 /// The fewest replicas that remain after the loss of `lost` racks. A broker without a rack may stand in any of them.
-fn survivors(layout: &Layout, replicas: &[i32], lost: u32) -> usize {
+fn survivors(layout: &Layout, replicas: &[NodeId], lost: u32) -> usize {
     let remaining = |set: u32| {
-        let rack = |id: &i32| RACKS.iter().position(|rack| Some(*rack) == layout.brokers[id].rack.as_deref());
+        let rack = |id: &NodeId| RACKS.iter().position(|rack| Some(*rack) == layout.brokers[id].rack.as_deref());
         replicas.iter().filter(|id| rack(id).is_some_and(|rack| set & (1 << rack) == 0)).count()
     };
     (0..1 << RACKS.len()).filter(|set: &u32| set.count_ones() == lost).map(remaining).min().unwrap()
 }
 
-fn check(layout: &Layout, plan: &Plan, leaving: &BTreeSet<i32>) {
-    let mut received: BTreeMap<i32, Vec<u64>> = BTreeMap::new();
+fn check(layout: &Layout, plan: &Plan, leaving: &BTreeSet<NodeId>) {
+    let mut received: BTreeMap<NodeId, Vec<u64>> = BTreeMap::new();
     for (index, new) in &plan.moves {
         let old = &layout.partitions[*index];
         assert_eq!(new.iter().collect::<BTreeSet<_>>().len(), old.replicas.len());
         assert!(old.leader.is_some() && !plan.obstacles.contains_key(index));
-        let live = |replicas: &[i32]| -> Vec<i32> {
+        let live = |replicas: &[NodeId]| -> Vec<NodeId> {
             replicas.iter().copied().filter(|id| layout.is_alive(*id) && !old.offline.contains(id)).collect()
         };
         for lost in 1..=RACKS.len() as u32 {
@@ -88,7 +88,7 @@ fn no_plan_weakens_a_partition_or_overfills_a_broker() {
     for seed in 0..3_000 {
         let rng = &mut Rng::with_seed(seed);
         let layout = random_layout(rng);
-        let leaving = (0..rng.u8(1..=2)).map(|_| rng.i32(1..=layout.brokers.len() as i32)).collect();
+        let leaving = (0..rng.u8(1..=2)).map(|_| rng.i32(1..=layout.brokers.len() as i32)).map(NodeId).collect();
         let (drain, rebalance) = (layout.drain(&leaving, true), layout.rebalance());
         check(&layout, &drain, &leaving);
         check(&layout, &rebalance, &BTreeSet::new());
@@ -104,8 +104,8 @@ fn no_plan_weakens_a_partition_or_overfills_a_broker() {
 }
 
 /// The largest of the brokers' sums, in percent of their mean.
-fn peak(layout: &Layout, assignment: &[Vec<i32>], replicas: usize) -> u64 {
-    let held = |id: &i32| {
+fn peak(layout: &Layout, assignment: &[Vec<NodeId>], replicas: usize) -> u64 {
+    let held = |id: &NodeId| {
         let own = layout.partitions.iter().zip(assignment).filter(|(_, all)| all[..replicas].contains(id));
         own.map(|(partition, _)| partition.bytes).sum::<u64>()
     };
@@ -119,11 +119,12 @@ fn a_rebalance_copies_less_and_ends_at_least_as_even_as_a_generated_assignment()
     let mut sums = [[0; 3]; 2];
     for seed in 0..50 {
         let rng = &mut Rng::with_seed(seed);
-        let rack = |id: i32| Some(RACKS[id as usize % 3].to_owned());
+        let rack = |id: NodeId| Some(RACKS[id.0 as usize % 3].to_owned());
         let broker = |id| (id, BrokerState { rack: rack(id), is_alive: true, room: Some(Room::unknown()) });
-        let mut layout = Layout { brokers: (1..=9).map(broker).collect(), partitions: Vec::new() };
-        let [old, new] = [6, 9]
-            .map(|count| (1..=count).map(|id| UsableBroker { id, rack: rack(id), fenced: false }).collect::<Vec<_>>());
+        let mut layout = Layout { brokers: (1..=9).map(NodeId).map(broker).collect(), partitions: Vec::new() };
+        let [old, new] = [6, 9].map(|count| {
+            (1..=count).map(NodeId).map(|id| UsableBroker { id, rack: rack(id), fenced: false }).collect::<Vec<_>>()
+        });
         let mut generated = Vec::new();
         for topic in 0..20 {
             let (mut before, mut after, size) =

@@ -3,6 +3,8 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::NodeId;
+
 use super::{Departures, Layout, Plan, Planner, TOLERANCE_PERCENT};
 
 impl Layout {
@@ -28,7 +30,7 @@ impl Layout {
 
 impl Planner<'_> {
     /// Whether the broker can receive a replica of the partition. A broker never gets back what the plan took from it.
-    fn may_receive(&self, index: usize, broker: i32) -> bool {
+    fn may_receive(&self, index: usize, broker: NodeId) -> bool {
         !self.replicas[index].contains(&broker)
             && !self.layout.partitions[index].replicas.contains(&broker)
             && self.fits(index, broker)
@@ -38,7 +40,7 @@ impl Planner<'_> {
     fn improve_racks(&mut self, index: usize) -> bool {
         let replicas = &self.replicas[index];
         let before = self.spread(replicas.iter().copied());
-        let has_rack = |id: &&i32| self.layout.brokers[id].rack.is_some();
+        let has_rack = |id: &&NodeId| self.layout.brokers[id].rack.is_some();
         if before.0.first() == Some(&1) || !self.rooms.keys().any(|id| has_rack(&id)) {
             return false;
         }
@@ -55,13 +57,14 @@ impl Planner<'_> {
 
     /// Moves replicas from the fullest to the emptiest brokers. Each replica moves at most once.
     fn spread_load(&mut self, movable: &BTreeSet<usize>) {
-        let mut unmoved: BTreeMap<i32, BTreeSet<usize>> = self.rooms.keys().map(|id| (*id, BTreeSet::new())).collect();
+        let mut unmoved: BTreeMap<NodeId, BTreeSet<usize>> =
+            self.rooms.keys().map(|id| (*id, BTreeSet::new())).collect();
         for index in movable {
             for id in self.replicas[*index].iter().filter(|id| self.layout.partitions[*index].replicas.contains(id)) {
                 unmoved.entry(*id).or_default().insert(*index);
             }
         }
-        let mut brokers: Vec<i32> = self.rooms.keys().copied().collect();
+        let mut brokers: Vec<NodeId> = self.rooms.keys().copied().collect();
         let mean =
             brokers.iter().fold(0u64, |sum, id| sum.saturating_add(self.load(*id))) / brokers.len().max(1) as u64;
         // A pair without a useful move is skipped until no other pair has one either.
@@ -87,7 +90,7 @@ impl Planner<'_> {
 
     /// Chooses the replica whose weight best brings one of the two brokers to the mean. Among similar weights it prefers
     /// the topic that is spread worst.
-    fn best_move(&self, candidates: &BTreeSet<usize>, (from, to): (i32, i32), mean: u64) -> Option<usize> {
+    fn best_move(&self, candidates: &BTreeSet<usize>, (from, to): (NodeId, NodeId), mean: u64) -> Option<usize> {
         let gap = self.load(from) - self.load(to);
         let ideal = self.load(from).saturating_sub(mean).min(mean.saturating_sub(self.load(to))).max(gap / 4).max(1);
         let is_same_rack = self.layout.brokers[&from].rack == self.layout.brokers[&to].rack;

@@ -3,30 +3,32 @@
 use std::cmp::Reverse;
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::NodeId;
+
 use super::{Layout, Obstacle, Plan, Planner, RackSpread};
 
 /// The replicas that a plan replaces.
 #[derive(Clone, Debug, Default)]
 pub struct Departures {
     /// All replicas of these brokers leave.
-    pub brokers: BTreeSet<i32>,
+    pub brokers: BTreeSet<NodeId>,
     /// The offline replicas of these brokers leave.
-    pub failed_dirs: BTreeSet<i32>,
+    pub failed_dirs: BTreeSet<NodeId>,
     /// A partition may end up less spread over racks than it is.
     pub ignores_racks: bool,
 }
 
 impl Departures {
     /// Returns the brokers that have to give up their replica of the partition.
-    pub fn of(&self, partition: &super::PartitionState) -> Vec<i32> {
-        let is_failed = |id: &i32| self.failed_dirs.contains(id) && partition.offline.contains(id);
+    pub fn of(&self, partition: &super::PartitionState) -> Vec<NodeId> {
+        let is_failed = |id: &NodeId| self.failed_dirs.contains(id) && partition.offline.contains(id);
         partition.replicas.iter().copied().filter(|id| self.brokers.contains(id) || is_failed(id)).collect()
     }
 }
 
 impl Layout {
     /// Plans to move all replicas off the `leaving` brokers. The partitions that move also replace their offline replicas, if they can.
-    pub fn drain(&self, leaving: &BTreeSet<i32>, keeps_racks: bool) -> Plan {
+    pub fn drain(&self, leaving: &BTreeSet<NodeId>, keeps_racks: bool) -> Plan {
         self.replace(
             &Departures { brokers: leaving.clone(), ignores_racks: !keeps_racks, ..Departures::default() },
             true,
@@ -48,7 +50,7 @@ impl Layout {
 impl Planner<'_> {
     pub(super) fn replace_all(&mut self, departures: &Departures, heals_others: bool) -> BTreeMap<usize, Obstacle> {
         let partitions = &self.layout.partitions;
-        let mut affected: Vec<(usize, Vec<i32>)> = partitions.iter().map(|p| departures.of(p)).enumerate().collect();
+        let mut affected: Vec<(usize, Vec<NodeId>)> = partitions.iter().map(|p| departures.of(p)).enumerate().collect();
         affected.retain(|(_, old)| !old.is_empty());
         // Large partitions are the hardest to place.
         affected.sort_by_key(|(index, _)| Reverse(partitions[*index].bytes));
@@ -57,7 +59,7 @@ impl Planner<'_> {
             let partition = &partitions[index];
             let all =
                 partition.replicas.iter().copied().filter(|id| old.contains(id) || partition.offline.contains(id));
-            let all: Vec<i32> = all.collect();
+            let all: Vec<NodeId> = all.collect();
             let is_healed = heals_others && all != old && self.replace(index, &all, departures.ignores_racks).is_ok();
             if !is_healed && let Err(obstacle) = self.replace(index, &old, departures.ignores_racks) {
                 obstacles.insert(index, obstacle);
@@ -67,9 +69,9 @@ impl Planner<'_> {
     }
 
     /// Replaces all `old` replicas of a partition, or none.
-    fn replace(&mut self, index: usize, old: &[i32], ignores_racks: bool) -> Result<(), Obstacle> {
+    fn replace(&mut self, index: usize, old: &[NodeId], ignores_racks: bool) -> Result<(), Obstacle> {
         let (layout, partition) = (self.layout, &self.layout.partitions[index]);
-        let kept: Vec<i32> = partition.replicas.iter().copied().filter(|id| !old.contains(id)).collect();
+        let kept: Vec<NodeId> = partition.replicas.iter().copied().filter(|id| !old.contains(id)).collect();
         // A reassignment that is to keep a dead replica may never end, so it is redirected.
         let is_stuck = old.iter().any(|id| !layout.is_alive(*id) || partition.offline.contains(id));
         if partition.leader.is_none() {
@@ -80,7 +82,7 @@ impl Planner<'_> {
             return Err(Obstacle::Unregistered(*id));
         }
         let before = self.spreads(index, &partition.replicas);
-        let is_safe = |all: &Vec<i32>| {
+        let is_safe = |all: &Vec<NodeId>| {
             ignores_racks
                 || self.spreads(index, all).iter().zip(&before).all(|(after, before)| after.is_as_safe_as(before))
         };
@@ -99,20 +101,26 @@ impl Planner<'_> {
     }
 
     /// Returns the spread of all replicas, and that of the live ones.
-    fn spreads(&self, index: usize, replicas: &[i32]) -> [RackSpread; 2] {
-        let is_live = |id: &i32| self.layout.is_alive(*id) && !self.layout.partitions[index].offline.contains(id);
+    fn spreads(&self, index: usize, replicas: &[NodeId]) -> [RackSpread; 2] {
+        let is_live = |id: &NodeId| self.layout.is_alive(*id) && !self.layout.partitions[index].offline.contains(id);
         [self.spread(replicas.iter().copied()), self.spread(replicas.iter().copied().filter(is_live))]
     }
 
     /// Adds the brokers that spread the partition best, and among them the least loaded, until it has its replication factor again.
     /// With `by_live`, the spread of the live replicas counts before that of all.
-    fn complete(&self, index: usize, mut replicas: Vec<i32>, needs_room: bool, by_live: bool) -> Option<Vec<i32>> {
+    fn complete(
+        &self,
+        index: usize,
+        mut replicas: Vec<NodeId>,
+        needs_room: bool,
+        by_live: bool,
+    ) -> Option<Vec<NodeId>> {
         let partition = &self.layout.partitions[index];
         while replicas.len() < partition.replicas.len() {
             let is_taken =
-                |id: &i32| [&replicas, &partition.replicas, &partition.offline].iter().any(|ids| ids.contains(id));
+                |id: &NodeId| [&replicas, &partition.replicas, &partition.offline].iter().any(|ids| ids.contains(id));
             let candidates = self.rooms.keys().copied().filter(|id| !is_taken(id));
-            let rank = |id: &i32| {
+            let rank = |id: &NodeId| {
                 let mut spreads = self.spreads(index, &[&replicas[..], &[*id]].concat());
                 spreads.rotate_left(usize::from(by_live));
                 (spreads, (!self.has_copy(index, *id), self.load(*id), self.topic_count(index, *id)))

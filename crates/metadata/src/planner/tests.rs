@@ -12,20 +12,20 @@ fn layout(racks: &str, partitions: &[(&[i32], u64)]) -> Layout {
     let partition = |(number, (replicas, bytes)): (i32, &(&[i32], u64))| PartitionState {
         topic: format!("t{}", number % 3),
         number,
-        replicas: replicas.to_vec(),
-        isr: replicas.to_vec(),
-        leader: Some(replicas[0]),
+        replicas: NodeId::from_wire(replicas),
+        isr: NodeId::from_wire(replicas),
+        leader: Some(NodeId(replicas[0])),
         bytes: *bytes,
         ..PartitionState::default()
     };
     Layout {
-        brokers: (1..).zip(racks.chars().map(broker)).collect(),
+        brokers: (1..).map(NodeId).zip(racks.chars().map(broker)).collect(),
         partitions: (0..).zip(partitions).map(partition).collect(),
     }
 }
 
 fn set_room(layout: &mut Layout, broker: i32, bytes: Option<u64>) {
-    layout.brokers.get_mut(&broker).unwrap().room = bytes.map(|spare| Room(vec![spare]));
+    layout.brokers.get_mut(&NodeId(broker)).unwrap().room = bytes.map(|spare| Room(vec![spare]));
 }
 
 /// Carries out a plan and returns the number of copies.
@@ -42,10 +42,10 @@ fn apply(layout: &mut Layout, plan: Plan) -> usize {
 
 /// Returns the new replicas of the first partition in ascending order.
 fn drain(layout: &Layout, leaving: &[i32]) -> Result<Vec<i32>, Obstacle> {
-    let plan = layout.drain(&leaving.iter().copied().collect(), true);
+    let plan = layout.drain(&leaving.iter().copied().map(NodeId).collect(), true);
     plan.moves
         .get(&0)
-        .map(|new| BTreeSet::from_iter(new).into_iter().copied().collect())
+        .map(|new| BTreeSet::from_iter(new).into_iter().map(|id| id.0).collect())
         .ok_or_else(|| plan.obstacles[&0])
 }
 
@@ -53,17 +53,21 @@ fn drain(layout: &Layout, leaving: &[i32]) -> Result<Vec<i32>, Obstacle> {
 fn a_drain_keeps_the_racks_or_names_the_obstacle() {
     let mut layout = layout("abcac", &[(&[3, 1, 2], GB), (&[5], 9 * GB)]);
     assert_eq!(drain(&layout, &[3]), Ok(vec![1, 2, 5]), "broker 4 is emptier, but shares a rack with broker 1");
-    assert_eq!(layout.drain(&[3].into(), true).moves[&0], [1, 5, 2], "broker 5 leads the other partition");
+    assert_eq!(
+        layout.drain(&[NodeId(3)].into(), true).moves[&0],
+        [1, 5, 2].map(NodeId),
+        "broker 5 leads the other partition"
+    );
     assert_eq!(drain(&layout, &[1, 3]), Ok(vec![2, 4, 5]));
     assert_eq!(drain(&layout, &[1, 2, 3]), Err(Obstacle::NoBroker));
     assert_eq!(drain(&layout, &[2]), Err(Obstacle::NoRack));
-    assert_eq!(layout.drain(&[2].into(), false).moves[&0], [3, 1, 4]);
+    assert_eq!(layout.drain(&[NodeId(2)].into(), false).moves[&0], [3, 1, 4].map(NodeId));
     set_room(&mut layout, 5, Some(GB / 2));
     assert_eq!(drain(&layout, &[3]), Err(Obstacle::NoRoom));
     set_room(&mut layout, 5, None);
     assert_eq!(drain(&layout, &[3]), Err(Obstacle::NoRack));
-    layout.brokers.remove(&2);
-    assert_eq!(drain(&layout, &[1]), Err(Obstacle::Unregistered(2)));
+    layout.brokers.remove(&NodeId(2));
+    assert_eq!(drain(&layout, &[1]), Err(Obstacle::Unregistered(NodeId(2))));
     layout.partitions[0].leader = None;
     assert_eq!(drain(&layout, &[1]), Err(Obstacle::NoLeader));
 }
@@ -71,19 +75,22 @@ fn a_drain_keeps_the_racks_or_names_the_obstacle() {
 #[test]
 fn running_reassignments_stay_unless_their_target_is_dead() {
     let mut layout = layout("aaaa", &[(&[1, 2], 2 * GB), (&[1, 3], 2 * GB)]);
-    (layout.partitions[1].adding, layout.partitions[1].removing) = (vec![3], vec![2]);
+    (layout.partitions[1].adding, layout.partitions[1].removing) = (vec![NodeId(3)], vec![NodeId(2)]);
     set_room(&mut layout, 3, Some(GB));
     set_room(&mut layout, 4, Some(GB));
-    assert_eq!(layout.drain(&[1].into(), true).obstacles, [(0, Obstacle::NoRoom), (1, Obstacle::Reassigning)].into());
-    layout.brokers.get_mut(&3).unwrap().is_alive = false;
-    assert_eq!(layout.drain(&[3].into(), true).moves, [(1, vec![1, 2])].into());
+    assert_eq!(
+        layout.drain(&[NodeId(1)].into(), true).obstacles,
+        [(0, Obstacle::NoRoom), (1, Obstacle::Reassigning)].into()
+    );
+    layout.brokers.get_mut(&NodeId(3)).unwrap().is_alive = false;
+    assert_eq!(layout.drain(&[NodeId(3)].into(), true).moves, [(1, vec![NodeId(1), NodeId(2)])].into());
 }
 
 #[test]
 fn a_lower_replication_factor_that_keeps_a_dead_broker_gets_the_replica_that_was_to_go() {
     let mut layout = layout("aaaa", &[(&[1, 2], GB), (&[3], 9 * GB)]);
-    (layout.partitions[0].removing, layout.partitions[0].isr) = (vec![3], vec![1, 3]);
-    layout.brokers.get_mut(&2).unwrap().is_alive = false;
+    (layout.partitions[0].removing, layout.partitions[0].isr) = (vec![NodeId(3)], vec![NodeId(1), NodeId(3)]);
+    layout.brokers.get_mut(&NodeId(2)).unwrap().is_alive = false;
     assert_eq!(drain(&layout, &[2]), Ok(vec![1, 3]));
 }
 
@@ -128,7 +135,7 @@ fn a_new_broker_gets_its_share_with_the_fewest_copies() {
     let mut layout = layout("aaaa", &[(&[1, 2, 3][..], 0); 12]);
     let plan = layout.rebalance();
     assert_eq!(apply(&mut layout, plan), 9);
-    for id in 1..=4 {
+    for id in (1..=4).map(NodeId) {
         assert_eq!(layout.partitions.iter().filter(|p| p.replicas.contains(&id)).count(), 9);
         assert_eq!(layout.partitions.iter().filter(|p| p.replicas[0] == id).count(), 3);
     }
@@ -152,12 +159,12 @@ fn random_layouts_end_even_and_on_all_racks() {
             layout.partitions.iter().all(|p| planner.spread(p.replicas.iter().copied()).0 == [1, 2, 3]),
             "seed {seed}"
         );
-        let loads: Vec<u64> = (1..=6).map(|id| planner.load(id)).collect();
+        let loads: Vec<u64> = (1..=6).map(NodeId).map(|id| planner.load(id)).collect();
         assert!(loads.iter().max().unwrap() * 100 <= loads.iter().min().unwrap() * 112, "seed {seed}: {loads:?}");
         assert!(
-            (1..=6).all(|id| layout.partitions.iter().filter(|p| p.replicas[0] == id).count() == 20),
+            (1..=6).map(NodeId).all(|id| layout.partitions.iter().filter(|p| p.replicas[0] == id).count() == 20),
             "seed {seed}"
         );
-        assert_eq!((planner.load(7), layout.rebalance()), (0, Plan::default()), "seed {seed}");
+        assert_eq!((planner.load(NodeId(7)), layout.rebalance()), (0, Plan::default()), "seed {seed}");
     }
 }

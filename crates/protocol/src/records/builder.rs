@@ -3,12 +3,13 @@
 use super::header::{ATTRIBUTES_AT, MAGIC, attributes};
 use super::{BatchHeader, CRC_AT, Compression, HEADER_LEN, LOG_OVERHEAD, TimestampType, compression, crc32c};
 use crate::wire::Writer;
+use crate::{LeaderEpoch, Offset};
 
 /// The header fields that do not derive from the records.
 #[derive(Clone, Copy, Debug)]
 pub struct BatchSpec {
-    pub base_offset: i64,
-    pub partition_leader_epoch: i32,
+    pub base_offset: Offset,
+    pub partition_leader_epoch: LeaderEpoch,
     pub compression: Compression,
     /// The compression level. `None` selects the codec's default.
     pub level: Option<i32>,
@@ -22,8 +23,8 @@ pub struct BatchSpec {
 impl Default for BatchSpec {
     fn default() -> Self {
         Self {
-            base_offset: 0,
-            partition_leader_epoch: -1,
+            base_offset: Offset::ZERO,
+            partition_leader_epoch: LeaderEpoch::NONE,
             compression: Compression::None,
             level: None,
             producer_id: -1,

@@ -1,6 +1,7 @@
 //! The 61-byte batch header, and the fields that a broker patches in place.
 
 use super::{Compression, RecordError, crc32c, old};
+use crate::{LeaderEpoch, Offset};
 
 pub const HEADER_LEN: usize = 61;
 /// The size of the base offset and batch length fields, which the batch length does not include.
@@ -28,10 +29,10 @@ pub enum TimestampType {
 pub struct BatchHeader {
     /// The format version: 2, or 0 or 1 for messages in old logs.
     pub magic: i8,
-    pub base_offset: i64,
+    pub base_offset: Offset,
     /// Bytes after this field.
     pub batch_length: i32,
-    pub partition_leader_epoch: i32,
+    pub partition_leader_epoch: LeaderEpoch,
     pub crc: u32,
     pub attributes: i16,
     /// Compaction preserves this field, so the next offset does not depend on which records remain.
@@ -66,9 +67,9 @@ impl BatchHeader {
         }
         let header = BatchHeader {
             magic,
-            base_offset: i64_at(0)?,
+            base_offset: Offset(i64_at(0)?),
             batch_length,
-            partition_leader_epoch: i32_at(EPOCH_AT)?,
+            partition_leader_epoch: LeaderEpoch(i32_at(EPOCH_AT)?),
             crc: i32_at(CRC_AT)? as u32,
             attributes: i16_at(ATTRIBUTES_AT)?,
             last_offset_delta: i32_at(23)?,
@@ -90,9 +91,9 @@ impl BatchHeader {
 
     /// Always writes format 2, whatever the original format was.
     pub(super) fn write(&self, out: &mut Vec<u8>) {
-        out.extend_from_slice(&self.base_offset.to_be_bytes());
+        out.extend_from_slice(&self.base_offset.0.to_be_bytes());
         out.extend_from_slice(&self.batch_length.to_be_bytes());
-        out.extend_from_slice(&self.partition_leader_epoch.to_be_bytes());
+        out.extend_from_slice(&self.partition_leader_epoch.0.to_be_bytes());
         out.push(MAGIC as u8);
         out.extend_from_slice(&self.crc.to_be_bytes());
         out.extend_from_slice(&self.attributes.to_be_bytes());
@@ -115,11 +116,11 @@ impl BatchHeader {
         self.magic < MAGIC
     }
 
-    pub fn last_offset(&self) -> i64 {
+    pub fn last_offset(&self) -> Offset {
         self.base_offset + i64::from(self.last_offset_delta)
     }
 
-    pub fn next_offset(&self) -> i64 {
+    pub fn next_offset(&self) -> Offset {
         self.last_offset() + 1
     }
 
@@ -185,13 +186,13 @@ fn patch(batch: &mut [u8], at: usize, value: &[u8]) {
 }
 
 /// The CRC does not cover the base offset.
-pub fn set_base_offset(batch: &mut [u8], offset: i64) {
-    patch(batch, 0, &offset.to_be_bytes());
+pub fn set_base_offset(batch: &mut [u8], offset: Offset) {
+    patch(batch, 0, &offset.0.to_be_bytes());
 }
 
 /// The CRC does not cover the leader epoch.
-pub fn set_partition_leader_epoch(batch: &mut [u8], epoch: i32) {
-    patch(batch, EPOCH_AT, &epoch.to_be_bytes());
+pub fn set_partition_leader_epoch(batch: &mut [u8], epoch: LeaderEpoch) {
+    patch(batch, EPOCH_AT, &epoch.0.to_be_bytes());
 }
 
 /// For `message.timestamp.type=CreateTime`: corrects a header whose timestamp type or maximum timestamp is wrong, and

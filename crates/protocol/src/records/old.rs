@@ -8,6 +8,7 @@
 use super::header::{COMPRESSION_MASK, LOG_APPEND_TIME, bytes_at};
 use super::{BatchHeader, Compression, LOG_OVERHEAD, Record, RecordError, Scratch, TimestampType, compression};
 use crate::wire::Reader;
+use crate::{LeaderEpoch, Offset};
 
 /// The size of the smallest message of format 0, including its offset and size fields.
 pub const MESSAGE_LEN_MIN: usize = LOG_OVERHEAD + OVERHEAD_0;
@@ -42,9 +43,9 @@ pub(super) fn header(bytes: &[u8], magic: i8) -> Result<BatchHeader, RecordError
     };
     Ok(BatchHeader {
         magic,
-        base_offset: offset,
+        base_offset: Offset(offset),
         batch_length: size,
-        partition_leader_epoch: -1,
+        partition_leader_epoch: LeaderEpoch::NONE,
         crc: bytes_at(bytes, CRC_AT).map(u32::from_be_bytes).ok_or(RecordError::Incomplete)?,
         attributes: i16::from(attributes) & known,
         last_offset_delta: 0,
@@ -95,7 +96,7 @@ impl<'a> Messages<'a> {
         }
         let last = last.ok_or(RecordError::Malformed("a compressed message without messages"))?;
         // Format 1 numbers inner messages from 0. Some clients left the wrapper's own offset at 0.
-        let base_offset = match (header.magic, header.base_offset) {
+        let base_offset = match (header.magic, header.base_offset.0) {
             (0, _) | (_, 0) => 0,
             (_, offset) => offset
                 .checked_sub(last)
@@ -108,7 +109,7 @@ impl<'a> Messages<'a> {
     pub fn next(&mut self) -> Result<Option<Record<'a>>, RecordError> {
         let Some(message) = next(&mut self.rest)? else { return Ok(None) };
         let timestamp = message.timestamp.map_or(NO_TIMESTAMP, |own| self.append_time.unwrap_or(own));
-        let offset = self.base_offset.wrapping_add(message.offset);
+        let offset = Offset(self.base_offset.wrapping_add(message.offset));
         Ok(Some(Record::old((offset, timestamp), &message)))
     }
 }

@@ -5,11 +5,12 @@ use std::borrow::Cow;
 use super::builder::sized as write_sized;
 use super::old::{Message, Messages, crc_of, stored_crc};
 use super::{BatchHeader, RecordError, TimestampType};
+use crate::Offset;
 use crate::wire::{DecodeError, Reader, Writer};
 
 #[derive(Clone, Debug)]
 pub struct Record<'a> {
-    pub offset: i64,
+    pub offset: Offset,
     pub timestamp: i64,
     /// −1 without a producer.
     pub sequence: i32,
@@ -26,7 +27,7 @@ pub struct Record<'a> {
 }
 
 impl<'a> Record<'a> {
-    pub(super) fn old((offset, timestamp): (i64, i64), message: &Message<'a>) -> Record<'a> {
+    pub(super) fn old((offset, timestamp): (Offset, i64), message: &Message<'a>) -> Record<'a> {
         let headers = Headers { count: 0, reader: Reader::new(&[]) };
         let (key, value) = (message.key, message.value);
         let message = Some(message.bytes);
@@ -146,7 +147,7 @@ impl<'a> RecordIter<'a> {
             ..0 => -1,
             base => super::header::sequence_after(base, offset_delta.max(0)),
         };
-        let offset = header.base_offset.wrapping_add(i64::from(offset_delta));
+        let offset = Offset(header.base_offset.0.wrapping_add(i64::from(offset_delta)));
         Ok(Record {
             offset,
             timestamp,

@@ -28,7 +28,7 @@ pub fn retain<'a>(
             continue;
         }
         let base = *base_timestamp.get_or_insert(record.timestamp);
-        let offset_delta = record.offset.wrapping_sub(*base_offset.get_or_insert(record.offset));
+        let offset_delta = record.offset.0.wrapping_sub(base_offset.get_or_insert(record.offset).0);
         let offset_delta = i32::try_from(offset_delta).map_err(|_| RecordError::Malformed("offsets out of range"))?;
         if header.is_old() && (offset_delta < last_offset_delta || record.offset > header.base_offset) {
             return Err(RecordError::Malformed("offsets of wrapped messages are not in order"));

@@ -1,5 +1,6 @@
 use super::*;
 use crate::error::ErrorCode;
+use crate::{LeaderEpoch, Offset};
 
 /// The batch that the walkthrough's producer wrote to Apache Kafka 4.3.1, taken from the segment file.
 const WALKTHROUGH: &[u8] = include_bytes!("../../tests/golden/walkthrough.log");
@@ -110,7 +111,7 @@ type Plain = (i64, i64, Option<Vec<u8>>, Option<Vec<u8>>);
 fn plain(batch: &Batch<'_>) -> Vec<Plain> {
     let mut scratch = Scratch::default();
     let records = batch.records(&mut scratch).expect("records").map(|r| r.expect("a record"));
-    records.map(|r| (r.offset, r.timestamp, r.key.map(<[u8]>::to_vec), r.value.map(<[u8]>::to_vec))).collect()
+    records.map(|r| (r.offset.0, r.timestamp, r.key.map(<[u8]>::to_vec), r.value.map(<[u8]>::to_vec))).collect()
 }
 
 #[test]
@@ -120,7 +121,7 @@ fn old_messages_are_read_as_in_kafka_but_cannot_be_produced() {
         for batch in Batches::new(log) {
             let batch = batch.expect("a message");
             batch.verify_crc().expect("its crc");
-            assert_eq!((batch.header.magic, batch.header.partition_leader_epoch), (magic, -1));
+            assert_eq!((batch.header.magic, batch.header.partition_leader_epoch), (magic, LeaderEpoch::NONE));
             for record in plain(&batch) {
                 let timestamp = match magic {
                     0 => -1,
@@ -131,7 +132,7 @@ fn old_messages_are_read_as_in_kafka_but_cannot_be_produced() {
                 assert_eq!(record, (next, timestamp, Some(format!("k{}", next % 5).into_bytes()), value));
                 next += 1;
             }
-            assert_eq!(batch.header.next_offset(), next);
+            assert_eq!(batch.header.next_offset(), Offset(next));
         }
         assert_eq!(next, if magic == 0 { 120 } else { 140 });
         assert_eq!(
@@ -245,10 +246,10 @@ fn a_batch_that_is_cut_off_does_not_affect_the_next() {
 #[test]
 fn patches_leave_the_crc_valid() {
     let mut bytes = WALKTHROUGH.to_vec();
-    set_base_offset(&mut bytes, 1234);
-    set_partition_leader_epoch(&mut bytes, 7);
+    set_base_offset(&mut bytes, Offset(1234));
+    set_partition_leader_epoch(&mut bytes, LeaderEpoch(7));
     let batch = Batch::parse(&bytes).expect("a batch");
-    assert_eq!((batch.header.base_offset, batch.header.partition_leader_epoch), (1234, 7));
+    assert_eq!((batch.header.base_offset, batch.header.partition_leader_epoch), (Offset(1234), LeaderEpoch(7)));
     batch.verify_crc().expect("patches are outside of the crc");
     set_log_append_time(&mut bytes, 99);
     let batch = Batch::parse(&bytes).expect("a batch");

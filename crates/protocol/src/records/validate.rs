@@ -7,6 +7,7 @@ use std::fmt;
 
 use super::compression::{CODEC_SETUP_BYTES, cost_factor};
 use super::{Batch, BatchHeader, Batches, Compression, RecordError, RecordIter, Scratch, TimestampType};
+use crate::Offset;
 use crate::error::ErrorCode;
 use crate::messages::ProduceRequest;
 
@@ -180,7 +181,7 @@ pub fn validate(
     if header.records_count <= 0 || header.records_count - 1 != header.last_offset_delta {
         return Err(invalid("the record count does not match the offset range"));
     }
-    if header.base_offset != 0 {
+    if header.base_offset != Offset::ZERO {
         return Err(invalid("the base offset of a produced batch must be 0"));
     }
     if header.is_control() {

@@ -17,6 +17,7 @@ use protocol::messages::{
 };
 use protocol::time::Now;
 use protocol::wire::{Reader, Uuid, Writer};
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::mem::MemDisk;
 use storage::{Disk, Evidence, FlushWork, LogConfig};
 
@@ -48,9 +49,9 @@ pub fn endpoint(id: i32) -> Endpoint {
 
 /// Returns the configuration for a static quorum of `voters`, or for a dynamic quorum if there are none.
 pub fn config(id: i32, is_controller: bool, voters: &[i32], bootstrap: &[i32]) -> QuorumConfig {
-    let mut cfg = QuorumConfig::new(id, directory_id(id), "test-cluster");
+    let mut cfg = QuorumConfig::new(NodeId(id), directory_id(id), "test-cluster");
     cfg.can_be_voter = is_controller;
-    cfg.static_voters = voters.iter().map(|&id| (id, endpoint(id))).collect();
+    cfg.static_voters = voters.iter().map(|&id| (NodeId(id), endpoint(id))).collect();
     cfg.bootstrap_servers = bootstrap.iter().map(|&id| endpoint(id)).collect();
     if is_controller {
         cfg.listeners = Endpoints::one(LISTENER, endpoint(id));
@@ -61,12 +62,12 @@ pub fn config(id: i32, is_controller: bool, voters: &[i32], bootstrap: &[i32]) -
 /// The replicated state machine. It chains hashes over the values, so equal states mean equal histories.
 #[derive(Default)]
 pub struct App {
-    pub next_offset: Option<i64>,
+    pub next_offset: Option<Offset>,
     pub hash: u64,
-    pub last_epoch: i32,
+    pub last_epoch: LeaderEpoch,
     pub last_timestamp: i64,
     /// Set while the quorum has told the state machine that it leads.
-    pub leads: Option<i32>,
+    pub leads: Option<LeaderEpoch>,
     pub leader_seen: Option<i32>,
     pub snapshots_loaded: usize,
 }
@@ -91,7 +92,7 @@ pub struct Node {
     pub lost_power: bool,
     incarnation: u32,
     /// Nodes to which this one has an open connection, by the id under which it knows them.
-    links: BTreeMap<i32, i32>,
+    links: BTreeMap<NodeId, i32>,
     in_flight: BTreeMap<RequestToken, (i32, ApiKey)>,
     parked: BTreeMap<FetchToken, Reply>,
     /// Responses that wait for a vote to be on disk.
@@ -112,7 +113,7 @@ struct Reply {
 enum Event {
     Request { to: i32, from: i32, reply: Reply, bytes: Vec<u8> },
     Response { reply: Reply, from: i32, result: Result<Vec<u8>, Failure> },
-    LinkDown { at: i32, incarnation: u32, peer: i32, refused: bool },
+    LinkDown { at: i32, incarnation: u32, peer: NodeId, refused: bool },
     Flushed { at: i32, incarnation: u32, work: Box<FlushWork>, is_vote: bool },
 }
 
@@ -163,10 +164,10 @@ impl Network {
 /// The cluster-wide state that the checkers compare the nodes against.
 #[derive(Default)]
 pub struct Truth {
-    leaders: BTreeMap<i32, i32>,
+    leaders: BTreeMap<LeaderEpoch, i32>,
     /// State after the record before an offset, as the first replica that got there saw it.
-    states: BTreeMap<i64, u64>,
-    pub committed: i64,
+    states: BTreeMap<Offset, u64>,
+    pub committed: Offset,
     pub violations: Vec<String>,
 }
 
@@ -235,7 +236,7 @@ impl Cluster {
             changing: BTreeMap::new(),
             fetch_token_next: 0,
         };
-        self.nodes.insert(node.cfg.node_id, node);
+        self.nodes.insert(node.cfg.node_id.0, node);
     }
 
     pub fn start(&mut self, id: i32) {
@@ -298,7 +299,7 @@ impl Cluster {
     fn break_link(&mut self, at: i32, target: i32, failure: Failure) {
         let node = self.nodes.get_mut(&at).expect("a node of the cluster");
         let incarnation = node.incarnation;
-        let peers: Vec<i32> = node.links.iter().filter(|(_, t)| **t == target).map(|(&peer, _)| peer).collect();
+        let peers: Vec<NodeId> = node.links.iter().filter(|(_, t)| **t == target).map(|(&peer, _)| peer).collect();
         node.links.retain(|_, t| *t != target);
         let waiting: Vec<(RequestToken, ApiKey)> = node
             .in_flight
@@ -557,7 +558,7 @@ impl Cluster {
         match effect {
             Effect::Send { to, request, token } => {
                 let listens = |node: &&Node| node.cfg.listeners.get(LISTENER) == Some(&to.endpoint);
-                let target = self.nodes.values().find(listens).map_or(NOBODY, |node| node.cfg.node_id);
+                let target = self.nodes.values().find(listens).map_or(NOBODY, |node| node.cfg.node_id.0);
                 let version = *request.key().versions().end();
                 let mut w = Writer::new();
                 request.encode(&mut w, version);
@@ -594,7 +595,7 @@ impl Cluster {
                 self.trace.push(format!("{} node {id}: leader {leader:?} epoch {epoch}", now.mono_ms));
                 let quorum = node.quorum.as_ref().expect("it runs");
                 node.app.leads = is_me.then_some(epoch);
-                node.app.leader_seen = leader;
+                node.app.leader_seen = leader.map(|id| id.0);
                 if is_me && node.app.next_offset.is_none_or(|next| next < quorum.log_end().offset) {
                     let next = node.app.next_offset;
                     self.truth.violations.push(format!("node {id} is told to lead with its state at {next:?}"));
@@ -622,7 +623,7 @@ impl Cluster {
     fn carry_request(
         &mut self,
         from: i32,
-        peer: i32,
+        peer: NodeId,
         target: i32,
         key: ApiKey,
         version: i16,
@@ -655,7 +656,7 @@ impl Cluster {
 
     // The state machine and the checkers.
 
-    fn follow(&mut self, id: i32, upto: i64) {
+    fn follow(&mut self, id: i32, upto: Offset) {
         let node = self.nodes.get_mut(&id).expect("a node of the cluster");
         let quorum = node.quorum.as_mut().expect("it runs");
         let app = &mut node.app;
@@ -676,7 +677,7 @@ impl Cluster {
                 }
                 CommittedRead::Batches(batches) => {
                     for batch in batches {
-                        let next = app.next_offset.unwrap_or(0);
+                        let next = app.next_offset.unwrap_or(Offset(0));
                         if batch.base_offset != next {
                             let base = batch.base_offset;
                             self.truth.violations.push(format!("node {id} reads {base} instead of {next}"));
@@ -684,7 +685,7 @@ impl Cluster {
                         for value in &batch.records {
                             app.apply(value);
                         }
-                        app.apply(&batch.epoch.to_be_bytes());
+                        app.apply(&batch.epoch.0.to_be_bytes());
                         app.next_offset = Some(batch.last_offset + 1);
                         app.last_epoch = batch.epoch;
                         app.last_timestamp = batch.append_timestamp;
@@ -694,7 +695,7 @@ impl Cluster {
             }
         }
         quorum.on_state_changed(self.now);
-        let reached = app.next_offset.unwrap_or(0);
+        let reached = app.next_offset.unwrap_or(Offset(0));
         if reached < upto {
             self.truth.violations.push(format!("node {id} reads to {reached}, though {upto} is committed"));
         }
@@ -717,7 +718,7 @@ impl Cluster {
     pub fn leader(&self) -> Option<i32> {
         let leads = |node: &&Node| node.quorum.is_some() && node.app.leads.is_some();
         let best = self.nodes.values().filter(leads).max_by_key(|node| node.app.leads)?;
-        Some(best.cfg.node_id)
+        Some(best.cfg.node_id.0)
     }
 
     pub fn quorum(&self, id: i32) -> &Quorum {
@@ -725,11 +726,11 @@ impl Cluster {
     }
 
     /// Lets the leader's state machine append a new value, and returns its offset.
-    pub fn propose(&mut self) -> Option<i64> {
+    pub fn propose(&mut self) -> Option<Offset> {
         self.propose_many(1)
     }
 
-    pub fn propose_many(&mut self, count: usize) -> Option<i64> {
+    pub fn propose_many(&mut self, count: usize) -> Option<Offset> {
         let id = self.leader()?;
         let epoch = self.nodes[&id].app.leads?;
         let values: Vec<Vec<u8>> = (0..count as u64).map(|n| (self.value_next + n).to_be_bytes().to_vec()).collect();
@@ -738,12 +739,12 @@ impl Cluster {
         self.with(id, |quorum| quorum.append(epoch, &values, now).ok()).flatten()
     }
 
-    pub fn has_applied(&self, id: i32, offset: i64) -> bool {
+    pub fn has_applied(&self, id: i32, offset: Offset) -> bool {
         let node = &self.nodes[&id];
         node.quorum.is_some() && node.app.next_offset.is_some_and(|next| next > offset)
     }
 
-    pub fn everyone_has_applied(&self, offset: i64) -> bool {
+    pub fn everyone_has_applied(&self, offset: Offset) -> bool {
         self.nodes.keys().all(|&id| self.nodes[&id].quorum.is_none() || self.has_applied(id, offset))
     }
 
@@ -783,7 +784,7 @@ impl Cluster {
     pub fn remove_voter(&mut self, at: i32, old: ReplicaKey) -> Option<ErrorCode> {
         let request = RemoveRaftVoterRequest {
             cluster_id: None,
-            voter_id: old.id,
+            voter_id: old.id.0,
             voter_directory_id: old.directory_or_zero(),
             ..Default::default()
         };
@@ -840,7 +841,7 @@ impl Cluster {
 
 impl Truth {
     /// All replicas must have the same state at an offset.
-    fn see(&mut self, id: i32, offset: i64, hash: u64) {
+    fn see(&mut self, id: i32, offset: Offset, hash: u64) {
         let known = *self.states.entry(offset).or_insert(hash);
         if known != hash {
             self.violations.push(format!("node {id} differs from others at committed offset {offset}"));

@@ -4,6 +4,7 @@ use std::path::PathBuf;
 
 use protocol::codec::encode_all;
 use protocol::records::ControlRecordType;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::disposal::SideFiles;
 use storage::{Disk, DiskRef};
 
@@ -23,7 +24,7 @@ impl Cluster {
             .collect()
     }
 
-    fn commit_some(&mut self) -> i64 {
+    fn commit_some(&mut self) -> Offset {
         let last = (0..10).filter_map(|_| self.propose_many(2)).last().expect("a leader");
         self.run_for(2_000);
         last
@@ -136,7 +137,7 @@ fn compact(c: &mut Cluster, id: i32) {
     c.run_for(100);
     let size = c.quorum(id).log.snapshots.size(snapshot).expect("it is written");
     c.with(id, |quorum| {
-        quorum.log.damaged_end = Some(0);
+        quorum.log.damaged_end = Some(Offset(0));
         quorum.log.add_snapshot(snapshot, size, now).expect("memory");
     });
     assert_eq!(c.quorum(id).log.start_offset(), snapshot.offset);
@@ -254,8 +255,8 @@ fn the_snapshot_of_a_format_has_only_one_name() {
     let (c, _) = started(3, 1, 0);
     let header = protocol::messages::SnapshotHeaderRecord::default();
     let records = [ControlRecord::new(ControlRecordType::SnapshotHeader, &header), ControlRecord::snapshot_footer()];
-    let bytes = crate::control::batch(0, 0, &records, c.now);
-    let is_valid = |(offset, epoch)| crate::snapshot::verify(&bytes, OffsetAndEpoch::new(offset, epoch)).is_ok();
+    let bytes = crate::control::batch(Offset(0), LeaderEpoch(0), &records, c.now);
+    let is_valid = |(offset, epoch)| crate::snapshot::verify(&bytes, OffsetAndEpoch::from_wire(offset, epoch)).is_ok();
     assert_eq!([(0, 0), (0, 10), (10, 0)].map(is_valid), [true, false, false]);
 }
 
@@ -268,7 +269,7 @@ fn a_leader_replaces_a_damaged_snapshot_instead_of_sending_it() {
     wipe(&mut c, 4);
     c.start(4);
     let last = c.commit_some();
-    assert!(!c.has_applied(4, 0) && c.quorum(leader).needs_snapshot(last));
+    assert!(!c.has_applied(4, Offset(0)) && c.quorum(leader).needs_snapshot(last));
     c.snapshot(leader);
     assert!(c.run_until(2_000, |c| c.everyone_has_applied(last)));
     c.expect_sound();
@@ -330,7 +331,8 @@ fn recover(c: &mut Cluster, id: i32) {
     let copy = MetadataCopy::read(&disk, dir()).expect("memory");
     wipe(c, id);
     disk.create_dir_all(dir()).expect("memory");
-    copy.write_successor(&disk, (dir(), copy.successor(None, 0)), voter, vec![vec![0; 8]], c.now).expect("memory");
+    copy.write_successor(&disk, (dir(), copy.successor(None, LeaderEpoch(0))), voter, vec![vec![0; 8]], c.now)
+        .expect("memory");
 }
 
 #[test]
@@ -338,7 +340,7 @@ fn old_voters_do_not_elect_a_recovered_controller() {
     let (mut c, _) = started(1, 3, 0);
     recover(&mut c, 1);
     c.start(1);
-    let request = requests::vote(c.quorum(1), ReplicaKey::new(2, directory_id(2)), true);
+    let request = requests::vote(c.quorum(1), ReplicaKey::new(NodeId(2), directory_id(2)), true);
     let (context, now) = (RequestContext { listener: LISTENER, version: 2 }, c.now);
     c.kill(2, false);
     c.start(2);
@@ -359,7 +361,7 @@ fn a_recovery_counts_as_used_once_a_node_has_downloaded_it() {
     assert!(c.run_until(10_000, |c| c.quorum(2).log_end() == recovered.end));
     let downloaded = copy(&c, 2);
     assert!(!downloaded.is_unused_recovery());
-    let next = original.successor(Some(&downloaded), 0);
+    let next = original.successor(Some(&downloaded), LeaderEpoch(0));
     assert!(next.offset > recovered.end.offset && next.epoch > c.quorum(2).epoch, "{next}");
     assert_eq!(original.successor(None, c.quorum(2).epoch), next);
 }

@@ -3,6 +3,7 @@
 //! end.
 
 use faults::Fault;
+use protocol::Offset;
 use storage::Disk;
 
 use super::cluster::Cluster;
@@ -44,7 +45,7 @@ fn run(seed: u64, voters: i32, observers: i32, planted: PlantedFaults, faults: u
     if c.truth.violations.is_empty() {
         heal(&mut c);
     }
-    Outcome { violations: c.truth.violations, committed: c.truth.committed, trace: c.trace }
+    Outcome { violations: c.truth.violations, committed: c.truth.committed.0, trace: c.trace }
 }
 
 fn inflict(c: &mut Cluster) {
@@ -81,7 +82,10 @@ fn inflict(c: &mut Cluster) {
 /// Only one voter at a time has lost something, because the quorum waits for an operator otherwise.
 fn damage_disk(c: &mut Cluster, id: i32) {
     let is_whole = |id: &i32| {
-        c.nodes[id].quorum.as_ref().is_some_and(|q| q.memory.gap.is_none() && q.may_answer() && q.log_end().offset > 0)
+        c.nodes[id]
+            .quorum
+            .as_ref()
+            .is_some_and(|q| q.memory.gap.is_none() && q.may_answer() && q.log_end().offset > Offset(0))
     };
     if !c.nodes.keys().all(is_whole) {
         return;

@@ -1,6 +1,7 @@
 //! Step-by-step scenarios of the quorum.
 
 use protocol::messages::VoteRequest;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::Disk;
 
 use super::cluster::{Cluster, LISTENER, config, dir, directory_id, endpoint};
@@ -17,7 +18,7 @@ pub(super) fn format_dynamic(cluster: &mut Cluster, voters: &[i32]) {
 
 pub(super) fn format_dynamic_at(cluster: &mut Cluster, voters: &[i32], endpoint: fn(i32) -> crate::Endpoint) {
     let set = VoterSet::new(voters.iter().map(|&id| Voter {
-        key: ReplicaKey::new(id, directory_id(id)),
+        key: ReplicaKey::new(NodeId(id), directory_id(id)),
         endpoints: Endpoints::one(LISTENER, endpoint(id)),
         kraft_versions: KRaftVersions::SUPPORTED,
     }));
@@ -26,8 +27,8 @@ pub(super) fn format_dynamic_at(cluster: &mut Cluster, voters: &[i32], endpoint:
         ControlRecord::kraft_version(1),
         ControlRecord::voters(&set),
     ];
-    let mut bytes = control::batch(0, 0, &head, cluster.now);
-    bytes.extend(control::batch(3, 0, &[ControlRecord::snapshot_footer()], cluster.now));
+    let mut bytes = control::batch(Offset(0), LeaderEpoch(0), &head, cluster.now);
+    bytes.extend(control::batch(Offset(3), LeaderEpoch(0), &[ControlRecord::snapshot_footer()], cluster.now));
     for id in voters {
         let path = Cluster::path("00000000000000000000-0000000000.checkpoint");
         cluster.nodes[id].disk.put(path, &bytes);
@@ -83,7 +84,7 @@ fn a_dynamic_quorum_writes_its_voters_into_the_log() {
     format_dynamic(&mut c, &[1, 2, 3]);
     c.start_all();
     let leader = c.settle_leader(5_000);
-    assert!(c.run_until(1_000, |c| c.everyone_has_applied(2)), "LeaderChange, KRaftVersion, Voters");
+    assert!(c.run_until(1_000, |c| c.everyone_has_applied(Offset(2))), "LeaderChange, KRaftVersion, Voters");
     for id in 1..=4 {
         assert_eq!(c.quorum(id).kraft_version(), 1);
         assert_eq!(c.quorum(id).voters().len(), 3);
@@ -99,7 +100,7 @@ fn a_dynamic_quorum_writes_its_voters_into_the_log() {
     let second = c.settle_leader(5_000);
     assert_ne!(second, leader);
     let end = c.quorum(second).log_end().offset;
-    assert_eq!(end, 4);
+    assert_eq!(end, Offset(4));
     c.expect_sound();
 }
 
@@ -178,7 +179,7 @@ fn pre_vote_protects_a_live_leader_from_a_refused_follower() {
     let follower = (1..=3).find(|&id| id != leader).expect("there are three");
     for _ in 0..10 {
         let now = c.now;
-        c.with(follower, |quorum| quorum.on_peer_down(leader, true, now));
+        c.with(follower, |quorum| quorum.on_peer_down(NodeId(leader), true, now));
         c.run_for(300);
     }
     assert_eq!(c.quorum(leader).epoch(), epoch, "no election took place");
@@ -300,7 +301,7 @@ fn old_snapshots_and_their_log_are_deleted_and_lagging_replicas_still_catch_up()
     let names: Vec<String> =
         c.nodes[&leader].disk.read_dir(dir()).expect("memory").into_iter().map(|entry| entry.name).collect();
     assert_eq!(names.iter().filter(|name| name.contains(".checkpoint")).count(), 1, "{names:?}");
-    assert!(c.quorum(leader).log_start_offset() > 0);
+    assert!(c.quorum(leader).log_start_offset() > Offset(0));
     let last = c.propose().expect("the leader writes");
     c.start(lagging);
     assert!(c.run_until(5_000, |c| c.everyone_has_applied(last)));
@@ -358,7 +359,7 @@ fn a_voter_that_moved_tells_the_leader() {
     c.nodes.get_mut(&3).expect("added").cfg.listeners = listeners.clone();
     c.start_all();
     c.settle_leader(5_000);
-    let updated = |c: &Cluster| (1..=3).all(|id| c.quorum(id).voters().endpoints(3) == listeners);
+    let updated = |c: &Cluster| (1..=3).all(|id| c.quorum(id).voters().endpoints(NodeId(3)) == listeners);
     assert!(c.run_until(10_000, updated));
     c.expect_sound();
 }
@@ -374,13 +375,13 @@ fn observers_are_listed_and_never_promoted() {
     let response = c.describe(leader, 2);
     let partition = &response.topics[0].partitions[0];
     assert_eq!(partition.leader_id, leader);
-    assert_eq!(partition.high_watermark, last + 1);
+    assert_eq!(Offset(partition.high_watermark), last + 1);
     let voters: Vec<i32> = partition.current_voters.iter().map(|voter| voter.replica_id).collect();
     assert_eq!(voters, [1, 2, 3]);
     let observers: Vec<i32> = partition.observers.iter().map(|observer| observer.replica_id).collect();
     assert_eq!(observers, [4, 5]);
     for state in partition.current_voters.iter().chain(&partition.observers) {
-        assert_eq!(state.log_end_offset, last + 1);
+        assert_eq!(Offset(state.log_end_offset), last + 1);
         let age = c.now.wall_ms - state.last_caught_up_timestamp;
         assert!((0..=1_000).contains(&age), "caught up {age} ms ago");
     }
@@ -407,7 +408,8 @@ fn votes_are_remembered() {
     let ctx = RequestContext { version: 2, listener: LISTENER };
     let ask = |c: &mut Cluster, candidate: i32| {
         let now = c.now;
-        let mut request: VoteRequest<'static> = requests::vote(c.quorum(1), ReplicaKey::new(1, directory_id(1)), false);
+        let mut request: VoteRequest<'static> =
+            requests::vote(c.quorum(1), ReplicaKey::new(NodeId(1), directory_id(1)), false);
         let partition = &mut request.topics[0].partitions[0];
         partition.replica_id = candidate;
         partition.replica_directory_id = directory_id(candidate);
@@ -433,7 +435,7 @@ fn requests_are_refused_with_kafkas_errors() {
     let leader = c.settle_leader(5_000);
     let now = c.now;
     let ctx = RequestContext { version: 2, listener: LISTENER };
-    let voter = ReplicaKey::new(leader, directory_id(leader));
+    let voter = ReplicaKey::new(NodeId(leader), directory_id(leader));
     let template = requests::vote(c.quorum(leader), voter, true);
     let mut code = |change: &dyn Fn(&mut VoteRequest<'static>)| {
         let mut request = template.clone();
@@ -481,7 +483,7 @@ fn a_snapshot_must_end_at_a_committed_batch() {
     assert!(c.run_until(100, |c| c.has_applied(1, last)));
     let now = c.now;
     let epoch = c.quorum(1).epoch();
-    let mut begin = |offset: i64, epoch: i32| {
+    let mut begin = |offset: Offset, epoch: LeaderEpoch| {
         let id = OffsetAndEpoch::new(offset, epoch);
         match c.with(1, |quorum| quorum.begin_snapshot(id, 0, now)).expect("it runs") {
             Ok(Some(writer)) => {

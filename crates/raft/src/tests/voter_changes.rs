@@ -1,5 +1,6 @@
 //! Tests of voter changes in a running cluster.
 
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use storage::Disk;
 
@@ -8,7 +9,7 @@ use super::scenarios::{format_dynamic, format_dynamic_at};
 use crate::types::ReplicaKey;
 
 fn key(id: i32) -> ReplicaKey {
-    ReplicaKey::new(id, directory_id(id))
+    ReplicaKey::new(NodeId(id), directory_id(id))
 }
 
 /// Voters 1 to `voters`, and controllers up to `nodes` that only observe.
@@ -25,7 +26,7 @@ fn dynamic(seed: u64, voters: i32, nodes: i32) -> Cluster {
 }
 
 fn voters(c: &Cluster, id: i32) -> Vec<i32> {
-    c.quorum(id).voters().ids().collect()
+    c.quorum(id).voters().ids().map(|id| id.0).collect()
 }
 
 #[test]
@@ -82,7 +83,7 @@ fn a_founder_with_a_part_of_the_log_does_not_act_on_its_old_voters() {
 fn a_removed_leader_serves_until_its_removal_is_committed() {
     let mut c = dynamic(42, 3, 3);
     let leader = c.leader().expect("settled");
-    let wrong = ReplicaKey::new(leader, directory_id(99));
+    let wrong = ReplicaKey::new(NodeId(leader), directory_id(99));
     assert_eq!(c.remove_voter(leader, wrong), Some(ErrorCode::VoterNotFound));
     assert_eq!(c.remove_voter(leader, key(leader)), Some(ErrorCode::None));
     assert!(c.run_until(5_000, |c| c.leader().is_some_and(|id| id != leader)), "{}", c.trace.join("\n"));
@@ -117,7 +118,7 @@ fn a_quorum_forms_again_at_the_addresses_of_its_bootstrap_servers() {
         c.start_all();
         c.settle_leader(30_000);
         let has_moved =
-            |c: &Cluster| (1..=3).all(|id| c.quorum(1).voters().endpoint(id, LISTENER) == Some(&endpoint(id)));
+            |c: &Cluster| (1..=3).all(|id| c.quorum(1).voters().endpoint(NodeId(id), LISTENER) == Some(&endpoint(id)));
         assert!(c.run_until(20_000, has_moved));
         c.expect_sound();
     }
@@ -192,7 +193,7 @@ fn a_controller_with_a_new_disk_rejoins_automatically() {
         c.nodes[&2].disk.wipe();
         c.nodes.get_mut(&2).expect("there").cfg.directory_id = directory_id(22);
         c.start(2);
-        let new = ReplicaKey::new(2, directory_id(22));
+        let new = ReplicaKey::new(NodeId(2), directory_id(22));
         let is_in = |c: &Cluster| c.nodes.keys().all(|id| c.quorum(*id).voters().is_voter(&new));
         assert!(c.run_until(30_000, is_in), "seed {seed}\n{}", c.trace.join("\n"));
         assert_eq!(voters(&c, 2), [1, 2, 3, 4]);
@@ -265,7 +266,7 @@ fn a_static_quorum_becomes_a_dynamic_one() {
         assert!(c.run_until(2_000, |c| (1..=4).all(|id| c.quorum(id).kraft_version() == 1)), "seed {seed}");
         for id in 1..=4 {
             let voters = c.quorum(id).voters();
-            assert!(voters.iter().all(|voter| voter.key == key(voter.key.id)), "{voters}");
+            assert!(voters.iter().all(|voter| voter.key == key(voter.key.id.0)), "{voters}");
         }
         // The next leader finds them in the log, and they can be changed.
         c.kill(leader, false);

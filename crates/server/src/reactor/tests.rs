@@ -7,6 +7,7 @@ use std::time::Instant;
 
 use broker::{ConnId, Frame, LinkId, Output};
 use mio::Token;
+use protocol::NodeId;
 use protocol::api::ApiKey;
 use protocol::wire::Uuid;
 use storage::mem::MemDisk;
@@ -140,7 +141,7 @@ fn formatted_disk() -> MemDisk {
     let (disk, dir) = (MemDisk::new(), Path::new("/data"));
     disk.create_dir_all(dir).unwrap();
     let (cluster_id, directory_id) = (Some("bGltaXRlZC1ub2RlLWxpbQ".to_owned()), Some(Uuid::from_random([1; 16])));
-    MetaProperties { version: 1, cluster_id, node_id: Some(1), directory_id }.write(&disk, dir).unwrap();
+    MetaProperties { version: 1, cluster_id, node_id: Some(NodeId(1)), directory_id }.write(&disk, dir).unwrap();
     disk
 }
 

@@ -20,7 +20,7 @@ impl QuorumRecords {
         let id = status.node_id;
         for bytes in disk.files_with(Path::new(dir), ".log") {
             for batch in Batches::new(&bytes).map_while(Result::ok) {
-                let (base, next) = (batch.header.base_offset, batch.header.next_offset());
+                let (base, next) = (batch.header.base_offset.0, batch.header.next_offset().0);
                 if next > status.quorum.high_watermark {
                     break;
                 }

@@ -33,7 +33,7 @@ impl Replacements {
     pub fn check(&mut self, image: &MetadataImage, (delay_ms, now_ms): (i64, i64), violations: &mut Violations) {
         for (number, partition) in image.topics.values().flat_map(|topic| &topic.partitions) {
             let target: BTreeSet<i32> =
-                partition.replicas.iter().copied().filter(|id| !partition.removing.contains(id)).collect();
+                partition.replicas.iter().filter(|id| !partition.removing.contains(id)).map(|id| id.0).collect();
             let known = self.targets.entry(*number).or_insert((-1, target.clone()));
             if known.0 >= partition.partition_epoch {
                 continue;

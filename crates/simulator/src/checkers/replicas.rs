@@ -39,7 +39,7 @@ impl Replicas {
         let mut expected = partition.log_start;
         for bytes in disk.files_with(&dir, ".log") {
             for batch in Batches::new(&bytes).map_while(Result::ok) {
-                let (base, next) = (batch.header.base_offset, batch.header.next_offset());
+                let (base, next) = (batch.header.base_offset.0, batch.header.next_offset().0);
                 if next > partition.high_watermark {
                     return;
                 }

@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
+use protocol::Offset;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
@@ -112,7 +113,7 @@ fn fetch(rig: &mut Rig, fetch_offset: i64, served: &mut BTreeSet<(RecordId, i64)
         // A consumer silently resets its position after this error.
         return (part.error_code == ErrorCode::OffsetOutOfRange as i16).then_some(());
     }
-    let mut next_offset = i64::MIN;
+    let mut next_offset = Offset::MIN;
     for batch in Batches::new(part.records.as_ref().map_or(&[][..], |records| records.bytes())) {
         let batch = batch.ok().filter(|batch| batch.verify_crc().is_ok() && batch.header.base_offset >= next_offset)?;
         next_offset = batch.header.next_offset();
@@ -124,7 +125,9 @@ fn fetch(rig: &mut Rig, fetch_offset: i64, served: &mut BTreeSet<(RecordId, i64)
 fn records_of(batch: &Batch<'_>) -> Vec<(RecordId, i64)> {
     let mut scratch = Scratch::default();
     let records = batch.records(&mut scratch).into_iter().flatten().flatten().filter(|_| !batch.header.is_control());
-    records.filter_map(|record| Some((RecordId::from_be_bytes(*record.value?.first_chunk()?), record.offset))).collect()
+    records
+        .filter_map(|record| Some((RecordId::from_be_bytes(*record.value?.first_chunk()?), record.offset.0)))
+        .collect()
 }
 
 /// The records of the intact batches in a file, each with the offset that it has there.

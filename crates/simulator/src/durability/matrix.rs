@@ -8,6 +8,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
+use protocol::NodeId;
 use protocol::records::Batches;
 use storage::Disk;
 use storage::checkpoint::read_offsets;
@@ -157,7 +158,7 @@ impl Fixture {
                 let batches = Batches::new(&old[..unchanged]).flatten();
                 let end = batches
                     .last()
-                    .map_or(before.first().map_or(0, |first| first.1), |batch| batch.header.next_offset());
+                    .map_or(before.first().map_or(0, |first| first.1), |batch| batch.header.next_offset().0);
                 let is_inside = old.len() == new.len() && new.iter().any(|byte| *byte != 0);
                 let is_hidden = |offset: i64| is_inside && offset >= end && end < self.recovery_point();
                 before.into_iter().filter(|(_, offset)| is_hidden(*offset)).map(|(id, _)| id).collect()
@@ -169,7 +170,7 @@ impl Fixture {
     fn recovery_point(&self) -> i64 {
         let lines = read_offsets(&self.rig.disk(self.victim), &self.log_dir().join("recovery-point-offset-checkpoint"));
         let is_current = self.kind != LogKind::Recreated || self.stop == Stop::Clean;
-        lines.into_iter().flatten().find(|(topic, ..)| topic == TOPIC && is_current).map_or(0, |(.., offset)| offset)
+        lines.into_iter().flatten().find(|(topic, ..)| topic == TOPIC && is_current).map_or(0, |(.., offset)| offset.0)
     }
 
     fn try_damage(&self, path: &Path, damage: &Damage) -> Result<(), String> {
@@ -249,7 +250,8 @@ impl Fixture {
         rig.start(CONTROLLER);
         rig.start(self.victim);
         rig.run(if self.role == Role::Sole { 0 } else { 4_000 });
-        let leads = rig.partition(TOPIC).is_some_and(|(_, state)| state.leader == self.victim && !state.elr.is_empty());
+        let leads =
+            rig.partition(TOPIC).is_some_and(|(_, state)| state.leader.0 == self.victim && !state.elr.is_empty());
         if leads && is_unidentified {
             return Err("a log that may be another topic's leads although a known one is eligible".to_owned());
         }
@@ -269,7 +271,8 @@ impl Fixture {
         workload.clean(&mut rig);
         // No consumer has read yet, so the reassignment is the first to meet the damage.
         rig.reassign(&[CONTROLLER]);
-        let has_moved = rig.until(5_000, |rig| rig.partition(TOPIC).is_some_and(|(_, p)| p.replicas == [CONTROLLER]));
+        let has_moved =
+            rig.until(5_000, |rig| rig.partition(TOPIC).is_some_and(|(_, p)| p.replicas == [NodeId(CONTROLLER)]));
         rig.run(200);
         workload.ledger.check(&mut rig, &|id| withheld.contains(&id))?;
         match must_heal && !(has_written && has_moved) {

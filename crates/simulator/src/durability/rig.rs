@@ -4,12 +4,12 @@ use std::path::PathBuf;
 
 use metadata::config::NodeConfig;
 use metadata::image::Partition;
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::{Message, encode_all};
 use protocol::messages::*;
 use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, control_key};
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use storage::mem::MemDisk;
 use storage::{Disk, MetaProperties};
 use testing::Cluster;
@@ -104,8 +104,13 @@ impl Rig {
             (ControlRecordType::KRaftVoters, encode_all(&voters, 0)),
             (ControlRecordType::SnapshotFooter, encode_all(&SnapshotFooterRecord::default(), 0)),
         ];
-        let batches = (0..).zip(records).flat_map(|(base_offset, (kind, value))| {
-            let spec = BatchSpec { base_offset, partition_leader_epoch: 0, control: true, ..Default::default() };
+        let batches = (0..).map(Offset).zip(records).flat_map(|(base_offset, (kind, value))| {
+            let spec = BatchSpec {
+                base_offset,
+                partition_leader_epoch: LeaderEpoch::ZERO,
+                control: true,
+                ..Default::default()
+            };
             let mut builder = BatchBuilder::new(spec);
             builder.append(self.cluster.now.wall_ms, Some(&control_key(kind)), Some(&value.expect("version 0")), &[]);
             builder.build()
@@ -216,7 +221,7 @@ impl Rig {
     }
 
     pub fn leader(&self, topic: &str) -> Option<i32> {
-        self.partition(topic).map(|(_, state)| state.leader).filter(|id| *id > 0 && self.is_running(*id))
+        self.partition(topic).map(|(_, state)| state.leader.0).filter(|id| *id > 0 && self.is_running(*id))
     }
 
     /// Whether all nodes serve, and every replica of the topic is open, undamaged and in sync.
@@ -226,7 +231,7 @@ impl Rig {
             let status = self.cluster.members[&id].node.as_ref().map(|node| node.status()).filter(|s| s.is_ready());
             status.and_then(|status| status.broker).is_some_and(|broker| {
                 let has_log = broker.partitions.iter().any(|p| p.topic == TOPIC && p.high_watermark == p.log_end);
-                broker.damaged_replicas == 0 && has_log == state.replicas.contains(&id)
+                broker.damaged_replicas == 0 && has_log == state.replicas.contains(&NodeId(id))
             })
         };
         state.isr.len() == state.replicas.len() && (1..=CONTROLLER).all(is_node_healthy)
@@ -316,7 +321,8 @@ impl Rig {
     /// Makes a replica the preferred one and asks for its election. Returns whether it leads.
     pub fn make_leader(&mut self, topic: &str, id: i32) -> bool {
         if self.leader(topic) != Some(id) {
-            let mut replicas = self.partition(topic).map(|(_, state)| state.replicas.to_vec()).unwrap_or_default();
+            let mut replicas =
+                self.partition(topic).map(|(_, state)| NodeId::to_wire(&state.replicas)).unwrap_or_default();
             replicas.sort_by_key(|replica| *replica != id);
             self.reassign_topic(topic, &replicas);
             self.elect(topic, 0);

@@ -7,6 +7,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Scratch};
+use protocol::{LeaderEpoch, NodeId, Offset};
 use storage::{Disk, LeaderEpochs};
 
 use super::damage::{Damage, is_segment};
@@ -30,8 +31,8 @@ const CONFIGS: [(&str, &str); 5] = [
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct Record {
-    offset: i64,
-    epoch: i32,
+    offset: Offset,
+    epoch: LeaderEpoch,
     key: u8,
 }
 
@@ -40,7 +41,7 @@ struct Record {
 struct Replica {
     records: Vec<Record>,
     /// The end offset and the leader epoch of each intact batch.
-    batches: Vec<(i64, i32)>,
+    batches: Vec<(Offset, LeaderEpoch)>,
     epochs: Vec<storage::EpochEntry>,
     has_damaged_batch: bool,
 }
@@ -87,7 +88,7 @@ impl Replica {
 struct Judge {
     replicas: BTreeMap<i32, Replica>,
     /// The ISR and the leader epoch after the last step.
-    state: (Vec<i32>, i32),
+    state: (Vec<NodeId>, LeaderEpoch),
     /// The records that any replica has ever had.
     written: BTreeSet<Record>,
     /// The keys for which docs/repair.md names a limit: one of their records was damaged, or a replica had copied a gap without the record

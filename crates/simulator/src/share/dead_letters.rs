@@ -42,7 +42,7 @@ impl DeadLetterReader {
                     _ => checkers.violation(Checker::Share, format!("dead letter {} lacks a header", record.offset)),
                 }
             }
-            self.position = batch.header.next_offset();
+            self.position = batch.header.next_offset().0;
         }
         Ok(())
     }

@@ -222,7 +222,7 @@ impl Fetcher {
             let batch = batch.map_err(|error| error.to_string())?;
             for record in batch.records(&mut self.scratch).map_err(|error| error.to_string())? {
                 let record = record.map_err(|error| error.to_string())?;
-                let key = (partition.partition_index, record.offset);
+                let key = (partition.partition_index, record.offset.0);
                 if let Some(range) = acquired.iter().find(|r| (r.first_offset..=r.last_offset).contains(&key.1)) {
                     checkers.share.on_delivered(exchange, key, range.delivery_count, record.value.unwrap_or_default());
                     received.push(key);

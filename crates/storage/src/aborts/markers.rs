@@ -8,6 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex};
 
+use protocol::Offset;
 use protocol::records::{BatchHeader, ControlRecordType};
 
 use super::{Obstacle, overlap};
@@ -31,7 +32,7 @@ const MARKER_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Marker {
-    pub offset: i64,
+    pub offset: Offset,
     pub is_abort: bool,
 }
 
@@ -46,7 +47,7 @@ impl Marker {
 /// Offsets that a scan could not read.
 #[derive(Clone)]
 pub(super) struct Hole {
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     pub obstacle: Obstacle,
 }
 
@@ -59,7 +60,7 @@ pub(super) struct Finding {
 
 /// The written part of a segment.
 pub(super) struct Source {
-    pub base: i64,
+    pub base: Offset,
     pub file: Arc<SegmentFile>,
     pub end: Boundary,
 }
@@ -68,7 +69,7 @@ pub(super) struct Source {
 #[derive(Default)]
 pub(super) struct MarkerCache {
     generation: Arc<()>,
-    suspect_offsets: Vec<Range<i64>>,
+    suspect_offsets: Vec<Range<Offset>>,
     damaged_ranges: Vec<RangeId>,
     windows: Vec<Window>,
     /// The bytes that all scans have passed.
@@ -81,7 +82,7 @@ pub(super) struct MarkerSearch {
     pub sources: Vec<Source>,
     pub generation: Arc<()>,
     /// See [`Log::suspect_offsets`].
-    pub suspect_offsets: Vec<Range<i64>>,
+    pub suspect_offsets: Vec<Range<Offset>>,
     /// The scrub's findings. They change when a file is restored by hand, which keeps the generation.
     pub damaged_ranges: Vec<RangeId>,
     pub cache: Arc<Mutex<MarkerCache>>,
@@ -89,12 +90,12 @@ pub(super) struct MarkerSearch {
 
 struct Window {
     /// The scan continues at `next` in the segment with this base offset.
-    segment: i64,
+    segment: Offset,
     next: Boundary,
     /// Each of these producers has no marker between this offset and `next`.
-    open: BTreeMap<i64, i64>,
+    open: BTreeMap<i64, Offset>,
     /// The key is a producer and its marker's offset. The producer has no other marker from the value's offset on.
-    ended: BTreeMap<(i64, i64), (i64, Marker)>,
+    ended: BTreeMap<(i64, Offset), (Offset, Marker)>,
     holes: Vec<Hole>,
     /// The scanned bytes. Each eviction halves this, so that an unused window goes in the end.
     weight: u64,
@@ -103,19 +104,19 @@ struct Window {
 /// The state of one read's search.
 struct Progress {
     /// The offset from which on the markers are wanted.
-    from: i64,
+    from: Offset,
     findings: BTreeMap<i64, Finding>,
     bytes_left: u64,
 }
 
 impl MarkerSearch {
     /// Whether a gap in the offsets may be a loss.
-    pub fn is_loss(&self, gap: &Range<i64>) -> bool {
+    pub fn is_loss(&self, gap: &Range<Offset>) -> bool {
         self.suspect_offsets.iter().any(|suspect| overlap(suspect, gap))
     }
 
     /// The segment that holds an offset, and the later ones.
-    pub fn sources_from(&self, offset: i64) -> &[Source] {
+    pub fn sources_from(&self, offset: Offset) -> &[Source] {
         &self.sources[self.sources.partition_point(|source| source.base <= offset).saturating_sub(1)..]
     }
 
@@ -124,7 +125,7 @@ impl MarkerSearch {
     pub fn run(
         &self,
         disk: &dyn Disk,
-        (segment, next): (i64, Boundary),
+        (segment, next): (Offset, Boundary),
         mut producers: BTreeSet<i64>,
     ) -> io::Result<BTreeMap<i64, Finding>> {
         if producers.is_empty() {
@@ -136,7 +137,7 @@ impl MarkerSearch {
         let mut progress = Progress { from: next.offset, findings: BTreeMap::new(), bytes_left: SCAN_BYTES_MAX };
         for window in &cache.windows {
             producers.retain(|id| {
-                let known = window.ended.range((*id, next.offset)..=(*id, i64::MAX)).next();
+                let known = window.ended.range((*id, next.offset)..=(*id, Offset::MAX)).next();
                 let known = known.filter(|(_, (from, _))| *from <= next.offset);
                 known.map(|(_, (_, marker))| progress.note(window, *id, Some(*marker))).is_none()
             });
@@ -232,7 +233,7 @@ impl MarkerSearch {
         Ok(marker.map(|marker| (header.producer_id, marker)))
     }
 
-    fn note_gap(&self, window: &mut Window, next_offset: i64) {
+    fn note_gap(&self, window: &mut Window, next_offset: Offset) {
         let gap = window.next.offset..next_offset;
         if self.is_loss(&gap) {
             window.add_hole(gap, Obstacle::Gap);
@@ -253,14 +254,14 @@ fn large_batch_at(scanner: &mut Scanner, here: Boundary, end: Boundary) -> io::R
 
 impl Progress {
     fn note(&mut self, window: &Window, producer_id: i64, marker: Option<Marker>) {
-        let searched = self.from..marker.map_or(i64::MAX, |marker| marker.offset);
+        let searched = self.from..marker.map_or(Offset::MAX, |marker| marker.offset);
         let holes = window.holes.iter().filter(|hole| overlap(&hole.offsets, &searched)).cloned().collect();
         self.findings.insert(producer_id, Finding { marker, holes });
     }
 }
 
 impl Window {
-    fn add_hole(&mut self, offsets: Range<i64>, obstacle: Obstacle) {
+    fn add_hole(&mut self, offsets: Range<Offset>, obstacle: Obstacle) {
         match self.holes.get_mut(HOLES_MAX - 1) {
             _ if offsets.is_empty() => {}
             Some(last) => last.offsets.end = offsets.end,
@@ -272,7 +273,7 @@ impl Window {
         let Some(from) = self.open.remove(&producer_id) else { return };
         if self.ended.len() >= TRANSACTIONS_MAX {
             let mut all = Vec::from_iter(std::mem::take(&mut self.ended));
-            all.sort_by_key(|(_, (from, marker))| (marker.offset - from, marker.offset));
+            all.sort_by_key(|(_, (from, marker))| (marker.offset - *from, marker.offset));
             self.ended = all.into_iter().skip(TRANSACTIONS_MAX / 2).collect();
         }
         self.ended.insert((producer_id, marker.offset), (from, marker));

@@ -12,6 +12,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::{Arc, Mutex, OnceLock};
 
+use protocol::Offset;
 use protocol::records::BatchHeader;
 
 use crate::Log;
@@ -33,7 +34,7 @@ pub(crate) struct ActiveAborts {
     /// These are in the order of their markers.
     pub list: Vec<AbortedTxn>,
     /// The list may be incomplete for a read that begins below this offset.
-    complete_from: i64,
+    complete_from: Offset,
 }
 
 impl ActiveAborts {
@@ -45,7 +46,7 @@ impl ActiveAborts {
     pub fn trim(&mut self) {
         if self.list.len() >= ACTIVE_ABORTS_MAX {
             let dropped = self.list.drain(..self.list.len() - ACTIVE_ABORTS_MAX / 2);
-            self.complete_from = dropped.map(|txn| txn.last_offset + 1).fold(self.complete_from, i64::max);
+            self.complete_from = dropped.map(|txn| txn.last_offset + 1).fold(self.complete_from, Offset::max);
             self.list.shrink_to(ACTIVE_ABORTS_MAX);
         }
     }
@@ -57,7 +58,7 @@ pub(crate) struct ColdAborts {
     /// Only workers lock this.
     cache: OnceLock<Arc<Mutex<MarkerCache>>>,
     /// Each range counts as long as the log has the generation next to it.
-    unrepairable: Vec<(Arc<()>, Range<i64>)>,
+    unrepairable: Vec<(Arc<()>, Range<Offset>)>,
 }
 
 impl Log {
@@ -67,18 +68,18 @@ impl Log {
         let complete_from = self.active().without_transactions_from().unwrap_or(end).min(replay_from);
         // Only a cold read ends where a marker is missing.
         let complete_from =
-            self.missing_offsets().iter().map(|missing| missing.end.min(end)).fold(complete_from, i64::max);
+            self.missing_offsets().iter().map(|missing| missing.end.min(end)).fold(complete_from, Offset::max);
         self.active_aborts = ActiveAborts { list: Vec::new(), complete_from };
     }
 
     /// Whether [`Log::aborted_transactions`] can answer from memory for an offset of the active segment.
-    pub fn knows_aborts(&self, offset: i64) -> bool {
+    pub fn knows_aborts(&self, offset: Offset) -> bool {
         offset >= self.active_aborts.complete_from && self.stale_offsets().is_none_or(|stale| offset >= stale.end)
     }
 
     /// The aborted transactions that overlap a range, for a hot read. For any other range this returns what the `.txnindex`
     /// files say, which only [`Log::cold_read`] verifies.
-    pub fn aborted_transactions(&self, from: i64, upto: i64) -> Result<Vec<AbortedTxn>, StorageError> {
+    pub fn aborted_transactions(&self, from: Offset, upto: Offset) -> Result<Vec<AbortedTxn>, StorageError> {
         let first = self.segments.range(..=from).next_back().map_or(from, |(base, _)| *base);
         if self.segments.keys().next_back() == Some(&first) && self.knows_aborts(from) {
             let list = &self.active_aborts.list;
@@ -91,7 +92,7 @@ impl Log {
 
     /// Declares that no replica can supply these offsets. Readers then stop waiting for the markers and timestamps that they may have held.
     /// The declaration ends when a segment is repaired or rewritten.
-    pub fn declare_unrepairable(&mut self, offsets: Range<i64>) {
+    pub fn declare_unrepairable(&mut self, offsets: Range<Offset>) {
         let generation = self.generation().clone();
         let known = &mut self.cold_aborts.unrepairable;
         known.retain(|(of, range)| Arc::ptr_eq(of, &generation) && *range != offsets && range.end > self.log_start);
@@ -100,13 +101,13 @@ impl Log {
         }
     }
 
-    pub(crate) fn unrepairable_offsets(&self) -> Vec<Range<i64>> {
+    pub(crate) fn unrepairable_offsets(&self) -> Vec<Range<Offset>> {
         let declared = self.cold_aborts.unrepairable.iter().filter(|(of, _)| Arc::ptr_eq(of, self.generation()));
         declared.map(|(_, range)| range.clone()).collect()
     }
 
     /// Prepares the part of a cold read that finds the aborted transactions, from the segment with this base offset on.
-    pub(crate) fn abort_search(&self, first: i64) -> AbortSearch {
+    pub(crate) fn abort_search(&self, first: Offset) -> AbortSearch {
         let (written_end, generation) = (self.written_end(), self.generation());
         let mut segments = self.segments.range(first..written_end.max(first)).peekable();
         let mut sources = Vec::new();
@@ -138,7 +139,7 @@ impl Log {
 struct Transaction {
     producer_id: i64,
     /// The offset of the producer's previous marker among the batches, or −1.
-    after: i64,
+    after: Offset,
     /// The position and the base offset of its first batch.
     first: Boundary,
     /// The read has returned a batch of it other than the marker.
@@ -168,12 +169,12 @@ pub(crate) enum Obstacle {
     /// The marker may be among offsets that are missing, or may not have been written yet.
     Gap,
     /// The marker may be among the damaged bytes that begin at this offset of this segment.
-    Damage { segment: i64, offset: i64 },
+    Damage { segment: Offset, offset: Offset },
 }
 
 impl Obstacle {
     /// The base offset of a damaged segment, and an offset near the damage.
-    pub fn damage(self) -> Option<(i64, i64)> {
+    pub fn damage(self) -> Option<(Offset, Offset)> {
         if let Obstacle::Damage { segment, offset } = self { Some((segment, offset)) } else { None }
     }
 }
@@ -187,13 +188,13 @@ pub(crate) struct Aborts {
 /// While a replay is pending, the last stable offset may have passed an open transaction among the repaired offsets.
 #[derive(Clone, Debug)]
 struct StaleProducers {
-    repaired: Range<i64>,
+    repaired: Range<Offset>,
     /// The producers that have written behind those offsets, and have no open transaction.
     idle: BTreeSet<i64>,
 }
 
 impl StaleProducers {
-    fn new(repaired: Range<i64>, producers: &ProducerStates) -> StaleProducers {
+    fn new(repaired: Range<Offset>, producers: &ProducerStates) -> StaleProducers {
         let is_idle = |entry: &ProducerEntry| {
             let has_written = entry.batches.back().is_some_and(|batch| batch.last_offset >= repaired.end);
             has_written && entry.current_txn_first_offset.is_none()
@@ -212,11 +213,11 @@ impl StaleProducers {
 pub(crate) struct AbortSearch {
     markers: MarkerSearch,
     unwritten: Vec<AbortedTxn>,
-    unrepairable: Vec<Range<i64>>,
+    unrepairable: Vec<Range<Offset>>,
     stale: Option<StaleProducers>,
     transactions: Vec<Transaction>,
     /// The index of each producer's latest transaction, and the last offset of its latest batch.
-    latest: BTreeMap<i64, (usize, i64)>,
+    latest: BTreeMap<i64, (usize, Offset)>,
     /// The end of the last batch.
     end: Option<Boundary>,
 }
@@ -238,7 +239,8 @@ impl AbortSearch {
         let producer_id = header.producer_id;
         let previous = self.latest.get(&producer_id).map(|(index, _)| *index);
         let index = previous.filter(|index| self.transactions[*index].marker.is_none()).unwrap_or_else(|| {
-            let after = previous.and_then(|index| self.transactions[index].marker).map_or(-1, |marker| marker.offset);
+            let after =
+                previous.and_then(|index| self.transactions[index].marker).map_or(Offset::NONE, |marker| marker.offset);
             self.transactions.push(Transaction { producer_id, after, first, has_records: marker.is_none(), marker });
             self.transactions.len() - 1
         });
@@ -253,7 +255,7 @@ impl AbortSearch {
     // DIFFERS: Kafka takes a fetch's aborted transactions from the `.txnindex` files. If one is lost or short,
     // `read_committed` consumers get aborted records, and a wrong one hides committed records. Here the markers in the log
     // decide, and the response has the index's entries that agree with them.
-    pub fn finish(&self, disk: &dyn Disk, segment: i64, offsets: Range<i64>) -> io::Result<Aborts> {
+    pub fn finish(&self, disk: &dyn Disk, segment: Offset, offsets: Range<Offset>) -> io::Result<Aborts> {
         let upto = self.end.map_or(offsets.end, |end| end.offset.min(offsets.end));
         let mut entries = self.entries(disk, segment, offsets.start..upto);
         let Some(end) = self.end.filter(|_| !self.latest.is_empty()) else {
@@ -284,7 +286,7 @@ impl AbortSearch {
     }
 
     /// Returns the index entries for `offsets`, beginning with the segment that holds `from`.
-    fn entries(&self, disk: &dyn Disk, from: i64, offsets: Range<i64>) -> Vec<AbortedTxn> {
+    fn entries(&self, disk: &dyn Disk, from: Offset, offsets: Range<Offset>) -> Vec<AbortedTxn> {
         let sources = self.markers.sources_from(from).iter().map(|source| (&*source.file.path, source.end.at));
         txn_index::collect(disk, sources, &self.unwritten, offsets)
     }
@@ -292,17 +294,17 @@ impl AbortSearch {
     /// Decides a transaction whose marker is not among the read's batches. `entries` are sorted by producer.
     fn decide(&self, disk: &dyn Disk, txn: &Transaction, finding: &Finding, entries: &[AbortedTxn]) -> Outcome {
         let Finding { marker, holes } = finding;
-        let end_offset = self.end.map_or(i64::MAX, |end| end.offset);
-        let is_lost = |offset: i64| {
+        let end_offset = self.end.map_or(Offset::MAX, |end| end.offset);
+        let is_lost = |offset: Offset| {
             holes.iter().any(|hole| hole.offsets.contains(&offset)) || (marker.is_none() && offset >= end_offset)
         };
-        let is_found = |offset: i64| marker.is_some_and(|marker| marker.is_abort && marker.offset == offset);
+        let is_found = |offset: Offset| marker.is_some_and(|marker| marker.is_abort && marker.offset == offset);
         let own = entries[entries.partition_point(|entry| entry.producer_id < txn.producer_id)..].iter();
         let mut own = own.take_while(|entry| entry.producer_id == txn.producer_id).filter(|entry| txn.matches(entry));
         if let Some(entry) = own.find(|entry| is_lost(entry.last_offset) || is_found(entry.last_offset)) {
             return Outcome::Aborted(*entry);
         }
-        let is_final = |offsets: &Range<i64>| self.unrepairable.iter().any(|range| overlap(range, offsets));
+        let is_final = |offsets: &Range<Offset>| self.unrepairable.iter().any(|range| overlap(range, offsets));
         if let Some(hole) = holes.iter().find(|hole| !is_final(&hole.offsets)) {
             return Outcome::Undecided(hole.obstacle);
         }
@@ -336,6 +338,6 @@ fn outcome_of(txn: &Transaction, marker: Marker, entries: &[AbortedTxn]) -> Outc
     listed.or(txn.has_records.then_some(derived)).map_or(Outcome::Visible, Outcome::Aborted)
 }
 
-fn overlap(a: &Range<i64>, b: &Range<i64>) -> bool {
+fn overlap(a: &Range<Offset>, b: &Range<Offset>) -> bool {
     a.start.max(b.start) < a.end.min(b.end)
 }

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 
+use protocol::LeaderEpoch;
 use protocol::records::{BatchBuilder, BatchSpec, Batches, ControlRecordType, end_txn_marker};
 use protocol::time::Now;
 
@@ -21,8 +22,8 @@ fn open(disk: &MemDisk) -> Log {
     let options = OpenOptions {
         topic_id: None,
         evidence,
-        recovery_point: 0,
-        log_start_offset: -1,
+        recovery_point: Offset(0),
+        log_start_offset: Offset::NONE,
         epochs_checksum: None,
         now: NOW,
     };
@@ -30,11 +31,11 @@ fn open(disk: &MemDisk) -> Log {
     Log::open(Arc::new(disk.clone()), Path::new(DIR), LogConfig::default(), &options).expect("opens")
 }
 
-fn append(log: &mut Log, batch: Vec<u8>) -> i64 {
-    log.append_as_leader(&batch, 0, AppendOrigin::Internal, NOW).expect("accepted").first_offset
+fn append(log: &mut Log, batch: Vec<u8>) -> Offset {
+    log.append_as_leader(&batch, LeaderEpoch(0), AppendOrigin::Internal, NOW).expect("accepted").first_offset
 }
 
-fn write(log: &mut Log, producer_id: i64, bytes: usize) -> i64 {
+fn write(log: &mut Log, producer_id: i64, bytes: usize) -> Offset {
     let transactional = producer_id >= 0;
     let mut batch =
         BatchBuilder::new(BatchSpec { producer_id, producer_epoch: 0, transactional, ..BatchSpec::default() });
@@ -42,7 +43,7 @@ fn write(log: &mut Log, producer_id: i64, bytes: usize) -> i64 {
     append(log, batch.build())
 }
 
-fn end(log: &mut Log, producer_id: i64, commits: bool) -> i64 {
+fn end(log: &mut Log, producer_id: i64, commits: bool) -> Offset {
     let kind = if commits { ControlRecordType::Commit } else { ControlRecordType::Abort };
     append(log, end_txn_marker(producer_id, 0, kind, 0, NOW.wall_ms))
 }
@@ -51,8 +52,8 @@ fn roll(log: &mut Log) {
     log.roll(log.end_offset(), NOW).expect("memory");
 }
 
-fn cold_read(log: &mut Log, offset: i64, bytes_max: u32) -> Result<LoadedRecords, OutOfRange> {
-    let query = RecordQuery { offset, upto: i64::MAX, bytes_max, with_aborted: true, with_bytes: true };
+fn cold_read(log: &mut Log, offset: Offset, bytes_max: u32) -> Result<LoadedRecords, OutOfRange> {
+    let query = RecordQuery { offset, upto: Offset::MAX, bytes_max, with_aborted: true, with_bytes: true };
     let mut reads = [log.cold_read(query).expect("in range")];
     ColdRead::run_all(&mut reads);
     let [read] = reads;
@@ -61,7 +62,7 @@ fn cold_read(log: &mut Log, offset: i64, bytes_max: u32) -> Result<LoadedRecords
 }
 
 /// Reads as a consumer does. Returns the offsets of the records that it sees, and the offset at which it ends or fails.
-fn consume(log: &mut Log, mut offset: i64, bytes_max: u32) -> (Vec<i64>, i64) {
+fn consume(log: &mut Log, mut offset: Offset, bytes_max: u32) -> (Vec<Offset>, Offset) {
     let mut seen = Vec::new();
     while offset < log.end_offset() {
         let (plan, mut aborted) = if log.knows_position(offset) && log.knows_aborts(offset) {
@@ -89,7 +90,7 @@ fn consume(log: &mut Log, mut offset: i64, bytes_max: u32) -> (Vec<i64>, i64) {
 }
 
 /// Writes overlapping transactions of four producers into several segments, and returns the committed offsets.
-fn fill(log: &mut Log, seed: u64) -> Vec<i64> {
+fn fill(log: &mut Log, seed: u64) -> Vec<Offset> {
     let (mut rng, mut open, mut committed) = (fastrand::Rng::with_seed(seed), vec![Vec::new(); 4], Vec::new());
     for step in 0..124 {
         let id = if step < 120 { rng.usize(0..4) } else { step - 120 };
@@ -136,8 +137,12 @@ fn a_lost_short_foreign_or_wrong_index_changes_nothing_that_a_consumer_sees() {
         }
         let mut log = if restarts { open(&disk) } else { log };
         for (from, bytes_max) in [(0, 1), (0, 700), (50, 1 << 20), (110, 1 << 20)] {
-            let expected = Vec::from_iter(committed.iter().copied().filter(|offset| *offset >= from));
-            assert_eq!(consume(&mut log, from, bytes_max).0, expected, "seed {seed}, from {from}, {bytes_max} bytes");
+            let expected = Vec::from_iter(committed.iter().copied().filter(|offset| *offset >= Offset(from)));
+            assert_eq!(
+                consume(&mut log, Offset(from), bytes_max).0,
+                expected,
+                "seed {seed}, from {from}, {bytes_max} bytes"
+            );
         }
     }
 }
@@ -147,7 +152,7 @@ fn a_read_lists_exactly_the_entries_of_an_intact_index_up_to_its_last_batch() {
     for seed in 0..4 {
         let mut log = open(&MemDisk::new());
         fill(&mut log, seed);
-        for (offset, bytes_max) in (0..log.end_offset()).flat_map(|offset| [(offset, 1), (offset, 1_000)]) {
+        for (offset, bytes_max) in Offset(0).until(log.end_offset()).flat_map(|offset| [(offset, 1), (offset, 1_000)]) {
             let records = cold_read(&mut log, offset, bytes_max).expect("intact");
             let bytes = records.plan.bytes().expect("memory");
             let end = Batches::new(&bytes).flatten().last().expect("a batch").header.next_offset();
@@ -164,13 +169,13 @@ fn after_a_restart_only_batches_before_a_transactional_one_need_a_worker() {
     write(&mut log, -1, 10);
     log.close().expect("memory");
     let mut log = open(&disk);
-    assert!(log.knows_aborts(0));
+    assert!(log.knows_aborts(Offset(0)));
     write(&mut log, 1, 10);
     end(&mut log, 1, false);
     write(&mut log, -1, 10);
     log.close().expect("memory");
     let log = open(&disk);
-    assert_eq!([1, 3].map(|offset| log.knows_aborts(offset)), [false, true]);
+    assert_eq!([1, 3].map(|offset| log.knows_aborts(Offset(offset))), [false, true]);
 }
 
 /// A plain record, a transaction's record, its marker alone in a segment, and the producer's next transaction.
@@ -193,23 +198,34 @@ fn a_reader_waits_for_a_lost_marker_until_nobody_can_repair_it() {
     for (commits, next_commits, is_missing) in (0..8).map(|n| (n & 1 > 0, n & 2 > 0, n & 4 > 0)) {
         let (disk, mut log) = with_lone_marker(commits, next_commits);
         let case = format!("commits: {commits}, the next commits: {next_commits}, is missing: {is_missing}");
-        let path = log.segment_path(2);
+        let path = log.segment_path(Offset(2));
         if is_missing {
             disk.remove_file(&path).expect("it exists");
             assert!(log.forget_missing_segments());
         } else {
             // This bit is the marker's type.
             disk.flip_bits(&path, 69, 1);
-            assert_eq!(consume(&mut log, 0, 1 << 20), (vec![0], if commits { 1 } else { 2 }), "{case}");
+            assert_eq!(
+                consume(&mut log, Offset(0), 1 << 20),
+                (vec![Offset(0)], Offset(if commits { 1 } else { 2 })),
+                "{case}"
+            );
             assert!(log.has_suspects(), "{case}");
         }
         let _ = disk.remove_file(&path.with_extension("txnindex"));
-        assert_eq!(consume(&mut log, 0, 1 << 20), (vec![0], 1), "{case}");
-        assert!(matches!(cold_read(&mut log, 1, 1), Err(OutOfRange::Damaged)), "{case}");
-        log.declare_unrepairable(2..3);
-        assert!(consume(&mut log, 0, 1 << 20).0.starts_with(&[0, 1]), "no entry aborts it; {case}");
-        disk.remove_file(&log.segment_path(3).with_extension("txnindex")).ok();
-        assert_eq!(consume(&mut log, 0, 1 << 20).0.contains(&1), next_commits, "the next marker decides; {case}");
+        assert_eq!(consume(&mut log, Offset(0), 1 << 20), (vec![Offset(0)], Offset(1)), "{case}");
+        assert!(matches!(cold_read(&mut log, Offset(1), 1), Err(OutOfRange::Damaged)), "{case}");
+        log.declare_unrepairable(Offset(2)..Offset(3));
+        assert!(
+            consume(&mut log, Offset(0), 1 << 20).0.starts_with(&[Offset(0), Offset(1)]),
+            "no entry aborts it; {case}"
+        );
+        disk.remove_file(&log.segment_path(Offset(3)).with_extension("txnindex")).ok();
+        assert_eq!(
+            consume(&mut log, Offset(0), 1 << 20).0.contains(&Offset(1)),
+            next_commits,
+            "the next marker decides; {case}"
+        );
     }
 }
 
@@ -227,13 +243,13 @@ fn long_overlapping_transactions_cost_one_scan_until_the_log_is_rewritten() {
         }
     }
     roll(&mut log);
-    assert_eq!(consume(&mut log, 0, 1).0, committed);
+    assert_eq!(consume(&mut log, Offset(0), 1).0, committed);
     let cache = log.cold_aborts.cache.get().expect("a read has used it").clone();
     assert!(cache.lock().expect("not poisoned").scanned_bytes <= log.size_bytes());
     // Offset 101 has committed the first transaction, and now aborts it.
-    log.truncate_to(101, Reason::Diverged, NOW).expect("memory");
+    log.truncate_to(Offset(101), Reason::Diverged, NOW).expect("memory");
     end(&mut log, 0, false);
-    assert_eq!(cold_read(&mut log, 0, 1).expect("intact").aborted.len(), 1);
+    assert_eq!(cold_read(&mut log, Offset(0), 1).expect("intact").aborted.len(), 1);
 }
 
 #[test]
@@ -241,10 +257,10 @@ fn readers_wait_at_a_repaired_transaction_that_the_producer_state_does_not_know(
     let mut log = open(&MemDisk::new());
     let (plain, first) = (write(&mut log, -1, 10), write(&mut log, 1, 10));
     log.producers.clear(log.end_offset());
-    log.note_stale_producers(0..log.end_offset());
-    assert_eq!(consume(&mut log, 0, 1 << 20), (vec![plain], first));
+    log.note_stale_producers(Offset(0)..log.end_offset());
+    assert_eq!(consume(&mut log, Offset(0), 1 << 20), (vec![plain], first));
     let marker = end(&mut log, 1, false);
-    assert_eq!(consume(&mut log, 0, 1 << 20), (vec![plain], marker + 1));
+    assert_eq!(consume(&mut log, Offset(0), 1 << 20), (vec![plain], marker + 1));
 }
 
 #[test]
@@ -254,8 +270,8 @@ fn readers_pass_a_repaired_transaction_that_has_ended_although_its_marker_is_dam
     let (first, _) = (write(&mut log, 1, 10), write(&mut log, 1, 10));
     let marker_at = log.size_bytes() as usize;
     let marker = end(&mut log, 1, true);
-    disk.flip_bits(&log.segment_path(0), marker_at + 70, 1);
-    log.begin_scrub(0, marker + 1);
+    disk.flip_bits(&log.segment_path(Offset(0)), marker_at + 70, 1);
+    log.begin_scrub(Offset(0), marker + 1);
     for check in log.plan_scrub(marker + 1, &mut (1 << 20), NOW) {
         assert_eq!(log.on_checked(check.run()).expect("memory").len(), 1);
     }
@@ -276,9 +292,9 @@ fn many_aborts_take_bounded_memory_and_a_small_read_lists_only_its_own() {
         committed.extend(commits.then_some(offset));
     }
     let last = end(&mut log, 2, false);
-    assert!(log.active_aborts.list.len() < ACTIVE_ABORTS_MAX && !log.knows_aborts(0));
-    assert_eq!(cold_read(&mut log, 1, 1).expect("intact").aborted.len(), 2);
+    assert!(log.active_aborts.list.len() < ACTIVE_ABORTS_MAX && !log.knows_aborts(Offset(0)));
+    assert_eq!(cold_read(&mut log, Offset(1), 1).expect("intact").aborted.len(), 2);
     let plan = log.read(last - 1_000, 1, true, None).expect("in memory");
     assert_eq!(log.aborted_transactions(last - 1_000, log.end_of_plan(&plan)).expect("in memory").len(), 2);
-    assert_eq!(consume(&mut log, 0, 50_000).0, committed);
+    assert_eq!(consume(&mut log, Offset(0), 50_000).0, committed);
 }

@@ -7,6 +7,7 @@ use std::collections::BTreeMap;
 use std::io;
 use std::sync::atomic::Ordering;
 
+use protocol::Offset;
 use protocol::records::{Batch, ControlRecordType, RecordError, Scratch};
 
 use super::filter::control_type;
@@ -21,7 +22,7 @@ use crate::txn_index::{self, AbortedTxn};
 pub(super) struct UncommittedTransactions {
     pub aborted: Vec<AbortedTxn>,
     /// The first offsets, by producer id, of transactions whose marker was lost. Their values stay, but replace no others.
-    pub undecided: BTreeMap<i64, i64>,
+    pub undecided: BTreeMap<i64, Offset>,
 }
 
 impl CleanWork {
@@ -55,7 +56,7 @@ impl CleanWork {
                 let (producer_id, last_offset) = (header.producer_id, header.last_offset());
                 if header.is_control() {
                     let kind = marker_type(scanner.bytes_at(at, header.size())?).map_err(|_| damaged())?;
-                    let after = last_markers.insert(producer_id, last_offset).unwrap_or(-1);
+                    let after = last_markers.insert(producer_id, last_offset).unwrap_or(Offset::NONE);
                     if let (Some(first_offset), Some(ControlRecordType::Abort)) =
                         (first_offsets.remove(&producer_id), kind)
                     {

@@ -3,6 +3,7 @@
 
 use std::collections::BTreeMap;
 
+use protocol::Offset;
 use protocol::records::{
     Batch, BatchHeader, ControlRecordType, Record, RecordError, RecordIter, Scratch, retain, retain_empty,
 };
@@ -17,7 +18,7 @@ use crate::txn_index::AbortedTxn;
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct ProducerLastBatch {
     /// `None` if only markers of the producer remain.
-    pub data_offset: Option<i64>,
+    pub data_offset: Option<Offset>,
     pub epoch: i16,
 }
 
@@ -29,7 +30,7 @@ pub(super) struct PassParams {
     /// if it is empty, so that its last offset survives.
     // DIFFERS: Kafka 4.4 keeps the header of an emptied batch only if the batch ends at the high watermark. Zwirn, like
     // Kafka 4.3, keeps the last header of every pass. Consumers see the same records.
-    pub upper_bound: i64,
+    pub upper_bound: Offset,
     pub now_ms: i64,
     pub delete_retention_ms: i64,
     /// See [`super::Cleanable::keeps_tombstones`].
@@ -165,7 +166,7 @@ pub(super) fn control_type(mut records: RecordIter<'_>) -> Result<Option<Control
 /// Adds a batch of the dirty section to the offset map. Returns true if the map is full.
 pub(super) fn index(
     batch: &Batch<'_>,
-    from: i64,
+    from: Offset,
     map: &mut OffsetMap,
     transactions: &mut Transactions,
     scratch: &mut Scratch,

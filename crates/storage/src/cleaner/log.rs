@@ -5,6 +5,7 @@ use std::ops::RangeBounds;
 use std::sync::Arc;
 use std::sync::atomic::Ordering;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use super::filter::{PassParams, ProducerLastBatch};
@@ -17,9 +18,9 @@ use crate::segment::{Segment, TimeSource, file_name};
 /// The range of a log that can be compacted now.
 #[derive(Clone, Copy, Debug, PartialEq)]
 pub struct Cleanable {
-    pub(super) first_dirty: i64,
+    pub(super) first_dirty: Offset,
     /// This is always the base offset of a segment.
-    pub(super) first_uncleanable: i64,
+    pub(super) first_uncleanable: Offset,
     pub clean_bytes: u64,
     pub dirty_bytes: u64,
     /// The dirty ratio, from 0 to 1.
@@ -33,12 +34,12 @@ pub struct Cleanable {
 
 impl Log {
     /// The offset below which the last pass has compacted the log, or `None` if there was no pass.
-    pub fn cleaned_upto(&self) -> Option<i64> {
+    pub fn cleaned_upto(&self) -> Option<Offset> {
         self.cleaned_upto
     }
 
     /// Restores the value from `cleaner-offset-checkpoint`.
-    pub fn set_cleaned_upto(&mut self, offset: Option<i64>) {
+    pub fn set_cleaned_upto(&mut self, offset: Option<Offset>) {
         self.cleaned_upto = offset;
     }
 
@@ -52,7 +53,7 @@ impl Log {
 
     /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
     /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
-    pub fn cleanable(&mut self, last_stable_offset: i64, now: Now) -> Result<Option<Cleanable>, StorageError> {
+    pub fn cleanable(&mut self, last_stable_offset: Offset, now: Now) -> Result<Option<Cleanable>, StorageError> {
         if self.is_compaction_paused() {
             return Ok(None);
         }
@@ -113,31 +114,31 @@ impl Log {
     }
 
     /// The segment that contains `from`, and the later ones that begin below `to`.
-    fn overlapping(&self, from: i64, to: i64) -> impl Iterator<Item = (&i64, &Segment)> {
+    fn overlapping(&self, from: Offset, to: Offset) -> impl Iterator<Item = (&Offset, &Segment)> {
         self.segments.range(self.range_of(from, to)).map(|(base, segment)| (base, &**segment))
     }
 
-    fn range_of(&self, from: i64, to: i64) -> impl RangeBounds<i64> + use<> {
+    fn range_of(&self, from: Offset, to: Offset) -> impl RangeBounds<Offset> + use<> {
         if from >= to {
             return to..to;
         }
-        self.segments.range(..=from).next_back().map_or(i64::MIN, |(base, _)| *base)..to
+        self.segments.range(..=from).next_back().map_or(Offset::MIN, |(base, _)| *base)..to
     }
 
-    fn first_too_young(&mut self, from: i64, active: i64, now: Now) -> i64 {
+    fn first_too_young(&mut self, from: Offset, active: Offset, now: Now) -> Offset {
         let lag_ms = self.config.min_compaction_lag_ms;
         if lag_ms <= 0 {
-            return i64::MAX;
+            return Offset::MAX;
         }
         let range = self.range_of(from, active);
         let mut young = self
             .segments
             .range_mut(range)
             .filter_map(|(base, segment)| (segment.latest_ms() > now.wall_ms.saturating_sub(lag_ms)).then_some(*base));
-        young.next().unwrap_or(i64::MAX)
+        young.next().unwrap_or(Offset::MAX)
     }
 
-    fn has_waited_too_long(&mut self, from: i64, active: i64, now: Now) -> Result<bool, StorageError> {
+    fn has_waited_too_long(&mut self, from: Offset, active: Offset, now: Now) -> Result<bool, StorageError> {
         let lag_ms = self.config.max_compaction_lag_ms;
         if lag_ms == i64::MAX {
             return Ok(false);
@@ -158,7 +159,7 @@ impl Log {
         self.cancel_cleaning();
         self.cleaned_upto = Some(range.first_dirty);
         let last = |(id, entry): (&i64, &crate::ProducerEntry)| {
-            let data_offset = entry.batches.back().map(|batch| batch.last_offset).filter(|offset| *offset >= 0);
+            let data_offset = entry.batches.back().map(|batch| batch.last_offset).filter(|offset| offset.is_known());
             (*id, ProducerLastBatch { data_offset, epoch: entry.epoch })
         };
         let cancelled = Arc::default();
@@ -247,7 +248,7 @@ impl Log {
     }
 
     /// Records the end of a pass. Returns false if the log has changed meanwhile.
-    pub fn on_cleaned(&mut self, work: &CleanWork, end_offset: i64) -> bool {
+    pub fn on_cleaned(&mut self, work: &CleanWork, end_offset: Offset) -> bool {
         let is_ours = self.is_cleaned_by(work);
         if is_ours {
             self.cleaning = None;

@@ -3,6 +3,7 @@
 //! entry.
 
 use md5::{Digest, Md5};
+use protocol::Offset;
 
 /// The size of a hash and an offset.
 pub const ENTRY_BYTES: u64 = 24;
@@ -13,7 +14,7 @@ const MAP_BYTES_MAX: u64 = i32::MAX as u64;
 struct Entry {
     hash: [u8; 16],
     /// This is −1 in an empty slot.
-    offset: i64,
+    offset: Offset,
 }
 
 pub struct OffsetMap {
@@ -22,7 +23,7 @@ pub struct OffsetMap {
     /// The maximum number of keys. It keeps probe sequences short.
     keys_max: usize,
     /// The last offset that the map covers. Later records are retained unchanged.
-    pub latest_offset: i64,
+    pub latest_offset: Offset,
 }
 
 impl OffsetMap {
@@ -32,8 +33,13 @@ impl OffsetMap {
         let slots_max = (bytes.max(0) as u64).min(MAP_BYTES_MAX) / ENTRY_BYTES;
         let keys_max = (slots_max as f64 * load_factor) as u64;
         let slots = ((keys as f64 / load_factor.max(0.01)) as u64 + 2).min(slots_max.max(1));
-        let empty = Entry { hash: [0; 16], offset: -1 };
-        OffsetMap { slots: vec![empty; slots as usize], used: 0, keys_max: keys_max as usize, latest_offset: -1 }
+        let empty = Entry { hash: [0; 16], offset: Offset::NONE };
+        OffsetMap {
+            slots: vec![empty; slots as usize],
+            used: 0,
+            keys_max: keys_max as usize,
+            latest_offset: Offset::NONE,
+        }
     }
 
     /// Whether the map is full. The caller then adds no more keys, not even known ones.
@@ -45,20 +51,20 @@ impl OffsetMap {
         self.used
     }
 
-    pub fn put(&mut self, key: &[u8], offset: i64) {
+    pub fn put(&mut self, key: &[u8], offset: Offset) {
         let hash = Md5::digest(key).into();
         let at = self.find(&hash);
         let slot = &mut self.slots[at];
-        if slot.offset < 0 {
+        if !slot.offset.is_known() {
             self.used += 1;
         }
         *slot = Entry { hash, offset };
         self.latest_offset = offset;
     }
 
-    pub fn get(&self, key: &[u8]) -> Option<i64> {
+    pub fn get(&self, key: &[u8]) -> Option<Offset> {
         let offset = self.slots[self.find(&Md5::digest(key).into())].offset;
-        (offset >= 0).then_some(offset)
+        offset.is_known().then_some(offset)
     }
 
     /// Returns the slot of a hash, or the empty slot for it. The map always has an empty slot.
@@ -73,7 +79,7 @@ impl OffsetMap {
         // Linear probing follows.
         for attempt in 0..self.slots.len() + 8 {
             let slot = &self.slots[at];
-            if slot.offset < 0 || slot.hash == *hash {
+            if !slot.offset.is_known() || slot.hash == *hash {
                 break;
             }
             let stride = if attempt < 8 { (step >> (attempt * 8)) % count } else { 1 };
@@ -85,6 +91,8 @@ impl OffsetMap {
 
 #[cfg(test)]
 mod tests {
+    use protocol::Offset;
+
     use super::{ENTRY_BYTES, OffsetMap};
 
     #[test]
@@ -95,13 +103,13 @@ mod tests {
                 if round == 0 {
                     assert!(!map.is_full(), "{key}");
                 }
-                map.put(&key.to_be_bytes(), round * 1000 + key);
+                map.put(&key.to_be_bytes(), Offset(round * 1000 + key));
             }
         }
         assert!(map.is_full());
-        assert_eq!((map.len(), map.latest_offset), (900, 1899));
+        assert_eq!((map.len(), map.latest_offset), (900, Offset(1899)));
         for key in 0..900i64 {
-            assert_eq!(map.get(&key.to_be_bytes()), Some(1000 + key));
+            assert_eq!(map.get(&key.to_be_bytes()), Some(Offset(1000 + key)));
         }
         assert_eq!(map.get(b"never seen"), None);
     }
@@ -112,7 +120,7 @@ mod tests {
         assert!(map.slots.len() < 20);
         for key in 0..10i64 {
             assert!(!map.is_full());
-            map.put(&key.to_be_bytes(), key);
+            map.put(&key.to_be_bytes(), Offset(key));
         }
         assert!(!map.is_full());
     }

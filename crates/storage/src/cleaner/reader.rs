@@ -4,6 +4,7 @@ use std::ops::Range;
 use std::path::Path;
 use std::{fmt, io};
 
+use protocol::Offset;
 use protocol::records::{Batch, Batches, HEADER_LEN, RecordError};
 
 use crate::disk::{DiskRef, FileRef, OpenMode};
@@ -15,12 +16,12 @@ const PIECE_BYTES_MIN: usize = 4096;
 /// The cause of an error with which damaged bytes have ended a pass.
 #[derive(Debug)]
 pub struct DamagedSegment {
-    pub base: i64,
+    pub base: Offset,
     message: String,
 }
 
 impl DamagedSegment {
-    pub(super) fn error(base: i64, problem: impl fmt::Display) -> io::Error {
+    pub(super) fn error(base: Offset, problem: impl fmt::Display) -> io::Error {
         let message = format!("{} is damaged: {problem}", file_name(base, "log"));
         io::Error::new(io::ErrorKind::InvalidData, DamagedSegment { base, message })
     }
@@ -40,7 +41,7 @@ impl std::error::Error for DamagedSegment {}
 
 pub(super) struct SegmentReader {
     file: FileRef,
-    base: i64,
+    base: Offset,
     size: u64,
     at: u64,
     piece_bytes: usize,
@@ -50,7 +51,7 @@ pub(super) struct SegmentReader {
 impl SegmentReader {
     pub fn open(
         disk: &DiskRef,
-        (dir, base): (&Path, i64),
+        (dir, base): (&Path, Offset),
         bytes: Range<u32>,
         piece_bytes: usize,
     ) -> io::Result<SegmentReader> {

@@ -8,6 +8,7 @@ use std::sync::atomic::{AtomicI64, Ordering};
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Compression, ControlRecordType, Scratch, control_key};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 
 use super::{CleanLimits, CleanStep};
 use crate::disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, OpenMode};
@@ -40,8 +41,8 @@ fn open(disk: DiskRef, evidence: Evidence) -> Log {
     let options = OpenOptions {
         topic_id: None,
         evidence,
-        recovery_point: 0,
-        log_start_offset: -1,
+        recovery_point: Offset(0),
+        log_start_offset: Offset::NONE,
         epochs_checksum: None,
         now: at(0),
     };
@@ -69,7 +70,10 @@ fn put(log: &mut Log, producer: Producer, compression: Compression, records: &[(
         let header: (&[u8], Option<&[u8]>) = (b"h", Some(b"x"));
         batch.append(BEGIN_MS + i as i64, Some(key.as_bytes()), value.map(str::as_bytes), &[header]);
     }
-    log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, at(0)).expect("accepted").first_offset
+    log.append_as_leader(&mut batch.build(), LeaderEpoch(0), AppendOrigin::Internal, at(0))
+        .expect("accepted")
+        .first_offset
+        .0
 }
 
 const NO_PRODUCER: Producer = Producer { id: -1, sequence: -1, transactional: false };
@@ -87,7 +91,7 @@ fn end_transaction(log: &mut Log, id: i64, kind: ControlRecordType) {
         ..Default::default()
     });
     batch.append(BEGIN_MS, Some(&control_key(kind)), Some(&[0; 6]), &[]);
-    log.append_as_leader(&mut batch.build(), 0, AppendOrigin::Internal, at(0)).expect("accepted");
+    log.append_as_leader(&mut batch.build(), LeaderEpoch(0), AppendOrigin::Internal, at(0)).expect("accepted");
 }
 
 fn roll(log: &mut Log) {
@@ -127,7 +131,7 @@ fn records(log: &mut Log) -> Records {
         for record in batch.records(&mut Scratch::default()).expect("readable") {
             let record = record.expect("readable");
             assert_eq!(record.headers.len(), 1);
-            found.push((record.offset, text(record.key.expect("keyed")), record.value.map(text)));
+            found.push((record.offset.0, text(record.key.expect("keyed")), record.value.map(text)));
         }
     }
     found
@@ -243,13 +247,13 @@ fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
             put(log, Producer { id: -1, sequence: -1, transactional: false }, compression, &records);
         }
         roll(log);
-        while log.cleanable(i64::MAX, at(0)).expect("memory").is_some_and(|found| found.is_due) {
+        while log.cleanable(Offset::MAX, at(0)).expect("memory").is_some_and(|found| found.is_due) {
             clean(log, at(0)).expect("memory");
         }
         log.apply_retention(log.end_offset(), at(0)).expect("memory");
         log.log_start_offset()
     };
-    assert_eq!(write(&mut log, 5, &|number| format!("live{number}"), Some("v")), 0);
+    assert_eq!(write(&mut log, 5, &|number| format!("live{number}"), Some("v")), Offset(0));
     assert_eq!(
         write(
             &mut log,
@@ -257,16 +261,20 @@ fn tombstones_do_not_push_live_keys_out_of_a_log_with_a_size_limit() {
             &|number| format!("{:x}", (number as u128 + 1).wrapping_mul(u128::MAX / 997).wrapping_pow(3)),
             None
         ),
-        0
+        Offset(0)
     );
-    assert_eq!(write(&mut log, 100, &|_| "hot".to_owned(), Some("v")), 0, "the tombstones do not delay the next pass");
+    assert_eq!(
+        write(&mut log, 100, &|_| "hot".to_owned(), Some("v")),
+        Offset(0),
+        "the tombstones do not delay the next pass"
+    );
     let cleaned_upto = log.cleaned_upto();
     let mut log = open(disk, Evidence::SameBoot);
     log.update_config(config);
     log.set_cleaned_upto(cleaned_upto);
-    assert_eq!(write(&mut log, 2, &|_| "twice".to_owned(), Some("v")), 0, "a restart forgets their size");
+    assert_eq!(write(&mut log, 2, &|_| "twice".to_owned(), Some("v")), Offset(0), "a restart forgets their size");
     assert_eq!(log.cleaned_upto(), cleaned_upto, "the pass that measures them leaves the dirty section alone");
-    assert!(write(&mut log, 100, &|number| format!("more{number}"), Some("v")) > 0, "values count");
+    assert!(write(&mut log, 100, &|number| format!("more{number}"), Some("v")) > Offset(0), "values count");
 }
 
 #[test]
@@ -292,7 +300,7 @@ fn the_size_of_a_compacted_log_explains_only_what_size_retention_has_deleted() {
             (0..100).for_each(|_| put_one(log, "hot", Some("v")));
         }
         if is_expired_early {
-            leader.skip_missing_start(1, at(0)).expect("memory");
+            leader.skip_missing_start(Offset(1), at(0)).expect("memory");
         } else {
             assert!(leader.apply_retention(leader.end_offset(), at(0)).expect("memory"));
         }
@@ -325,7 +333,7 @@ fn a_checkpoint_inside_a_batch_revives_no_key() {
         Compression::None,
         &[("a", None), ("b", Some("1"))],
     );
-    log.set_cleaned_upto(Some(2));
+    log.set_cleaned_upto(Some(Offset(2)));
     for now in [0, 0, 1000] {
         put_one(&mut log, "c", Some("1"));
         roll(&mut log);
@@ -359,10 +367,10 @@ fn aborted_records_are_removed_before_their_markers() {
     let control = |log: &mut Log| -> Vec<i64> {
         let all = batches(log);
         let headers = all.iter().map(|b| protocol::records::BatchHeader::parse(b).expect("a batch"));
-        headers.filter(|h| h.is_control()).map(|h| h.base_offset).collect()
+        headers.filter(|h| h.is_control()).map(|h| h.base_offset.0).collect()
     };
     assert_eq!(control(&mut log), [3, 4, 7]);
-    assert_eq!(log.aborted_transactions(0, 100).expect("memory").len(), 1);
+    assert_eq!(log.aborted_transactions(Offset(0), Offset(100)).expect("memory").len(), 1);
     // Until producer 2 expires, an empty batch preserves its sequence and the marker preserves its
     // transaction.
     let day = 86_400_000;
@@ -375,7 +383,7 @@ fn aborted_records_are_removed_before_their_markers() {
         roll(&mut log);
         assert!(clean(&mut log, at(now)).expect("clean"));
         assert_eq!(control(&mut log), markers, "{now}");
-        assert_eq!(log.aborted_transactions(0, 100).expect("memory").len(), indexed, "{now}");
+        assert_eq!(log.aborted_transactions(Offset(0), Offset(100)).expect("memory").len(), indexed, "{now}");
     }
 }
 
@@ -408,7 +416,7 @@ fn a_truncation_cancels_a_running_pass() {
     let found = log.cleanable(end, at(0)).expect("readable").expect("dirty");
     let mut work = log.begin_cleaning(&found, LIMITS, at(0));
     let CleanStep::Rewritten(new) = work.run(&mut |_| {}).expect("memory") else { panic!("no group") };
-    log.truncate_to(100, crate::quarantine::Reason::Diverged, at(0)).expect("memory");
+    log.truncate_to(Offset(100), crate::quarantine::Reason::Diverged, at(0)).expect("memory");
     let before = records(&mut log);
     assert!(!log.swap_in(&mut work, &new, at(0)).expect("memory"));
     assert!(matches!(work.run(&mut |_| {}).expect("memory"), CleanStep::Cancelled));
@@ -520,7 +528,7 @@ fn a_crash_at_any_step_leaves_a_complete_log() {
         assert!(log.damage().is_none() || evidence == Evidence::Unknown, "killed at step {step}");
         log.clear_damage().expect("memory");
         assert_eq!(latest(&records(&mut log)), before, "killed at step {step}");
-        assert_eq!(log.end_offset(), 241, "killed at step {step}");
+        assert_eq!(log.end_offset(), Offset(241), "killed at step {step}");
         assert_eq!(log.producers().entries()[&7].batches.back().map(|b| b.last_sequence), Some(239));
         let names: Vec<String> =
             disk.read_dir(Path::new(DIR)).expect("memory").into_iter().map(|entry| entry.name).collect();
@@ -547,12 +555,12 @@ fn a_power_failure_keeps_the_marker_for_which_a_value_was_dropped() {
         put(&mut log, Producer { id: 7, sequence: 0, transactional: true }, Compression::None, &[("k", Some("new"))]);
         roll(&mut log);
         log.begin_flush().expect("unflushed").run().expect("memory");
-        log.on_flushed(2);
+        log.on_flushed(Offset(2));
         end_transaction(&mut log, 7, ControlRecordType::Commit);
-        log.on_high_watermark(3);
+        log.on_high_watermark(Offset(3));
         assert!(clean(&mut log, at(0)).expect("memory"));
         assert_eq!(records(&mut log).len(), 1);
         disk.lose_power(&mut fastrand::Rng::with_seed(seed));
-        assert_eq!(open(Arc::new(disk), Evidence::Unknown).end_offset(), 3, "seed {seed}");
+        assert_eq!(open(Arc::new(disk), Evidence::Unknown).end_offset(), Offset(3), "seed {seed}");
     }
 }

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::Offset;
 use protocol::records::{BatchHeader, ControlRecordType};
 
 use crate::txn_index::AbortedTxn;
@@ -36,7 +37,7 @@ impl Transactions {
         Transactions { aborted, ..Transactions::default() }
     }
 
-    fn begin_up_to(&mut self, offset: i64) {
+    fn begin_up_to(&mut self, offset: Offset) {
         while let Some(txn) = self.aborted.pop_if(|txn| txn.first_offset <= offset) {
             self.ongoing_aborted.entry(txn.producer_id).or_insert(Ongoing { txn, has_data: false });
         }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Batches, Scratch};
 
 use super::aborts::UncommittedTransactions;
@@ -50,7 +51,7 @@ pub enum CleanStep {
     /// A group of segments has been rewritten and can be swapped in.
     Rewritten(RewrittenGroup),
     /// Everything below `end_offset` is clean and on disk.
-    Finished { end_offset: i64 },
+    Finished { end_offset: Offset },
     /// The log has changed meanwhile. The pass has removed its files.
     Cancelled,
 }
@@ -59,7 +60,7 @@ pub enum CleanStep {
 /// replaces them.
 #[derive(Clone, Debug)]
 pub struct RewrittenGroup {
-    pub(super) old: Vec<i64>,
+    pub(super) old: Vec<Offset>,
     pub(super) size: u64,
     /// Only a log with a size limit needs it.
     pub(super) tombstone_bytes: Option<u64>,
@@ -68,7 +69,7 @@ pub struct RewrittenGroup {
 
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Source {
-    pub base: i64,
+    pub base: Offset,
     /// The pass reads from this position on.
     pub from: u32,
     pub size: u32,
@@ -80,14 +81,14 @@ pub struct CleanWork {
     pub(super) config: LogConfig,
     pub(super) limits: CleanLimits,
     pub(super) params: PassParams,
-    pub(super) log_start: i64,
-    pub(super) first_dirty: i64,
+    pub(super) log_start: Offset,
+    pub(super) first_dirty: Offset,
     /// The segments that may be cleaned.
     pub(super) sources: Vec<Source>,
     /// The later segments, which may hold the markers of transactions that began earlier.
     pub(super) later: Vec<Source>,
     /// The base offsets of the segments that may have records which are not on disk.
-    pub(super) unflushed: Vec<i64>,
+    pub(super) unflushed: Vec<Offset>,
     pub(super) cancelled: Arc<AtomicBool>,
     /// Files were renamed since the directory was last synced.
     pub(super) has_swapped: bool,
@@ -216,7 +217,7 @@ impl CleanWork {
         // are written again. Here such transactions are ignored.
         let is_dirty = |txn: &&AbortedTxn| txn.last_offset >= from;
         let mut transactions = Transactions::new(aborted.iter().filter(is_dirty).copied().collect());
-        let keys = end.abs_diff(from);
+        let keys = end.0.abs_diff(from.0);
         let mut map = OffsetMap::new(self.limits.map_bytes, self.limits.load_factor, keys);
         let first = self.sources.partition_point(|source| source.base <= from).saturating_sub(1);
         let mut dirty: Vec<Source> = self.sources.get(first..).unwrap_or_default().to_vec();
@@ -252,7 +253,7 @@ impl CleanWork {
         let groups = self.groups(map.latest_offset + 1)?;
         // The rewrite counts these bytes again.
         self.stats.bytes_read = 0;
-        tracing::debug!(dir = %self.dir.display(), from, end = map.latest_offset + 1, keys = map.len(), groups = groups.len(), "built the offset map");
+        tracing::debug!(dir = %self.dir.display(), from = from.0, end = map.latest_offset.0 + 1, keys = map.len(), groups = groups.len(), "built the offset map");
         Ok(Pass { map, transactions: Transactions::new(aborted), groups })
     }
 
@@ -267,7 +268,7 @@ impl CleanWork {
         let mut reader =
             SegmentReader::open(&self.disk, (&self.dir, source.base), source.from..source.size, self.limits.io_bytes)?;
         let mut bases = self.sources.iter().chain(&self.later).map(|other| other.base);
-        let mut offsets = source.base..bases.find(|base| *base > source.base).unwrap_or(i64::MAX);
+        let mut offsets = source.base..bases.find(|base| *base > source.base).unwrap_or(Offset::MAX);
         while let Some(piece) = reader.next_piece()? {
             if self.cancelled.load(Ordering::Relaxed) {
                 return Err(io::ErrorKind::Interrupted.into());
@@ -292,8 +293,8 @@ impl CleanWork {
     }
 
     /// Groups adjacent segments that fit into one segment (`Cleaner.groupSegmentsBySize`).
-    fn groups(&self, end: i64) -> io::Result<VecDeque<Vec<Source>>> {
-        let index_len = |base: i64, suffix: &str| -> io::Result<u64> {
+    fn groups(&self, end: Offset) -> io::Result<VecDeque<Vec<Source>>> {
+        let index_len = |base: Offset, suffix: &str| -> io::Result<u64> {
             let path = self.dir.join(file_name(base, suffix));
             if self.disk.exists(&path) { self.disk.open(&path, OpenMode::Read)?.len() } else { Ok(0) }
         };
@@ -375,12 +376,12 @@ impl CleanWork {
         }
     }
 
-    fn cleaned_files(&self, base: i64) -> [PathBuf; FILE_SUFFIXES.len()] {
+    fn cleaned_files(&self, base: Offset) -> [PathBuf; FILE_SUFFIXES.len()] {
         FILE_SUFFIXES.map(|suffix| self.dir.join(file_name(base, suffix) + CLEANED))
     }
 
     /// Removes the `.cleaned` files of a group. The next start removes any that remain.
-    pub(super) fn discard(&self, base: i64) {
+    pub(super) fn discard(&self, base: Offset) {
         for path in self.cleaned_files(base) {
             if self.disk.exists(&path) {
                 let _ = self.disk.remove_side_file(&path);
@@ -403,7 +404,7 @@ struct Output {
 }
 
 impl Output {
-    fn create(work: &CleanWork, base: i64) -> io::Result<Output> {
+    fn create(work: &CleanWork, base: Offset) -> io::Result<Output> {
         // A full time index would lose its last entry, which holds the segment's largest timestamp.
         let index_bytes = work.config.index_bytes.saturating_mul(2).saturating_add(64);
         let config = LogConfig { index_bytes, ..work.config.clone() };

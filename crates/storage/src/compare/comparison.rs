@@ -17,6 +17,8 @@
 use std::collections::VecDeque;
 use std::ops::Range;
 
+use protocol::{NodeId, Offset};
+
 use super::digest::{ABORTED_BIT, Digest, DigestQuery, Fingerprint, Granularity};
 use super::keys::{KeyTable, LastRecord};
 use super::report::{Difference, DifferenceKind, Report, UnreadRange};
@@ -26,9 +28,9 @@ const UNREAD_RANGES_MAX: usize = 100;
 
 pub struct ComparisonPlan {
     /// The first broker's records count as the majority's in a tie.
-    pub brokers: Vec<i32>,
+    pub brokers: Vec<NodeId>,
     /// These must be committed and stable. A comparison by key begins at the log start.
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     pub is_compacted: bool,
     /// The comparison keeps at most this many keys in memory, counted once for each replica. Each takes about 40 bytes.
     pub keys_max: usize,
@@ -45,23 +47,23 @@ enum Phase {
 
 /// The state of one replica in the current pass.
 struct Source {
-    broker: i32,
-    log_start: Option<i64>,
-    /// The next digest begins here. It is `i64::MAX` once the replica is given up.
-    next_offset: i64,
+    broker: NodeId,
+    log_start: Option<Offset>,
+    /// The next digest begins here. It is `Offset::MAX` once the replica is given up.
+    next_offset: Offset,
     /// Earlier offsets were deleted or unreadable, so the absence of a record there means nothing.
-    visible_from: i64,
+    visible_from: Offset,
     /// The fingerprints below `next_offset` that are not merged yet.
     fingerprints: VecDeque<Fingerprint>,
     /// The first record that a cleaner would have removed, given the records so far.
-    first_obsolete: i64,
+    first_obsolete: Offset,
 }
 
 /// A key differs if this replica still has this record of it.
 #[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 struct Suspect {
     replica: usize,
-    offset: i64,
+    offset: Offset,
     key: u64,
 }
 
@@ -70,9 +72,9 @@ pub struct Comparison {
     phase: Phase,
     sources: Vec<Source>,
     /// The end of the current phase.
-    until: i64,
+    until: Offset,
     /// No cleaner had passed this offset when its replica was read.
-    last_stable_max: i64,
+    last_stable_max: Offset,
     keys: KeyTable,
     /// The last one is checked next.
     suspects: Vec<Suspect>,
@@ -87,19 +89,19 @@ pub struct Comparison {
 
 impl Comparison {
     pub fn new(plan: ComparisonPlan) -> Comparison {
-        let source = |broker: &i32| Source {
+        let source = |broker: &NodeId| Source {
             broker: *broker,
             log_start: None,
             next_offset: plan.offsets.start,
-            visible_from: 0,
+            visible_from: Offset::ZERO,
             fingerprints: VecDeque::new(),
-            first_obsolete: i64::MAX,
+            first_obsolete: Offset::MAX,
         };
         let mut comparison = Comparison {
             phase: Phase::Batches,
             sources: plan.brokers.iter().map(source).collect(),
             until: plan.offsets.end,
-            last_stable_max: 0,
+            last_stable_max: Offset::ZERO,
             keys: KeyTable::new(plan.brokers.len(), plan.keys_max),
             suspects: Vec::new(),
             batch_differences: Vec::new(),
@@ -118,7 +120,7 @@ impl Comparison {
 
     /// Returns the broker to ask and its query, or `None` at the end. The caller passes the result to
     /// [`Comparison::on_digest`] or [`Comparison::on_unreadable`], and then calls [`Comparison::advance`].
-    pub fn next_query(&self) -> Option<(i32, DigestQuery)> {
+    pub fn next_query(&self) -> Option<(NodeId, DigestQuery)> {
         self.next_source().map(|(index, query)| (self.sources[index].broker, query))
     }
 
@@ -144,15 +146,15 @@ impl Comparison {
     }
 
     /// Notes that the query has failed. The replica is asked again from `resume_at` on, or never if that is `None`.
-    pub fn on_unreadable(&mut self, resume_at: Option<i64>, reason: &str) {
+    pub fn on_unreadable(&mut self, resume_at: Option<Offset>, reason: &str) {
         let Some((index, query)) = self.next_source() else { return };
         let (source, unread) = (&mut self.sources[index], &mut self.unread);
         let has_room = unread.iter().filter(|range| range.broker == source.broker).count() < UNREAD_RANGES_MAX;
-        source.next_offset = resume_at.filter(|offset| *offset > query.from && has_room).unwrap_or(i64::MAX);
+        source.next_offset = resume_at.filter(|offset| *offset > query.from && has_room).unwrap_or(Offset::MAX);
         source.visible_from = source.visible_from.max(source.next_offset);
         source.fingerprints.clear();
         let offsets = query.from..source.next_offset.min(query.until);
-        let touches = |known: &Range<i64>| known.start <= offsets.end && offsets.start <= known.end;
+        let touches = |known: &Range<Offset>| known.start <= offsets.end && offsets.start <= known.end;
         match unread.iter_mut().find(|known| known.broker == source.broker && touches(&known.offsets)) {
             Some(known) => known.offsets = known.offsets.start.min(offsets.start)..known.offsets.end.max(offsets.end),
             None => unread.push(UnreadRange { broker: source.broker, offsets, reason: reason.to_owned() }),
@@ -195,7 +197,7 @@ impl Comparison {
     }
 
     fn has_two_replicas(&self) -> bool {
-        self.sources.iter().filter(|source| source.next_offset < i64::MAX).count() >= 2
+        self.sources.iter().filter(|source| source.next_offset < Offset::MAX).count() >= 2
     }
 
     fn end_phase(&mut self) {
@@ -224,15 +226,16 @@ impl Comparison {
 
     fn begin_key_pass(&mut self) {
         (self.phase, self.until, self.is_by_key) = (Phase::Keys, self.plan.offsets.end, true);
-        for source in self.sources.iter_mut().filter(|source| source.next_offset < i64::MAX) {
-            (source.next_offset, source.visible_from, source.first_obsolete) = (0, 0, i64::MAX);
+        for source in self.sources.iter_mut().filter(|source| source.next_offset < Offset::MAX) {
+            (source.next_offset, source.visible_from, source.first_obsolete) =
+                (Offset::ZERO, Offset::ZERO, Offset::MAX);
             source.fingerprints.clear();
         }
     }
 
     /// Compares the fingerprints of the offsets for which every replica has answered.
     fn merge(&mut self) {
-        let limit = self.sources.iter().map(|source| source.next_offset).min().unwrap_or(0);
+        let limit = self.sources.iter().map(|source| source.next_offset).min().unwrap_or(Offset::ZERO);
         let mut row = Vec::with_capacity(self.sources.len());
         loop {
             let fronts = self.sources.iter().filter_map(|source| source.fingerprints.front());
@@ -253,7 +256,7 @@ impl Comparison {
         }
     }
 
-    fn brokers_where(&self, is_selected: impl Fn(usize, &Source) -> bool) -> Vec<i32> {
+    fn brokers_where(&self, is_selected: impl Fn(usize, &Source) -> bool) -> Vec<NodeId> {
         let selected = self.sources.iter().enumerate().filter(|(index, source)| is_selected(*index, source));
         selected.map(|(_, source)| source.broker).collect()
     }
@@ -308,7 +311,7 @@ impl Comparison {
                 None => Some(record),
             };
             let source = &mut self.sources[index];
-            source.first_obsolete = source.first_obsolete.min(obsolete.map_or(i64::MAX, |record| record.offset));
+            source.first_obsolete = source.first_obsolete.min(obsolete.map_or(Offset::MAX, |record| record.offset));
         }
     }
 

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeSet;
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, ControlRecordType, Record, RecordError, Scratch};
 use xxhash_rust::xxh3::{xxh3_64, xxh3_64_with_seed};
 
@@ -25,15 +26,15 @@ pub enum Granularity {
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct DigestQuery {
     pub granularity: Granularity,
-    pub from: i64,
-    pub until: i64,
+    pub from: Offset,
+    pub until: Offset,
 }
 
 /// Brokers of different releases compare these, so the hashes must not change.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(super) struct Fingerprint {
-    pub first_offset: i64,
-    pub last_offset: i64,
+    pub first_offset: Offset,
+    pub last_offset: Offset,
     pub hash: u64,
     /// The hash of a record's key.
     pub key: Option<u64>,
@@ -43,16 +44,16 @@ pub(super) struct Fingerprint {
 /// Describes a replica from the query's first offset up to `next_offset`.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Digest {
-    pub(super) log_start: i64,
-    pub(super) last_stable_offset: i64,
-    pub(super) next_offset: i64,
+    pub(super) log_start: Offset,
+    pub(super) last_stable_offset: Offset,
+    pub(super) next_offset: Offset,
     pub(super) bytes: u64,
     pub(super) fingerprints: Vec<Fingerprint>,
     pub(super) was_cleaned: bool,
 }
 
 impl Digest {
-    pub fn next_offset(&self) -> i64 {
+    pub fn next_offset(&self) -> Offset {
         self.next_offset
     }
 
@@ -90,19 +91,19 @@ impl From<RecordError> for DamagedBatch {
 /// Builds a digest from consecutive batches.
 pub struct DigestBuilder {
     granularity: Granularity,
-    until: i64,
+    until: Offset,
     digest: Digest,
     /// The offset behind the previous batch.
-    expected_offset: i64,
+    expected_offset: Offset,
     /// The first offset and producer id of each aborted transaction that has not begun, in descending order.
-    later_aborts: Vec<(i64, i64)>,
+    later_aborts: Vec<(Offset, i64)>,
     /// The producers whose current transaction is aborted.
     aborting: BTreeSet<i64>,
     unpacked_bytes: usize,
 }
 
 impl DigestBuilder {
-    pub fn new(query: DigestQuery, log_start: i64, last_stable_offset: i64) -> DigestBuilder {
+    pub fn new(query: DigestQuery, log_start: Offset, last_stable_offset: Offset) -> DigestBuilder {
         let next_offset = query.from.max(log_start.min(query.until));
         DigestBuilder {
             granularity: query.granularity,
@@ -115,7 +116,7 @@ impl DigestBuilder {
                 fingerprints: Vec::new(),
                 was_cleaned: false,
             },
-            expected_offset: 0,
+            expected_offset: Offset::ZERO,
             later_aborts: Vec::new(),
             aborting: BTreeSet::new(),
             unpacked_bytes: 0,
@@ -123,12 +124,12 @@ impl DigestBuilder {
     }
 
     /// Takes the first offset and producer id of each aborted transaction that overlaps the range.
-    pub fn set_aborted(&mut self, aborted: impl Iterator<Item = (i64, i64)>) {
+    pub fn set_aborted(&mut self, aborted: impl Iterator<Item = (Offset, i64)>) {
         self.later_aborts = aborted.collect();
         self.later_aborts.sort_unstable_by(|a, b| b.cmp(a));
     }
 
-    pub fn next_offset(&self) -> i64 {
+    pub fn next_offset(&self) -> Offset {
         self.digest.next_offset
     }
 
@@ -172,7 +173,7 @@ impl DigestBuilder {
     }
 
     /// Notes that the log has no further batch below an offset.
-    pub fn skip_to(&mut self, offset: i64) {
+    pub fn skip_to(&mut self, offset: Offset) {
         self.digest.next_offset = self.digest.next_offset.max(offset.min(self.until));
     }
 
@@ -197,7 +198,7 @@ impl DigestBuilder {
     }
 
     /// Returns the offset at which the next digest continues.
-    fn add_records(&mut self, batch: &Batch<'_>, scratch: &mut Scratch) -> Result<i64, DamagedBatch> {
+    fn add_records(&mut self, batch: &Batch<'_>, scratch: &mut Scratch) -> Result<Offset, DamagedBatch> {
         let mut next_offset = self.digest.next_offset;
         for record in batch.records(scratch)? {
             let record = record?;

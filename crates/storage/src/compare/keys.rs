@@ -3,9 +3,11 @@
 use std::collections::BTreeMap;
 use std::ops::RangeInclusive;
 
+use protocol::Offset;
+
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(super) struct LastRecord {
-    pub offset: i64,
+    pub offset: Offset,
     pub is_tombstone: bool,
 }
 

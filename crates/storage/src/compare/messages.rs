@@ -2,6 +2,7 @@
 //! ignore trailing bytes, so a later release may append fields.
 
 use protocol::wire::{DecodeError, Reader, Uuid, Writer};
+use protocol::{LeaderEpoch, Offset};
 
 use super::digest::{Digest, DigestQuery, FINGERPRINTS_MAX, Fingerprint, Granularity};
 
@@ -12,7 +13,7 @@ const IS_TOMBSTONE: i8 = 2;
 pub struct DigestRequest {
     pub topic_id: Uuid,
     pub partition: i32,
-    pub leader_epoch: i32,
+    pub leader_epoch: LeaderEpoch,
     /// A broker whose scrub is disabled serves only the comparison that follows a repair.
     pub is_after_repair: bool,
     pub query: DigestQuery,
@@ -35,10 +36,10 @@ impl DigestRequest {
         w.i8(i8::from(self.query.granularity == Granularity::Record));
         w.uuid(self.topic_id);
         w.i32(self.partition);
-        w.i32(self.leader_epoch);
+        w.i32(self.leader_epoch.0);
         w.bool(self.is_after_repair);
-        w.i64(self.query.from);
-        w.i64(self.query.until);
+        w.i64(self.query.from.0);
+        w.i64(self.query.until.0);
         w.finish_inline().unwrap_or_default()
     }
 
@@ -49,11 +50,11 @@ impl DigestRequest {
         let request = DigestRequest {
             topic_id: r.uuid().ok()?,
             partition: r.i32().ok()?,
-            leader_epoch: r.i32().ok()?,
+            leader_epoch: LeaderEpoch(r.i32().ok()?),
             is_after_repair: r.bool().ok()?,
-            query: DigestQuery { granularity, from: r.i64().ok()?, until: r.i64().ok()? },
+            query: DigestQuery { granularity, from: Offset(r.i64().ok()?), until: Offset(r.i64().ok()?) },
         };
-        (0..request.query.until).contains(&request.query.from).then_some(request)
+        (Offset::ZERO..request.query.until).contains(&request.query.from).then_some(request)
     }
 }
 
@@ -65,11 +66,11 @@ impl Digest {
         };
         let mut w = Writer::new();
         w.i8(0);
-        for number in [digest.log_start, digest.last_stable_offset, digest.next_offset, digest.bytes as i64] {
+        for number in [digest.log_start.0, digest.last_stable_offset.0, digest.next_offset.0, digest.bytes as i64] {
             w.i64(number);
         }
         w.i32(digest.fingerprints.len() as i32);
-        let mut previous = 0;
+        let mut previous = Offset::ZERO;
         for f in &digest.fingerprints {
             w.i8(if f.key.is_some() { HAS_KEY } else { 0 } | if f.is_tombstone { IS_TOMBSTONE } else { 0 });
             w.varlong(f.last_offset - std::mem::replace(&mut previous, f.last_offset));
@@ -92,16 +93,16 @@ impl Digest {
 }
 
 fn read_digest(r: &mut Reader<'_>) -> Result<Option<Digest>, DecodeError> {
-    let (log_start, last_stable_offset, next_offset) = (r.i64()?, r.i64()?, r.i64()?);
+    let (log_start, last_stable_offset, next_offset) = (Offset(r.i64()?), Offset(r.i64()?), Offset(r.i64()?));
     let bytes = r.i64()?.clamp(0, i64::from(i32::MAX)) as u64;
     let Some(count) = usize::try_from(r.i32()?).ok().filter(|count| *count <= FINGERPRINTS_MAX) else {
         return Ok(None);
     };
-    let (mut fingerprints, mut last_offset) = (Vec::new(), 0i64);
+    let (mut fingerprints, mut last_offset) = (Vec::new(), Offset::ZERO);
     for _ in 0..count {
         let flags = r.i8()?;
         last_offset = last_offset.saturating_add(r.varlong()?);
-        let (first_offset, hash) = (last_offset.saturating_sub(r.varlong()?).max(0), r.i64()? as u64);
+        let (first_offset, hash) = (last_offset.saturating_sub(r.varlong()?).max(Offset::ZERO), r.i64()? as u64);
         let key = if flags & HAS_KEY != 0 { Some(r.i64()? as u64) } else { None };
         fingerprints.push(Fingerprint {
             first_offset,

@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::records::{Batch, Scratch};
 
 use super::digest::{Digest, DigestBuilder, DigestQuery};
@@ -27,14 +28,14 @@ pub struct DigestRead {
     /// See [`Log::generation`].
     generation: Arc<()>,
     /// Detached segments, each with the offset at which it ends.
-    segments: Vec<(Box<Segment>, i64)>,
+    segments: Vec<(Box<Segment>, Offset)>,
     /// The base offset of the active segment, if it has unflushed records. A direct read would block its appends.
-    growing_segment: Option<i64>,
+    growing_segment: Option<Offset>,
     /// The first transactional batch takes this. The read then ends with that batch's segment at the latest.
     aborts: Option<AbortSearch>,
     builder: DigestBuilder,
-    from: i64,
-    until: i64,
+    from: Offset,
+    until: Offset,
     has_failed: bool,
 }
 
@@ -60,7 +61,7 @@ impl DigestRead {
     fn read_segment(
         &mut self,
         segment: &mut Segment,
-        end: i64,
+        end: Offset,
         budget: &mut u64,
         scratch: &mut Scratch,
     ) -> io::Result<bool> {
@@ -77,7 +78,7 @@ impl DigestRead {
             Scanner::with_mode(file, size, if is_growing { ReadMode::Cache } else { ReadMode::CacheOrDisk });
         let mut stop_at = size;
         while at < stop_at && *budget > 0 && !self.builder.is_full() {
-            let is_in_segment = |base: i64, next: i64| base >= segment.base_offset && next <= end;
+            let is_in_segment = |base: Offset, next: Offset| base >= segment.base_offset && next <= end;
             let header = scanner.header_at(at)?.filter(|h| is_in_segment(h.base_offset, h.next_offset()));
             let header = header.ok_or_else(damaged)?;
             let after = at + header.size() as u64;
@@ -107,7 +108,7 @@ impl DigestRead {
         &mut self,
         mut search: AbortSearch,
         scanner: &mut Scanner,
-        (base, end): (i64, i64),
+        (base, end): (Offset, Offset),
         bytes: Range<u64>,
     ) -> io::Result<u64> {
         let (mut at, until) = (bytes.start, self.until.min(end));
@@ -132,7 +133,7 @@ impl Log {
         self.damage().is_some() || self.damaged_ranges().next().is_some() || self.has_suspects()
     }
 
-    pub fn plan_digest(&self, query: DigestQuery, high_watermark: i64) -> Result<DigestRead, DigestRefusal> {
+    pub fn plan_digest(&self, query: DigestQuery, high_watermark: Offset) -> Result<DigestRead, DigestRefusal> {
         if self.knows_of_damage() {
             return Err(DigestRefusal::Damaged);
         }

@@ -4,6 +4,8 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::ops::Range;
 
+use protocol::{NodeId, Offset};
+
 /// Further differences widen an earlier one.
 const DIFFERENCES_MAX: usize = 100;
 /// The last records of keys lie scattered, so those within this distance are reported as one range.
@@ -19,7 +21,7 @@ pub struct Report {
     /// The result describes the last value of each key, and not each batch.
     pub is_by_key: bool,
     /// The log start offset of each broker that has answered. Earlier offsets are not compared with its replica.
-    pub log_starts: Vec<(i32, i64)>,
+    pub log_starts: Vec<(NodeId, Offset)>,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,19 +38,19 @@ pub enum DifferenceKind {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Difference {
     pub kind: DifferenceKind,
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     /// The brokers that lack the records or are in the minority.
-    pub brokers: Vec<i32>,
+    pub brokers: Vec<NodeId>,
     /// The brokers that they differ from.
-    pub others: Vec<i32>,
+    pub others: Vec<NodeId>,
     /// The number of batches, records or keys.
     pub count: u64,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct UnreadRange {
-    pub broker: i32,
-    pub offsets: Range<i64>,
+    pub broker: NodeId,
+    pub offsets: Range<Offset>,
     pub reason: String,
 }
 
@@ -92,8 +94,8 @@ impl Difference {
     }
 }
 
-fn brokers(ids: &[i32], singular: &str, plural: &str) -> String {
-    let names: Vec<String> = BTreeSet::from_iter(ids).into_iter().map(i32::to_string).collect();
+fn brokers(ids: &[NodeId], singular: &str, plural: &str) -> String {
+    let names: Vec<String> = BTreeSet::from_iter(ids).into_iter().map(NodeId::to_string).collect();
     match names.split_last() {
         Some((last, [])) => format!("broker {last}{singular}"),
         Some((last, rest)) => format!("brokers {} and {last}{plural}", rest.join(", ")),
@@ -101,7 +103,7 @@ fn brokers(ids: &[i32], singular: &str, plural: &str) -> String {
     }
 }
 
-fn offsets(range: &Range<i64>) -> String {
+fn offsets(range: &Range<Offset>) -> String {
     match range.end - 1 {
         last if last == range.start => format!("offset {last}"),
         last => format!("offsets {} to {last}", range.start),

@@ -1,4 +1,5 @@
 use protocol::records::{Batch, BatchBuilder, BatchSpec, Scratch};
+use protocol::{NodeId, Offset};
 
 use super::*;
 
@@ -13,16 +14,16 @@ fn log(text: &str) -> Records {
 
 /// A digest has at most two batches, and passes through the codec.
 fn digest(records: &Records, query: DigestQuery, end: i64, was_cleaned: bool) -> Digest {
-    let mut builder = DigestBuilder::new(query, 0, end);
-    let rest: Vec<_> = records.iter().filter(|(offset, ..)| *offset >= query.from).collect();
+    let mut builder = DigestBuilder::new(query, Offset(0), Offset(end));
+    let rest: Vec<_> = records.iter().filter(|(offset, ..)| *offset >= query.from.0).collect();
     for (offset, key, value) in rest.iter().take(2) {
-        let mut batch = BatchBuilder::new(BatchSpec { base_offset: *offset, ..Default::default() });
+        let mut batch = BatchBuilder::new(BatchSpec { base_offset: Offset(*offset), ..Default::default() });
         let [key, value] = [key, value].map(|text| Some(text.as_bytes()).filter(|bytes| !bytes.is_empty()));
         batch.append(0, key, value, &[]);
         builder.add(&Batch::parse(&batch.build()).expect("a batch"), &mut Scratch::default()).expect("intact");
     }
     if rest.len() < 2 {
-        builder.skip_to(end);
+        builder.skip_to(Offset(end));
     }
     Digest::decode_response(&Digest::encode_response(&Ok(Digest { was_cleaned, ..builder.finish() }))).expect("decodes")
 }
@@ -43,13 +44,15 @@ fn compare_changing(
     logs: impl Fn(usize) -> Vec<Records>,
 ) -> Vec<String> {
     let is_compacted = compaction == Compaction::Enabled;
-    let brokers = (1..=logs(0).len() as i32).collect();
-    let mut comparison = Comparison::new(ComparisonPlan { brokers, offsets: 0..until, is_compacted, keys_max });
+    let brokers = (1..=logs(0).len() as i32).map(NodeId).collect();
+    let mut comparison =
+        Comparison::new(ComparisonPlan { brokers, offsets: Offset(0)..Offset(until), is_compacted, keys_max });
     let mut number = 0;
     while let Some((broker, query)) = comparison.next_query() {
         let logs = logs(number);
         let end = logs.iter().flatten().map(|(offset, ..)| offset + 1).fold(until, i64::max);
-        let digest = digest(&logs[broker as usize - 1], query, end, compaction == Compaction::Earlier && broker == 2);
+        let digest =
+            digest(&logs[broker.0 as usize - 1], query, end, compaction == Compaction::Earlier && broker == NodeId(2));
         assert!(digest.answers(&query));
         comparison.on_digest(digest);
         comparison.advance();
@@ -155,9 +158,12 @@ fn traffic_and_cleaners_during_the_comparison_cause_no_difference() {
 
 #[test]
 fn a_response_is_bounded_and_checked_against_its_query() {
-    let query = DigestQuery { granularity: Granularity::Record, from: 0, until: 2 };
+    let query = DigestQuery { granularity: Granularity::Record, from: Offset(0), until: Offset(2) };
     let digest = digest(&log("a=1 b=1"), query, 2, false);
-    assert!(!digest.answers(&DigestQuery { from: 1, ..query }) && !digest.answers(&DigestQuery { until: 1, ..query }));
+    assert!(
+        !digest.answers(&DigestQuery { from: Offset(1), ..query })
+            && !digest.answers(&DigestQuery { until: Offset(1), ..query })
+    );
     let mut bytes = Digest::encode_response(&Ok(digest));
     bytes[33] = 0x7f;
     assert_eq!(Digest::decode_response(&bytes), Err(DigestRefusal::Unsupported));

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -27,7 +28,7 @@ pub fn quarantine_segments(
 }
 
 /// Durably adds a segment with these batches, unless one with that base offset exists.
-pub fn add_segment(disk: &DiskRef, dir: &Path, base: i64, batches: &[u8]) -> io::Result<()> {
+pub fn add_segment(disk: &DiskRef, dir: &Path, base: Offset, batches: &[u8]) -> io::Result<()> {
     let (path, temporary) = (dir.join(file_name(base, "log")), dir.join(file_name(base, "log.tmp")));
     if disk.exists(&path) {
         return Ok(());

@@ -6,6 +6,8 @@ use std::io;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
+
 use super::{PERMIT, Piece, TailCut};
 use crate::disk::{Disk, DiskRef, unless_missing};
 use crate::quarantine::Entry;
@@ -18,14 +20,14 @@ pub(crate) fn is_kept_segment(name: &str) -> bool {
 }
 
 /// Renames a segment's records in the background. The caller then deletes its other files.
-pub(crate) fn keep_segment(disk: &dyn Disk, dir: &Path, base: i64) -> io::Result<()> {
+pub(crate) fn keep_segment(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<()> {
     disk.rename_later(&dir.join(file_name(base, "log")), &dir.join(file_name(base, SUFFIX)), PERMIT)
 }
 
 /// The offsets of a segment that the log start has passed.
 pub(crate) struct HiddenRecords {
     pub segment: Box<Segment>,
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     pub cutoff_ms: i64,
 }
 

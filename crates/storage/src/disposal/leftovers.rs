@@ -3,6 +3,8 @@
 use std::io;
 use std::path::Path;
 
+use protocol::Offset;
+
 use super::{Deletion, PERMIT, delete_segment_now};
 use crate::disk::{DirEntry, Disk, OpenMode};
 use crate::scan::{Checksums, Scanner, Walk};
@@ -17,7 +19,7 @@ pub(crate) fn finish_interrupted_work(disk: &dyn Disk, dir: &Path, files: &[DirE
     }
     // The renames to `.deleted` begin with the segment, so its indexes may still have their names. If the renames have
     // ended, such indexes are those of a compacted segment that is missing.
-    let is_interrupted = |base: &i64| {
+    let is_interrupted = |base: &Offset| {
         !disk.exists(&dir.join(file_name(*base, "log")))
             && !disk.exists(&dir.join(file_name(*base, "timeindex.deleted")))
     };
@@ -30,7 +32,7 @@ pub(crate) fn finish_interrupted_work(disk: &dyn Disk, dir: &Path, files: &[DirE
     Ok(has_swaps || files.iter().any(|file| is_garbage(&file)))
 }
 
-fn bases<'a>(files: &'a [DirEntry], suffix: &'a str) -> impl Iterator<Item = i64> + 'a {
+fn bases<'a>(files: &'a [DirEntry], suffix: &'a str) -> impl Iterator<Item = Offset> + 'a {
     files.iter().filter_map(move |file| base_of(&file.name, suffix))
 }
 
@@ -65,7 +67,7 @@ fn settle_swaps(disk: &dyn Disk, dir: &Path, files: &[DirEntry]) -> io::Result<(
 
 /// The originals are retired oldest first, so all of them exist if the one that holds `offset` does. It has a lower base
 /// offset if Apache Kafka was splitting it.
-fn has_originals(disk: &dyn Disk, dir: &Path, files: &[DirEntry], offset: i64) -> io::Result<bool> {
+fn has_originals(disk: &dyn Disk, dir: &Path, files: &[DirEntry], offset: Offset) -> io::Result<bool> {
     match bases(files, "log").filter(|base| *base <= offset).last() {
         Some(base) if base == offset => Ok(true),
         Some(base) if bases(files, "log.cleaned").any(|cleaned| cleaned == base) => {
@@ -75,7 +77,7 @@ fn has_originals(disk: &dyn Disk, dir: &Path, files: &[DirEntry], offset: i64) -
     }
 }
 
-fn verify(disk: &dyn Disk, path: &Path, base: i64) -> io::Result<Walk> {
+fn verify(disk: &dyn Disk, path: &Path, base: Offset) -> io::Result<Walk> {
     let file = disk.open(path, OpenMode::Read)?;
     Scanner::new(file.clone(), file.len()?).walk(0, base, Checksums::Verify, |_| Ok(()))
 }

@@ -20,6 +20,7 @@ mod tail;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::wire::Uuid;
 
 use crate::disk::{Disk, DiskFile, unless_missing};
@@ -104,10 +105,10 @@ impl PendingDeletion {
 pub(crate) fn delete_segment(
     disk: &dyn Disk,
     dir: &Path,
-    base: i64,
+    base: Offset,
     reason: Deletion,
 ) -> io::Result<[PendingDeletion; 4]> {
-    tracing::debug!(dir = %dir.display(), segment = base, ?reason, "deleting a segment");
+    tracing::debug!(dir = %dir.display(), segment = base.0, ?reason, "deleting a segment");
     rename_segment(disk, dir, base, "", DELETED)?;
     Ok(FILE_SUFFIXES.map(|suffix| PendingDeletion { path: dir.join(file_name(base, suffix) + DELETED), is_dir: false }))
 }
@@ -128,7 +129,7 @@ fn remove_segment(disk: &dyn Disk, log: &Path, remove_log: impl FnOnce(&Path) ->
 }
 
 /// Replaces segments with the `.cleaned` segment that has the base offset of the first, in Kafka's order of renames.
-pub(crate) fn replace_segments(disk: &dyn Disk, dir: &Path, old: &[i64]) -> io::Result<Vec<PendingDeletion>> {
+pub(crate) fn replace_segments(disk: &dyn Disk, dir: &Path, old: &[Offset]) -> io::Result<Vec<PendingDeletion>> {
     let Some(&base) = old.first() else { return Ok(Vec::new()) };
     rename_segment(disk, dir, base, CLEANED, SWAP)?;
     let mut pending = Vec::new();
@@ -141,13 +142,13 @@ pub(crate) fn replace_segments(disk: &dyn Disk, dir: &Path, old: &[i64]) -> io::
 
 /// Puts a rebuilt segment into its place in the background. The caller has copied an old segment there to the quarantine,
 /// unless the new segments have all of its bytes.
-pub(crate) fn rename_rebuilt_segment(disk: &dyn Disk, dir: &Path, base: i64) -> io::Result<()> {
+pub(crate) fn rename_rebuilt_segment(disk: &dyn Disk, dir: &Path, base: Offset) -> io::Result<()> {
     REBUILT_SUFFIXES.into_iter().try_for_each(|suffix| {
         disk.rename_later(&dir.join(file_name(base, suffix) + REBUILT), &dir.join(file_name(base, suffix)), PERMIT)
     })
 }
 
-fn rename_segment(disk: &dyn Disk, dir: &Path, base: i64, from: &str, to: &str) -> io::Result<()> {
+fn rename_segment(disk: &dyn Disk, dir: &Path, base: Offset, from: &str, to: &str) -> io::Result<()> {
     FILE_SUFFIXES.into_iter().try_for_each(|suffix| {
         disk.rename_later(&dir.join(file_name(base, suffix) + from), &dir.join(file_name(base, suffix) + to), PERMIT)
     })

@@ -3,6 +3,7 @@
 use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::records::{Batch, crc32c};
 
 use super::PERMIT;
@@ -122,9 +123,9 @@ impl Patch {
 }
 
 /// Overwrites the base offset of the batch at a position. No checksum covers that field, and no record changes.
-pub(crate) fn restore_base_offset(disk: &dyn Disk, path: &Path, at: u64, base_offset: i64) -> io::Result<()> {
+pub(crate) fn restore_base_offset(disk: &dyn Disk, path: &Path, at: u64, base_offset: Offset) -> io::Result<()> {
     let file = disk.open(path, OpenMode::ReadWrite)?;
-    file.write_at(&mut [IoSlice::new(&base_offset.to_be_bytes())], at)?;
+    file.write_at(&mut [IoSlice::new(&base_offset.0.to_be_bytes())], at)?;
     file.sync()
 }
 

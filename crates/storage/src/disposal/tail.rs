@@ -4,6 +4,8 @@ use std::io::{self, IoSlice};
 use std::path::{Path, PathBuf};
 use std::sync::OnceLock;
 
+use protocol::Offset;
+
 use super::{PERMIT, remove_segment};
 use crate::checkpoint::is_full;
 use crate::disk::{DiskRef, OpenMode};
@@ -100,7 +102,7 @@ impl TailCut {
             return Ok(None);
         }
         let base = piece.path.file_name().and_then(|name| base_of(name.to_str()?, "log"));
-        let (summary, intact_bytes) = scanner.summarize(piece.from, base.unwrap_or(0))?;
+        let (summary, intact_bytes) = scanner.summarize(piece.from, base.unwrap_or(Offset::ZERO))?;
         let mut entry = Entry { summary, time_ms: *time_ms, bytes: piece.end - piece.from, ..self.template.clone() };
         // The time makes the name unique.
         while self.disk.exists(&entry.path()) {

@@ -15,17 +15,18 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, RecordError, Scratch, retain};
 
 /// The records that an earlier pass has kept wrongly. They are dropped unless both logs have them.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Cancellations {
     /// This applies to all values below this offset.
-    values_end: i64,
+    values_end: Offset,
     /// This applies to all values that only the source has.
     has_source_holes: bool,
     /// The base offsets of the transactional batches whose marker may be lost.
-    batches: BTreeSet<i64>,
+    batches: BTreeSet<Offset>,
 }
 
 pub(super) enum Choice {
@@ -37,18 +38,18 @@ pub(super) enum Choice {
 }
 
 /// The base offsets of the batches that only one log has and whose marker has not come yet, by producer id.
-type OpenBatches = BTreeMap<i64, Vec<i64>>;
+type OpenBatches = BTreeMap<i64, Vec<Offset>>;
 
 /// The state of one pass. Its methods must be called in the order of the offsets.
 #[derive(Default)]
 pub(super) struct CompactedMerge {
     known: Cancellations,
     /// The batches that this pass adds to `known`.
-    unmarked: Vec<i64>,
+    unmarked: Vec<Offset>,
     /// The end of the last offsets in a local hole whose records the source no longer has.
-    vanished_end: i64,
+    vanished_end: Offset,
     /// The first offset of a value that was kept although the source lacks it.
-    first_local_value: Option<i64>,
+    first_local_value: Option<Offset>,
     has_source_holes: bool,
     /// A batch was taken on the assumption that the source has no hole.
     relies_on_source: bool,
@@ -62,7 +63,7 @@ impl CompactedMerge {
     }
 
     /// The source lacks the records of a local hole up to this offset.
-    pub fn on_vanished(&mut self, end: i64) {
+    pub fn on_vanished(&mut self, end: Offset) {
         self.vanished_end = self.vanished_end.max(end);
         self.unmarked.extend(std::mem::take(&mut self.open_local).into_values().flatten());
     }
@@ -71,7 +72,7 @@ impl CompactedMerge {
         !self.known.batches.is_empty()
     }
 
-    pub fn vanished_end(&self) -> i64 {
+    pub fn vanished_end(&self) -> Offset {
         self.vanished_end
     }
 
@@ -111,7 +112,7 @@ impl CompactedMerge {
             }
         }
         let (ours, theirs) = (records_of(Some(local))?, records_of(Some(source))?);
-        let is_local_value = |offset: &i64| ours.get(offset) == Some(&false) && !theirs.contains_key(offset);
+        let is_local_value = |offset: &Offset| ours.get(offset) == Some(&false) && !theirs.contains_key(offset);
         if !is_suspect && local.header.base_offset < self.known.values_end {
             all.retain(|offset, _| !is_local_value(offset));
         } else if !is_suspect && ours.keys().any(is_local_value) {
@@ -159,7 +160,7 @@ impl CompactedMerge {
         if source.is_none() {
             watch(&mut self.open_local);
         }
-        let stays = |(offset, cancels): (&i64, &bool)| *cancels || theirs.contains_key(offset);
+        let stays = |(offset, cancels): (&Offset, &bool)| *cancels || theirs.contains_key(offset);
         let keep: Vec<bool> = ours.iter().map(stays).collect();
         if header.base_offset >= self.known.values_end {
             self.first_local_value = self.first_local_value.or(keep.contains(&false).then_some(header.base_offset));
@@ -174,7 +175,7 @@ impl CompactedMerge {
 }
 
 /// The offset of each record, and whether it is a tombstone or a marker.
-fn records_of(batch: Option<&Batch<'_>>) -> Result<BTreeMap<i64, bool>, RecordError> {
+fn records_of(batch: Option<&Batch<'_>>) -> Result<BTreeMap<Offset, bool>, RecordError> {
     let Some(batch) = batch else { return Ok(BTreeMap::new()) };
     let mut scratch = Scratch::default();
     let records = batch.records(&mut scratch)?;

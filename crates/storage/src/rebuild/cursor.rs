@@ -3,11 +3,12 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Compression};
 
 use crate::damage::HoleKind;
 use crate::disk::FileRef;
-use crate::scan::{ReadMode, Scanner, Step};
+use crate::scan::{ReadMode, Scanner, Step, differ_in_one_bit};
 use crate::scrub::{Boundary, Defect};
 
 /// A batch with a valid checksum, whose offsets no neighbour contradicts.
@@ -16,7 +17,7 @@ pub(crate) struct IntactBatch {
     pub header: BatchHeader,
     pub at: u64,
     /// See [`first_offset`].
-    pub first_offset: i64,
+    pub first_offset: Offset,
 }
 
 pub(crate) struct BatchCursor {
@@ -25,28 +26,28 @@ pub(crate) struct BatchCursor {
     /// The position after the last batch that was passed.
     at: u64,
     /// The offsets that the remaining batches may have.
-    offsets: Range<i64>,
+    offsets: Range<Offset>,
     head: Option<IntactBatch>,
     /// The kind of damage between the last batch that was passed and the head, or the end of the file.
     skipped: Option<HoleKind>,
 }
 
 impl BatchCursor {
-    pub fn new(file: FileRef, bytes: Range<u64>, offsets: Range<i64>) -> BatchCursor {
+    pub fn new(file: FileRef, bytes: Range<u64>, offsets: Range<Offset>) -> BatchCursor {
         BatchCursor::with_scanner(Scanner::new(file, bytes.end), bytes, offsets)
     }
 
     /// A cursor that sees the disk and not the page cache. No other thread may use `file`.
-    pub fn direct(file: FileRef, bytes: Range<u64>, offsets: Range<i64>) -> BatchCursor {
+    pub fn direct(file: FileRef, bytes: Range<u64>, offsets: Range<Offset>) -> BatchCursor {
         BatchCursor::with_scanner(Scanner::with_mode(file, bytes.end, ReadMode::Disk), bytes, offsets)
     }
 
-    fn with_scanner(scanner: Scanner, bytes: Range<u64>, offsets: Range<i64>) -> BatchCursor {
+    fn with_scanner(scanner: Scanner, bytes: Range<u64>, offsets: Range<Offset>) -> BatchCursor {
         BatchCursor { scanner, len: bytes.end, at: bytes.start, offsets, head: None, skipped: None }
     }
 
     /// Moves forward to the first intact batch whose last offset is at least `offset`.
-    pub fn seek(&mut self, offset: i64) -> io::Result<Option<IntactBatch>> {
+    pub fn seek(&mut self, offset: Offset) -> io::Result<Option<IntactBatch>> {
         loop {
             match self.head {
                 Some(head) if head.header.last_offset() >= offset => return Ok(Some(head)),
@@ -63,7 +64,7 @@ impl BatchCursor {
     }
 
     /// The offsets that the bytes directly before the last result of [`BatchCursor::seek`] may have held, if any were skipped.
-    pub fn skipped(&self) -> Option<(Range<i64>, HoleKind)> {
+    pub fn skipped(&self) -> Option<(Range<Offset>, HoleKind)> {
         Some((self.offsets.start..self.head.map_or(self.offsets.end, |head| head.first_offset), self.skipped?))
     }
 
@@ -72,7 +73,7 @@ impl BatchCursor {
         self.head.is_some_and(|head| {
             head.at + head.header.size() as u64 == self.len
                 && head.at > 0
-                && (head.first_offset ^ self.offsets.start).count_ones() == 1
+                && differ_in_one_bit(head.first_offset, self.offsets.start)
         })
     }
 
@@ -88,7 +89,7 @@ impl BatchCursor {
     }
 
     /// Batches below `offset` need no checksum as long as each one ends where the next one begins.
-    fn pass_unverified(&mut self, offset: i64) -> io::Result<()> {
+    fn pass_unverified(&mut self, offset: Offset) -> io::Result<()> {
         while let Some(header) = self.scanner.header_at(self.at)?
             && (header.base_offset >= self.offsets.start && header.last_offset() < offset)
             && let Some(next) = self.scanner.header_at(self.at + header.size() as u64)?
@@ -121,7 +122,7 @@ impl BatchCursor {
 }
 
 /// A compressed message of format 0 or 1 carries only its last offset, and is taken to begin at `expected`.
-pub(super) fn first_offset(header: &BatchHeader, expected: i64) -> i64 {
+pub(super) fn first_offset(header: &BatchHeader, expected: Offset) -> Offset {
     let is_wrapper = header.is_old() && header.compression().is_ok_and(|compression| compression != Compression::None);
     if is_wrapper { expected.min(header.base_offset) } else { header.base_offset }
 }

@@ -5,13 +5,15 @@
 
 use std::ops::Range;
 
+use protocol::Offset;
+
 /// One step of a pass.
 pub(super) struct StepSummary {
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     pub records_written: i64,
     pub is_from_primary: bool,
     /// These offsets reach from the first local hole of the step to the end of the last.
-    pub local_holes: Option<Range<i64>>,
+    pub local_holes: Option<Range<Offset>>,
     /// The result lacks records of a local hole.
     pub has_vanished: bool,
 }
@@ -20,13 +22,13 @@ pub(super) struct StepSummary {
 #[derive(Default)]
 pub(super) struct Doubts {
     /// The primary source has a hole here, and the local log has records.
-    local_only: Option<Range<i64>>,
+    local_only: Option<Range<Offset>>,
     /// The local log has a hole here.
-    imported: Option<Range<i64>>,
+    imported: Option<Range<Offset>>,
     /// Both have a hole here, and a third log has records.
-    third_party: Option<Range<i64>>,
-    written: Option<Range<i64>>,
-    doubtful: Option<Range<i64>>,
+    third_party: Option<Range<Offset>>,
+    written: Option<Range<Offset>>,
+    doubtful: Option<Range<Offset>>,
 }
 
 impl Doubts {
@@ -52,17 +54,17 @@ impl Doubts {
     }
 
     /// A dropped transaction may have had the tombstone of any record that only one log has.
-    pub fn offsets(&self, drops_transactions: bool) -> Option<Range<i64>> {
+    pub fn offsets(&self, drops_transactions: bool) -> Option<Range<Offset>> {
         let unshared =
             self.local_only.iter().chain(&self.imported).filter(|_| drops_transactions && self.local_only.is_some());
         self.doubtful.iter().chain(unshared).cloned().reduce(hull)
     }
 }
 
-fn extend(range: &mut Option<Range<i64>>, other: &Option<Range<i64>>) {
+fn extend(range: &mut Option<Range<Offset>>, other: &Option<Range<Offset>>) {
     *range = range.iter().chain(other).cloned().reduce(hull);
 }
 
-pub(super) fn hull(a: Range<i64>, b: Range<i64>) -> Range<i64> {
+pub(super) fn hull(a: Range<Offset>, b: Range<Offset>) -> Range<Offset> {
     a.start.min(b.start)..a.end.max(b.end)
 }

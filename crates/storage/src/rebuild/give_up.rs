@@ -6,6 +6,7 @@ use std::io;
 use std::ops::Range;
 
 use protocol::records::{Batch, ControlRecordType};
+use protocol::{LeaderEpoch, Offset};
 
 use super::lost_markers::LostMarker;
 use super::work::{Rebuild, RebuildStep, STEP_BYTES};
@@ -25,7 +26,7 @@ impl Rebuild {
         step
     }
 
-    fn fill_gaps(&mut self, markers: &BTreeMap<i64, LostMarker>) -> io::Result<RebuildStep> {
+    fn fill_gaps(&mut self, markers: &BTreeMap<Offset, LostMarker>) -> io::Result<RebuildStep> {
         let mut bytes = 0;
         while self.next < self.offsets.end && bytes < STEP_BYTES {
             let found = self.old_batch()?;
@@ -47,12 +48,12 @@ impl Rebuild {
     }
 
     /// Followers derive their leader epochs from the batches, so each epoch begins with a batch of its own.
-    fn fill_gap(&mut self, gap: Range<i64>, markers: &BTreeMap<i64, LostMarker>) -> io::Result<()> {
+    fn fill_gap(&mut self, gap: Range<Offset>, markers: &BTreeMap<Offset, LostMarker>) -> io::Result<()> {
         let mut offset = gap.start.max(gap.end - GAP_OFFSETS_MAX);
         while offset < gap.end {
             let later = self.epochs.partition_point(|entry| entry.start_offset <= offset);
-            let epoch = self.epochs[..later].last().map_or(0, |entry| entry.epoch);
-            let next_epoch = self.epochs.get(later).map_or(i64::MAX, |entry| entry.start_offset);
+            let epoch = self.epochs[..later].last().map_or(LeaderEpoch::ZERO, |entry| entry.epoch);
+            let next_epoch = self.epochs.get(later).map_or(Offset::MAX, |entry| entry.start_offset);
             let bytes = match markers.range(offset..).next() {
                 Some((at, marker)) if *at == offset => marker.spec.build(marker.kind, offset, epoch),
                 next => {
@@ -73,7 +74,7 @@ impl Rebuild {
     }
 
     /// The producer id, the first offset and the outcome of each transaction to which this pass gives a marker.
-    pub fn decided_transactions(&self) -> impl Iterator<Item = (i64, i64, ControlRecordType)> {
+    pub fn decided_transactions(&self) -> impl Iterator<Item = (i64, Offset, ControlRecordType)> {
         let markers = self.marker_search.iter().flat_map(|search| search.markers.range(self.offsets.clone()));
         markers.map(|(_, marker)| (marker.spec.producer_id, marker.first_offset, marker.kind))
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use protocol::Offset;
 use protocol::records::Batch;
 
 use super::cursor::{BatchCursor, IntactBatch};
@@ -15,7 +16,7 @@ use crate::placeholder::is_placeholder;
 #[derive(Clone)]
 pub(super) struct OldSegment {
     /// It reaches from the base offset to that of the next segment.
-    pub offsets: Range<i64>,
+    pub offsets: Range<Offset>,
     pub path: PathBuf,
     pub size: u64,
     /// The bytes at its beginning that lie below the log start.
@@ -31,20 +32,28 @@ pub(super) struct OldSegments {
     /// The index of the segment that the cursor reads.
     current: usize,
     cursor: Option<BatchCursor>,
-    log_start: i64,
+    log_start: Offset,
     holes: Vec<Hole>,
     /// The offsets at which the last batch with impossible offsets may belong.
-    pub misplaced: Range<i64>,
+    pub misplaced: Range<Offset>,
 }
 
 impl OldSegments {
-    pub fn new(disk: DiskRef, segments: Vec<OldSegment>, holes: Vec<Hole>, log_start: i64) -> OldSegments {
-        OldSegments { disk, segments, current: 0, cursor: None, log_start, holes, misplaced: 0..0 }
+    pub fn new(disk: DiskRef, segments: Vec<OldSegment>, holes: Vec<Hole>, log_start: Offset) -> OldSegments {
+        OldSegments {
+            disk,
+            segments,
+            current: 0,
+            cursor: None,
+            log_start,
+            holes,
+            misplaced: Offset::ZERO..Offset::ZERO,
+        }
     }
 
     /// The first intact batch that reaches `offset`. A batch that begins below `floor` overlaps one that was already
     /// chosen, and its offsets become a hole.
-    pub fn seek(&mut self, mut offset: i64, floor: i64) -> io::Result<Option<IntactBatch>> {
+    pub fn seek(&mut self, mut offset: Offset, floor: Offset) -> io::Result<Option<IntactBatch>> {
         while let Some(segment) = self.segments.get_mut(self.current) {
             let cursor = match &mut self.cursor {
                 Some(cursor) => cursor,
@@ -90,18 +99,18 @@ impl OldSegments {
     }
 
     /// The replacement has the batch that the last search has found. Returns the base offset of its segment.
-    pub fn on_kept(&mut self, found: &IntactBatch) -> i64 {
+    pub fn on_kept(&mut self, found: &IntactBatch) -> Offset {
         let segment = &mut self.segments[self.current];
         segment.kept_bytes += found.header.size() as u64;
         segment.offsets.start
     }
 
     /// The offsets of the segment in which the last search has found a batch.
-    pub fn current_offsets(&self) -> Range<i64> {
+    pub fn current_offsets(&self) -> Range<Offset> {
         self.segments[self.current].offsets.clone()
     }
 
-    pub fn add_hole(&mut self, offsets: Range<i64>, kind: HoleKind) {
+    pub fn add_hole(&mut self, offsets: Range<Offset>, kind: HoleKind) {
         let hole = Hole { offsets, kind };
         if !hole.offsets.is_empty() && self.holes.last() != Some(&hole) {
             self.holes.push(hole);
@@ -109,51 +118,51 @@ impl OldSegments {
     }
 
     /// Holes that end at or below `offset` no longer matter.
-    pub fn forget_holes_below(&mut self, offset: i64) {
+    pub fn forget_holes_below(&mut self, offset: Offset) {
         self.holes.retain(|hole| hole.offsets.end > offset);
     }
 
-    pub fn holes_in<'a>(&'a self, offsets: &'a Range<i64>) -> impl Iterator<Item = &'a Hole> {
+    pub fn holes_in<'a>(&'a self, offsets: &'a Range<Offset>) -> impl Iterator<Item = &'a Hole> {
         self.holes.iter().filter(|hole| hole.overlaps(offsets))
     }
 
     /// The holes in which the log may have wrong batches, or lack tombstones and markers.
-    pub fn damage_in<'a>(&'a self, offsets: &'a Range<i64>) -> impl Iterator<Item = &'a Hole> {
+    pub fn damage_in<'a>(&'a self, offsets: &'a Range<Offset>) -> impl Iterator<Item = &'a Hole> {
         self.holes_in(offsets).filter(|hole| hole.kind != HoleKind::Sparse)
     }
 
-    pub fn is_damaged_in(&self, offsets: Range<i64>) -> bool {
+    pub fn is_damaged_in(&self, offsets: Range<Offset>) -> bool {
         self.damage_in(&offsets).next().is_some()
     }
 
     /// The parts of a gap that no replica has, in order.
-    pub fn lost_in(&self, gap: Range<i64>) -> Vec<Range<i64>> {
+    pub fn lost_in(&self, gap: Range<Offset>) -> Vec<Range<Offset>> {
         let holes = self.holes_in(&gap).map(|hole| hole.offsets.start.max(gap.start)..hole.offsets.end.min(gap.end));
         joined(holes.collect())
     }
 
     /// A hole about which the other replicas have not been asked.
-    pub fn new_damage(&self) -> Option<Range<i64>> {
+    pub fn new_damage(&self) -> Option<Range<Offset>> {
         self.holes.iter().find(|hole| hole.kind != HoleKind::Lost).map(|hole| hole.offsets.clone())
     }
 
     /// The base offset of the first segment.
-    pub fn first_offset(&self) -> i64 {
-        self.segments.first().map_or(i64::MAX, |segment| segment.offsets.start)
+    pub fn first_offset(&self) -> Offset {
+        self.segments.first().map_or(Offset::MAX, |segment| segment.offsets.start)
     }
 
     /// The first search begins with the segment that holds this offset.
-    pub fn skip_to(&mut self, offset: i64) {
+    pub fn skip_to(&mut self, offset: Offset) {
         self.current = self.segments.partition_point(|segment| segment.offsets.end <= offset);
     }
 
-    pub fn has_hole_in(&self, offsets: Range<i64>) -> bool {
+    pub fn has_hole_in(&self, offsets: Range<Offset>) -> bool {
         self.holes_in(&offsets).next().is_some()
     }
 }
 
 /// Sorts the ranges, and joins those that overlap.
-pub(super) fn joined(mut ranges: Vec<Range<i64>>) -> Vec<Range<i64>> {
+pub(super) fn joined(mut ranges: Vec<Range<Offset>>) -> Vec<Range<Offset>> {
     ranges.sort_by_key(|range| range.start);
     ranges.dedup_by(|later, earlier| {
         let overlaps = later.start < earlier.end;

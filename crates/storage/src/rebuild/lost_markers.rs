@@ -8,6 +8,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use protocol::Offset;
 use protocol::records::{BatchHeader, ControlRecordType};
 
 use super::STEP_BYTES;
@@ -22,7 +23,7 @@ use crate::txn_index::{self, AbortedTxn};
 /// A marker among the placeholders of another replica.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) struct PeerMarker {
-    pub offset: i64,
+    pub offset: Offset,
     pub producer_id: i64,
     pub kind: ControlRecordType,
 }
@@ -31,15 +32,15 @@ pub(super) struct LostMarker {
     pub spec: MarkerSpec,
     pub kind: ControlRecordType,
     /// The first offset of its transaction.
-    pub first_offset: i64,
+    pub first_offset: Offset,
 }
 
 #[derive(Clone, Copy)]
 struct OpenTransaction {
     spec: MarkerSpec,
-    first_offset: i64,
+    first_offset: Offset,
     /// The last offset of its latest batch.
-    last_offset: i64,
+    last_offset: Offset,
     /// The index shows that a marker behind the gaps so far aborts it.
     is_aborted_later: bool,
 }
@@ -51,30 +52,30 @@ pub(super) struct LostMarkerSearch {
     dir: PathBuf,
     segments: OldSegments,
     /// The search finds the markers among these offsets.
-    wanted: Range<i64>,
-    next: i64,
-    sealed_end: i64,
+    wanted: Range<Offset>,
+    next: Offset,
+    sealed_end: Offset,
     peer_markers: Vec<PeerMarker>,
     /// The offsets of the snapshots that lie ahead. This is `None` before the first step.
-    snapshots: Option<VecDeque<i64>>,
+    snapshots: Option<VecDeque<Offset>>,
     /// The base offsets of the `.txnindex` files, which may have outlived their segments.
-    indexes: Vec<i64>,
+    indexes: Vec<Offset>,
     /// The lost offsets that the search has passed.
-    gaps: Vec<Range<i64>>,
+    gaps: Vec<Range<Offset>>,
     /// The key is the producer id.
     open: BTreeMap<i64, OpenTransaction>,
     /// The key is the marker's offset.
-    pub markers: BTreeMap<i64, LostMarker>,
+    pub markers: BTreeMap<Offset, LostMarker>,
     pub is_complete: bool,
 }
 
 impl Log {
-    pub(super) fn lost_marker_search(&self, wanted: Range<i64>) -> LostMarkerSearch {
+    pub(super) fn lost_marker_search(&self, wanted: Range<Offset>) -> LostMarkerSearch {
         let sealed_end = self.first_unsealed();
         LostMarkerSearch {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
-            segments: self.old_segments(0..sealed_end),
+            segments: self.old_segments(Offset::ZERO..sealed_end),
             wanted,
             next: self.log_start,
             sealed_end,
@@ -91,13 +92,13 @@ impl Log {
 
 impl LostMarkerSearch {
     /// Reads a bounded part of the log. Returns the offsets of further damage, which has to be repaired first.
-    pub fn run(&mut self) -> io::Result<Option<Range<i64>>> {
+    pub fn run(&mut self) -> io::Result<Option<Range<Offset>>> {
         if self.snapshots.is_none() {
             self.load_snapshot()?;
         }
         let mut bytes = 0;
         while bytes < STEP_BYTES && !self.is_complete {
-            let found = self.segments.seek(self.next, i64::MIN)?;
+            let found = self.segments.seek(self.next, Offset::MIN)?;
             let end = found.map_or(self.sealed_end, |found| found.first_offset);
             if let Some(offsets) = self.segments.new_damage() {
                 return Ok(Some(offsets));
@@ -119,7 +120,7 @@ impl LostMarkerSearch {
     fn load_snapshot(&mut self) -> io::Result<()> {
         let files = self.disk.read_dir(&self.dir)?;
         let bases = |suffix| {
-            let mut bases: Vec<i64> = files.iter().filter_map(|file| base_of(&file.name, suffix)).collect();
+            let mut bases: Vec<Offset> = files.iter().filter_map(|file| base_of(&file.name, suffix)).collect();
             bases.sort_unstable();
             bases
         };
@@ -145,20 +146,20 @@ impl LostMarkerSearch {
 
     /// The producers whose open transaction has passed a gap.
     fn undecided(&self) -> Vec<i64> {
-        let gap_start = self.gaps.last().map_or(i64::MIN, |gap| gap.start);
+        let gap_start = self.gaps.last().map_or(Offset::MIN, |gap| gap.start);
         let is_undecided = |txn: &&OpenTransaction| txn.first_offset < gap_start && !txn.is_aborted_later;
         self.open.values().filter(is_undecided).map(|txn| txn.spec.producer_id).collect()
     }
 
     /// The index entries whose transactions overlap these offsets, in the order of their markers.
-    fn aborts_in(&self, offsets: Range<i64>) -> Vec<AbortedTxn> {
+    fn aborts_in(&self, offsets: Range<Offset>) -> Vec<AbortedTxn> {
         let first = self.indexes.partition_point(|base| *base <= offsets.start).saturating_sub(1);
         let paths: Vec<PathBuf> =
             self.indexes[first..].iter().map(|base| self.dir.join(file_name(*base, "log"))).collect();
         txn_index::collect(&*self.disk, paths.iter().map(|path| (path.as_path(), u64::MAX)), &[], offsets)
     }
 
-    fn on_gap(&mut self, gap: Range<i64>) {
+    fn on_gap(&mut self, gap: Range<Offset>) {
         self.gaps.push(gap.clone());
         if self.open.is_empty() {
             return;
@@ -178,7 +179,7 @@ impl LostMarkerSearch {
     }
 
     /// Applies an index entry that overlaps a gap, if it names its producer's open transaction.
-    fn on_abort_entry(&mut self, aborted: &AbortedTxn, gap: &Range<i64>) {
+    fn on_abort_entry(&mut self, aborted: &AbortedTxn, gap: &Range<Offset>) {
         let open = self.open.get_mut(&aborted.producer_id);
         let Some(txn) = open.filter(|txn| aborted.first_offset <= txn.first_offset) else { return };
         txn.is_aborted_later = aborted.last_offset >= gap.end;
@@ -188,7 +189,7 @@ impl LostMarkerSearch {
     }
 
     /// A snapshot that was written while the batches existed knows which transactions they have ended.
-    fn pass_snapshots(&mut self, upto: i64) {
+    fn pass_snapshots(&mut self, upto: Offset) {
         while let Some(offset) = self.snapshots.as_mut().and_then(|ahead| ahead.pop_front_if(|offset| *offset <= upto))
         {
             let undecided = self.undecided();
@@ -228,7 +229,7 @@ impl LostMarkerSearch {
 
     /// The producer's open transaction has ended below this offset, and no index lists it as aborted. Nothing changes
     /// unless a gap lies in between.
-    fn commit_before(&mut self, producer_id: i64, offset: i64) {
+    fn commit_before(&mut self, producer_id: i64, offset: Offset) {
         let Some(txn) = self.open.get(&producer_id).filter(|txn| !txn.is_aborted_later) else { return };
         let gaps = self.gaps.iter().filter(|gap| txn.first_offset < gap.start && gap.start < offset);
         // The marker belongs behind as many of the producer's batches as possible, and another one may fill a short gap.
@@ -237,12 +238,12 @@ impl LostMarkerSearch {
         gap.cloned().into_iter().for_each(|gap| self.end(producer_id, ControlRecordType::Commit, gap));
     }
 
-    fn free_offset(&self, offsets: &Range<i64>) -> Option<i64> {
-        offsets.clone().find(|offset| !self.markers.contains_key(offset))
+    fn free_offset(&self, offsets: &Range<Offset>) -> Option<Offset> {
+        offsets.start.until(offsets.end).find(|offset| !self.markers.contains_key(offset))
     }
 
     /// Gives the producer's open transaction a marker at the first free one of these offsets, which end with a gap.
-    fn end(&mut self, producer_id: i64, kind: ControlRecordType, offsets: Range<i64>) {
+    fn end(&mut self, producer_id: i64, kind: ControlRecordType, offsets: Range<Offset>) {
         let Some(offset) = self.free_offset(&offsets) else { return };
         let Some(txn) = self.open.remove(&producer_id) else { return };
         self.markers.insert(offset, LostMarker { spec: txn.spec, kind, first_offset: txn.first_offset });

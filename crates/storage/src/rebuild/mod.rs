@@ -23,6 +23,7 @@ use std::io;
 use std::ops::Range;
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 pub use compacted::Cancellations;
@@ -54,7 +55,7 @@ pub struct RebuildScope {
     /// See [`RebuildStep::CancelsRecords`].
     pub cancellations: Cancellations,
     /// The log end when the first pass over a compacted log began. Later passes do not roll the log again.
-    pub log_end: Option<i64>,
+    pub log_end: Option<Offset>,
     /// Separate damaged places take turns, so that one which has to wait delays no other.
     pub turn: usize,
 }
@@ -116,7 +117,7 @@ impl Log {
     }
 
     /// The offsets of the segments that these holes lie in. A gap between two segments concerns neither of them.
-    fn spans_of<'a>(&self, holes: impl Iterator<Item = &'a Hole>) -> Vec<Range<i64>> {
+    fn spans_of<'a>(&self, holes: impl Iterator<Item = &'a Hole>) -> Vec<Range<Offset>> {
         let span = |hole: &Hole| {
             let Range { start, end } = hole.offsets;
             let base = if hole.kind == HoleKind::Gap { start } else { self.base_of_segment(start).min(start) };
@@ -125,7 +126,7 @@ impl Log {
         joined(holes.map(span).collect())
     }
 
-    fn old_segments(&self, offsets: Range<i64>) -> OldSegments {
+    fn old_segments(&self, offsets: Range<Offset>) -> OldSegments {
         let old = self.segments.range(offsets).map(|(base, segment)| OldSegment {
             offsets: *base..self.segment_end(*base),
             path: segment.path().to_owned(),
@@ -136,7 +137,7 @@ impl Log {
         OldSegments::new(self.disk.clone(), old.collect(), self.holes().to_vec(), self.log_start)
     }
 
-    fn plan_rebuild(&self, offsets: Range<i64>, scope: RebuildScope, quarantine: &[Entry], now: Now) -> Rebuild {
+    fn plan_rebuild(&self, offsets: Range<Offset>, scope: RebuildScope, quarantine: &[Entry], now: Now) -> Rebuild {
         let old = self.old_segments(offsets.clone());
         let epochs = self.epochs.entries().to_vec();
         let mut strays = Strays::new(self.disk.clone(), quarantine, epochs.clone());
@@ -147,7 +148,7 @@ impl Log {
         }
         // The log may start in the middle of its first batch.
         let is_first = offsets.start <= self.first_segment_base() && offsets.start <= self.log_start;
-        let floor = if is_first { 0 } else { offsets.start };
+        let floor = if is_first { Offset::ZERO } else { offsets.start };
         let bases = old.segments.iter().map(|old| old.offsets.start).collect();
         Rebuild {
             disk: self.disk.clone(),
@@ -182,7 +183,7 @@ impl Log {
     }
 
     /// See [`RebuildStep::MoreDamage`].
-    pub fn widen_damage(&mut self, offsets: Range<i64>) {
+    pub fn widen_damage(&mut self, offsets: Range<Offset>) {
         self.note_hole(offsets, HoleKind::Suspect, "does not fit the batches of another replica");
         self.trim_damage();
     }
@@ -217,7 +218,7 @@ impl Log {
             }
             end = segment.base;
         }
-        let is_spanned = |base: &i64| new.binary_search_by_key(base, |segment| segment.base).is_err();
+        let is_spanned = |base: &Offset| new.binary_search_by_key(base, |segment| segment.base).is_err();
         for base in rebuild.old.segments.iter().map(|old| old.offsets.start).filter(is_spanned) {
             if self.segments.remove(&base).is_some() {
                 let pending = disposal::delete_segment(&*self.disk, &self.dir, base, Deletion::Rebuilt)?;

@@ -4,6 +4,7 @@ use std::collections::VecDeque;
 use std::io;
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader};
 
 use crate::disk::{DiskRef, OpenMode};
@@ -16,7 +17,7 @@ use crate::{EpochEntry, LogConfig};
 const BUFFER_BYTES: usize = 1 << 20;
 
 pub(super) struct NewSegment {
-    pub base: i64,
+    pub base: Offset,
     pub size: u64,
     pub max_timestamp: Option<Stamp>,
     /// The bytes that come unchanged from the old segment with the same base offset.
@@ -31,18 +32,18 @@ pub(super) struct Output {
     dir: PathBuf,
     config: LogConfig,
     /// The base offsets of the old segments that have not been reached.
-    old_bases: VecDeque<i64>,
+    old_bases: VecDeque<Offset>,
     /// The last one is open while there is a `writer`.
     pub segments: Vec<NewSegment>,
     writer: Option<Box<Segment>>,
     buffer: Vec<u8>,
     headers: Vec<BatchHeader>,
     /// The first segment begins here even if its first batch begins later, so that the log keeps its start.
-    start: i64,
+    start: Offset,
     /// No further batch may begin below this offset.
-    pub end: i64,
+    pub end: Offset,
     /// The end of the last gap between the batches.
-    pub gap_end: Option<i64>,
+    pub gap_end: Option<Offset>,
     pub last: Option<BatchHeader>,
     pub records: i64,
     /// The offsets at which the batches change their leader epoch.
@@ -54,8 +55,8 @@ impl Output {
         disk: DiskRef,
         dir: &Path,
         config: &LogConfig,
-        old_bases: VecDeque<i64>,
-        (start, end): (i64, i64),
+        old_bases: VecDeque<Offset>,
+        (start, end): (Offset, Offset),
     ) -> Output {
         // A full time index would lose its last entry, which holds the segment's largest timestamp.
         let index_bytes = config.index_bytes.saturating_mul(2).saturating_add(64);
@@ -78,11 +79,11 @@ impl Output {
     }
 
     /// `home` is the base offset of the old segment that has the very same batch, if one does.
-    pub fn append(&mut self, batch: &Batch<'_>, first_offset: i64, home: Option<i64>) -> io::Result<()> {
+    pub fn append(&mut self, batch: &Batch<'_>, first_offset: Offset, home: Option<Offset>) -> io::Result<()> {
         let header = batch.header;
         let is_before_old =
             self.old_bases.front().is_some_and(|base| (self.start + 1..=header.base_offset).contains(base));
-        if self.segments.is_empty() && is_before_old && self.end < self.start.max(1) {
+        if self.segments.is_empty() && is_before_old && self.end < self.start.max(Offset(1)) {
             // Compaction or a loss has left nothing of the log's first segment.
             self.begin_segment(self.start)?;
         }
@@ -117,7 +118,7 @@ impl Output {
         if self.buffer.len() >= BUFFER_BYTES { self.write() } else { Ok(()) }
     }
 
-    fn pass_old_bases(&mut self, upto: i64) -> io::Result<()> {
+    fn pass_old_bases(&mut self, upto: Offset) -> io::Result<()> {
         while let Some(base) = self.old_bases.pop_front_if(|base| *base <= upto) {
             if self.last.is_none() || base >= self.end {
                 self.begin_segment(base)?;
@@ -126,7 +127,7 @@ impl Output {
         Ok(())
     }
 
-    fn begin_segment(&mut self, base: i64) -> io::Result<()> {
+    fn begin_segment(&mut self, base: Offset) -> io::Result<()> {
         self.seal()?;
         // An abandoned rebuild may have left files.
         self.remove_files(base)?;
@@ -152,16 +153,16 @@ impl Output {
         writer.seal()
     }
 
-    fn files(&self, base: i64) -> [PathBuf; REBUILT_SUFFIXES.len()] {
+    fn files(&self, base: Offset) -> [PathBuf; REBUILT_SUFFIXES.len()] {
         REBUILT_SUFFIXES.map(|suffix| self.dir.join(file_name(base, suffix) + REBUILT))
     }
 
-    fn remove_files(&self, base: i64) -> io::Result<()> {
+    fn remove_files(&self, base: Offset) -> io::Result<()> {
         self.files(base).iter().try_for_each(|path| self.disk.remove_side_file(path))
     }
 
     /// Removes the sealed segments that equal their old ones. `old_bytes` returns the size that such a segment has.
-    pub fn drop_unchanged(&mut self, old_bytes: impl Fn(i64) -> Option<u64>) -> io::Result<()> {
+    pub fn drop_unchanged(&mut self, old_bytes: impl Fn(Offset) -> Option<u64>) -> io::Result<()> {
         for index in 0..self.segments.len() - usize::from(self.writer.is_some()) {
             let NewSegment { base, size, own_bytes, is_unchanged, .. } = self.segments[index];
             if !is_unchanged && size == own_bytes && old_bytes(base) == Some(size) {
@@ -174,7 +175,7 @@ impl Output {
 
     /// Seals the last segment. An old segment from which no batch is left gets an empty one.
     pub fn finish(&mut self) -> io::Result<()> {
-        self.pass_old_bases(i64::MAX)?;
+        self.pass_old_bases(Offset::MAX)?;
         self.seal()
     }
 

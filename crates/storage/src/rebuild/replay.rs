@@ -10,6 +10,7 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use super::STEP_BYTES;
@@ -34,7 +35,7 @@ pub enum ReplayStep {
     /// The last appends are not in their file yet.
     Unwritten,
     /// The segment with this base offset has further damage.
-    Damaged(i64),
+    Damaged(Offset),
     /// This damaged range may hold the first batch or the marker of a transaction, so the replay waits for its repair.
     Blocked(RangeId),
     /// The log's state is as good as the batches can make it.
@@ -45,7 +46,7 @@ pub enum ReplayStep {
 
 pub(crate) struct PendingReplay {
     /// These offsets were repaired after the producer state was built.
-    pub repaired: Range<i64>,
+    pub repaired: Range<Offset>,
     /// See [`ReplayStep::Blocked`].
     blocker: Option<RangeId>,
 }
@@ -53,12 +54,12 @@ pub(crate) struct PendingReplay {
 /// The segment that the next step reads.
 #[derive(Default)]
 struct Target {
-    base: i64,
+    base: Offset,
     size: u64,
     /// No write to the file is queued.
     is_written: bool,
     /// The base offset of the next segment, unless this is the active one.
-    next_base: Option<i64>,
+    next_base: Option<Offset>,
     /// The log's present state. Only the step that reaches the end of the segment has it.
     live: Option<ProducerStates>,
 }
@@ -67,12 +68,12 @@ pub struct ProducerReplay {
     disk: DiskRef,
     dir: PathBuf,
     generation: Arc<()>,
-    repaired: Range<i64>,
+    repaired: Range<Offset>,
     /// The base offsets at which the replay may begin. The first step empties the list.
-    starts: Vec<i64>,
+    starts: Vec<Offset>,
     /// The offset at which it has begun.
-    start: i64,
-    log_start: i64,
+    start: Offset,
+    log_start: Offset,
     is_compacted: bool,
     /// The replay passes these ranges unless they concern a transaction. A patch is followed by another replay.
     damaged_ranges: Vec<DamagedRange>,
@@ -80,9 +81,9 @@ pub struct ProducerReplay {
     /// Producers whose last batch is older than this have expired.
     expired_before_ms: i64,
     /// The offsets from the first placeholder or damaged range that the replay has passed to the last one.
-    lost: Option<Range<i64>>,
+    lost: Option<Range<Offset>>,
     /// The offset at which the last gap between two batches ends.
-    gap_end: i64,
+    gap_end: Offset,
     states: ProducerStates,
     /// The aborted transactions whose markers lie in the target.
     aborts: Vec<AbortedTxn>,
@@ -91,7 +92,7 @@ pub struct ProducerReplay {
 }
 
 impl Log {
-    pub(crate) fn note_stale_producers(&mut self, repaired: Range<i64>) {
+    pub(crate) fn note_stale_producers(&mut self, repaired: Range<Offset>) {
         let known = self.stale_offsets().unwrap_or(repaired.clone());
         let stale = known.start.min(repaired.start)..known.end.max(repaired.end);
         // A disk that cannot take this file reports that with its next write.
@@ -107,7 +108,8 @@ impl Log {
             Some(start.parse().ok()?..end.parse().ok()?)
         };
         let stale = self.disk.read_head(&self.dir.join(REPLAY_FILE), 64).ok().and_then(parse);
-        self.pending_replay = Some(PendingReplay { repaired: stale.unwrap_or(0..i64::MAX), blocker: None });
+        self.pending_replay =
+            Some(PendingReplay { repaired: stale.unwrap_or(Offset::ZERO..Offset::MAX), blocker: None });
     }
 
     fn end_replay(&mut self) {
@@ -121,7 +123,7 @@ impl Log {
     }
 
     /// The offsets of those batches.
-    pub(crate) fn stale_offsets(&self) -> Option<Range<i64>> {
+    pub(crate) fn stale_offsets(&self) -> Option<Range<Offset>> {
         self.pending_replay.as_ref().map(|pending| pending.repaired.clone())
     }
 
@@ -146,7 +148,7 @@ impl Log {
             passed_ranges: Vec::new(),
             expired_before_ms: now.wall_ms.saturating_sub(self.config.producer_expiration_ms),
             lost: None,
-            gap_end: 0,
+            gap_end: Offset::ZERO,
             states: ProducerStates::default(),
             aborts: Vec::new(),
             target: Target::default(),
@@ -163,7 +165,7 @@ impl Log {
             ReplayStep::Advanced | ReplayStep::Unwritten => {
                 let base = replay.target.base;
                 let Some(segment) = self.segments.get(&base) else { return Ok(false) };
-                let next_base = Some(self.segment_end(base)).filter(|next| *next < i64::MAX);
+                let next_base = Some(self.segment_end(base)).filter(|next| *next < Offset::MAX);
                 let size = u64::from(segment.size);
                 let is_last_step = size.saturating_sub(replay.at) <= STEP_BYTES;
                 let is_written = base < self.first_unsealed() || !self.has_queued_writes();
@@ -255,7 +257,7 @@ impl ProducerReplay {
             let marker =
                 if header.is_control() { Log::marker_of(scanner.bytes_at(self.at, header.size())?) } else { None };
             self.aborts.extend(self.states.update(&header, marker));
-            self.states.on_high_watermark(i64::MAX, i64::MAX);
+            self.states.on_high_watermark(Offset::MAX, Offset::MAX);
             self.at += header.size() as u64;
         }
         if self.at >= size && !self.passed_ranges.is_empty() {
@@ -279,7 +281,7 @@ impl ProducerReplay {
         }
     }
 
-    fn note_lost(&mut self, offsets: Range<i64>) {
+    fn note_lost(&mut self, offsets: Range<Offset>) {
         self.lost = Some(self.lost.as_ref().map_or(offsets.start, |lost| lost.start)..offsets.end);
     }
 
@@ -333,7 +335,7 @@ impl ProducerReplay {
         }
     }
 
-    fn finish_segment(&mut self, next_base: i64) -> io::Result<ReplayStep> {
+    fn finish_segment(&mut self, next_base: Offset) -> io::Result<ReplayStep> {
         let index = self.dir.join(file_name(self.target.base, "txnindex"));
         txn_index::replace(&*self.disk, &index, &std::mem::take(&mut self.aborts))?;
         let last_end = std::mem::replace(&mut self.states.end_offset, next_base);

@@ -7,6 +7,8 @@
 //! In any log, batches that their source suspects count only once all replicas have answered and none has better ones. The same holds
 //! for a compacted source of a log that was never compacted, because that source's settings may be the wrong ones.
 
+use protocol::{NodeId, Offset};
+
 use super::{Rebuild, RebuildInput, SourceReport};
 
 /// A source becomes the primary one at most this often between two failures of the rebuild.
@@ -14,12 +16,12 @@ const PROMOTIONS_MAX: usize = 3;
 
 pub enum NextStep {
     Ask {
-        source: i32,
-        offset: i64,
+        source: NodeId,
+        offset: Offset,
     },
     Run(RebuildInput),
     /// Only a replica that has not answered can have this offset.
-    Blocked(i64),
+    Blocked(Offset),
 }
 
 #[derive(Debug, PartialEq, Eq)]
@@ -34,23 +36,23 @@ pub enum AnswerVerdict {
 }
 
 /// All batches of a source are suspect if its log is compacted and the local one is not.
-const COMPACTED_SOURCE: i64 = i64::MAX;
+const COMPACTED_SOURCE: Offset = Offset::MAX;
 
 struct Source {
-    id: i32,
+    id: NodeId,
     /// It has said that it has nothing for the offsets below this.
-    lacks_until: i64,
+    lacks_until: Offset,
     /// It has offered suspect batches for the offsets below this, or [`COMPACTED_SOURCE`].
-    suspect_until: i64,
-    /// Its log end if that lies within a compacted rebuild, or else `i64::MAX`.
-    end: i64,
+    suspect_until: Offset,
+    /// Its log end if that lies within a compacted rebuild, or else `Offset::MAX`.
+    end: Offset,
     /// Why it has not answered.
     failure: Option<String>,
 }
 
 impl Source {
     /// The first offset for which it may have sound batches.
-    fn sound_from(&self) -> i64 {
+    fn sound_from(&self) -> Offset {
         self.lacks_until.max(self.suspect_until)
     }
 }
@@ -59,21 +61,27 @@ impl Source {
 pub struct SourceSelection {
     /// The first one was asked last.
     sources: Vec<Source>,
-    primary: Option<i32>,
+    primary: Option<NodeId>,
     /// The primary source's broker epoch and number of rebuilds in this pass. Its log may have been rewritten if either changes.
     primary_state: Option<(i64, u32)>,
-    promotions: Vec<i32>,
+    promotions: Vec<NodeId>,
     /// The source whose answer was used last in this pass.
-    last_used: Option<i32>,
+    last_used: Option<NodeId>,
 }
 
 impl SourceSelection {
     /// Forgets what the sources have answered. The one that was asked last stays first.
-    pub fn begin_attempt(&mut self, mut ids: Vec<i32>) {
+    pub fn begin_attempt(&mut self, mut ids: Vec<NodeId>) {
         ids.sort_by_key(|id| self.sources.first().is_none_or(|first| first.id != *id));
         self.sources = ids
             .into_iter()
-            .map(|id| Source { id, lacks_until: i64::MIN, suspect_until: i64::MIN, end: i64::MAX, failure: None })
+            .map(|id| Source {
+                id,
+                lacks_until: Offset::MIN,
+                suspect_until: Offset::MIN,
+                end: Offset::MAX,
+                failure: None,
+            })
             .collect();
     }
 
@@ -100,17 +108,17 @@ impl SourceSelection {
             until if !is_final && (until.is_none_or(|until| until <= offset) || self.is_primary_down()) => {
                 NextStep::Blocked(offset)
             }
-            until => NextStep::Run(RebuildInput::NoSource { until: until.unwrap_or(i64::MAX), is_final }),
+            until => NextStep::Run(RebuildInput::NoSource { until: until.unwrap_or(Offset::MAX), is_final }),
         }
     }
 
     /// The source that was asked last.
-    pub fn current(&self) -> i32 {
+    pub fn current(&self) -> NodeId {
         self.sources[0].id
     }
 
     /// Whether the last answer that this pass has used was this source's. It has not compacted since.
-    pub fn has_supplied(&self, id: i32) -> bool {
+    pub fn has_supplied(&self, id: NodeId) -> bool {
         self.last_used == Some(id)
     }
 
@@ -120,7 +128,7 @@ impl SourceSelection {
     }
 
     /// See [`super::RebuildStep::SourceLacks`].
-    pub fn on_lacks(&mut self, until: i64) {
+    pub fn on_lacks(&mut self, until: Offset) {
         self.sources[0].lacks_until = until;
     }
 
@@ -128,12 +136,12 @@ impl SourceSelection {
     pub fn on_answer(&mut self, work: &mut Rebuild, broker_epoch: i64, report: &SourceReport) -> AnswerVerdict {
         let Some(offset) = work.wanted_offset() else { return AnswerVerdict::Use };
         let lags = work.is_compacted() && report.log_end < work.offsets().end;
-        let (id, end) = (self.current(), if lags { report.log_end } else { i64::MAX });
+        let (id, end) = (self.current(), if lags { report.log_end } else { Offset::MAX });
         let is_suspect = report.has_suspect_batches(offset);
         let suspect_until = match is_suspect {
             _ if report.is_compacted && !work.is_compacted() => COMPACTED_SOURCE,
             true => report.end,
-            false => i64::MIN,
+            false => Offset::MIN,
         };
         (self.sources[0].end, self.sources[0].suspect_until) = (end, suspect_until);
         if self.best_source(offset) != Some(0) {
@@ -158,7 +166,7 @@ impl SourceSelection {
             return if is_same { AnswerVerdict::Use } else { AnswerVerdict::Restart };
         }
         // A source gets one pass in case it has no hole, and a further one if only it can fill a local hole.
-        let passes_max = usize::from(end == i64::MAX) + usize::from(work.is_in_hole());
+        let passes_max = usize::from(end == Offset::MAX) + usize::from(work.is_in_hole());
         match self.promotions.iter().filter(|other| **other == id).count() {
             PROMOTIONS_MAX.. if self.is_primary_down() => AnswerVerdict::Fail,
             passes if self.is_primary_down() || (passes < passes_max && report.hole_end <= offset) => {
@@ -169,7 +177,7 @@ impl SourceSelection {
             _ => {
                 let is_better = |other: &&Source| self.primary == Some(other.id) || other.end > end;
                 let limits = self.sources.iter().filter(is_better).map(Source::sound_from);
-                work.limit_answer(limits.chain(sound_from).min().unwrap_or(i64::MAX));
+                work.limit_answer(limits.chain(sound_from).min().unwrap_or(Offset::MAX));
                 AnswerVerdict::Use
             }
         }
@@ -189,12 +197,12 @@ impl SourceSelection {
         self.sources.iter().map(reason).collect::<Vec<_>>().join(", ")
     }
 
-    fn best_source(&self, offset: i64) -> Option<usize> {
+    fn best_source(&self, offset: Offset) -> Option<usize> {
         let (is_final, is_suspect) = (self.have_all_answered(), |source: &Source| source.suspect_until > offset);
         let helpful = self.usable().filter(|(_, s)| s.lacks_until <= offset && (is_final || !is_suspect(s)));
         let rank = |source: &Source| {
             let is_other = self.primary != Some(source.id);
-            (is_suspect(source) || (is_other && source.end < i64::MAX), is_other, std::cmp::Reverse(source.end))
+            (is_suspect(source) || (is_other && source.end < Offset::MAX), is_other, std::cmp::Reverse(source.end))
         };
         helpful.min_by_key(|(_, source)| rank(source)).map(|(index, _)| index)
     }

@@ -5,6 +5,8 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
+use protocol::{LeaderEpoch, Offset};
+
 use super::cursor::BatchCursor;
 use super::strays::Strays;
 use crate::damage::{Hole, HoleKind};
@@ -23,12 +25,12 @@ const SEGMENTS_MAX: usize = 8;
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct SourceReport {
     /// If this lies above the requested offset, the answer has no batches: the source cannot tell what belongs below it.
-    pub hole_end: i64,
+    pub hole_end: Offset,
     /// Below this offset the source's log has no other batches, and no known damage explains that.
-    pub end: i64,
+    pub end: Offset,
     /// Batches below this offset are committed, and agree with the source's leader epochs.
-    pub confirmed_end: i64,
-    pub log_end: i64,
+    pub confirmed_end: Offset,
+    pub log_end: Offset,
     /// The batches come from the quarantine or from a damaged part of the log.
     pub is_suspect: bool,
     /// A cleaner may have removed records at the wanted offset.
@@ -36,30 +38,31 @@ pub struct SourceReport {
     /// The source's broker counts how often it has swapped in a rebuild of this log.
     pub rebuilds: u32,
     /// See [`Log::user_deleted_end`]. Earlier releases do not send it.
-    pub user_deleted_end: Option<i64>,
+    pub user_deleted_end: Option<Offset>,
     /// No cleaner that has left gaps in this log has seen records beyond this. An unknown epoch is −1. Earlier releases do not send it.
     pub cleanable_end: Option<EpochEnd>,
 }
 
 impl SourceReport {
     /// Whether the answer to a request for this offset has batches, and its source suspects them.
-    pub fn has_suspect_batches(&self, offset: i64) -> bool {
+    pub fn has_suspect_batches(&self, offset: Offset) -> bool {
         self.is_suspect && self.hole_end <= offset
     }
 
     pub fn encode(&self) -> Vec<u8> {
-        let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(i64::to_be_bytes);
+        let offsets = [self.hole_end, self.end, self.confirmed_end].into_iter().flat_map(|end| end.0.to_be_bytes());
         let flags = [self.is_suspect, self.is_compacted].map(u8::from);
-        let ends = std::iter::once(self.log_end).chain(self.user_deleted_end).flat_map(i64::to_be_bytes);
+        let ends = std::iter::once(self.log_end).chain(self.user_deleted_end).flat_map(|end| end.0.to_be_bytes());
         let mut bytes: Vec<u8> = offsets.chain(flags).chain(self.rebuilds.to_be_bytes()).chain(ends).collect();
         if let Some(EpochEnd { epoch, end_offset }) = self.user_deleted_end.and(self.cleanable_end) {
-            bytes.extend([end_offset, epoch.into()].into_iter().flat_map(i64::to_be_bytes));
+            bytes.extend([end_offset.0, epoch.0.into()].into_iter().flat_map(i64::to_be_bytes));
         }
         bytes
     }
 
     pub fn decode(bytes: &[u8]) -> Option<SourceReport> {
-        let offset = |at: usize| Some(i64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        let number = |at: usize| Some(i64::from_be_bytes(*bytes.get(at..)?.first_chunk()?));
+        let offset = |at: usize| number(at).map(Offset);
         let (is_suspect, is_compacted) = (*bytes.get(24)? != 0, *bytes.get(25)? != 0);
         Some(SourceReport {
             hole_end: offset(0)?,
@@ -68,8 +71,8 @@ impl SourceReport {
             log_end: offset(30)?,
             user_deleted_end: offset(38),
             cleanable_end: offset(46)
-                .zip(offset(54))
-                .map(|(end_offset, epoch)| EpochEnd { epoch: epoch as i32, end_offset }),
+                .zip(number(54))
+                .map(|(end_offset, epoch)| EpochEnd { epoch: LeaderEpoch(epoch as i32), end_offset }),
             is_suspect,
             is_compacted,
             rebuilds: u32::from_be_bytes(*bytes.get(26..)?.first_chunk()?),
@@ -80,7 +83,7 @@ impl SourceReport {
 pub struct SourceAnswer {
     pub batches: Vec<u8>,
     pub report: SourceReport,
-    pub log_start: i64,
+    pub log_start: Offset,
     generation: Arc<()>,
 }
 
@@ -95,11 +98,11 @@ impl SourceAnswer {
 pub struct SourceRead {
     disk: DiskRef,
     dir: PathBuf,
-    offset: i64,
+    offset: Offset,
     bytes_max: usize,
     /// Each segment with the base offset of the next one.
-    segments: Vec<(Box<Segment>, i64)>,
-    written_end: i64,
+    segments: Vec<(Box<Segment>, Offset)>,
+    written_end: Offset,
     holes: Vec<Hole>,
     epochs: Vec<EpochEntry>,
     strays: Strays,
@@ -109,8 +112,8 @@ pub struct SourceRead {
 impl Log {
     pub fn read_for_repair(
         &self,
-        (offset, bytes_max): (i64, usize),
-        high_watermark: i64,
+        (offset, bytes_max): (Offset, usize),
+        high_watermark: Offset,
         quarantine: &[Entry],
     ) -> Box<SourceRead> {
         let (written_end, epochs) = (self.written_end(), self.epochs.entries().to_vec());
@@ -120,7 +123,7 @@ impl Log {
         let holes: Vec<Hole> =
             self.holes().iter().cloned().chain(self.lost_end.as_ref().and_then(|lost| lost.hole())).collect();
         // The high watermark can be too low after a crash, but a cleaner never reads the active segment.
-        let end_offset = high_watermark.max(self.base_of_segment(i64::MAX));
+        let end_offset = high_watermark.max(self.base_of_segment(Offset::MAX));
         let report = SourceReport {
             hole_end: offset,
             end: offset,
@@ -130,7 +133,10 @@ impl Log {
             is_compacted: self.may_have_gap_before(offset.saturating_add(1)),
             rebuilds: 0,
             user_deleted_end: Some(self.user_deleted_end()),
-            cleanable_end: Some(EpochEnd { epoch: self.epochs.epoch_at(end_offset - 1).unwrap_or(-1), end_offset }),
+            cleanable_end: Some(EpochEnd {
+                epoch: self.epochs.epoch_at(end_offset - 1).unwrap_or(LeaderEpoch::NONE),
+                end_offset,
+            }),
         };
         // The epochs say nothing about records beyond the log end, so the receiver checks those.
         let known_epochs = if offset < written_end { epochs.clone() } else { Vec::new() };
@@ -156,8 +162,9 @@ impl Log {
     /// Whether this log reaches all records for which the source's cleaner may have removed earlier values. Otherwise a rebuild would drop
     /// those values without having their replacements, which an unclean election can then take away.
     pub fn covers_compaction_of(&self, source: &SourceReport) -> bool {
-        let theirs = source.cleanable_end.unwrap_or(EpochEnd { epoch: -1, end_offset: source.confirmed_end });
-        if theirs.epoch < 0 || self.epochs.latest().is_none() {
+        let theirs =
+            source.cleanable_end.unwrap_or(EpochEnd { epoch: LeaderEpoch::NONE, end_offset: source.confirmed_end });
+        if !theirs.epoch.is_known() || self.epochs.latest().is_none() {
             return theirs.end_offset <= self.next_offset;
         }
         let ours = self.epochs.end_offset_for(theirs.epoch, self.next_offset);
@@ -181,7 +188,7 @@ impl SourceRead {
             return Ok(self.answer);
         }
         let hole_end = match self.segments.is_empty() {
-            _ if self.offset >= self.written_end => Some(i64::MAX),
+            _ if self.offset >= self.written_end => Some(Offset::MAX),
             true => Some(self.written_end),
             false => match self.read_log(ReadMode::Cache)? {
                 // The other replica may give these offsets up, and the disk can be intact below a damaged page.
@@ -196,7 +203,7 @@ impl SourceRead {
     }
 
     /// Returns the end of the hole at which the answer ends, if it ends at one.
-    fn read_log(&mut self, mode: ReadMode) -> io::Result<Option<i64>> {
+    fn read_log(&mut self, mode: ReadMode) -> io::Result<Option<Offset>> {
         let SourceAnswer { batches, report, .. } = &mut self.answer;
         for (segment, segment_end) in &mut self.segments {
             let (at, floor) = start_near(segment, report.end)?;
@@ -239,11 +246,11 @@ impl SourceRead {
     }
 
     /// The answer has the batches that follow each other directly, or else says where the next one begins.
-    fn read_quarantine(&mut self, hole_end: i64) -> io::Result<()> {
+    fn read_quarantine(&mut self, hole_end: Offset) -> io::Result<()> {
         let SourceAnswer { batches, report, .. } = &mut self.answer;
-        (report.is_suspect, report.confirmed_end) = (true, -1);
+        (report.is_suspect, report.confirmed_end) = (true, Offset::NONE);
         while batches.len() < self.bytes_max {
-            let floor = if batches.is_empty() { 0 } else { report.end };
+            let floor = if batches.is_empty() { Offset::ZERO } else { report.end };
             match self.strays.find(&(report.end..hole_end), floor)? {
                 Some(stray) if stray.1.first_offset <= report.end => {
                     batches.extend_from_slice(self.strays.batch(&stray)?.bytes);
@@ -261,7 +268,7 @@ impl SourceRead {
 }
 
 /// The position and offset of a batch that is known to lie at `offset` or directly before it, or else of the segment's first.
-fn start_near(segment: &mut Segment, offset: i64) -> io::Result<(u64, i64)> {
+fn start_near(segment: &mut Segment, offset: Offset) -> io::Result<(u64, Offset)> {
     let (mut at, mut floor) = (0, segment.base_offset);
     for offset in [offset, offset - 1].into_iter().filter(|offset| *offset > segment.base_offset).collect::<Vec<_>>() {
         let position = segment.position_of(offset)?;

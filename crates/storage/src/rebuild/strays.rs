@@ -4,6 +4,7 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
+use protocol::Offset;
 use protocol::records::Batch;
 
 use super::cursor::{BatchCursor, IntactBatch};
@@ -16,14 +17,14 @@ use crate::scrub::has_listed_epoch;
 struct StrayFile {
     path: PathBuf,
     len: u64,
-    offsets: Range<i64>,
+    offsets: Range<Offset>,
     /// A leader has had other records at these offsets, or none.
     is_truncated: bool,
     cursor: Option<BatchCursor>,
 }
 
 /// Epochs that were read from the remaining batches change right behind a hole, although the election may lie within it.
-pub(super) fn may_hide_election(hole: &Range<i64>, epochs: &[EpochEntry]) -> bool {
+pub(super) fn may_hide_election(hole: &Range<Offset>, epochs: &[EpochEntry]) -> bool {
     epochs.iter().any(|entry| entry.start_offset == hole.end)
 }
 
@@ -40,20 +41,20 @@ impl Strays {
         let mut strays = Strays { disk, files: Vec::new(), epochs };
         for entry in quarantine {
             // Damaged bytes before the first intact batch count as at least one offset.
-            let offsets =
-                entry.summary.first_offset.saturating_sub(1).max(0)..entry.summary.last_offset.saturating_add(1);
+            let offsets = entry.summary.first_offset.saturating_sub(1).max(Offset::ZERO)
+                ..entry.summary.last_offset.saturating_add(1);
             let is_truncated = matches!(entry.reason, Reason::Diverged | Reason::LostByLeader);
             strays.files.push(StrayFile { path: entry.path(), len: entry.bytes, offsets, is_truncated, cursor: None });
         }
         strays
     }
 
-    pub fn add(&mut self, path: PathBuf, len: u64, offsets: Range<i64>) {
+    pub fn add(&mut self, path: PathBuf, len: u64, offsets: Range<Offset>) {
         self.files.push(StrayFile { path, len, offsets, is_truncated: false, cursor: None });
     }
 
     /// The first batch that ends within `wanted` and does not begin below `floor`, and the number of its file.
-    pub fn find(&mut self, wanted: &Range<i64>, floor: i64) -> io::Result<Option<(usize, IntactBatch)>> {
+    pub fn find(&mut self, wanted: &Range<Offset>, floor: Offset) -> io::Result<Option<(usize, IntactBatch)>> {
         let mut best: Option<(usize, IntactBatch)> = None;
         let may_hide_election = may_hide_election(wanted, &self.epochs);
         for (number, file) in self.files.iter_mut().enumerate() {

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::records::{Batch, BatchHeader, Batches, set_partition_leader_epoch};
+use protocol::{LeaderEpoch, Offset};
 
 use super::compacted::{Cancellations, Choice, CompactedMerge};
 use super::cursor::{IntactBatch, first_offset};
@@ -20,6 +21,7 @@ use crate::disk::DiskRef;
 use crate::disposal::{Piece, TailCut};
 use crate::placeholder::{is_placeholder, is_thinned};
 use crate::quarantine::{self, Entry};
+use crate::scan::differ_in_one_bit;
 use crate::scrub::{has_listed_epoch, listed_epoch};
 use crate::{EpochEntry, Log};
 
@@ -37,26 +39,26 @@ pub enum RebuildInput {
     Local,
     /// The answer of another replica. Below `trusted_end` its leader epochs overrule the local ones. It follows this
     /// replica and has nothing to truncate below `matched_end`.
-    Source { batches: Vec<u8>, report: SourceReport, trusted_end: i64, matched_end: i64 },
+    Source { batches: Vec<u8>, report: SourceReport, trusted_end: Offset, matched_end: Offset },
     /// No replica that answers has the offsets below `until`. With `is_final`, all of them have answered.
-    NoSource { until: i64, is_final: bool },
+    NoSource { until: Offset, is_final: bool },
 }
 
 #[derive(Debug, PartialEq, Eq)]
 pub enum RebuildStep {
     Advanced,
     /// The source has nothing for the offsets below this one.
-    SourceLacks(i64),
+    SourceLacks(Offset),
     /// The source's next batch has another leader epoch than this log had there.
     SourceDiverges,
     /// The source's log is compacted, so the rebuild must start again and replace the whole log.
     SourceIsCompacted,
     /// The rebuild must start again with these offsets as a further hole.
-    MoreDamage(Range<i64>),
+    MoreDamage(Range<Offset>),
     /// The pass has kept records whose tombstones or markers may be gone, so the rebuild must start again and drop them.
     CancelsRecords(Cancellations),
     /// Only a replica that has not answered can have these offsets.
-    Blocked(Range<i64>),
+    Blocked(Range<Offset>),
     /// The new segments are on disk, and so are the quarantine's copies of the old ones.
     Complete,
 }
@@ -67,22 +69,22 @@ pub struct Rebuild {
     pub(super) dir: PathBuf,
     pub(super) generation: Arc<()>,
     /// The offsets of the segments to replace.
-    pub(super) offsets: Range<i64>,
-    pub(super) log_end: i64,
-    pub(super) next: i64,
+    pub(super) offsets: Range<Offset>,
+    pub(super) log_end: Offset,
+    pub(super) next: Offset,
     /// Gaps may be a cleaner's work, so the other replica is asked for every offset.
     pub(super) is_compacted: bool,
     pub(super) compacted: CompactedMerge,
     pub(super) doubts: Doubts,
     /// The next answer is not the primary source's. It is used up to the end of these offsets, or up to a hole that begins among them.
-    pub(super) answer_limit: Option<Range<i64>>,
+    pub(super) answer_limit: Option<Range<Offset>>,
     pub(super) epochs: Vec<EpochEntry>,
     pub(super) has_other_epochs: bool,
     pub(super) old: OldSegments,
     pub(super) strays: Strays,
     pub(super) output: Output,
     pub(super) input: RebuildInput,
-    pub(super) lost: Vec<Range<i64>>,
+    pub(super) lost: Vec<Range<Offset>>,
     pub(super) peer_markers: Vec<PeerMarker>,
     /// Only the pass that gives up lost offsets has this.
     pub(super) marker_search: Option<Box<LostMarkerSearch>>,
@@ -95,7 +97,7 @@ impl Rebuild {
         &self.dir
     }
 
-    pub fn offsets(&self) -> Range<i64> {
+    pub fn offsets(&self) -> Range<Offset> {
         self.offsets.clone()
     }
 
@@ -104,27 +106,27 @@ impl Rebuild {
     }
 
     /// The offset from which the next step needs another replica's batches, or `None` if it needs none.
-    pub fn wanted_offset(&self) -> Option<i64> {
+    pub fn wanted_offset(&self) -> Option<Offset> {
         let needs_source = !self.is_giving_up() && (self.is_compacted || self.is_in_hole());
         Some(self.next).filter(|next| *next < self.offsets.end && needs_source)
     }
 
     /// The offsets from `offset` to the end of the holes that it lies in.
-    pub fn hole_at(&self, offset: i64) -> Range<i64> {
+    pub fn hole_at(&self, offset: Offset) -> Range<Offset> {
         offset..self.old.holes_in(&(offset..offset + 1)).map(|hole| hole.offsets.end).max().unwrap_or(self.offsets.end)
     }
 
     /// The next step uses its answer only below this offset, and only up to the next hole.
-    pub(super) fn limit_answer(&mut self, end: i64) {
+    pub(super) fn limit_answer(&mut self, end: Offset) {
         self.answer_limit = Some(self.next + i64::from(self.is_in_hole())..end);
     }
 
     /// Returns how far towards `end` the answer may be used. Reading the next old batch can reveal a hole.
-    fn usable_end(&mut self, end: i64) -> io::Result<i64> {
+    fn usable_end(&mut self, end: Offset) -> io::Result<Offset> {
         let Some(limit) = self.answer_limit.clone() else { return Ok(end) };
         self.old_batch()?;
         let hole_starts = self.old.holes_in(&limit).map(|hole| hole.offsets.start);
-        Ok(hole_starts.filter(|start| *start >= limit.start).fold(end.min(limit.end), i64::min))
+        Ok(hole_starts.filter(|start| *start >= limit.start).fold(end.min(limit.end), Offset::min))
     }
 
     pub fn set_input(&mut self, input: RebuildInput) {
@@ -132,12 +134,12 @@ impl Rebuild {
     }
 
     /// The offsets for which no replica and no quarantine has a batch.
-    pub fn lost_offsets(&self) -> &[Range<i64>] {
+    pub fn lost_offsets(&self) -> &[Range<Offset>] {
         &self.lost
     }
 
     /// The offsets among which a compacted log may have kept deleted keys or aborted records, because its source has holes too.
-    pub fn doubtful_offsets(&self) -> Option<Range<i64>> {
+    pub fn doubtful_offsets(&self) -> Option<Range<Offset>> {
         self.doubts.offsets(self.compacted.drops_transactions())
     }
 
@@ -241,8 +243,8 @@ impl Rebuild {
         &mut self,
         bytes: &[u8],
         report: &SourceReport,
-        trusted_end: i64,
-        matched_end: i64,
+        trusted_end: Offset,
+        matched_end: Offset,
     ) -> io::Result<RebuildStep> {
         let batches = intact_prefix(bytes);
         if !self.is_compacted && (report.is_compacted || looks_compacted(&batches)) {
@@ -252,7 +254,7 @@ impl Rebuild {
         if report.hole_end > begun {
             return Ok(RebuildStep::SourceLacks(report.hole_end));
         }
-        if self.usable_end(i64::MAX)? <= begun {
+        if self.usable_end(Offset::MAX)? <= begun {
             return Ok(RebuildStep::Advanced);
         }
         let stop = |work: &Rebuild, step| Ok(if work.next > begun { RebuildStep::Advanced } else { step });
@@ -262,7 +264,7 @@ impl Rebuild {
                 return stop(self, RebuildStep::SourceLacks(first_offset));
             }
             let has_passed = self.pass_source_gap(first_offset, &mut budget)?;
-            if !has_passed || self.next >= self.usable_end(i64::MAX)? || self.wanted_offset().is_none() {
+            if !has_passed || self.usable_end(Offset::MAX)? <= self.next || self.wanted_offset().is_none() {
                 return Ok(RebuildStep::Advanced);
             }
             if is_placeholder(header) {
@@ -303,7 +305,7 @@ impl Rebuild {
 
     /// Returns the end of the batches from `first` on that the source has truncated into its quarantine, and that may belong to another
     /// history than this log's.
-    fn end_of_diverged(&self, batches: &[Batch<'_>], first: &BatchHeader, report: &SourceReport) -> Option<i64> {
+    fn end_of_diverged(&self, batches: &[Batch<'_>], first: &BatchHeader, report: &SourceReport) -> Option<Offset> {
         let is_truncated = report.is_suspect && first.base_offset >= report.log_end;
         let hole = self.hole_at(self.next);
         if is_truncated && may_hide_election(&hole, &self.epochs) {
@@ -315,7 +317,7 @@ impl Rebuild {
     }
 
     /// Notes the markers among the source's placeholders that follow each other from this offset on, and returns their end.
-    fn note_placeholders(&mut self, batches: &[Batch<'_>], mut end: i64) -> i64 {
+    fn note_placeholders(&mut self, batches: &[Batch<'_>], mut end: Offset) -> Offset {
         for Batch { header, bytes } in batches {
             if header.base_offset == end && is_placeholder(header) {
                 let (offset, producer_id) = (header.base_offset, header.producer_id);
@@ -328,7 +330,7 @@ impl Rebuild {
     }
 
     /// Handles the old batches that the source's cleaner has removed. Returns false if the budget has ended before `end`.
-    fn pass_source_gap(&mut self, end: i64, budget: &mut u64) -> io::Result<bool> {
+    fn pass_source_gap(&mut self, end: Offset, budget: &mut u64) -> io::Result<bool> {
         let mut end = end.min(self.offsets.end);
         while self.next < end {
             end = self.usable_end(end)?;
@@ -348,14 +350,14 @@ impl Rebuild {
         Ok(true)
     }
 
-    fn note_vanished(&mut self, offsets: Range<i64>) {
+    fn note_vanished(&mut self, offsets: Range<Offset>) {
         let ends = self.old.damage_in(&offsets).map(|hole| hole.offsets.end.min(offsets.end));
         ends.max().into_iter().for_each(|end| self.compacted.on_vanished(end));
     }
 
     /// A cleaner keeps the offsets and the producer of a batch. If another batch overlaps the source's, a flipped bit has moved one
     /// of them, and its real place would pass for a compaction gap. This returns the offsets of the old batch's segment then.
-    fn find_misplaced(&mut self, source: &BatchHeader) -> io::Result<Option<Range<i64>>> {
+    fn find_misplaced(&mut self, source: &BatchHeader) -> io::Result<Option<Range<Offset>>> {
         let is_comparable = self.is_compacted && !source.is_old() && has_listed_epoch(source, &self.epochs);
         let Some(old) = self.old_batch()?.map(|found| found.header).filter(|old| is_comparable && !old.is_old()) else {
             return Ok(None);
@@ -420,7 +422,7 @@ impl Rebuild {
     }
 
     /// Takes whatever this broker has for the offsets below `until`.
-    fn fill_alone(&mut self, until: i64, is_final: bool) -> io::Result<RebuildStep> {
+    fn fill_alone(&mut self, until: Offset, is_final: bool) -> io::Result<RebuildStep> {
         self.compacted.on_source_hole();
         let mut bytes = 0;
         while self.next < until && bytes < STEP_BYTES && self.wanted_offset().is_some() {
@@ -468,7 +470,8 @@ impl Rebuild {
     /// Otherwise the list takes the batch's epoch.
     fn keep_last_copy(&mut self, found: &IntactBatch) -> io::Result<()> {
         let own = found.header.partition_leader_epoch;
-        let is_wrong = |listed: &i32| (listed ^ own).count_ones() == 1 || self.epochs.iter().all(|e| e.epoch < own);
+        let is_wrong =
+            |listed: &LeaderEpoch| (listed.0 ^ own.0).count_ones() == 1 || self.epochs.iter().all(|e| e.epoch < own);
         let Some(epoch) = listed_epoch(&found.header, &self.epochs).filter(is_wrong) else {
             self.has_other_epochs |= !has_listed_epoch(&found.header, &self.epochs);
             return self.keep(found);
@@ -479,7 +482,7 @@ impl Rebuild {
     }
 
     /// Passes over a placeholder if a source, which lacks only the offsets below `until`, or a stray may have records of it.
-    fn old_batch_to_keep(&mut self, until: i64) -> io::Result<Option<IntactBatch>> {
+    fn old_batch_to_keep(&mut self, until: Offset) -> io::Result<Option<IntactBatch>> {
         let found = self.old_batch()?;
         let Some(old) = found.filter(|old| old.first_offset <= self.next && is_placeholder(&old.header)) else {
             return Ok(found);
@@ -493,13 +496,13 @@ impl Rebuild {
     fn is_moved_copy(&self, found: &IntactBatch) -> bool {
         let is_copy = |last: BatchHeader| {
             BatchHeader { base_offset: last.base_offset, ..found.header } == last
-                && (last.base_offset ^ found.header.base_offset).count_ones() == 1
+                && differ_in_one_bit(last.base_offset, found.header.base_offset)
                 && found.first_offset > last.next_offset()
         };
         self.is_in_hole() && self.output.last.is_some_and(is_copy)
     }
 
-    pub(super) fn note_lost(&mut self, gap: Range<i64>) {
+    pub(super) fn note_lost(&mut self, gap: Range<Offset>) {
         // A mere suspicion does not turn the gaps of a compacted log into losses, but a batch that nothing has replaced does.
         let misplaced = &self.old.misplaced;
         let drops_batch = self.output.end <= misplaced.start

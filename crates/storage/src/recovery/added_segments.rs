@@ -5,6 +5,8 @@
 
 use std::io;
 
+use protocol::Offset;
+
 use crate::Log;
 use crate::disk::DirEntry;
 use crate::segment::file_name;
@@ -13,7 +15,7 @@ use crate::segment::file_name;
 const FILE: &str = "zwirn-added-segments";
 
 impl Log {
-    pub(super) fn refuse_added_segments(&self, closed_end: i64) -> io::Result<()> {
+    pub(super) fn refuse_added_segments(&self, closed_end: Offset) -> io::Result<()> {
         let gap = self.gaps.iter().find(|gap| gap.start == closed_end && self.segments.contains_key(&gap.end));
         // An empty log may be the place for a backup.
         let Some(gap) = gap.filter(|_| closed_end > self.first_segment_base()) else { return Ok(()) };

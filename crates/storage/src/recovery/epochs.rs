@@ -4,6 +4,7 @@
 use std::io;
 
 use protocol::records::{BatchHeader, crc32c};
+use protocol::{LeaderEpoch, Offset};
 
 use super::{Evidence, OpenOptions};
 use crate::Log;
@@ -15,9 +16,9 @@ const CHECKED_EPOCHS: usize = 2;
 
 /// The high half is the last entry's epoch. The first entry's offset does not count, because it moves with the log start.
 fn checksum(entries: &[EpochEntry]) -> Option<i64> {
-    let fields = entries.iter().flat_map(|entry| [entry.start_offset, entry.epoch.into()]).skip(1);
+    let fields = entries.iter().flat_map(|entry| [entry.start_offset.0, entry.epoch.0.into()]).skip(1);
     let crc = crc32c(&fields.flat_map(i64::to_be_bytes).collect::<Vec<u8>>());
-    entries.last().map(|last| i64::from(last.epoch) << 32 | i64::from(crc))
+    entries.last().map(|last| i64::from(last.epoch.0) << 32 | i64::from(crc))
 }
 
 impl Log {
@@ -38,14 +39,14 @@ impl Log {
     /// Entries from `rebuild_from` on are read from the batches in any case. `file` has the entries that the start has found.
     pub(super) fn recover_epochs(
         &mut self,
-        rebuild_from: i64,
+        rebuild_from: Offset,
         file: &[EpochEntry],
         is_confirmed: bool,
     ) -> io::Result<()> {
         let stored = self.epochs.entries().to_vec();
         let first = stored.first().copied();
         self.epochs.forget_from(rebuild_from.min(self.next_offset));
-        let known = self.latest_epoch().unwrap_or(-1);
+        let known = self.latest_epoch().unwrap_or(LeaderEpoch::NONE);
         if let Some(last) =
             self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch > known && !is_confirmed)
         {
@@ -64,7 +65,7 @@ impl Log {
         // DIFFERS: A Kafka log that retention has emptied loses its epoch at a restart. It then cannot notice that an unclean
         // leader has written other records below its start, and deletes them on all replicas when it leads.
         let is_emptied = self.size == 0 && first.is_some_and(|first| first.start_offset == self.log_start);
-        let needs_entry = self.log_start > self.first_segment_base() || (is_emptied && self.log_start > 0);
+        let needs_entry = self.log_start > self.first_segment_base() || (is_emptied && self.log_start > Offset::ZERO);
         if let Some(first) = first.filter(|_| self.epochs.latest().is_none() && needs_entry) {
             self.epochs.note(first.epoch, self.log_start);
         }
@@ -105,7 +106,7 @@ impl Log {
                 break;
             }
         }
-        self.epochs.forget_from(i64::MIN);
+        self.epochs.forget_from(Offset::MIN);
         earlier.iter().rev().chain(&known).for_each(|entry| self.epochs.note(entry.epoch, entry.start_offset));
         Ok(())
     }
@@ -134,11 +135,12 @@ impl Log {
     /// Compares the latest entries, and all that the stored checksum does not confirm, with the batches around their starts. Drops all
     /// entries if one is wrong. A leader with wrong epochs would make its followers truncate.
     pub(super) fn drop_contradicted_epochs(&mut self, file: &[EpochEntry], options: &OpenOptions) -> io::Result<()> {
-        let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch >= 0) else {
+        let Some(last) = self.last_batch_with_epoch(file)?.filter(|last| last.partition_leader_epoch.is_known()) else {
             return Ok(());
         };
         let stored = options.epochs_checksum;
-        let covered = file.partition_point(|entry| stored.is_some_and(|stored| i64::from(entry.epoch) <= stored >> 32));
+        let covered =
+            file.partition_point(|entry| stored.is_some_and(|stored| i64::from(entry.epoch.0) <= stored >> 32));
         let confirmed = if checksum(&file[..covered]) == stored { covered } else { 0 };
         let used = file.partition_point(|entry| entry.start_offset < last.next_offset());
         for number in (confirmed.min(used.saturating_sub(CHECKED_EPOCHS))..used).rev() {
@@ -154,7 +156,7 @@ impl Log {
                 .is_some_and(|first| first < epoch || (first > epoch && Some(epoch) != self.latest_epoch()));
             if starts_late || is_wrong || epoch > last.partition_leader_epoch {
                 tracing::warn!(dir = %self.dir.display(), "leader-epoch-checkpoint contradicts the batches and is rebuilt");
-                self.epochs.forget_from(i64::MIN);
+                self.epochs.forget_from(Offset::MIN);
                 break;
             }
         }
@@ -169,13 +171,13 @@ impl Log {
     }
 
     /// The epoch of the batch that holds an offset, if that batch still exists.
-    pub(super) fn epoch_of(&mut self, offset: i64) -> io::Result<Option<i32>> {
+    pub(super) fn epoch_of(&mut self, offset: Offset) -> io::Result<Option<LeaderEpoch>> {
         let batch = self.batch_from(offset)?.filter(|batch| batch.base_offset <= offset);
         Ok(batch.map(|batch| batch.partition_leader_epoch))
     }
 
     /// The batch that holds an offset, or else the next one in that segment.
-    fn batch_from(&mut self, offset: i64) -> io::Result<Option<BatchHeader>> {
+    fn batch_from(&mut self, offset: Offset) -> io::Result<Option<BatchHeader>> {
         let Some((base, segment)) = self.segments.range_mut(..=offset).next_back() else { return Ok(None) };
         let at = if *base == offset { 0 } else { segment.position_of(offset)? };
         Ok(segment.header_at(at)?.filter(|batch| !batch.is_old()))
@@ -183,7 +185,7 @@ impl Log {
 
     /// Adds the epochs after the latest known one.
     fn read_later_epochs(&mut self, last: &BatchHeader, file: &[EpochEntry]) -> io::Result<()> {
-        let mut from = i64::MIN;
+        let mut from = Offset::MIN;
         if let Some(known) = self.latest_epoch() {
             for (base, segment) in self.segments.iter_mut().rev() {
                 if segment.header_at(0)?.is_some_and(|first| first.partition_leader_epoch <= known) {
@@ -196,7 +198,7 @@ impl Log {
         for (base, segment) in self.segments.range_mut(from..) {
             // Segments of old messages, of which there may be many, have no epochs.
             if segment.last_batch()?.is_some_and(|last| !last.is_old()) {
-                let (mut scanner, mut at, mut previous) = (segment.scanner()?, 0, -1);
+                let (mut scanner, mut at, mut previous) = (segment.scanner()?, 0, LeaderEpoch::NONE);
                 let mut next = scanner.header_at(at)?;
                 while let Some(header) = next {
                     at += header.size() as u64;

@@ -4,6 +4,7 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use super::{Evidence, OpenOptions};
@@ -16,52 +17,53 @@ use crate::{EpochEnd, EpochEntry, Log};
 
 impl Log {
     /// The offset up to which an interrupted deletion has come. Call this before its leftovers are removed.
-    pub(super) fn deleted_end(&self, files: &[DirEntry]) -> i64 {
-        let first = files.iter().find_map(|file| base_of(&file.name, "log")).unwrap_or(i64::MAX);
+    pub(super) fn deleted_end(&self, files: &[DirEntry]) -> Offset {
+        let first = files.iter().find_map(|file| base_of(&file.name, "log")).unwrap_or(Offset::MAX);
         let mut deleted = files.iter().filter_map(|file| Some((base_of(&file.name, "log.deleted")?, file)));
-        let Some((base, file)) = deleted.rfind(|(base, _)| *base < first) else { return -1 };
+        let Some((base, file)) = deleted.rfind(|(base, _)| *base < first) else { return Offset::NONE };
         let walk = self
             .disk
             .open(&self.dir.join(&file.name), OpenMode::Read)
             .and_then(|opened| Scanner::new(opened, file.len).walk(0, base, Checksums::Skip, |_| Ok(())));
-        walk.map_or(-1, |walk| walk.next_offset)
+        walk.map_or(Offset::NONE, |walk| walk.next_offset)
     }
 
     /// Kafka and Zwirn both move the first entry of `leader-epoch-checkpoint` along with the log start offset. That file is
     /// deleted with its topic, so it independently confirms where the log starts.
     // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
     // leader epochs must confirm it. If they do not, deleted records may reappear, but no record is hidden or deleted.
-    pub(super) fn recover_log_start(&mut self, options: &OpenOptions, deleted_end: i64) -> io::Result<()> {
+    pub(super) fn recover_log_start(&mut self, options: &OpenOptions, deleted_end: Offset) -> io::Result<()> {
         let (first, checkpoint) = (self.first_segment_base(), options.log_start_offset);
         let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
         // Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
-        let is_old = epochs_start.is_none() && self.last_batch()?.is_some_and(|last| last.partition_leader_epoch < 0);
+        let is_old =
+            epochs_start.is_none() && self.last_batch()?.is_some_and(|last| !last.partition_leader_epoch.is_known());
         let confirmed = match epochs_start {
             Some(start) => checkpoint.min(start),
-            None if checkpoint <= first || checkpoint > self.next_offset => 0,
+            None if checkpoint <= first || checkpoint > self.next_offset => Offset::ZERO,
             None if options.evidence == Evidence::CleanShutdown || is_old => checkpoint,
-            None => 0,
+            None => Offset::ZERO,
         };
         self.log_start = confirmed.max(first);
         if self.log_start < checkpoint {
-            tracing::warn!(dir = %self.dir.display(), checkpoint, log_start = self.log_start, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
+            tracing::warn!(dir = %self.dir.display(), checkpoint = checkpoint.0, log_start = self.log_start.0, "the log does not confirm its line in log-start-offset-checkpoint; the line is ignored");
         }
-        let is_explained = checkpoint.max(0) >= first;
+        let is_explained = checkpoint.max(Offset::ZERO) >= first;
         // See `start_checkpoint`. A line that is only outdated costs a question to the other replicas.
         let has_moved_epochs = match epochs_start {
             Some(start) if !is_explained && start > first => self.epoch_of(first)?.is_some(),
             start => start == Some(first),
         };
-        let has_lower_line = checkpoint == 0 || (checkpoint > 0 && !has_moved_epochs);
+        let has_lower_line = checkpoint == Offset::ZERO || (checkpoint > Offset::ZERO && !has_moved_epochs);
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
-            (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(0)),
+            (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(Offset::ZERO)),
             // The cleaner leaves the same files. `check_against_metadata` accepts them unless the log is compacted.
             (_, start) if deleted_end >= first && start.is_none_or(|start| start < first) => {
                 self.has_deletion_leftovers = true;
                 self.keep_unconfirmed_start(start.unwrap_or(checkpoint))?;
             }
-            (_, Some(start)) if (0..first).contains(&start) => {
+            (_, Some(start)) if (Offset::ZERO..first).contains(&start) => {
                 let problem = format!("has no segment for offsets {start} to {}", first - 1);
                 self.keep_start(start..first, HoleKind::Gap, &problem);
             }
@@ -77,15 +79,15 @@ impl Log {
 
     // DIFFERS: A Kafka replica that has lost its oldest segments starts at the next one, and if it leads, its followers
     // delete their copies. Here it keeps its start and gets the records back.
-    fn keep_start(&mut self, offsets: Range<i64>, kind: HoleKind, problem: &str) {
+    fn keep_start(&mut self, offsets: Range<Offset>, kind: HoleKind, problem: &str) {
         self.log_start = offsets.start;
         self.add_hole(Hole { offsets, kind }, format!("{} {problem}", self.dir.display()));
     }
 
-    fn keep_unconfirmed_start(&mut self, start: i64) -> io::Result<()> {
+    fn keep_unconfirmed_start(&mut self, start: Offset) -> io::Result<()> {
         let first = self.first_segment_base();
         let problem = format!("may have lost the segments below offset {first}");
-        self.keep_start(start.max(0)..first, HoleKind::Unconfirmed, &problem);
+        self.keep_start(start.max(Offset::ZERO)..first, HoleKind::Unconfirmed, &problem);
         // The epochs are about to be rebuilt from the batches, and would confirm the later start.
         self.sync_damage()
     }
@@ -93,7 +95,7 @@ impl Log {
     /// The log's line in `log-start-offset-checkpoint`.
     // DIFFERS: Kafka checkpoints a log start only if it lies within the first segment. Zwirn also does for a log that begins
     // with messages of formats 0 and 1, because no leader epoch shows its start.
-    pub fn start_checkpoint(&self) -> Option<i64> {
+    pub fn start_checkpoint(&self) -> Option<Offset> {
         let has_epoch = self.size == 0 || self.epochs.epoch_at(self.log_start).is_some();
         Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch)
     }
@@ -102,9 +104,10 @@ impl Log {
     /// truncation would leave it without any. Returns whether the log now agrees with the leader's.
     pub fn adopt_epoch_if_empty(&mut self, leader_end: EpochEnd) -> Result<bool, StorageError> {
         let is_earlier = self.latest_epoch().is_some_and(|latest| leader_end.epoch < latest);
-        let adopts = is_earlier && self.size == 0 && self.log_start > 0 && leader_end.end_offset == self.log_start;
+        let adopts =
+            is_earlier && self.size == 0 && self.log_start > Offset::ZERO && leader_end.end_offset == self.log_start;
         if adopts {
-            self.epochs.forget_from(i64::MIN);
+            self.epochs.forget_from(Offset::MIN);
             self.epochs.assign(leader_end.epoch, self.log_start).map_err(|e| self.failed(e))?;
         }
         Ok(adopts)
@@ -112,8 +115,12 @@ impl Log {
 
     /// Whether the log has begun again at this offset and has had no record since. Its end cannot be compared with another log's.
     #[inline]
-    pub fn lacks_epoch_at(&self, start: i64) -> bool {
-        self.size == 0 && start > 0 && start == self.log_start && self.latest_epoch().is_none() && self.damage.is_none()
+    pub fn lacks_epoch_at(&self, start: Offset) -> bool {
+        self.size == 0
+            && start > Offset::ZERO
+            && start == self.log_start
+            && self.latest_epoch().is_none()
+            && self.damage.is_none()
     }
 
     /// Gives a log that [lacks one](Log::lacks_epoch_at) the epoch with which its leader's log starts.
@@ -129,8 +136,9 @@ impl Log {
     /// A log without records and epochs cannot tell whether its leader's records below its start are those that were
     /// deleted here, or those of an unclean election. Returns whether the log now lacks them.
     #[inline]
-    pub fn lower_start_if_empty(&mut self, leader_start: i64) -> bool {
-        let is_lower = (0..self.log_start).contains(&leader_start) && self.size == 0 && self.latest_epoch().is_none();
+    pub fn lower_start_if_empty(&mut self, leader_start: Offset) -> bool {
+        let is_lower =
+            (Offset::ZERO..self.log_start).contains(&leader_start) && self.size == 0 && self.latest_epoch().is_none();
         if is_lower {
             self.keep_start(leader_start..self.log_start, HoleKind::Unconfirmed, "starts later than the leader's log");
         }
@@ -139,12 +147,12 @@ impl Log {
 
     /// The offsets at the log start that may have been deleted or lost.
     #[inline]
-    pub fn unconfirmed_offsets(&self) -> Option<Range<i64>> {
+    pub fn unconfirmed_offsets(&self) -> Option<Range<Offset>> {
         self.holes().iter().find(|hole| hole.kind == HoleKind::Unconfirmed).map(|hole| hole.offsets.clone())
     }
 
     /// Takes the [unconfirmed offsets](Log::unconfirmed_offsets) below `start` for deleted.
-    pub fn confirm_start(&mut self, start: i64, now: Now) -> Result<(), StorageError> {
+    pub fn confirm_start(&mut self, start: Offset, now: Now) -> Result<(), StorageError> {
         self.unconfirmed_offsets().map_or(Ok(()), |offsets| self.skip_missing_start(start.min(offsets.end), now))
     }
 }

@@ -16,6 +16,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicUsize, Ordering};
 
+use protocol::Offset;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 
@@ -52,9 +53,9 @@ pub struct OpenOptions {
     pub topic_id: Option<Uuid>,
     pub evidence: Evidence,
     /// Everything below was flushed. It is −1 if the checkpoint file is missing or damaged.
-    pub recovery_point: i64,
+    pub recovery_point: Offset,
     /// It is −1 if the checkpoint has no line for the log.
-    pub log_start_offset: i64,
+    pub log_start_offset: Offset,
     /// The stored [`Log::epochs_checksum`].
     pub epochs_checksum: Option<i64>,
     pub now: Now,
@@ -75,7 +76,14 @@ impl Log {
             disk,
             dir,
             config,
-            &OpenOptions { topic_id, evidence, recovery_point: -1, log_start_offset: -1, epochs_checksum: None, now },
+            &OpenOptions {
+                topic_id,
+                evidence,
+                recovery_point: Offset::NONE,
+                log_start_offset: Offset::NONE,
+                epochs_checksum: None,
+                now,
+            },
         )
     }
 
@@ -114,7 +122,7 @@ impl Log {
         let mut files = self.disk.read_dir(&self.dir)?;
         self.check_earlier_refusal(&files)?;
         // The epochs move before the segments are renamed, so only a power failure leaves them behind.
-        let deleted_end = if options.evidence == Evidence::Unknown { self.deleted_end(&files) } else { -1 };
+        let deleted_end = if options.evidence == Evidence::Unknown { self.deleted_end(&files) } else { Offset::NONE };
         if disposal::finish_interrupted_work(&*self.disk, &self.dir, &files)? {
             files = self.disk.read_dir(&self.dir)?;
         }
@@ -147,29 +155,30 @@ impl Log {
             self.drop_contradicted_epochs(&stored_epochs, options)?;
         }
         let was_stray = files.iter().any(|file| file.name == stray_logs::START_FILE);
-        let log_start_offset = options.log_start_offset.max(if was_stray { self.load_stray_start() } else { -1 });
+        let log_start_offset =
+            options.log_start_offset.max(if was_stray { self.load_stray_start() } else { Offset::NONE });
         self.recover_log_start(&OpenOptions { log_start_offset, ..*options }, deleted_end)?;
         self.remove_orphan_txn_indexes(&files)?;
         self.ends_before_recovery_point = self.next_offset < options.recovery_point;
         if is_clean && self.ends_before_recovery_point {
-            tracing::warn!(dir = %self.dir.display(), end, expected = options.recovery_point, "the log is shorter than it was at its clean shutdown");
+            tracing::warn!(dir = %self.dir.display(), end = end.0, expected = options.recovery_point.0, "the log is shorter than it was at its clean shutdown");
             self.has_lost_records = true;
         }
         self.recovery_point = match options.recovery_point {
             _ if is_clean => self.next_offset,
             point if point > self.next_offset => scanned_from.min(self.next_offset),
-            point => point.max(0),
+            point => point.max(Offset::ZERO),
         };
         // The epoch file and the indexes of aborted transactions do not show whether a power failure has shortened them.
-        let rebuild_from = if options.evidence == Evidence::Unknown { scanned_from } else { i64::MAX };
+        let rebuild_from = if options.evidence == Evidence::Unknown { scanned_from } else { Offset::MAX };
         self.recover_epochs(rebuild_from, &stored_epochs, has_confirmed_epochs)?;
         if self.epochs.entries() != stored_epochs {
             self.epochs.save()?;
         }
         self.recover_producers(rebuild_from.max(self.log_start), options.now)?;
-        self.is_blank = is_clean && self.next_offset == 0 && self.damage.is_none();
+        self.is_blank = is_clean && self.next_offset == Offset::ZERO && self.damage.is_none();
         self.dir_is_dirty |= self.is_blank;
-        self.is_parent_synced = self.recovery_point > 0;
+        self.is_parent_synced = self.recovery_point > Offset::ZERO;
         let active = self.active().base_offset;
         self.segments.values_mut().filter(|s| s.size == 0 || s.base_offset != active).for_each(|s| s.close());
         Ok(())
@@ -194,7 +203,7 @@ impl Log {
                     continue;
                 }
                 // The leader epochs reveal missing first segments, and the log's end reveals missing last ones.
-                if base > self.first_segment_base() && self.segment_end(base) < i64::MAX {
+                if base > self.first_segment_base() && self.segment_end(base) < Offset::MAX {
                     self.note_missing_segment(base);
                 }
                 if self.is_damage_stored() {
@@ -203,7 +212,8 @@ impl Log {
             }
         }
         if self.segments.is_empty() {
-            self.segments.insert(0, Segment::create(&self.writes, &self.dir, 0, &self.config, now_ms)?);
+            self.segments
+                .insert(Offset::ZERO, Segment::create(&self.writes, &self.dir, Offset::ZERO, &self.config, now_ms)?);
         }
         Ok(())
     }

@@ -4,6 +4,7 @@ use std::collections::{BTreeSet, VecDeque};
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use crate::disposal::SideFiles;
@@ -20,10 +21,10 @@ impl Log {
     /// Loads the newest usable snapshot at or below `upto`, drops its expired producers, and
     /// replays the batches after it. Producers from the replay are not expired
     /// (`ProducerStateManager.loadFromSnapshot`).
-    pub(crate) fn recover_producers(&mut self, upto: i64, now: Now) -> io::Result<()> {
+    pub(crate) fn recover_producers(&mut self, upto: Offset, now: Now) -> io::Result<()> {
         let dir = self.dir.clone();
         let files = self.disk.read_dir(&dir)?;
-        let mut snapshots: Vec<i64> = files.iter().filter_map(|file| base_of(&file.name, "snapshot")).collect();
+        let mut snapshots: Vec<Offset> = files.iter().filter_map(|file| base_of(&file.name, "snapshot")).collect();
         let mut states = ProducerStates::default();
         states.clear(self.log_start);
         snapshots.sort_unstable();
@@ -79,8 +80,8 @@ impl Log {
         let dir = self.dir.clone();
         let from = self.producers.end_offset;
         self.unwritten_aborts.retain(|aborted| aborted.last_offset < from);
-        let first = self.segments.range(..=from).next_back().map_or(i64::MIN, |(base, _)| *base);
-        let bases: Vec<i64> = self.segments.range(first..).map(|(base, _)| *base).collect();
+        let first = self.segments.range(..=from).next_back().map_or(Offset::MIN, |(base, _)| *base);
+        let bases: Vec<Offset> = self.segments.range(first..).map(|(base, _)| *base).collect();
         let mut lost = LostMarkers::read(self, &bases)?;
         let (mut expected, mut has_gaps) = (from, false);
         for base in bases {
@@ -129,7 +130,12 @@ impl Log {
     }
 
     /// Ends the transactions whose markers were below `offset`, where a batch of this producer begins.
-    fn end_lost_transactions(&mut self, lost: &mut LostMarkers, offset: i64, producer: Option<i64>) -> io::Result<()> {
+    fn end_lost_transactions(
+        &mut self,
+        lost: &mut LostMarkers,
+        offset: Offset,
+        producer: Option<i64>,
+    ) -> io::Result<()> {
         while let Some(aborted) = lost.aborts.pop_front_if(|aborted| aborted.last_offset < offset) {
             if self.producers.end_without_marker(aborted.producer_id, |first| first == aborted.first_offset) {
                 self.note_abort(aborted)?;
@@ -148,15 +154,15 @@ impl Log {
 /// that has lost its marker with its producer's next one.
 #[derive(Default)]
 struct LostMarkers {
-    offsets: Vec<Range<i64>>,
+    offsets: Vec<Range<Offset>>,
     /// The aborted transactions whose markers lie among those offsets, in order.
     aborts: VecDeque<AbortedTxn>,
     /// The producer id and first offset of each aborted transaction.
-    aborted_starts: BTreeSet<(i64, i64)>,
+    aborted_starts: BTreeSet<(i64, Offset)>,
 }
 
 impl LostMarkers {
-    fn read(log: &Log, bases: &[i64]) -> io::Result<LostMarkers> {
+    fn read(log: &Log, bases: &[Offset]) -> io::Result<LostMarkers> {
         let mut lost = LostMarkers { offsets: log.missing_offsets(), ..LostMarkers::default() };
         for base in bases.iter().filter(|_| !lost.offsets.is_empty()) {
             for aborted in txn_index::read(&*log.disk, &log.dir.join(file_name(*base, "txnindex")))? {

@@ -3,13 +3,14 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 use crate::Log;
 use crate::damage::HoleKind;
 use crate::quarantine::Reason;
 use crate::rebuild::BatchCursor;
-use crate::scan::{Checksums, Walk};
+use crate::scan::{Checksums, Walk, differ_in_one_bit};
 use crate::segment::{Segment, TimeSource};
 
 /// A segment with more damaged places than this is suspect as a whole.
@@ -26,7 +27,7 @@ pub(super) struct IndexCheck {
 impl Log {
     // DIFFERS: Kafka does not look into flushed segments at its start. Here each one must end where its indexes and the next
     // segment say, so that a replica with a missing or shortened segment does not count as in sync.
-    pub(super) fn check_sealed(&mut self, base: i64, now: Now) -> io::Result<()> {
+    pub(super) fn check_sealed(&mut self, base: Offset, now: Now) -> io::Result<()> {
         let next_base = self.segment_end(base);
         let segment = self.segments.get_mut(&base).expect("listed by the caller");
         let IndexCheck { mut walk, is_usable, suggests_loss } = check_indexes(segment, next_base)?;
@@ -69,7 +70,7 @@ impl Log {
 
     /// The intact batches between the places stay trusted, because a rebuild may need their tombstones. If offsets contradict
     /// each other, the file may be another log's, and all of it is suspect.
-    fn note_unreadable_places(&mut self, base: i64, what: &str) -> io::Result<()> {
+    fn note_unreadable_places(&mut self, base: Offset, what: &str) -> io::Result<()> {
         let offsets = base..self.segment_end(base);
         let segment = self.segments.get_mut(&base).expect("listed by the caller");
         let mut cursor = BatchCursor::new(segment.file()?, 0..u64::from(segment.size), offsets);
@@ -83,7 +84,7 @@ impl Log {
         if next.is_none() {
             self.note_gap(base, end..self.segment_end(base));
         }
-        let is_exact = |(offsets, kind): &(Range<i64>, HoleKind)| *kind == HoleKind::Missing && !offsets.is_empty();
+        let is_exact = |(offsets, kind): &(Range<Offset>, HoleKind)| *kind == HoleKind::Missing && !offsets.is_empty();
         match (1..=PLACES_MAX).contains(&places.len()) && places.iter().all(is_exact) {
             true => places.into_iter().for_each(|(offsets, kind)| self.note_hole(offsets, kind, what)),
             false => self.note_damaged_segment(base, what),
@@ -92,16 +93,16 @@ impl Log {
     }
 
     /// A copy of a compacted segment beside the segments that it has replaced overlaps all of them.
-    pub(super) fn note_overlap(&mut self, base: i64, walk: &Walk) {
+    pub(super) fn note_overlap(&mut self, base: Offset, walk: &Walk) {
         let is_flip = walk.last_gap.as_ref().is_some_and(|gap| {
-            walk.last.is_some_and(|last| last.base_offset == gap.end) && (gap.start ^ gap.end).count_ones() == 1
+            walk.last.is_some_and(|last| last.base_offset == gap.end) && differ_in_one_bit(gap.start, gap.end)
         });
         let end = if is_flip { self.segment_end(base) } else { walk.next_offset };
         self.note_hole(base..end, HoleKind::Suspect, "has offsets that belong to a later segment");
     }
 
     /// The file may also be another log's, so all of it is suspect.
-    pub(super) fn note_shortened(&mut self, base: i64, walk: &Walk) {
+    pub(super) fn note_shortened(&mut self, base: Offset, walk: &Walk) {
         let (what, missing) = ("lacks batches that its indexes name", walk.next_offset..self.segment_end(base));
         self.note_damaged_segment(base, what);
         if !missing.is_empty() {
@@ -110,7 +111,7 @@ impl Log {
     }
 
     /// Compaction may explain a gap. [`Log::check_against_metadata`] decides.
-    pub(super) fn note_gap(&mut self, base: i64, gap: Range<i64>) {
+    pub(super) fn note_gap(&mut self, base: Offset, gap: Range<Offset>) {
         // A follower leaves a gap between segments where an index could not address the next batch.
         if !gap.is_empty() && gap.end - base < i64::from(i32::MAX) {
             self.gaps.push(gap);
@@ -118,11 +119,11 @@ impl Log {
     }
 }
 
-pub(super) fn check_indexes(segment: &mut Segment, next_base: i64) -> io::Result<IndexCheck> {
+pub(super) fn check_indexes(segment: &mut Segment, next_base: Offset) -> io::Result<IndexCheck> {
     let (position, stamp) = segment.last_index_entries();
     let (entry, latest) = (position.flatten(), stamp.flatten().filter(|stamp| stamp.timestamp >= 0));
     let (mut has_entry, mut has_latest, mut max_timestamp) = (entry.is_none(), false, -1);
-    let mut first_offset = i64::MAX;
+    let mut first_offset = Offset::MAX;
     let mut scanner = segment.scanner()?;
     let from = entry.map_or(0, |entry| u64::from(entry.at));
     let mut walk = scanner.walk(from, segment.base_offset, Checksums::Skip, |header| {

@@ -6,6 +6,7 @@ use std::ops::Range;
 
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 
 use super::sealed::check_indexes;
 use super::{Evidence, OpenOptions};
@@ -16,15 +17,19 @@ use crate::disposal::{self, Piece};
 use crate::flush::UNFLUSHED;
 use crate::quarantine::Reason;
 use crate::rebuild::BatchCursor;
-use crate::scan::{Checksums, Walk};
+use crate::scan::{Checksums, Walk, differ_in_one_bit};
 use crate::segment::{Segment, TimeSource, base_of, file_name};
 
 /// This stands for a recovery point that the log does not reach. Unlike −1, it says that the log's end was never flushed.
-const OUTDATED: i64 = -2;
+const OUTDATED: Offset = Offset(-2);
 
 impl Log {
     /// Returns the base offset of the first segment that was verified batch by batch, and the end of the log.
-    pub(super) fn recover_segments(&mut self, options: &OpenOptions, files: &[DirEntry]) -> io::Result<(i64, i64)> {
+    pub(super) fn recover_segments(
+        &mut self,
+        options: &OpenOptions,
+        files: &[DirEntry],
+    ) -> io::Result<(Offset, Offset)> {
         self.unflushed_marks = files.iter().filter_map(|file| base_of(&file.name, UNFLUSHED)).collect();
         self.drop_abandoned_rolls(options.now)?;
         let flushed = self.segments.range(..options.recovery_point).next_back().map(|(base, _)| *base);
@@ -56,7 +61,7 @@ impl Log {
         match last.last_gap.filter(|_| last.next_offset != options.recovery_point) {
             Some(gap) if last.last.is_some_and(|last| last.base_offset == gap.end) => {
                 self.has_lost_records |=
-                    options.evidence == Evidence::CleanShutdown || (gap.start ^ gap.end).count_ones() == 1;
+                    options.evidence == Evidence::CleanShutdown || differ_in_one_bit(gap.start, gap.end);
                 let what = format!("ends with a jump from offset {} to {}", gap.start, gap.end);
                 self.note_hole(gap.start..last.next_offset, HoleKind::Suspect, &what);
             }
@@ -71,19 +76,19 @@ impl Log {
     /// true one. After a crash, an outdated recovery point could fit a compaction gap by chance.
     // DIFFERS: If a flipped bit raises the offset of a log's last batch, Kafka continues the log behind it. Here a start after an orderly
     // stop corrects the offset.
-    fn restore_last_offset(&mut self, walk: &Walk, recovery_point: i64) -> io::Result<bool> {
+    fn restore_last_offset(&mut self, walk: &Walk, recovery_point: Offset) -> io::Result<bool> {
         let (Some(gap), Some(last)) = (&walk.last_gap, walk.last) else { return Ok(false) };
-        let is_flip = last.base_offset == gap.end && (gap.start ^ gap.end).count_ones() == 1;
+        let is_flip = last.base_offset == gap.end && differ_in_one_bit(gap.start, gap.end);
         if !is_flip || walk.next_offset - (gap.end - gap.start) != recovery_point {
             return Ok(false);
         }
         let (file, position) = (self.active().path().to_owned(), walk.position - last.size() as u64);
-        tracing::warn!(file = %file.display(), position, found = gap.end, offset = gap.start, "a flipped bit in the last batch's offset is corrected; check the disk");
+        tracing::warn!(file = %file.display(), position, found = gap.end.0, offset = gap.start.0, "a flipped bit in the last batch's offset is corrected; check the disk");
         disposal::restore_base_offset(&*self.disk, &file, position, gap.start).map(|()| true)
     }
 
     /// The hole of a jump outlasts a restart, while the index or a roll can hide the jump itself.
-    fn find_raised_end(&mut self, end: i64) -> io::Result<Option<Range<i64>>> {
+    fn find_raised_end(&mut self, end: Offset) -> io::Result<Option<Range<Offset>>> {
         let hole = self.holes().iter().rfind(|hole| hole.kind == HoleKind::Suspect && hole.offsets.end == end);
         let Some(start) = hole.map(|hole| hole.offsets.start) else { return Ok(None) };
         // A requested rebuild makes a hole of the whole log, which in a compacted one can begin with a gap.
@@ -93,13 +98,13 @@ impl Log {
         };
         let at = segment.position_of(start)?;
         let last = segment.header_at(at)?.filter(|batch| batch.next_offset() == end && batch.base_offset > start);
-        let raise = last.map(|last| last.base_offset ^ start).filter(|bits| bits.count_ones() == 1);
+        let raise = last.map(|last| last.base_offset.0 ^ start.0).filter(|bits| bits.count_ones() == 1);
         Ok(raise.map(|raise| end - raise..end))
     }
 
     /// The end offset with which this log competes in an election. A bit that seems to have flipped in its last batch does not count.
-    pub fn plausible_end(&self) -> i64 {
-        let is_suspect = |ends: &&Range<i64>| {
+    pub fn plausible_end(&self) -> Offset {
+        let is_suspect = |ends: &&Range<Offset>| {
             ends.end == self.next_offset && self.damage().is_some_and(|damage| damage.overlaps(ends))
         };
         self.raised_end.as_ref().filter(is_suspect).map_or(self.next_offset, |ends| ends.start)
@@ -107,7 +112,7 @@ impl Log {
 
     /// A roll that failed half-way leaves an empty segment, and smaller batches may still have gone to the one before.
     fn drop_abandoned_rolls(&mut self, now: Now) -> io::Result<()> {
-        let empty: Vec<i64> = self.segments.values().filter(|s| s.size == 0).map(|s| s.base_offset).collect();
+        let empty: Vec<Offset> = self.segments.values().filter(|s| s.size == 0).map(|s| s.base_offset).collect();
         for base in empty {
             let Some((before, segment)) = self.segments.range_mut(..base).next_back() else { continue };
             let from = segment.last_index_entries().0.flatten().map_or(0, |entry| u64::from(entry.at));
@@ -121,7 +126,7 @@ impl Log {
     }
 
     /// Verifies the segments from this one on, and returns the walk of the last.
-    fn verify_from(&mut self, mut base: i64, options: &OpenOptions) -> io::Result<Walk> {
+    fn verify_from(&mut self, mut base: Offset, options: &OpenOptions) -> io::Result<Walk> {
         loop {
             let mut walk = self.reindex(base, options)?;
             if !walk.is_complete {
@@ -141,18 +146,18 @@ impl Log {
         }
     }
 
-    fn later_segments(&self, base: i64) -> impl Iterator<Item = i64> {
+    fn later_segments(&self, base: Offset) -> impl Iterator<Item = Offset> {
         self.segments.range((Excluded(base), Unbounded)).map(|(base, _)| *base)
     }
 
     /// Walks a segment up to its end or its first bad batch, and brings its indexes up to date.
-    fn reindex(&mut self, base: i64, options: &OpenOptions) -> io::Result<Walk> {
+    fn reindex(&mut self, base: Offset, options: &OpenOptions) -> io::Result<Walk> {
         let next_base = self.segment_end(base);
         let segment = self.segments.get_mut(&base).expect("listed by the caller");
-        let suggests_loss = next_base < i64::MAX && check_indexes(segment, next_base)?.suggests_loss;
+        let suggests_loss = next_base < Offset::MAX && check_indexes(segment, next_base)?.suggests_loss;
         let (size, mut scanner) = (segment.size, segment.scanner()?);
         let resumed = match options.evidence {
-            Evidence::CleanShutdown => segment.resume_below(i64::MAX)?,
+            Evidence::CleanShutdown => segment.resume_below(Offset::MAX)?,
             Evidence::SameBoot => segment.resume_below(options.recovery_point)?,
             Evidence::Unknown => None,
         };
@@ -163,7 +168,7 @@ impl Log {
         // A log that ends where it was closed is served as Kafka serves it: a bad checksum costs one batch, not the rest.
         let is_as_closed = options.evidence == Evidence::CleanShutdown && {
             let walk = scanner.walk(from, expected, Checksums::Skip, |_| Ok(()))?;
-            walk.is_complete && (options.recovery_point <= 0 || walk.next_offset == options.recovery_point)
+            walk.is_complete && (options.recovery_point <= Offset::ZERO || walk.next_offset == options.recovery_point)
         };
         let checksums = if is_as_closed { Checksums::Skip } else { Checksums::Verify };
         let mut unflushed_from = None;
@@ -182,8 +187,8 @@ impl Log {
         let mut holes = Vec::new();
         while !walk.is_complete && keeps_later_batches((self.topic_id, self.damage.as_ref()), &walk, options) {
             let bytes = walk.position..u64::from(size);
-            let found = BatchCursor::new(segment.file()?, bytes, walk.next_offset..next_base).seek(i64::MIN)?;
-            let epoch = walk.last.map_or(-1, |last| last.partition_leader_epoch);
+            let found = BatchCursor::new(segment.file()?, bytes, walk.next_offset..next_base).seek(Offset::MIN)?;
+            let epoch = walk.last.map_or(LeaderEpoch::NONE, |last| last.partition_leader_epoch);
             let Some(found) = found.filter(|f| f.at > walk.position && f.header.partition_leader_epoch >= epoch) else {
                 break;
             };
@@ -209,20 +214,20 @@ impl Log {
 
     // DIFFERS: Kafka deletes everything behind the first bad batch that recovery finds. Here the intact batches behind it stay
     // in the log, unless a power failure has hit the part that was never flushed. Whatever is cut goes to the quarantine.
-    fn cut_at_damage(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
-        let later: Vec<i64> = self.later_segments(base).collect();
+    fn cut_at_damage(&mut self, base: Offset, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
+        let later: Vec<Offset> = self.later_segments(base).collect();
         let was_flushed = options.evidence == Evidence::CleanShutdown || walk.next_offset < options.recovery_point;
         let mut scanner = self.segments.get_mut(&base).expect("listed by the caller").scanner()?;
         let is_torn = !was_flushed && later.is_empty() && scanner.is_torn_from(walk.position)?;
         let is_padding = scanner.is_zero_from(walk.position)?;
         if !is_torn && !is_padding {
             let file = self.dir.join(file_name(base, "log"));
-            tracing::warn!(file = %file.display(), position = walk.position, offset = walk.next_offset, "the segment is damaged and is cut here");
+            tracing::warn!(file = %file.display(), position = walk.position, offset = walk.next_offset.0, "the segment is damaged and is cut here");
             self.has_lost_records = true;
         }
         if later.first().is_some_and(|next| *next != walk.next_offset) {
             match was_flushed
-                || options.recovery_point < 0
+                || !options.recovery_point.is_known()
                 || keeps_later_batches((self.topic_id, self.damage.as_ref()), walk, options)
             {
                 true => {
@@ -238,7 +243,7 @@ impl Log {
 
     /// A power failure can undo a truncation and keep what was appended after it. The old bytes then show as segments of an
     /// earlier epoch, or as a tail that overlaps the next segment. Returns whether this segment was shortened.
-    fn undo_lost_truncation(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<bool> {
+    fn undo_lost_truncation(&mut self, base: Offset, walk: &Walk, options: &OpenOptions) -> io::Result<bool> {
         let Some(last) = walk.last else { return Ok(false) };
         for next in self.later_segments(base).collect::<Vec<_>>() {
             let segment = self.segments.get_mut(&next).expect("listed above");
@@ -264,7 +269,7 @@ impl Log {
     }
 
     /// A gap between two segments is either a lost tail or the work of a cleaner.
-    fn check_boundary(&mut self, base: i64, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
+    fn check_boundary(&mut self, base: Offset, walk: &Walk, options: &OpenOptions) -> io::Result<()> {
         let Some(next) = self.later_segments(base).next().filter(|next| *next != walk.next_offset) else {
             return Ok(());
         };
@@ -273,7 +278,7 @@ impl Log {
             self.note_overlap(base, walk);
         } else if was_unflushed && self.unflushed_marks.contains(&next) {
             self.cut_segments(&self.later_segments(base).collect::<Vec<_>>(), Reason::TornWrite, options.now)?;
-        } else if was_unflushed && options.recovery_point != -1 {
+        } else if was_unflushed && options.recovery_point != Offset::NONE {
             let what = format!("may have lost offsets {} to {}", walk.next_offset, next - 1);
             self.note_skipped_offsets(walk.next_offset..next, &what);
         } else {
@@ -283,14 +288,14 @@ impl Log {
     }
 
     /// Moves whole segments to the quarantine.
-    fn cut_segments(&mut self, bases: &[i64], reason: Reason, now: Now) -> io::Result<()> {
+    fn cut_segments(&mut self, bases: &[Offset], reason: Reason, now: Now) -> io::Result<()> {
         let pieces =
             bases.iter().filter_map(|base| self.segments.remove(base)).map(|segment| segment.piece(0)).collect();
         self.cut(pieces, reason, now)
     }
 
     /// Moves the end of a segment to the quarantine. The segment stays in the log, even if it is empty then.
-    pub(super) fn cut_segment(&mut self, base: i64, at: u64, reason: Reason, now: Now) -> io::Result<&mut Segment> {
+    pub(super) fn cut_segment(&mut self, base: Offset, at: u64, reason: Reason, now: Now) -> io::Result<&mut Segment> {
         let mut segment = self.segments.remove(&base).expect("listed by the caller");
         self.cut(vec![segment.piece(at as u32)], reason, now)?;
         match at {
@@ -319,7 +324,7 @@ fn keeps_later_batches(
     options: &OpenOptions,
 ) -> bool {
     let point = options.recovery_point;
-    let may_be_torn = options.evidence == Evidence::Unknown && walk.next_offset >= point && point != -1;
+    let may_be_torn = options.evidence == Evidence::Unknown && walk.next_offset >= point && point != Offset::NONE;
     let is_on_record = damage.is_some_and(|damage| damage.overlaps(&(walk.next_offset..walk.next_offset + 1)));
     (is_on_record || !may_be_torn) && !topic_id.is_some_and(|id| id.is_reserved())
 }

@@ -11,6 +11,7 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Compression, HEADER_LEN, LOG_OVERHEAD, MESSAGE_LEN_MIN, Scratch};
 
 use super::{READ_BYTES, Scanner};
@@ -36,7 +37,7 @@ pub(crate) enum Step {
 /// The batches that a search may return.
 #[derive(Clone)]
 struct Wanted {
-    offsets: Range<i64>,
+    offsets: Range<Offset>,
     /// A valid checksum suffices for a batch of format 2. A salvage prefers a false batch to a lost one.
     is_salvage: bool,
 }
@@ -51,7 +52,7 @@ struct Run {
 
 impl Scanner {
     /// Verifies the batch at a boundary. No batch of the file reaches beyond `end_offset`.
-    pub(crate) fn step(&mut self, here: Boundary, end_offset: i64) -> io::Result<Step> {
+    pub(crate) fn step(&mut self, here: Boundary, end_offset: Offset) -> io::Result<Step> {
         let wanted = Wanted { offsets: here.offset.saturating_add(1)..end_offset, is_salvage: false };
         let (defect, found) = match self.header_at(here.at)? {
             Some(header) if self.is_worth_reading(here.at, &header)? => {
@@ -82,7 +83,7 @@ impl Scanner {
         {
             return Ok(Some((from, header)));
         }
-        self.search_behind(from, &Wanted { offsets: i64::MIN..i64::MAX, is_salvage: true })
+        self.search_behind(from, &Wanted { offsets: Offset::MIN..Offset::MAX, is_salvage: true })
     }
 
     fn is_worth_reading(&mut self, at: u64, header: &BatchHeader) -> io::Result<bool> {
@@ -91,7 +92,7 @@ impl Scanner {
     }
 
     /// If the offsets of a batch contradict its neighbours, this returns the position behind the batches in doubt.
-    fn end_of_overlap(&mut self, here: Boundary, header: &BatchHeader, end_offset: i64) -> io::Result<Option<u64>> {
+    fn end_of_overlap(&mut self, here: Boundary, header: &BatchHeader, end_offset: Offset) -> io::Result<Option<u64>> {
         let after = here.at + header.size() as u64;
         if header.base_offset < here.offset || header.next_offset() > end_offset {
             return Ok(Some(after));
@@ -110,14 +111,14 @@ impl Scanner {
     }
 
     /// The offsets of an intact batch. The header of a compressed message of format 0 or 1 has only the last one.
-    fn offsets_of(&mut self, at: u64, header: &BatchHeader) -> io::Result<Range<i64>> {
+    fn offsets_of(&mut self, at: u64, header: &BatchHeader) -> io::Result<Range<Offset>> {
         if is_wrapper(header) {
             let mut scratch = Scratch::default();
             let batch = Batch::parse(self.bytes_at(at, header.size())?);
             let records = batch.and_then(|batch| batch.records(&mut scratch)).into_iter().flatten();
             let mut offsets = records.map_while(Result::ok).map(|record| record.offset);
-            if let Some(first) = offsets.next().filter(|first| *first >= 0) {
-                return Ok(first..offsets.fold(first, i64::max).saturating_add(1));
+            if let Some(first) = offsets.next().filter(|first| first.is_known()) {
+                return Ok(first..offsets.fold(first, Offset::max).saturating_add(1));
             }
         }
         Ok(header.base_offset..header.next_offset())
@@ -283,7 +284,7 @@ impl Scanner {
             }
             field += 4 + i32::from_be_bytes(length).max(0) as u64;
         }
-        Ok(field == end && header.base_offset >= 0)
+        Ok(field == end && header.base_offset.is_known())
     }
 
     fn passes_checksum(&mut self, at: u64, header: &BatchHeader) -> io::Result<bool> {

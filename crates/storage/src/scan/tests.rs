@@ -7,6 +7,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches, Scratch, set_base_offset, set_partition_leader_epoch};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
 
 use super::Scanner;
 use super::{READ_BYTES, WHOLE_BATCH_BYTES_MAX};
@@ -50,8 +51,8 @@ fn batch(first: i64, value: &[u8]) -> Vec<u8> {
     let mut batch = BatchBuilder::new(BatchSpec::default());
     (first..first + 2).for_each(|offset| batch.append(time_of(offset), Some(&[offset as u8 % 4]), Some(value), &[]));
     let mut bytes = batch.build();
-    set_base_offset(&mut bytes, first);
-    set_partition_leader_epoch(&mut bytes, 0);
+    set_base_offset(&mut bytes, Offset(first));
+    set_partition_leader_epoch(&mut bytes, LeaderEpoch(0));
     bytes
 }
 
@@ -83,8 +84,8 @@ fn open(batches: &[Vec<u8>], compact: bool) -> (MemDisk, Log) {
     let options = OpenOptions {
         topic_id: None,
         evidence,
-        recovery_point: 0,
-        log_start_offset: -1,
+        recovery_point: Offset(0),
+        log_start_offset: Offset::NONE,
         epochs_checksum: None,
         now: NOW,
     };
@@ -99,7 +100,8 @@ fn zero(disk: &MemDisk, bytes: Range<usize>) {
 
 /// The first batch that a worker reads at an offset, or `None` if the read fails as damaged.
 fn read(log: &mut Log, offset: i64) -> Option<Vec<u8>> {
-    let query = RecordQuery { offset, upto: i64::MAX, bytes_max: 1, with_aborted: false, with_bytes: true };
+    let query =
+        RecordQuery { offset: Offset(offset), upto: Offset::MAX, bytes_max: 1, with_aborted: false, with_bytes: true };
     let mut reads = [log.cold_read(query).expect("in range")];
     ColdRead::run_all(&mut reads);
     let [read] = reads;
@@ -112,7 +114,7 @@ fn read(log: &mut Log, offset: i64) -> Option<Vec<u8>> {
 
 fn scrub(log: &mut Log) {
     let end = log.end_offset();
-    log.begin_scrub(0, end);
+    log.begin_scrub(Offset(0), end);
     for check in log.plan_scrub(end, &mut (1 << 30), NOW) {
         log.on_checked(check.run()).expect("memory");
     }
@@ -139,14 +141,14 @@ fn zeroed_bytes_hide_only_their_batches_from_reads_rebuilt_indexes_the_scrub_and
                 zero(&disk, first * size + from..first * size + to);
             }
             assert_reads(&disk, &mut log, &batches, 0..40, &place);
-            log.segments.get_mut(&0).expect("sealed").rebuild_indexes().expect("memory");
+            log.segments.get_mut(&Offset(0)).expect("sealed").rebuild_indexes().expect("memory");
             assert_reads(&disk, &mut log, &batches, 0..40, &format!("{place}, rebuilt"));
             scrub(&mut log);
             assert_reads(&disk, &mut log, &batches, 0..OFFSETS, &format!("{place}, scrubbed"));
             if name != "format 2 with a batch as value" {
                 let (file, mut scanner) = (disk.read(Path::new(SEGMENT)).expect("memory"), scanner(&disk));
                 let intact = file.chunks(size).zip(&batches).filter(|(found, batch)| found == batch).count();
-                assert_eq!(scanner.summarize(0, 0).expect("memory").1, (intact * size) as u64, "{place}");
+                assert_eq!(scanner.summarize(0, Offset(0)).expect("memory").1, (intact * size) as u64, "{place}");
             }
         }
     }
@@ -193,18 +195,19 @@ fn a_lookup_by_time_passes_only_damage_that_is_deleted_or_unrepairable() {
         let per_batch = OFFSETS / batches.len() as i64;
         let (inside, behind) = (2 * per_batch, 3 * per_batch);
         zero(&disk, 2 * size..3 * size);
-        let search = |log: &mut Log, offset| log.search_now(Some(time_of(offset))).map(|found| found.map(|f| f.offset));
+        let search =
+            |log: &mut Log, offset| log.search_now(Some(time_of(offset))).map(|found| found.map(|f| f.offset.0));
         for offset in 0..inside {
             assert_eq!(search(&mut log, offset).expect("intact"), Some(offset), "{name}");
         }
         assert!(matches!(search(&mut log, inside), Err(OutOfRange::Damaged)), "{name}");
         assert!(matches!(search(&mut log, behind), Err(OutOfRange::Damaged)), "{name}");
-        log.declare_unrepairable(inside..behind);
+        log.declare_unrepairable(Offset(inside)..Offset(behind));
         for offset in inside..OFFSETS {
             assert_eq!(search(&mut log, offset).expect("given up"), Some(offset.max(behind)), "{name}");
         }
         log.invalidate_checks();
-        log.set_log_start(behind, NOW).expect("memory");
+        log.set_log_start(Offset(behind), NOW).expect("memory");
         assert_eq!(search(&mut log, 0).expect("the damage is deleted"), Some(behind), "{name}");
     }
 }
@@ -215,7 +218,7 @@ fn the_cleaner_passes_over_damage_once_all_its_offsets_are_deleted() {
     let ((disk, mut log), size) = (open(&batches, true), batches[0].len());
     zero(&disk, 2 * size + 30..4 * size + 30);
     for (log_start, is_cleaned) in [(9, false), (10, true)] {
-        log.set_log_start(log_start, NOW).expect("memory");
+        log.set_log_start(Offset(log_start), NOW).expect("memory");
         let range = log.cleanable(log.end_offset(), NOW).expect("memory").expect("dirty");
         let limits = CleanLimits { map_bytes: 1 << 20, load_factor: 0.9, io_bytes: 300 };
         let mut work = log.begin_cleaning(&range, limits, NOW);

@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::records::{BatchHeader, crc32c};
+use protocol::{LeaderEpoch, Offset};
 
 use super::times::TimeCheck;
 use crate::EpochEntry;
@@ -26,11 +27,11 @@ pub struct Boundary {
     /// The position in the segment file.
     pub at: u64,
     /// The batches before it have lower offsets, and those behind it do not.
-    pub offset: i64,
+    pub offset: Offset,
 }
 
 impl Boundary {
-    pub(super) fn start_of(segment: i64) -> Boundary {
+    pub(super) fn start_of(segment: Offset) -> Boundary {
         Boundary { at: 0, offset: segment }
     }
 
@@ -63,12 +64,12 @@ impl Defect {
 }
 
 /// The base offset of a range's segment, and the range's position in it.
-pub type RangeId = (i64, u64);
+pub type RangeId = (Offset, u64);
 
 #[derive(Clone, Debug)]
 pub struct DamagedRange {
     /// The base offset of the segment.
-    pub segment: i64,
+    pub segment: Offset,
     pub from: Boundary,
     pub to: Boundary,
     pub defect: Defect,
@@ -94,14 +95,14 @@ pub struct SegmentCheck {
     pub(super) disk: DiskRef,
     pub(super) path: PathBuf,
     pub(super) generation: Arc<()>,
-    pub(super) segment: i64,
+    pub(super) segment: Offset,
     pub(super) from: Boundary,
     /// No batch reaches beyond this.
     pub(super) end: Boundary,
     /// The check ends with the batch that reaches this position or this offset.
     pub(super) stop_at: u64,
-    pub(super) stop_offset: i64,
-    pub(super) high_watermark: i64,
+    pub(super) stop_offset: Offset,
+    pub(super) high_watermark: Offset,
     pub(super) epochs: Vec<EpochEntry>,
     /// The mode of the reads up to the first defect.
     pub(super) mode: ReadMode,
@@ -122,7 +123,7 @@ impl CheckResult {
     }
 
     /// The base offset of the segment.
-    pub fn segment(&self) -> i64 {
+    pub fn segment(&self) -> Offset {
         self.check.segment
     }
 }
@@ -190,7 +191,7 @@ impl SegmentCheck {
 }
 
 /// Batches below the first entry, and messages of formats 0 and 1, have no epoch to compare.
-pub(crate) fn listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> Option<i32> {
+pub(crate) fn listed_epoch(header: &BatchHeader, epochs: &[EpochEntry]) -> Option<LeaderEpoch> {
     let listed = epochs[..epochs.partition_point(|entry| entry.start_offset <= header.last_offset())].last();
     listed.filter(|_| !header.is_old()).map(|entry| entry.epoch)
 }

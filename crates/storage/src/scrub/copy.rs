@@ -1,5 +1,6 @@
 //! Collects other replicas' batches for a damaged range, and decides whether they fit its place exactly.
 
+use protocol::Offset;
 use protocol::records::{Batch, BatchHeader, Batches, CRC_AT};
 
 use super::check::{DamagedRange, Defect, has_listed_epoch};
@@ -15,9 +16,9 @@ const OLD_CRC_AT: usize = 12;
 pub struct RangeCopy {
     bytes: Vec<u8>,
     /// The offset after the last batch.
-    next_offset: i64,
+    next_offset: Offset,
     /// No replica serves offsets below this.
-    log_start: i64,
+    log_start: Offset,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,11 +33,11 @@ pub enum CopyProgress {
 }
 
 impl RangeCopy {
-    pub fn new(range: &DamagedRange, log_start: i64) -> RangeCopy {
+    pub fn new(range: &DamagedRange, log_start: Offset) -> RangeCopy {
         RangeCopy { bytes: Vec::new(), next_offset: range.from.offset, log_start }
     }
 
-    pub fn fetch_offset(&self) -> i64 {
+    pub fn fetch_offset(&self) -> Offset {
         self.next_offset.max(self.log_start)
     }
 

@@ -15,6 +15,7 @@ use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::time::Now;
 
 pub use check::{Boundary, CheckResult, DamagedRange, Defect, RANGE_BYTES_MAX, RangeId, SegmentCheck};
@@ -46,33 +47,33 @@ pub(crate) struct ScrubState {
     generation: Arc<()>,
     pass: Option<Pass>,
     /// The segments that are checked ahead of the pass, by base offset.
-    suspects: BTreeMap<i64, Boundary>,
+    suspects: BTreeMap<Offset, Boundary>,
     /// Suspects are checked at least up to this offset, because a start may not know the earlier high watermark.
-    suspects_end: i64,
+    suspects_end: Offset,
     /// The segments whose last check has ended with an I/O error.
-    unreadable: BTreeSet<i64>,
+    unreadable: BTreeSet<Offset>,
     /// The last suspect in which nothing was found, and how often in a row.
-    fruitless: (i64, u32),
+    fruitless: (Offset, u32),
     ranges: BTreeMap<RangeId, KnownRange>,
     pub ignores_epochs: bool,
     /// The first offsets of the ranges whose leader epochs have started a rebuild.
-    rebuilt_epochs: BTreeSet<i64>,
+    rebuilt_epochs: BTreeSet<Offset>,
     /// Nothing runs this log's checks.
     is_exempt: bool,
 }
 
 #[derive(Clone, Copy)]
 struct Pass {
-    segment: i64,
+    segment: Offset,
     next: Boundary,
     /// The high watermark at the start of the pass. Without this bound a pass could chase a growing log for ever.
-    until: i64,
+    until: Offset,
     /// This describes the segment's batches before `next`. It is `None` if one of them is damaged.
     latest: Option<LatestBatch>,
 }
 
 impl Pass {
-    fn at_start_of(segment: i64, until: i64) -> Pass {
+    fn at_start_of(segment: Offset, until: Offset) -> Pass {
         Pass { segment, next: Boundary::start_of(segment), until, latest: Some(LatestBatch::default()) }
     }
 }
@@ -89,18 +90,18 @@ impl Log {
     }
 
     /// Starts a pass over the segment that holds `from` and all later ones.
-    pub fn begin_scrub(&mut self, from: i64, high_watermark: i64) {
+    pub fn begin_scrub(&mut self, from: Offset, high_watermark: Offset) {
         self.scrub.pass = Some(Pass::at_start_of(self.base_of_segment(from), high_watermark));
     }
 
     /// The base offset of the segment that the pass has reached, or `None` after the pass.
-    pub fn scrub_position(&self) -> Option<i64> {
+    pub fn scrub_position(&self) -> Option<Offset> {
         self.scrub.pass.map(|pass| pass.segment)
     }
 
     /// Plans the next checks of the pass and subtracts their cost from `budget`, which must be positive. The pass has ended
     /// if there are none.
-    pub fn plan_scrub(&mut self, high_watermark: i64, budget: &mut u64, now: Now) -> Vec<SegmentCheck> {
+    pub fn plan_scrub(&mut self, high_watermark: Offset, budget: &mut u64, now: Now) -> Vec<SegmentCheck> {
         let Some(pass) = self.scrub.pass else { return Vec::new() };
         let (until, mut checks) = (pass.until.min(high_watermark), Vec::new());
         for (base, segment) in self.segments.range(pass.segment..).take_while(|(base, _)| **base < until) {
@@ -110,7 +111,7 @@ impl Log {
             let is_recent = (now.wall_ms - segment.modified_ms).abs() < WRITEBACK_MS;
             let is_damaged = self.has_damaged_range(*base) || self.scrub.unreadable.contains(base);
             let mode = match is_recent && !is_damaged {
-                true if self.segment_end(*base) == i64::MAX => ReadMode::Cache,
+                true if self.segment_end(*base) == Offset::MAX => ReadMode::Cache,
                 true => ReadMode::CacheOrDisk,
                 false => ReadMode::Disk,
             };
@@ -128,7 +129,7 @@ impl Log {
     }
 
     /// Notes that a read has failed in the segment that holds an offset. The broker checks that segment at once.
-    pub fn note_damage(&mut self, offset: i64, what: &str) {
+    pub fn note_damage(&mut self, offset: Offset, what: &str) {
         if self.scrub.is_exempt {
             return self.note_damaged_segment(offset, what);
         }
@@ -140,13 +141,13 @@ impl Log {
     }
 
     /// Has a segment checked as a whole in which an earlier process knew of damage.
-    pub fn note_earlier_damage(&mut self, segment: i64) {
+    pub fn note_earlier_damage(&mut self, segment: Offset) {
         self.note_damage(segment, "was damaged before the restart");
         self.scrub.suspects_end = self.scrub.suspects_end.max(self.segment_end(segment).min(self.next_offset));
     }
 
     /// The base offsets of the segments that the scrub cannot read.
-    pub fn unreadable_segments(&self) -> impl Iterator<Item = i64> {
+    pub fn unreadable_segments(&self) -> impl Iterator<Item = Offset> {
         self.scrub.unreadable.iter().copied().filter(|base| self.segments.contains_key(base))
     }
 
@@ -155,7 +156,7 @@ impl Log {
     }
 
     /// Plans the next check of a suspect segment.
-    pub fn plan_suspect_check(&mut self, high_watermark: i64, mut budget: u64) -> Option<SegmentCheck> {
+    pub fn plan_suspect_check(&mut self, high_watermark: Offset, mut budget: u64) -> Option<SegmentCheck> {
         let end = high_watermark.max(self.scrub.suspects_end);
         while let Some((&base, &from)) = self.scrub.suspects.first_key_value() {
             let plan = |segment| self.plan_check(segment, from, end, &mut budget, ReadMode::Disk);
@@ -164,7 +165,7 @@ impl Log {
                 None => self.end_suspicion(base),
             }
         }
-        self.scrub.suspects_end = 0;
+        self.scrub.suspects_end = Offset::ZERO;
         None
     }
 
@@ -172,7 +173,7 @@ impl Log {
         &self,
         segment: &Segment,
         from: Boundary,
-        high_watermark: i64,
+        high_watermark: Offset,
         budget: &mut u64,
         mode: ReadMode,
     ) -> Option<SegmentCheck> {
@@ -204,7 +205,7 @@ impl Log {
 
     /// The leader epochs with which a read compares its batches. There are none once the scrub has found a difference, because
     /// the repair then decides what readers get.
-    pub(crate) fn epochs_for_read(&self, from: i64, to: i64) -> Vec<EpochEntry> {
+    pub(crate) fn epochs_for_read(&self, from: Offset, to: Offset) -> Vec<EpochEntry> {
         let is_known = self.damaged_ranges().any(|range| range.defect == Defect::LeaderEpoch);
         if is_known || self.scrub.is_exempt || self.scrub.ignores_epochs {
             Vec::new()
@@ -213,7 +214,7 @@ impl Log {
         }
     }
 
-    fn epochs_between(&self, from: i64, to: i64) -> Vec<EpochEntry> {
+    fn epochs_between(&self, from: Offset, to: Offset) -> Vec<EpochEntry> {
         let entries = self.epochs.entries();
         let first = entries.partition_point(|entry| entry.start_offset <= from).saturating_sub(1);
         entries[first..].iter().take_while(|entry| entry.start_offset < to).copied().collect()
@@ -280,7 +281,7 @@ impl Log {
         new
     }
 
-    fn end_suspicion(&mut self, base: i64) {
+    fn end_suspicion(&mut self, base: Offset) {
         self.scrub.suspects.remove(&base);
         let is_explained = !self.segments.contains_key(&base) || self.has_damaged_range(base);
         let (last, count) = self.scrub.fruitless;
@@ -297,7 +298,7 @@ impl Log {
 
     /// The segments from `first` to `last` were cut or replaced. A pass continues behind them, because the cleaner
     /// and a follower verify what they write.
-    pub(crate) fn on_segments_rewritten(&mut self, first: RangeId, last: i64) {
+    pub(crate) fn on_segments_rewritten(&mut self, first: RangeId, last: Offset) {
         let state = &mut self.scrub;
         state.generation = Arc::default();
         state
@@ -330,7 +331,7 @@ impl Log {
         self.scrub.ranges.get(&id).map(|known| &known.range).filter(|range| self.is_in_log(range))
     }
 
-    pub(crate) fn has_damaged_range(&self, segment: i64) -> bool {
+    pub(crate) fn has_damaged_range(&self, segment: Offset) -> bool {
         self.damaged_ranges().any(|range| range.segment == segment)
     }
 
@@ -349,7 +350,12 @@ impl Log {
 
     /// Ends a read of a segment before the next damaged range. It refuses one that begins in such a range, or that would
     /// skip offsets which a rebuild may still fill.
-    pub(crate) fn withhold_damage(&self, base: i64, offset: i64, mut plan: ReadPlan) -> Result<ReadPlan, OutOfRange> {
+    pub(crate) fn withhold_damage(
+        &self,
+        base: Offset,
+        offset: Offset,
+        mut plan: ReadPlan,
+    ) -> Result<ReadPlan, OutOfRange> {
         if self.damage.as_ref().is_some_and(|damage| damage.overlaps(&(offset..plan.base_offset))) {
             return Err(OutOfRange::Damaged);
         }
@@ -400,8 +406,8 @@ impl Log {
         Ok(())
     }
 
-    fn write_indexes(&mut self, base: i64) -> io::Result<()> {
-        let is_active = self.segment_end(base) == i64::MAX;
+    fn write_indexes(&mut self, base: Offset) -> io::Result<()> {
+        let is_active = self.segment_end(base) == Offset::MAX;
         let segment = self.segments.get_mut(&base).expect("the caller has changed it");
         // The segment counts as unsealed until the files are written, so it keeps its indexes in memory until then.
         if is_active { segment.activate() } else { segment.seal().and_then(|()| self.on_rolled(base)) }
@@ -427,7 +433,7 @@ impl Log {
 
     /// The log must not be truncated while the patch runs.
     pub fn plan_patch(&self, range: &DamagedRange, copy: RangeCopy, now: Now) -> Patch {
-        let sealed = self.segments.get(&range.segment).filter(|_| self.segment_end(range.segment) < i64::MAX);
+        let sealed = self.segments.get(&range.segment).filter(|_| self.segment_end(range.segment) < Offset::MAX);
         Patch {
             disk: self.disk.clone(),
             path: self.segment_path(range.segment),
@@ -440,11 +446,11 @@ impl Log {
         }
     }
 
-    pub fn segment_path(&self, base: i64) -> PathBuf {
+    pub fn segment_path(&self, base: Offset) -> PathBuf {
         self.dir.join(file_name(base, "log"))
     }
 
-    pub(crate) fn base_of_segment(&self, offset: i64) -> i64 {
+    pub(crate) fn base_of_segment(&self, offset: Offset) -> Offset {
         self.segments.range(..=offset).next_back().map_or(self.first_segment_base(), |(base, _)| *base)
     }
 }

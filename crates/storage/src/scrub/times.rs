@@ -4,6 +4,7 @@
 use std::io;
 use std::ops::Range;
 
+use protocol::Offset;
 use protocol::records::BatchHeader;
 
 use crate::disk::Disk;
@@ -12,11 +13,11 @@ use crate::segment::{Segment, TimeSource};
 
 /// The first batch with the largest timestamp, among the batches from the beginning of a segment on.
 #[derive(Clone, Copy, Default)]
-pub(super) struct LatestBatch(Option<(i64, Stamp)>);
+pub(super) struct LatestBatch(Option<(Offset, Stamp)>);
 
 impl LatestBatch {
     /// The batch has the given offsets, or a part of them.
-    pub fn note(&mut self, header: &BatchHeader, offsets: Range<i64>) {
+    pub fn note(&mut self, header: &BatchHeader, offsets: Range<Offset>) {
         if header.max_timestamp > self.0.map_or(-1, |(_, stamp)| stamp.timestamp) {
             self.0 = Some((offsets.start, Stamp { timestamp: header.max_timestamp, offset: offsets.end - 1 }));
         }

@@ -1,12 +1,14 @@
 //! The bounds of a log's latest batches, for a reader that must know them without a read.
 
+use protocol::Offset;
+
 use super::TailBatch;
 use crate::{Log, ReadPlan};
 
 #[derive(Clone, Copy, Debug)]
 pub struct CachedBatch {
-    pub base_offset: i64,
-    pub next_offset: i64,
+    pub base_offset: Offset,
+    pub next_offset: Offset,
     /// Its position in the active segment.
     pub at: u32,
     pub bytes: u32,
@@ -15,19 +17,19 @@ pub struct CachedBatch {
 
 impl Log {
     /// An offset that lies behind all batches of a plan. It is that of the next batch if the position cache has one.
-    pub fn end_of_plan(&self, plan: &ReadPlan) -> i64 {
+    pub fn end_of_plan(&self, plan: &ReadPlan) -> Offset {
         let active = self.segments.last_key_value().filter(|(base, _)| **base <= plan.base_offset);
         let Some((_, active)) = active else { return self.segment_end(plan.base_offset) };
         let end = plan.at + u64::from(plan.len);
         if end >= u64::from(active.size) {
-            return i64::MAX;
+            return Offset::MAX;
         }
         let next = active.tail.get(active.tail.partition_point(|batch| u64::from(batch.at) < end));
-        next.map_or(i64::MAX, |batch| batch.base_offset)
+        next.map_or(Offset::MAX, |batch| batch.base_offset)
     }
 
     /// Returns the batches from `offset`'s to the log end, or none if the position cache does not cover that offset.
-    pub fn cached_batches(&self, offset: i64) -> impl Iterator<Item = CachedBatch> {
+    pub fn cached_batches(&self, offset: Offset) -> impl Iterator<Item = CachedBatch> {
         let active = self.segments.values().next_back().filter(|active| active.cached_batch(offset).is_some());
         active.into_iter().flat_map(move |active| {
             (active.tail.partition_point(|batch| batch.next_offset() <= offset)..active.tail.len()).map(|index| {

@@ -3,6 +3,7 @@
 use std::collections::VecDeque;
 use std::io;
 
+use protocol::Offset;
 use protocol::records::BatchHeader;
 use protocol::time::Now;
 
@@ -18,14 +19,14 @@ const FRESH_SECONDS: u32 = 5;
 
 impl Segment {
     /// See [`crate::Log::is_hot`].
-    pub(crate) fn is_hot(&self, offset: i64, now: Now) -> bool {
+    pub(crate) fn is_hot(&self, offset: Offset, now: Now) -> bool {
         let (Some(first), Some(file)) = (self.cached_batch(offset), self.opened()) else { return false };
         ((now.wall_ms / 1_000) as u32).wrapping_sub(first.written_seconds) < FRESH_SECONDS && file.is_local()
     }
 
     /// A copy that can search for `offset`, or for `timestamp` from there. It takes only that part of a loaded index, and
     /// it writes nothing.
-    pub(crate) fn detach(&self, offset: i64, timestamp: Option<i64>) -> Box<Segment> {
+    pub(crate) fn detach(&self, offset: Offset, timestamp: Option<i64>) -> Box<Segment> {
         // Without the time index, the caller cannot know the offset at which a search by timestamp begins.
         let knows_offset = timestamp.is_none() || self.time_index.is_loaded();
         Box::new(Segment {
@@ -82,10 +83,10 @@ impl Segment {
     pub(crate) fn load(
         &mut self,
         query: &RecordQuery,
-        next_base: i64,
+        next_base: Offset,
         kept_batch_bytes_max: usize,
         accept: &mut impl FnMut(u64, &BatchHeader, &[u8]) -> bool,
-    ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
+    ) -> io::Result<(Option<ReadPlan>, Option<Offset>)> {
         let mut loaded = (None, None);
         if let Ok(first) = self.locate(query.offset)? {
             loaded = self.load_from(first, query, next_base, kept_batch_bytes_max, accept)?;
@@ -104,10 +105,10 @@ impl Segment {
         &mut self,
         TailBatch { base_offset, at: from, .. }: TailBatch,
         query: &RecordQuery,
-        next_base: i64,
+        next_base: Offset,
         kept_batch_bytes_max: usize,
         accept: &mut impl FnMut(u64, &BatchHeader, &[u8]) -> bool,
-    ) -> io::Result<(Option<ReadPlan>, Option<i64>)> {
+    ) -> io::Result<(Option<ReadPlan>, Option<Offset>)> {
         let (file, mut scanner) = (self.file()?, self.scanner()?);
         let is_kept = query.with_bytes || file.raw_fd().is_none() || !file.knows_memory();
         let bytes_max = if is_kept { KEPT_BYTES_MAX.min(query.bytes_max as usize) } else { query.bytes_max as usize };

@@ -3,6 +3,8 @@
 use std::collections::BTreeSet;
 use std::io;
 
+use protocol::Offset;
+
 use super::Segment;
 use crate::Log;
 
@@ -30,7 +32,7 @@ impl Log {
 
     pub(crate) fn release_idle_segments(&mut self) -> io::Result<()> {
         // A running patch relies on a time index that was loaded when it began.
-        let damaged: BTreeSet<i64> = self.damaged_ranges().map(|range| range.segment).collect();
+        let damaged: BTreeSet<Offset> = self.damaged_ranges().map(|range| range.segment).collect();
         let first_unsealed = self.first_unsealed();
         self.sealed_index_bytes = 0;
         for (base, segment) in self.segments.range_mut(..first_unsealed) {

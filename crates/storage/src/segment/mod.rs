@@ -10,6 +10,7 @@ use std::io;
 use std::path::Path;
 use std::sync::Arc;
 
+use protocol::Offset;
 use protocol::records::{BatchHeader, HEADER_LEN, MESSAGE_LEN_MIN, crc32c};
 
 use crate::disk::{DirEntry, Disk, FileRef, OpenMode};
@@ -34,7 +35,7 @@ const NO_TIMESTAMP: i64 = -1;
 
 #[derive(Clone, Copy, Debug)]
 struct TailBatch {
-    base_offset: i64,
+    base_offset: Offset,
     last_offset_delta: i32,
     at: u32,
     /// The wall-clock time of its append, or 0 if recovery has found it.
@@ -50,7 +51,7 @@ impl TailBatch {
     }
 
     #[inline]
-    fn next_offset(&self) -> i64 {
+    fn next_offset(&self) -> Offset {
         self.base_offset.saturating_add(i64::from(self.last_offset_delta) + 1)
     }
 }
@@ -67,7 +68,7 @@ pub enum TimeSource {
 
 pub struct Segment {
     writes: Arc<WriteQueue>,
-    pub base_offset: i64,
+    pub base_offset: Offset,
     file: Arc<SegmentFile>,
     /// This includes queued writes.
     pub size: u32,
@@ -91,7 +92,7 @@ pub struct Segment {
     pub modified_ms: i64,
     tail: VecDeque<TailBatch>,
     /// The offset after the last transactional batch that this process has noted.
-    transactions_end: i64,
+    transactions_end: Offset,
     /// The segment was sealed or searched since the last poll.
     was_used: bool,
 }
@@ -109,12 +110,12 @@ pub(crate) const REBUILT_SUFFIXES: [&str; 3] = ["log", "index", "timeindex"];
 pub(crate) const SWAP: &str = ".swap";
 pub(crate) const DELETED: &str = ".deleted";
 
-pub fn file_name(base_offset: i64, suffix: &str) -> String {
+pub fn file_name(base_offset: Offset, suffix: &str) -> String {
     format!("{base_offset:020}.{suffix}")
 }
 
 /// The inverse of [`file_name`].
-pub fn base_of(name: &str, suffix: &str) -> Option<i64> {
+pub fn base_of(name: &str, suffix: &str) -> Option<Offset> {
     let (digits, rest) = name.split_once('.')?;
     (rest == suffix && digits.len() == 20 && digits.bytes().all(|byte| byte.is_ascii_digit()))
         .then(|| digits.parse().ok())?
@@ -124,7 +125,7 @@ impl Segment {
     pub fn create(
         writes: &Arc<WriteQueue>,
         dir: &Path,
-        base_offset: i64,
+        base_offset: Offset,
         config: &LogConfig,
         now_ms: i64,
     ) -> io::Result<Box<Segment>> {
@@ -137,7 +138,7 @@ impl Segment {
     pub fn create_as(
         writes: &Arc<WriteQueue>,
         dir: &Path,
-        base_offset: i64,
+        base_offset: Offset,
         extra_suffix: &str,
         config: &LogConfig,
         now_ms: i64,
@@ -163,7 +164,7 @@ impl Segment {
             created_ms: now_ms,
             modified_ms: now_ms,
             tail: VecDeque::new(),
-            transactions_end: 0,
+            transactions_end: Offset::ZERO,
             was_used: false,
         }))
     }
@@ -172,7 +173,7 @@ impl Segment {
     pub fn open(
         writes: &Arc<WriteQueue>,
         dir: &Path,
-        base_offset: i64,
+        base_offset: Offset,
         len: u64,
         config: &LogConfig,
         now_ms: i64,
@@ -198,7 +199,7 @@ impl Segment {
             tombstone_bytes: None,
             created_ms: now_ms,
             tail: VecDeque::new(),
-            transactions_end: 0,
+            transactions_end: Offset::ZERO,
             was_used: false,
         }))
     }
@@ -354,7 +355,7 @@ impl Segment {
     }
 
     /// Limits the position cache. It keeps the batches that are not written yet, because no read could find them.
-    pub fn trim_tail(&mut self, written_end: i64) {
+    pub fn trim_tail(&mut self, written_end: Offset) {
         while self.tail.len() > TAIL_MAX && self.tail.pop_front_if(|first| first.next_offset() <= written_end).is_some()
         {
         }
@@ -397,32 +398,32 @@ impl Segment {
     }
 
     /// The batch that contains an offset or follows it, if the position cache covers the offset.
-    fn cached_batch(&self, offset: i64) -> Option<TailBatch> {
+    fn cached_batch(&self, offset: Offset) -> Option<TailBatch> {
         self.tail.front().filter(|first| first.base_offset <= offset)?;
         self.tail.get(self.tail.partition_point(|b| b.next_offset() <= offset)).copied()
     }
 
     /// The offset from which on the position cache has no transactional batch, or `None` if it is empty.
-    pub(crate) fn without_transactions_from(&self) -> Option<i64> {
+    pub(crate) fn without_transactions_from(&self) -> Option<Offset> {
         self.tail.front().map(|first| first.base_offset.max(self.transactions_end))
     }
 
     /// The position of an offset's batch, if the position cache covers the offset.
-    pub(crate) fn cached_position(&self, offset: i64) -> Option<u32> {
+    pub(crate) fn cached_position(&self, offset: Offset) -> Option<u32> {
         self.tail.front().filter(|first| first.base_offset <= offset)?;
         Some(self.cached_batch(offset).map_or(self.size, |batch| batch.at))
     }
 
     /// The bytes between two offsets, without a read. Outside the position cache this may count too many; `from_at` is the
     /// first position if the caller knows it.
-    pub(crate) fn bytes_between(&self, (from, from_at): (i64, Option<u32>), upto: i64) -> u32 {
+    pub(crate) fn bytes_between(&self, (from, from_at): (Offset, Option<u32>), upto: Offset) -> u32 {
         let start = from_at.or_else(|| self.cached_position(from)).unwrap_or_else(|| self.index.floor(from));
         self.cached_position(upto).unwrap_or(self.size).saturating_sub(start)
     }
 
     pub fn last_batch(&mut self) -> io::Result<Option<BatchHeader>> {
         self.load_index()?;
-        let (mut at, mut last) = self.search_start(i64::MAX)?;
+        let (mut at, mut last) = self.search_start(Offset::MAX)?;
         while let Some(header) = self.header_at(at)? {
             (at, last) = (at.saturating_add(header.size() as u32), Some(header));
         }
@@ -474,12 +475,12 @@ impl Segment {
     }
 
     /// Where a truncation to `offset` cuts the file. It takes the whole segment if damage hides the place.
-    pub fn cut_position(&mut self, offset: i64) -> io::Result<u32> {
+    pub fn cut_position(&mut self, offset: Offset) -> io::Result<u32> {
         Ok(self.locate_by_headers(offset)?.map_or_else(|at| if at < self.size { 0 } else { at }, |batch| batch.at))
     }
 
     /// The position of `offset`'s batch, or the segment's end.
-    pub fn position_of(&mut self, offset: i64) -> io::Result<u32> {
+    pub fn position_of(&mut self, offset: Offset) -> io::Result<u32> {
         Ok(self.locate(offset)?.map_or(self.size, |batch| batch.at))
     }
 
@@ -490,11 +491,11 @@ impl Segment {
     /// unknown.
     pub fn read(
         &mut self,
-        offset: i64,
+        offset: Offset,
         bytes_max: u32,
         whole_first: bool,
-        upto: Option<i64>,
-        next_base: i64,
+        upto: Option<Offset>,
+        next_base: Offset,
     ) -> io::Result<Option<ReadPlan>> {
         let first = match self.locate(offset)? {
             Ok(first) if first.next_offset() > next_base => return Err(io::ErrorKind::InvalidData.into()),
@@ -594,7 +595,7 @@ impl Segment {
 
     /// Makes this the active segment after a truncation to `end_offset` has left `size` bytes of
     /// it. Returns the offset after its last batch.
-    pub fn reopen(&mut self, size: u32, end_offset: i64) -> io::Result<i64> {
+    pub fn reopen(&mut self, size: u32, end_offset: Offset) -> io::Result<Offset> {
         self.load_index().and_then(|()| self.load_time_index())?;
         (self.size, self.age_check, self.tombstone_bytes) = (size, None, None);
         self.tail.retain(|b| b.at < size);
@@ -615,7 +616,7 @@ impl Segment {
 
     /// Accepts the segment up to its last index entry below `offset`, from where the caller notes the batches again.
     /// Returns the base offset of that batch, or `None` if the indexes do not fit the file.
-    pub fn resume_below(&mut self, offset: i64) -> io::Result<Option<i64>> {
+    pub fn resume_below(&mut self, offset: Offset) -> io::Result<Option<Offset>> {
         if !self.index.load(&**self.writes.disk()) || !self.time_index.load(&**self.writes.disk()) {
             return Ok(None);
         }

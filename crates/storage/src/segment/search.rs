@@ -5,6 +5,7 @@
 
 use std::io;
 
+use protocol::Offset;
 use protocol::records::BatchHeader;
 
 use super::{Segment, TailBatch};
@@ -13,13 +14,13 @@ use crate::scrub::Boundary;
 
 impl Segment {
     /// The segment's indexes cannot address this offset or a later one.
-    pub(crate) fn offset_limit(&self) -> i64 {
+    pub(crate) fn offset_limit(&self) -> Offset {
         self.base_offset.saturating_add(i64::from(i32::MAX) + 1)
     }
 
     /// Finds the first batch whose last offset is at or above `offset`. If there is none, `Err` holds the segment's end, or
     /// the position of damaged bytes that may have held the offset.
-    pub(super) fn locate(&mut self, offset: i64) -> io::Result<Result<TailBatch, u32>> {
+    pub(super) fn locate(&mut self, offset: Offset) -> io::Result<Result<TailBatch, u32>> {
         if self.cached_position(offset).is_some() {
             return self.locate_by_headers(offset);
         }
@@ -36,7 +37,7 @@ impl Segment {
     }
 
     /// Like [`Segment::locate`], but it trusts no batch without its checksum. The next segment begins at `next_base`.
-    pub(super) fn locate_verified(&mut self, offset: i64, next_base: i64) -> io::Result<Result<TailBatch, u32>> {
+    pub(super) fn locate_verified(&mut self, offset: Offset, next_base: Offset) -> io::Result<Result<TailBatch, u32>> {
         let (mut here, mut scanner) = (self.boundary_before(offset)?, self.scanner()?);
         while here.at < u64::from(self.size) {
             here = match scanner.step(here, next_base.min(self.offset_limit()))? {
@@ -52,7 +53,7 @@ impl Segment {
     }
 
     /// Like [`Segment::locate`], but it ends at the first damaged header.
-    pub(super) fn locate_by_headers(&mut self, offset: i64) -> io::Result<Result<TailBatch, u32>> {
+    pub(super) fn locate_by_headers(&mut self, offset: Offset) -> io::Result<Result<TailBatch, u32>> {
         if self.tail.front().is_some_and(|first| first.base_offset <= offset) {
             return Ok(self.cached_batch(offset).ok_or(self.size));
         }
@@ -94,7 +95,7 @@ impl Segment {
 
     /// The nearest index position before an offset that the batch there confirms, and the header of
     /// that batch.
-    pub(super) fn search_start(&mut self, offset: i64) -> io::Result<(u32, Option<BatchHeader>)> {
+    pub(super) fn search_start(&mut self, offset: Offset) -> io::Result<(u32, Option<BatchHeader>)> {
         let mut candidate = self.index.floor_entry(offset);
         while let Some(entry) = candidate {
             candidate = self.index.floor_entry(entry.offset - 1);
@@ -109,7 +110,7 @@ impl Segment {
 
     /// Like [`Segment::search_start`], but it goes back one more entry if the batch ends below the offset of its entry. A
     /// damaged base offset explains that too, and only the batch before it can show which is the case.
-    fn confirmed_start(&mut self, offset: i64) -> io::Result<(u32, Option<BatchHeader>)> {
+    fn confirmed_start(&mut self, offset: Offset) -> io::Result<(u32, Option<BatchHeader>)> {
         let (at, header) = self.search_start(offset)?;
         let is_exact = |header: &BatchHeader| self.index.floor(header.last_offset()) == at;
         match header.filter(|header| !is_exact(header)) {
@@ -120,7 +121,7 @@ impl Segment {
     }
 
     /// A place at or before the batch of an offset, from which a search can verify the batches.
-    pub(crate) fn boundary_before(&mut self, offset: i64) -> io::Result<Boundary> {
+    pub(crate) fn boundary_before(&mut self, offset: Offset) -> io::Result<Boundary> {
         self.load_index()?;
         let (at, header) = self.confirmed_start(offset)?;
         let offset = header.filter(|_| at > 0).map_or(self.base_offset, |header| header.base_offset);

@@ -9,7 +9,9 @@ use crate::{ColdRead, DirectoryWrites, ReadAnswer, RecordQuery};
 const WEEK_MS: i64 = 7 * 24 * 3_600_000;
 
 fn add_producers(log: &mut Log, count: i64) {
-    (0..count).for_each(|id| _ = log.append_as_leader(&batch(id, 0, 1, 0), 0, CLIENT, NOW).expect("a new producer"));
+    (0..count).for_each(|id| {
+        _ = log.append_as_leader(&batch(id, 0, 1, 0), LeaderEpoch(0), CLIENT, NOW).expect("a new producer")
+    });
 }
 
 /// Appends one batch for each of these weeks from now, and each rolls the segment.
@@ -18,7 +20,7 @@ fn append_weekly(log: &mut Log, weeks: std::ops::Range<i64>) {
         let spec = BatchSpec { producer_id: 0, producer_epoch: 0, base_sequence: week as i32, ..BatchSpec::default() };
         let mut builder = BatchBuilder::new(spec);
         builder.append(NOW.wall_ms + week * (WEEK_MS + 1), None, None, &[]);
-        log.append_as_leader(&builder.build(), 0, CLIENT, NOW).expect("the next sequence");
+        log.append_as_leader(&builder.build(), LeaderEpoch(0), CLIENT, NOW).expect("the next sequence");
     }
 }
 
@@ -71,7 +73,7 @@ fn an_interim_snapshot_is_held_encoded_and_only_while_producers_may_retry() {
     let disk = MemDisk::new();
     let mut log = create(&disk, LogConfig::default());
     add_producers(&mut log, 100);
-    log.append_as_leader(&batch(-1, -1, 1, 16 << 20), 0, CLIENT, NOW).expect("memory");
+    log.append_as_leader(&batch(-1, -1, 1, 16 << 20), LeaderEpoch(0), CLIENT, NOW).expect("memory");
     log.poll(NOW).expect("memory");
     assert_eq!((log.held_snapshot_bytes() as u64, snapshots(&disk).len()), (log.producers.snapshot_len(), 0));
     log.poll(Now { mono_ms: 600_000, ..NOW }).expect("memory");
@@ -84,14 +86,15 @@ fn log_with_sealed_indexes(disk: &MemDisk) -> Log {
     for offset in 0..100 {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(NOW.wall_ms + offset, None, None, &[]);
-        log.append_as_leader(&builder.build(), 0, CLIENT, NOW).expect("memory");
+        log.append_as_leader(&builder.build(), LeaderEpoch(0), CLIENT, NOW).expect("memory");
     }
-    log.roll(100, NOW).expect("memory");
+    log.roll(Offset(100), NOW).expect("memory");
     log
 }
 
 fn run_read(log: &Log, offset: i64) -> ColdRead {
-    let query = RecordQuery { offset, upto: i64::MAX, bytes_max: 1, with_aborted: false, with_bytes: true };
+    let query =
+        RecordQuery { offset: Offset(offset), upto: Offset::MAX, bytes_max: 1, with_aborted: false, with_bytes: true };
     let mut reads = [log.cold_read(query).expect("in range")];
     ColdRead::run_all(&mut reads);
     let [read] = reads;
@@ -109,17 +112,19 @@ fn a_sealed_segment_keeps_its_indexes_only_while_it_is_read() {
     let mut log = log_with_sealed_indexes(&disk);
     assert!(index_bytes_after_poll(&mut log) > 0);
     assert_eq!(index_bytes_after_poll(&mut log), 0);
-    let (deleted, blocking) = disk.serve(|| log.apply_retention(100, NOW).expect("memory"));
+    let (deleted, blocking) = disk.serve(|| log.apply_retention(Offset(100), NOW).expect("memory"));
     assert_eq!((deleted, blocking), (false, Vec::new()), "retention reads no index");
     for is_kept in [false, true, true, true] {
         let mut read = run_read(&log, 50);
         if !is_kept {
             read.drop_indexes();
         }
-        assert!(matches!(log.finish_read(read), Ok(ReadAnswer::Records(records)) if records.plan.base_offset == 50));
+        assert!(
+            matches!(log.finish_read(read), Ok(ReadAnswer::Records(records)) if records.plan.base_offset == Offset(50))
+        );
         assert_eq!(index_bytes_after_poll(&mut log) > 0, is_kept);
     }
-    assert_eq!(log.search_now(Some(NOW.wall_ms + 70)).expect("intact").map(|found| found.offset), Some(70));
+    assert_eq!(log.search_now(Some(NOW.wall_ms + 70)).expect("intact").map(|found| found.offset), Some(Offset(70)));
 }
 
 #[test]
@@ -128,5 +133,5 @@ fn a_slow_read_does_not_replace_an_unloaded_index_with_its_excerpt() {
     let read = run_read(&log, 50);
     (0..2).for_each(|_| log.poll(NOW).expect("memory"));
     log.finish_read(read).expect("intact");
-    assert!(!log.segments[&0].index.is_loaded() && !log.segments[&0].time_index.is_loaded());
+    assert!(!log.segments[&Offset(0)].index.is_loaded() && !log.segments[&Offset(0)].time_index.is_loaded());
 }

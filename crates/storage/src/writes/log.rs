@@ -4,8 +4,8 @@ use std::collections::VecDeque;
 use std::io;
 use std::sync::{Arc, OnceLock};
 
-use protocol::PartitionKey;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 
 use super::{DirectoryWrites, Status, Write, lock};
 use crate::Log;
@@ -16,9 +16,9 @@ use crate::log::StorageError;
 #[derive(Default)]
 pub(crate) struct Unwritten {
     /// The offset of the first record that is not in its file.
-    from: Option<i64>,
+    from: Option<Offset>,
     /// The base offsets of the segments that are being sealed, each with a flag that the queue sets afterwards.
-    rolls: VecDeque<(i64, Arc<OnceLock<()>>)>,
+    rolls: VecDeque<(Offset, Arc<OnceLock<()>>)>,
     /// Segments below the log start offset are deleted once they are sealed and their successor exists.
     pub deletion: Option<(Deletion, Now)>,
     /// The last attempt to write has failed.
@@ -33,7 +33,7 @@ impl Log {
     }
 
     /// The offset below which all records are in their files. Only those may be read or acknowledged.
-    pub fn written_end(&self) -> i64 {
+    pub fn written_end(&self) -> Offset {
         self.unwritten.from.unwrap_or(self.next_offset)
     }
 
@@ -65,13 +65,13 @@ impl Log {
     }
 
     /// The base offset of the first segment whose files may still change. Earlier ones may be renamed.
-    pub(crate) fn first_unsealed(&self) -> i64 {
+    pub(crate) fn first_unsealed(&self) -> Offset {
         let active = self.segments.keys().next_back().copied().unwrap_or(self.log_start);
-        self.unwritten.rolls.iter().map(|(base, _)| *base).fold(active, i64::min)
+        self.unwritten.rolls.iter().map(|(base, _)| *base).fold(active, Offset::min)
     }
 
     /// The records from `from` to the log end have been submitted.
-    pub(crate) fn on_appended(&mut self, from: i64) {
+    pub(crate) fn on_appended(&mut self, from: Offset) {
         if self.writes.is_deferred() {
             self.unwritten.from.get_or_insert(from);
             self.writes.mark_end(self.next_offset);
@@ -79,7 +79,7 @@ impl Log {
     }
 
     /// The writes that seal this segment and create the next one have been submitted.
-    pub(crate) fn on_rolled(&mut self, sealed: i64) -> io::Result<()> {
+    pub(crate) fn on_rolled(&mut self, sealed: Offset) -> io::Result<()> {
         let done = Arc::new(OnceLock::new());
         self.unwritten.rolls.push_back((sealed, done.clone()));
         self.writes.submit(Write::RollDone(done))?;

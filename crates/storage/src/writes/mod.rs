@@ -14,7 +14,7 @@ use std::io;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard, OnceLock};
 
-use protocol::PartitionKey;
+use protocol::{Offset, PartitionKey};
 
 use crate::disk::DiskRef;
 pub use directory::{DirectoryWrites, WriteOutput, WriteWork};
@@ -39,7 +39,7 @@ struct State {
     /// The bytes of records and producer snapshots in waiting and running writes.
     bytes: u64,
     /// The log end that finished writes have reached, until the log asks for it.
-    reached: Option<i64>,
+    reached: Option<Offset>,
 }
 
 pub(crate) struct WriteQueue {
@@ -131,7 +131,7 @@ impl WriteQueue {
     }
 
     /// The log ends at `offset` once the writes so far have run.
-    fn mark_end(self: &Arc<Self>, offset: i64) {
+    fn mark_end(self: &Arc<Self>, offset: Offset) {
         let mark = |waiting: &mut VecDeque<Write>| match waiting.back_mut() {
             Some(Write::Records(last)) => last.end_offset = Some(offset),
             _ => waiting.push_back(Write::End(offset)),

@@ -5,6 +5,8 @@ use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::sync::{Arc, Mutex, OnceLock, Weak};
 
+use protocol::Offset;
+
 use super::lock;
 use crate::Payload;
 use crate::disk::{Disk, DiskFile, FileRef, OpenMode};
@@ -94,7 +96,7 @@ pub(crate) struct Records {
     parts: Vec<Part>,
     len: u64,
     /// The log end that these batches complete.
-    pub end_offset: Option<i64>,
+    pub end_offset: Option<Offset>,
 }
 
 impl Records {
@@ -138,7 +140,7 @@ impl Records {
 pub(crate) enum Write {
     Records(Records),
     /// The earlier writes complete the log up to this offset.
-    End(i64),
+    End(Offset),
     CreateSegment(Arc<SegmentFile>),
     /// Deletes a segment that lies below the log start offset.
     DeleteSegment(Arc<SegmentFile>),
@@ -214,7 +216,7 @@ impl Write {
         }
     }
 
-    pub fn end_offset(&self) -> Option<i64> {
+    pub fn end_offset(&self) -> Option<Offset> {
         match self {
             Write::Records(records) => records.end_offset,
             Write::End(offset) => Some(*offset),

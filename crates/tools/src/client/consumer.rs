@@ -419,9 +419,9 @@ impl Consumer {
             epochs.continue_at(position);
             let batches = Batches::new(data.records.as_ref().map_or(&[] as &[u8], |records| records.bytes()));
             for header in
-                batches.map_while(Result::ok).map(|batch| batch.header).take_while(|header| header.base_offset < next)
+                batches.map_while(Result::ok).map(|batch| batch.header).take_while(|header| header.base_offset.0 < next)
             {
-                epochs.add(header.partition_leader_epoch, header.next_offset().min(next));
+                epochs.add(header.partition_leader_epoch.0, header.next_offset().0.min(next));
             }
         }
         self.positions.insert(key, Some(next));
@@ -505,10 +505,10 @@ fn read_partition(
         if config.check_crcs {
             batch.verify_crc().map_err(broken)?;
         }
-        if header.next_offset() <= *next {
+        if header.next_offset().0 <= *next {
             continue;
         }
-        while config.read_committed && aborted.first().is_some_and(|(first, _)| *first <= header.last_offset()) {
+        while config.read_committed && aborted.first().is_some_and(|(first, _)| *first <= header.last_offset().0) {
             aborting.insert(aborted.remove(0).1);
         }
         if header.is_control() {
@@ -518,19 +518,19 @@ fn read_partition(
                     aborting.remove(&header.producer_id);
                 }
             }
-            *next = header.next_offset();
+            *next = header.next_offset().0;
             continue;
         }
         if config.read_committed && header.is_transactional() && aborting.contains(&header.producer_id) {
-            *next = header.next_offset();
+            *next = header.next_offset().0;
             continue;
         }
         for record in batch.records(&mut scratch).map_err(broken)? {
             let record = record.map_err(broken)?;
-            if record.offset < *next {
+            if record.offset.0 < *next {
                 continue;
             }
-            *next = record.offset + 1;
+            *next = record.offset.0 + 1;
             let timestamp_type = header.timestamp_type();
             let message =
                 Message { topic, partition: data.partition_index, timestamp_type, delivery_count: None, record };
@@ -538,7 +538,7 @@ fn read_partition(
                 return Ok(false);
             }
         }
-        *next = header.next_offset();
+        *next = header.next_offset().0;
     }
     Ok(true)
 }

@@ -39,7 +39,7 @@ impl Output {
 
     /// Counts the record, and returns the piece that takes its text.
     pub fn add(&mut self, message: &Message<'_>) -> &mut Piece {
-        let (topic, partition, offset) = (message.topic, message.partition, message.record.offset);
+        let (topic, partition, offset) = (message.topic, message.partition, message.record.offset.0);
         let has_room =
             |last: &Piece| last.records < PIECE_RECORDS && (&*last.partition.0, last.partition.1) == (topic, partition);
         if !self.pieces.back().is_some_and(has_room) {

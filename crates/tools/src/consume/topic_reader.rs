@@ -215,7 +215,7 @@ impl<'a> TopicReader<'a> {
             let mut older = BTreeMap::<i32, Tail>::new();
             self.read_ranges(&windows, output, |message, _| {
                 let tail = older.entry(message.partition).or_default();
-                tail.push_back((message.record.offset, message.record.timestamp));
+                tail.push_back((message.record.offset.0, message.record.timestamp));
                 tail.drain(..tail.len().saturating_sub(count));
                 Ok(())
             })?;
@@ -257,7 +257,7 @@ impl<'a> TopicReader<'a> {
                 return Ok(next);
             }
             let positions = self.poll(&unread, output, |message, output| {
-                if message.record.offset < ranges[&message.partition].end { take(message, output) } else { Ok(()) }
+                if message.record.offset.0 < ranges[&message.partition].end { take(message, output) } else { Ok(()) }
             })?;
             if positions != unread {
                 progress_at = Instant::now();
@@ -280,7 +280,7 @@ impl<'a> TopicReader<'a> {
         let (mut refreshed_at, mut earlier) = (Instant::now(), next.clone());
         loop {
             next = self.poll(&next, output, |message, output| {
-                if message.record.offset >= floor || !initial.contains(&message.partition) {
+                if message.record.offset.0 >= floor || !initial.contains(&message.partition) {
                     output.print(message)
                 } else {
                     Ok(())

@@ -10,6 +10,7 @@ use protocol::error::ErrorCode;
 use protocol::messages::CreateTopicsRequest;
 use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, NodeId};
 
 use super::{ask, registered_brokers, resume};
 use crate::argparse::Parsed;
@@ -163,7 +164,7 @@ fn await_leaders(
     let is_restoring = resume::is_restoring(client)?;
     let unready = |client: &Client| {
         let is_ready = |adopted: &&AdoptedPartition| {
-            let has_holders = |replicas: &[i32]| adopted.holders.iter().all(|(broker, _)| replicas.contains(broker));
+            let has_holders = |replicas: &[i32]| adopted.holders.iter().all(|(broker, _)| replicas.contains(&broker.0));
             (is_restoring || client.metadata.leader(name, adopted.number).is_some())
                 && client.metadata.partition(name, adopted.number).is_some_and(|known| has_holders(&known.replicas))
         };
@@ -337,8 +338,8 @@ fn plan(
         let others = holders.iter().filter(|(broker, _)| !replicas.contains(broker));
         let adopted = AdoptedPartition {
             number,
-            leader_epoch: holders.values().map(|stray| stray.leader_epoch).max().unwrap_or(-1),
-            holders: others.map(|(broker, stray)| (*broker, stray.directory)).collect(),
+            leader_epoch: LeaderEpoch(holders.values().map(|stray| stray.leader_epoch).max().unwrap_or(-1)),
+            holders: others.map(|(broker, stray)| (NodeId(*broker), stray.directory)).collect(),
         };
         let end = ends
             .get(&(name.to_owned(), number))
@@ -364,7 +365,7 @@ fn plan(
         }
         partitions.extend(empty_partitions(name, next..number, &adopted, terminal));
         next = next.max(number.saturating_add(1));
-        let brokers = joined(adopted.holders.iter().map(|(broker, _)| *broker));
+        let brokers = joined(adopted.holders.iter().map(|(broker, _)| broker.0));
         terminal.line(format_args!(
             "{name}-{number}: the logs on brokers {brokers} become replicas, with up to {}.",
             size(largest(holders))

@@ -14,6 +14,7 @@ use metadata::{Backup, MetadataDelta, MetadataImage};
 use protocol::messages::MetadataRecord;
 use protocol::records::crc32c;
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 use raft::{
     Endpoint, Endpoints, KRaftVersions, Lineage, METADATA_TOPIC, MetadataCopy, OffsetAndEpoch, ReplicaKey, Voter,
 };
@@ -35,7 +36,7 @@ struct Source {
     path: String,
     copy: MetadataCopy,
     /// A backup belongs to no node.
-    node: Option<i32>,
+    node: Option<NodeId>,
 }
 
 pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
@@ -63,7 +64,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
     if let Some(address) = running_controller(&config, newest, &image) {
         return Err(format!("a controller still answers at {address}. Stop all controllers first"));
     }
-    let committed = sources.iter().map(|source| source.copy.committed).max().unwrap_or(0);
+    let committed = sources.iter().map(|source| source.copy.committed).max().unwrap_or(Offset::ZERO);
     print_plan(&config, (from, newest), &image, committed, terminal);
     let is_held = is_restore || parsed.has("hold");
     match is_held {
@@ -107,13 +108,13 @@ fn plan_successor(
 ) -> Result<OffsetAndEpoch, String> {
     let latest = sources.iter().max_by_key(|source| source.copy.quorum_epoch).expect("the option is required");
     let id = newest.successor(earlier.as_ref(), latest.copy.quorum_epoch);
-    if id.epoch == i32::MAX {
+    if id.epoch == LeaderEpoch::MAX {
         return Err(format!(
             "no quorum epoch is left. {} has epoch {} in its quorum-state",
             latest.path, latest.copy.quorum_epoch
         ));
     }
-    let earlier = earlier.filter(|earlier| earlier.end.offset > 0 && !earlier.is_unused_recovery());
+    let earlier = earlier.filter(|earlier| earlier.end.offset > Offset::ZERO && !earlier.is_unused_recovery());
     let is_given_up = |earlier: &&MetadataCopy| earlier.end > newest.end || newest.contradiction(earlier).is_some();
     if let Some(earlier) = earlier.as_ref().filter(is_given_up) {
         terminal.line(format_args!(
@@ -168,7 +169,7 @@ pub fn contents(image: &MetadataImage) -> String {
 
 fn describe(copy: &MetadataCopy) -> String {
     let end = match copy.end.offset {
-        0 => "no intact record".to_owned(),
+        Offset::ZERO => "no intact record".to_owned(),
         offset => format!("intact up to offset {offset}, epoch {}, {} UTC", copy.end.epoch, timestamp(copy.timestamp)),
     };
     copy.problem.as_ref().map_or(end.clone(), |problem| format!("{end}; {problem}"))
@@ -196,10 +197,10 @@ fn choose(sources: &[Source]) -> Result<(&str, &MetadataCopy), String> {
 /// A broker whose copy is missing or damaged may have led since the chosen one, and would then have records that the recorded leader
 /// lacks. Its partitions therefore elect their most complete log.
 fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], terminal: &mut Terminal<'_>) {
-    let is_intact = |copy: &MetadataCopy| copy.problem.is_none() && copy.end.offset >= copy.committed.max(1);
-    let confirmed: BTreeSet<i32> =
+    let is_intact = |copy: &MetadataCopy| copy.problem.is_none() && copy.end.offset >= copy.committed.max(Offset(1));
+    let confirmed: BTreeSet<NodeId> =
         sources.iter().filter(|source| is_intact(&source.copy)).filter_map(|source| source.node).collect();
-    let unconfirmed: BTreeSet<i32> = image.brokers.keys().copied().filter(|id| !confirmed.contains(id)).collect();
+    let unconfirmed: BTreeSet<NodeId> = image.brokers.keys().copied().filter(|id| !confirmed.contains(id)).collect();
     let partitions = image.topics.values_mut().flat_map(|topic| topic.partitions.values_mut());
     let affected = partitions.filter(|p| p.replicas.len() > 1 && p.replicas.iter().any(|id| unconfirmed.contains(id)));
     let mut count = 0;
@@ -212,7 +213,7 @@ fn forget_unconfirmed_leaders(image: &mut MetadataImage, sources: &[Source], ter
             "Brokers without an intact copy here: {}. They may have led since, so their partitions ({count}) elect the most complete log.\n\
              Such a partition has no leader until all its brokers run, and its reassignment ends with all replicas kept.\n\
              Unregister a broker that is gone for good with `zwirn cluster unregister`.",
-            joined(unconfirmed.iter().copied())
+            joined(unconfirmed.iter().map(|id| id.0))
         ));
     }
     if !unconfirmed.is_empty() {
@@ -266,7 +267,7 @@ fn print_plan(
     config: &NodeConfig,
     (from, copy): (&str, &MetadataCopy),
     image: &MetadataImage,
-    committed: i64,
+    committed: Offset,
     terminal: &mut Terminal<'_>,
 ) {
     terminal.line(format_args!("\nController {} starts from {from}, with {}.", config.node_id, contents(image)));
@@ -316,7 +317,7 @@ fn install(
     let records = image.to_records().map_err(std::io::Error::other)?;
     // Controllers that were given different copies must not take their snapshots for the same one.
     let mut content = records.concat();
-    content.extend(id.epoch.to_be_bytes());
+    content.extend(id.epoch.0.to_be_bytes());
     id.offset = id.offset.saturating_add((crc32c(&content) % CHECKSUM_RANGE).into());
     copy.write_successor(disk, (&new, id), voter, records, Now { mono_ms: 0, wall_ms: wall_ms() })?;
     let old = live.exists().then(aside);

@@ -36,7 +36,7 @@ fn log_batches(path: &Path) -> Result<Vec<LogBatch>, Fatal> {
         // The header's maximum may be that of records which compaction has removed.
         let records = batch.records(&mut scratch).into_iter().flatten().flatten();
         let timestamp_max = records.map(|record| record.timestamp).max().unwrap_or(-1);
-        out.push(LogBatch { position, last_offset: batch.header.last_offset(), timestamp_max });
+        out.push(LogBatch { position, last_offset: batch.header.last_offset().0, timestamp_max });
         position += bytes.len() as u64;
     }
     Ok(out)

@@ -61,10 +61,10 @@ fn records(
 ) -> Result<(), String> {
     for record in batch.records(scratch).map_err(|error| error.to_string())? {
         let record = record.map_err(|error| error.to_string())?;
-        if record.offset != *previous + 1 {
-            findings.gaps.entry(absolute(path)).or_default().push((*previous, record.offset));
+        if record.offset.0 != *previous + 1 {
+            findings.gaps.entry(absolute(path)).or_default().push((*previous, record.offset.0));
         }
-        *previous = record.offset;
+        *previous = record.offset.0;
         record_line(&batch.header, &record, options, terminal)?;
     }
     Ok(())

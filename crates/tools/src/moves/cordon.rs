@@ -1,5 +1,6 @@
 //! Keeps new replicas off a broker that is being drained (KIP-1066), and restores its earlier cordon afterwards.
 
+use protocol::NodeId;
 use protocol::enums::config_source::DYNAMIC_BROKER;
 
 use crate::client::{Client, ClientError, Resource};
@@ -17,11 +18,11 @@ struct Cordons {
     previous: Option<Option<String>>,
 }
 
-fn resource(broker: i32) -> Resource {
+fn resource(broker: NodeId) -> Resource {
     Resource { kind: Resource::BROKER, name: broker.to_string() }
 }
 
-fn read(client: &mut Client, broker: i32) -> Result<Cordons, ClientError> {
+fn read(client: &mut Client, broker: NodeId) -> Result<Cordons, ClientError> {
     let configs = client.describe_configs(&resource(broker))?;
     let value =
         |key: &str| configs.iter().find(|c| c.name == key && c.source == DYNAMIC_BROKER).map(|c| c.value.clone());
@@ -29,7 +30,7 @@ fn read(client: &mut Client, broker: i32) -> Result<Cordons, ClientError> {
 }
 
 /// Returns the line that reports the cordon.
-pub fn set(client: &mut Client, broker: i32, is_zwirn: bool) -> Result<String, ClientError> {
+pub fn set(client: &mut Client, broker: NodeId, is_zwirn: bool) -> Result<String, ClientError> {
     let Cordons { current, previous } = read(client, broker)?;
     if current.as_deref() == Some(ALL_DIRS) && (previous.is_some() || !is_zwirn) {
         return Ok(format!("Broker {broker} is cordoned already ({CORDON}={ALL_DIRS})."));
@@ -45,7 +46,7 @@ pub fn set(client: &mut Client, broker: i32, is_zwirn: bool) -> Result<String, C
 }
 
 /// Returns the line that reports the result, or `None` if the broker has no drain's cordon.
-pub fn lift(client: &mut Client, broker: i32, is_zwirn: bool) -> Result<Option<String>, ClientError> {
+pub fn lift(client: &mut Client, broker: NodeId, is_zwirn: bool) -> Result<Option<String>, ClientError> {
     let Cordons { current, previous } = read(client, broker)?;
     Ok(Some(match previous.as_ref().map(Option::as_deref) {
         _ if current.as_deref() != Some(ALL_DIRS) => return Ok(None),

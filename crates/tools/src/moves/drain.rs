@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::planner::{Layout, Obstacle, PartitionState, Plan};
+use protocol::NodeId;
 
 use super::owner::Job;
 use super::report::{counted, ids, names, remedy};
@@ -45,7 +46,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         Err(code) => return code,
     };
     let leaving = parsed.all("broker").iter().flat_map(|list| list.split(',')).map(|id| id.parse().ok());
-    let Some(leaving) = leaving.collect::<Option<BTreeSet<i32>>>().filter(|ids| !ids.is_empty()) else {
+    let Some(leaving) = leaving.collect::<Option<BTreeSet<NodeId>>>().filter(|ids| !ids.is_empty()) else {
         return PROGRAM.refuse(&args, "name each broker by its node.id", terminal);
     };
     let drain = Drain { leaving, keeps_racks: !parsed.has("ignore-racks"), is_partial: parsed.has("partial") };
@@ -53,7 +54,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         let survey = mover.surveyor.complete_survey(&mut mover.client)?;
         let layout = &survey.layout;
         let has_replica =
-            |id: &i32| layout.partitions.iter().any(|p| p.replicas.contains(id) || p.removing.contains(id));
+            |id: &NodeId| layout.partitions.iter().any(|p| p.replicas.contains(id) || p.removing.contains(id));
         if let Some(id) = drain.leaving.iter().find(|id| !layout.brokers.contains_key(id) && !has_replica(id)) {
             return Err(format!("There is no broker {id}. The brokers are {}.", ids(layout.brokers.keys(), ", ")));
         }
@@ -62,7 +63,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 }
 
 struct Drain {
-    leaving: BTreeSet<i32>,
+    leaving: BTreeSet<NodeId>,
     keeps_racks: bool,
     is_partial: bool,
 }
@@ -114,12 +115,14 @@ impl Drain {
                          DESCRIBE on all topics."
                     ));
                 }
-                let voters =
-                    mover.client.describe_quorum().map(|quorum| quorum.voters.iter().map(|voter| voter.id).collect());
-                let voters: Option<Vec<i32>> = voters.ok();
+                let voters = mover
+                    .client
+                    .describe_quorum()
+                    .map(|quorum| quorum.voters.iter().map(|voter| NodeId(voter.id)).collect());
+                let voters: Option<Vec<NodeId>> = voters.ok();
                 for &id in &self.leaving {
                     if let Some(warning) =
-                        retirement_warning(mover.client.with_short_timeouts(), id, layout.is_alive(id))
+                        retirement_warning(mover.client.with_short_timeouts(), id.0, layout.is_alive(id))
                     {
                         mover.terminal.error(warning);
                     }
@@ -158,7 +161,7 @@ impl Drain {
 
     fn cancel(&self, mover: &mut Mover<'_, '_>, survey: Survey) -> Result<(), String> {
         let registered = self.leaving.iter().filter(|id| survey.layout.brokers.contains_key(id));
-        let (alive, down): (Vec<i32>, Vec<i32>) = registered.partition(|id| survey.layout.is_alive(**id));
+        let (alive, down): (Vec<NodeId>, Vec<NodeId>) = registered.partition(|id| survey.layout.is_alive(**id));
         let zwirn_brokers = survey.zwirn_brokers.clone();
         if !alive.is_empty() {
             mover.terminal.line(format_args!("This also lifts a drain's cordon from broker {}.", ids(&alive, ", ")));
@@ -183,7 +186,7 @@ impl Drain {
 }
 
 /// The drain works without a cordon, so a failure is only reported.
-fn set_cordon(mover: &mut Mover<'_, '_>, broker: i32, survey: &Survey) {
+fn set_cordon(mover: &mut Mover<'_, '_>, broker: NodeId, survey: &Survey) {
     match cordon::set(&mut mover.client, broker, survey.zwirn_brokers.contains(&broker)) {
         Ok(line) => mover.terminal.line(line),
         Err(error) => {
@@ -193,7 +196,7 @@ fn set_cordon(mover: &mut Mover<'_, '_>, broker: i32, survey: &Survey) {
 }
 
 /// `voters` is `None` if the quorum cannot be read.
-fn conclusion(layout: &Layout, broker: i32, voters: Option<&[i32]>) -> String {
+fn conclusion(layout: &Layout, broker: NodeId, voters: Option<&[NodeId]>) -> String {
     let unregister = format!("`zwirn cluster unregister --id {broker}`");
     let quorum = match voters {
         None => " The controller quorum cannot be read, so check first that it does not need the node.".to_owned(),

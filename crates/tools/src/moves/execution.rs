@@ -5,6 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use metadata::planner::{PartitionState, Plan};
+use protocol::NodeId;
 
 use super::Mover;
 use super::owner::METADATA_LAG;
@@ -31,18 +32,18 @@ enum State {
 
 struct Move {
     key: TopicPartition,
-    from: Vec<i32>,
-    to: Vec<i32>,
+    from: Vec<NodeId>,
+    to: Vec<NodeId>,
     /// The brokers that receive a copy.
-    targets: Vec<i32>,
+    targets: Vec<NodeId>,
     /// The size of the partition at the last survey.
     bytes: u64,
     state: State,
 }
 
 impl Move {
-    fn new(partition: &PartitionState, to: &[i32], state: State) -> Move {
-        let is_new = |id: &i32| {
+    fn new(partition: &PartitionState, to: &[NodeId], state: State) -> Move {
+        let is_new = |id: &NodeId| {
             partition.adding.contains(id) || !(partition.replicas.contains(id) || partition.removing.contains(id))
         };
         let (key, targets) = ((partition.topic.clone(), partition.number), to.iter().copied().filter(is_new).collect());
@@ -87,11 +88,11 @@ impl Move {
     fn hindrance(&self, survey: &Survey) -> Option<String> {
         let partition = survey.partition(&self.key)?;
         let (name, layout) = (partition.name(), &survey.layout);
-        let lagging: Vec<i32> = self.to.iter().copied().filter(|id| !partition.isr.contains(id)).collect();
+        let lagging: Vec<NodeId> = self.to.iter().copied().filter(|id| !partition.isr.contains(id)).collect();
         // The room of a running copy is deducted already.
         let needed = if self.state == State::Waiting { self.bytes } else { 0 };
         let lacks_room =
-            |id: &&i32| layout.brokers.get(id).and_then(|b| b.room.as_ref()).is_none_or(|room| !room.fits(needed));
+            |id: &&NodeId| layout.brokers.get(id).and_then(|b| b.room.as_ref()).is_none_or(|room| !room.fits(needed));
         Some(if partition.leader.is_none() {
             format!("{name} has no leader to copy from. Start one of the brokers {}.", ids(&partition.replicas, ", "))
         } else if let Some(id) = self.targets.iter().chain(&lagging).find(|id| !layout.is_alive(**id)) {
@@ -110,7 +111,7 @@ impl Move {
 #[derive(Default)]
 struct Batch {
     moves: Vec<usize>,
-    dirs: BTreeMap<i32, Vec<(TopicPartition, String)>>,
+    dirs: BTreeMap<NodeId, Vec<(TopicPartition, String)>>,
 }
 
 /// Returns the waiting moves that can start now.
@@ -120,7 +121,7 @@ fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Batch {
         return batch;
     }
     let brokers = survey.layout.brokers.iter();
-    let mut slots: BTreeMap<i32, _> =
+    let mut slots: BTreeMap<NodeId, _> =
         brokers.filter_map(|(id, broker)| Some((*id, (parallel, broker.room.clone()?)))).collect();
     for partition in &survey.layout.partitions {
         for id in partition.adding.iter().filter(|id| !partition.isr.contains(id)) {
@@ -131,8 +132,8 @@ fn startable(moves: &[Move], survey: &Survey, parallel: usize) -> Batch {
         let Some(partition) = survey.partition(&one.key).filter(|partition| partition.leader.is_some()) else {
             continue;
         };
-        let new: Vec<&i32> = one.targets.iter().filter(|id| !partition.adding.contains(id)).collect();
-        let can_take = |id: &&i32| slots.get(id).is_some_and(|(free, room)| *free > 0 && room.fits(one.bytes));
+        let new: Vec<&NodeId> = one.targets.iter().filter(|id| !partition.adding.contains(id)).collect();
+        let can_take = |id: &&NodeId| slots.get(id).is_some_and(|(free, room)| *free > 0 && room.fits(one.bytes));
         if !new.iter().all(can_take) || batch.moves.len() >= STARTS_MAX {
             continue;
         }
@@ -218,12 +219,13 @@ impl Mover<'_, '_> {
         }
         // A broker remembers the directory of a replica that it does not have yet, and answers REPLICA_NOT_AVAILABLE.
         for (broker, dirs) in dirs {
-            match self.client.alter_replica_log_dirs(broker, &dirs) {
+            match self.client.alter_replica_log_dirs(broker.0, &dirs) {
                 Err(error) if is_outage(&error) => return Ok(()),
                 result => drop(result.map_err(explain)?),
             }
         }
-        let wanted = chosen.iter().map(|index| (moves[*index].key.clone(), Some(moves[*index].to.clone()))).collect();
+        let wanted =
+            chosen.iter().map(|index| (moves[*index].key.clone(), Some(NodeId::to_wire(&moves[*index].to)))).collect();
         let results = match self.client.alter_reassignments(&wanted, false) {
             // The next survey shows whether the request took effect.
             Err(error) if is_outage(&error) => return Ok(()),
@@ -268,9 +270,11 @@ mod tests {
 
     #[test]
     fn stale_metadata_are_tolerated_and_a_cancellation_is_not() {
-        let before = PartitionState { replicas: vec![1, 2], ..PartitionState::default() };
-        let during = PartitionState { replicas: vec![1, 3], adding: vec![3], removing: vec![2], ..before.clone() };
-        let (mut one, start) = (Move::new(&before, &[1, 3], State::Running), Instant::now());
+        let ids = NodeId::from_wire;
+        let before = PartitionState { replicas: ids(&[1, 2]), ..PartitionState::default() };
+        let during =
+            PartitionState { replicas: ids(&[1, 3]), adding: ids(&[3]), removing: ids(&[2]), ..before.clone() };
+        let (mut one, start) = (Move::new(&before, &ids(&[1, 3]), State::Running), Instant::now());
         assert_eq!(one.observe(Some(&before), start), Ok(()));
         assert_eq!((one.observe(Some(&during), start + METADATA_LAG), one.state), (Ok(()), State::Running));
         assert_eq!(one.observe(Some(&before), start + METADATA_LAG), Ok(()));

@@ -16,6 +16,7 @@ use std::io::{IsTerminal, stdin};
 use std::time::{Duration, Instant};
 
 use metadata::planner::{FREE_PERCENT_MIN, Layout, PartitionState, Plan};
+use protocol::NodeId;
 
 use crate::argparse::{Option_, Parsed, flag, value};
 use crate::bootstrap;
@@ -147,7 +148,7 @@ impl<'a, 't> Mover<'a, 't> {
             let later = self.surveyor.survey(&mut self.client).map_err(survey::explain)?;
             let has_moved = |p: &&PartitionState| {
                 let now = later.partition(&(p.topic.clone(), p.number)).filter(|_| !p.is_reassigning());
-                let removing: Vec<i32> =
+                let removing: Vec<NodeId> =
                     p.replicas.iter().copied().filter(|id| now.is_some_and(|now| !now.replicas.contains(id))).collect();
                 !removing.is_empty() && is_selected(&later, &PartitionState { removing, ..(*p).clone() })
             };
@@ -166,8 +167,9 @@ impl<'a, 't> Mover<'a, 't> {
         let topics: BTreeSet<String> = selected.iter().map(|p| p.topic.clone()).collect();
         let min_isr = self.client.min_isr(&Vec::from_iter(topics)).unwrap_or_default();
         for p in selected {
-            let replicas = [&p.replicas[..], &p.removing].concat();
-            let cancellation = Cancellation { replicas: &replicas, isr: &p.isr, adding: &p.adding };
+            let replicas = NodeId::to_wire(&[&p.replicas[..], &p.removing].concat());
+            let (isr, adding) = (NodeId::to_wire(&p.isr), NodeId::to_wire(&p.adding));
+            let cancellation = Cancellation { replicas: &replicas, isr: &isr, adding: &adding };
             if let Some(warning) = cancellation.warning(&p.name(), min_isr.get(&p.topic).copied()) {
                 self.terminal.error(warning);
             }

@@ -7,6 +7,7 @@
 use std::fmt;
 use std::time::{Duration, Instant};
 
+use protocol::NodeId;
 use protocol::enums::config_operation::{APPEND, SUBTRACT};
 
 use crate::client::{Client, ClientError, Resource};
@@ -18,7 +19,7 @@ const VISIBLE_WITHIN: Duration = Duration::from_secs(10);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Job {
-    Drain(i32),
+    Drain(NodeId),
     Rebalance,
 }
 
@@ -144,7 +145,7 @@ mod tests {
 
     #[test]
     fn a_missing_entry_stops_new_moves_at_once_and_the_tool_if_it_stays_missing() {
-        let entry = |run: &str| (Job::Drain(3), run.to_owned());
+        let entry = |run: &str| (Job::Drain(NodeId(3)), run.to_owned());
         let mut ownership = Ownership { entries: vec![entry("own")], missing_since: None, has_company: false };
         let at = |lags: u32| Instant::now() + lags * METADATA_LAG;
         assert_eq!(ownership.observe(&[], at(0)), Ok(false));

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use metadata::planner::{Layout, Obstacle, PartitionState, Plan};
+use protocol::NodeId;
 
 use crate::progress::size;
 use crate::terminal::Terminal;
@@ -15,8 +16,8 @@ pub fn counted(count: usize, noun: &str) -> String {
     format!("{count} {noun}{}", if count == 1 { "" } else { "s" })
 }
 
-pub fn ids<'a>(brokers: impl IntoIterator<Item = &'a i32>, separator: &str) -> String {
-    brokers.into_iter().map(i32::to_string).collect::<Vec<_>>().join(separator)
+pub fn ids<'a>(brokers: impl IntoIterator<Item = &'a NodeId>, separator: &str) -> String {
+    brokers.into_iter().map(NodeId::to_string).collect::<Vec<_>>().join(separator)
 }
 
 /// Returns why a partition cannot move and the remedy, or `None` if it only has to wait. `drained` lists the brokers of the command.
@@ -91,7 +92,7 @@ pub fn print_plan(layout: &Layout, plan: &Plan, is_complete: bool, terminal: &mu
 
 fn broker_rows(layout: &Layout, plan: &Plan) -> Vec<Vec<String>> {
     // Each broker has its replicas, preferred leaders and bytes before and after the plan.
-    let mut sums: BTreeMap<i32, [[u64; 3]; 2]> = layout.brokers.keys().map(|id| (*id, Default::default())).collect();
+    let mut sums: BTreeMap<NodeId, [[u64; 3]; 2]> = layout.brokers.keys().map(|id| (*id, Default::default())).collect();
     for (index, partition) in layout.partitions.iter().enumerate() {
         let after = plan.moves.get(&index).unwrap_or(&partition.replicas);
         for (side, replicas) in [&partition.replicas, after].into_iter().enumerate() {
@@ -101,7 +102,7 @@ fn broker_rows(layout: &Layout, plan: &Plan) -> Vec<Vec<String>> {
             }
         }
     }
-    let row = |(id, [before, after]): (i32, [[u64; 3]; 2])| {
+    let row = |(id, [before, after]): (NodeId, [[u64; 3]; 2])| {
         let broker = layout.brokers.get(&id);
         let state = match broker.map(|broker| (broker.is_alive, &broker.room)) {
             None => "unregistered",

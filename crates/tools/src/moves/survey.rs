@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use metadata::planner::{BrokerState, DEVICE_TAG, DirSpace, Layout, PartitionState, Room};
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::DescribeLogDirsRequest;
 use protocol::wire::UnknownTags;
@@ -23,15 +24,15 @@ pub struct Survey {
     /// The index of each partition in the layout.
     indexes: BTreeMap<TopicPartition, usize>,
     /// The size and the directory of each replica on the brokers that answered.
-    replicas: BTreeMap<(TopicPartition, i32), (u64, String)>,
+    replicas: BTreeMap<(TopicPartition, NodeId), (u64, String)>,
     /// The directories on each disk of each broker's room.
-    pub dirs: BTreeMap<i32, Vec<Vec<String>>>,
+    pub dirs: BTreeMap<NodeId, Vec<Vec<String>>>,
     /// The brokers that have reported a device, as only Zwirn does.
-    pub zwirn_brokers: BTreeSet<i32>,
+    pub zwirn_brokers: BTreeSet<NodeId>,
     /// The brokers that have listed the replicas of all their directories, including those of hidden topics.
-    pub fully_listed: BTreeSet<i32>,
+    pub fully_listed: BTreeSet<NodeId>,
     /// The brokers that are not fenced and did not answer.
-    silent: BTreeSet<i32>,
+    silent: BTreeSet<NodeId>,
 }
 
 impl Survey {
@@ -40,12 +41,12 @@ impl Survey {
     }
 
     /// Returns the bytes of the partition that a broker has.
-    pub fn copied(&self, partition: &PartitionState, broker: i32) -> u64 {
+    pub fn copied(&self, partition: &PartitionState, broker: NodeId) -> u64 {
         let size = self.replicas.get(&((partition.topic.clone(), partition.number), broker));
         size.map_or(0, |(size, _)| partition.bytes.min(*size))
     }
 
-    pub fn is_cordoned(&self, broker: i32) -> bool {
+    pub fn is_cordoned(&self, broker: NodeId) -> bool {
         self.dirs.get(&broker).is_some_and(Vec::is_empty)
     }
 
@@ -112,16 +113,17 @@ impl Surveyor {
         let nodes = client.describe_cluster(true)?.nodes;
         self.probe.learn(&nodes);
         for node in nodes {
-            let room = match (!node.fenced).then(|| self.read_dirs(node.id, &mut survey)) {
+            let id = NodeId(node.id);
+            let room = match (!node.fenced).then(|| self.read_dirs(id, &mut survey)) {
                 None => None,
                 Some(Ok(room)) => room,
                 Some(Err(error)) if error.is_transient() => {
-                    survey.silent.insert(node.id);
+                    survey.silent.insert(id);
                     None
                 }
                 Some(Err(error)) => return Err(error),
             };
-            survey.layout.brokers.insert(node.id, BrokerState { rack: node.rack, is_alive: !node.fenced, room });
+            survey.layout.brokers.insert(id, BrokerState { rack: node.rack, is_alive: !node.fenced, room });
         }
         let mut running = client.reassignments()?;
         // The cache would keep deleted topics.
@@ -131,15 +133,18 @@ impl Surveyor {
             for (number, partition) in &topic.partitions {
                 let key = (name.clone(), *number);
                 let moves = running.remove(&key);
-                let mut replicas = moves.as_ref().map_or(&partition.replicas, |moves| &moves.replicas).clone();
-                let size = |id: &i32| survey.replicas.get(&(key.clone(), *id)).map(|(size, _)| *size);
-                let bytes = size(&partition.leader).or_else(|| replicas.iter().filter_map(size).max()).unwrap_or(0);
+                let mut replicas =
+                    NodeId::from_wire(moves.as_ref().map_or(&partition.replicas, |moves| &moves.replicas));
+                let leader = NodeId(partition.leader);
+                let size = |id: &NodeId| survey.replicas.get(&(key.clone(), *id)).map(|(size, _)| *size);
+                let bytes = size(&leader).or_else(|| replicas.iter().filter_map(size).max()).unwrap_or(0);
                 let (adding, removing) = moves.map(|moves| (moves.adding, moves.removing)).unwrap_or_default();
+                let (adding, removing) = (NodeId::from_wire(&adding), NodeId::from_wire(&removing));
                 replicas.retain(|id| !removing.contains(id));
-                let (isr, leader) = (partition.isr.clone(), Some(partition.leader).filter(|id| *id >= 0));
+                let (isr, leader) = (NodeId::from_wire(&partition.isr), Some(leader).filter(|id| id.is_known()));
                 // A broker that lists the replica is refilling it, or has a full disk.
-                let is_failed = |id: &i32| survey.dirs.contains_key(id) && size(id).is_none() && !isr.contains(id);
-                let offline = partition.offline_replicas.iter().copied().filter(is_failed).collect();
+                let is_failed = |id: &NodeId| survey.dirs.contains_key(id) && size(id).is_none() && !isr.contains(id);
+                let offline = partition.offline_replicas.iter().copied().map(NodeId).filter(is_failed).collect();
                 let (topic, number) = key.clone();
                 survey.indexes.insert(key, survey.layout.partitions.len());
                 survey.layout.partitions.push(PartitionState {
@@ -160,9 +165,9 @@ impl Surveyor {
     }
 
     /// Adds a broker's replicas to the survey, and returns its room if it has an online directory without a cordon.
-    fn read_dirs(&mut self, broker: i32, survey: &mut Survey) -> Result<Option<Room>, ClientError> {
+    fn read_dirs(&mut self, broker: NodeId, survey: &mut Survey) -> Result<Option<Room>, ClientError> {
         let request = |_: i16| DescribeLogDirsRequest { topics: None, unknown_tags: UnknownTags::one(DEVICE_TAG, &[]) };
-        let answer = self.probe.once(Target::Broker(broker), request)?;
+        let answer = self.probe.once(Target::Broker(broker.0), request)?;
         let response = answer.get()?;
         if response.error_code != 0 {
             return Err(ClientError::server(ErrorCode::from_i16(response.error_code), None));

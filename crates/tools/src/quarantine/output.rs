@@ -3,6 +3,7 @@
 use std::io;
 
 use chronicle::quarantine::EntryInfo;
+use protocol::LeaderEpoch;
 use protocol::records::{Record, Scratch};
 use storage::FileRef;
 
@@ -113,7 +114,7 @@ pub fn show(
             continue;
         };
         for record in records {
-            match (0..log_start).contains(&record.offset) {
+            match (0..log_start).contains(&record.offset.0) {
                 true => deleted += 1,
                 false => writeln!(out, "{}", record_line(&record, batch.header.partition_leader_epoch, state))?,
             }
@@ -125,7 +126,7 @@ pub fn show(
     Ok(())
 }
 
-fn record_line(record: &Record<'_>, epoch: i32, state: Option<TxnState>) -> String {
+fn record_line(record: &Record<'_>, epoch: LeaderEpoch, state: Option<TxnState>) -> String {
     let mut line = format!("offset={} epoch={epoch} time={}", record.offset, time(record.timestamp));
     if let Some(state) = state {
         line += &format!(" transaction={}", state.name());

@@ -6,6 +6,7 @@ use std::ops::Range;
 use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES, PAGE_ENTRIES, Request, Response, TAG};
+use protocol::Offset;
 use protocol::enums::replica_id;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -201,7 +202,7 @@ fn requested_start(
     let response = answer.get()?;
     let found = response.topics.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
     let field = found.unknown_tags.get(chronicle::LOG_START_TAG);
-    Ok(field.and_then(|bytes| LeaderStart::from_tag(found.offset, bytes)).map(|start| start.requested))
+    Ok(field.and_then(|bytes| LeaderStart::from_tag(Offset(found.offset), bytes)).map(|start| start.requested.0))
 }
 
 /// A partition as its leader serves it now.
@@ -276,8 +277,8 @@ impl<'a> LivePartition<'a> {
         self.window = fetch_offset..fetch_offset + 1;
         self.batches.clear();
         for batch in Batches::new(data.records.as_ref().map_or(&[], |records| records.bytes())).map_while(Result::ok) {
-            self.window.end = batch.header.next_offset();
-            self.batches.extend(batch.verify_crc().ok().map(|()| (batch.header.last_offset(), batch.header)));
+            self.window.end = batch.header.next_offset().0;
+            self.batches.extend(batch.verify_crc().ok().map(|()| (batch.header.last_offset().0, batch.header)));
         }
         Ok(())
     }

@@ -5,6 +5,7 @@ use std::io;
 use std::time::Duration;
 
 use chronicle::quarantine::EntryInfo;
+use protocol::Offset;
 use protocol::records::{BatchHeader, Record, Scratch};
 use storage::quarantine::Reason;
 
@@ -88,14 +89,14 @@ impl BatchFilter<'_> {
 
 /// The last offsets that a batch may have had, because no checksum covers its offset. `before` is the end of the previous batch in its
 /// entry, and `after` is the base offset of the next one.
-pub fn possible_places(header: &BatchHeader, before: Option<i64>, after: Option<i64>) -> Vec<i64> {
+pub fn possible_places(header: &BatchHeader, before: Option<Offset>, after: Option<Offset>) -> Vec<i64> {
     let (base, last) = (header.base_offset, header.last_offset());
-    let bases: Vec<i64> = match (before, after) {
+    let bases: Vec<Offset> = match (before, after) {
         _ if before == Some(base) || after == Some(header.next_offset()) => Vec::new(),
         (Some(before), Some(after)) => vec![before, after.saturating_sub(header.next_offset() - base)],
-        _ => (0..63).map(|bit| base ^ (1 << bit)).collect(),
+        _ => (0..63).map(|bit| Offset(base.0 ^ (1 << bit))).collect(),
     };
-    let mut places: Vec<i64> = bases.iter().map(|other| other.saturating_add(last - base)).chain([last]).collect();
+    let mut places: Vec<i64> = bases.iter().map(|other| other.saturating_add(last - base).0).chain([last.0]).collect();
     places.sort_unstable();
     places
 }
@@ -110,23 +111,23 @@ pub fn fate(
     is_damaged: bool,
 ) -> Result<Option<Skip>, ClientError> {
     for place in places {
-        if batch_at(*place)?.is_some_and(|found| found.last_offset() == *place && found.crc == header.crc) {
+        if batch_at(*place)?.is_some_and(|found| found.last_offset().0 == *place && found.crc == header.crc) {
             return Ok(Some(Skip::Present));
         }
     }
     let last = header.last_offset();
     // A cleaner keeps these fields. A log that has lost its end gives the offsets to batches of a later leader epoch.
     let origin = |h: &BatchHeader| (h.base_offset, h.last_offset_delta, h.producer_id, h.base_sequence);
-    let has_same_epoch = |h: &BatchHeader| match (h.partition_leader_epoch ^ header.partition_leader_epoch).count_ones()
-    {
-        0 => true,
-        // The flipped bit may have been the entry's damage.
-        1 => h.max_timestamp == header.max_timestamp,
-        _ => false,
-    };
-    Ok(match batch_at(last)? {
+    let has_same_epoch =
+        |h: &BatchHeader| match (h.partition_leader_epoch.0 ^ header.partition_leader_epoch.0).count_ones() {
+            0 => true,
+            // The flipped bit may have been the entry's damage.
+            1 => h.max_timestamp == header.max_timestamp,
+            _ => false,
+        };
+    Ok(match batch_at(last.0)? {
         _ if !is_damaged => None,
-        _ if last < log_start => Some(Skip::Expired),
+        _ if last.0 < log_start => Some(Skip::Expired),
         // Lost offsets have a placeholder instead.
         Some(found) if found.base_offset > last => Some(Skip::Compacted),
         Some(found) if origin(&found) != origin(header) || !has_same_epoch(&found) => None,
@@ -285,7 +286,7 @@ impl Replay<'_> {
             let (skip, state) =
                 (filter.skip(entry, &batch.header, &places)?, filter.transactions.state(&batch.header)?);
             for record in records {
-                match (0..log_start).contains(&record.offset).then_some(Skip::BelowLogStart).or(skip) {
+                match (0..log_start).contains(&record.offset.0).then_some(Skip::BelowLogStart).or(skip) {
                     Some(skip) => *self.skipped.entry(skip).or_default() += 1,
                     None => self.send(entry, &batch.header, &record, state)?,
                 }
@@ -324,9 +325,9 @@ impl Replay<'_> {
             value: record.value,
             headers: &headers,
             timestamp_ms: if record.timestamp < 0 { wall_ms() } else { record.timestamp },
-            tag: record.offset as u64,
+            tag: record.offset.0 as u64,
         });
-        result.map_err(|error| self.write_failure(record.offset, &error))
+        result.map_err(|error| self.write_failure(record.offset.0, &error))
     }
 
     /// Counts the acknowledged records, and returns the first failure.

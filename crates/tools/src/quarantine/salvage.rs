@@ -5,13 +5,14 @@ use std::io;
 
 use chronicle::quarantine::EntryInfo;
 use protocol::records::{Batch, BatchHeader, ControlRecordType, Scratch};
+use protocol::{LeaderEpoch, Offset};
 use storage::FileRef;
 use storage::scan::{OffsetChain, Scanner};
 
 use super::is_expired_by_leader;
 
 /// The base offset, leader epoch and checksum, which are equal on all replicas that hold a batch.
-pub type BatchId = (i64, i32, u32);
+pub type BatchId = (Offset, LeaderEpoch, u32);
 
 pub fn batch_id(header: &BatchHeader) -> BatchId {
     (header.base_offset, header.partition_leader_epoch, header.crc)
@@ -32,12 +33,12 @@ pub struct EntryReader {
 
 impl EntryReader {
     pub fn new(file: FileRef, entry: &EntryInfo) -> EntryReader {
-        let chain = OffsetChain::new(entry.first_offset.max(0));
+        let chain = OffsetChain::new(Offset(entry.first_offset.max(0)));
         EntryReader { scanner: Scanner::new(file, entry.bytes), chain, position: 0, end: entry.bytes }
     }
 
     /// The base offset in the header behind the next piece, if that piece is a batch.
-    pub fn following_offset(&mut self) -> io::Result<Option<i64>> {
+    pub fn following_offset(&mut self) -> io::Result<Option<Offset>> {
         let Some(next) = self.scanner.header_at(self.position)? else { return Ok(None) };
         Ok(self.scanner.header_at(self.position + next.size() as u64)?.map(|header| header.base_offset))
     }

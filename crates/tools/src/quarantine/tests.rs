@@ -1,6 +1,7 @@
 use protocol::records::{
     Batch, BatchBuilder, BatchHeader, BatchSpec, ControlRecordType, end_txn_marker, set_base_offset,
 };
+use protocol::{LeaderEpoch, Offset};
 use storage::mem::MemDisk;
 use storage::{Disk, FileRef, OpenMode};
 
@@ -9,7 +10,7 @@ use super::salvage::{EntryReader, Piece};
 use super::*;
 
 fn data(base_offset: i64, transactional: bool, value: &[u8]) -> Vec<u8> {
-    let spec = BatchSpec { base_offset, producer_id: 7, transactional, ..Default::default() };
+    let spec = BatchSpec { base_offset: Offset(base_offset), producer_id: 7, transactional, ..Default::default() };
     let mut builder = BatchBuilder::new(spec);
     builder.append(0, None, Some(value), &[]);
     builder.build()
@@ -22,7 +23,7 @@ fn txn(offset: i64) -> Vec<u8> {
 fn marker(offset: i64, commits: bool) -> Vec<u8> {
     let kind = if commits { ControlRecordType::Commit } else { ControlRecordType::Abort };
     let mut batch = end_txn_marker(7, 0, kind, 0, 0);
-    set_base_offset(&mut batch, offset);
+    set_base_offset(&mut batch, Offset(offset));
     batch
 }
 
@@ -140,12 +141,12 @@ fn a_lowered_offset_is_corrected_and_a_raised_one_moves_no_other_batch() {
         let fixture = Fixture::default().with(1, 0, &batches);
         let file = fixture.open(&fixture.entries[0]);
         let (summary, _) =
-            storage::scan::Scanner::new(file.clone(), fixture.entries[0].bytes).summarize(0, 80).unwrap();
-        assert_eq!(Some(&summary.last_offset), expected.iter().max());
-        let entry = EntryInfo { first_offset: summary.first_offset, ..fixture.entries[0].clone() };
+            storage::scan::Scanner::new(file.clone(), fixture.entries[0].bytes).summarize(0, Offset(80)).unwrap();
+        assert_eq!(Some(&summary.last_offset.0), expected.iter().max());
+        let entry = EntryInfo { first_offset: summary.first_offset.0, ..fixture.entries[0].clone() };
         let (mut reader, mut offsets) = (EntryReader::new(file, &entry), Vec::new());
         while let Some(Piece::Batch(batch)) = reader.next_piece().unwrap() {
-            offsets.extend(batch.records(&mut Default::default()).unwrap().map(|record| record.unwrap().offset));
+            offsets.extend(batch.records(&mut Default::default()).unwrap().map(|record| record.unwrap().offset.0));
         }
         assert_eq!(offsets, expected);
     }
@@ -157,13 +158,13 @@ fn replay_takes_only_the_same_batch_for_present() {
         BatchHeader { last_offset_delta: 1, records_count: 2, ..Batch::parse(&data(8, false, b"")).unwrap().header };
     let fate_of = |header: BatchHeader, live: BatchHeader| {
         let places = possible_places(&header, None, None);
-        fate(&mut |offset| Ok((offset <= live.last_offset()).then_some(live)), 0, &header, &places, true).unwrap()
+        fate(&mut |offset| Ok((offset <= live.last_offset().0).then_some(live)), 0, &header, &places, true).unwrap()
     };
     let with_horizon = BatchHeader { crc: !ours.crc, attributes: 0x40, ..ours };
     let thinned = BatchHeader { crc: !ours.crc, records_count: 1, ..ours };
-    assert_eq!(fate_of(BatchHeader { base_offset: 8 | 64, ..ours }, ours), Some(Skip::Present));
+    assert_eq!(fate_of(BatchHeader { base_offset: Offset(8 | 64), ..ours }, ours), Some(Skip::Present));
     assert_eq!(fate_of(ours, with_horizon), Some(Skip::Present));
-    let flipped = BatchHeader { partition_leader_epoch: ours.partition_leader_epoch ^ 1, ..ours };
+    let flipped = BatchHeader { partition_leader_epoch: LeaderEpoch(ours.partition_leader_epoch.0 ^ 1), ..ours };
     assert_eq!(fate_of(flipped, with_horizon), Some(Skip::Present));
     assert_eq!(fate_of(ours, thinned), Some(Skip::Compacted));
     // An entry may hold a batch that was compacted before the damage.
@@ -175,7 +176,7 @@ fn replay_takes_only_the_same_batch_for_present() {
         assert_eq!(
             fate_of(
                 ours,
-                BatchHeader { partition_leader_epoch: ours.partition_leader_epoch ^ 1, max_timestamp: 9, ..live }
+                BatchHeader { partition_leader_epoch: flipped.partition_leader_epoch, max_timestamp: 9, ..live }
             ),
             None,
             "the offsets were used again"

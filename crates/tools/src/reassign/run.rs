@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::time::{Duration, Instant};
 
 use metadata::controller::{Placer, UsableBroker};
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 
 use super::plan::{self, Assignment, Plan, Replica, ids, shown};
@@ -111,7 +112,7 @@ impl Run<'_, '_> {
         let nodes = self.client.describe_cluster(false)?.nodes;
         let wanted = nodes.into_iter().filter(|node| brokers.contains(&node.id));
         let usable: Vec<UsableBroker> = wanted
-            .map(|node| UsableBroker { id: node.id, rack: node.rack.filter(|_| by_rack), fenced: false })
+            .map(|node| UsableBroker { id: NodeId(node.id), rack: node.rack.filter(|_| by_rack), fenced: false })
             .collect();
         let without = usable.iter().filter(|broker| broker.rack.is_none()).count();
         if by_rack && without != 0 && without != usable.len() {
@@ -488,7 +489,7 @@ fn propose(current: &Assignment, usable: &[UsableBroker]) -> Result<Assignment, 
             return Err(Failure::thrown(&class, why));
         }
         for (partition, _) in (0..).zip(0..partitions) {
-            out.insert((topic.to_owned(), partition), placer.place(factor, &mut rng));
+            out.insert((topic.to_owned(), partition), NodeId::to_wire(&placer.place(factor, &mut rng)));
         }
     }
     Ok(out)

@@ -9,6 +9,7 @@ use protocol::messages::{
 };
 use protocol::records::{BatchBuilder, BatchSpec, ControlRecordType, control_key};
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 
 pub const BOOTSTRAP_CHECKPOINT: &str = "bootstrap.checkpoint";
 pub const FIRST_SNAPSHOT: &str = "00000000000000000000-0000000000.checkpoint";
@@ -52,7 +53,12 @@ struct SnapshotWriter {
 
 impl SnapshotWriter {
     fn batch(&mut self, at_ms: i64, control: bool, records: &[(Option<[u8; 4]>, Vec<u8>)]) {
-        let spec = BatchSpec { base_offset: self.next, partition_leader_epoch: 0, control, ..Default::default() };
+        let spec = BatchSpec {
+            base_offset: Offset(self.next),
+            partition_leader_epoch: LeaderEpoch::ZERO,
+            control,
+            ..Default::default()
+        };
         let mut builder = BatchBuilder::new(spec);
         for (key, value) in records {
             builder.append(at_ms, key.as_ref().map(|key| key.as_slice()), Some(value), &[]);

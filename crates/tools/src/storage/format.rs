@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use metadata::config::NodeConfig;
 use metadata::features::{KRAFT_VERSION, METADATA_VERSION, MetadataVersion, SUPPORTED};
+use protocol::NodeId;
 use protocol::messages::UserScramCredentialRecord;
 use protocol::wire::Uuid;
 use storage::real::RealDisk;
@@ -22,7 +23,7 @@ use crate::terminal::{Terminal, wall_ms};
 #[derive(Clone, Debug)]
 pub struct Formatting {
     pub cluster_id: String,
-    pub node_id: i32,
+    pub node_id: NodeId,
     pub directories: Vec<PathBuf>,
     pub metadata_directory: PathBuf,
     pub is_controller: bool,
@@ -144,7 +145,7 @@ impl Formatting {
         match &self.voters {
             _ if dir != self.metadata_directory => "data directory",
             None => "metadata directory",
-            Some(voters) if voters.iter().any(|voter| voter.id == self.node_id) => "dynamic metadata voter directory",
+            Some(voters) if voters.iter().any(|voter| voter.id == self.node_id.0) => "dynamic metadata voter directory",
             Some(_) => "dynamic metadata directory",
         }
     }
@@ -152,7 +153,7 @@ impl Formatting {
     /// A voter's metadata directory gets the id from the initial voter list. Other directories get a random id.
     fn directory_id(&self, dir: &Path) -> Uuid {
         let voters = self.voters.iter().flatten();
-        let own = voters.filter(|_| dir == self.metadata_directory).find(|voter| voter.id == self.node_id);
+        let own = voters.filter(|_| dir == self.metadata_directory).find(|voter| voter.id == self.node_id.0);
         own.map_or_else(random_uuid, |voter| voter.directory_id)
     }
 
@@ -176,7 +177,7 @@ fn only_voter(config: &NodeConfig) -> Result<Voter, String> {
     }
     let listener = config.controller_advertised.first().ok_or("No controller listeners found.")?;
     let host = if listener.host.is_empty() { "localhost".to_owned() } else { listener.host.clone() };
-    Ok(Voter { id: config.node_id, host, port: listener.port, directory_id: random_uuid() })
+    Ok(Voter { id: config.node_id.0, host, port: listener.port, directory_id: random_uuid() })
 }
 
 /// Checks that the formatted directories belong to this node and cluster, then formats the others.

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::path::Path;
 
 use metadata::config::NodeConfig;
+use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::real::RealDisk;
 use storage::{META_PROPERTIES, MetaProperties, logs_in, parse_partition_dir};
@@ -58,7 +59,7 @@ pub fn run(config: &NodeConfig, cluster_id: Option<&str>, terminal: &mut Termina
     let mut taken: Vec<Uuid> = known.iter().filter_map(|meta| meta.directory_id).collect();
     let count = lost.len();
     for (dir, logs) in lost {
-        let voter = cluster.voter_directory(config.node_id).filter(|_| dir == config.metadata_log_dir);
+        let voter = cluster.voter_directory(config.node_id.0).filter(|_| dir == config.metadata_log_dir);
         let found = voter.or_else(|| directory_id(&cluster, config.node_id, &logs, &taken, count));
         let id = found.unwrap_or_else(random_uuid);
         taken.push(id);
@@ -96,7 +97,7 @@ pub fn at_start(config: &NodeConfig) -> Option<String> {
 }
 
 /// Finds the id that the cluster has for the directory with these logs. `lost` counts the directories without an id.
-fn directory_id(cluster: &Cluster, node: i32, logs: &[String], taken: &[Uuid], lost: usize) -> Option<Uuid> {
+fn directory_id(cluster: &Cluster, node: NodeId, logs: &[String], taken: &[Uuid], lost: usize) -> Option<Uuid> {
     let of_node = &cluster.image.brokers.get(&node)?.log_dirs;
     let free: Vec<Uuid> = of_node.iter().copied().filter(|id| !taken.contains(id)).collect();
     let mut votes: BTreeMap<Uuid, usize> = BTreeMap::new();

@@ -4,6 +4,7 @@ use std::fs;
 
 use metadata::ConfigResource;
 use metadata::config::NodeConfig;
+use protocol::NodeId;
 use protocol::error::ErrorCode;
 use protocol::messages::{ConfigRecord, MetadataRecord};
 use protocol::wire::Uuid;
@@ -283,7 +284,7 @@ fn a_server_refuses_what_it_would_lose() {
 fn a_server_refuses_the_wrong_directory() {
     let dir = Copy::new("start-owner");
     let mut other = config(&dir, "");
-    other.node_id = 2;
+    other.node_id = NodeId(2);
     let why = before_start(&other).unwrap_err();
     assert!(why.contains("meta.properties") && why.contains("node.id=1, the configuration says node.id=2"), "{why}");
     dir.change("meta.properties", |text| *text = b"version=0\nbroker.id=1\ncluster.id=x\n".to_vec());

@@ -8,6 +8,7 @@ use std::ops::Range;
 
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset};
 use storage::compare::{Comparison, ComparisonPlan, Report, UnreadRange};
 
 use crate::argparse::{Parsed, Program, append, flag, selector, value};
@@ -58,14 +59,14 @@ struct Layout {
 struct Target {
     key: TopicPartition,
     /// The offsets reach from the leader's log start to its last stable offset. An error says why they are unknown.
-    plan: Result<(Layout, Range<i64>), String>,
+    plan: Result<(Layout, Range<Offset>), String>,
     /// An open transaction keeps these offsets, up to the high watermark, out of the comparison.
-    unstable: Option<Range<i64>>,
+    unstable: Option<Range<Offset>>,
 }
 
 impl Target {
     fn offset_count(&self) -> u64 {
-        self.plan.as_ref().map_or(0, |(_, offsets)| offsets.end.saturating_sub(offsets.start).max(0) as u64)
+        self.plan.as_ref().map_or(0, |(_, offsets)| offsets.end.saturating_since(offsets.start).max(0) as u64)
     }
 }
 
@@ -165,7 +166,7 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
         });
     let target = |(key, layout): (TopicPartition, Result<Layout, String>)| {
         let [start, high_watermark, end] = [&starts, &high_watermarks, &ends].map(|found| match found.get(&key) {
-            Some(Ok(found)) if found.offset >= 0 => Ok(found.offset),
+            Some(Ok(found)) if found.offset >= 0 => Ok(Offset(found.offset)),
             Some(Err(error)) => Err(format!("the leader does not report its offsets: {error}")),
             _ => Err("the leader does not report its offsets".to_owned()),
         });
@@ -205,17 +206,17 @@ impl Verifier {
 
     fn compare(&mut self, target: &Target) -> Result<Report, String> {
         let (layout, offsets) = target.plan.clone()?;
-        let (brokers, is_compacted) = (layout.brokers.clone(), layout.is_compacted);
+        let (brokers, is_compacted) = (NodeId::from_wire(&layout.brokers), layout.is_compacted);
         let plan = ComparisonPlan { brokers, offsets: offsets.clone(), is_compacted, keys_max: KEYS_MAX };
         let (mut comparison, mut reached) = (Comparison::new(plan), 0);
         while let Some((broker, query)) = comparison.next_query() {
-            reached = (query.from.saturating_sub(offsets.start).max(0) as u64).clamp(reached, target.offset_count());
+            reached = (query.from.saturating_since(offsets.start).max(0) as u64).clamp(reached, target.offset_count());
             let (done, (topic, partition)) = (self.done.saturating_add(reached), &target.key);
             let mut show = |bytes| {
                 self.progress
                     .update(done, self.total, || format!("Comparing {topic}-{partition}, {} read", size(bytes)));
             };
-            match self.reader.digest(broker, (&target.key, layout.topic_id), query, &mut show) {
+            match self.reader.digest(broker.0, (&target.key, layout.topic_id), query, &mut show) {
                 Ok(digest) => comparison.on_digest(digest),
                 Err(ReadFailure { resume_at, reason }) => comparison.on_unreadable(resume_at, &reason),
             }
@@ -233,13 +234,13 @@ impl Verifier {
     }
 
     /// The comparison of an empty range reads no replica, but a replica that is down must not count as equal.
-    fn probe_unread_replicas(&mut self, key: &TopicPartition, layout: &Layout, end: i64, report: &mut Report) {
+    fn probe_unread_replicas(&mut self, key: &TopicPartition, layout: &Layout, end: Offset, report: &mut Report) {
         if layout.brokers.len() < 2 || !report.log_starts.is_empty() || !report.unread.is_empty() {
             return;
         }
         for &broker in &layout.brokers {
             if let Err(reason) = self.reader.probe(broker, key) {
-                report.unread.push(UnreadRange { broker, offsets: end..end, reason });
+                report.unread.push(UnreadRange { broker: NodeId(broker), offsets: end..end, reason });
             }
         }
     }
@@ -249,7 +250,7 @@ impl Verifier {
         &mut self,
         key: &TopicPartition,
         layout: &Layout,
-        offsets: Range<i64>,
+        offsets: Range<Offset>,
         report: &mut Report,
     ) {
         let Some((&leader, followers)) = layout.brokers.split_first() else { return };
@@ -257,7 +258,7 @@ impl Verifier {
         let highest = followers.iter().filter_map(|broker| stable(*broker)).max();
         if highest > Some(offsets.start) && stable(leader) == Some(offsets.start) {
             let reason = "a transaction is open there, which has ended on another replica".to_owned();
-            report.unread.push(UnreadRange { broker: leader, offsets, reason });
+            report.unread.push(UnreadRange { broker: NodeId(leader), offsets, reason });
         }
     }
 

@@ -3,6 +3,7 @@
 use std::ops::Range;
 
 use chronicle::sanitize;
+use protocol::{NodeId, Offset};
 use serde_json::{Value, json};
 use storage::compare::{Difference, DifferenceKind, Report, UnreadRange};
 
@@ -92,7 +93,7 @@ fn describe(target: &Target, result: &Result<Report, String>) -> Vec<String> {
         ));
     }
     // Each replica applies retention on its own schedule, so this is no difference.
-    let earliest = report.log_starts.iter().map(|(_, start)| *start).fold(i64::MAX, i64::min).max(offsets.start);
+    let earliest = report.log_starts.iter().map(|(_, start)| *start).fold(Offset::MAX, Offset::min).max(offsets.start);
     for (broker, start) in report.log_starts.iter().filter(|(_, start)| *start > earliest) {
         lines.push(format!("note: the log of broker {broker} starts at offset {start}, and another one at {earliest}"));
     }
@@ -100,8 +101,8 @@ fn describe(target: &Target, result: &Result<Report, String>) -> Vec<String> {
 }
 
 fn to_json(target: &Target, result: &Result<Report, String>, verdict: &str) -> Value {
-    let with_offsets = |mut object: Value, offsets: &Range<i64>| {
-        (object["first_offset"], object["last_offset"]) = (offsets.start.into(), (offsets.end - 1).into());
+    let with_offsets = |mut object: Value, offsets: &Range<Offset>| {
+        (object["first_offset"], object["last_offset"]) = (offsets.start.0.into(), (offsets.end - 1).0.into());
         object
     };
     let difference = |d: &Difference| {
@@ -111,13 +112,14 @@ fn to_json(target: &Target, result: &Result<Report, String>, verdict: &str) -> V
             DifferenceKind::MissingValues => "missing-values",
             DifferenceKind::MissingTombstones => "missing-tombstones",
         };
-        with_offsets(json!({"kind": kind, "brokers": d.brokers, "others": d.others, "text": d.to_string()}), &d.offsets)
+        let (brokers, others) = (NodeId::to_wire(&d.brokers), NodeId::to_wire(&d.others));
+        with_offsets(json!({"kind": kind, "brokers": brokers, "others": others, "text": d.to_string()}), &d.offsets)
     };
-    let unread = |r: &UnreadRange| with_offsets(json!({"broker": r.broker, "reason": r.reason}), &r.offsets);
+    let unread = |r: &UnreadRange| with_offsets(json!({"broker": r.broker.0, "reason": r.reason}), &r.offsets);
     let mut object = json!({"topic": target.key.0, "partition": target.key.1, "result": verdict});
     match (result, &target.plan) {
         (Ok(report), Ok((layout, offsets))) => {
-            let log_start = |(broker, start): &(i32, i64)| json!({"broker": broker, "offset": start});
+            let log_start = |(broker, start): &(NodeId, Offset)| json!({"broker": broker.0, "offset": start.0});
             object["replicas"] = layout.brokers.clone().into();
             object["compared_by"] = if report.is_by_key { "key" } else { "batch" }.into();
             object["differences"] = report.differences.iter().map(difference).collect();

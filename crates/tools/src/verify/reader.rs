@@ -10,6 +10,7 @@ use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsets
 use protocol::messages::{DescribeClusterRequest, FetchRequest, ListOffsetsRequest};
 use protocol::records::{Batches, Scratch};
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{LeaderEpoch, Offset};
 use storage::compare::{Digest, DigestBuilder, DigestQuery, DigestRequest, Granularity};
 
 use crate::client::consumer::{EARLIEST, TopicPartition};
@@ -31,7 +32,7 @@ type PartitionRef<'a> = (&'a TopicPartition, Uuid);
 
 pub struct ReadFailure {
     /// The replica is readable again from this offset on.
-    pub resume_at: Option<i64>,
+    pub resume_at: Option<Offset>,
     pub reason: String,
 }
 
@@ -144,18 +145,19 @@ impl ReplicaReader {
     }
 
     /// Returns `None` if the broker does not answer a fetch at this offset.
-    pub fn last_stable_offset(&mut self, broker: i32, partition: PartitionRef<'_>, offset: i64) -> Option<i64> {
+    pub fn last_stable_offset(&mut self, broker: i32, partition: PartitionRef<'_>, offset: Offset) -> Option<Offset> {
         let build = |_| FetchRequest { max_wait_ms: 0, ..fetch_request(partition, offset, 1) };
         let answer = self.client.once(Target::Broker(broker), build).ok()?;
         let response = answer.get().ok()?;
         let data = response.responses.first()?.partitions.first()?;
-        (data.error_code == 0).then_some(data.last_stable_offset)
+        (data.error_code == 0).then_some(Offset(data.last_stable_offset))
     }
 
     /// Asks for the smallest digest, which says whether the log has a cleaner offset. Returns `None` if the broker gives
     /// none, for example because it runs Apache Kafka or the user lacks ClusterAction.
     pub fn was_cleaned(&mut self, broker: i32, topic_id: Uuid, partition: i32, leader_epoch: i32) -> Option<bool> {
-        let query = DigestQuery { granularity: Granularity::Batch, from: 0, until: 1 };
+        let query = DigestQuery { granularity: Granularity::Batch, from: Offset::ZERO, until: Offset(1) };
+        let leader_epoch = LeaderEpoch(leader_epoch);
         let request = DigestRequest { topic_id, partition, leader_epoch, is_after_repair: false, query }.encode();
         let build = |_: i16| DescribeClusterRequest {
             unknown_tags: UnknownTags::one(chronicle::DIGEST_TAG, &request),
@@ -168,7 +170,7 @@ impl ReplicaReader {
     }
 
     /// Probes at doubling distances until an offset is readable, and then bisects.
-    fn find_end_of_damage(&mut self, broker: i32, partition: PartitionRef<'_>, query: DigestQuery) -> Option<i64> {
+    fn find_end_of_damage(&mut self, broker: i32, partition: PartitionRef<'_>, query: DigestQuery) -> Option<Offset> {
         let (mut damaged, mut readable, mut distance) = (query.from, query.until, 1i64);
         while readable - damaged > 1 {
             let from = damaged + distance.min((readable - damaged) / 2);
@@ -212,8 +214,10 @@ impl ReplicaReader {
             ErrorCode::None => {}
             code => return self.on_error(broker, partition, query, code),
         }
-        let mut builder = DigestBuilder::new(query, data.log_start_offset, data.last_stable_offset);
-        builder.set_aborted(data.aborted_transactions.iter().flatten().map(|txn| (txn.first_offset, txn.producer_id)));
+        let mut builder = DigestBuilder::new(query, Offset(data.log_start_offset), Offset(data.last_stable_offset));
+        builder.set_aborted(
+            data.aborted_transactions.iter().flatten().map(|txn| (Offset(txn.first_offset), txn.producer_id)),
+        );
         // A response may end with a part of a batch. Damage behind the first batch is met again by the next fetch.
         for batch in Batches::new(records).map_while(Result::ok) {
             if builder.is_full() || builder.add(&batch, &mut self.scratch).is_err() {
@@ -222,7 +226,7 @@ impl ReplicaReader {
         }
         match builder.next_offset() > query.from {
             true => Ok(builder.finish()),
-            false if data.last_stable_offset <= query.from => Err(lagging()),
+            false if data.last_stable_offset <= query.from.0 => Err(lagging()),
             false if !records.is_empty() => Err(FetchError::Damaged),
             false => {
                 builder.skip_to(query.until);
@@ -254,7 +258,7 @@ impl ReplicaReader {
         }
     }
 
-    fn log_start(&mut self, broker: i32, (topic, partition): &TopicPartition) -> Result<Option<i64>, ClientError> {
+    fn log_start(&mut self, broker: i32, (topic, partition): &TopicPartition) -> Result<Option<Offset>, ClientError> {
         let build = |_: i16| {
             let wanted =
                 ListOffsetsPartition { partition_index: *partition, timestamp: EARLIEST, ..Default::default() };
@@ -265,17 +269,21 @@ impl ReplicaReader {
         let answer = self.client.once(Target::Broker(broker), build)?;
         let response = answer.get()?;
         let found = response.topics.first().and_then(|topic| topic.partitions.first());
-        Ok(found.filter(|found| found.error_code == 0).map(|found| found.offset))
+        Ok(found.filter(|found| found.error_code == 0).map(|found| Offset(found.offset)))
     }
 }
 
 fn fetch_request(
     ((name, partition), topic_id): PartitionRef<'_>,
-    fetch_offset: i64,
+    fetch_offset: Offset,
     max_bytes: i32,
 ) -> FetchRequest<'_> {
-    let wanted =
-        FetchPartition { partition: *partition, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
+    let wanted = FetchPartition {
+        partition: *partition,
+        fetch_offset: fetch_offset.0,
+        partition_max_bytes: max_bytes,
+        ..Default::default()
+    };
     FetchRequest {
         max_wait_ms: RETRY_PAUSE.as_millis() as i32,
         min_bytes: 1,

@@ -86,7 +86,7 @@ fn read(settings: Settings, topic: String, stop: &AtomicBool, count: &AtomicU64)
             if let Some(number) = value.strip_prefix("record ").and_then(|number| number.parse().ok()) {
                 *seen.times.entry(number).or_default() += 1;
             }
-            next.insert((message.topic.to_owned(), message.partition), message.record.offset + 1);
+            next.insert((message.topic.to_owned(), message.partition), message.record.offset.0 + 1);
             true
         });
         count.store(seen.times.len() as u64, Ordering::Relaxed);

@@ -4,12 +4,12 @@ use std::sync::Arc;
 
 use coordinator::convert_batches;
 use coordinator::share_state::*;
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::*;
 use protocol::wire::{DecodeError, EncodeError, UnknownTags, Uuid};
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 
 use crate::gateway::{Context, ReplyTo};
 use crate::links::Outgoing;
@@ -69,22 +69,22 @@ pub(super) fn build_request(api: ApiKey, group: &str, items: &[(Uuid, i32, &Stat
             InitializeShareGroupStateRequest,
             initialize_share_group_state_request::InitializeStateData,
             |out, item| if let StateRequest::Initialize { state_epoch, start_offset } = item {
-                (out.state_epoch, out.start_offset) = (*state_epoch, *start_offset);
+                (out.state_epoch, out.start_offset) = (*state_epoch, start_offset.0);
             }
         ),
         ApiKey::ReadShareGroupState => {
             request!(ReadShareGroupStateRequest, read_share_group_state_request::ReadStateData, |out, item| {
                 if let StateRequest::Read { leader_epoch } = item {
-                    out.leader_epoch = *leader_epoch;
+                    out.leader_epoch = leader_epoch.0;
                 }
             })
         }
         ApiKey::WriteShareGroupState => {
             request!(WriteShareGroupStateRequest, write_share_group_state_request::WriteStateData, |out, item| {
                 if let StateRequest::Write(write) = item {
-                    (out.state_epoch, out.leader_epoch) = (write.state_epoch, write.leader_epoch);
+                    (out.state_epoch, out.leader_epoch) = (write.state_epoch, write.leader_epoch.0);
                     (out.start_offset, out.delivery_complete_count) =
-                        (write.start_offset, write.delivery_complete_count);
+                        (write.start_offset.0, write.delivery_complete_count);
                     out.state_batches = convert_batches!(write.batches => write_share_group_state_request::StateBatch, Default::default());
                 }
             })
@@ -134,15 +134,15 @@ pub(crate) fn parse_request(cx: &Context, body: &[u8]) -> Result<(Arc<str>, Item
     Ok(match cx.reply.key {
         ApiKey::InitializeShareGroupState => parse!(InitializeShareGroupStateRequest, |p| StateRequest::Initialize {
             state_epoch: p.state_epoch,
-            start_offset: p.start_offset
+            start_offset: Offset(p.start_offset)
         }),
         ApiKey::ReadShareGroupState => {
-            parse!(ReadShareGroupStateRequest, |p| StateRequest::Read { leader_epoch: p.leader_epoch })
+            parse!(ReadShareGroupStateRequest, |p| StateRequest::Read { leader_epoch: LeaderEpoch(p.leader_epoch) })
         }
         ApiKey::WriteShareGroupState => parse!(WriteShareGroupStateRequest, |p| StateRequest::Write(StateWrite {
             state_epoch: p.state_epoch,
-            leader_epoch: p.leader_epoch,
-            start_offset: p.start_offset,
+            leader_epoch: LeaderEpoch(p.leader_epoch),
+            start_offset: Offset(p.start_offset),
             delivery_complete_count: p.delivery_complete_count,
             batches: convert_batches!(p.state_batches => StateBatch),
         })),
@@ -170,7 +170,7 @@ pub(super) fn encode_response(reply: ReplyTo, items: &Items<StateResult>) -> Res
         ApiKey::ReadShareGroupState => {
             response!(ReadShareGroupStateResponse, read_share_group_state_response::ReadStateResult, |out, found| {
                 if let StateResponse::State(state) = found {
-                    (out.state_epoch, out.start_offset) = (state.state_epoch, state.start_offset);
+                    (out.state_epoch, out.start_offset) = (state.state_epoch, state.start_offset.0);
                     out.state_batches = convert_batches!(state.batches => read_share_group_state_response::StateBatch, Default::default());
                 }
             })
@@ -185,9 +185,9 @@ pub(super) fn encode_response(reply: ReplyTo, items: &Items<StateResult>) -> Res
             ReadShareGroupStateSummaryResponse,
             read_share_group_state_summary_response::ReadStateSummaryResult,
             |out, found| if let StateResponse::Summary(summary) = found {
-                (out.state_epoch, out.leader_epoch) = (summary.state_epoch, summary.leader_epoch);
+                (out.state_epoch, out.leader_epoch) = (summary.state_epoch, summary.leader_epoch.0);
                 (out.start_offset, out.delivery_complete_count) =
-                    (summary.start_offset, summary.delivery_complete_count);
+                    (summary.start_offset.0, summary.delivery_complete_count);
             }
         ),
     }
@@ -212,15 +212,15 @@ pub(super) fn parse_response(
         ApiKey::InitializeShareGroupState => parse!(InitializeShareGroupStateResponse, |p| StateResponse::Done),
         ApiKey::ReadShareGroupState => parse!(ReadShareGroupStateResponse, |p| StateResponse::State(StoredState::new(
             p.state_epoch,
-            p.start_offset,
+            Offset(p.start_offset),
             &convert_batches!(p.state_batches => StateBatch)
         ))),
         ApiKey::WriteShareGroupState => parse!(WriteShareGroupStateResponse, |p| StateResponse::Done),
         ApiKey::DeleteShareGroupState => parse!(DeleteShareGroupStateResponse, |p| StateResponse::Done),
         _ => parse!(ReadShareGroupStateSummaryResponse, |p| StateResponse::Summary(StateSummary {
             state_epoch: p.state_epoch,
-            leader_epoch: p.leader_epoch,
-            start_offset: p.start_offset,
+            leader_epoch: LeaderEpoch(p.leader_epoch),
+            start_offset: Offset(p.start_offset),
             delivery_complete_count: p.delivery_complete_count,
         })),
     })

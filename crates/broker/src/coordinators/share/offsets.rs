@@ -6,11 +6,11 @@ use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest, StateSummary, error_message};
 use coordinator::{LoadGuard, ShareLoad};
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::describe_share_group_offsets_response::DescribeShareGroupOffsetsResponsePartition;
 use protocol::messages::{DescribeShareGroupOffsetsResponse, ListOffsetsResponse};
+use protocol::{NodeId, Offset, PartitionKey};
 
 use super::persister::Caller;
 use crate::coordinators::remote_offsets::end_offset_requests;
@@ -25,7 +25,7 @@ pub(crate) type Place = (usize, usize, usize);
 /// A ListOffsets request to one leader for one description.
 pub(crate) struct EndOffsetsQuery {
     description: u64,
-    leader: i32,
+    leader: NodeId,
 }
 
 struct Description {
@@ -34,7 +34,7 @@ struct Description {
     /// The number of summaries that are missing, and after them the number of leaders.
     left: usize,
     /// The places whose lag needs a partition's end offset, by leader. Each has its delivery-complete count.
-    lags: BTreeMap<i32, BTreeMap<PartitionKey, Vec<(Place, i32)>>>,
+    lags: BTreeMap<NodeId, BTreeMap<PartitionKey, Vec<(Place, i32)>>>,
     _load: Vec<LoadGuard>,
 }
 
@@ -44,13 +44,14 @@ impl Description {
     }
 
     /// `end_of` returns a partition's end offset. An error replaces the partition's other fields, as in Kafka.
-    fn set_lags(&mut self, leader: i32, end_of: impl Fn(PartitionKey) -> Result<i64, ErrorCode>) {
+    fn set_lags(&mut self, leader: NodeId, end_of: impl Fn(PartitionKey) -> Result<Offset, ErrorCode>) {
         for (key, places) in self.lags.remove(&leader).unwrap_or_default() {
             for (place, completed) in places {
                 let partition = self.at(place);
                 match end_of(key) {
                     Ok(end) => {
-                        partition.lag = end.saturating_sub(partition.start_offset).saturating_sub(completed.into())
+                        partition.lag =
+                            end.saturating_since(Offset(partition.start_offset)).saturating_sub(completed.into())
                     }
                     Err(code) => {
                         (partition.error_code, partition.start_offset, partition.leader_epoch) = (code.into(), 0, 0);
@@ -116,11 +117,13 @@ impl Coordinators {
         if let Ok(summary) = summary {
             let topic = description.response.groups[place.0].topics[place.1].topic_id;
             let partition = description.at(place);
-            (partition.start_offset, partition.leader_epoch) = (summary.start_offset, summary.leader_epoch);
+            (partition.start_offset, partition.leader_epoch) = (summary.start_offset.0, summary.leader_epoch.0);
             let key = PartitionKey::new(topic, partition.partition_index);
-            if summary.start_offset != -1 && summary.delivery_complete_count != -1 {
-                let leader =
-                    world.image.partition(key.topic_id, key.partition).map_or(-1, |partition| partition.leader);
+            if summary.start_offset != Offset::NONE && summary.delivery_complete_count != -1 {
+                let leader = world
+                    .image
+                    .partition(key.topic_id, key.partition)
+                    .map_or(NodeId::NONE, |partition| partition.leader);
                 let places = description.lags.entry(leader).or_default().entry(key).or_default();
                 places.push((place, summary.delivery_complete_count));
             }
@@ -129,7 +132,7 @@ impl Coordinators {
         if description.left > 0 {
             return;
         }
-        description.set_lags(-1, |_| Err(ErrorCode::LeaderNotAvailable));
+        description.set_lags(NodeId::NONE, |_| Err(ErrorCode::LeaderNotAvailable));
         let keys = description.lags.iter().flat_map(|(leader, keys)| keys.keys().map(|key| (*leader, *key)));
         let requests = end_offset_requests(keys, world);
         description.left = requests.len();
@@ -158,7 +161,7 @@ impl Coordinators {
         for topic in response.iter().flat_map(|response: &ListOffsetsResponse<'_>| &response.topics) {
             for partition in &topic.partitions {
                 let code = ErrorCode::from_i16(partition.error_code);
-                let end = if code == ErrorCode::None { Ok(partition.offset) } else { Err(code) };
+                let end = if code == ErrorCode::None { Ok(Offset(partition.offset)) } else { Err(code) };
                 ends.extend(world.image.partition_key(&topic.name, partition.partition_index).map(|key| (key, end)));
             }
         }

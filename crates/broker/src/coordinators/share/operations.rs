@@ -8,8 +8,8 @@ use std::sync::Arc;
 
 use coordinator::share_state::{SharePartitionKey, StateRequest};
 use coordinator::{ShareHeartbeat, StateOperation};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use super::messages::build_unload_request;
 use super::persister::Caller;
@@ -72,7 +72,7 @@ impl Coordinators {
         self.share.operations.running.insert(id, RunningOperation { operation, waiting, left });
     }
 
-    pub(super) fn on_old_offset(&mut self, id: u64, partition: PartitionKey, offset: i64) {
+    pub(super) fn on_old_offset(&mut self, id: u64, partition: PartitionKey, offset: Offset) {
         let waiting = self.share.operations.running.get_mut(&id).and_then(|running| running.waiting.as_mut());
         if let Some(change) = waiting.and_then(|waiting| waiting.change.as_mut()) {
             change.set_old_offset(partition, offset);
@@ -99,7 +99,7 @@ impl Coordinators {
         if running.left > 0 {
             return;
         }
-        let mut by_leader: BTreeMap<i32, Vec<PartitionKey>> = BTreeMap::new();
+        let mut by_leader: BTreeMap<NodeId, Vec<PartitionKey>> = BTreeMap::new();
         for key in running.operation.requests.keys().filter(|_| running.operation.replaces_state) {
             if let Some(partition) =
                 world.image.partition(key.topic_id, key.partition).filter(|partition| partition.has_leader())

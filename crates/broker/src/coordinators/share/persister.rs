@@ -12,9 +12,9 @@ use std::sync::Arc;
 
 use coordinator::share_state::*;
 use metadata::MetadataDelta;
-use protocol::PartitionKey;
 use protocol::api::ApiKey;
 use protocol::error::ErrorCode;
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 
 use super::messages::{api_of, build_request, parse_response};
 use super::offsets::Place;
@@ -52,7 +52,7 @@ struct Call {
 }
 
 struct SentRequest {
-    broker: i32,
+    broker: NodeId,
     api: ApiKey,
     keys: Vec<SharePartitionKey>,
 }
@@ -63,14 +63,14 @@ pub(super) struct Persister {
     calls: BTreeMap<SharePartitionKey, VecDeque<Call>>,
     ready: Vec<SharePartitionKey>,
     /// The keys whose coordinator has too many requests to answer, by that broker.
-    blocked: BTreeMap<i32, Vec<SharePartitionKey>>,
+    blocked: BTreeMap<NodeId, Vec<SharePartitionKey>>,
     backoffs: BTreeSet<(i64, SharePartitionKey)>,
     sent: BTreeMap<u64, SentRequest>,
     request_next: u64,
 }
 
 /// Returns the broker that leads a key's partition of `__share_group_state`.
-fn coordinator_of(key: &SharePartitionKey, router: &mut KeyRouter, world: &World<'_>) -> Option<i32> {
+fn coordinator_of(key: &SharePartitionKey, router: &mut KeyRouter, world: &World<'_>) -> Option<NodeId> {
     let topic = world.image.topic(SHARE_STATE_TOPIC)?;
     let partition = topic.partitions.get(&router.partition_of(key, topic.partition_count()))?;
     partition.has_leader().then_some(partition.leader)
@@ -101,7 +101,7 @@ impl Persister {
         self.calls.get_mut(key).and_then(VecDeque::front_mut).expect("a scheduled key has a call")
     }
 
-    fn is_busy(&self, broker: i32) -> bool {
+    fn is_busy(&self, broker: NodeId) -> bool {
         self.sent.values().filter(|sent| sent.broker == broker).nth(REQUESTS_IN_FLIGHT_MAX - 1).is_some()
     }
 
@@ -139,7 +139,7 @@ impl Persister {
 
 impl Coordinators {
     /// Reads a share partition's state and fences its earlier leaders. The result is an [`Outcome::ShareStateRead`].
-    pub fn read_share_state(&mut self, id: u64, key: SharePartitionKey, leader_epoch: i32) {
+    pub fn read_share_state(&mut self, id: u64, key: SharePartitionKey, leader_epoch: LeaderEpoch) {
         self.call_persister(key, StateRequest::Read { leader_epoch }, Caller::PartitionRead(id), None);
     }
 
@@ -172,7 +172,7 @@ impl Coordinators {
         if world.image.topic(SHARE_STATE_TOPIC).is_none() {
             self.outcomes.push(Outcome::CreateInternalTopic(SHARE_STATE_TOPIC));
         }
-        let mut requests: BTreeMap<(i32, Arc<str>, i16), SentRequest> = BTreeMap::new();
+        let mut requests: BTreeMap<(NodeId, Arc<str>, i16), SentRequest> = BTreeMap::new();
         let (mut busy, router) = (BTreeMap::new(), &mut KeyRouter::default());
         for key in std::mem::take(&mut persister.ready) {
             if let Caller::Operation(id) = self.share.persister.first_call(&key).callers[0]

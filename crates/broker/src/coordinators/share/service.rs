@@ -175,7 +175,7 @@ impl Coordinators {
                     Ok(()) => replicas.touch(key),
                     Err(error) => replicas.storage_failed(error, world),
                 }
-                self.share.status.pruned_offsets.insert(partition, offset);
+                self.share.status.pruned_offsets.insert(partition, offset.0);
             }
         }
         self.share.write_latency.tick(world.now.mono_ms);

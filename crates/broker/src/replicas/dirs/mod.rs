@@ -14,9 +14,9 @@ use std::{fmt, io};
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use storage::disposal::{self, Deletion, PendingDeletion};
 use storage::{Backlog, DirectoryWrites, DiskRef, FlushWork, Log, LogDir, LogEnd, WriteWork};
 
@@ -55,8 +55,8 @@ pub(crate) struct OfflineLog {
     pub topic_id: Option<Uuid>,
     pub is_future: bool,
     /// The checkpoints keep these two for the next start.
-    pub log_start: Option<i64>,
-    pub recovery_point: i64,
+    pub log_start: Option<Offset>,
+    pub recovery_point: Offset,
 }
 
 /// Invariant: no open replica is in a `failed` directory.

@@ -4,7 +4,7 @@
 use locks::Queue;
 use metadata::controller::DamagedPeers;
 use metadata::image::Topic;
-use protocol::PartitionKey;
+use protocol::{NodeId, PartitionKey};
 use replication::{FetchSession, Isolation, Partition, ReadRequest, Reader, SessionEntry};
 use security::acl::{Operation, ResourceType};
 use storage::LoadedRecords;
@@ -32,7 +32,7 @@ pub(in crate::replicas) enum Action {
     /// records (KIP-73).
     Throttle,
     /// The consumer should read from this replica in its own rack (KIP-392).
-    Redirect(i32),
+    Redirect(NodeId),
     /// The client may not read the topic.
     Deny,
     /// This broker has no such replica.
@@ -210,7 +210,7 @@ impl FetchPlanner<'_> {
         entry: &SessionEntry,
         wait: &FetchWait,
         world: &World<'_>,
-    ) -> Option<i32> {
+    ) -> Option<NodeId> {
         let rack = wait.rack.as_deref()?;
         let is_near = |id| world.image.brokers.get(&id).is_some_and(|b| !b.fenced && b.rack.as_deref() == Some(rack));
         let is_damaged = |id| self.damaged_peers.0.contains(&(partition.key, id));

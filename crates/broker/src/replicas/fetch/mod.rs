@@ -12,12 +12,12 @@ pub(super) mod sessions;
 
 use locks::ReadGuard;
 use metadata::MetadataImage;
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::{FetchRequest, ListOffsetsResponse};
 use protocol::time::Now;
 use protocol::wire::Records;
+use protocol::{NodeId, PartitionKey};
 use replication::{Partition, ReadRequest, ReadResult, Reader, RecordSource};
 use storage::{ColdRead, OutOfRange, Payload, ReadAnswer, ReadPlan};
 
@@ -205,7 +205,7 @@ impl Replicas {
 
     pub fn on_offsets_answer(
         &mut self,
-        leader: i32,
+        leader: NodeId,
         key: PartitionKey,
         asks_latest: bool,
         version: i16,

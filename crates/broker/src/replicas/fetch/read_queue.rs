@@ -138,6 +138,7 @@ impl ReadQueue {
 
 #[cfg(test)]
 mod tests {
+    use protocol::{LeaderEpoch, Offset};
     use replication::Isolation;
 
     use super::*;
@@ -153,12 +154,12 @@ mod tests {
     fn fetch() -> ReadQueries {
         let isolation = Isolation::HighWatermark;
         let request = ReadRequest {
-            offset: 0,
+            offset: Offset::ZERO,
             bytes_max: 1,
             whole_first: true,
             isolation,
-            leader_epoch: 0,
-            last_fetched_epoch: 0,
+            leader_epoch: LeaderEpoch::ZERO,
+            last_fetched_epoch: LeaderEpoch::ZERO,
         };
         vec![(Default::default(), ReadQuery::Fetch(request))]
     }

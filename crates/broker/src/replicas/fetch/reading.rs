@@ -3,11 +3,11 @@
 use std::collections::BTreeMap;
 
 use locks::Queue;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::wire::{Records, UnknownTags, Uuid};
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use replication::{
     FetchSession, Isolation, ReadFailure, ReadRequest, ReadResult, Reader, RecordSource, SessionEntry, SessionOwner,
 };
@@ -44,10 +44,10 @@ pub(crate) struct FetchResult {
 pub(crate) struct PartitionRead {
     pub state: ReadResult,
     pub records: Records<'static>,
-    pub preferred_replica: Option<i32>,
+    pub preferred_replica: Option<NodeId>,
     pub tags: UnknownTags,
     /// It is −1 for a consumer, and if delete-records alone explains the log start.
-    requested_start: i64,
+    requested_start: Offset,
     /// The throttle or the response size limit has held back some records.
     has_more: bool,
 }
@@ -55,12 +55,12 @@ pub(crate) struct PartitionRead {
 impl PartitionRead {
     fn is_news(&self, entry: &SessionEntry) -> bool {
         !self.records.is_empty()
-            || self.state.diverging.is_some_and(|end| end.epoch >= 0)
+            || self.state.diverging.is_some_and(|end| end.epoch.is_known())
             || self.preferred_replica.is_some()
             || self.offsets() != entry.sent()
     }
 
-    fn offsets(&self) -> [i64; 3] {
+    fn offsets(&self) -> [Offset; 3] {
         [self.state.high_watermark, self.state.log_start, self.requested_start]
     }
 }
@@ -68,7 +68,7 @@ impl PartitionRead {
 /// The state of a partition that the last response sent to the reader.
 #[derive(Clone, Copy)]
 pub(in crate::replicas) struct SentState {
-    offsets: [i64; 3],
+    offsets: [Offset; 3],
     has_records: bool,
     /// The partition has nothing more to report. One with records or an error stays ready until its reader moves on, so that a
     /// repeated fetch gets them again.
@@ -77,7 +77,9 @@ pub(in crate::replicas) struct SentState {
 
 impl SentState {
     fn of(read: &Result<PartitionRead, ErrorCode>) -> SentState {
-        let Ok(read) = read else { return SentState { offsets: [-1; 3], has_records: false, is_idle: false } };
+        let Ok(read) = read else {
+            return SentState { offsets: [Offset::NONE; 3], has_records: false, is_idle: false };
+        };
         let has_records = !read.records.is_empty();
         SentState { offsets: read.offsets(), has_records, is_idle: !has_records && !read.has_more }
     }
@@ -107,14 +109,14 @@ impl FetchReader<'_> {
                     continue;
                 };
                 let read = ReadRequest {
-                    offset: p.fetch_offset,
+                    offset: Offset(p.fetch_offset),
                     bytes_max: 0,
                     whole_first: false,
                     isolation: Isolation::LogEnd,
-                    leader_epoch: p.current_leader_epoch,
-                    last_fetched_epoch: p.last_fetched_epoch,
+                    leader_epoch: LeaderEpoch(p.current_leader_epoch),
+                    last_fetched_epoch: LeaderEpoch(p.last_fetched_epoch),
                 };
-                self.note_fetch(&mut replica, &read, reader, p.log_start_offset, agenda, world);
+                self.note_fetch(&mut replica, &read, reader, Offset(p.log_start_offset), agenda, world);
             }
         }
     }
@@ -124,7 +126,7 @@ impl FetchReader<'_> {
         Replica { partition, .. }: &mut Replica,
         read: &ReadRequest,
         reader: Reader,
-        log_start: i64,
+        log_start: Offset,
         agenda: &mut Agenda,
         world: &World<'_>,
     ) {
@@ -221,7 +223,7 @@ impl FetchReader<'_> {
             self.throttles.sent(bytes as u64, world.now);
         }
         self.pacer.on_sent(partition, wait.reader, entry.offset, bytes, world);
-        let (mut tags, mut requested_start) = (UnknownTags::default(), -1);
+        let (mut tags, mut requested_start) = (UnknownTags::default(), Offset::NONE);
         if let Reader::Follower { id, .. } = wait.reader {
             (tags, requested_start) = self.tags_for_follower(&replica, entry, bytes > 0);
             // A follower that fetched before this broker knew of its leadership does not have to fetch again to be counted.
@@ -240,14 +242,15 @@ impl FetchReader<'_> {
     }
 
     /// Returns Zwirn's tagged fields, and the log start that delete-records has asked for.
-    fn tags_for_follower(&self, replica: &Replica, entry: &SessionEntry, has_records: bool) -> (UnknownTags, i64) {
+    fn tags_for_follower(&self, replica: &Replica, entry: &SessionEntry, has_records: bool) -> (UnknownTags, Offset) {
         let log = replica.partition.log();
-        let requested_start = log.requested_start().unwrap_or(-1);
+        let requested_start = log.requested_start().unwrap_or(Offset::NONE);
         let is_news = entry.log_start < log.log_start_offset() || entry.sent_requested_start != requested_start;
-        let tags = if requested_start >= 0 && is_news { log_start_tags(log, false) } else { UnknownTags::default() };
+        let tags =
+            if requested_start.is_known() && is_news { log_start_tags(log, false) } else { UnknownTags::default() };
         let mut tags = self.rollback.add_pause_tag(replica.partition.key.topic_id, tags);
         if let Some(end) = log.compacted_end().filter(|end| entry.offset < *end) {
-            tags = tags.and(COMPACTED_END_TAG, &end.to_be_bytes());
+            tags = tags.and(COMPACTED_END_TAG, &end.0.to_be_bytes());
         }
         if has_records && let Some(epochs) = encode_epochs(log.epochs_for_copy(entry.offset)) {
             tags = tags.and(EPOCHS_TAG, &epochs);
@@ -264,7 +267,7 @@ impl FetchReader<'_> {
     /// Returns the error for an offset outside the log, and reports a consumer that has fallen behind its start.
     #[cold]
     #[inline(never)]
-    fn on_out_of_range(&self, key: PartitionKey, offset: i64, wait: &FetchWait) -> ErrorCode {
+    fn on_out_of_range(&self, key: PartitionKey, offset: Offset, wait: &FetchWait) -> ErrorCode {
         let Some(partition) = self.table.partition(key) else { return ErrorCode::OffsetOutOfRange };
         let log = partition.log();
         // DIFFERS: A Kafka leader that was replaced while it was cut off or frozen answers OFFSET_OUT_OF_RANGE to a
@@ -276,7 +279,7 @@ impl FetchReader<'_> {
         let log_start = log.log_start_offset();
         if let Some(conn) = wait.reply.to.conn()
             && !matches!(wait.reader, Reader::Follower { .. })
-            && (0..log_start).contains(&offset)
+            && (Offset::ZERO..log_start).contains(&offset)
         {
             self.notices.push(Notice::Outcome(Outcome::ConsumerOvertaken { conn, key, offset, log_start }));
         }

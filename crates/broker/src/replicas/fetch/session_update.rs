@@ -1,10 +1,10 @@
 //! Applies a Fetch request to its session. Versions without topic ids need the names resolved, and again with each request.
 
 use metadata::MetadataImage;
-use protocol::PartitionKey;
 use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::FetchPartition;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::{FetchSession, SessionEntry};
 
 /// A change of a session's partitions.
@@ -66,17 +66,17 @@ pub(super) fn add_partitions(
 
 fn entry_of(asked: &FetchPartition) -> SessionEntry {
     SessionEntry {
-        offset: asked.fetch_offset,
-        log_start: asked.log_start_offset,
+        offset: Offset(asked.fetch_offset),
+        log_start: Offset(asked.log_start_offset),
         // DIFFERS: Kafka answers a Fetch request with a negative `partition_max_bytes` with
         // UNKNOWN_SERVER_ERROR. Zwirn treats the value as 0.
         bytes_max: asked.partition_max_bytes.max(0).unsigned_abs(),
         // Any negative epoch means that there is none.
-        leader_epoch: asked.current_leader_epoch.max(-1),
-        last_fetched_epoch: asked.last_fetched_epoch,
-        sent_high_watermark: -1,
-        sent_log_start: -1,
-        sent_requested_start: -1,
+        leader_epoch: LeaderEpoch(asked.current_leader_epoch.max(-1)),
+        last_fetched_epoch: LeaderEpoch(asked.last_fetched_epoch),
+        sent_high_watermark: Offset::NONE,
+        sent_log_start: Offset::NONE,
+        sent_requested_start: Offset::NONE,
     }
 }
 

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use locks::{Mutex, Striped};
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::FetchRequest;
 use protocol::messages::fetch_request::FetchTopic;
+use protocol::{NodeId, PartitionKey};
 use replication::{FetchSession, MISSING_MAX, SessionCache, SessionId, SessionOwner};
 use rustc_hash::FxHashMap;
 
@@ -103,7 +103,7 @@ pub(crate) struct Sessions {
     index: Striped<FxHashMap<PartitionKey, Watchers>>,
     /// The time at which the wait of each follower's latest fetch ends. With several fetchers another wait may end later, so the
     /// follower can look overdue too early, but never too late.
-    fetch_ends_ms: Mutex<FxHashMap<i32, i64>>,
+    fetch_ends_ms: Mutex<FxHashMap<NodeId, i64>>,
 }
 
 impl Sessions {
@@ -116,11 +116,11 @@ impl Sessions {
         }
     }
 
-    pub fn on_follower_fetch(&self, follower: i32, end_ms: i64) {
+    pub fn on_follower_fetch(&self, follower: NodeId, end_ms: i64) {
         self.fetch_ends_ms.lock().insert(follower, end_ms);
     }
 
-    pub fn fetch_end_ms(&self, follower: i32) -> Option<i64> {
+    pub fn fetch_end_ms(&self, follower: NodeId) -> Option<i64> {
         self.fetch_ends_ms.lock().get(&follower).copied()
     }
 

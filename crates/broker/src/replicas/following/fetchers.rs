@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use locks::{Guard, Mutex};
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
+use protocol::{NodeId, PartitionKey};
 use replication::{FetchPosition, Fetcher, Limits, Partition};
 
 use crate::limits::fetchers_per_leader;
@@ -20,14 +20,14 @@ const REFUSED_BACKOFF_MS: i64 = 50;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) struct FetcherId {
-    pub leader: i32,
+    pub leader: NodeId,
     index: u8,
 }
 
 impl FetcherId {
     /// A broker often leads every n-th partition of a topic, so the remainder of the partition's number would leave fetchers idle.
     /// Fibonacci hashing spreads such sequences, and the random topic id gives each topic another start.
-    fn by_hash(leader: i32, key: PartitionKey, per_leader: u32) -> Self {
+    fn by_hash(leader: NodeId, key: PartitionKey, per_leader: u32) -> Self {
         let hash = (u128::from_le_bytes(key.topic_id.0) as u32)
             .wrapping_add(key.partition.unsigned_abs().wrapping_mul(0x9e37_79b9));
         Self { leader, index: ((u64::from(hash) * u64::from(per_leader)) >> 32) as u8 }
@@ -50,7 +50,7 @@ pub(in crate::replicas) struct FetchInputs<'a> {
 ///
 /// Invariant: a follower that may fetch is in exactly one fetcher, the one that [`Fetchers::id_of`] names.
 pub(in crate::replicas) struct Fetchers {
-    local: i32,
+    local: NodeId,
     per_leader: u32,
     all: BTreeMap<FetcherId, Mutex<Fetcher>>,
     /// After a change of `per_leader`, a partition stays with its old fetcher until the fetch in flight has ended. Otherwise the
@@ -89,18 +89,18 @@ impl Fetchers {
     }
 
     #[inline]
-    pub fn id_of(&self, leader: i32, key: PartitionKey) -> FetcherId {
+    pub fn id_of(&self, leader: NodeId, key: PartitionKey) -> FetcherId {
         let old = self.moving.get(&key).copied().filter(|id| id.leader == leader);
         old.unwrap_or_else(|| FetcherId::by_hash(leader, key, self.per_leader))
     }
 
     #[inline]
-    fn fetcher_of(&mut self, leader: i32, key: PartitionKey) -> Option<&mut Fetcher> {
+    fn fetcher_of(&mut self, leader: NodeId, key: PartitionKey) -> Option<&mut Fetcher> {
         self.all.get_mut(&self.id_of(leader, key)).map(Mutex::get_mut)
     }
 
     /// Adds a partition, or ends its backoff.
-    pub fn add(&mut self, leader: i32, key: PartitionKey) {
+    pub fn add(&mut self, leader: NodeId, key: PartitionKey) {
         self.all
             .entry(self.id_of(leader, key))
             .or_insert_with(|| Mutex::new(Fetcher::new(self.local)))
@@ -109,19 +109,19 @@ impl Fetchers {
     }
 
     /// Like [`Fetchers::add`], but it starts no fetcher, because the broker may be stopping.
-    pub fn resume(&mut self, leader: i32, key: PartitionKey) {
+    pub fn resume(&mut self, leader: NodeId, key: PartitionKey) {
         if let Some(fetcher) = self.fetcher_of(leader, key) {
             fetcher.add(key);
         }
     }
 
-    pub fn back_off(&mut self, leader: i32, key: PartitionKey, until_ms: i64) {
+    pub fn back_off(&mut self, leader: NodeId, key: PartitionKey, until_ms: i64) {
         if let Some(fetcher) = self.fetcher_of(leader, key) {
             fetcher.back_off(key, until_ms);
         }
     }
 
-    pub fn remove(&mut self, leader: i32, key: PartitionKey) {
+    pub fn remove(&mut self, leader: NodeId, key: PartitionKey) {
         if let Some(fetcher) = self.fetcher_of(leader, key) {
             fetcher.remove(key);
         }
@@ -164,7 +164,7 @@ impl Fetchers {
     }
 
     /// Ends the backoff of all fetchers of a leader.
-    pub fn reset_backoff(&mut self, leader: i32) {
+    pub fn reset_backoff(&mut self, leader: NodeId) {
         let ids = FetcherId { leader, index: 0 }..=FetcherId { leader, index: u8::MAX };
         self.all.range_mut(ids).for_each(|(_, fetcher)| fetcher.get_mut().reset_backoff());
     }
@@ -226,7 +226,7 @@ impl Fetchers {
             Failure::Refused | Failure::Disconnected => REFUSED_BACKOFF_MS,
             Failure::TimedOut | Failure::UnsupportedVersion => world.config.replica_fetch_backoff_ms,
         };
-        tracing::debug!(leader = id.leader, ?failure, "fetch failed");
+        tracing::debug!(leader = id.leader.0, ?failure, "fetch failed");
         fetcher.on_failure(world.now.mono_ms + wait_ms);
     }
 
@@ -295,12 +295,14 @@ fn send_fetch(
 
 #[cfg(test)]
 mod tests {
+    use protocol::{LeaderEpoch, Offset};
+
     use super::*;
     use crate::replicas::tests::{at, config, key};
 
     fn following(partitions: i32, settings: &str) -> Fetchers {
         let mut fetchers = Fetchers::new(&config(settings));
-        (0..partitions).for_each(|partition| fetchers.add(2, key(partition)));
+        (0..partitions).for_each(|partition| fetchers.add(NodeId(2), key(partition)));
         fetchers
     }
 
@@ -313,7 +315,7 @@ mod tests {
         assert_eq!(layout(&following(320, "num.replica.fetchers=1000")).len(), 32);
         for brokers in 1..=6 {
             let mut sizes = [0; 4];
-            (0..40).for_each(|n| sizes[usize::from(FetcherId::by_hash(2, key(n * brokers), 4).index)] += 1);
+            (0..40).for_each(|n| sizes[usize::from(FetcherId::by_hash(NodeId(2), key(n * brokers), 4).index)] += 1);
             assert!(sizes.iter().all(|size| (7..=13).contains(size)), "{brokers} brokers: {sizes:?}");
         }
     }
@@ -322,14 +324,21 @@ mod tests {
     fn a_partition_changes_its_fetcher_only_between_two_fetches() {
         let mut fetchers = following(4, "");
         let limits = Limits { min_bytes: 1, max_wait_ms: 500, partition_max_bytes: 1, response_max_bytes: 1 };
-        let mut position = |_| Some(FetchPosition { offset: 0, log_start: 0, last_epoch: 0, leader_epoch: 0 });
-        fetchers.fetcher_of(2, key(0)).expect("it exists").next_request(&limits, 0, &mut position, at(0));
+        let mut position = |_| {
+            Some(FetchPosition {
+                offset: Offset::ZERO,
+                log_start: Offset::ZERO,
+                last_epoch: LeaderEpoch::ZERO,
+                leader_epoch: LeaderEpoch::ZERO,
+            })
+        };
+        fetchers.fetcher_of(NodeId(2), key(0)).expect("it exists").next_request(&limits, 0, &mut position, at(0));
         fetchers.on_config(&config("num.replica.fetchers=2"));
         fetchers.finish_moves();
-        fetchers.add(2, key(1));
-        fetchers.remove(2, key(3));
+        fetchers.add(NodeId(2), key(1));
+        fetchers.remove(NodeId(2), key(3));
         assert_eq!(layout(&fetchers), [[0, 1, 2]]);
-        fetchers.fetcher_of(2, key(0)).expect("it exists").on_failure(0);
+        fetchers.fetcher_of(NodeId(2), key(0)).expect("it exists").on_failure(0);
         fetchers.finish_moves();
         assert_eq!(layout(&fetchers), [vec![0, 2], vec![1]]);
     }

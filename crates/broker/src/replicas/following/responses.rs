@@ -2,7 +2,6 @@
 
 use chronicle::LOG_START_TAG;
 use locks::Queue;
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::enums::list_offsets_timestamp;
 use protocol::error::ErrorCode;
@@ -11,6 +10,7 @@ use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsets
 use protocol::messages::list_offsets_response::ListOffsetsPartitionResponse;
 use protocol::messages::{FetchResponse, ListOffsetsRequest};
 use protocol::wire::{Records, UnknownTags};
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use replication::{FetchPosition, FetchResult, FetcherOutcome, FollowerAppend, Partition};
 use storage::quarantine::Reason;
 use storage::{AppendError, EpochEnd, EpochEntry, LeaderStart, Log, Payload, StorageError, Truncation};
@@ -29,9 +29,9 @@ const CONGESTION_BACKOFF_MS: i64 = 50;
 /// This field of a partition in a fetch response has the leader's [`storage::Log::compacted_end`].
 pub(in crate::replicas) const COMPACTED_END_TAG: u32 = chronicle::TAG + 15;
 
-fn tagged_compacted_end(tags: &UnknownTags) -> Option<i64> {
+fn tagged_compacted_end(tags: &UnknownTags) -> Option<Offset> {
     let bytes = tags.get(COMPACTED_END_TAG)?;
-    bytes.first_chunk().map(|offset| i64::from_be_bytes(*offset))
+    bytes.first_chunk().map(|offset| Offset(i64::from_be_bytes(*offset)))
 }
 
 /// This field of a partition in a fetch response has the leader's [`storage::Log::epochs_for_copy`].
@@ -40,21 +40,26 @@ pub(in crate::replicas) const EPOCHS_TAG: u32 = chronicle::TAG + 17;
 const TAGGED_EPOCHS_MAX: usize = 1 << 16;
 
 pub(in crate::replicas) fn encode_epochs(epochs: &[EpochEntry]) -> Option<Vec<u8>> {
-    let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.into(), entry.start_offset]);
+    let fields = epochs.iter().take(TAGGED_EPOCHS_MAX).flat_map(|entry| [entry.epoch.0.into(), entry.start_offset.0]);
     (!epochs.is_empty()).then(|| fields.flat_map(i64::to_be_bytes).collect())
 }
 
 fn tagged_epochs(tags: &UnknownTags) -> Option<Vec<EpochEntry>> {
     let bytes = tags.get(EPOCHS_TAG)?;
     let entry = |[epoch, start]: &[[u8; 8]; 2]| {
-        let epoch = u32::try_from(i64::from_be_bytes(*epoch)).ok()?.try_into().ok()?;
-        Some(EpochEntry { epoch, start_offset: i64::from_be_bytes(*start) })
+        let epoch = LeaderEpoch(u32::try_from(i64::from_be_bytes(*epoch)).ok()?.try_into().ok()?);
+        Some(EpochEntry { epoch, start_offset: Offset(i64::from_be_bytes(*start)) })
     };
     bytes.as_chunks().0.as_chunks().0.iter().take(TAGGED_EPOCHS_MAX).map(entry).collect()
 }
 
-fn tagged_start(offset: i64, tags: &UnknownTags) -> Option<LeaderStart> {
+fn tagged_start(offset: Offset, tags: &UnknownTags) -> Option<LeaderStart> {
     tags.get(LOG_START_TAG).and_then(|bytes| LeaderStart::from_tag(offset, bytes))
+}
+
+fn diverging_epoch(data: &PartitionData<'_>) -> Option<EpochEnd> {
+    let (epoch, end_offset) = (LeaderEpoch(data.diverging_epoch.epoch), Offset(data.diverging_epoch.end_offset));
+    (epoch.is_known() && end_offset.is_known()).then_some(EpochEnd { epoch, end_offset })
 }
 
 /// Returns the tagged fields that explain a log start. If delete-records alone explains it, only a tool needs them.
@@ -65,7 +70,7 @@ pub(crate) fn log_start_tags(log: &Log, is_for_tool: bool) -> UnknownTags {
 
 /// A follower's ListOffsets request for the end or the start of its leader's log.
 pub(in crate::replicas) struct OffsetQuery {
-    pub leader: i32,
+    pub leader: NodeId,
     pub key: PartitionKey,
     pub asks_latest: bool,
 }
@@ -97,7 +102,7 @@ impl ResponseHandler<'_> {
         let response: FetchResponse<'_> = match decode_all(body.bytes(), version) {
             Ok(response) => response,
             Err(error) => {
-                tracing::warn!(leader, %error, "a fetch response cannot be read");
+                tracing::warn!(leader = leader.0, %error, "a fetch response cannot be read");
                 return fetcher.on_failure(world.now.mono_ms + world.config.replica_fetch_backoff_ms);
             }
         };
@@ -109,7 +114,7 @@ impl ResponseHandler<'_> {
             self.on_fetched(leader, part, body, agenda, world)
         });
         if let Err(code) = outcome {
-            tracing::debug!(leader, error = code.name(), "the fetch session is reset");
+            tracing::debug!(leader = leader.0, error = code.name(), "the fetch session is reset");
             let is_session = matches!(
                 code,
                 ErrorCode::FetchSessionIdNotFound
@@ -127,7 +132,7 @@ impl ResponseHandler<'_> {
 
     fn on_fetched(
         &self,
-        leader: i32,
+        leader: NodeId,
         part: FetchResult<'_>,
         body: Payload<'_>,
         agenda: &mut Agenda,
@@ -154,8 +159,7 @@ impl ResponseHandler<'_> {
             }
             error => return later(backoff_after(error, &partition.topic, key.partition, backoff_ms)),
         }
-        if data.diverging_epoch.epoch >= 0 && data.diverging_epoch.end_offset >= 0 {
-            let ends = EpochEnd { epoch: data.diverging_epoch.epoch, end_offset: data.diverging_epoch.end_offset };
+        if let Some(ends) = diverging_epoch(data) {
             return self.on_divergence(partition, asked, ends, world);
         }
         let records = body.narrowed_to(data.records.as_ref().map_or(&[][..], |r| r.bytes()));
@@ -166,17 +170,18 @@ impl ResponseHandler<'_> {
             self.dirs.notice_full(&"there is no free space for the leader's records", world.now);
             return later(backoff_ms);
         }
-        if partition.log_mut().lower_start_if_empty(data.log_start_offset) {
+        let (log_start, high_watermark) = (Offset(data.log_start_offset), Offset(data.high_watermark));
+        if partition.log_mut().lower_start_if_empty(log_start) {
             self.notices.push(Notice::CheckDamage(key));
         }
-        let start = tagged_start(data.log_start_offset, &data.unknown_tags);
+        let start = tagged_start(log_start, &data.unknown_tags);
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
         let fed = partition.append_as_follower(
             asked.offset,
             records,
-            data.high_watermark,
-            start.unwrap_or(LeaderStart::requested(data.log_start_offset)),
+            high_watermark,
+            start.unwrap_or(LeaderStart::requested(log_start)),
             asked.leader_epoch,
             world.now,
         );
@@ -191,18 +196,18 @@ impl ResponseHandler<'_> {
         if fed.appended || fed.high_watermark_moved {
             agenda.touch(key);
         }
-        let chunk = Chunk { offset: asked.offset, end: data.high_watermark, bytes: records.len() };
+        let chunk = Chunk { offset: asked.offset, end: high_watermark, bytes: records.len() };
         self.on_appended(&mut replica, chunk, &fed, world)
     }
 
     /// Takes the epochs that the leader has sent with the records at `offset`, and asks for the first one if that is missing.
-    fn adopt_epochs(&self, leader: i32, partition: &mut Partition, offset: i64, data: &PartitionData<'_>) {
+    fn adopt_epochs(&self, leader: NodeId, partition: &mut Partition, offset: Offset, data: &PartitionData<'_>) {
         if let Some(epochs) = tagged_epochs(&data.unknown_tags)
             && let Err(error) = partition.log_mut().adopt_epoch_starts(offset, &epochs)
         {
             self.notices.push(Notice::StorageFailed(error));
         }
-        if partition.log().lacks_epoch_at(data.log_start_offset) {
+        if partition.log().lacks_epoch_at(Offset(data.log_start_offset)) {
             self.notices.push(Notice::AskOffset { leader, key: partition.key, asks_latest: false });
         }
     }
@@ -210,7 +215,7 @@ impl ResponseHandler<'_> {
     fn on_append_error(
         &self,
         partition: &Partition,
-        offset: i64,
+        offset: Offset,
         error: AppendError,
         world: &World<'_>,
     ) -> FetcherOutcome {
@@ -221,7 +226,7 @@ impl ResponseHandler<'_> {
                 self.notices.push(Notice::Truncate(partition.key, Truncation::To(got, Reason::Damaged)));
             }
             error => {
-                tracing::error!(topic = partition.topic, partition = partition.key.partition, offset, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
+                tracing::error!(topic = partition.topic, partition = partition.key.partition, offset = offset.0, %error, "the leader sent a damaged batch, so this replica cannot catch up; check the leader's segment with zwirn dump-log");
             }
         }
         FetcherOutcome::Backoff { until_ms: world.now.mono_ms + world.config.replica_fetch_backoff_ms }
@@ -274,7 +279,7 @@ impl ResponseHandler<'_> {
             Ok(false) => {}
             Err(error) => return self.fail_fetch(error, world),
         }
-        tracing::info!(topic = %partition.topic, partition = key.partition, our_end = asked.offset, epoch = ends.epoch, leaders_end = ends.end_offset, "the log diverges from the leader's");
+        tracing::info!(topic = %partition.topic, partition = key.partition, our_end = asked.offset.0, epoch = ends.epoch.0, leaders_end = ends.end_offset.0, "the log diverges from the leader's");
         let to = partition.divergence_point(ends);
         // The truncation ends the backoff.
         self.notices.push(Notice::Truncate(key, Truncation::To(to, partition.divergence_reason(to))));
@@ -291,7 +296,7 @@ impl Fetchers {
     /// Rule 15: the local log end is outside the leader's log.
     pub fn ask_offset(
         &mut self,
-        leader: i32,
+        leader: NodeId,
         key: PartitionKey,
         asks_latest: bool,
         table: &ReplicaTable,
@@ -305,14 +310,14 @@ impl Fetchers {
         let Some(partition) = table.partition(key) else { return };
         let asked = ListOffsetsPartition {
             partition_index: key.partition,
-            current_leader_epoch: partition.leader_epoch(),
+            current_leader_epoch: partition.leader_epoch().0,
             timestamp: if asks_latest { list_offsets_timestamp::LATEST } else { list_offsets_timestamp::EARLIEST },
             ..Default::default()
         };
         let topic =
             ListOffsetsTopic { name: partition.topic.clone().into(), partitions: vec![asked], ..Default::default() };
         let request =
-            ListOffsetsRequest { replica_id: world.config.node_id, topics: vec![topic], ..Default::default() };
+            ListOffsetsRequest { replica_id: world.config.node_id.0, topics: vec![topic], ..Default::default() };
         outcomes.push(Outcome::Send(PeerRequest::ListOffsets { leader, key, asks_latest, peer, request }));
     }
 
@@ -328,27 +333,27 @@ impl Fetchers {
         world: &World<'_>,
     ) -> Option<Truncation> {
         let replica = table.get_mut(key).filter(|r| r.partition.followed_leader() == Some(leader))?;
-        let end = replica.partition.log().end_offset();
-        if asks_latest && part.offset < end {
+        let (end, offset) = (replica.partition.log().end_offset(), Offset(part.offset));
+        if asks_latest && offset < end {
             // An unclean election chose a leader with a shorter log.
-            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
-            let reason = replica.partition.divergence_reason(part.offset);
-            return Some(Truncation::To(part.offset, reason));
+            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end.0, leaders_end = part.offset, "the leader's log is shorter; truncating to its end offset");
+            let reason = replica.partition.divergence_reason(offset);
+            return Some(Truncation::To(offset, reason));
         } else if asks_latest {
             self.ask_offset(leader, key, false, table, purgatory, outcomes, world);
-        } else if part.offset > end {
-            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
-            let start = tagged_start(part.offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(part.offset));
+        } else if offset > end {
+            tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end.0, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
+            let start = tagged_start(offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(offset));
             return Some(Truncation::StartOver(start));
         } else {
-            let first = EpochEntry { epoch: part.leader_epoch, start_offset: part.offset };
+            let first = EpochEntry { epoch: LeaderEpoch(part.leader_epoch), start_offset: offset };
             failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
             self.resume_fetching(leader, key, table, purgatory);
         }
         None
     }
 
-    fn resume_fetching(&mut self, leader: i32, key: PartitionKey, table: &ReplicaTable, purgatory: &mut Purgatory) {
+    fn resume_fetching(&mut self, leader: NodeId, key: PartitionKey, table: &ReplicaTable, purgatory: &mut Purgatory) {
         purgatory.touch(key);
         if table.may_fetch(key) {
             self.resume(leader, key);
@@ -363,7 +368,7 @@ impl Fetchers {
     }
 }
 
-fn ends_in_hole(log: &Log, end: i64) -> bool {
+fn ends_in_hole(log: &Log, end: Offset) -> bool {
     log.end_offset() == end && log.damage().is_some_and(|damage| damage.overlaps(&(end - 1..end)))
 }
 

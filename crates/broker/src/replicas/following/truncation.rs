@@ -3,7 +3,7 @@
 use std::io;
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
+use protocol::{NodeId, Offset, PartitionKey};
 use storage::quarantine::{Entry, Reason};
 use storage::{StorageError, Truncation, TruncationWork};
 
@@ -15,7 +15,7 @@ use crate::replicas::{FlushOf, Outcome, ReplicaTable, ServiceState, Task, World}
 
 #[must_use]
 pub(in crate::replicas) struct TruncationResult {
-    pub end_offset: i64,
+    pub end_offset: Offset,
     /// The truncation has made these quarantine entries.
     pub entries: Vec<Entry>,
     pub failure: Option<StorageError>,
@@ -74,8 +74,14 @@ pub(in crate::replicas) fn finish(
     replica.partition.on_truncated(reason == Some(Reason::LostByLeader) && to < from);
     let is_repeated = replica.note_truncation(from, to);
     if to != from && reason != Some(Reason::Damaged) {
-        let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(-1));
-        outcomes.push(Outcome::Event(EventKind::Truncated { topic, partition: key.partition, from, to, leader }));
+        let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(NodeId::NONE));
+        outcomes.push(Outcome::Event(EventKind::Truncated {
+            topic,
+            partition: key.partition,
+            from: from.0,
+            to: to.0,
+            leader: leader.0,
+        }));
     }
     let mut failure = None;
     match result {

@@ -12,13 +12,13 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::image;
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use protocol::messages::fetch_response::PartitionData;
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use replication::Partition;
 
 use crate::health::PeerHealth;
@@ -44,15 +44,15 @@ pub(in crate::replicas) struct Handovers {
     /// A stopping leader holds produce requests until this time.
     pause_until_ms: Option<i64>,
     /// The log ends at the start of the pause that are not committed yet.
-    drain_offsets: Vec<(PartitionKey, i64)>,
+    drain_offsets: Vec<(PartitionKey, Offset)>,
 }
 
 /// A check that the leader in the metadata really leads.
 struct LeaderCheck {
-    leader: i32,
-    leader_epoch: i32,
+    leader: NodeId,
+    leader_epoch: LeaderEpoch,
     /// The epoch of the last record in the local log, if this broker was the leader.
-    last_epoch: Option<i32>,
+    last_epoch: Option<LeaderEpoch>,
     is_confirmed: bool,
     since_ms: i64,
     probe_ms: i64,
@@ -60,7 +60,7 @@ struct LeaderCheck {
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 struct ProbeTarget {
-    leader: i32,
+    leader: NodeId,
     /// A replica probes as a follower, which needs no topic ACL. A removed replica can only probe as a consumer.
     as_follower: bool,
 }
@@ -68,7 +68,7 @@ struct ProbeTarget {
 /// A probe in flight, with the leader epoch and the record epoch that it names for each partition.
 pub(crate) struct Probe {
     target: ProbeTarget,
-    epochs: BTreeMap<PartitionKey, (i32, i32)>,
+    epochs: BTreeMap<PartitionKey, (LeaderEpoch, LeaderEpoch)>,
 }
 
 /// Why a produce request for a partition should wait.
@@ -85,12 +85,12 @@ pub(crate) enum HoldReason {
 }
 
 impl LeaderCheck {
-    fn new(state: &image::Partition, last_epoch: Option<i32>, now: Now) -> Self {
+    fn new(state: &image::Partition, last_epoch: Option<LeaderEpoch>, now: Now) -> Self {
         let (leader, leader_epoch) = (state.leader, state.leader_epoch);
         Self { leader, leader_epoch, last_epoch, is_confirmed: false, since_ms: now.mono_ms, probe_ms: now.mono_ms }
     }
 
-    fn epochs(&self) -> (i32, i32) {
+    fn epochs(&self) -> (LeaderEpoch, LeaderEpoch) {
         (self.leader_epoch, self.last_epoch.unwrap_or(self.leader_epoch))
     }
 }
@@ -200,7 +200,7 @@ impl Handovers {
             let is_replaced = |p: &Partition| p.is_leader() && p.leader_epoch() < state.leader_epoch;
             let Some(partition) = table.partition(key).filter(|p| is_led_elsewhere && is_replaced(p)) else { return };
             let log = partition.log();
-            let last_epoch = log.epochs().epoch_at(log.end_offset() - 1).filter(|epoch| *epoch >= 0);
+            let last_epoch = log.epochs().epoch_at(log.end_offset() - 1).filter(|epoch| epoch.is_known());
             let last_epoch = last_epoch.unwrap_or(partition.leader_epoch());
             // The high watermark may have moved earlier in this turn.
             purgatory.settle_produces(key, table.partition(key).as_deref().ok_or(table.absence(key)), false, outcomes);
@@ -244,7 +244,7 @@ impl Handovers {
         outcomes: &mut Vec<Outcome>,
     ) {
         let now_ms = world.now.mono_ms;
-        let mut probes: BTreeMap<ProbeTarget, BTreeMap<PartitionKey, (i32, i32)>> = BTreeMap::new();
+        let mut probes: BTreeMap<ProbeTarget, BTreeMap<PartitionKey, (LeaderEpoch, LeaderEpoch)>> = BTreeMap::new();
         let (mut expired, mut due_ms) = (Vec::new(), i64::MAX);
         for (key, check) in &self.checks {
             // A leader that does not answer this broker cannot confirm anything.
@@ -279,16 +279,16 @@ impl Handovers {
         };
         let mut request = FetchRequest { replica_id: -1, session_epoch: -1, max_bytes: 1, ..Default::default() };
         if probe.target.as_follower {
-            let (replica_id, replica_epoch) = (world.config.node_id, world.broker_epoch());
+            let (replica_id, replica_epoch) = (world.config.node_id.0, world.broker_epoch());
             request.replica_state = ReplicaState { replica_id, replica_epoch, ..Default::default() };
         }
         for (&PartitionKey { topic_id, partition }, &(current_leader_epoch, last_fetched_epoch)) in &probe.epochs {
             let fetch_offset = i64::MAX;
             let partition = FetchPartition {
                 partition,
-                current_leader_epoch,
+                current_leader_epoch: current_leader_epoch.0,
                 fetch_offset,
-                last_fetched_epoch,
+                last_fetched_epoch: last_fetched_epoch.0,
                 ..Default::default()
             };
             match request.topics.last_mut().filter(|topic| topic.topic_id == topic_id) {
@@ -321,7 +321,7 @@ impl Handovers {
             let backoff_ms = ((now.mono_ms - check.since_ms) / 4).clamp(PROBE_BACKOFF_MIN_MS, PROBE_BACKOFF_MAX_MS);
             check.probe_ms = now.mono_ms + backoff_ms;
             let Some(part) = parts.get(key) else { continue };
-            tracing::debug!(topic = %key.topic_id, partition = key.partition, leader = check.leader, error = part.error_code, epoch = part.diverging_epoch.epoch, epoch_end = part.diverging_epoch.end_offset, high_watermark = part.high_watermark, "the leader answered a probe");
+            tracing::debug!(topic = %key.topic_id, partition = key.partition, leader = check.leader.0, error = part.error_code, epoch = part.diverging_epoch.epoch, epoch_end = part.diverging_epoch.end_offset, high_watermark = part.high_watermark, "the leader answered a probe");
             match ErrorCode::from_i16(part.error_code) {
                 ErrorCode::None => {
                     check.is_confirmed = true;
@@ -340,13 +340,16 @@ impl Handovers {
 }
 
 /// Rule 19: returns the result for a batch that ends at `end`, or `None` while the successor has yet to commit it.
-fn batch_result(end: i64, last_epoch: i32, successor: &PartitionData<'_>) -> Option<ErrorCode> {
+fn batch_result(end: Offset, last_epoch: LeaderEpoch, successor: &PartitionData<'_>) -> Option<ErrorCode> {
     let shared = &successor.diverging_epoch;
     // A leader places the end of an epoch that it has no records of at its log start, which proves nothing.
-    if shared.epoch != last_epoch || shared.end_offset < end || shared.end_offset <= successor.log_start_offset {
+    if LeaderEpoch(shared.epoch) != last_epoch
+        || Offset(shared.end_offset) < end
+        || shared.end_offset <= successor.log_start_offset
+    {
         return Some(ErrorCode::NotLeaderOrFollower);
     }
-    (successor.high_watermark >= end).then_some(ErrorCode::None)
+    (Offset(successor.high_watermark) >= end).then_some(ErrorCode::None)
 }
 
 #[cfg(test)]
@@ -360,8 +363,8 @@ mod tests {
         let result = |epoch, end_offset, log_start_offset, high_watermark| {
             let diverging_epoch = EpochEndOffset { epoch, end_offset, ..Default::default() };
             batch_result(
-                10,
-                3,
+                Offset(10),
+                LeaderEpoch(3),
                 &PartitionData { diverging_epoch, log_start_offset, high_watermark, ..Default::default() },
             )
         };

@@ -5,10 +5,10 @@ use std::collections::{BTreeMap, BTreeSet};
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
 use metadata::image::BrokerRegistration;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{AlterPartitionRequest, AlterPartitionResponse, alter_partition_request};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use replication::{AlterOutcome, IsrChange, LaggingFollower, Partition};
 
 use crate::health::PeerHealth;
@@ -26,7 +26,7 @@ fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFol
         topic: partition.topic.clone(),
         partition: partition.key.partition,
         partition_epoch,
-        follower: lagging.id,
+        follower: lagging.id.0,
         missing_records: lagging.log_end.map_or(-1, |log_end| lagging.leader_end - log_end),
         behind_ms: lagging.behind_ms,
         last_fetch_ms: lagging.last_fetch_ms.unwrap_or(-1),
@@ -35,13 +35,13 @@ fn fell_behind(partition: &Partition, partition_epoch: i32, lagging: &LaggingFol
 
 fn proposal(partition_index: i32, change: &IsrChange) -> alter_partition_request::PartitionData {
     let isr = change.isr.iter().map(|(broker_id, broker_epoch)| alter_partition_request::BrokerState {
-        broker_id: *broker_id,
+        broker_id: broker_id.0,
         broker_epoch: *broker_epoch,
         ..Default::default()
     });
     alter_partition_request::PartitionData {
         partition_index,
-        leader_epoch: change.leader_epoch,
+        leader_epoch: change.leader_epoch.0,
         new_isr_with_epochs: isr.collect(),
         partition_epoch: change.partition_epoch,
         ..Default::default()
@@ -139,9 +139,10 @@ impl IsrUpdates {
                 |b: &&BrokerRegistration| b.is_active() && b.has_online(state.and_then(|p| p.directory_of(b.id)));
             let min_isr = replica.partition.effective_min_isr();
             let is_welcome = |b: &&BrokerRegistration| !state.is_some_and(|p| is_kept_out(peers, b.id, p, min_isr));
-            let broker_epoch = |id: i32| image.brokers.get(&id).filter(serves).filter(is_welcome).map(|b| b.epoch);
-            let is_offline =
-                |id: i32| image.brokers.get(&id).is_some_and(|b| !b.has_online(state.and_then(|p| p.directory_of(id))));
+            let broker_epoch = |id: NodeId| image.brokers.get(&id).filter(serves).filter(is_welcome).map(|b| b.epoch);
+            let is_offline = |id: NodeId| {
+                image.brokers.get(&id).is_some_and(|b| !b.has_online(state.and_then(|p| p.directory_of(id))))
+            };
             if replica.partition.discard_stale_positions(is_offline, world.now) {
                 // An incremental fetch omits an idle partition. The session's next response restores the position.
                 sessions.touch(key, &mut Default::default());
@@ -171,7 +172,7 @@ impl IsrUpdates {
             return false;
         }
         let request = AlterPartitionRequest {
-            broker_id: world.config.node_id,
+            broker_id: world.config.node_id.0,
             broker_epoch: world.broker_epoch(),
             topics,
             ..Default::default()
@@ -212,9 +213,9 @@ impl IsrUpdates {
         for &(key, partition_epoch) in asked {
             let outcome = match answers.get(&key) {
                 Some(p) if p.error_code == 0 => AlterOutcome::Altered {
-                    leader: p.leader_id,
-                    leader_epoch: p.leader_epoch,
-                    isr: p.isr.clone(),
+                    leader: NodeId(p.leader_id),
+                    leader_epoch: LeaderEpoch(p.leader_epoch),
+                    isr: NodeId::from_wire(&p.isr),
                     partition_epoch: p.partition_epoch,
                 },
                 Some(p) => AlterOutcome::Refused(ErrorCode::from_i16(p.error_code)),

@@ -4,8 +4,8 @@ use std::collections::BTreeSet;
 
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::{ConfigResource, MetadataDelta, image};
-use protocol::PartitionKey;
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{Offset, PartitionKey};
 use replication::{Partition, PartitionState, Settings};
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
@@ -338,7 +338,7 @@ impl Replicas {
             Ok(mut log) if is_wanted => {
                 self.new.forget_stray(key);
                 self.on_quarantined(log.take_quarantined(), world);
-                let found = UnclaimedLog { log, dir, high_watermark: 0, is_future: false };
+                let found = UnclaimedLog { log, dir, high_watermark: Offset::ZERO, is_future: false };
                 self.unclaimed.add(name.clone(), found);
             }
             Ok(log) if log.size_bytes() > 0 => removal::set_log_aside(

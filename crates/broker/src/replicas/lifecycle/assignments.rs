@@ -64,7 +64,7 @@ impl Assignments {
             return false;
         }
         let request = AssignReplicasToDirsRequest {
-            broker_id: local,
+            broker_id: local.0,
             broker_epoch: world.broker_epoch(),
             directories: by_directory(&asked),
             ..Default::default()

@@ -5,8 +5,8 @@ use std::path::PathBuf;
 
 use metadata::config::NodeConfig;
 use metadata::image;
-use protocol::PartitionKey;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use storage::checkpoint::has_too_many_files;
 use storage::disposal::Deletion;
 use storage::{DirKind, Log, StorageError, StrayKind};
@@ -27,10 +27,10 @@ struct StoredLog {
     is_future: bool,
     /// The last process has closed the log, so its recovery point is its end.
     was_closed: bool,
-    recovery_point: i64,
-    log_start: Option<i64>,
-    cleaned_upto: Option<i64>,
-    high_watermark: i64,
+    recovery_point: Offset,
+    log_start: Option<Offset>,
+    cleaned_upto: Option<Offset>,
+    high_watermark: Offset,
 }
 
 impl UnclaimedLogs {
@@ -114,7 +114,8 @@ impl UnclaimedLogs {
                 continue;
             }
             let (id, is_future) = ((topic, partition), kind == DirKind::Future);
-            let recovery_point = expected.remove(&id).unwrap_or(if has_recovery_points { 0 } else { -1 });
+            let recovery_point =
+                expected.remove(&id).unwrap_or(if has_recovery_points { Offset::ZERO } else { Offset::NONE });
             let evidence = if is_future { evidence } else { dirs[index].evidence_of(&path, partition) };
             logs.push((path, checkpoints.open_options(&id, evidence, recovery_point, world.now)));
             names.push((id, is_future));
@@ -130,11 +131,11 @@ impl UnclaimedLogs {
                 recovery_point: options.recovery_point,
                 log_start: checkpoints.log_starts.get(&id).copied(),
                 cleaned_upto: checkpoints.cleaned.get(&id).copied(),
-                high_watermark: checkpoints.high_watermarks.get(&id).copied().unwrap_or(0),
+                high_watermark: checkpoints.high_watermarks.get(&id).copied().unwrap_or(Offset::ZERO),
             };
             self.on_log_opened(id, stored, result, dirs, outcomes)?;
         }
-        for ((topic, partition), _) in expected.into_iter().filter(|(_, end)| was_closed && *end > 0) {
+        for ((topic, partition), _) in expected.into_iter().filter(|(_, end)| was_closed && *end > Offset::ZERO) {
             tracing::warn!(dir = %root.display(), topic, partition, "a log that had records at the clean shutdown is gone");
             self.on_records_lost(index, (topic, partition), dirs);
         }
@@ -236,7 +237,7 @@ impl UnclaimedLogs {
                 let key = world.image.partition_key(&topic, partition);
                 let has_moved = key.is_some_and(|key| unclaimed.log.topic_id() == Some(key.topic_id));
                 let log = &unclaimed.log;
-                let covers = |(id, end): &(Uuid, i64)| {
+                let covers = |(id, end): &(Uuid, Offset)| {
                     log.topic_id() == Some(*id) && (log.end_offset() <= *end || !is_intact(log))
                 };
                 let is_copy = unclaimed.is_future && originals.iter().any(covers);
@@ -303,7 +304,7 @@ fn is_abandoned(found: &UnclaimedLog, state: &image::Partition, dirs: &LogDirs, 
 /// length. It renames the other log to `-stray` and keeps it.
 fn sort_by_completeness(logs: &mut [UnclaimedLog], assigned: Option<Uuid>, dirs: &LogDirs) {
     logs.sort_by_key(|UnclaimedLog { log, dir, .. }| {
-        (log.end_offset() > 0, log.latest_epoch(), log.end_offset(), assigned == Some(dirs[*dir].id))
+        (log.end_offset() > Offset::ZERO, log.latest_epoch(), log.end_offset(), assigned == Some(dirs[*dir].id))
     });
 }
 

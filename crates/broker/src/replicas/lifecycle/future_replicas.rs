@@ -9,10 +9,10 @@ use std::io;
 
 use metadata::config::NodeConfig;
 use metadata::image;
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use storage::disposal::Deletion;
 use storage::{AppendError, Log, ReadAnswer, RecordQuery, StorageError};
 
@@ -51,7 +51,7 @@ pub(crate) struct FutureReplica {
     pub is_announced: bool,
     reading: Option<CopyId>,
     /// The original's written end when the last read began. A copy that reaches it has caught up.
-    target: i64,
+    target: Offset,
     stage: Stage,
 }
 
@@ -376,7 +376,7 @@ impl FutureReplicas {
             }
             Some(Err(ErrorCode::CorruptMessage)) => {
                 let (topic, offset) = (&replica.partition.topic, future.log.end_offset());
-                tracing::error!(%topic, partition = key.partition, offset, "a damaged batch blocks the move to another log directory");
+                tracing::error!(%topic, partition = key.partition, offset = offset.0, "a damaged batch blocks the move to another log directory");
                 Ok(false)
             }
             _ => Ok(false),
@@ -391,7 +391,7 @@ impl FutureReplicas {
     pub fn on_copy_flushed(
         &mut self,
         key: PartitionKey,
-        upto: i64,
+        upto: Offset,
         result: io::Result<()>,
         table: &mut ReplicaTable,
         world: &World<'_>,
@@ -453,7 +453,7 @@ impl FutureReplicas {
         failed.extend(replica.partition.log_mut().rename_to(&to).err());
         replica.on_moved(dir);
         let (topic, end) = (&replica.partition.topic, replica.partition.log().end_offset());
-        tracing::info!(%topic, partition = key.partition, from = %from.display(), to = %to.display(), end, "replica has moved to another log directory");
+        tracing::info!(%topic, partition = key.partition, from = %from.display(), to = %to.display(), end = end.0, "replica has moved to another log directory");
         // The records copied since the flush need another one.
         cx.upkeep.request_flush(key);
         purgatory.touch(key);
@@ -514,7 +514,7 @@ impl FutureReplicas {
 impl FutureReplica {
     /// `is_announced` is set if the controller has already assigned the replica to `dir`.
     pub fn new(log: Log, dir: usize, is_announced: bool) -> Self {
-        Self { log, dir, is_announced, reading: None, target: i64::MAX, stage: Stage::Copying }
+        Self { log, dir, is_announced, reading: None, target: Offset::MAX, stage: Stage::Copying }
     }
 
     pub fn pauses_appends(&self) -> bool {
@@ -564,7 +564,7 @@ fn append_to_copy(
     let before = future.log.end_offset();
     let bytes = std::sync::Arc::new(bytes);
     future.log.set_leaders_compacted_end(replica.partition.log().compacted_end());
-    let appended = future.log.append_as_follower(storage::Payload::shared(&bytes), i32::MAX, world.now);
+    let appended = future.log.append_as_follower(storage::Payload::shared(&bytes), LeaderEpoch::MAX, world.now);
     failures.extend(future.log.adopt_epoch_starts(before, replica.partition.log().epochs_for_copy(before)).err());
     let has_grown = future.log.end_offset() > before;
     throttles.copied(bytes.len(), world.now);
@@ -573,7 +573,7 @@ fn append_to_copy(
         Err(AppendError::Storage(error)) => Err(error),
         Err(error) => {
             let topic = &replica.partition.topic;
-            tracing::warn!(%topic, partition = key.partition, offset = before, %error, "records are not copied to another log directory");
+            tracing::warn!(%topic, partition = key.partition, offset = before.0, %error, "records are not copied to another log directory");
             Ok(has_grown)
         }
     }

@@ -251,7 +251,7 @@ impl NewReplicas {
     ) {
         self.on_strays_listed(result.iter().flatten().map(|(_, stray)| stray.clone()));
         let describe = |(dir, StrayLog { topic, topic_id, partition, leader_epoch, bytes, .. }): (usize, StrayLog)| {
-            StrayInfo { topic, topic_id, partition, directory: ids[dir], leader_epoch, bytes }
+            StrayInfo { topic, topic_id, partition, directory: ids[dir], leader_epoch: leader_epoch.0, bytes }
         };
         outcomes.push(Outcome::Strays(reply, result.map(|strays| strays.into_iter().map(describe).collect())));
     }

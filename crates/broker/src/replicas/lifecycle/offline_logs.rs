@@ -7,8 +7,8 @@ use std::fmt;
 
 use chronicle::EventKind;
 use metadata::image::{self, DIRECTORY_LOST};
-use protocol::PartitionKey;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use storage::disposal::Deletion;
 use storage::{StorageError, StrayLog};
 
@@ -93,7 +93,7 @@ fn doubt_about_absence(
     let is_likely_ours = |found: &&UnclaimedLog| {
         dirs[found.dir].was_clean || found.log.topic_id().is_some_and(|id| is_misspelt(id, key.topic_id))
     };
-    if let Some(found) = namesakes.find(|found| found.log.end_offset() > 0 && is_likely_ours(found)) {
+    if let Some(found) = namesakes.find(|found| found.log.end_offset() > Offset::ZERO && is_likely_ours(found)) {
         return Some(format!(
             "{}/partition.metadata does not name the topic's id {}. Move the directory away if it belongs to another topic of that name, or else correct the file. Then restart this node",
             found.log.dir().display(),

@@ -3,6 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 use storage::disposal::{self, Deletion};
 use storage::{Log, StorageError, StrayKind, StrayLog};
 
@@ -45,8 +46,8 @@ pub(in crate::replicas) fn set_log_aside(
     let name = path.file_name().and_then(|name| storage::parse_partition_dir(&name.to_string_lossy()));
     if let Some((topic, partition, _)) = name {
         let topic_id = log.topic_id().unwrap_or(Uuid::ZERO);
-        let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(-1), log.size_bytes());
-        let is_blank = log.end_offset() == 0;
+        let (leader_epoch, bytes) = (log.latest_epoch().unwrap_or(LeaderEpoch::NONE), log.size_bytes());
+        let is_blank = log.end_offset() == Offset::ZERO;
         new_replicas.note_stray(
             StrayLog { path, topic, partition, topic_id, leader_epoch, bytes, is_blank, kind },
             cx.dirs.disk(),

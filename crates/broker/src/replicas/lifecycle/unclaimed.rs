@@ -4,8 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::config::NodeConfig;
 use metadata::controller::LossReport;
-use protocol::PartitionKey;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use storage::{Log, LogEnd};
 
 use crate::replicas::LogDirs;
@@ -15,7 +15,7 @@ use crate::replicas::dirs::LogName;
 pub(in crate::replicas) struct UnclaimedLog {
     pub log: Log,
     pub dir: usize,
-    pub high_watermark: i64,
+    pub high_watermark: Offset,
     /// The log belongs to a future replica.
     pub is_future: bool,
 }

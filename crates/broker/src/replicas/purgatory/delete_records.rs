@@ -1,9 +1,9 @@
 //! DeleteRecords requests that wait for every replica's log start to follow (KIP-107; `DelayedDeleteRecords`).
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::DeleteRecordsResponse;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 
 use super::{AwaitedOffset, Delayed, Purgatory, ResponsePosition};
 use crate::gateway::ReplyTo;
@@ -20,13 +20,13 @@ pub(crate) struct DeleteWait {
 
 impl Delayed for DeleteWait {
     /// The low watermark, or the error if this broker no longer leads the partition.
-    type End = Result<i64, ErrorCode>;
+    type End = Result<Offset, ErrorCode>;
 
     fn end(&mut self, at: ResponsePosition, low_watermark: Self::End) {
         let part = self.response.topics.get_mut(at.outer).and_then(|topic| topic.partitions.get_mut(at.inner));
         let part = part.expect("a wait names parts of its own response");
         (part.low_watermark, part.error_code) = match low_watermark {
-            Ok(low) => (low, 0),
+            Ok(low) => (low.0, 0),
             Err(code) => (NO_LOW_WATERMARK, code.into()),
         };
     }
@@ -42,7 +42,7 @@ impl Purgatory {
     pub fn settle_deletes(
         &self,
         key: PartitionKey,
-        low_watermark: Result<i64, ErrorCode>,
+        low_watermark: Result<Offset, ErrorCode>,
         outcomes: &mut Vec<Outcome>,
     ) {
         let outcome =

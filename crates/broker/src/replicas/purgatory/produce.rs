@@ -1,10 +1,10 @@
 //! Delayed writes. Produce requests with acks=all and transaction markers wait for the high watermark. Produce requests
 //! with acks=1 wait for the leader's write, or its flush.
 
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::messages::{ProduceResponse, WriteTxnMarkersResponse};
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use replication::Partition;
 
 use super::{AwaitedOffset, Delayed, Purgatory, ResponsePosition};
@@ -78,7 +78,7 @@ impl Purgatory {
         table: &ReplicaTable,
         agenda: &mut Agenda,
     ) -> Option<ProduceWait> {
-        let (is_there, waits): (fn(&Partition, i64) -> _, _) = match for_followers {
+        let (is_there, waits): (fn(&Partition, Offset) -> _, _) = match for_followers {
             true => (Partition::is_replicated, &self.produces),
             false => (Partition::flush_outcome, &self.flushed_produces),
         };
@@ -128,12 +128,12 @@ impl Purgatory {
         is_in_handover: bool,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let replicated = |end: i64| partition.map_or_else(Some, |partition| partition.is_replicated(end));
+        let replicated = |end: Offset| partition.map_or_else(Some, |partition| partition.is_replicated(end));
         self.markers.settle(key, replicated, |wait| outcomes.push(Outcome::MarkersDone(wait)));
         if is_in_handover {
             return;
         }
-        let flushed = |end: i64| partition.map_or_else(Some, |partition| partition.flush_outcome(end));
+        let flushed = |end: Offset| partition.map_or_else(Some, |partition| partition.flush_outcome(end));
         self.produces.settle(key, replicated, |wait| outcomes.push(Outcome::ProduceDone(wait)));
         self.flushed_produces.settle(key, flushed, |wait| outcomes.push(Outcome::ProduceDone(wait)));
     }
@@ -156,7 +156,7 @@ impl Purgatory {
         &self,
         key: PartitionKey,
         outcomes: &mut Vec<Outcome>,
-        result: impl Fn(i64) -> Option<ErrorCode>,
+        result: impl Fn(Offset) -> Option<ErrorCode>,
     ) {
         for waits in [&self.flushed_produces, &self.produces] {
             waits.settle(key, &result, |wait| outcomes.push(Outcome::ProduceDone(wait)));
@@ -197,7 +197,7 @@ mod tests {
         let parts = [0, 1].map(|index| AwaitedOffset {
             key: key(index as i32),
             at: ResponsePosition { outer: 0, inner: index },
-            offset: 1,
+            offset: Offset(1),
         });
         let wait = ProduceWait { reply, response, listener: None, appended_ms: 0 };
         let (mut agenda, mut outcomes) = (Agenda::default(), Vec::new());

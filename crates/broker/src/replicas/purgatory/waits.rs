@@ -4,8 +4,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicI64, AtomicUsize, Ordering::Relaxed};
 
 use locks::{Mutex, Striped};
-use protocol::PartitionKey;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use rustc_hash::FxHashMap;
 
 /// A response that is complete except for the results of its waiting parts.
@@ -31,7 +31,7 @@ pub(crate) struct AwaitedOffset {
     pub key: PartitionKey,
     /// The partition's position in the response.
     pub at: ResponsePosition,
-    pub offset: i64,
+    pub offset: Offset,
 }
 
 /// Only its parts refer to a wait, so the last part takes the answer.
@@ -46,7 +46,7 @@ struct Part<A> {
     /// The part's position in the response. For a produce request, these are the topic and partition indexes.
     at: ResponsePosition,
     /// The offset that releases it.
-    offset: i64,
+    offset: Offset,
 }
 
 /// Invariants: `count` is the number of waits; no wait has a deadline before `deadline_ms`.
@@ -81,7 +81,7 @@ impl<A: Delayed> Waits<A> {
     }
 
     /// Passes each request that waits for this partition to `inspect`, with the offset that it waits for.
-    pub fn for_each_of(&self, key: PartitionKey, mut inspect: impl FnMut(&A, i64)) {
+    pub fn for_each_of(&self, key: PartitionKey, mut inspect: impl FnMut(&A, Offset)) {
         let stripe = self.by_partition.lock(key);
         stripe.get(&key).into_iter().flatten().for_each(|part| inspect(&part.wait.answer.lock(), part.offset));
     }
@@ -110,7 +110,7 @@ impl<A: Delayed> Waits<A> {
     /// Checks the parts that wait for a partition. `outcome` returns the result for an offset, or `None` to keep
     /// waiting. `on_done` gets the requests that are complete.
     #[inline]
-    pub fn settle(&self, key: PartitionKey, outcome: impl Fn(i64) -> Option<A::End>, mut on_done: impl FnMut(A)) {
+    pub fn settle(&self, key: PartitionKey, outcome: impl Fn(Offset) -> Option<A::End>, mut on_done: impl FnMut(A)) {
         if self.len() == 0 {
             return;
         }

@@ -9,10 +9,10 @@ use std::ops::Range;
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
 use protocol::wire::UnknownTags;
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use replication::Partition;
 use storage::compare::{Comparison, ComparisonPlan, Digest, DigestRead, DigestRefusal, DigestRequest, Report};
 use storage::scrub::FILE_COST_BYTES;
@@ -56,19 +56,19 @@ pub(in crate::replicas) struct Comparisons {
 
 struct Run {
     key: PartitionKey,
-    leader_epoch: i32,
+    leader_epoch: LeaderEpoch,
     is_compacted: bool,
     is_after_repair: bool,
-    brokers: Vec<i32>,
+    brokers: Vec<NodeId>,
     membership: Membership,
-    end_offset: i64,
+    end_offset: Offset,
     /// A worker has it while it is `None`.
     comparison: Option<Box<Comparison>>,
     is_waiting: bool,
     is_cancelled: bool,
     retries: u32,
     /// The brokers that have dropped out.
-    refusals: Vec<(i32, DigestRefusal)>,
+    refusals: Vec<(NodeId, DigestRefusal)>,
 }
 
 /// The read of one digest.
@@ -85,22 +85,22 @@ type Membership = (i32, i64);
 
 struct LastComparison {
     membership: Membership,
-    end_offset: i64,
+    end_offset: Offset,
     at_ms: i64,
     /// It grows while the membership stays the same.
     pause_ms: i64,
 }
 
 struct RepairCheck {
-    offsets: Range<i64>,
+    offsets: Range<Offset>,
     due_ms: i64,
     attempts: u32,
 }
 
 /// A difference that the operator has been told about.
 struct Divergence {
-    brokers: Vec<i32>,
-    end_offset: i64,
+    brokers: Vec<NodeId>,
+    end_offset: Offset,
 }
 
 pub(crate) enum ComparisonTask {
@@ -172,13 +172,13 @@ impl Comparisons {
     pub fn compare_after_repair(
         &mut self,
         key: PartitionKey,
-        offsets: Range<i64>,
+        offsets: Range<Offset>,
         table: &ReplicaTable,
         scrub: &mut Scrub,
         world: &World<'_>,
     ) {
         let Some(log) = table.log(key) else { return };
-        let mut offsets = offsets.start.max(0)..offsets.end.min(log.end_offset());
+        let mut offsets = offsets.start.max(Offset::ZERO)..offsets.end.min(log.end_offset());
         if let Some(earlier) = self.repairs.get(&key) {
             offsets = offsets.start.min(earlier.offsets.start)..offsets.end.max(earlier.offsets.end);
         }
@@ -214,7 +214,7 @@ impl Comparisons {
         divergences.retain(|key, divergence| {
             let Some(partition) = table.partition(*key) else { return false };
             let is_compared = repairs.contains_key(key) || (partition.is_leader() && world.config.zwirn_scrub_enable);
-            let has_peer = |id: &i32| *id != world.config.node_id && partition.state().replicas.contains(id);
+            let has_peer = |id: &NodeId| *id != world.config.node_id && partition.state().replicas.contains(id);
             is_compared
                 && divergence.end_offset > partition.log().log_start_offset()
                 && divergence.brokers.iter().any(has_peer)
@@ -392,7 +392,7 @@ impl Comparisons {
         // A broker's digests say whether its log has a cleaner offset.
         report.rule_out_compaction();
         // A replica that has dropped out may have learned of its damage meanwhile.
-        let was_read = |id: &i32| run.brokers.contains(id) && run.refusals.iter().all(|(other, _)| other != id);
+        let was_read = |id: &NodeId| run.brokers.contains(id) && run.refusals.iter().all(|(other, _)| other != id);
         report.differences.retain(|d| d.brokers.iter().any(was_read) && d.others.iter().any(was_read));
         let is_complete = was_read(&world.config.node_id) && run.brokers.len() > run.refusals.len() + 1;
         self.completed += u64::from(is_complete);
@@ -437,15 +437,15 @@ impl Comparisons {
         if let Some(check) = self.repairs.get_mut(&run.key).filter(|_| run.is_after_repair) {
             check.due_ms = world.now.mono_ms + pass_interval_ms(world.config).saturating_mul(RECHECK_INTERVALS);
         }
-        let is_involved = |id: &i32| all.iter().any(|d| d.brokers.contains(id) || d.others.contains(id));
+        let is_involved = |id: &NodeId| all.iter().any(|d| d.brokers.contains(id) || d.others.contains(id));
         let brokers = run.brokers.iter().copied().filter(is_involved).collect();
-        let first_offset = all.first().map_or(0, |difference| difference.offsets.start);
-        let end_offset = all.iter().map(|difference| difference.offsets.end).max().unwrap_or(0);
+        let first_offset = all.first().map_or(0, |difference| difference.offsets.start.0);
+        let end_offset = all.iter().map(|difference| difference.offsets.end).max().unwrap_or(Offset::ZERO);
         let is_news = self.divergences.insert(run.key, Divergence { brokers, end_offset }).is_none();
         let Some(replica) = table.get(run.key).filter(|_| is_news) else { return };
         let mut named: Vec<String> = all.iter().take(NAMED_DIFFERENCES_MAX).map(ToString::to_string).collect();
         named.extend((all.len() > named.len()).then(|| format!("{} more ranges differ", all.len() - named.len())));
-        let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.partition, end_offset - 1);
+        let (topic, partition, last_offset) = (replica.partition.topic.clone(), run.key.partition, end_offset.0 - 1);
         let difference = named.join("; ");
         tracing::error!(
             topic,
@@ -511,7 +511,7 @@ fn finish_digest(key: PartitionKey, read: DigestRead, table: &ReplicaTable) -> R
     table.partition(key).ok_or(DigestRefusal::NotReady)?.log().finish_digest(read)
 }
 
-fn new_run(key: PartitionKey, partition: &Partition, offsets: Range<i64>, world: &World<'_>) -> Run {
+fn new_run(key: PartitionKey, partition: &Partition, offsets: Range<Offset>, world: &World<'_>) -> Run {
     // The peers come first, so that nothing is read here if they all run Apache Kafka.
     let mut brokers = partition.state().isr.clone();
     brokers.sort_by_key(|id| *id == world.config.node_id);
@@ -546,10 +546,10 @@ mod tests {
         let (mut table, world) = (table(&config, &[&[1]]), world(&image, &config, 0));
         (0..5).for_each(|_| _ = append(&mut table, 0));
         let (mut comparisons, mut scrub) = (Comparisons::default(), Scrub::new(1, Default::default()));
-        for offsets in [3..9, 1..2] {
+        for offsets in [Offset(3)..Offset(9), Offset(1)..Offset(2)] {
             comparisons.compare_after_repair(key(0), offsets, &table, &mut scrub, &world);
         }
-        assert_eq!(comparisons.repairs[&key(0)].offsets, 1..5);
+        assert_eq!(comparisons.repairs[&key(0)].offsets, Offset(1)..Offset(5));
         for _ in 1..REPAIR_ATTEMPTS_MAX {
             comparisons.retry_repair_check(key(0), "no other replica is in sync", &table, &world);
         }

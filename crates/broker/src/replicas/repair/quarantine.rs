@@ -9,8 +9,8 @@ use chronicle::EventKind;
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES};
 use locks::ReadGuard;
 use metadata::MetadataDelta;
-use protocol::PartitionKey;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
 use raft::METADATA_TOPIC;
 use storage::disposal::{self, Deletion};
 use storage::quarantine::{self, Entry, Reason};
@@ -166,8 +166,8 @@ impl Ledger {
                 topic: topic_name(&entry, world).to_owned(),
                 partition: entry.partition,
                 reason: entry.reason.name().to_owned(),
-                first_offset: entry.summary.first_offset,
-                last_offset: entry.summary.last_offset,
+                first_offset: entry.summary.first_offset.0,
+                last_offset: entry.summary.last_offset.0,
                 bytes: entry.bytes as i64,
             }));
         }
@@ -192,18 +192,18 @@ impl Ledger {
         self.online_entries(from_id, dirs).filter(|(_, entry)| !is_topic_unknown(entry, world)).map(|(id, entry)| {
             EntryInfo {
                 id,
-                broker: world.config.node_id,
+                broker: world.config.node_id.0,
                 topic: topic_name(entry, world).to_owned(),
                 topic_id: entry.topic_id,
                 partition: entry.partition,
                 reason: entry.reason.name().to_owned(),
-                first_offset: entry.summary.first_offset,
-                last_offset: entry.summary.last_offset,
-                first_epoch: entry.summary.first_epoch,
-                last_epoch: entry.summary.last_epoch,
+                first_offset: entry.summary.first_offset.0,
+                last_offset: entry.summary.last_offset.0,
+                first_epoch: entry.summary.first_epoch.0,
+                last_epoch: entry.summary.last_epoch.0,
                 time_ms: entry.time_ms,
                 bytes: entry.bytes,
-                log_start: local_log_start(entry, table, world),
+                log_start: local_log_start(entry, table, world).0,
             }
         })
     }
@@ -319,7 +319,7 @@ impl Ledger {
         if retention_ms >= 0 && world.now.wall_ms.saturating_sub(newest_ms) > retention_ms {
             return Some(Deletion::Retention);
         }
-        (0..local_log_start(entry, table, world))
+        (Offset::ZERO..local_log_start(entry, table, world))
             .contains(&entry.summary.last_offset)
             .then_some(Deletion::BelowLogStart)
     }
@@ -401,7 +401,7 @@ impl Ledger {
             return;
         }
         let (topic, partition) = (topic_name(&entry, world).to_owned(), entry.partition);
-        let (first_offset, last_offset) = (entry.summary.first_offset, entry.summary.last_offset);
+        let (first_offset, last_offset) = (entry.summary.first_offset.0, entry.summary.last_offset.0);
         let (reason, bytes, cause) = (entry.reason.name(), entry.bytes as i64, cause.to_owned());
         tracing::warn!(
             topic,
@@ -439,13 +439,13 @@ struct EvictionCandidate {
     /// No log has these records any more, whereas a repair has copied those of most damaged entries again.
     is_only_copy: bool,
     time_ms: i64,
-    first_offset: i64,
+    first_offset: Offset,
     id: i64,
     bytes: u64,
 }
 
 /// FNV-1a, folded to 48 bits so that an operator can type it.
-fn entry_id(node: i32, entry: &Entry) -> i64 {
+fn entry_id(node: NodeId, entry: &Entry) -> i64 {
     let text = format!("{node}:{}", entry.path().display());
     let step = |hash: u64, byte: u8| (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
     let hash = text.bytes().fold(0xcbf2_9ce4_8422_2325, step);
@@ -469,9 +469,13 @@ fn is_topic_unknown(entry: &Entry, world: &World<'_>) -> bool {
 
 /// The offset below which a user has deleted an entry's records. It is −1 if this broker has no replica of the entry's
 /// partition, or a damaged one: a lost segment moves the log start although no user asked for that.
-fn local_log_start(entry: &Entry, table: &ReplicaTable, world: &World<'_>) -> i64 {
-    let Some(log) = intact_log(partition_key(entry, world), table) else { return -1 };
-    log.requested_start().unwrap_or(if entry.reason == Reason::ExpiredByLeader { -1 } else { log.log_start_offset() })
+fn local_log_start(entry: &Entry, table: &ReplicaTable, world: &World<'_>) -> Offset {
+    let Some(log) = intact_log(partition_key(entry, world), table) else { return Offset::NONE };
+    log.requested_start().unwrap_or(if entry.reason == Reason::ExpiredByLeader {
+        Offset::NONE
+    } else {
+        log.log_start_offset()
+    })
 }
 
 fn intact_log(key: PartitionKey, table: &ReplicaTable) -> Option<ReadGuard<'_, Log>> {

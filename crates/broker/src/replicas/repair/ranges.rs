@@ -6,7 +6,7 @@
 use std::collections::BTreeMap;
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
+use protocol::{NodeId, Offset, PartitionKey};
 use storage::checkpoint::{has_too_many_files, is_full};
 use storage::scrub::{
     CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId, StoredTimes,
@@ -49,9 +49,9 @@ struct Round {
     range: DamagedRange,
     /// The batches may come from several replicas, each of which lacks some of them.
     copy: RangeCopy,
-    source: i32,
+    source: NodeId,
     /// The replicas that have not been asked yet. The last one is next.
-    remaining: Vec<i32>,
+    remaining: Vec<NodeId>,
     is_patching: bool,
     /// Why each replica so far could not help.
     failures: Vec<String>,
@@ -84,7 +84,7 @@ impl RangeRepairs {
     }
 
     fn of(&self, key: PartitionKey) -> impl Iterator<Item = &Retry> {
-        self.pending.range((key, (i64::MIN, 0))..=(key, (i64::MAX, u64::MAX))).map(|(_, retry)| retry)
+        self.pending.range((key, (Offset::MIN, 0))..=(key, (Offset::MAX, u64::MAX))).map(|(_, retry)| retry)
     }
 
     fn reschedule(&mut self) {
@@ -92,7 +92,7 @@ impl RangeRepairs {
     }
 
     /// The partition and segment of each damaged range, in order.
-    pub fn damaged_segments(&self, table: &ReplicaTable) -> impl Iterator<Item = (PartitionKey, i64)> {
+    pub fn damaged_segments(&self, table: &ReplicaTable) -> impl Iterator<Item = (PartitionKey, Offset)> {
         let find = |(key, id): &(PartitionKey, RangeId)| {
             Some((*key, table.partition(*key)?.log().damaged_range(*id)?.segment))
         };
@@ -112,7 +112,7 @@ impl RangeRepairs {
         for range in ranges {
             let (topic, partition) = (replica.partition.topic.clone(), key.partition);
             let file = replica.partition.log().segment_path(range.segment).display().to_string();
-            let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+            let (first_offset, last_offset) = (range.from.offset.0, range.to.offset.0 - 1);
             let (position, bytes, problem) = (range.from.at as i64, range.bytes() as i64, range.defect.describe());
             tracing::warn!(
                 topic,
@@ -176,7 +176,7 @@ impl RangeRepairs {
             key,
             copy: RangeCopy::new(&range, log_start),
             range,
-            source: -1,
+            source: NodeId::NONE,
             remaining,
             is_patching: false,
             failures: Vec::new(),
@@ -270,7 +270,7 @@ impl RangeRepairs {
                 return;
             }
             (_, CopyProgress::Partial) => return self.fetch_range(round, damage_list, cx, world),
-            (Some(report), _) if report.hole_end == i64::MAX => "does not have these offsets",
+            (Some(report), _) if report.hole_end == Offset::MAX => "does not have these offsets",
             (Some(report), _) if report.hole_end > offset => {
                 round.can_rebuild |=
                     report.hole_end < end || offset > round.range.from.offset.max(log.log_start_offset());
@@ -366,16 +366,16 @@ impl RangeRepairs {
         let Round { key, range, source, .. } = round;
         if let Some(replica) = cx.table.partition(*key) {
             let (topic, partition, source) = (replica.topic.clone(), key.partition, *source);
-            let (first_offset, last_offset) = (range.from.offset, range.to.offset - 1);
+            let (first_offset, last_offset) = (range.from.offset.0, range.to.offset.0 - 1);
             tracing::warn!(
                 topic,
                 partition,
                 first_offset,
                 last_offset,
-                source,
+                source = source.0,
                 "the damaged range is repaired from another replica, and the old bytes are in the quarantine; check the disk"
             );
-            let repaired = EventKind::RangeRepaired { topic, partition, first_offset, last_offset, source };
+            let repaired = EventKind::RangeRepaired { topic, partition, first_offset, last_offset, source: source.0 };
             cx.outcomes.push(Outcome::Event(repaired));
         }
         cx.upkeep.scrub_mut().counters().ranges_repaired += 1;
@@ -431,7 +431,7 @@ impl RangeRepairs {
         let (topic, partition, log) = (replica.partition.topic.clone(), key.partition, replica.partition.log_mut());
         let file = log.segment_path(range.segment).display().to_string();
         let reasons = if is_sole { "the partition has no other replica".to_owned() } else { round.failures.join(", ") };
-        let first_offset = range.from.offset;
+        let first_offset = range.from.offset.0;
         let is_epoch = range.defect == Defect::LeaderEpoch;
         if is_epoch && (round.is_confirmed || is_sole || log.has_survived_rebuild(range)) {
             tracing::warn!(
@@ -499,7 +499,7 @@ fn report_unrepaired(
     reasons: String,
     outcomes: &mut Vec<Outcome>,
 ) {
-    let (partition, first_offset, last_offset) = (key.partition, range.from.offset, range.to.offset - 1);
+    let (partition, first_offset, last_offset) = (key.partition, range.from.offset.0, range.to.offset.0 - 1);
     tracing::error!(
         topic,
         partition,

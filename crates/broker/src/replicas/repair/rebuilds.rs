@@ -10,9 +10,9 @@ use std::io;
 use std::ops::Range;
 
 use chronicle::EventKind;
-use protocol::PartitionKey;
 use protocol::records::ControlRecordType;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use storage::Log;
 use storage::rebuild::{
     AnswerVerdict, Cancellations, NextStep, Rebuild, RebuildInput, RebuildScope, RebuildStep, STEP_BYTES, SourceReport,
@@ -65,7 +65,7 @@ struct RebuildState {
     is_hurried: bool,
     /// The failures since the rebuild has last got further than before, and how far that was.
     failures: u32,
-    furthest: i64,
+    furthest: Offset,
     /// The reasons of those failures that the operator has been told.
     reported: Vec<String>,
     scope: RebuildScope,
@@ -76,9 +76,9 @@ struct RebuildState {
     answered_ms: i64,
     sources: SourceSelection,
     /// Another replica has deleted the records below this offset, for a reason that holds here too.
-    deleted_end: i64,
+    deleted_end: Offset,
     /// The offsets of the segments that were swapped in so far, and whether any records were lost or are in doubt.
-    rebuilt: Option<Range<i64>>,
+    rebuilt: Option<Range<Offset>>,
     is_imperfect: bool,
 }
 
@@ -313,10 +313,10 @@ impl Rebuilds {
             Ok(response) => response,
             Err(why) => return self.on_source_unavailable(key, why, cx.table, cx.outcomes, world),
         };
-        let committed_end = cx.table.partition(key).map_or(0, |p| p.high_watermark()).min(high_watermark);
+        let committed_end = cx.table.partition(key).map_or(Offset::ZERO, |p| p.high_watermark()).min(high_watermark);
         let requested = report.and_then(|report| report.user_deleted_end);
-        let deleted_end =
-            cx.table.partition_mut(key).map_or(0, |p| p.log_mut().explained_start(log_start, requested, world.now));
+        let log = cx.table.partition_mut(key).map(|p| p.log_mut());
+        let deleted_end = log.map_or(Offset::ZERO, |log| log.explained_start(log_start, requested, world.now));
         let report = report.unwrap_or(SourceReport {
             log_end: high_watermark,
             confirmed_end: high_watermark,
@@ -354,8 +354,8 @@ impl Rebuilds {
             }
         }
         // A replica outside the ISR may have missed an unclean election.
-        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { -1 };
-        let matched_end = follower.map_or(-1, |log| log.end);
+        let trusted_end = if is_in_sync(key, source, world) { committed_end } else { Offset::NONE };
+        let matched_end = follower.map_or(Offset::NONE, |log| log.end);
         self.run_step_of(key, RebuildInput::Source { batches, report, trusted_end, matched_end }, cx.outcomes);
     }
 
@@ -430,7 +430,7 @@ impl Rebuilds {
     fn on_rebuild_blocked(
         &mut self,
         key: PartitionKey,
-        offsets: Range<i64>,
+        offsets: Range<Offset>,
         table: &ReplicaTable,
         outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
@@ -445,7 +445,7 @@ impl Rebuilds {
     fn on_rebuild_failed(
         &mut self,
         key: PartitionKey,
-        offsets: Range<i64>,
+        offsets: Range<Offset>,
         reasons: String,
         table: &ReplicaTable,
         outcomes: &mut Vec<Outcome>,
@@ -469,7 +469,7 @@ impl Rebuilds {
         repair.reported.extend(is_news.then(|| reasons.clone()));
         self.reschedule();
         let Some(topic) = table.partition(key).filter(|_| is_news).map(|p| p.topic.clone()) else { return };
-        let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
+        let (partition, first_offset, last_offset) = (key.partition, offsets.start.0, offsets.end.0 - 1);
         tracing::error!(
             topic,
             partition,
@@ -514,7 +514,7 @@ impl Rebuilds {
             tracing::warn!(
                 topic,
                 partition = key.partition,
-                log_start,
+                log_start = log_start.0,
                 "no replica has the offsets below the log start, or knows whether they were deleted or lost"
             );
             repair.is_imperfect = true;
@@ -544,7 +544,7 @@ impl Rebuilds {
     ) {
         let (repair, partition) = (self.get(key), key.partition);
         for lost in work.lost_offsets().iter().filter(|lost| lost.end > repair.deleted_end) {
-            let (first_offset, last_offset) = (lost.start.max(repair.deleted_end), lost.end - 1);
+            let (first_offset, last_offset) = (lost.start.max(repair.deleted_end).0, lost.end.0 - 1);
             tracing::error!(
                 topic,
                 partition,
@@ -563,7 +563,7 @@ impl Rebuilds {
                 topic,
                 partition,
                 producer_id,
-                first_offset,
+                first_offset = first_offset.0,
                 outcome,
                 "the marker of a transaction was among the lost offsets; the broker has written a new one"
             );
@@ -581,7 +581,7 @@ impl Rebuilds {
         let repair = self.get(key);
         let Some(offsets) = work.doubtful_offsets().filter(|offsets| offsets.end > repair.deleted_end) else { return };
         let (partition, first_offset, last_offset) =
-            (key.partition, offsets.start.max(repair.deleted_end), offsets.end - 1);
+            (key.partition, offsets.start.max(repair.deleted_end).0, offsets.end.0 - 1);
         tracing::warn!(
             topic,
             partition,
@@ -635,8 +635,8 @@ impl Rebuilds {
     }
 }
 
-fn log_swap(topic: &str, key: PartitionKey, offsets: &Range<i64>, is_changed: bool) {
-    let (partition, first_offset, last_offset) = (key.partition, offsets.start, offsets.end - 1);
+fn log_swap(topic: &str, key: PartitionKey, offsets: &Range<Offset>, is_changed: bool) {
+    let (partition, first_offset, last_offset) = (key.partition, offsets.start.0, offsets.end.0 - 1);
     match is_changed {
         true => tracing::warn!(
             topic,

@@ -6,13 +6,13 @@
 use std::io;
 use std::ops::Range;
 
-use protocol::PartitionKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic, ReplicaState};
 use protocol::messages::fetch_response::{FetchableTopicResponse, PartitionData};
 use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::wire::{Records, UnknownTags};
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use storage::EpochEnd;
 use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceReport};
 
@@ -45,21 +45,21 @@ pub(in crate::replicas) struct Response {
     pub batches: Vec<u8>,
     /// Apache Kafka sends none.
     pub report: Option<SourceReport>,
-    pub high_watermark: i64,
-    pub log_start: i64,
+    pub high_watermark: Offset,
+    pub log_start: Offset,
 }
 
 impl Response {
     /// The answer that a follower of Apache Kafka cannot give: that `offset` lies outside its log. The leader knows that log's
     /// offsets from the follower's fetches.
-    pub fn of_follower_without(offset: i64, log: Range<i64>) -> Option<Response> {
-        let hole_end = if offset < log.start { log.start } else { i64::MAX };
+    pub fn of_follower_without(offset: Offset, log: Range<Offset>) -> Option<Response> {
+        let hole_end = if offset < log.start { log.start } else { Offset::MAX };
         let report = SourceReport { hole_end, end: offset, log_end: log.end, ..SourceReport::default() };
         (!log.contains(&offset)).then(|| Response {
             batches: Vec::new(),
             report: Some(report),
-            high_watermark: -1,
-            log_start: -1,
+            high_watermark: Offset::NONE,
+            log_start: Offset::NONE,
         })
     }
 }
@@ -74,8 +74,8 @@ pub(in crate::replicas) fn parse_response(answer: Option<(i16, &[u8])>) -> Resul
         ErrorCode::None => Ok(Response {
             batches: part.records.as_ref().map_or(Vec::new(), |records| records.bytes().to_vec()),
             report: part.unknown_tags.get(REPAIR_TAG).and_then(SourceReport::decode),
-            high_watermark: part.high_watermark,
-            log_start: part.log_start_offset,
+            high_watermark: Offset(part.high_watermark),
+            log_start: Offset(part.log_start_offset),
         }),
         ErrorCode::CorruptMessage | ErrorCode::KafkaStorageError => Err("cannot read its replica".to_owned()),
         ErrorCode::OffsetOutOfRange | ErrorCode::OffsetNotAvailable => Err(NOT_SERVED.to_owned()),
@@ -90,23 +90,23 @@ pub(in crate::replicas) fn parse_response(answer: Option<(i16, &[u8])>) -> Resul
 
 /// The other replicas of a partition, with those in the ISR first. An operator unregisters a broker that is gone for good, so
 /// no repair waits for such a one.
-pub(in crate::replicas) fn sources_of(key: PartitionKey, world: &World<'_>) -> Vec<i32> {
+pub(in crate::replicas) fn sources_of(key: PartitionKey, world: &World<'_>) -> Vec<NodeId> {
     let Some(state) = world.image.partition(key.topic_id, key.partition) else { return Vec::new() };
-    let is_source = |id: &i32| *id != world.config.node_id && world.image.brokers.contains_key(id);
-    let mut sources: Vec<i32> = state.replicas.iter().copied().filter(is_source).collect();
+    let is_source = |id: &NodeId| *id != world.config.node_id && world.image.brokers.contains_key(id);
+    let mut sources: Vec<NodeId> = state.replicas.iter().copied().filter(is_source).collect();
     sources.sort_by_key(|id| !state.isr.contains(id));
     sources
 }
 
-pub(in crate::replicas) fn is_in_sync(key: PartitionKey, source: i32, world: &World<'_>) -> bool {
+pub(in crate::replicas) fn is_in_sync(key: PartitionKey, source: NodeId, world: &World<'_>) -> bool {
     world.image.partition(key.topic_id, key.partition).is_some_and(|state| state.isr.contains(&source))
 }
 
 /// The batches that a repair asks the broker `source` for.
 pub(in crate::replicas) struct RepairFetch {
     pub key: PartitionKey,
-    pub source: i32,
-    pub fetch_offset: i64,
+    pub source: NodeId,
+    pub fetch_offset: Offset,
     pub max_bytes: u64,
 }
 
@@ -133,7 +133,7 @@ impl Repair {
             partition.log_mut().cancel_cleaning();
             cx.upkeep.hold_cleaner(key, world.now.mono_ms + CLEANER_HOLD_MS);
         }
-        let wanted = (asked.fetch_offset, (asked.partition_max_bytes.max(1) as u64).min(STEP_BYTES) as usize);
+        let wanted = (Offset(asked.fetch_offset), (asked.partition_max_bytes.max(1) as u64).min(STEP_BYTES) as usize);
         let read = partition.log().read_for_repair(wanted, partition.high_watermark(), &quarantine);
         cx.outcomes.push(Outcome::Run(Task::ReadForRepair(reply, key), Job::ReadForRepair(read)));
         Some(Reply::Later)
@@ -165,7 +165,7 @@ impl Repair {
             // A follower that lags has copied gaps from its leader.
             let end_offset = replica.partition.leader_high_watermark();
             if end_offset > answer.report.log_end {
-                answer.report.cleanable_end = Some(EpochEnd { epoch: -1, end_offset });
+                answer.report.cleanable_end = Some(EpochEnd { epoch: LeaderEpoch::NONE, end_offset });
             }
         }
         cx.outcomes.push(Outcome::Respond(reply, respond(reply, key, answer)));
@@ -182,8 +182,12 @@ pub(in crate::replicas) fn fetch_for_repair(
     let is_alive = world.image.brokers.get(&source).is_some_and(|broker| !broker.fenced);
     let Some(peer) = broker_peer(source, Purpose::Repair, world).filter(|_| is_alive) else { return false };
     let max_bytes = max_bytes.min(STEP_BYTES) as i32;
-    let partition =
-        FetchPartition { partition: key.partition, fetch_offset, partition_max_bytes: max_bytes, ..Default::default() };
+    let partition = FetchPartition {
+        partition: key.partition,
+        fetch_offset: fetch_offset.0,
+        partition_max_bytes: max_bytes,
+        ..Default::default()
+    };
     let request = FetchRequest {
         replica_state: ReplicaState { replica_id: REPAIR_REPLICA_ID, ..Default::default() },
         session_epoch: -1,
@@ -200,8 +204,8 @@ fn respond(reply: ReplyTo, key: PartitionKey, answer: Result<SourceAnswer, Error
     let part = PartitionData { partition_index: key.partition, records: Some(Records::EMPTY), ..Default::default() };
     let part = match answer {
         Ok(SourceAnswer { batches, report, log_start, .. }) => PartitionData {
-            high_watermark: report.confirmed_end,
-            log_start_offset: log_start,
+            high_watermark: report.confirmed_end.0,
+            log_start_offset: log_start.0,
             records: Some(Records::Inline(batches.into())),
             unknown_tags: UnknownTags::one(REPAIR_TAG, &report.encode()),
             ..part

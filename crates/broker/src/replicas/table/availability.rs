@@ -17,9 +17,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use metadata::MetadataImage;
 use metadata::image::{self, DIRECTORY_LOST};
-use protocol::PartitionKey;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
 
 use crate::replicas::{LogDirs, ReplicaTable, ServiceState, World};
 
@@ -182,7 +182,7 @@ impl ReplicaTable {
         key: PartitionKey,
         state: &image::Partition,
         is_new: bool,
-        local: i32,
+        local: NodeId,
         dirs: &LogDirs,
     ) {
         if !state.elr.contains(&local) {
@@ -190,7 +190,8 @@ impl ReplicaTable {
         } else if is_new && state.replicas.len() > 1 {
             let assigned = state.directory_of(local).filter(|id| !id.is_reserved());
             let is_replaced = assigned.is_some_and(|id| dirs.iter().all(|dir| dir.id != id));
-            if is_replaced && self.partition(key).is_some_and(|partition| partition.log().end_offset() == 0) {
+            if is_replaced && self.partition(key).is_some_and(|partition| partition.log().end_offset() == Offset::ZERO)
+            {
                 self.restrictions.refilling.insert(key);
             }
         }
@@ -218,7 +219,7 @@ impl ReplicaTable {
 /// Returns whether another in-sync replica can lead the partition.
 pub(in crate::replicas) fn is_served_elsewhere(key: PartitionKey, world: &World<'_>) -> bool {
     let Some(partition) = world.image.partition(key.topic_id, key.partition) else { return false };
-    let serves = |id: &i32| {
+    let serves = |id: &NodeId| {
         let broker = world.image.brokers.get(id).filter(|broker| broker.is_active());
         *id != world.config.node_id && broker.is_some_and(|b| b.has_online(partition.directory_of(*id)))
     };

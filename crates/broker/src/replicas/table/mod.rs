@@ -7,8 +7,8 @@ use std::collections::BTreeMap;
 use std::io;
 
 use locks::{ReadGuard, RwLock, WriteGuard};
-use protocol::PartitionKey;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use replication::Partition;
 use storage::{Log, Truncation};
 
@@ -30,11 +30,11 @@ pub(super) struct ReplicaTable {
 /// A truncation that has begun, and the log's state before it.
 pub(super) struct PendingTruncation {
     pub truncation: Truncation,
-    pub end: i64,
-    pub recovery_point: i64,
-    pub epoch: Option<i32>,
+    pub end: Offset,
+    pub recovery_point: Offset,
+    pub epoch: Option<LeaderEpoch>,
     /// The end offset and the result of a flush that has ended meanwhile.
-    pub flushed: Option<(i64, io::Result<()>)>,
+    pub flushed: Option<(Offset, io::Result<()>)>,
 }
 
 impl ReplicaTable {
@@ -175,8 +175,17 @@ mod tests {
     fn a_lent_replica_is_out_of_service_and_keeps_its_restrictions() {
         let (mut table, key) = (table(&config(""), &[&[1]]), key(0));
         table.replace_full([(key, true)].into());
-        let truncation = Truncation::To(0, storage::quarantine::Reason::Diverged);
-        table.lend(key, PendingTruncation { truncation, end: 0, recovery_point: 0, epoch: None, flushed: None });
+        let truncation = Truncation::To(Offset::ZERO, storage::quarantine::Reason::Diverged);
+        table.lend(
+            key,
+            PendingTruncation {
+                truncation,
+                end: Offset::ZERO,
+                recovery_point: Offset::ZERO,
+                epoch: None,
+                flushed: None,
+            },
+        );
         assert_eq!((table.availability(key), table.leaders().count()), (Availability::Truncating, 0));
         assert!(table.remove(key).is_none());
         table.take_back(key);

@@ -4,6 +4,7 @@ use std::sync::Arc;
 
 use metadata::config::TopicConfig;
 use protocol::time::Now;
+use protocol::{NodeId, Offset};
 use replication::{Partition, Settings};
 use storage::{FlushWork, Log, LogConfig};
 
@@ -30,11 +31,11 @@ pub(in crate::replicas) struct Replica {
     /// A worker copies the end of its log to the quarantine.
     is_quarantining: bool,
     /// The log's end before and after the last truncation that a leader asked for.
-    last_truncation: (i64, i64),
+    last_truncation: (Offset, Offset),
     /// The number of rebuilds that have changed its log.
     rebuilds: u32,
     /// The last samples of the high watermark, oldest first.
-    watermarks: [i64; 3],
+    watermarks: [Offset; 3],
 }
 
 impl Replica {
@@ -51,7 +52,7 @@ impl Replica {
             is_flushing: false,
             is_flush_due: false,
             is_quarantining: false,
-            last_truncation: (-1, -1),
+            last_truncation: (Offset::NONE, Offset::NONE),
             rebuilds: 0,
             watermarks: Default::default(),
         }
@@ -104,8 +105,8 @@ impl Replica {
     }
 
     /// Records a follower's lag after a fetch, and returns whether it has caught up.
-    pub fn update_lag(&mut self, leader_high_watermark: i64, is_throttled: bool) -> bool {
-        self.behind = leader_high_watermark.saturating_sub(self.partition.log().end_offset()).max(0);
+    pub fn update_lag(&mut self, leader_high_watermark: Offset, is_throttled: bool) -> bool {
+        self.behind = leader_high_watermark.saturating_since(self.partition.log().end_offset()).max(0);
         self.throttled.waits = is_throttled && self.behind > 0;
         self.behind == 0
     }
@@ -161,7 +162,7 @@ impl Replica {
     }
 
     /// Returns whether the replica can acknowledge more records now.
-    pub fn on_flushed(&mut self, upto: i64) -> bool {
+    pub fn on_flushed(&mut self, upto: Offset) -> bool {
         self.is_flushing = false;
         let before = self.partition.log().ackable_end();
         self.partition.on_flushed(upto);
@@ -177,7 +178,7 @@ impl Replica {
     }
 
     /// Returns whether the last truncation removed the same offsets.
-    pub fn note_truncation(&mut self, from: i64, to: i64) -> bool {
+    pub fn note_truncation(&mut self, from: Offset, to: Offset) -> bool {
         to != from && std::mem::replace(&mut self.last_truncation, (from, to)) == (from, to)
     }
 
@@ -195,7 +196,7 @@ impl Replica {
     }
 
     /// The oldest sample comes first. Records below it have been readable for a while.
-    pub fn watermark_samples(&self) -> [i64; 3] {
+    pub fn watermark_samples(&self) -> [Offset; 3] {
         self.watermarks
     }
 
@@ -205,20 +206,20 @@ impl Replica {
             topic: p.topic.clone(),
             topic_id: p.key.topic_id,
             partition: p.key.partition,
-            leader: p.leader(),
-            leader_epoch: p.leader_epoch(),
+            leader: p.leader().map(|id| id.0),
+            leader_epoch: p.leader_epoch().0,
             is_leader: p.is_leader(),
-            isr: p.state().isr.clone(),
+            isr: NodeId::to_wire(&p.state().isr),
             replicas: p.state().replicas.len(),
             is_preferred: p.leader().is_some() && p.state().replicas.first().copied() == p.leader(),
             under_min_isr: p.is_under_min_isr(),
             at_min_isr: p.state().isr.len() == p.effective_min_isr(),
-            high_watermark: p.high_watermark(),
-            log_end: p.log().written_end(),
-            log_start: p.log().log_start_offset(),
+            high_watermark: p.high_watermark().0,
+            log_end: p.log().written_end().0,
+            log_start: p.log().log_start_offset().0,
             size_bytes: p.log().size_bytes(),
             segments: p.log().segment_count(),
-            last_stable_offset: p.last_stable_offset(),
+            last_stable_offset: p.last_stable_offset().0,
             behind: p.followed_leader().map(|_| self.behind),
         }
     }

@@ -5,6 +5,7 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::path::{Path, PathBuf};
 
 use metadata::config::NodeConfig;
+use protocol::Offset;
 use protocol::time::Now;
 use storage::checkpoint::OffsetLines;
 use storage::{Checkpoints, Log};
@@ -125,7 +126,7 @@ pub(super) struct OffsetSources<'a> {
 impl OffsetSources<'_> {
     /// Passes on all logs of a directory with their partition names and high watermarks. This includes unclaimed logs,
     /// because no log is claimed before the metadata is replayed.
-    fn for_each_log(&self, index: usize, mut add: impl FnMut((&str, i32), &Log, i64)) {
+    fn for_each_log(&self, index: usize, mut add: impl FnMut((&str, i32), &Log, Offset)) {
         for (key, replica) in self.table.iter() {
             if let Some(log) = replica.log_in(index) {
                 add((&replica.partition.topic, key.partition), log, replica.partition.high_watermark());
@@ -136,17 +137,17 @@ impl OffsetSources<'_> {
         }
     }
 
-    pub fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> i64) -> Vec<(PathBuf, Vec<u8>)> {
+    pub fn offset_files(&self, index: usize, recovery_point: fn(&Log) -> Offset) -> Vec<(PathBuf, Vec<u8>)> {
         let mut out = Checkpoints::<OffsetLines>::default();
         self.for_each_log(index, |name, log, high_watermark| {
             out.high_watermarks.push(name, high_watermark.min(log.end_offset()));
             out.recovery_points.push(name, recovery_point(log));
             log.cleaned_upto().into_iter().for_each(|offset| out.cleaned.push(name, offset));
-            log.epochs_checksum().into_iter().for_each(|checksum| out.epochs_checksums.push(name, checksum));
+            log.epochs_checksum().into_iter().for_each(|checksum| out.epochs_checksums.push(name, Offset(checksum)));
             log.start_checkpoint().into_iter().for_each(|offset| out.log_starts.push(name, offset));
         });
         for ((topic, partition), log) in self.dirs.offline_logs().iter().filter(|(_, log)| log.dir == index) {
-            out.recovery_points.push((topic, *partition), log.recovery_point.max(0));
+            out.recovery_points.push((topic, *partition), log.recovery_point.max(Offset::ZERO));
             log.log_start.into_iter().for_each(|offset| out.log_starts.push((topic, *partition), offset));
         }
         self.dirs[index].checkpoints(&out)

@@ -5,8 +5,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use storage::{CleanLimits, CleanWork, Cleanable, StorageError};
 
 use super::rollback::RollbackGuard;
@@ -215,7 +215,7 @@ impl Cleaner {
         id: CleanId,
         replica: &mut Replica,
         work: &CleanWork,
-        end_offset: i64,
+        end_offset: Offset,
         now: Now,
     ) -> bool {
         let (key, took_ms) = (replica.partition.key, now.mono_ms - self.running[&id].begun_ms);
@@ -224,7 +224,7 @@ impl Cleaner {
         }
         let stats = work.stats();
         let (topic, bytes_read, bytes_written) = (&replica.partition.topic, stats.bytes_read, stats.bytes_written);
-        tracing::info!(%topic, partition = key.partition, end_offset, bytes_read, bytes_written, took_ms, "log is compacted");
+        tracing::info!(%topic, partition = key.partition, end_offset = end_offset.0, bytes_read, bytes_written, took_ms, "log is compacted");
         if stats.keyless > 0 {
             tracing::warn!(%topic, partition = key.partition, records = stats.keyless, "records without a key were dropped");
         }

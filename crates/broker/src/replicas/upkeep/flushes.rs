@@ -98,6 +98,8 @@ impl FlushSchedule {
 
 #[cfg(test)]
 mod tests {
+    use protocol::Offset;
+
     use super::*;
     use crate::replicas::tests::{append, append_value, at, config, key, table};
 
@@ -125,8 +127,8 @@ mod tests {
             flushes.poll(&mut table, at(ms), &mut outcomes);
             assert_eq!((outcomes.len(), flushes.next_deadline()), (begun, deadline_ms), "at {ms}");
         }
-        table.get_mut(key(0)).expect("it is open").on_flushed(3);
+        table.get_mut(key(0)).expect("it is open").on_flushed(Offset(3));
         flushes.poll(&mut table, at(251), &mut outcomes);
-        assert!(matches!(outcomes[1..], [Outcome::Run(Task::Flush(FlushOf::Partition { upto: 5, .. }), _)]));
+        assert!(matches!(outcomes[1..], [Outcome::Run(Task::Flush(FlushOf::Partition { upto: Offset(5), .. }), _)]));
     }
 }

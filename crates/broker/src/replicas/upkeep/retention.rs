@@ -2,8 +2,8 @@
 
 use chronicle::EventKind;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::time::Now;
+use protocol::{Offset, PartitionKey};
 use storage::{Log, StorageError};
 
 use super::cleaner::Cleaner;
@@ -29,7 +29,7 @@ impl ClockJump {
 }
 
 /// Applies retention, and returns whether it deleted a segment and whether only the clock's jump made it do so.
-fn expire(log: &mut Log, end: i64, has_backlog: bool, jump_ms: i64, now: Now) -> Result<(bool, bool), StorageError> {
+fn expire(log: &mut Log, end: Offset, has_backlog: bool, jump_ms: i64, now: Now) -> Result<(bool, bool), StorageError> {
     let apply = if has_backlog { Log::apply_time_retention } else { Log::apply_retention };
     let without_jump = Now { wall_ms: now.wall_ms.saturating_sub(jump_ms), ..now };
     let can_compare = jump_ms > 0 && log.cold_retention(without_jump).is_none();
@@ -101,7 +101,7 @@ impl RetentionSchedule {
         let (has_deleted, is_early) = partition.move_log_start(|log| expire(log, end, has_backlog, jump_ms, now))?;
         if has_deleted {
             let (topic, to) = (partition.topic.clone(), partition.log().log_start_offset());
-            let what = EventKind::ExpiredEarly { topic, partition: key.partition, from, to, jump_ms };
+            let what = EventKind::ExpiredEarly { topic, partition: key.partition, from: from.0, to: to.0, jump_ms };
             outcomes.extend((is_early && to > from).then_some(Outcome::Event(what)));
         }
         Ok(has_deleted)

@@ -15,9 +15,9 @@ use std::path::{Path, PathBuf};
 use metadata::MetadataDelta;
 use metadata::config::{NodeConfig, TopicConfig};
 use metadata::controller::{LogInventory, LogSummary};
-use protocol::PartitionKey;
 use protocol::records::crc32c;
 use protocol::wire::{UnknownTags, Uuid};
+use protocol::{LeaderEpoch, Offset, PartitionKey};
 use storage::{RETENTION_FILE, UNCONFIRMED_LINE};
 
 use super::checkpoints::CheckpointWriter;
@@ -99,7 +99,7 @@ pub(in crate::replicas) struct RollbackGuard {
     /// The stored settings. They are present from the start until the first publication outside a restore.
     before: Option<BTreeMap<Uuid, Retention>>,
     /// The metadata offset at which this broker last applied a change, and the append time of that batch.
-    applied: (i64, Option<i64>),
+    applied: (Offset, Option<i64>),
     has_lost_metadata: bool,
     is_restoring: bool,
     /// The start has found a [`PAUSE_FILE`] that is not empty.
@@ -147,7 +147,7 @@ impl RollbackGuard {
     pub fn load(
         &mut self,
         config: &NodeConfig,
-        mut has_history: impl FnMut(i64, Option<i64>) -> bool,
+        mut has_history: impl FnMut(Offset, Option<i64>) -> bool,
         dirs: &LogDirs,
         unclaimed: &UnclaimedLogs,
         new_replicas: &NewReplicas,
@@ -191,7 +191,9 @@ impl RollbackGuard {
         let is_marked = lines().any(|line| line == UNCONFIRMED_LINE);
         let field = |text: &str, prefix| text.lines().find_map(|line| line.strip_prefix(prefix)?.parse::<i64>().ok());
         let is_current = !is_marked
-            && texts.iter().all(|text| has_history(field(text, OFFSET_PREFIX).unwrap_or(0), field(text, TIME_PREFIX)));
+            && texts.iter().all(|text| {
+                has_history(field(text, OFFSET_PREFIX).map_or(Offset::ZERO, Offset), field(text, TIME_PREFIX))
+            });
         if is_current
             || (unclaimed.is_empty() && dirs.offline_logs().is_empty() && new_replicas.strays().next().is_none())
         {
@@ -215,7 +217,7 @@ impl RollbackGuard {
     }
 
     /// The metadata offset of the last change that the replicas have applied.
-    pub fn applied_offset(&self) -> i64 {
+    pub fn applied_offset(&self) -> Offset {
         self.applied.0
     }
 
@@ -230,7 +232,7 @@ impl RollbackGuard {
         let summaries = logs.filter_map(|(number, log)| {
             Some(LogSummary {
                 partition: PartitionKey::new(log.topic_id()?, number),
-                leader_epoch: log.latest_epoch().unwrap_or(-1),
+                leader_epoch: log.latest_epoch().unwrap_or(LeaderEpoch::NONE),
                 producer_id: log.producers().entries().keys().next_back().copied().unwrap_or(-1),
             })
         });

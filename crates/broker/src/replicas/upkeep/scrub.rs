@@ -9,9 +9,9 @@ use std::io;
 use chronicle::EventKind;
 use faults::Fault;
 use metadata::config::NodeConfig;
-use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use protocol::{Offset, PartitionKey};
 use storage::scrub::{FILE_COST_BYTES, SegmentCheck};
 use storage::{Disk, StorageError, checkpoint};
 
@@ -32,7 +32,7 @@ const SAVE_MS: i64 = 60_000;
 const FILE: &str = "zwirn-scrub";
 
 /// A partition and the base offset of one of its segments.
-type SegmentRef = (PartitionKey, i64);
+type SegmentRef = (PartitionKey, Offset);
 
 pub(in crate::replicas) struct Scrub {
     /// The index is that of the log directory.
@@ -251,11 +251,11 @@ impl Scrub {
 
     fn begin_pass(&mut self, dir: usize, table: &mut ReplicaTable, now: Now) {
         let state = &mut self.dirs[dir];
-        let (first, segment) = state.saved.unwrap_or((PartitionKey::new(Uuid::ZERO, 0), 0));
+        let (first, segment) = state.saved.unwrap_or((PartitionKey::new(Uuid::ZERO, 0), Offset::ZERO));
         let is_due = |key: &PartitionKey| state.saved.is_none() || *key >= first;
         for (key, replica) in table.iter_mut().filter(|(key, replica)| replica.dir() == dir && is_due(key)) {
             let end = replica.partition.scrub_end();
-            replica.partition.log_mut().begin_scrub(if *key == first { segment } else { 0 }, end);
+            replica.partition.log_mut().begin_scrub(if *key == first { segment } else { Offset::ZERO }, end);
             if self.ignores_epochs.is_on() {
                 replica.partition.log_mut().ignore_epochs();
             }
@@ -327,7 +327,7 @@ impl Scrub {
     pub fn on_read_error(
         &mut self,
         key: PartitionKey,
-        segment: i64,
+        segment: Offset,
         error: io::Error,
         table: &ReplicaTable,
         failures: &mut Vec<StorageError>,

@@ -1,5 +1,6 @@
 //! Runs one case: it applies the faults, lets the cluster recover, and calls the judge.
 
+use protocol::NodeId;
 use protocol::records::{BatchBuilder, BatchSpec};
 
 use super::faults::{Fault, Place, Replica, neighbour, offsets_lost_by, sole_neighbour};
@@ -148,7 +149,7 @@ impl Case<'_> {
 
     /// The replicas that the partition has now.
     fn replicas(&self) -> Vec<i32> {
-        self.rig.partition(self.writer.model.topic).map_or(Vec::new(), |(_, state)| state.replicas.to_vec())
+        self.rig.partition(self.writer.model.topic).map_or(Vec::new(), |(_, state)| NodeId::to_wire(&state.replicas))
     }
 
     /// Carries the operation out if the schedule has it, and returns whether it has.

@@ -105,7 +105,7 @@ pub fn poll(
             batch => batch.ok().filter(|batch| batch.verify_crc().is_ok()).ok_or(ClientError::DamagedBatch)?,
         };
         let header = batch.header;
-        let begun = aborted.extract_if(.., |(first_offset, _)| *first_offset <= header.last_offset());
+        let begun = aborted.extract_if(.., |(first_offset, _)| *first_offset <= header.last_offset().0);
         aborting.extend(begun.map(|(_, producer)| producer));
         for record in batch.records(&mut scratch).map_err(|_| ClientError::DamagedBatch)? {
             let record = record.map_err(|_| ClientError::DamagedBatch)?;
@@ -113,12 +113,13 @@ pub fn poll(
                 if record.key.and_then(ControlRecordType::parse) == Some(ControlRecordType::Abort) {
                     aborting.remove(&header.producer_id);
                 }
-            } else if record.offset >= next && !(header.is_transactional() && aborting.contains(&header.producer_id)) {
+            } else if record.offset.0 >= next && !(header.is_transactional() && aborting.contains(&header.producer_id))
+            {
                 let (key, value) = (record.key.unwrap_or_default().to_vec(), record.value.map(<[u8]>::to_vec));
-                records.push(Record { offset: record.offset, key, value });
+                records.push(Record { offset: record.offset.0, key, value });
             }
         }
-        next = next.max(header.next_offset());
+        next = next.max(header.next_offset().0);
     }
     let (high_watermark, last_stable_offset) = (part.high_watermark, part.last_stable_offset);
     if next > position { Ok(next) } else { Err(ClientError::NoProgress { high_watermark, last_stable_offset }) }

@@ -231,7 +231,8 @@ impl Replica<'_> {
     }
 
     pub fn second_base_offset(&self) -> i64 {
-        Batch::parse(&self.disk.read(&self.segments()[1]).expect("memory")).expect("an intact batch").header.base_offset
+        let segment = self.disk.read(&self.segments()[1]).expect("memory");
+        Batch::parse(&segment).expect("an intact batch").header.base_offset.0
     }
 }
 
@@ -249,7 +250,7 @@ pub fn offsets_lost_by(replicas: &[Replica<'_>], damage: impl FnOnce()) -> BTree
         let new = after.iter().find(|file| (&file.0, &file.1) == (id, path)).map_or(&[][..], |file| &file.2);
         let mut at = 0;
         for batch in Batches::new(old).flatten() {
-            let offsets = batch.header.base_offset..batch.header.next_offset();
+            let offsets = batch.header.base_offset.0..batch.header.next_offset().0;
             if new.get(at..at + batch.bytes.len()) == Some(batch.bytes) {
                 intact.extend(offsets.clone());
             }

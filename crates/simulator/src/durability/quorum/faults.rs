@@ -75,7 +75,7 @@ impl Fault {
             Fault::NewDisk => {
                 let dir = Path::new(METADATA_DIR);
                 let old = MetaProperties::read(disk, dir).expect("memory").expect("a formatted directory");
-                let directory_id = old.node_id.map(|id| Uuid::from_random([0x40 + id as u8; 16]));
+                let directory_id = old.node_id.map(|id| Uuid::from_random([0x40 + id.0 as u8; 16]));
                 Damage::Replace(Vec::new()).apply(disk, dir);
                 MetaProperties { directory_id, ..old }.write(disk, dir).expect("memory");
             }
@@ -117,7 +117,7 @@ fn batches(disk: &MemDisk) -> Vec<BatchPosition> {
         let mut start = 0;
         for batch in Batches::new(&disk.read(&segment).expect("memory")).map_while(Result::ok) {
             let end = start + batch.bytes.len();
-            positions.push(BatchPosition { offset: batch.header.base_offset, segment: segment.clone(), start, end });
+            positions.push(BatchPosition { offset: batch.header.base_offset.0, segment: segment.clone(), start, end });
             start = end;
         }
     }

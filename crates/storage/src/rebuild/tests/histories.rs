@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 
+use protocol::Offset;
 use protocol::records::{BatchSpec, Batches, ControlRecordType, Scratch, end_txn_marker};
 use protocol::time::Now;
 
@@ -18,7 +19,7 @@ pub(super) const PRODUCERS: usize = 3;
 const STEPS: u8 = 120;
 
 /// Keys and values by offset.
-pub(super) type Records = BTreeMap<i64, (u8, Option<u8>)>;
+pub(super) type Records = BTreeMap<Offset, (u8, Option<u8>)>;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Fault {
@@ -73,7 +74,7 @@ pub(super) struct History {
     producers: [Producer; PRODUCERS],
     pub committed: Records,
     /// The key of each record, and the offsets from the record to the end of its transaction.
-    pub spans: Vec<(u8, Range<i64>)>,
+    pub spans: Vec<(u8, Range<Offset>)>,
     keys: u8,
     step: u8,
 }
@@ -116,7 +117,7 @@ impl History {
             }
             None => (BatchSpec::default(), &mut self.committed),
         };
-        let numbered = (self.replicas[0].log.end_offset()..).zip(records.iter().copied());
+        let numbered = (self.replicas[0].log.end_offset().0..).map(Offset).zip(records.iter().copied());
         self.spans.extend(numbered.clone().map(|(offset, (key, _))| (key, offset..offset + 1)));
         target.extend(numbered);
         self.replicas[0].append(&batch_of(spec, &records, now));
@@ -202,7 +203,7 @@ impl History {
 impl Replica {
     /// A pass that is not due still drops the tombstones and markers that have expired.
     pub(super) fn compact_all(&mut self, now: Now) {
-        self.log.set_cleaned_upto(self.log.cleaned_upto().map(|_| 0));
+        self.log.set_cleaned_upto(self.log.cleaned_upto().map(|_| Offset(0)));
         self.compact(now);
     }
 

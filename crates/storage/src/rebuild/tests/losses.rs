@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
 use protocol::records::{BatchHeader, BatchSpec, Batches, ControlRecordType, end_txn_marker};
+use protocol::{LeaderEpoch, Offset};
 
 use super::{DIR, RETENTION_MS, Replica, at, batch_of, remove_segment};
 use crate::disk::Disk;
@@ -14,20 +15,23 @@ use crate::rebuild::{RebuildInput, RebuildScope, RebuildStep};
 use crate::{Evidence, Log, OpenOptions};
 
 impl Replica {
-    pub(super) fn bytes_from(&mut self, offset: i64) -> Vec<u8> {
+    pub(super) fn bytes_from(&mut self, offset: Offset) -> Vec<u8> {
         self.log.read(offset, 1 << 20, true, None).expect("readable").bytes().expect("memory").to_vec()
     }
 
     pub(super) fn follow(&mut self, leader: &mut Replica) {
         while self.log.end_offset() < leader.log.end_offset() {
             let bytes = leader.bytes_from(self.log.end_offset());
-            self.log.append_as_follower(&bytes[..], 0, at(0)).expect("it continues the log").expect("progress");
+            self.log
+                .append_as_follower(&bytes[..], LeaderEpoch(0), at(0))
+                .expect("it continues the log")
+                .expect("progress");
         }
     }
 
     /// Each batch, with the outcome if it is a marker.
     pub(super) fn batches(&mut self) -> Vec<(BatchHeader, Option<ControlRecordType>)> {
-        let (mut batches, mut offset) = (Vec::new(), 0);
+        let (mut batches, mut offset) = (Vec::new(), Offset(0));
         while offset < self.log.end_offset() {
             for batch in Batches::new(&self.bytes_from(offset)).flatten() {
                 let marker = Log::marker_of(batch.bytes).filter(|_| batch.header.is_control());
@@ -39,7 +43,7 @@ impl Replica {
     }
 
     /// The outcome of each transactional batch that a marker follows, by its offset.
-    fn outcomes(&mut self) -> BTreeMap<i64, ControlRecordType> {
+    fn outcomes(&mut self) -> BTreeMap<Offset, ControlRecordType> {
         let (mut next_markers, mut outcomes) = (BTreeMap::new(), BTreeMap::new());
         for (header, marker) in self.batches().into_iter().rev() {
             match marker {
@@ -95,7 +99,7 @@ fn transactional_pair(rng: &mut fastrand::Rng, compact: bool) -> [Replica; 2] {
 }
 
 /// Flips a bit in the batch at this offset.
-fn flip(replica: &mut Replica, offset: i64) {
+fn flip(replica: &mut Replica, offset: Offset) {
     let path = replica.log.segment_path(replica.log.base_of_segment(offset));
     let bytes = replica.disk.read(&path).expect("memory");
     let before = Batches::new(&bytes).flatten().take_while(|batch| batch.header.base_offset < offset);
@@ -131,7 +135,7 @@ fn transactions_keep_their_outcomes_on_every_replica_when_their_markers_are_lost
         new.follow(&mut pair[1]);
         for replica in pair.iter_mut().chain([&mut new]) {
             let batches = replica.batches();
-            let is_kept = |offset: &i64| batches.iter().any(|(h, _)| h.base_offset == *offset && !is_placeholder(h));
+            let is_kept = |offset: &Offset| batches.iter().any(|(h, _)| h.base_offset == *offset && !is_placeholder(h));
             let expected: BTreeMap<_, _> = expected.clone().into_iter().filter(|(offset, _)| is_kept(offset)).collect();
             assert_eq!(replica.outcomes(), expected, "seed {seed}");
             replica.log.on_high_watermark(end);
@@ -152,14 +156,14 @@ fn a_restored_file_replaces_the_placeholders_on_all_replicas() {
         for compact in [false, true] {
             let mut pair = plain_pair(compact);
             let (mut expected, files) = (pair[0].records(), pair[0].sealed_files());
-            let (bases, backup): (Vec<i64>, _) =
+            let (bases, backup): (Vec<Offset>, _) =
                 (pair[0].log.segments.keys().copied().collect(), pair[0].disk.read(&files[restored]));
             let remove = |disk: &MemDisk| files[lost.clone()].iter().for_each(|file| remove_segment(disk, file));
             pair.iter_mut().for_each(|replica| replica.restart(remove));
             give_up(&mut pair);
             pair.iter_mut().for_each(|replica| replica.restart(|_| {}));
             let [first, second] = &mut pair;
-            assert_eq!((first.log.damage(), first.log.log_start_offset()), (None, 0));
+            assert_eq!((first.log.damage(), first.log.log_start_offset()), (None, Offset(0)));
 
             first.restart(|disk| disk.put(&files[restored], &backup.expect("memory")));
             first.rebuild_from(&second.log, at(0));
@@ -167,7 +171,7 @@ fn a_restored_file_replaces_the_placeholders_on_all_replicas() {
             second.rebuild_from(&first.log, at(0));
             first.ask_for_rebuild();
             first.rebuild_from(&second.log, at(0));
-            let is_back = |offset: &i64| (bases[restored]..bases[restored + 1]).contains(offset);
+            let is_back = |offset: &Offset| (bases[restored]..bases[restored + 1]).contains(offset);
             expected.retain(|offset, _| is_back(offset) || !(bases[lost.start]..bases[lost.end]).contains(offset));
             assert_eq!(
                 (first.records(), second.records()),
@@ -195,7 +199,9 @@ fn a_follower_that_ends_below_its_start_continues_within_a_batch() {
     let [mut leader, mut follower] = plain_pair(false);
     leader.append(&batch_of(BatchSpec::default(), &[(0, Some(0)), (1, Some(1))], at(0)));
     follower.follow(&mut leader);
-    [&mut leader, &mut follower].into_iter().for_each(|replica| replica.log.set_log_start(41, at(0)).expect("memory"));
+    [&mut leader, &mut follower]
+        .into_iter()
+        .for_each(|replica| replica.log.set_log_start(Offset(41), at(0)).expect("memory"));
     let (Replica { disk, mut log }, evidence) = (follower, Evidence::CleanShutdown);
     log.close().expect("memory");
     let file = log.segment_path(log.first_segment_base());
@@ -204,13 +210,13 @@ fn a_follower_that_ends_below_its_start_continues_within_a_batch() {
     let options = OpenOptions {
         topic_id: None,
         evidence,
-        recovery_point: 42,
-        log_start_offset: 41,
+        recovery_point: Offset(42),
+        log_start_offset: Offset(41),
         epochs_checksum: None,
         now: at(0),
     };
     let log = Log::open(Arc::new(disk.clone()), Path::new(DIR), log.config().clone(), &options).expect("opens");
-    assert!(log.size_bytes() > 0 && log.end_offset() == 41);
+    assert!(log.size_bytes() > 0 && log.end_offset() == Offset(41));
     let mut follower = Replica { disk, log };
     follower.follow(&mut leader);
     assert_eq!(follower.records(), leader.records());
@@ -224,8 +230,8 @@ fn placeholders_at_the_log_start_do_not_delay_retention() {
     let [first, second] = &mut pair;
     first.rebuild_from(&second.log, at(10 * RETENTION_MS));
     first.log.update_config(crate::LogConfig { retention_ms: RETENTION_MS, ..first.log.config().clone() });
-    while first.log.apply_retention(40, at(10 * RETENTION_MS)).expect("memory") {}
-    assert_eq!(first.log.log_start_offset(), 40);
+    while first.log.apply_retention(Offset(40), at(10 * RETENTION_MS)).expect("memory") {}
+    assert_eq!(first.log.log_start_offset(), Offset(40));
 }
 
 #[test]
@@ -262,7 +268,7 @@ fn a_lookup_by_time_does_not_pass_a_hole() {
     replica.restart(|disk| remove_segment(disk, &file));
     for offset in 0..=40 {
         let found = replica.log.search_now(Some(at(offset).wall_ms)).ok().map(|found| found.map(|found| found.offset));
-        assert_eq!(found, (offset < bases[1]).then_some(Some(offset)));
+        assert_eq!(found, (Offset(offset) < bases[1]).then_some(Some(Offset(offset))));
     }
     assert!(replica.log.search_now(None).is_err());
 }
@@ -275,7 +281,10 @@ fn a_start_stays_unconfirmed_until_another_replica_has_answered() {
         replica.restart(|disk| lost.iter().for_each(|path| remove_segment(disk, path)));
         let first = replica.log.first_segment_base();
         replica.restart(|_| {});
-        assert_eq!((replica.log.log_start_offset(), replica.log.unconfirmed_offsets()), (0, Some(0..first)));
+        assert_eq!(
+            (replica.log.log_start_offset(), replica.log.unconfirmed_offsets()),
+            (Offset(0), Some(Offset(0)..first))
+        );
         if has_deleted {
             source.log.set_log_start(first, at(0)).expect("memory");
             replica.log.confirm_start(first, at(0)).expect("memory");
@@ -291,24 +300,26 @@ fn a_crash_before_the_checkpoint_of_a_deletion_leaves_every_batch_its_epoch() {
     let Replica { disk, mut log } = Replica::new(false);
     for key in 0..40 {
         let batch = batch_of(BatchSpec::default(), &[(0, Some(0))], at(0));
-        log.append_as_leader(&batch, key / 2, crate::AppendOrigin::Internal, at(0)).expect("accepted");
+        log.append_as_leader(&batch, LeaderEpoch(key / 2), crate::AppendOrigin::Internal, at(0)).expect("accepted");
     }
-    log.set_log_start(31, at(0)).expect("memory");
+    log.set_log_start(Offset(31), at(0)).expect("memory");
     log.close().expect("memory");
     let first = log.first_segment_base();
-    assert!((2..30).contains(&first));
+    assert!((2..30).contains(&first.0));
     let evidence = Evidence::SameBoot;
     let options = OpenOptions {
         topic_id: None,
         evidence,
-        recovery_point: 0,
-        log_start_offset: 1,
+        recovery_point: Offset(0),
+        log_start_offset: Offset(1),
         epochs_checksum: None,
         now: at(0),
     };
     let log = Log::open(Arc::new(disk), Path::new(DIR), log.config().clone(), &options).expect("opens");
     assert_eq!((log.log_start_offset(), log.damage()), (first, None));
-    (first..40).for_each(|offset| assert_eq!(log.epochs().epoch_at(offset), Some(offset as i32 / 2)));
+    first
+        .until(Offset(40))
+        .for_each(|offset| assert_eq!(log.epochs().epoch_at(offset), Some(LeaderEpoch(offset.0 as i32 / 2))));
 }
 
 #[test]
@@ -319,13 +330,13 @@ fn a_raised_last_offset_is_corrected_if_the_recovery_point_confirms_the_true_one
         replica.log.update_config(crate::LogConfig::default());
         let batch = batch_of(BatchSpec::default(), &vec![(0, Some(0)); records], at(0));
         (0..3).for_each(|_| replica.append(&batch));
-        let (file, end) = (replica.log.segment_path(0), replica.log.end_offset());
+        let (file, end) = (replica.log.segment_path(Offset(0)), replica.log.end_offset());
         replica.restart(|_| {});
         let intact = replica.disk.read(&file).expect("memory");
         replica.restart(|disk| disk.flip_bits(&file, 2 * batch.len() + byte, if records == 1 { mask } else { 8 }));
         assert_eq!((replica.log.end_offset(), replica.log.damage().is_some()), (end, false));
         assert!(replica.disk.read(&file).expect("memory") == intact);
-        assert_eq!(replica.log.search_now(None).expect("intact").map(|found| found.offset), Some(0));
+        assert_eq!(replica.log.search_now(None).expect("intact").map(|found| found.offset), Some(Offset(0)));
     }
 }
 
@@ -336,7 +347,7 @@ fn a_lookup_of_the_largest_timestamp_trusts_no_damaged_header() {
         let mut replica = Replica::new(false);
         let batches = [0, 0, 9, 0].map(|ms| batch_of(BatchSpec::default(), &[(0, Some(0))], at(ms)));
         batches.iter().for_each(|batch| replica.append(batch));
-        replica.disk.flip_bits(&replica.log.segment_path(0), 2 * batches[0].len() + byte, 1);
+        replica.disk.flip_bits(&replica.log.segment_path(Offset(0)), 2 * batches[0].len() + byte, 1);
         assert!(matches!(replica.log.search_now(None), Err(crate::OutOfRange::Damaged)), "byte {byte}");
     }
 }
@@ -347,18 +358,21 @@ fn only_a_jump_lowers_the_plausible_end_and_restarts_keep_it() {
         let mut replica = Replica::new(false);
         let batch = batch_of(BatchSpec::default(), &[(0, Some(0))], at(0));
         (0..3).for_each(|_| replica.append(&batch));
-        let file = replica.log.segment_path(0);
+        let file = replica.log.segment_path(Offset(0));
         replica.log.close().expect("memory");
         match is_flipped {
             true => replica.disk.flip_bits(&file, 2 * batch.len() + 6, 2),
             false => replica.disk.put(PathBuf::from(DIR).join("zwirn-damage"), b""),
         }
-        replica.open(Evidence::SameBoot, 0);
+        replica.open(Evidence::SameBoot, Offset(0));
         if is_flipped {
             replica.log.roll(replica.log.end_offset(), at(0)).expect("memory");
         }
         replica.restart(|_| {});
-        assert_eq!((replica.log.plausible_end(), replica.log.end_offset()), (3, if is_flipped { 515 } else { 3 }));
+        assert_eq!(
+            (replica.log.plausible_end(), replica.log.end_offset()),
+            (Offset(3), Offset(if is_flipped { 515 } else { 3 }))
+        );
     }
 }
 
@@ -366,21 +380,24 @@ fn only_a_jump_lowers_the_plausible_end_and_restarts_keep_it() {
 fn deleted_files_explain_a_missing_first_segment_only_without_a_cleaner() {
     for compact in [false, true] {
         let [Replica { disk, mut log }, _] = plain_pair(compact);
-        let (file, second) = (log.segment_path(0), log.segment_end(0));
+        let (file, second) = (log.segment_path(Offset(0)), log.segment_end(Offset(0)));
         log.close().expect("memory");
         disk.rename(&file, &file.with_extension("log.deleted")).expect("memory");
         let evidence = Evidence::Unknown;
         let options = OpenOptions {
             topic_id: None,
             evidence,
-            recovery_point: 0,
-            log_start_offset: -1,
+            recovery_point: Offset(0),
+            log_start_offset: Offset::NONE,
             epochs_checksum: None,
             now: at(0),
         };
         let mut log = Log::open(Arc::new(disk), Path::new(DIR), log.config().clone(), &options).expect("opens");
-        log.check_against_metadata(0);
-        assert_eq!((log.log_start_offset(), log.damage().is_some()), (if compact { 0 } else { second }, compact));
+        log.check_against_metadata(LeaderEpoch(0));
+        assert_eq!(
+            (log.log_start_offset(), log.damage().is_some()),
+            (if compact { Offset(0) } else { second }, compact)
+        );
     }
 }
 
@@ -392,13 +409,15 @@ fn the_copy_of_a_move_fills_a_hole() {
     let config = copy.log.config().clone();
     let mut future =
         Log::create(std::sync::Arc::new(original.disk.clone()), &moved, None, config, at(0)).expect("memory");
-    while future.end_offset() < 20 {
-        future.append_as_follower(&copy.bytes_from(future.end_offset())[..], 0, at(0)).expect("it continues the log");
+    while future.end_offset() < Offset(20) {
+        future
+            .append_as_follower(&copy.bytes_from(future.end_offset())[..], LeaderEpoch(0), at(0))
+            .expect("it continues the log");
     }
     let mut work =
         original.log.begin_rebuild(&mut RebuildScope::default(), &[], at(0)).expect("memory").expect("a hole");
     work.add_copy(&future);
-    work.set_input(RebuildInput::NoSource { until: i64::MAX, is_final: true });
+    work.set_input(RebuildInput::NoSource { until: Offset::MAX, is_final: true });
     while work.run().expect("memory") != RebuildStep::Complete {}
     original.log.swap_in_rebuild(&work, at(0)).expect("memory");
     assert_eq!(original.records(), copy.records());

@@ -11,6 +11,7 @@ use std::sync::Arc;
 
 use protocol::records::{BatchBuilder, BatchSpec, Batches, ControlRecordType, Scratch, end_txn_marker};
 use protocol::time::Now;
+use protocol::{LeaderEpoch, NodeId, Offset};
 
 use super::{
     AnswerVerdict, Cancellations, NextStep, RebuildInput, RebuildScope, RebuildStep, ReplayStep, SourceAnswer,
@@ -31,7 +32,7 @@ fn at(ms: i64) -> Now {
 struct Outcome {
     has_lost: bool,
     is_blocked: bool,
-    doubts: Vec<Range<i64>>,
+    doubts: Vec<Range<Offset>>,
 }
 
 struct Replica {
@@ -62,23 +63,23 @@ impl Replica {
         self.open(Evidence::CleanShutdown, self.log.end_offset());
     }
 
-    fn open(&mut self, evidence: Evidence, recovery_point: i64) {
+    fn open(&mut self, evidence: Evidence, recovery_point: Offset) {
         let options = OpenOptions {
             topic_id: None,
             evidence,
             recovery_point,
-            log_start_offset: -1,
+            log_start_offset: Offset::NONE,
             epochs_checksum: None,
             now: at(0),
         };
         let config = self.log.config().clone();
         self.log = Log::open(Arc::new(self.disk.clone()), Path::new(DIR), config, &options).expect("opens");
-        self.log.check_against_metadata(0);
+        self.log.check_against_metadata(LeaderEpoch(0));
         self.log.trim_damage();
     }
 
     fn append(&mut self, batch: &[u8]) {
-        self.log.append_as_leader(batch, 0, AppendOrigin::Internal, at(0)).expect("accepted");
+        self.log.append_as_leader(batch, LeaderEpoch(0), AppendOrigin::Internal, at(0)).expect("accepted");
     }
 
     fn compact(&mut self, now: Now) {
@@ -114,13 +115,13 @@ impl Replica {
         let (mut outcome, mut scope, mut selection) = <(Outcome, RebuildScope, SourceSelection)>::default();
         'pass: while let Some(mut work) = self.log.begin_rebuild(&mut scope, &[], now).expect("memory") {
             selection.on_new_pass();
-            selection.begin_attempt((0..sources.len() as i32).collect());
+            selection.begin_attempt((0..sources.len() as i32).map(NodeId).collect());
             loop {
                 let input = match selection.next_step(&work) {
                     NextStep::Run(input) => input,
                     NextStep::Blocked(_) => return Outcome { is_blocked: true, ..outcome },
                     NextStep::Ask { source, offset } => {
-                        let Some(log) = sources[source as usize] else {
+                        let Some(log) = sources[source.0 as usize] else {
                             selection.on_unavailable("is down".to_owned());
                             continue;
                         };
@@ -131,7 +132,7 @@ impl Replica {
                                 batches,
                                 report,
                                 trusted_end: report.confirmed_end,
-                                matched_end: -1,
+                                matched_end: Offset::NONE,
                             },
                             AnswerVerdict::Skip => continue,
                             AnswerVerdict::Restart => {
@@ -179,7 +180,7 @@ impl Replica {
     }
 
     /// The keys and values that a consumer reads, by offset.
-    fn records(&mut self) -> BTreeMap<i64, (u8, Option<u8>)> {
+    fn records(&mut self) -> BTreeMap<Offset, (u8, Option<u8>)> {
         let (mut records, mut offset) = (BTreeMap::new(), self.log.log_start_offset());
         while offset < self.log.end_offset() {
             let bytes = self.log.read(offset, 1 << 20, true, None).expect("readable").bytes().expect("memory");
@@ -273,7 +274,7 @@ fn a_rebuild_believes_the_disks_and_not_their_cached_pages() {
     damaged.disk.flip_bits(&file, 62, 1);
     damaged.disk.flip_cached_bits(&file, 62, 1);
     source.disk.flip_cached_bits(&file, 62, 1);
-    damaged.log.widen_damage(0..1);
+    damaged.log.widen_damage(Offset(0)..Offset(1));
     assert!(!damaged.rebuild_from(&source.log, at(0)));
     let segments = |replica: &Replica| replica.disk.files_with(Path::new(DIR), ".log");
     assert!(segments(&damaged) == segments(&source));
@@ -292,7 +293,7 @@ fn foreign_bytes_make_size_retention_delete_no_records() {
         let overlapping: Vec<_> = files[2..].iter().map(|file| disk.read(file).expect("memory")).collect();
         disk.put(&files[2], &overlapping.concat());
     });
-    assert!(!replica.log.apply_retention(40, at(0)).expect("memory"));
+    assert!(!replica.log.apply_retention(Offset(40), at(0)).expect("memory"));
 }
 
 /// The two cleaners run at other times, so each log has tombstones that the other has dropped.
@@ -323,7 +324,7 @@ fn a_compacted_log_gets_neither_deleted_keys_nor_old_values_back() {
         });
         damaged.rebuild_from(&source.log, now);
         assert_eq!(table(damaged.records().into_values()), table(history.clone()), "seed {seed}");
-        assert_eq!(damaged.log.log_start_offset(), 0, "seed {seed}");
+        assert_eq!(damaged.log.log_start_offset(), Offset(0), "seed {seed}");
         damaged.compact(at(now.mono_ms + 2 * RETENTION_MS));
         assert_eq!(table(damaged.records().into_values()), table(history), "seed {seed}, after a further pass");
     }
@@ -392,24 +393,24 @@ fn an_aborted_batch_goes_with_its_lost_marker() {
             pair.iter_mut().for_each(|replica| replica.append(&batch));
             if is_emptied && number == 19 {
                 // The cleaner keeps the producer's last batch, without its record.
-                pair[0].log.on_high_watermark(20);
+                pair[0].log.on_high_watermark(Offset(20));
                 pair[0].compact(at(0));
             }
         }
         let [damaged, source] = &mut pair;
-        source.log.on_high_watermark(40);
+        source.log.on_high_watermark(Offset(40));
         for pass in 0..3 {
             source.log.set_cleaned_upto(None);
             source.compact(at(pass * 2 * RETENTION_MS));
         }
-        let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
+        let lost = damaged.log.segment_path(damaged.log.base_of_segment(Offset(10)));
         damaged.restart(|disk| remove_segment(disk, &lost));
         let (expected, last) = (source.records(), source.sealed_files().pop().expect("it has rolled"));
         source.restart(|disk| remove_segment(disk, &last));
         source.rebuild_from(&damaged.log, at(0));
         damaged.rebuild_from(&source.log, at(0));
         assert_eq!([damaged.records(), source.records()], [expected.clone(), expected]);
-        assert!(damaged.batches().iter().all(|(header, _)| header.base_offset != 1), "emptied: {is_emptied}");
+        assert!(damaged.batches().iter().all(|(header, _)| header.base_offset != Offset(1)), "emptied: {is_emptied}");
     }
 }
 
@@ -421,21 +422,21 @@ fn a_limited_answer_ends_at_its_limit_and_at_the_next_hole() {
     }
     let [damaged, source] = &mut pair;
     let (hole_start, lost) =
-        (damaged.log.base_of_segment(15), damaged.log.segment_path(damaged.log.base_of_segment(15)));
-    let first = damaged.log.segment_path(0);
+        (damaged.log.base_of_segment(Offset(15)), damaged.log.segment_path(damaged.log.base_of_segment(Offset(15))));
+    let first = damaged.log.segment_path(Offset(0));
     damaged.restart(|disk| remove_segment(disk, &lost));
     // Nothing has noticed this flip in the fifth batch.
     damaged.disk.flip_bits(&first, 5 * batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)).len() - 1, 1);
     let mut work =
         damaged.log.begin_rebuild(&mut RebuildScope::default(), &[], at(0)).expect("memory").expect("damaged");
-    for (limit, expected) in [(3, 3), (25, 4), (25, hole_start)] {
-        let answer = source.log.read_for_repair((0, 1 << 20), 30, &[]).run().expect("memory");
-        work.limit_answer(limit);
+    for (limit, expected) in [(3, Offset(3)), (25, Offset(4)), (25, hole_start)] {
+        let answer = source.log.read_for_repair((Offset(0), 1 << 20), Offset(30), &[]).run().expect("memory");
+        work.limit_answer(Offset(limit));
         work.set_input(RebuildInput::Source {
             batches: answer.batches,
             report: answer.report,
-            trusted_end: 30,
-            matched_end: -1,
+            trusted_end: Offset(30),
+            matched_end: Offset::NONE,
         });
         assert_eq!((work.run().expect("memory"), work.wanted_offset()), (RebuildStep::Advanced, Some(expected)));
     }
@@ -464,10 +465,13 @@ fn a_verification_keeps_the_leader_epochs_that_begin_in_a_hole() {
     for number in 0..30 {
         let (batch, epoch) =
             (batch_of(BatchSpec::default(), &[(0, Some(0))], at(0)), [8, 10].partition_point(|at| *at <= number));
-        replica.log.append_as_leader(&batch, epoch as i32, AppendOrigin::Internal, at(0)).expect("accepted");
+        replica
+            .log
+            .append_as_leader(&batch, LeaderEpoch(epoch as i32), AppendOrigin::Internal, at(0))
+            .expect("accepted");
     }
-    let (expected, lost) = (replica.log.epochs().entries().to_vec(), replica.log.base_of_segment(8));
-    assert_eq!((expected.len(), replica.log.base_of_segment(10)), (3, lost));
+    let (expected, lost) = (replica.log.epochs().entries().to_vec(), replica.log.base_of_segment(Offset(8)));
+    assert_eq!((expected.len(), replica.log.base_of_segment(Offset(10))), (3, lost));
     replica.log.close().expect("memory");
     remove_segment(&replica.disk, &replica.log.segment_path(lost));
     let log = Log::create(Arc::new(replica.disk), Path::new(DIR), None, LogConfig::default(), at(0)).expect("opens");
@@ -493,8 +497,8 @@ fn a_marker_whose_offset_was_raised_blocks_no_reader_after_the_rebuild() {
         disk.put(Path::new(DIR).join("zwirn-damage"), b"");
     });
     damaged.rebuild_from(&source.log, at(0));
-    damaged.log.on_high_watermark(3);
-    assert_eq!(damaged.log.last_stable_offset(3), 3);
+    damaged.log.on_high_watermark(Offset(3));
+    assert_eq!(damaged.log.last_stable_offset(Offset(3)), Offset(3));
 }
 
 #[test]
@@ -511,7 +515,7 @@ fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_re
         pair.iter_mut().for_each(|replica| replica.append(&batch));
     }
     let [damaged, source] = &mut pair;
-    let lost = damaged.log.segment_path(damaged.log.base_of_segment(10));
+    let lost = damaged.log.segment_path(damaged.log.base_of_segment(Offset(10)));
     let snapshots = damaged.disk.paths().into_iter().filter(|path| path.extension().is_some_and(|e| e == "snapshot"));
     let snapshots: Vec<_> = snapshots.map(|path| (damaged.disk.read(&path).expect("memory"), path)).collect();
     damaged.restart(|disk| {
@@ -519,15 +523,15 @@ fn a_transaction_whose_marker_was_in_the_hole_is_closed_and_indexed_after_the_re
             |path: &PathBuf| path.with_extension("log") == lost || path.extension().is_some_and(|e| e == "snapshot");
         disk.paths().into_iter().filter(is_lost).for_each(|path| remove_segment(disk, &path));
     });
-    assert_eq!(damaged.log.last_stable_offset(30), 2);
+    assert_eq!(damaged.log.last_stable_offset(Offset(30)), Offset(2));
     // A verification leaves the snapshots in place, so they agree with the replay although the log's state is wrong.
     snapshots.iter().for_each(|(bytes, path)| damaged.disk.put(path, bytes));
     damaged.swap_in_from(&[Some(&source.log)], at(0));
     damaged.restart(|_| {});
-    assert_eq!(damaged.log.last_stable_offset(30), 2);
+    assert_eq!(damaged.log.last_stable_offset(Offset(30)), Offset(2));
     damaged.replay(at(0));
     for _ in 0..2 {
-        assert_eq!(damaged.log.last_stable_offset(30), 30);
+        assert_eq!(damaged.log.last_stable_offset(Offset(30)), Offset(30));
         let index = lost.with_extension("txnindex");
         assert_eq!(damaged.disk.read(&index).expect("rebuilt"), source.disk.read(&index).expect("memory"));
         damaged.restart(|_| {});

@@ -4,6 +4,7 @@ use std::collections::BTreeSet;
 use std::ops::Range;
 use std::path::Path;
 
+use protocol::Offset;
 use protocol::records::{BatchSpec, Batches};
 
 use super::histories::{History, PRODUCERS, Records};
@@ -30,7 +31,7 @@ impl Replica {
     }
 
     fn note_truncation(&mut self) {
-        self.log.note_hole(0..self.log.end_offset(), HoleKind::Sparse, "was truncated");
+        self.log.note_hole(Offset(0)..self.log.end_offset(), HoleKind::Sparse, "was truncated");
     }
 
     fn keys(&mut self) -> Vec<u8> {
@@ -38,7 +39,7 @@ impl Replica {
     }
 
     /// Removes, cuts or changes a sealed segment, and returns the offsets about which the log then knows nothing.
-    fn damage(&mut self, rng: &mut fastrand::Rng, may_move: bool) -> Option<Range<i64>> {
+    fn damage(&mut self, rng: &mut fastrand::Rng, may_move: bool) -> Option<Range<Offset>> {
         let file = rng.choice(self.sealed_files())?;
         let base = base_of(&file.file_name()?.to_string_lossy(), "log")?;
         let (bytes, end) = (self.disk.read(&file).expect("memory"), self.log.segment_end(base));
@@ -105,7 +106,7 @@ impl Cluster {
         Cluster { history, lagging, outcome: Outcome::default() }
     }
 
-    fn damage(&mut self, index: usize, may_move: bool) -> Option<Range<i64>> {
+    fn damage(&mut self, index: usize, may_move: bool) -> Option<Range<Offset>> {
         self.history.replicas[index].damage(&mut self.history.rng, may_move)
     }
 
@@ -229,13 +230,13 @@ fn a_thinned_batch_fills_only_the_hole_of_the_source_that_has_whole_ones() {
         |keys: &[u8]| batch_of(BatchSpec::default(), &Vec::from_iter(keys.iter().map(|key| (*key, Some(1)))), at(0));
     for replica in [&mut leader, &mut first, &mut second] {
         [[0, 1], [2, 3], [4, 5]].iter().for_each(|keys| replica.append(&batch(keys)));
-        replica.log.roll(6, at(0)).expect("memory");
+        replica.log.roll(Offset(6), at(0)).expect("memory");
     }
     for follower in [&mut first, &mut second] {
         (0..12).for_each(|_| follower.append(&batch(&[0, 2, 4])));
         follower.restart(|_| {});
         follower.compact(at(0));
-        follower.log.truncate_to(6, Reason::LostByLeader, at(0)).expect("memory");
+        follower.log.truncate_to(Offset(6), Reason::LostByLeader, at(0)).expect("memory");
         follower.restart(|_| {});
     }
     leader.flip_in_segment(0);
@@ -271,7 +272,7 @@ fn a_truncated_log_keeps_its_tombstone_if_the_source_has_a_hole_in_place_of_the_
     let [mut truncated, mut source] = with_expired_tombstone(&[&[(3, Some(1))], &[(3, Some(2))], &[(4, Some(1))]]);
     source.flip_in_segment(0);
     truncated.note_truncation();
-    truncated.log.note_hole(4..5, HoleKind::Suspect, "has fetched a gap");
+    truncated.log.note_hole(Offset(4)..Offset(5), HoleKind::Suspect, "has fetched a gap");
     truncated.rebuild_from(&source.log, at(0));
     assert_eq!(truncated.keys(), [1, 2, 3, 4]);
 }
@@ -282,7 +283,7 @@ fn a_value_is_in_doubt_if_only_a_truncated_source_lacks_it() {
     damaged.flip_in_segment(1);
     source.note_truncation();
     let doubts = damaged.swap_in_from(&[Some(&source.log)], at(0)).doubts;
-    assert!(doubts.iter().any(|offsets| offsets.contains(&0)), "{doubts:?}");
+    assert!(doubts.iter().any(|offsets| offsets.contains(&Offset(0))), "{doubts:?}");
 }
 
 #[test]
@@ -290,7 +291,7 @@ fn a_truncated_log_replaces_a_batch_that_has_moved_to_the_offset_of_another() {
     let [mut truncated, mut source] = [(); 2].map(|()| Replica::new(true));
     truncated.append(&batch_of(BatchSpec::default(), &[(0, Some(1))], at(0)));
     source.append(&batch_of(BatchSpec::default(), &[(1, Some(1))], at(0)));
-    truncated.log.roll(1, at(0)).expect("memory");
+    truncated.log.roll(Offset(1), at(0)).expect("memory");
     truncated.restart(|_| {});
     truncated.note_truncation();
     truncated.rebuild_from(&source.log, at(0));

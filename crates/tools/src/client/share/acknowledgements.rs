@@ -81,7 +81,7 @@ impl FetchedPartition<'_> {
             }
             for record in batch.records(&mut scratch)?.filter(|_| !batch.header.is_control()) {
                 let record = record?;
-                let offset = record.offset;
+                let offset = record.offset.0;
                 add_gaps(out, next, offset);
                 next = offset.saturating_add(1);
                 let range = acquired.get(acquired.partition_point(|range| range.last_offset < offset));
@@ -93,8 +93,8 @@ impl FetchedPartition<'_> {
                     None => return Ok(false),
                 }
             }
-            add_gaps(out, next, batch.header.next_offset());
-            next = batch.header.next_offset();
+            add_gaps(out, next, batch.header.next_offset().0);
+            next = batch.header.next_offset().0;
         }
         Ok(true)
     }
@@ -110,7 +110,7 @@ mod tests {
     fn only_acquired_offsets_are_delivered_and_acknowledged() {
         // Compaction has removed the offsets 4 to 7.
         let mut batches = Vec::new();
-        for base_offset in [0, 8] {
+        for base_offset in [0, 8].map(protocol::Offset) {
             let mut builder = BatchBuilder::new(BatchSpec { base_offset, ..Default::default() });
             (0..4).for_each(|_| builder.append(0, None, Some(b"job"), &[]));
             batches.extend(builder.build());
@@ -121,8 +121,8 @@ mod tests {
         let fetched = FetchedPartition { topic: "jobs", partition: 0, batches: &batches, acquired: &acquired };
         let (mut out, mut delivered) = (Acknowledgements::default(), vec![]);
         let mut take = |message: &Message<'_>| {
-            delivered.push((message.record.offset, message.delivery_count.unwrap()));
-            Some(if message.record.offset == 11 { Reject } else { Accept })
+            delivered.push((message.record.offset.0, message.delivery_count.unwrap()));
+            Some(if message.record.offset.0 == 11 { Reject } else { Accept })
         };
         assert!(fetched.read(true, &mut out, &mut take).unwrap());
         assert_eq!(delivered, [(1, 3), (3, 1), (8, 2), (9, 2), (10, 2), (11, 2)]);

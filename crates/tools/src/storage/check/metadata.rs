@@ -9,6 +9,7 @@ use protocol::codec::decode_all;
 use protocol::messages::{KRaftVersionRecord, MetadataRecord, SnapshotHeaderRecord, VotersRecord};
 use protocol::records::{Batch, ControlRecordType, Scratch};
 use protocol::wire::Uuid;
+use protocol::{NodeId, Offset};
 use storage::real::RealDisk;
 use storage::{Disk, MetaProperties};
 
@@ -249,12 +250,12 @@ impl Cluster {
         let mut scratch = Scratch::default();
         for record in batch.records(&mut scratch).map_err(|error| error.to_string())? {
             let record = record.map_err(|error| error.to_string())?;
-            if record.offset < from {
+            if record.offset.0 < from {
                 continue;
             }
             *count += 1;
-            if record.offset > self.last.0 {
-                self.last = (record.offset, batch.header.partition_leader_epoch, self.last.2.max(record.timestamp));
+            if record.offset.0 > self.last.0 {
+                self.last = (record.offset.0, batch.header.partition_leader_epoch.0, self.last.2.max(record.timestamp));
             }
             let value = record.value.unwrap_or_default();
             self.record(value, held).map_err(|why| format!("offset {}: {why}", record.offset))?;
@@ -368,7 +369,7 @@ impl Cluster {
     }
 
     /// Compares a replica's directory with the metadata.
-    pub fn compare(&self, topic: &str, partition: i32, node: i32, id: Option<Uuid>, dir: &str, report: &mut Report) {
+    pub fn compare(&self, topic: &str, partition: i32, node: NodeId, id: Option<Uuid>, dir: &str, report: &mut Report) {
         if !self.is_whole || !self.has_log {
             return;
         }
@@ -390,7 +391,7 @@ impl Cluster {
         &self,
         meta: &MetaProperties,
         found: &BTreeSet<(String, i32)>,
-        had: &[(String, i32, i64)],
+        had: &[(String, i32, Offset)],
         report: &mut Report,
     ) {
         let (Some(node), Some(dir), true) = (meta.node_id, meta.directory_id, self.is_whole) else { return };
@@ -402,7 +403,8 @@ impl Cluster {
                 if !is_here || found.contains(&(topic.name.clone(), *number)) {
                     continue;
                 }
-                let records = had.iter().find(|(name, p, offset)| *name == topic.name && p == number && *offset > 0);
+                let records =
+                    had.iter().find(|(name, p, offset)| *name == topic.name && p == number && *offset > Offset::ZERO);
                 match records {
                     Some((.., offset)) => report.refuse(
                         format!("{}-{number}", topic.name),

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::quarantine::{self, Reason};
 use storage::real::RealDisk;
@@ -123,7 +124,7 @@ impl Report {
 pub struct CheckInput<'a> {
     pub dirs: &'a [PathBuf],
     /// The node that must own the directories, if a configuration was given.
-    pub node_id: Option<i32>,
+    pub node_id: Option<NodeId>,
     pub accepted: &'a [String],
 }
 
@@ -261,7 +262,7 @@ fn owner(dir: &Path, report: &mut Report) -> Option<MetaProperties> {
             format!(
                 "cluster {}, node {}, directory {}",
                 meta.cluster_id.as_deref().unwrap_or_default(),
-                meta.node_id.unwrap_or(-1),
+                meta.node_id.unwrap_or(NodeId::NONE),
                 meta.directory_id.unwrap_or_default()
             ),
         ),
@@ -287,7 +288,7 @@ pub fn fault_of(meta: &MetaProperties) -> Option<&'static str> {
     }
 }
 
-fn belongs_to(meta: &MetaProperties, wanted: Option<i32>, report: &mut Report) {
+fn belongs_to(meta: &MetaProperties, wanted: Option<NodeId>, report: &mut Report) {
     if let (Some(wanted), Some(found)) = (wanted, meta.node_id.filter(|id| Some(*id) != wanted)) {
         let what =
             format!("node.id={found}, the configuration says node.id={wanted}: these files belong to another node");

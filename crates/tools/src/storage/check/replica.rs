@@ -3,6 +3,7 @@
 use std::fs;
 use std::path::Path;
 
+use protocol::Offset;
 use protocol::wire::Uuid;
 use storage::real::RealDisk;
 use storage::{Disk, ProducerStates, checkpoint};
@@ -137,7 +138,7 @@ fn beside(dir: &Path, name: &str, len: u64, log_end: i64, report: &mut Report) {
         report.refuse(name, "is cut off: a consumer could not know which transactions were aborted");
     }
     let Some(end) = base_of(name, ".snapshot") else { return };
-    match ProducerStates::read_snapshot(&RealDisk::default(), dir, end) {
+    match ProducerStates::read_snapshot(&RealDisk::default(), dir, Offset(end)) {
         None => report.repair(name, "is damaged: producers' states are replayed from the log"),
         // Only a snapshot at the log end, as a clean shutdown writes it, shows the current state.
         Some(states) if end == log_end => {

@@ -5,6 +5,7 @@ use std::path::{Path, PathBuf};
 
 use protocol::messages::{ConfigRecord, FeatureLevelRecord, MetadataRecord, TopicRecord, ZkMigrationStateRecord};
 use protocol::records::{BatchBuilder, BatchSpec};
+use protocol::{LeaderEpoch, Offset};
 
 use super::*;
 
@@ -103,7 +104,11 @@ fn copy(from: &Path, to: &Path) {
 }
 
 fn batch(at: i64, value: &[u8]) -> Vec<u8> {
-    let mut builder = BatchBuilder::new(BatchSpec { base_offset: at, partition_leader_epoch: 1, ..Default::default() });
+    let mut builder = BatchBuilder::new(BatchSpec {
+        base_offset: Offset(at),
+        partition_leader_epoch: LeaderEpoch(1),
+        ..Default::default()
+    });
     builder.append(0, None, Some(value), &[]);
     builder.build()
 }
@@ -150,7 +155,7 @@ fn what_the_operator_accepts_is_a_note() {
     let dirs = [dir.0.clone()];
     let look = |accepted: &[&str], out: &mut Vec<u8>, err: &mut Vec<u8>| {
         let accepted: Vec<String> = accepted.iter().map(|name| (*name).to_owned()).collect();
-        look(&CheckInput { dirs: &dirs, node_id: Some(1), accepted: &accepted }, &mut Terminal { out, err })
+        look(&CheckInput { dirs: &dirs, node_id: Some(NodeId(1)), accepted: &accepted }, &mut Terminal { out, err })
     };
     assert_eq!(look(&["share-groups"], &mut out, &mut err), Verdict::Refused);
     assert_eq!(look(&["share-groups", "tiered-topics"], &mut out, &mut err), Verdict::Note);
@@ -180,7 +185,7 @@ fn the_files_of_a_node_with_zookeeper_or_of_another_node_are_refused() {
 
     let dir = Copy::new("other-node");
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let asked = CheckInput { dirs: std::slice::from_ref(&dir.0), node_id: Some(7), accepted: &[] };
+    let asked = CheckInput { dirs: std::slice::from_ref(&dir.0), node_id: Some(NodeId(7)), accepted: &[] };
     assert_eq!(look(&asked, &mut Terminal { out: &mut out, err: &mut err }), Verdict::Refused);
     let text = String::from_utf8(out).unwrap();
     assert!(text.contains("node.id=1, the configuration says node.id=7"), "{text}");

@@ -96,7 +96,7 @@ impl Order {
     }
 
     pub fn follow(&mut self, header: &BatchHeader) -> Result<(), String> {
-        if header.base_offset < self.next || header.next_offset() <= header.base_offset {
+        if header.base_offset.0 < self.next || header.next_offset() <= header.base_offset {
             return Err(format!(
                 "a batch of offsets {} to {} follows where {} is next",
                 header.base_offset,
@@ -104,7 +104,7 @@ impl Order {
                 self.next
             ));
         }
-        self.next = header.next_offset();
+        self.next = header.next_offset().0;
         Ok(())
     }
 }
