@@ -140,7 +140,7 @@ impl Plan {
 
     /// Each node runs its traffic on several threads, which the seed interleaves.
     pub fn has_threads(&self) -> bool {
-        // Among the first set, the runs across regions have no records.
+        // Only the two further remainders combine threads, regions and records.
         self.seed % 5 == 3 || matches!(self.seed % 100, 49 | 90)
     }
 

@@ -76,6 +76,11 @@ impl LeaderEpochs {
     }
 
     pub(crate) fn save(&mut self) -> io::Result<()> {
+        assert!(
+            self.entries.is_sorted_by(|a, b| a.epoch < b.epoch),
+            "{}: the epochs do not increase",
+            self.path.display()
+        );
         self.is_dirty = true;
         let lines = self.entries.iter().map(|e| format!("{} {}", e.epoch, e.start_offset));
         self.disk.replace_later(&self.path, checkpoint::format_lines(lines).into_bytes())

@@ -156,6 +156,10 @@ impl Forwarder {
         std::mem::take(&mut self.outcomes)
     }
 
+    pub fn has_outcomes(&self) -> bool {
+        !self.outcomes.is_empty()
+    }
+
     /// Releases applied responses, retries waiting requests, and refuses those that have timed out.
     pub fn poll(&mut self, world: &World<'_>) {
         let now_ms = world.now.mono_ms;

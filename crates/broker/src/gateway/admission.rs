@@ -132,6 +132,13 @@ fn is_prompt(key: ApiKey, elements: usize) -> bool {
     elements <= PROMPT_ELEMENTS_MAX && apis::find(key).is_some_and(|api| api.is_prompt)
 }
 
+/// Another node asks who listens here (`peers/monitors.rs`). Its client id is its node id.
+fn is_identity_check(head: &Head, frame: &[u8], elements: usize) -> bool {
+    matches!(head.key, ApiKey::DescribeCluster | ApiKey::DescribeConfigs)
+        && elements <= 2
+        && super::request::client_id(frame).parse::<i32>().is_ok()
+}
+
 fn is_follower_fetch(head: &Head, frame: &[u8]) -> bool {
     let decode = || FetchRequest::decode(&mut Reader::new(&frame[head.body_at..]), head.version);
     head.key == ApiKey::Fetch && decode().is_ok_and(|fetch| fetch.replica_id.max(fetch.replica_state.replica_id) >= 0)
@@ -173,7 +180,10 @@ impl Gateway {
         let turns = &self.admission.turns;
         if !turns.is_idle(now_ms) && !cost.is_from_node {
             let client = connection.client_key();
-            if !is_prompt(head.key, cost.size.elements) || turns.is_demoted(client, head.key, now_ms) {
+            if is_identity_check(head, frame, cost.size.elements) && self.has_cluster_action(conn, world) {
+                // The peer's probes wait behind it, and a busy client may have the peer's principal and address.
+                until_ms = until_ms.max(turns.paused_until_ms());
+            } else if !is_prompt(head.key, cost.size.elements) || turns.is_demoted(client, head.key, now_ms) {
                 until_ms = until_ms.max(turns.wait_until_ms(client));
             }
         }

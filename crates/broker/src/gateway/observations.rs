@@ -4,6 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
+use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
 
 use chronicle::{EventKind, STALLED_MS};
 use coordinator::{OFFSETS_TOPIC, partition_of};
@@ -26,6 +27,8 @@ use crate::world::World;
 const CLOSE_MS: i64 = 3_000;
 /// The limit on each of the two lists. Further clients are not observed until there is room.
 const CLIENTS_MAX: usize = 200;
+/// The recorder takes the events in each full turn. This many of them cause one.
+const EVENTS_MAX: usize = 256;
 /// At most this many clients are remembered as able to reach this broker.
 const ARRIVALS_MAX: usize = 20_000;
 /// Longer names are cut, because clients choose them. `chronicle::access` relies on this length.
@@ -54,6 +57,7 @@ struct Lookup {
 #[derive(Default)]
 pub(super) struct Observations {
     pub events: Mutex<Vec<EventKind>>,
+    has_many_events: AtomicBool,
     /// The members that have left without a reason, each with the time at which its connection is checked.
     departures: VecDeque<(i64, ConnId, EventKind)>,
     /// The lookups by the client's address and id.
@@ -69,11 +73,19 @@ fn cut(name: &str) -> String {
 impl Gateway {
     /// Takes the events about clients, for the recorder.
     pub fn take_events(&mut self) -> Vec<EventKind> {
+        *self.observations.has_many_events.get_mut() = false;
         std::mem::take(self.observations.events.get_mut())
     }
 
     pub fn report(&self, event: EventKind) {
-        self.observations.events.lock().push(event);
+        let mut events = self.observations.events.lock();
+        events.push(event);
+        self.observations.has_many_events.store(events.len() >= EVENTS_MAX, Relaxed);
+    }
+
+    #[inline]
+    pub fn has_many_events(&self) -> bool {
+        self.observations.has_many_events.load(Relaxed)
     }
 
     /// Returns the client id and the address of a connection.

@@ -385,11 +385,11 @@ impl Node {
             busy |= self.drive_broker(now);
             busy |= self.shares.is_active() && self.drive_shares(now);
             busy |= self.drive_coordinators(now);
+            busy |= self.drive_forwarder(now);
             busy |= self.drive_peers(now);
             !busy
         });
         self.drive_long_responses(now);
-        self.drive_forwarder(now);
         self.poll_shutdown(now);
         self.poll_writes(now);
         self.poll_backlog(now);
@@ -492,12 +492,13 @@ impl Node {
         self.controller.check(&self.quorum);
     }
 
-    /// Describes a request that waits although its answer is ready, or a timer that the node would miss. Call it after a turn.
+    /// Describes a request that waits although its answer is ready, or work that the node would begin late. Call it after a turn.
     pub fn lost_wakeup(&self, now: Now) -> Option<String> {
         let turn_ms = self.schedule.next_deadline().filter(|_| !self.has_failed)?;
         self.replicas.lost_wakeup(&world!(self, now)).or_else(|| {
-            let due_ms = self.components_deadline().max(now.mono_ms);
-            (due_ms < turn_ms).then(|| format!("a timer is due {} ms before the next full turn", turn_ms - due_ms))
+            let due_ms =
+                if self.tasks.is_backlog_waiting() { now.mono_ms } else { self.components_deadline().max(now.mono_ms) };
+            (due_ms < turn_ms).then(|| format!("work is due {} ms before the next full turn", turn_ms - due_ms))
         })
     }
 

@@ -249,11 +249,14 @@ impl Node {
         }
     }
 
-    pub(super) fn drive_forwarder(&mut self, now: Now) {
-        if !self.forwarder.is_idle() {
-            self.forwarder.poll(&world!(self, now));
-            self.settle_forwarder(now);
+    pub(super) fn drive_forwarder(&mut self, now: Now) -> bool {
+        if self.forwarder.is_idle() {
+            return false;
         }
+        self.forwarder.poll(&world!(self, now));
+        let busy = self.forwarder.has_outcomes();
+        self.settle_forwarder(now);
+        busy
     }
 
     pub(super) fn settle_forwarder(&mut self, now: Now) {

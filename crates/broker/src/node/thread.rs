@@ -210,9 +210,11 @@ impl<'a> NodeThread<'a> {
             self.carry_out_all(now);
             has_work = self.state.agenda.has_work();
         }
-        if is_due || node.needs_pause() {
+        // A follower's side files, such as its epochs, wait in the backlog.
+        if is_due || node.needs_pause() || node.tasks.is_backlog_waiting() || node.gateway.has_many_events() {
             return false;
         }
+        node.schedule.add_deadline(node.replicas.traffic_deadline());
         while let Some((id, work)) = node.next_write(now) {
             node.effects.push(id.0.run(Work::Job(Job::Write(work))));
         }

@@ -52,6 +52,11 @@ impl Tasks {
         Tasks { next: 0, running: BTreeMap::new(), backlog }
     }
 
+    #[inline]
+    pub fn is_backlog_waiting(&self) -> bool {
+        self.backlog.needs_worker()
+    }
+
     fn any(&self, is_wanted: impl Fn(&Task) -> bool) -> bool {
         self.running.values().any(|(task, _)| is_wanted(task))
     }

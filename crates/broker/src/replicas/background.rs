@@ -1,6 +1,7 @@
 //! Drives upkeep, repairs and moves between log directories, and handles the results that reach beyond one of them.
 //!
-//! A step that meets a storage failure returns it. The failure is handled here before the next step looks up its replica.
+//! A storage failure that a step returns is handled here, before the next step looks up its replica. One that a step queues in
+//! `failures` waits for the next turn, and its replica stays online until then.
 
 use std::io;
 
@@ -103,14 +104,14 @@ impl Replicas {
                 &mut self.outcomes,
                 world,
             );
-            let failed = self.upkeep.maintain_logs(
+            let failures = self.upkeep.maintain_logs(
                 &mut self.table,
                 &mut self.dirs,
                 self.repair.ledger_mut(),
                 &mut self.outcomes,
                 world,
             );
-            self.handle_failures(failed, world);
+            self.handle_failures(failures, world);
             self.reads.count_indexes(&self.table);
             storage::free_search_buffers();
             self.reopen_replicas(world);
@@ -138,14 +139,14 @@ impl Replicas {
     }
 
     pub(super) fn retain(&mut self, keys: &[PartitionKey], world: &World<'_>) {
-        let RetentionResult { changed, failed } =
+        let RetentionResult { changed_logs, failures } =
             self.upkeep.delete_expired(keys, &mut self.table, &mut self.outcomes, world);
-        self.purgatory.touch_all(changed.iter().copied());
+        self.purgatory.touch_all(changed_logs.iter().copied());
         // The leader needs each follower's log start for DeleteRecords and for rack-aware reads.
-        changed.iter().for_each(|key| self.fetchers.sync(*key, &self.table));
-        self.handle_failures(failed, world);
+        changed_logs.iter().for_each(|key| self.fetchers.sync(*key, &self.table));
+        self.handle_failures(failures, world);
         // The next segment may have expired too.
-        retention::read_oldest_segments(&changed, &mut self.table, &mut self.reads, &mut self.outcomes, world);
+        retention::read_oldest_segments(&changed_logs, &mut self.table, &mut self.reads, &mut self.outcomes, world);
     }
 
     pub(super) fn poll_cleaner(&mut self, world: &World<'_>) {
@@ -163,12 +164,12 @@ impl Replicas {
         result: io::Result<CleanStep>,
         world: &World<'_>,
     ) {
-        let CleanerResult { needs_checkpoints, damaged, failure } =
+        let CleanerResult { needs_checkpoints, damaged_log, failure } =
             self.upkeep.on_cleaner_step(id, work, result, &mut self.table, &mut self.outcomes, world);
         if needs_checkpoints {
             self.write_checkpoints();
         }
-        if let Some(key) = damaged {
+        if let Some(key) = damaged_log {
             self.check_damage(key, world);
         }
         self.handle_failures(failure, world);
@@ -233,9 +234,9 @@ impl Replicas {
         };
         if has_caught_up && future_replicas::settle_move(key, is_complete, &mut lifecycle_context!(self), world) {
             match self.futures.finish_move(key, &mut self.purgatory, &mut lifecycle_context!(self), world) {
-                Ok(failed) => {
+                Ok(failures) => {
                     self.write_checkpoints();
-                    self.handle_failures(failed, world);
+                    self.handle_failures(failures, world);
                 }
                 Err(error) => self.storage_failed(error, world),
             }

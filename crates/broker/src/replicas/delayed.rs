@@ -21,7 +21,7 @@ use crate::effect::ConnId;
 const RECHECK_MS: i64 = 50;
 
 impl Replicas {
-    /// Does the work on a thread's agenda, and returns the earliest timer that this has set. Each fetch is checked once.
+    /// Does the work on a thread's agenda, and returns the earliest timer of its fetchers. Each fetch is checked once.
     pub fn settle(&self, agenda: &mut Agenda, world: &World<'_>) -> i64 {
         self.settle_touched(agenda, world);
         let mut deadline_ms = i64::MAX;
@@ -40,7 +40,13 @@ impl Replicas {
         if self.fetch_deadline() <= world.now.mono_ms {
             self.planner().expire_fetches(agenda, world);
         }
-        deadline_ms.min(self.purgatory.next_produce_deadline()).min(self.pacer.next_deadline())
+        deadline_ms
+    }
+
+    /// The earliest timer that a produce request or the response to a fetch has set.
+    #[inline]
+    pub fn traffic_deadline(&self) -> i64 {
+        self.purgatory.next_produce_deadline().min(self.pacer.next_deadline())
     }
 
     fn settle_touched(&self, agenda: &mut Agenda, world: &World<'_>) {

@@ -392,7 +392,7 @@ impl Replicas {
         self.poll_upkeep(world);
         self.poll_cleaner(world);
         self.poll_moves(world);
-        busy | self.assignments.poll(world, &mut self.outcomes)
+        busy | self.assignments.poll(world, &mut self.outcomes) | self.purgatory.has_touched()
     }
 
     /// Whether [`Replicas::settle`] is enough for now, without [`Replicas::drive`].

@@ -1,4 +1,4 @@
-//! Whether this broker serves its partitions.
+//! Tracks whether this broker serves its partitions.
 
 #[derive(Clone, Copy, Default)]
 pub(super) struct ServiceState {

@@ -67,6 +67,10 @@ impl MetadataBarrier {
         }
     }
 
+    pub fn next_deadline(&self) -> i64 {
+        if let State::BackingOff { until_ms } = self.state { until_ms } else { i64::MAX }
+    }
+
     /// `applied` is the offset of the last record in the image.
     pub fn advance(&mut self, applied: Offset, now: Now) {
         match self.state {

@@ -67,7 +67,7 @@ pub(crate) struct RequestHolds {
 
 impl RequestHolds {
     pub fn next_deadline(&self) -> i64 {
-        self.held.iter().map(|hold| hold.deadline_ms).min().unwrap_or(i64::MAX)
+        self.held.iter().map(|hold| hold.deadline_ms).min().map_or(i64::MAX, |ms| ms.min(self.barrier.next_deadline()))
     }
 
     /// Whether [`RequestHolds::release`] has anything to check.
@@ -90,7 +90,7 @@ impl RequestHolds {
         }
         self.pools[pool].add(cx.client_key(), bytes);
         let mut request = HeldRequest::new(cx, frame);
-        // Handlers start these holds, and would start them again after the deadline.
+        // The flag keeps the handler from holding the request again after its deadline.
         request.cx.has_waited |= matches!(condition, Condition::Coordinator(_) | Condition::Partitions(_));
         self.held.push(Hold { request, condition, deadline_ms, bytes });
         true

@@ -292,9 +292,10 @@ impl RequestHolds {
         while let Some(partition) = wait.partitions.get(wait.cursor) {
             let until_ms = wait.until_ms(self.limit_ms(wait, partition, replicas, world));
             if until_ms > world.now.mono_ms {
-                // A finished write ends a congestion, and needs no pause.
-                let reason = producer.and_then(|_| replicas.hold_reason(known_key(partition, world)?, world));
-                self.depends_on_traffic |= matches!(reason, Some(HoldReason::Congestion));
+                // A finished write ends a congestion, and needs no pause. It may have done so since the check above.
+                let key = producer.and_then(|_| known_key(partition, world));
+                self.depends_on_traffic |= key
+                    .is_some_and(|key| matches!(replicas.hold_reason(key, world), None | Some(HoldReason::Congestion)));
                 return Some(until_ms);
             }
             wait.cursor += 1;

@@ -192,6 +192,11 @@ impl Lane {
         }
     }
 
+    #[inline]
+    pub fn needs_worker(&self) -> bool {
+        self.has_changes.load(Ordering::Acquire) && !self.is_claimed.load(Ordering::Acquire) && self.has_work()
+    }
+
     pub fn has_pending_sync(&self) -> bool {
         let state = self.state();
         let mut all = state.waiting.iter().chain(state.running.as_deref());

@@ -46,6 +46,12 @@ impl Backlog {
         self.lanes.iter().any(|lane| lane.has_work())
     }
 
+    /// Whether [`Backlog::work`] would return any.
+    #[inline]
+    pub fn needs_worker(&self) -> bool {
+        self.lanes.iter().any(|lane| lane.needs_worker())
+    }
+
     /// Returns work that runs the next changes of a directory for which no such work is running.
     pub fn work(&self) -> Option<FlushWork> {
         let lane = self.lanes.iter().find(|lane| lane.has_work() && lane.claim())?;

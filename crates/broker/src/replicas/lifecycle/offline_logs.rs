@@ -47,7 +47,6 @@ pub(in crate::replicas) fn hold_offline(
     topic: &str,
     state: &image::Partition,
     unclaimed: &UnclaimedLogs,
-
     service: ServiceState,
     cx: &mut LifecycleContext<'_>,
     world: &World<'_>,

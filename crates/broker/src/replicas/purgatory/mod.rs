@@ -40,6 +40,10 @@ impl Purgatory {
         self.touched.extend(keys);
     }
 
+    pub fn has_touched(&self) -> bool {
+        !self.touched.is_empty()
+    }
+
     pub fn take_touched(&mut self) -> Vec<PartitionKey> {
         super::agenda::take_distinct(&mut self.touched)
     }

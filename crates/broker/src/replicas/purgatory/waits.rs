@@ -22,7 +22,7 @@ pub(crate) trait Delayed {
 pub(crate) struct ResponsePosition {
     /// The index of the topic, or of the transaction marker.
     pub outer: usize,
-    /// The index of the partition within that.
+    /// The index of the partition in that topic or marker.
     pub inner: usize,
 }
 

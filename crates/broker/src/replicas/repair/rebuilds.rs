@@ -85,7 +85,7 @@ struct RebuildState {
 /// A rebuild that is ready for [`Rebuilds::begin_attempt`].
 pub(in crate::replicas) struct DueRebuild {
     pub key: PartitionKey,
-    /// A new pass resets the cleaner's offset, so the caller has to write the checkpoints first.
+    /// A new pass resets the cleaner's offset, so the caller has to write the checkpoints before the attempt begins.
     pub is_new_pass: bool,
 }
 

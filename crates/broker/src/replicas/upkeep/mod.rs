@@ -46,15 +46,15 @@ pub(super) struct Upkeep {
 #[must_use]
 pub(super) struct CleanerResult {
     pub needs_checkpoints: bool,
-    pub damaged: Option<PartitionKey>,
+    pub damaged_log: Option<PartitionKey>,
     pub failure: Option<StorageError>,
 }
 
 #[must_use]
 pub(super) struct RetentionResult {
     /// Retention has changed these logs.
-    pub changed: Vec<PartitionKey>,
-    pub failed: Vec<StorageError>,
+    pub changed_logs: Vec<PartitionKey>,
+    pub failures: Vec<StorageError>,
 }
 
 impl Upkeep {
@@ -150,15 +150,15 @@ impl Upkeep {
         if let Some(due_ms) = dirs.finish_deletions(world.now) {
             self.checkpoints.run_by(due_ms, world.now);
         }
-        let (mut failed, mut entries) = (Vec::new(), Vec::new());
+        let (mut failures, mut entries) = (Vec::new(), Vec::new());
         for replica in table.values_mut() {
             entries.extend(replica.partition.log_mut().take_quarantined());
             entries.extend(replica.future.iter_mut().flat_map(|future| future.log.take_quarantined()));
-            failed.extend(replica.partition.tick(world.now).err());
-            failed.extend(replica.future.as_mut().and_then(|future| future.log.poll(world.now).err()));
+            failures.extend(replica.partition.tick(world.now).err());
+            failures.extend(replica.future.as_mut().and_then(|future| future.log.poll(world.now).err()));
         }
         ledger.on_quarantined(entries, dirs, outcomes, world);
-        failed
+        failures
     }
 
     /// A start within the first segment survives a kill only once it is in the checkpoint.
@@ -296,7 +296,7 @@ impl Upkeep {
                     // The other replicas go on compacting, and drop tombstones that readers of this one still need.
                     if let Some(damaged) = storage::DamagedSegment::behind(&error) {
                         log.note_damage(damaged.base, "cannot be compacted");
-                        follow_up.damaged = Some(key);
+                        follow_up.damaged_log = Some(key);
                     }
                 }
                 // Only operating system errors count as storage failures. Corrupt records leave the directory online.
@@ -333,16 +333,16 @@ impl Upkeep {
         outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
     ) -> RetentionResult {
-        let mut changed = Vec::new();
-        let mut failed = Vec::new();
+        let mut changed_logs = Vec::new();
+        let mut failures = Vec::new();
         for key in keys {
             match self.retention.apply(*key, table, &self.cleaner, world.now, outcomes) {
-                Ok(true) => changed.push(*key),
+                Ok(true) => changed_logs.push(*key),
                 Ok(false) => {}
-                Err(error) => failed.push(error),
+                Err(error) => failures.push(error),
             }
         }
-        RetentionResult { changed, failed }
+        RetentionResult { changed_logs, failures }
     }
 
     pub fn report_suspended_size_retention(&mut self, table: &ReplicaTable, now: Now) {
