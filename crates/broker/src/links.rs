@@ -481,8 +481,12 @@ impl<P> Links<P> {
     }
 
     pub fn next_deadline(&self) -> i64 {
-        let renewal = |link: &Link<P>| if link.in_flight.is_empty() { link.renew_ms } else { i64::MAX };
-        self.by_id.values().map(|link| link.deadline().min(renewal(link))).min().unwrap_or(i64::MAX)
+        self.by_id.values().map(Link::next_deadline).min().unwrap_or(i64::MAX)
+    }
+
+    /// A closed link needs a turn at once, which returns its requests.
+    pub fn deadline_of(&self, id: LinkId, now: Now) -> i64 {
+        self.by_id.get(&id).map_or(now.mono_ms, Link::next_deadline)
     }
 
     fn on_silence(&mut self, id: LinkId) {
@@ -570,6 +574,11 @@ impl<P> Link<P> {
             State::Up => self.in_flight.values().map(|r| r.deadline_ms).min().unwrap_or(i64::MAX),
             _ => self.deadline_ms,
         }
+    }
+
+    /// A reauthentication waits until no request is in flight.
+    fn next_deadline(&self) -> i64 {
+        self.deadline().min(if self.in_flight.is_empty() { self.renew_ms } else { i64::MAX })
     }
 }
 

@@ -140,7 +140,7 @@ impl Plan {
 
     /// Each node runs its traffic on several threads, which the seed interleaves.
     pub fn has_threads(&self) -> bool {
-        // Only the two further remainders combine threads, regions and records.
+        // Only the seeds that end in 49 or 90 combine threads, regions and records.
         self.seed % 5 == 3 || matches!(self.seed % 100, 49 | 90)
     }
 

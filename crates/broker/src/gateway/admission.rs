@@ -12,7 +12,7 @@ use chronicle::{EventKind, Repeats};
 use locks::Mutex;
 use protocol::api::ApiKey;
 use protocol::codec::Decode;
-use protocol::messages::FetchRequest;
+use protocol::messages::{DescribeClusterRequest, DescribeConfigsRequest, FetchRequest};
 use protocol::request_size::RequestSize;
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader};
@@ -132,11 +132,20 @@ fn is_prompt(key: ApiKey, elements: usize) -> bool {
     elements <= PROMPT_ELEMENTS_MAX && apis::find(key).is_some_and(|api| api.is_prompt)
 }
 
-/// Another node asks who listens here (`peers/monitors.rs`). Its client id is its node id.
-fn is_identity_check(head: &Head, frame: &[u8], elements: usize) -> bool {
-    matches!(head.key, ApiKey::DescribeCluster | ApiKey::DescribeConfigs)
-        && elements <= 2
-        && super::request::client_id(frame).parse::<i32>().is_ok()
+/// Whether the request is as cheap as those with which a node asks who listens here (`peers/monitors.rs`).
+fn is_identity_check(head: &Head, frame: &[u8]) -> bool {
+    let mut body = Reader::new(&frame[head.body_at..]);
+    match head.key {
+        _ if frame.len() > SMALL_FRAME_BYTES => false,
+        ApiKey::DescribeCluster => {
+            DescribeClusterRequest::decode(&mut body, head.version).is_ok_and(|request| request.unknown_tags.is_empty())
+        }
+        ApiKey::DescribeConfigs => DescribeConfigsRequest::decode(&mut body, head.version).is_ok_and(|request| {
+            let [resource] = &request.resources[..] else { return false };
+            matches!(resource.configuration_keys.as_deref(), Some([_]))
+        }),
+        _ => false,
+    }
 }
 
 fn is_follower_fetch(head: &Head, frame: &[u8]) -> bool {
@@ -178,12 +187,12 @@ impl Gateway {
         let now_ms = world.now.mono_ms;
         let mut until_ms = now_ms;
         let turns = &self.admission.turns;
-        if !turns.is_idle(now_ms) && !cost.is_from_node {
+        // A peer's probes wait behind its identity check, and a busy client may have that peer's principal and address.
+        let delays_probes =
+            || connection.claims_to_be_link && is_identity_check(head, frame) && self.has_cluster_action(conn, world);
+        if !turns.is_idle(now_ms) && !cost.is_from_node && !delays_probes() {
             let client = connection.client_key();
-            if is_identity_check(head, frame, cost.size.elements) && self.has_cluster_action(conn, world) {
-                // The peer's probes wait behind it, and a busy client may have the peer's principal and address.
-                until_ms = until_ms.max(turns.paused_until_ms());
-            } else if !is_prompt(head.key, cost.size.elements) || turns.is_demoted(client, head.key, now_ms) {
+            if !is_prompt(head.key, cost.size.elements) || turns.is_demoted(client, head.key, now_ms) {
                 until_ms = until_ms.max(turns.wait_until_ms(client));
             }
         }

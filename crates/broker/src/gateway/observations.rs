@@ -27,7 +27,7 @@ use crate::world::World;
 const CLOSE_MS: i64 = 3_000;
 /// The limit on each of the two lists. Further clients are not observed until there is room.
 const CLIENTS_MAX: usize = 200;
-/// The recorder takes the events in each full turn. This many of them cause one.
+/// This many queued events force a full turn, in which the recorder takes them.
 const EVENTS_MAX: usize = 256;
 /// At most this many clients are remembered as able to reach this broker.
 const ARRIVALS_MAX: usize = 20_000;

@@ -40,10 +40,6 @@ impl Turns {
         self.turns.get(&client).copied().unwrap_or(0)
     }
 
-    pub fn paused_until_ms(&self) -> i64 {
-        self.paused_until_ms
-    }
-
     /// The time before which the client's requests wait.
     pub fn wait_until_ms(&self, client: ClientKey) -> i64 {
         self.paused_until_ms.max(self.turn_ms(client))

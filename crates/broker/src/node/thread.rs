@@ -132,14 +132,13 @@ impl<'a> NodeThread<'a> {
         }
         let answered = links.frame(link, &frame, now, &mut self.state.effects);
         self.emit_effects();
+        node.schedule.add_deadline(links.deadline_of(link, now));
         drop(links);
         node.schedule.on_traffic();
-        match answered {
-            Some(answered) if let Pending::Fetch(id) = answered.pending => {
-                self.on_fetch_answer(id, answered.version, frame.slice(answered.body_at..frame.len()), now);
-            }
-            // The link has closed.
-            _ => node.schedule.add_deadline(now.mono_ms),
+        if let Some(answered) = answered
+            && let Pending::Fetch(id) = answered.pending
+        {
+            self.on_fetch_answer(id, answered.version, frame.slice(answered.body_at..frame.len()), now);
         }
         true
     }

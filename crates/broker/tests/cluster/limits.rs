@@ -437,6 +437,32 @@ fn after_a_long_request_only_prompt_ones_are_taken_at_once() {
 }
 
 #[test]
+fn only_the_identity_check_of_a_link_skips_the_turn_of_a_busy_client_on_its_host() {
+    for (is_link, names, skips) in [(true, &["t"][..], true), (true, &["t", "u"], false), (false, &["t"], false)] {
+        let (mut cluster, _) = small_node();
+        cluster.reconnect_from(1);
+        cluster.send_slow(400_000);
+        let conn = cluster.reconnect_from(1);
+        if is_link {
+            let hello = protocol::messages::ApiVersionsRequest {
+                client_software_name: "zwirn".into(),
+                client_software_version: "1".into(),
+                ..Default::default()
+            };
+            let frame = encode_request(ApiKey::ApiVersions, 3, -1, Some("2"), &hello).unwrap();
+            cluster.send_frame(1, conn, frame[4..].to_vec());
+            cluster.settle();
+            cluster.answers.remove(&conn);
+        }
+        let mut request = describing(names);
+        request.resources[0].configuration_keys = Some(vec!["retention.ms".into()]);
+        cluster.send(1, ApiKey::DescribeConfigs, 4, &request);
+        cluster.run(10);
+        assert_eq!(cluster.has_answer(conn), skips, "link: {is_link}, resources: {names:?}");
+    }
+}
+
+#[test]
 fn a_worker_matches_a_large_subscription_pattern() {
     let (mut cluster, topic) = small_node();
     let names: Vec<String> = (0..500).map(|number| format!("other-{number}")).collect();

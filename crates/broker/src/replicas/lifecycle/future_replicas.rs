@@ -416,7 +416,8 @@ impl FutureReplicas {
     /// start if it finds both. A start that finds only the copy, in the directory that the image names, promotes it, as
     /// Kafka does.
     ///
-    /// `settle_move` must just have returned true. After a swap, the caller writes the checkpoints and then handles the returned failures of the renames.
+    /// `settle_move` must just have returned true. After a swap, the caller writes the checkpoints and then handles the
+    /// returned failures of the renames.
     pub fn finish_move(
         &mut self,
         key: PartitionKey,
