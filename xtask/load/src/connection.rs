@@ -31,9 +31,10 @@ pub struct PreparedRequest {
 
 pub struct Connection {
     stream: Stream,
-    /// The requests cover the partitions that the node leads. They are sent round-robin.
+    /// The requests cover the partitions that the node leads. They are sent round-robin, unless there is an `rng`.
     requests: Arc<Vec<PreparedRequest>>,
     next: usize,
+    pub rng: Option<fastrand::Rng>,
     producer: Option<Producer>,
     /// The frame that is being sent, and how much of it is written.
     frame: Vec<u8>,
@@ -62,6 +63,7 @@ impl Connection {
             stream,
             requests,
             next,
+            rng: None,
             producer,
             frame: Vec::new(),
             written: 0,
@@ -98,7 +100,8 @@ impl Connection {
     /// Returns false if no request is due, or too many are in flight.
     fn begin_request(&mut self) -> bool {
         let Some(due) = self.wanted.pop_front_if(|_| self.sent.len() < IN_FLIGHT) else { return false };
-        let request = &self.requests[self.next % self.requests.len()];
+        let number = self.rng.as_mut().map_or(self.next, |rng| rng.usize(..));
+        let request = &self.requests[number % self.requests.len()];
         self.frame.clone_from(&request.frame);
         if let Some(producer) = &mut self.producer {
             for (partition, place) in &request.batches {

@@ -125,6 +125,7 @@ fn parse(args: &[String]) -> Result<Options, Failure> {
             "--readers" => options.load.readers = number()? as usize,
             "--behind" => options.load.behind = Some(value.clone()),
             "--fill" => options.load.fill_mb = number()?,
+            "--order" => options.load.is_random = value == "random",
             "--nodes-are" => options.load.is_floor = value == "floor",
             "--tls-ports" => options.load.tls_ports = value.split(',').filter_map(|port| port.parse().ok()).collect(),
             "--tls-authority" => options.load.tls_authority = value.clone(),

@@ -43,6 +43,8 @@ pub struct Load {
     pub behind: Option<String>,
     /// If set, the load ends after this many MB and the topic is kept.
     pub fill_mb: u64,
+    /// Each request goes to random partitions. Otherwise all connections go through them in the same order.
+    pub is_random: bool,
     /// Whether the nodes run the floor instead of a broker.
     pub is_floor: bool,
     /// If set, producers use TLS on these ports, one for each node, and trust the PEM file `tls_authority`.
@@ -68,6 +70,7 @@ impl Default for Load {
             readers: 0,
             behind: None,
             fill_mb: 0,
+            is_random: false,
             is_floor: false,
             tls_ports: Vec::new(),
             tls_authority: String::new(),

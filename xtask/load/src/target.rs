@@ -100,7 +100,10 @@ impl Target<'_> {
             let (node, frames) = &self.frames[i % self.frames.len()];
             let producer = (self.load.acks == -1).then(|| Producer::new(i, frames.len() * self.load.width));
             let stream = self.connect_producer(node, poll, i)?;
-            Ok(Connection::new(stream, frames.clone(), i / self.frames.len(), producer, self.load.is_floor))
+            let mut connection =
+                Connection::new(stream, frames.clone(), i / self.frames.len(), producer, self.load.is_floor);
+            connection.rng = self.load.is_random.then(|| fastrand::Rng::with_seed(i as u64));
+            Ok(connection)
         };
         (0..self.load.connections).map(connection).collect()
     }

@@ -29,7 +29,8 @@ const LOADS: [(&str, usize, &str); 3] = [
     ("one replica, 1 KB in a request", 1, "--acks 1 --batch 1000"),
 ];
 const COMMON: &str = "--partitions 96 --connections 48 --warm-up 3";
-const SLEEPING_LOAD: &str = "--replicas 1 --acks 1 --batch 100 --partitions 1000 --connections 256";
+/// In a fixed order, the connections catch up with each other and then queue for the same few partitions.
+const SLEEPING_LOAD: &str = "--replicas 1 --acks 1 --batch 100 --partitions 1000 --connections 256 --order random";
 pub const SLEEPING_THREADS: usize = 32;
 
 /// The medians of one load. The ratios compare the shared nodes with the independent ones, round by round.

@@ -240,7 +240,7 @@ fn shared_node(results: &Results) -> Option<String> {
     let [one, many] = [0, 1].map(|at| section["sleeping_appends_per_s"][at].as_f64());
     let (one, many, command, date) = (one?, many?, section["command"].as_str()?, section["date"].as_str()?);
     Some(format!(
-        "{out}\nWith a sleep of 1 ms in every append, under the replica's lock, one thread makes {one:.0} appends a second and \
+        "{out}\nWith a sleep of 1 ms in every append, under the replica's lock, and requests to 1,000 partitions in random order,\none thread makes {one:.0} appends a second and \
          {SLEEPING_THREADS} threads make {many:.0}, which is\n{:.1} times as many. The goal is 24. The figure tests the locks' independence, and says \
          nothing about caches or the kernel. **Nobody has measured more\nthan two cores.** This command and `bench cores` use all \
          processors of a larger machine.\n\n`{command}` ran on {date}.\nThe machine had {}.\n",
