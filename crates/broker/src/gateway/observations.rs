@@ -4,7 +4,7 @@
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 use std::hash::BuildHasher;
 use std::net::IpAddr;
-use std::sync::atomic::{AtomicBool, Ordering::Relaxed};
+use std::sync::atomic::{AtomicUsize, Ordering::Relaxed};
 
 use chronicle::{EventKind, STALLED_MS};
 use coordinator::{OFFSETS_TOPIC, partition_of};
@@ -27,7 +27,8 @@ use crate::world::World;
 const CLOSE_MS: i64 = 3_000;
 /// The limit on each of the two lists. Further clients are not observed until there is room.
 const CLIENTS_MAX: usize = 200;
-/// This many queued events force a full turn, in which the recorder takes them.
+/// The recorder takes and dates the events in a full turn. That follows within this time, or at once if there are this many.
+const EVENT_DELAY_MS: i64 = 20;
 const EVENTS_MAX: usize = 256;
 /// At most this many clients are remembered as able to reach this broker.
 const ARRIVALS_MAX: usize = 20_000;
@@ -57,7 +58,7 @@ struct Lookup {
 #[derive(Default)]
 pub(super) struct Observations {
     pub events: Mutex<Vec<EventKind>>,
-    has_many_events: AtomicBool,
+    event_count: AtomicUsize,
     /// The members that have left without a reason, each with the time at which its connection is checked.
     departures: VecDeque<(i64, ConnId, EventKind)>,
     /// The lookups by the client's address and id.
@@ -73,19 +74,24 @@ fn cut(name: &str) -> String {
 impl Gateway {
     /// Takes the events about clients, for the recorder.
     pub fn take_events(&mut self) -> Vec<EventKind> {
-        *self.observations.has_many_events.get_mut() = false;
+        *self.observations.event_count.get_mut() = 0;
         std::mem::take(self.observations.events.get_mut())
     }
 
     pub fn report(&self, event: EventKind) {
         let mut events = self.observations.events.lock();
         events.push(event);
-        self.observations.has_many_events.store(events.len() >= EVENTS_MAX, Relaxed);
+        self.observations.event_count.store(events.len(), Relaxed);
     }
 
+    /// The time by which the recorder should take the events.
     #[inline]
-    pub fn has_many_events(&self) -> bool {
-        self.observations.has_many_events.load(Relaxed)
+    pub fn events_deadline(&self, now: Now) -> i64 {
+        match self.observations.event_count.load(Relaxed) {
+            0 => i64::MAX,
+            1..EVENTS_MAX => now.mono_ms + EVENT_DELAY_MS,
+            _ => now.mono_ms,
+        }
     }
 
     /// Returns the client id and the address of a connection.

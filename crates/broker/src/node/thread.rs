@@ -210,10 +210,10 @@ impl<'a> NodeThread<'a> {
             has_work = self.state.agenda.has_work();
         }
         // A follower's side files, such as its epochs, wait in the backlog.
-        if is_due || node.needs_pause() || node.tasks.is_backlog_waiting() || node.gateway.has_many_events() {
+        if is_due || node.needs_pause() || node.tasks.is_backlog_waiting() {
             return false;
         }
-        node.schedule.add_deadline(node.replicas.traffic_deadline());
+        node.schedule.add_deadline(node.replicas.traffic_deadline().min(node.gateway.events_deadline(now)));
         while let Some((id, work)) = node.next_write(now) {
             node.effects.push(id.0.run(Work::Job(Job::Write(work))));
         }

@@ -2,7 +2,7 @@
 //!
 //! Produce and fetch traffic causes thousands of turns a second, and concerns only the replicas. Such a *short turn* skips
 //! all other components and needs no pause. Every other event makes the next turn a full one, and so does any deadline. Traffic reports
-//! the timers that it sets, and the simulator checks that. Work that can wait, such as an event for `why`, needs no timer, because a
+//! the timers that it sets, and the simulator checks that. Work that can wait, such as a measurement of free space, needs no timer, because a
 //! full turn follows each short turn within [`SHORT_TURNS_MS`].
 
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering::Relaxed};

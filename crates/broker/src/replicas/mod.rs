@@ -437,6 +437,16 @@ impl Replicas {
         self.table.get(key).map(|replica| replica.partition.high_watermark())
     }
 
+    pub fn set_peer_health(&mut self, peers: PeerHealth) {
+        if peers.evacuated != self.peers.evacuated {
+            // An idle partition gets no fetch that would let its follower join.
+            let leaders: Vec<PartitionKey> = self.leaders().map(|(key, _)| key).collect();
+            self.isr.review_all(leaders);
+        }
+        self.peers = peers;
+        self.handovers.hurry();
+    }
+
     pub fn refresh_throttles(&mut self, now: Now) {
         self.throttles.refresh(now);
     }

@@ -17,7 +17,6 @@ use protocol::{Offset, PartitionKey};
 
 use super::{Replicas, conditions, health};
 use crate::effect::ConnId;
-use crate::health::PeerHealth;
 use crate::status::BrokerStatus;
 use crate::world::{BrokerState, World};
 
@@ -101,16 +100,6 @@ impl Replicas {
         for replica in self.table.values_mut() {
             replica.sample_high_watermark();
         }
-    }
-
-    pub fn set_peer_health(&mut self, peers: PeerHealth) {
-        if peers.evacuated != self.peers.evacuated {
-            // An idle partition gets no fetch that would let its follower join.
-            let leaders: Vec<PartitionKey> = self.leaders().map(|(key, _)| key).collect();
-            self.isr.review_all(leaders);
-        }
-        self.peers = peers;
-        self.handovers.hurry();
     }
 
     pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {

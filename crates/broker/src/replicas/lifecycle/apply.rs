@@ -1,4 +1,4 @@
-//! Applies the metadata image to this broker's replicas, and puts logs into service when workers have created or truncated them.
+//! Loads this broker's logs, applies the metadata image to them, and puts logs into service when workers have created or truncated them.
 
 use std::collections::BTreeSet;
 
@@ -21,6 +21,29 @@ use crate::replicas::{Outcome, Replica, Replicas, UnclaimedLog, World};
 use crate::settings;
 
 impl Replicas {
+    /// A directory whose logs cannot be opened goes offline. The node fails to start if it is the last directory or
+    /// holds the metadata log.
+    pub fn load_all_logs(&mut self, world: &World<'_>) -> Result<(), StorageError> {
+        for index in 0..self.dirs.len() {
+            let Err(error) = self.unclaimed.load_checked(index, &mut self.dirs, &mut self.outcomes, world) else {
+                continue;
+            };
+            self.dirs[index].restore_clean_mark();
+            let is_metadata = self.dirs[index].path == world.config.metadata_log_dir;
+            if is_metadata || self.dirs.online(world.config).all(|other| other == index) {
+                self.dirs.restore_clean_marks();
+                return Err(error);
+            }
+            self.directory_failed(index, &error, world);
+        }
+        let found = || self.unclaimed.values();
+        let bytes: u64 = found().map(|u| u.log.size_bytes()).sum();
+        tracing::info!(logs = found().count(), bytes, "logs are loaded");
+        self.repair.ledger_mut().load(&self.dirs, &mut self.new, &mut self.outcomes, world);
+        self.upkeep.scrub_mut().load(&self.dirs);
+        Ok(())
+    }
+
     /// Creates, updates or removes the replicas of these partitions to match the image.
     pub(in crate::replicas) fn apply_partitions(
         &mut self,
