@@ -63,16 +63,19 @@ impl Env {
 
     /// Uses the binary of this Cargo profile.
     pub fn of_profile(root: &Path, profile: &str) -> Result<Env, String> {
-        let binary = binary_of(root, profile)?;
+        Ok(Env::with_binary(root, binary_of(root, profile)?))
+    }
+
+    pub fn with_binary(root: &Path, binary: PathBuf) -> Env {
         let stories = target_dir(root).join("stories");
-        Ok(Env {
+        Env {
             binary,
             kafka: Kafka::get(root),
             stories,
             node_variables: &[],
             jvm: Mutex::new(None),
             skips: Mutex::default(),
-        })
+        }
     }
 
     /// Records that a part of the story did not run. The story's notes must not mention that part.

@@ -8,6 +8,7 @@ mod fuzz;
 mod hot_paths;
 mod lanes;
 mod lint;
+mod optimize;
 mod package;
 mod platforms;
 mod report;
@@ -50,6 +51,7 @@ usage: cargo xtask <command>
                           runs Apache Kafka's own integration tests with Zwirn processes as the brokers
   metric-names NAMES RULES.yml [--exporter VERSION]
                           compares zwirn.metrics.names=NAMES with the JMX exporter's output for Kafka and these rules
+  optimize                builds the binary with profile-guided optimization, and prints its path
   package NAME            builds a container image or a package; without a name it lists them
   compose FILE...         starts the Kafka services of compose files with Zwirn's image, and has a client write and read
   deny                    checks licences and advisories with cargo-deny
@@ -122,6 +124,7 @@ fn main() -> ExitCode {
         ["tools", ref rest @ ..] => tools::run(&root, rest),
         ["kafka-tests", ref rest @ ..] => kafka_tests::run(&root, rest),
         ["metric-names", ref rest @ ..] => metric_names::run(&root, rest),
+        ["optimize"] => optimize::build(&root).map(|binary| println!("{}", binary.display())),
         ["package", ref rest @ ..] => package::run(&root, rest),
         ["compose", ref files @ ..] if !files.is_empty() => package::compose(&root, files),
         ["deny"] => ci::run(&root, &["--only", "deny", "--only", "advisories", "--fail-on-skip"]),

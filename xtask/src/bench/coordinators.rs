@@ -11,7 +11,7 @@ use super::figures::{Figure, load, load_program, print_table};
 
 /// Sessions may be as short as the classic default minimum. The initial rebalance delay and the assignment interval are
 /// off because they would dominate the measurement.
-const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\noffsets.topic.replication.factor=3\n\
+pub const SETTINGS: &str = "min.insync.replicas=2\ndefault.replication.factor=3\noffsets.topic.replication.factor=3\n\
                         transaction.state.log.replication.factor=3\ntransaction.state.log.min.isr=2\n\
                         auto.create.topics.enable=false\ngroup.initial.rebalance.delay.ms=0\n\
                         group.consumer.assignment.interval.ms=0\n\

@@ -20,6 +20,7 @@ mod sustained;
 mod table;
 mod threads;
 mod tls_cost;
+mod training;
 mod warm_up;
 
 use std::path::{Path, PathBuf};
@@ -29,6 +30,8 @@ use std::time::Duration;
 use acceptance::cluster::{Cluster, files_under};
 use acceptance::env::{Env, Side, expect, wait_until};
 use acceptance::process;
+
+pub use training::train;
 
 /// The JVM options for all measurements of Apache Kafka are those of its operations guide. The guide's 6 GiB of heap are for
 /// a machine with one broker, so each of three brokers gets a third.

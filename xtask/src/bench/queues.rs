@@ -13,7 +13,7 @@ use super::warm_up::{Limits, WarmUp};
 const USAGE: &str =
     "usage: cargo xtask bench queues [--seconds N] [--backlog MB] [--warm-up SECONDS] [--only kafka|zwirn]";
 /// The heartbeat and assignment intervals only shorten the pauses between two measurements.
-const SETTINGS: &str = "auto.create.topics.enable=false\ngroup.share.assignment.interval.ms=0\n\
+pub const SETTINGS: &str = "auto.create.topics.enable=false\ngroup.share.assignment.interval.ms=0\n\
                         group.share.min.heartbeat.interval.ms=1000\ngroup.share.heartbeat.interval.ms=1000\n";
 const PARTITIONS: [u32; 2] = [1, 12];
 const CONSUMERS: [u32; 3] = [1, 10, 100];
