@@ -29,7 +29,7 @@ impl AbortedTxn {
         self.last_offset >= range.start && self.first_offset < range.end
     }
 
-    fn encode(&self) -> Vec<u8> {
+    pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(ENTRY_LEN);
         out.extend_from_slice(&0i16.to_be_bytes());
         for v in [self.producer_id, self.first_offset.0, self.last_offset.0, self.last_stable_offset.0] {
@@ -38,7 +38,7 @@ impl AbortedTxn {
         out
     }
 
-    fn decode(bytes: &[u8]) -> Option<AbortedTxn> {
+    pub fn decode(bytes: &[u8]) -> Option<AbortedTxn> {
         let field = |i: usize| bytes.get(2 + 8 * i..)?.first_chunk().map(|b| i64::from_be_bytes(*b));
         Some(AbortedTxn {
             producer_id: field(0)?,

@@ -18,6 +18,8 @@ const EDGES: &[(&str, &[&str])] = &[
     ("security", &["hashing"]),
     // L1: logs behind the trait Disk; the cluster's metadata and its controller.
     ("storage", &["protocol", "text"]),
+    // Segments in an object store, behind the trait ObjectStore.
+    ("remote", &["protocol", "storage"]),
     ("metadata", &["faults", "protocol", "security", "hashing", "text"]),
     // The events that nodes record, and the explanations built from them.
     ("chronicle", &["protocol"]),

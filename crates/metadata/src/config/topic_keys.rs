@@ -10,8 +10,6 @@ use super::keys::{ConfigKey, internal, key};
 use super::resolver::Resolver;
 use super::topic::{CleanupPolicy, CompressionType, TimestampType, TopicSetting, topic_table};
 
-const TIERED: &str = "Tiered storage is not implemented.";
-
 // The rows are sorted by name for `keys::find`.
 topic_table! {
     key("cleanup.policy", List, Is("delete"), ListOf(&["compact", "delete"], true), PerBroker, Brokers, "With delete, old segments are removed. With compact, only the latest record of each key is kept.").inherits("log.cleanup.policy") => cleanup_policy: CleanupPolicy,
@@ -28,8 +26,8 @@ topic_table! {
     key("index.interval.bytes", Int, Is("4096"), AtLeast(0), PerBroker, Brokers, "The number of record bytes between two index entries.").inherits("log.index.interval.bytes") => index_interval_bytes: i32,
     internal("internal.segment.bytes", Int, Null, Any, PerBroker, Brokers, "The segment size, without the lower bound of segment.bytes."),
     key("leader.replication.throttled.replicas", List, Is(""), ThrottledReplicas, PerBroker, Brokers, "The leaders that serve followers at no more than leader.replication.throttled.rate, as partition:broker pairs; * means all."),
-    key("local.retention.bytes", Long, Is("-2"), AtLeast(-2), PerBroker, Nowhere, TIERED).inherits("log.local.retention.bytes"),
-    key("local.retention.ms", Long, Is("-2"), AtLeast(-2), PerBroker, Nowhere, TIERED).inherits("log.local.retention.ms"),
+    key("local.retention.bytes", Long, Is("-2"), AtLeast(-2), PerBroker, Brokers, "The size above which a tiered partition's oldest local segments are deleted once they are in remote storage; -2 means retention.bytes.").inherits("log.local.retention.bytes") => local_retention_bytes: i64,
+    key("local.retention.ms", Long, Is("-2"), AtLeast(-2), PerBroker, Brokers, "How long a tiered partition keeps local segments that are in remote storage; -2 means retention.ms.").inherits("log.local.retention.ms") => local_retention_ms: i64,
     key("max.compaction.lag.ms", Long, Is("9223372036854775807"), AtLeast(1), PerBroker, Brokers, "The maximum time that a record stays ineligible for compaction.").inherits("log.cleaner.max.compaction.lag.ms") => max_compaction_lag_ms: i64,
     key("max.decompressed.message.bytes", Int, Is("2147483639"), Between(1, 2147483639), PerBroker, Brokers, "The maximum size of a produced record in a compressed batch, after decompression.").inherits("max.decompressed.message.bytes") => max_decompressed_message_bytes: i32,
     key("max.message.bytes", Int, Is("1048588"), AtLeast(0), PerBroker, Brokers, "The maximum size of a record batch.").inherits("message.max.bytes") => max_message_bytes: i32,
@@ -40,11 +38,11 @@ topic_table! {
     key("min.compaction.lag.ms", Long, Is("0"), AtLeast(0), PerBroker, Brokers, "The minimum time that a record stays uncompacted.").inherits("log.cleaner.min.compaction.lag.ms") => min_compaction_lag_ms: i64,
     key("min.insync.replicas", Int, Is("1"), AtLeast(1), PerBroker, Nodes, "With fewer in-sync replicas than this, the leader refuses acks=all and the high watermark stops.").inherits("min.insync.replicas") => min_insync_replicas: i32,
     key("preallocate", Boolean, Is("false"), Any, PerBroker, Nowhere, "A segment file grows with its records, and the broker reserves no disk space ahead of them.").inherits("log.preallocate"),
-    key("remote.copy.lag.bytes", Long, Is("-1"), AtLeast(-1), PerBroker, Nowhere, TIERED).inherits("log.remote.copy.lag.bytes"),
-    key("remote.copy.lag.ms", Long, Is("0"), AtLeast(-1), PerBroker, Nowhere, TIERED).inherits("log.remote.copy.lag.ms"),
-    key("remote.log.copy.disable", Boolean, Is("false"), Any, PerBroker, Nowhere, TIERED),
-    key("remote.log.delete.on.disable", Boolean, Is("false"), Any, PerBroker, Nowhere, TIERED),
-    key("remote.storage.enable", Boolean, Is("false"), Any, PerBroker, Nowhere, "Tiered storage is not implemented, so no topic can enable it."),
+    key("remote.copy.lag.bytes", Long, Is("-1"), AtLeast(-1), PerBroker, Brokers, "A segment is copied to remote storage once the newer ones have this size; -1 means the local retention.").inherits("log.remote.copy.lag.bytes") => remote_copy_lag_bytes: i64,
+    key("remote.copy.lag.ms", Long, Is("0"), AtLeast(-1), PerBroker, Brokers, "A segment is copied to remote storage once its newest record has this age; -1 means the local retention.").inherits("log.remote.copy.lag.ms") => remote_copy_lag_ms: i64,
+    key("remote.log.copy.disable", Boolean, Is("false"), Any, PerBroker, Brokers, "Whether a tiered topic stops copying segments. Its remote records stay readable until they expire.") => remote_log_copy_disable: bool,
+    key("remote.log.delete.on.disable", Boolean, Is("false"), Any, PerBroker, Brokers, "Whether remote.storage.enable may be set back to false, which deletes the topic's remote records.") => remote_log_delete_on_disable: bool,
+    key("remote.storage.enable", Boolean, Is("false"), Any, PerBroker, Brokers, "Whether the topic's sealed segments are copied to remote storage.") => remote_storage_enable: bool,
     key("retention.bytes", Long, Is("-1"), Any, PerBroker, Brokers, "The size above which a partition's oldest segments are deleted; -1 means no limit.").inherits("log.retention.bytes") => retention_bytes: i64,
     key("retention.ms", Long, Is("604800000"), AtLeast(-1), PerBroker, Brokers, "How long records are kept; -1 means no limit.").inherits("log.retention.ms") => retention_ms: i64,
     key("segment.bytes", Int, Is("1073741824"), AtLeast(1048576), PerBroker, Brokers, "The size at which a segment is rolled.").inherits("log.segment.bytes") => segment_bytes: i32,

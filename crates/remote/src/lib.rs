@@ -1,0 +1,12 @@
+//! Log segments in an object store (KIP-405), in the format of Aiven's plugin for Apache Kafka.
+//!
+//! Start at [`SegmentStore`]. Its calls block, so workers make them. This crate decides nothing: it does not know which
+//! segments exist, who leads a partition, or what has expired.
+
+mod object_store;
+mod segment;
+mod segment_store;
+
+pub use object_store::{Cipher, ErrorKind, KeyRing, ObjectInfo, ObjectStore, StoreError};
+pub use segment::RemoteSegment;
+pub use segment_store::{Depth, Format, RequestCounts, SegmentStore};
