@@ -10,6 +10,7 @@ mod ids;
 pub mod json;
 pub mod layout;
 mod metadata_value;
+mod murmur;
 mod partition_key;
 pub mod records;
 pub mod refusal;
@@ -19,6 +20,7 @@ mod uuid;
 pub mod wire;
 
 pub use ids::{LeaderEpoch, NodeId, Offset};
+pub use murmur::murmur2;
 pub use partition_key::PartitionKey;
 
 #[rustfmt::skip]

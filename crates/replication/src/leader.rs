@@ -161,7 +161,7 @@ impl Partition {
         if self.check_epoch(request.leader_epoch).is_err() || self.diverges(request) {
             return false;
         }
-        if request.offset < self.log.log_start_offset() || request.offset > self.log.end_offset() {
+        if request.offset < self.log.local_start() || request.offset > self.log.end_offset() {
             return false;
         }
         let Role::Leader(leader) = &mut self.role else { return false };

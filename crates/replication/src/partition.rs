@@ -93,6 +93,8 @@ pub struct Partition {
     leader_log_start: LeaderStart,
     /// The latest `LogAppendTime` that this process has assigned, or -1.
     append_time_ms: i64,
+    /// Remote storage has the offsets from the local start to this one. It is `None` until that is known.
+    pub(crate) copied_end: Option<Offset>,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) settings: Settings,
@@ -116,7 +118,7 @@ impl Partition {
             partition_epoch: -1,
         };
         let mut log = log;
-        let high_watermark = high_watermark.clamp(log.log_start_offset(), log.end_offset());
+        let high_watermark = high_watermark.clamp(log.local_start(), log.end_offset());
         log.on_high_watermark(high_watermark);
         Self {
             key,
@@ -127,6 +129,7 @@ impl Partition {
             leader_high_watermark: Offset::NONE,
             leader_log_start: LeaderStart::requested(Offset::NONE),
             append_time_ms: -1,
+            copied_end: None,
             state,
             role: Role::Idle,
             settings,
@@ -145,6 +148,16 @@ impl Partition {
 
     pub fn into_log(self) -> Log {
         self.log
+    }
+
+    pub fn set_copied_end(&mut self, end: Option<Offset>) {
+        self.copied_end = end;
+    }
+
+    /// Whether remote storage may have offsets that no replica has. A rebuild must not give those up.
+    pub fn awaits_remote_repair(&self) -> bool {
+        let lost = self.log.first_lost_offsets().filter(|_| self.log.config().is_tiered);
+        lost.is_some_and(|lost| self.copied_end.is_none_or(|end| lost.start < end))
     }
 
     pub fn state(&self) -> &PartitionState {
@@ -453,7 +466,7 @@ impl Partition {
 
     /// The log was truncated or has started over. `is_loss` says that the leader lacks committed records.
     pub fn on_truncated(&mut self, is_loss: bool) {
-        let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
+        let (start, end) = (self.log.local_start(), self.log.end_offset());
         if is_loss {
             tracing::warn!(topic = %self.topic, partition = self.key.partition, to = end.0, high_watermark = self.high_watermark.0, "the log was truncated below the high watermark");
         }
@@ -468,7 +481,7 @@ impl Partition {
         let deleted_end = self.log.unconfirmed_offsets().map_or(deleted_end, |offsets| offsets.end.max(deleted_end));
         self.move_log_start(|log| {
             let is_changed = log.swap_in_rebuild(rebuild, now)?;
-            if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= log.log_start_offset()) {
+            if let Some(lost) = rebuild.lost_offsets().first().filter(|lost| lost.start <= log.local_start()) {
                 log.skip_missing_start(lost.end.min(deleted_end), now)?;
             }
             Ok(is_changed)
@@ -478,8 +491,8 @@ impl Partition {
     /// Runs a change that may move the log start beyond the high watermark, which then follows.
     pub fn move_log_start<T>(&mut self, change: impl FnOnce(&mut Log) -> T) -> T {
         let result = change(&mut self.log);
-        if self.high_watermark < self.log.log_start_offset() {
-            self.high_watermark = self.log.log_start_offset();
+        if self.high_watermark < self.log.local_start() {
+            self.high_watermark = self.log.local_start();
             self.log.on_high_watermark(self.high_watermark);
         }
         result

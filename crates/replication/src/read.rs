@@ -97,6 +97,10 @@ pub enum TimestampQuery {
     MaxTimestamp(Option<TimestampOffset>),
     /// KIP-405. Without tiered storage this equals `Earliest`.
     EarliestLocal,
+    /// The last offset in remote storage (KIP-1005).
+    LatestTiered,
+    /// The first offset that is not in remote storage yet (KIP-1023).
+    EarliestPendingUpload,
     At(Option<TimestampOffset>),
 }
 
@@ -166,10 +170,13 @@ impl Partition {
             result.diverging = Some(ends.ok_or(ErrorCode::OffsetOutOfRange)?);
             return Ok(result);
         }
+        if request.offset < self.log.local_start() && in_log && matches!(reader, Reader::Follower { .. }) {
+            return Err(ErrorCode::OffsetMovedToTieredStorage.into());
+        }
         let upto = self.end_of_read(request);
         match source {
             // The high watermark may have passed older records since the fetch was planned.
-            RecordSource::Log if self.log.knows_position(request.offset) && self.knows_aborts(request) => {}
+            RecordSource::Log if self.log.knows_position(request.offset) && !self.log.remote_head().contains(&request.offset) && self.knows_aborts(request) => {}
             RecordSource::Loaded(loaded) if in_log && (request.whole_first || loaded.plan.len <= request.bytes_max) => {
                 return Ok(ReadResult { plan: Some(loaded.plan), aborted: loaded.aborted, ..result });
             }
@@ -186,8 +193,18 @@ impl Partition {
 
     /// Whether a worker has to read the records for this request first.
     pub fn is_cold(&self, request: &ReadRequest, reader: Reader, now: Now) -> bool {
-        (self.log.log_start_offset()..self.end_of_read(request)).contains(&request.offset)
+        (self.log.local_start()..self.end_of_read(request)).contains(&request.offset)
             && !(self.log.is_hot(request.offset, now) && self.knows_aborts(request))
+            && self.check_reader(reader, request.leader_epoch).is_ok()
+            && !self.diverges(request)
+    }
+
+    /// Whether the records for a consumer's request have to come from remote storage.
+    #[inline]
+    pub fn is_remote(&self, request: &ReadRequest, reader: Reader) -> bool {
+        request.offset < self.log.local_start()
+            && request.offset >= self.log.log_start_offset()
+            && matches!(reader, Reader::Consumer { .. })
             && self.check_reader(reader, request.leader_epoch).is_ok()
             && !self.diverges(request)
     }
@@ -198,13 +215,17 @@ impl Partition {
     }
 
     pub fn cold_read(&self, request: &ReadRequest) -> Option<ColdRead> {
-        self.log.cold_read(RecordQuery {
+        self.log.cold_read(self.record_query(request))
+    }
+
+    pub fn record_query(&self, request: &ReadRequest) -> RecordQuery {
+        RecordQuery {
             offset: request.offset,
             upto: self.end_of_read(request),
             bytes_max: request.bytes_max,
             with_aborted: request.isolation == Isolation::Committed,
             with_bytes: false,
-        })
+        }
     }
 
     /// Whether the reader's log diverges from this one in its last fetched epoch.
@@ -217,7 +238,7 @@ impl Partition {
     }
 
     /// The bytes that a delayed fetch would return, counted up to `enough`. An error counts as
-    /// enough, so that the fetch completes and reports it.
+    /// enough, so that the fetch completes and reports it. So does the remote head.
     pub fn readable_bytes(
         &self,
         request: &ReadRequest,
@@ -228,7 +249,7 @@ impl Partition {
         if self.check_reader(reader, request.leader_epoch).is_err() {
             return u64::MAX;
         }
-        let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
+        let (start, end) = (self.log.local_start(), self.log.end_offset());
         if request.offset < start || request.offset > end || self.diverges(request) {
             return u64::MAX;
         }
@@ -255,11 +276,15 @@ impl Partition {
             _ => return Err(ErrorCode::NotLeaderOrFollower),
         };
         let epoch_at = |offset: Offset| self.log.epochs().epoch_at(offset).filter(|e| e.is_known());
+        let at = |offset: Offset| TimestampOffset { timestamp: -1, offset, leader_epoch: epoch_at(offset) };
+        let copied_end = self.copied_end.filter(|_| self.log.config().is_tiered);
         match query {
-            TimestampQuery::Earliest | TimestampQuery::EarliestLocal => {
-                let offset = self.log.log_start_offset();
-                Ok(Some(TimestampOffset { timestamp: -1, offset, leader_epoch: epoch_at(offset) }))
+            TimestampQuery::Earliest => Ok(Some(at(self.log.log_start_offset()))),
+            TimestampQuery::EarliestLocal => Ok(Some(at(self.log.local_start()))),
+            TimestampQuery::LatestTiered => {
+                Ok(copied_end.filter(|end| *end > self.log.log_start_offset()).map(|end| at(end - 1)))
             }
+            TimestampQuery::EarliestPendingUpload => Ok(copied_end.map(|end| at(end.max(self.log.local_start())))),
             TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable),
             TimestampQuery::Latest => {
                 let leader_epoch = Some(self.state.leader_epoch).filter(|e| e.is_known());

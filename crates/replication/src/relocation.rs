@@ -14,11 +14,11 @@ impl Partition {
     /// As between a follower and its leader, an offset with the same epoch in both logs proves that
     /// they agree up to it (KIP-101). The copy therefore needs no notification of truncations.
     pub fn align_copy(&self, copy: &mut Log, now: Now) -> Result<bool, StorageError> {
-        let (start, end) = (self.log.log_start_offset(), self.log.end_offset());
-        if copy.end_offset() < start || copy.log_start_offset() > start {
+        let (start, end) = (self.log.local_start(), self.log.end_offset());
+        if copy.end_offset() < start || copy.local_start() > start {
             copy.truncate_fully_and_start_at(start, now)?;
         }
-        copy.set_log_start(start, now)?;
+        copy.follow_local_start(&self.log, now)?;
         while let Some(latest) = copy.epochs().latest() {
             let copy_end = copy.end_offset();
             let cut = match self.log.epochs().end_offset_for(latest.epoch, end) {

@@ -75,6 +75,22 @@ pub struct LoadedRecords {
     generation: Arc<()>,
 }
 
+impl LoadedRecords {
+    /// The records belong to no local segment.
+    pub(crate) fn in_memory(
+        offset: Offset,
+        bytes: Vec<u8>,
+        headers: Vec<BatchHeader>,
+        aborted: Vec<AbortedTxn>,
+        generation: Arc<()>,
+    ) -> LoadedRecords {
+        let base_offset = headers.first().map_or(offset, |first| first.base_offset);
+        let plan = ReadPlan { file: None, at: 0, len: bytes.len() as u32, base_offset, loaded: Some(bytes) };
+        let headers = headers.into_iter().map(|header| (header, None)).collect();
+        LoadedRecords { offset, segment: Offset::NONE, plan, aborted, headers, generation }
+    }
+}
+
 pub enum ReadAnswer {
     Records(LoadedRecords),
     Offset(Option<TimestampOffset>),

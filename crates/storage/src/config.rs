@@ -36,6 +36,10 @@ pub struct LogConfig {
     pub timestamp_type: TimestampType,
     /// `producer.id.expiration.ms`
     pub producer_expiration_ms: i64,
+    /// `remote.storage.enable`
+    pub is_tiered: bool,
+    /// The broker has tiered storage. Recovery does not know the topic's settings yet.
+    pub may_be_tiered: bool,
 }
 
 impl Default for LogConfig {
@@ -59,6 +63,8 @@ impl Default for LogConfig {
             flush_messages: i64::MAX,
             timestamp_type: TimestampType::CreateTime,
             producer_expiration_ms: 86_400_000,
+            is_tiered: false,
+            may_be_tiered: false,
         }
     }
 }

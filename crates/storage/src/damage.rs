@@ -303,12 +303,12 @@ impl Log {
 
     /// Gives up the offsets for which the log has kept its start although their segments were lost.
     pub(crate) fn start_at_first_segment(&mut self) -> io::Result<()> {
-        self.log_start = self.log_start.max(self.first_segment_base());
-        self.epochs.truncate_from_start(self.log_start)
+        self.move_local_start(self.log_start.max(self.first_segment_base()))
     }
 
     /// Finishes the checks of recovery once the topic's configuration is set and the partition's leader epoch is known.
     pub fn check_against_metadata(&mut self, leader_epoch: LeaderEpoch) {
+        self.recover_remote_head();
         let gaps = std::mem::take(&mut self.gaps);
         let has_leftovers = std::mem::take(&mut self.has_deletion_leftovers);
         if has_leftovers && self.config.compact && !self.config.delete {

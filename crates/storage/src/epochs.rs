@@ -184,6 +184,16 @@ impl LeaderEpochs {
         true
     }
 
+    /// Makes the entries reach back to an offset. The first known epoch stands in for lost ones.
+    pub(crate) fn extend_to(&mut self, start_offset: Offset) -> io::Result<()> {
+        match self.entries.first_mut() {
+            Some(first) if first.start_offset <= start_offset => return Ok(()),
+            Some(first) => first.start_offset = start_offset,
+            None => self.entries.push(EpochEntry { epoch: LeaderEpoch::ZERO, start_offset }),
+        }
+        self.save()
+    }
+
     /// Replaces the entries of these offsets with those of the batches that a rebuild has put there. The batches from there to `log_end`
     /// keep their epochs.
     pub(crate) fn splice(&mut self, offsets: Range<Offset>, new: &[EpochEntry], log_end: Offset) -> io::Result<()> {

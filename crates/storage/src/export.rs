@@ -1,6 +1,25 @@
-//! Prepares a sealed segment for remote storage.
+//! Prepares a sealed segment for remote storage, on a worker.
+//!
+//! DIFFERS: Kafka uploads a segment and its side files unread, and cannot upload one that lacks a producer snapshot. Here every batch is
+//! verified first, and the side files are built from the batches.
 
-use crate::disk::FileRef;
+use std::io;
+use std::ops::Range;
+use std::path::PathBuf;
+
+use protocol::Offset;
+use protocol::records::BatchHeader;
+
+use crate::checkpoint::format_lines;
+use crate::disk::{DiskRef, FileRef, OpenMode};
+use crate::index::{IndexEntry, Position, Stamp};
+use crate::scan::Scanner;
+use crate::scrub::has_listed_epoch;
+use crate::segment::file_name;
+use crate::{AbortedTxn, EpochEntry, Log, ProducerStates, txn_index};
+
+/// The index of a remote segment has an entry for at least this many bytes, so a large segment needs 2 MiB of them.
+const INDEX_INTERVAL_BYTES_MIN: u32 = 4096;
 
 /// A segment whose batches a worker has verified. Its side files have Kafka's formats.
 pub struct ExportedSegment {
@@ -15,4 +34,134 @@ pub struct ExportedSegment {
     pub epochs: Vec<u8>,
     /// This is empty if the segment aborts no transaction.
     pub txn_index: Vec<u8>,
+}
+
+pub struct SegmentExport {
+    pub(crate) disk: DiskRef,
+    pub(crate) dir: PathBuf,
+    /// The offsets and the size of each local segment up to the exported one.
+    pub(crate) segments: Vec<(Range<Offset>, u32)>,
+    /// These reach from the log start to the segment's end.
+    pub(crate) epochs: Vec<EpochEntry>,
+    pub(crate) index_interval_bytes: u32,
+    /// This stands in for the timestamp of records that have none.
+    pub(crate) modified_ms: i64,
+    pub(crate) may_have_gaps: bool,
+}
+
+#[derive(Default)]
+struct Indexes {
+    offsets: Vec<u8>,
+    times: Vec<u8>,
+    indexed_at: u32,
+    latest: Option<Stamp>,
+    indexed_latest: Option<Stamp>,
+}
+
+impl Indexes {
+    fn add(&mut self, base: Offset, at: u32, header: &BatchHeader, interval_bytes: u32) {
+        let offset = header.last_offset();
+        if header.max_timestamp > self.latest.map_or(-1, |latest| latest.timestamp) {
+            self.latest = Some(Stamp { timestamp: header.max_timestamp, offset });
+        }
+        if at - self.indexed_at > interval_bytes.max(INDEX_INTERVAL_BYTES_MIN) {
+            Position { offset, at }.encode(base, &mut self.offsets);
+            self.indexed_at = at;
+            self.add_latest(base);
+        }
+    }
+
+    fn add_latest(&mut self, base: Offset) {
+        if let Some(latest) = self.latest.filter(|latest| self.indexed_latest != Some(*latest)) {
+            latest.encode(base, &mut self.times);
+            self.indexed_latest = Some(latest);
+        }
+    }
+}
+
+impl SegmentExport {
+    /// The offsets of the exported segment.
+    pub fn offsets(&self) -> Range<Offset> {
+        self.segments.last().expect("the exported segment is listed").0.clone()
+    }
+
+    /// The epochs of the segment's records.
+    pub fn segment_epochs(&self) -> Vec<EpochEntry> {
+        let base = self.offsets().start;
+        let first = self.epochs.partition_point(|entry| entry.start_offset <= base).saturating_sub(1);
+        let clip = |entry: &EpochEntry| EpochEntry { start_offset: entry.start_offset.max(base), ..*entry };
+        self.epochs[first..].iter().map(clip).collect()
+    }
+
+    /// Damage has the kind [`io::ErrorKind::InvalidData`].
+    pub fn run(&self) -> io::Result<ExportedSegment> {
+        let ((offsets, size), earlier) = self.segments.split_last().expect("the exported segment is listed");
+        let snapshot = |index: usize| {
+            ProducerStates::read_snapshot(&*self.disk, &self.dir, self.segments[index].0.start).map(|found| (index, found))
+        };
+        let (first, mut producers) = (0..self.segments.len()).rev().find_map(snapshot).unwrap_or_default();
+        for (offsets, size) in &earlier[first..] {
+            self.scan(offsets, *size, &mut producers, |_, _, _| {})?;
+        }
+        let (base, mut indexes, mut aborts) = (offsets.start, Indexes::default(), Vec::new());
+        let listed = txn_index::read(&*self.disk, &self.dir.join(file_name(base, "txnindex")))?;
+        let file = self.scan(offsets, *size, &mut producers, |at, header, aborted| {
+            indexes.add(base, at, header, self.index_interval_bytes);
+            aborts.extend(aborted.map(|aborted| with_listed_start(aborted, &listed)).iter().flat_map(AbortedTxn::encode));
+        })?;
+        indexes.add_latest(base);
+        producers.end_offset = offsets.end;
+        let lines = self.epochs.iter().map(|entry| format!("{} {}", entry.epoch, entry.start_offset));
+        Ok(ExportedSegment {
+            file,
+            size: *size,
+            max_timestamp: indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp),
+            offset_index: indexes.offsets,
+            time_index: indexes.times,
+            snapshot: producers.snapshot(&self.dir).1,
+            epochs: format_lines(lines).into_bytes(),
+            txn_index: aborts,
+        })
+    }
+
+    /// Verifies a segment's batches and applies them to the producers. `each` gets their positions and the transactions that they abort.
+    fn scan(
+        &self,
+        offsets: &Range<Offset>,
+        size: u32,
+        producers: &mut ProducerStates,
+        mut each: impl FnMut(u32, &BatchHeader, Option<AbortedTxn>),
+    ) -> io::Result<FileRef> {
+        let path = self.dir.join(file_name(offsets.start, "log"));
+        let file = self.disk.open(&path, OpenMode::Read)?;
+        let damaged = |offset: Offset| {
+            io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged near offset {offset}", path.display()))
+        };
+        let follows = |end: Offset, next: Offset| next == end || (next > end && self.may_have_gaps);
+        let (mut scanner, mut at, mut end) = (Scanner::new(file.clone(), u64::from(size)), 0, offsets.start);
+        while at < size {
+            let header = scanner.header_at(u64::from(at))?.ok_or_else(|| damaged(end))?;
+            // A compressed message of format 0 or 1 carries only its last offset.
+            let is_in_place = follows(end, header.base_offset) || (header.is_old() && header.base_offset > end);
+            if !(is_in_place && header.next_offset() <= offsets.end && has_listed_epoch(&header, &self.epochs))
+                || !scanner.has_valid_checksum(u64::from(at), &header)?
+            {
+                return Err(damaged(end));
+            }
+            let marker = match header.is_control() {
+                true => Log::marker_of(scanner.bytes_at(u64::from(at), header.size())?),
+                false => None,
+            };
+            each(at, &header, producers.update(&header, marker));
+            (at, end) = (at + header.size() as u32, header.next_offset());
+        }
+        if follows(end, offsets.end) { Ok(file) } else { Err(damaged(end)) }
+    }
+}
+
+/// A replay that has no snapshot to start from takes an older transaction to begin in the first local segment. The index knows better.
+fn with_listed_start(aborted: AbortedTxn, listed: &[AbortedTxn]) -> AbortedTxn {
+    let entry = listed.binary_search_by_key(&aborted.last_offset, |entry| entry.last_offset).map(|at| listed[at]);
+    let entry = entry.ok().filter(|entry| entry.producer_id == aborted.producer_id);
+    entry.filter(|entry| entry.first_offset < aborted.first_offset).unwrap_or(aborted)
 }

@@ -271,7 +271,7 @@ impl Log {
             topic_id: self.topic_id,
             evidence: Evidence::SameBoot,
             recovery_point: self.recovery_point,
-            log_start_offset: self.log_start,
+            log_start_offset: self.log_start_offset(),
             epochs_checksum: None,
             now: Now { mono_ms: 0, wall_ms: self.active().modified_ms },
         };

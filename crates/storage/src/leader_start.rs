@@ -56,25 +56,25 @@ impl Log {
     /// The offset up to which delete-records has moved the log start. It is `None` until retention moves the start too.
     #[inline]
     pub fn requested_start(&self) -> Option<Offset> {
-        self.requested_start.map(|requested| requested.min(self.log_start))
+        self.requested_start.map(|requested| requested.min(self.log_start_offset()))
     }
 
     /// Users have deleted the records below this offset.
     pub fn user_deleted_end(&self) -> Offset {
-        self.requested_start().unwrap_or(self.log_start)
+        self.requested_start().unwrap_or(self.log_start_offset())
     }
 
     /// Returns `None` if delete-records alone explains the start. A compacted log's present size explains nothing, because its
-    /// cleaner may be behind.
+    /// cleaner may be behind. Nor does the local size of a tiered log.
     pub fn start_as_leader(&self) -> Option<LeaderStart> {
         let requested = self.requested_start()?;
-        let size = if self.config.compact { self.size_at_start } else { self.counted_size() };
-        Some(LeaderStart { offset: self.log_start, requested, size })
+        let size = if self.config.compact || self.config.is_tiered { self.size_at_start } else { self.counted_size() };
+        Some(LeaderStart { offset: self.log_start_offset(), requested, size })
     }
 
     /// Call this before the log start moves.
     pub(crate) fn note_new_start(&mut self, start: LeaderStart) {
-        if start.offset > self.log_start {
+        if start.offset > self.log_start_offset() {
             self.size_at_start = start.size;
         }
         let requested = self.user_deleted_end().max(start.requested.min(start.offset));
@@ -117,11 +117,11 @@ impl Log {
             self.surplus_end = self.surplus_end.max(start.offset);
         }
         let offset = start.offset.min(self.next_offset);
-        if offset <= self.log_start {
+        if offset <= self.log_start_offset() {
             return Ok(());
         }
         // The records are judged by the current retention, which may soon be longer again.
-        if offset > start.requested.max(self.surplus_end) {
+        if offset > start.requested.max(self.surplus_end).max(self.log_start) {
             let from = self.unjudged_start.map_or(self.log_start, |(from, _)| from);
             self.unjudged_start = Some((from, self.lenient_cutoff_ms(now)));
         }

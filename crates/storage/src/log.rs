@@ -162,6 +162,7 @@ pub struct Log {
     pub(crate) producers: ProducerStates,
     pub(crate) verifications: Verifications,
     pub(crate) topic_id: Option<Uuid>,
+    /// This is the [local start](Log::local_start).
     pub(crate) log_start: Offset,
     pub(crate) next_offset: Offset,
     pub(crate) recovery_point: Offset,
@@ -246,14 +247,6 @@ impl Log {
 
     pub fn config(&self) -> &LogConfig {
         &self.config
-    }
-
-    pub fn update_config(&mut self, config: LogConfig) {
-        self.config = config;
-    }
-
-    pub fn log_start_offset(&self) -> Offset {
-        self.log_start
     }
 
     /// The offset of the next record. See also [`Log::written_end`].
@@ -395,7 +388,7 @@ impl Log {
         }
         if has_sequence {
             self.verifications.check_sequence(header, self.producers.is_new(header.producer_id))?;
-            self.producers.check_sequence(header, self.log_start_offset())?;
+            self.producers.check_sequence(header, self.log_start)?;
         }
         self.producers.check_transaction(header)?;
         Ok(SequenceCheck::Next)

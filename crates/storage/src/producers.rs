@@ -389,8 +389,11 @@ impl ProducerStates {
 
     /// Reads a log's snapshot at an offset. Returns `None` if it is missing or damaged.
     pub fn read_snapshot(disk: &dyn Disk, dir: &Path, end_offset: Offset) -> Option<ProducerStates> {
-        let bytes = disk.read(&dir.join(file_name(end_offset, "snapshot"))).ok()?;
-        let mut r = Reader::new(&bytes);
+        ProducerStates::parse_snapshot(&disk.read(&dir.join(file_name(end_offset, "snapshot"))).ok()?, end_offset)
+    }
+
+    pub fn parse_snapshot(bytes: &[u8], end_offset: Offset) -> Option<ProducerStates> {
+        let mut r = Reader::new(bytes);
         if r.i16().ok()? != SNAPSHOT_VERSION {
             return None;
         }

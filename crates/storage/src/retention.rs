@@ -80,12 +80,16 @@ impl Log {
         if offset <= self.log_start {
             return Ok(());
         }
+        // Remote storage may have the records.
+        if self.config.is_tiered {
+            return self.offload(offset.min(self.next_offset), now);
+        }
         self.move_start(LeaderStart::unrequested(offset.min(self.next_offset)), now)
     }
 
     fn move_start(&mut self, start: LeaderStart, now: Now) -> Result<(), StorageError> {
         self.note_new_start(start);
-        if start.offset > self.log_start {
+        if start.offset > self.log_start_offset() {
             self.delete_below(start.offset, Deletion::BelowLogStart, now)?;
         }
         Ok(())
@@ -130,7 +134,7 @@ impl Log {
 
     /// Returns the part of the oldest segment that [`Log::apply_retention`] would have to read.
     pub fn cold_retention(&mut self, now: Now) -> Option<ColdRead> {
-        let cutoff_ms = self.retention_cutoff_ms(now)?;
+        let cutoff_ms = self.retention_cutoff_ms(now).filter(|_| self.remote_head().is_empty())?;
         let oldest = self.segments.values_mut().next()?;
         if oldest.knows_largest_timestamp() && oldest.latest_ms() >= cutoff_ms {
             return None;
@@ -151,6 +155,10 @@ impl Log {
     }
 
     fn expire(&mut self, high_watermark: Offset, limit: Option<u64>, now: Now) -> Result<bool, StorageError> {
+        // The remote head expires first.
+        if !self.remote_head().is_empty() {
+            return Ok(false);
+        }
         let cutoff_ms = self.retention_cutoff_ms(now);
         let (end, oldest) = (self.next_offset, self.first_segment_base());
         // If the whole active segment has expired, it is rolled so that it can be deleted too.
@@ -191,13 +199,18 @@ impl Log {
     }
 
     pub(crate) fn delete_below(&mut self, offset: Offset, reason: Deletion, now: Now) -> Result<(), StorageError> {
-        let offsets = self.log_start..=self.next_offset;
+        let offsets = self.log_start_offset()..=self.next_offset;
         assert!(offsets.contains(&offset), "{}: the new log start {offset} is outside {offsets:?}", self.dir.display());
-        self.log_start = offset;
+        self.log_start = self.log_start.max(offset);
         // The epochs change first. Recovery takes segments that are missing above their start for a loss.
         self.epochs.truncate_from_start(offset).map_err(|e| self.failed(e))?;
-        if self.unconfirmed_offsets().is_some_and(|offsets| offsets.end <= offset) {
-            tracing::info!(dir = %self.dir.display(), log_start = offset.0, "the log start is known again");
+        self.delete_hidden(reason, now)
+    }
+
+    /// The local start has moved.
+    pub(crate) fn delete_hidden(&mut self, reason: Deletion, now: Now) -> Result<(), StorageError> {
+        if self.unconfirmed_offsets().is_some_and(|offsets| offsets.end <= self.log_start) {
+            tracing::info!(dir = %self.dir.display(), log_start = self.log_start.0, "the log start is known again");
         }
         self.trim_damage();
         self.dir_is_dirty = true;
@@ -212,7 +225,8 @@ impl Log {
                 self.unwritten.deletion = Some((reason, now));
                 break;
             }
-            let is_kept = self.keeps_first_segment(now);
+            let is_copy = self.segment_end(self.first_segment_base()) > self.log_start_offset() || reason == Deletion::Duplicate;
+            let is_kept = !is_copy && self.keeps_first_segment(now);
             let (base, mut segment) = self.segments.pop_first().expect("two segments");
             self.size -= u64::from(segment.size);
             self.dir_is_dirty = true;

@@ -59,10 +59,11 @@ impl Log {
     }
 
     // DIFFERS: Kafka writes a producer snapshot at every roll. Here a roll skips one that exceeds both 16 KiB and the segments since
-    // the last one, and a single snapshot at the log end replaces the skipped ones at the next checkpoint.
+    // the last one, and a single snapshot at the log end replaces the skipped ones at the next checkpoint. A tiered log skips
+    // none, because Apache Kafka could not copy such a segment.
     pub(crate) fn is_roll_snapshot_due(&mut self) -> bool {
         let log_bytes = self.skipped_snapshots.sealed_bytes + u64::from(self.active().size);
-        is_worth_writing(&self.producers, log_bytes)
+        is_worth_writing(&self.producers, log_bytes) || self.config.is_tiered
     }
 
     /// A roll has written the snapshot at this offset, which makes the ones that belong to no roll obsolete.

@@ -167,7 +167,7 @@ impl StrayLog {
         let mut log = Log::open(disk.clone(), to, config, &options)?;
         // The topic's cleanup policy is lost. A repair would fill the cleaner's gaps with deleted keys.
         if !log.gaps.is_empty() {
-            log.set_cleaned_upto(Some(log.log_start_offset()));
+            log.set_cleaned_upto(Some(log.local_start()));
         }
         // The log may be much older than the other replicas, and the `delete.retention.ms` of that time is unknown.
         log.watch_for_gaps();

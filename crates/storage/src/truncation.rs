@@ -14,17 +14,19 @@ use crate::log::StorageError;
 use crate::quarantine::{Entry, Reason};
 use crate::segment::{Segment, file_name};
 use crate::writes::Write;
-use crate::{FlushWork, LeaderStart, Log, txn_index};
+use crate::{FlushWork, LeaderStart, Log, RemoteState, txn_index};
 
 /// An unflushed tail up to this size is copied without an fsync, so that an ordinary failover waits for none.
 const INLINE_BYTES_MAX: u64 = 8 << 20;
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq)]
 pub enum Truncation {
     /// See [`Log::truncate_to`].
     To(Offset, Reason),
     /// The leader's log starts behind this log's end.
     StartOver(LeaderStart),
+    /// The leader has the records behind this log's end only in remote storage.
+    SkipToRemoteEnd(Arc<RemoteState>),
 }
 
 /// A log that a worker truncates. Its owner has an empty stand-in meanwhile, which it must not use.
@@ -51,6 +53,13 @@ impl TruncationWork {
                 .write_directly(|log| log.follow_start(start, now))
                 .and_then(|()| log.truncate_fully_and_start_at(start.offset, now))
                 .map(|()| None),
+            Truncation::SkipToRemoteEnd(ref state) => {
+                let kept = (!state.covers_log).then(|| log.prepare_truncation(log.log_start, Reason::ExpiredByLeader, now));
+                match kept.unwrap_or(Ok(None)) {
+                    Ok(None) => log.continue_behind(state, now).map(|()| None),
+                    other => other,
+                }
+            }
         };
     }
 }
@@ -184,7 +193,8 @@ impl Log {
         self.adopted_end = self.adopted_end.min(offset);
         self.quarantined.extend(cut.commit()?);
         if at == 0 && base == self.first_segment_base() {
-            return self.reset_to(offset.min(self.log_start), now);
+            let end = offset.min(self.log_start);
+            return if end > self.log_start_offset() { self.reset_behind_head(end, now) } else { self.reset_to(end, now) };
         }
         self.segments.retain(|of, _| *of < base || (*of == base && at > 0));
         self.dir_is_dirty |= cut.pieces.iter().any(|piece| piece.from == 0);
@@ -225,6 +235,11 @@ impl Log {
     fn reset_to(&mut self, offset: Offset, now: Now) -> io::Result<()> {
         // Old epochs beside the new segment would look as if the first segments had been lost.
         self.epochs.remove()?;
+        self.reset_segments(offset, now)?;
+        self.remove_snapshots(Offset::MAX)
+    }
+
+    pub(crate) fn reset_segments(&mut self, offset: Offset, now: Now) -> io::Result<()> {
         self.begin_segments_at(offset, now)?;
         self.cleaned_upto = self.cleaned_upto.map(|upto| upto.min(offset));
         (self.log_start, self.next_offset, self.recovery_point, self.flushing_upto) = (offset, offset, offset, offset);
@@ -232,7 +247,7 @@ impl Log {
         self.unwritten_aborts.clear();
         self.producers.clear(offset);
         self.held_snapshot = None;
-        self.remove_snapshots(Offset::MAX)
+        Ok(())
     }
 
     /// Replaces the segments, which hold nothing at or above the log start, with an empty one.

@@ -11,7 +11,7 @@ use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::wire::{Records, Uuid};
 use serde_json::{Value, json};
-use tools::client::producer::murmur2;
+use protocol::murmur2;
 use tools::client::{Client, ClientError, Target};
 
 use super::body::Body;

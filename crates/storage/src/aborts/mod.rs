@@ -16,7 +16,7 @@ use protocol::Offset;
 use protocol::records::BatchHeader;
 
 use crate::Log;
-use crate::disk::Disk;
+use crate::disk::{Disk, DiskRef};
 use crate::log::StorageError;
 use crate::producers::{ProducerEntry, ProducerStates};
 use crate::scrub::Boundary;
@@ -132,6 +132,31 @@ impl Log {
             unrepairable: self.unrepairable_offsets(),
             ..AbortSearch::default()
         }
+    }
+}
+
+/// Finds the outcomes of transactions that are open where a log's segments begin.
+pub struct LocalMarkers {
+    disk: DiskRef,
+    markers: MarkerSearch,
+}
+
+impl LocalMarkers {
+    pub(crate) fn new(disk: DiskRef, search: AbortSearch) -> LocalMarkers {
+        LocalMarkers { disk, markers: search.markers }
+    }
+
+    /// `open` has the first offset of each producer's transaction. Returns the aborted ones, or `None` if an outcome is unknown.
+    pub fn aborted(&self, open: &BTreeMap<i64, Offset>) -> io::Result<Option<Vec<AbortedTxn>>> {
+        let Some(base) = self.markers.sources.first().map(|source| source.base) else { return Ok(None) };
+        let findings = self.markers.run(&*self.disk, (base, Boundary::start_of(base)), open.keys().copied().collect())?;
+        let outcome = |(&producer_id, &first_offset): (&i64, &Offset)| {
+            let finding = findings.get(&producer_id).filter(|finding| finding.holes.is_empty())?;
+            let marker = finding.marker.filter(|marker| marker.offset > first_offset)?;
+            let txn = AbortedTxn { producer_id, first_offset, last_offset: marker.offset, last_stable_offset: first_offset };
+            Some(marker.is_abort.then_some(txn))
+        };
+        Ok(open.iter().map(outcome).collect::<Option<Vec<_>>>().map(|all| all.into_iter().flatten().collect()))
     }
 }
 

@@ -55,6 +55,8 @@ pub enum Deletion {
     Retention,
     /// The records lie below the log start offset that a user, the leader or a metadata snapshot has set.
     BelowLogStart,
+    /// Remote storage has a verified copy, and the topic's local retention has run out.
+    Offloaded,
     /// A compacted segment that is on disk replaces the records.
     Compacted,
     /// A rebuilt segment that is on disk replaces the records, and the quarantine has those that it lacks.

@@ -71,6 +71,8 @@ impl Log {
             _ if self.size > 0 && (has_lower_line || (epochs_start.is_none() && !is_old)) => {
                 self.keep_unconfirmed_start(checkpoint)?;
             }
+            // All records of an idle tiered log can be in remote storage.
+            (_, None) if self.config.may_be_tiered && checkpoint.is_known() => self.keep_unconfirmed_start(checkpoint)?,
             _ => {}
         }
         self.next_offset = self.next_offset.max(self.log_start);
@@ -96,6 +98,9 @@ impl Log {
     // DIFFERS: Kafka checkpoints a log start only if it lies within the first segment. Zwirn also does for a log that begins
     // with messages of formats 0 and 1, because no leader epoch shows its start.
     pub fn start_checkpoint(&self) -> Option<Offset> {
+        if self.config.is_tiered {
+            return Some(self.log_start_offset());
+        }
         let has_epoch = self.size == 0 || self.epochs.epoch_at(self.log_start).is_some();
         Some(self.log_start).filter(|start| *start > self.first_segment_base() || !has_epoch)
     }
@@ -105,7 +110,7 @@ impl Log {
     pub fn adopt_epoch_if_empty(&mut self, leader_end: EpochEnd) -> Result<bool, StorageError> {
         let is_earlier = self.latest_epoch().is_some_and(|latest| leader_end.epoch < latest);
         let adopts =
-            is_earlier && self.size == 0 && self.log_start > Offset::ZERO && leader_end.end_offset == self.log_start;
+            is_earlier && self.size == 0 && self.remote_head().is_empty() && self.log_start > Offset::ZERO && leader_end.end_offset == self.log_start;
         if adopts {
             self.epochs.forget_from(Offset::MIN);
             self.epochs.assign(leader_end.epoch, self.log_start).map_err(|e| self.failed(e))?;
@@ -137,12 +142,16 @@ impl Log {
     /// deleted here, or those of an unclean election. Returns whether the log now lacks them.
     #[inline]
     pub fn lower_start_if_empty(&mut self, leader_start: Offset) -> bool {
-        let is_lower =
-            (Offset::ZERO..self.log_start).contains(&leader_start) && self.size == 0 && self.latest_epoch().is_none();
+        let is_lower = self.is_empty_above(leader_start);
         if is_lower {
             self.keep_start(leader_start..self.log_start, HoleKind::Unconfirmed, "starts later than the leader's log");
         }
         is_lower
+    }
+
+    #[inline]
+    pub fn is_empty_above(&self, leader_start: Offset) -> bool {
+        (Offset::ZERO..self.log_start).contains(&leader_start) && self.size == 0 && self.latest_epoch().is_none()
     }
 
     /// The offsets at the log start that may have been deleted or lost.

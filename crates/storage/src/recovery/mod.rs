@@ -3,7 +3,6 @@
 //! The batches are the only primary source. Indexes, checkpoints and snapshots are caches: they are checked against the
 //! batches, and a wrong one costs time. Bytes that recovery takes out of a log go to the quarantine.
 
-mod added_segments;
 mod epochs;
 mod log_start;
 mod producers;

@@ -8,10 +8,11 @@ use protocol::time::Now;
 
 use crate::Log;
 use crate::damage::HoleKind;
+use crate::disk::DirEntry;
 use crate::quarantine::Reason;
 use crate::rebuild::BatchCursor;
 use crate::scan::{Checksums, Walk, differ_in_one_bit};
-use crate::segment::{Segment, TimeSource};
+use crate::segment::{Segment, TimeSource, file_name};
 
 /// A segment with more damaged places than this is suspect as a whole.
 const PLACES_MAX: usize = 32;
@@ -151,4 +152,37 @@ pub(super) fn check_indexes(segment: &mut Segment, next_base: Offset) -> io::Res
     let named = [entry.map(|entry| entry.offset), latest.map(|latest| latest.offset)];
     let names_the_gap = named.into_iter().flatten().any(|offset| (walk.next_offset..next_base).contains(&offset));
     Ok(IndexCheck { suggests_loss: names_the_gap || (!has_entry && lacks_latest), walk, is_usable })
+}
+
+/// This file repeats the refusal at later starts, which no longer know where the closed log ended.
+const ADDED_SEGMENTS_FILE: &str = "zwirn-added-segments";
+
+impl Log {
+    /// Refuses a log that has gained segments since its clean shutdown, if they do not continue it.
+    // DIFFERS: Kafka serves any segment that appears behind a closed log, and its followers copy it. Here the replica stays offline if
+    // a gap precedes such segments, because they are most likely another partition's.
+    pub(super) fn refuse_added_segments(&self, closed_end: Offset) -> io::Result<()> {
+        let gap = self.gaps.iter().find(|gap| gap.start == closed_end && self.segments.contains_key(&gap.end));
+        // An empty log may be the place for a backup.
+        let Some(gap) = gap.filter(|_| closed_end > self.first_segment_base()) else { return Ok(()) };
+        let finding = format!(
+            "the log ended at offset {closed_end} at its clean shutdown, but now has segments from {} on",
+            file_name(gap.end, "log")
+        );
+        self.disk.write_atomically(&self.dir.join(ADDED_SEGMENTS_FILE), format!("{finding}\n").as_bytes())?;
+        Err(refusal(&finding))
+    }
+
+    pub(super) fn check_earlier_refusal(&self, files: &[DirEntry]) -> io::Result<()> {
+        match files.iter().any(|file| file.name == ADDED_SEGMENTS_FILE) {
+            true => Err(refusal("an earlier start found added segments")),
+            false => Ok(()),
+        }
+    }
+}
+
+fn refusal(finding: &str) -> io::Error {
+    let message =
+        format!("{finding}. Move them away if they are another partition's, and delete {ADDED_SEGMENTS_FILE}, which names them");
+    io::Error::new(io::ErrorKind::InvalidData, message)
 }

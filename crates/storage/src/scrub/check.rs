@@ -31,7 +31,7 @@ pub struct Boundary {
 }
 
 impl Boundary {
-    pub(super) fn start_of(segment: Offset) -> Boundary {
+    pub(crate) fn start_of(segment: Offset) -> Boundary {
         Boundary { at: 0, offset: segment }
     }
 

@@ -14,7 +14,6 @@ mod partitioner;
 mod send;
 mod transaction;
 
-pub use partitioner::murmur2;
 
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, Sender, channel};

@@ -1,0 +1,247 @@
+//! The part of a tiered log that is only in remote storage (KIP-405).
+//!
+//! Segments, repairs and the scrub know only the *local start*. The leader epochs of a tiered log reach further back, and their first
+//! entry is the log start offset that clients see. The offsets between the two starts are the log's *remote head*. The log does not know
+//! which objects hold them.
+
+use std::io;
+use std::ops::Range;
+
+use protocol::records::BatchHeader;
+use protocol::time::Now;
+use protocol::{LeaderEpoch, Offset};
+
+use crate::aborts::LocalMarkers;
+use crate::damage::{Hole, HoleKind};
+use crate::disposal::Deletion;
+use crate::quarantine::Reason;
+use crate::segment::file_name;
+use crate::{
+    AbortedTxn, EpochEntry, LeaderStart, LoadedRecords, Log, LogConfig, ProducerStates, SegmentExport, StorageError,
+};
+
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct LocalSegment {
+    /// The active segment ends at the log end.
+    pub offsets: Range<Offset>,
+    pub size: u64,
+    /// The largest timestamp if it is in memory, but no later than the last write.
+    pub latest_ms: i64,
+    pub is_sealed: bool,
+}
+
+/// The state of a partition at the end of a remote segment. A follower continues from there.
+#[derive(Clone, Debug, PartialEq, Eq)]
+pub struct RemoteState {
+    pub end: Offset,
+    pub epochs: Vec<EpochEntry>,
+    pub snapshot: Vec<u8>,
+    /// Remote storage has all records of the follower's log. Otherwise they go to the quarantine.
+    pub covers_log: bool,
+}
+
+impl Log {
+    /// The first offset that clients can read.
+    #[inline]
+    pub fn log_start_offset(&self) -> Offset {
+        match self.epochs.entries().first() {
+            Some(first) if self.config.is_tiered => first.start_offset.min(self.log_start),
+            _ => self.log_start,
+        }
+    }
+
+    /// The first offset that this replica's segments serve.
+    #[inline]
+    pub fn local_start(&self) -> Offset {
+        self.log_start
+    }
+
+    #[inline]
+    pub fn remote_head(&self) -> Range<Offset> {
+        self.log_start_offset()..self.log_start
+    }
+
+    pub fn update_config(&mut self, config: LogConfig) {
+        // The controller lets a topic leave tiered storage only if its remote records are to be deleted.
+        let drops_head = !config.is_tiered && !self.remote_head().is_empty();
+        self.config = config;
+        if drops_head {
+            self.set_requested_start(self.log_start);
+            // A disk that cannot take this change reports that with its next write.
+            let _ = self.epochs.truncate_from_start(self.log_start);
+        }
+        // Without this value the log start would count as a user's deletion, for which remote segments go too.
+        if self.config.is_tiered {
+            self.requested_start.get_or_insert(Offset::ZERO);
+        }
+    }
+
+    /// Recovery takes the offsets before the first segment for a hole. In a tiered log they are the remote head.
+    pub(crate) fn recover_remote_head(&mut self) {
+        if self.config.is_tiered && self.log_start < self.first_segment_base() {
+            // A disk that cannot take this change reports that with its next write.
+            let _ = self.start_at_first_segment();
+            self.trim_damage();
+        }
+    }
+
+    /// Moves the local start. In a tiered log the log start stays, even if its epochs are lost; see [`Log::adopt_remote_epochs`].
+    pub(crate) fn move_local_start(&mut self, offset: Offset) -> io::Result<()> {
+        let start = self.log_start_offset();
+        self.log_start = offset;
+        match self.config.is_tiered {
+            true if start < offset => self.epochs.extend_to(start),
+            true => Ok(()),
+            false => self.epochs.truncate_from_start(offset),
+        }
+    }
+
+    /// Deletes the local segments below an offset. The caller has verified their remote copies.
+    pub fn offload(&mut self, end: Offset, now: Now) -> Result<(), StorageError> {
+        assert!(self.config.is_tiered && end <= self.next_offset, "{}: cannot offload to {end}", self.dir.display());
+        if end <= self.log_start {
+            return Ok(());
+        }
+        self.move_local_start(end).map_err(|e| self.failed(e))?;
+        self.delete_hidden(Deletion::Offloaded, now)
+    }
+
+    /// Moves the log start within the remote head. `size` is what size retention has counted behind it, or 0.
+    pub fn expire_remote_head(&mut self, start: Offset, size: u64) -> Result<(), StorageError> {
+        let start = start.min(self.log_start);
+        self.note_new_start(LeaderStart { size, ..LeaderStart::unrequested(start) });
+        self.epochs.truncate_from_start(start).map_err(|e| self.failed(e))
+    }
+
+    /// Replaces the epochs below `end` with those that the remote segments have.
+    pub fn adopt_remote_epochs(&mut self, epochs: &[EpochEntry], end: Offset) -> Result<(), StorageError> {
+        let offsets = self.log_start_offset()..end;
+        self.epochs.splice(offsets.clone(), epochs, self.next_offset).map_err(|e| self.failed(e))?;
+        self.epochs.truncate_from_start(offsets.start).map_err(|e| self.failed(e))
+    }
+
+    /// Remote storage lacks the end of the remote head, so its segments were lost here. A rebuild asks the other replicas for them.
+    pub fn reclaim_remote_head(&mut self, from: Offset) {
+        let offsets = from.max(self.log_start_offset())..self.log_start;
+        if !offsets.is_empty() {
+            self.log_start = offsets.start;
+            let problem = format!("{} and remote storage have no segment for offset {from}", self.dir.display());
+            self.add_hole(Hole { offsets, kind: HoleKind::Unconfirmed }, problem);
+        }
+    }
+
+    /// The offsets that this replica cannot read, or has reason to doubt.
+    pub fn damaged_offsets(&self) -> impl Iterator<Item = Range<Offset>> {
+        let ranges = self.damaged_ranges().map(|range| range.from.offset..range.to.offset);
+        self.holes().iter().map(|hole| hole.offsets.clone()).chain(ranges)
+    }
+
+    /// The first offsets that a rebuild has found on no replica, and has not given up yet.
+    pub fn first_lost_offsets(&self) -> Option<Range<Offset>> {
+        self.holes().iter().find(|hole| hole.kind == HoleKind::Lost).map(|hole| hole.offsets.clone())
+    }
+
+    /// Lists the segments without reading a file.
+    pub fn local_segments(&self) -> Vec<LocalSegment> {
+        let first_unsealed = self.first_unsealed();
+        let describe = |(&base, segment): (&Offset, &crate::segment::Segment)| LocalSegment {
+            offsets: base..self.segment_end(base).min(self.next_offset),
+            size: u64::from(segment.size),
+            latest_ms: segment.max_timestamp.map_or(i64::MAX, |latest| latest.timestamp).min(segment.modified_ms),
+            is_sealed: base < first_unsealed,
+        };
+        self.segments.iter().map(|(base, segment)| describe((base, segment))).collect()
+    }
+
+    /// Returns `None` unless this is the base offset of a sealed segment whose producer state is current.
+    pub fn export(&self, base: Offset) -> Option<Box<SegmentExport>> {
+        let segment = self.segments.get(&base).filter(|_| base < self.first_unsealed() && self.stale_offsets().is_none())?;
+        let (end, epochs) = (self.segment_end(base), self.epochs.entries());
+        let segments = self.segments.range(..=base).map(|(of, segment)| (*of..self.segment_end(*of), segment.size));
+        Some(Box::new(SegmentExport {
+            disk: self.disk.clone(),
+            dir: self.dir.clone(),
+            segments: segments.collect(),
+            epochs: epochs[..epochs.partition_point(|entry| entry.start_offset < end)].to_vec(),
+            index_interval_bytes: self.config.index_interval_bytes,
+            modified_ms: segment.modified_ms,
+            may_have_gaps: self.may_be_compacted() || self.has_copied_gap,
+        }))
+    }
+
+    /// Stores the snapshot of an export, because the next export and the start after an offload begin with it.
+    pub fn keep_snapshot(&mut self, offset: Offset, bytes: Vec<u8>) {
+        if self.segments.contains_key(&offset) {
+            // A disk that cannot take this change reports that with its next write.
+            let _ = self.disk.replace_later(&self.dir.join(file_name(offset, "snapshot")), bytes);
+        }
+    }
+
+    /// Wraps batches from remote storage for the readers of this log.
+    pub fn remote_records(
+        &self,
+        offset: Offset,
+        bytes: Vec<u8>,
+        headers: Vec<BatchHeader>,
+        aborted: Vec<AbortedTxn>,
+    ) -> LoadedRecords {
+        LoadedRecords::in_memory(offset, bytes, headers, aborted, self.generation().clone())
+    }
+
+    /// Prepares a search for the markers of transactions that begin in the remote head.
+    pub fn local_markers(&self) -> LocalMarkers {
+        LocalMarkers::new(self.disk.clone(), self.abort_search(self.first_segment_base()))
+    }
+
+    /// Empties the log, and continues at the end of a remote segment.
+    pub(crate) fn continue_behind(&mut self, state: &RemoteState, now: Now) -> Result<(), StorageError> {
+        let start = self.log_start_offset();
+        self.save_requested_start();
+        if !state.covers_log {
+            self.truncate_to(self.log_start, Reason::ExpiredByLeader, now)?;
+        }
+        self.truncate_fully_and_start_at(state.end, now)?;
+        self.adopt_state(state, start, now).map_err(|e| self.failed(e))
+    }
+
+    fn adopt_state(&mut self, state: &RemoteState, start: Offset, now: Now) -> io::Result<()> {
+        self.disk.write_atomically(&self.dir.join(file_name(state.end, "snapshot")), &state.snapshot)?;
+        let epochs = state.epochs.iter().filter(|entry| entry.start_offset < state.end);
+        epochs.for_each(|entry| self.epochs.note(entry.epoch, entry.start_offset));
+        self.epochs.forget_before(start);
+        self.epochs.save()?;
+        self.recover_producers(Offset::MAX, now)
+    }
+
+    /// Empties the local segments in a truncation. The remote head stays below `end`.
+    pub(crate) fn reset_behind_head(&mut self, end: Offset, now: Now) -> io::Result<()> {
+        self.epochs.truncate_from_end(end)?;
+        self.reset_segments(end, now)?;
+        self.recover_producers(Offset::MAX, now)
+    }
+
+    /// Makes the copy of a move start where its original's segments do. It gets the remote head when it takes over.
+    pub fn follow_local_start(&mut self, original: &Log, now: Now) -> Result<(), StorageError> {
+        let start = original.log_start.min(self.next_offset);
+        if !self.config.is_tiered {
+            return self.set_log_start(start, now);
+        }
+        if start > self.log_start {
+            self.delete_below(start, Deletion::Duplicate, now)?;
+        }
+        // The copy's snapshots go to remote storage later, and have to list the transactions that began in the remote head.
+        let lacks_producers = self.size == 0 && self.producers.entries().is_empty();
+        let read = || ProducerStates::read_snapshot(&*self.disk, &original.dir, start);
+        if let Some(producers) = lacks_producers.then(read).flatten() {
+            self.write_snapshot(&producers)?;
+            self.producers = producers;
+        }
+        Ok(())
+    }
+
+    /// An empty batch stands for offsets at the end of a remote segment that compaction has once removed.
+    pub fn gap_batch(offsets: Range<Offset>, epoch: LeaderEpoch) -> Vec<u8> {
+        let end = offsets.end.min(offsets.start.saturating_add(crate::placeholder::OFFSETS_MAX));
+        crate::placeholder::empty_batch(offsets.start..end, epoch)
+    }
+}

@@ -1,0 +1,88 @@
+//! The work that waits for the store. Workers run it.
+
+use std::io;
+use std::sync::Arc;
+
+use protocol::{Offset, PartitionKey};
+use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use storage::{ExportedSegment, ProducerStates, RemoteState, SegmentExport, TimestampOffset};
+
+use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
+
+pub enum Job {
+    /// Verifies a local segment and builds its side files.
+    Export(Box<SegmentExport>),
+    Upload(Arc<RemoteSegment>, Box<ExportedSegment>),
+    Verify(Arc<RemoteSegment>, Depth),
+    Delete(Vec<Arc<RemoteSegment>>),
+    /// Deletes the last segments of a deleted topic's partition, and any object that they do not name.
+    DeleteAll(Vec<Arc<RemoteSegment>>, String, PartitionKey),
+    Read(Box<RecordRead>),
+    /// Loads what a reader at this offset needs next.
+    ReadAhead(Arc<RemoteSegment>, Offset),
+    Search(Box<TimeSearch>),
+    /// Reads the state from which a follower continues behind `segment`. `replaced` hold the records that the follower has now, if all
+    /// of them are in remote storage.
+    Restore { segment: Arc<RemoteSegment>, replaced: Option<Vec<Arc<RemoteSegment>>> },
+}
+
+pub enum JobResult {
+    Export(io::Result<Box<ExportedSegment>>),
+    /// An upload returns the custom metadata.
+    Upload(Result<Option<Vec<u8>>, StoreError>),
+    /// A verification, a deletion or a read-ahead has ended.
+    Status(Result<(), StoreError>),
+    Records(Result<RemoteRecords, ReadError>),
+    Offset(Result<Option<TimestampOffset>, ReadError>),
+    State(Result<RemoteState, StoreError>),
+}
+
+impl Job {
+    pub fn run(self, store: &SegmentStore) -> JobResult {
+        let delete = |segments: &[Arc<RemoteSegment>]| segments.iter().try_for_each(|segment| store.delete(segment));
+        match self {
+            Job::Export(export) => JobResult::Export(export.run().map(Box::new)),
+            Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
+            Job::Verify(segment, depth) => JobResult::Status(store.verify(&segment, depth)),
+            Job::Delete(segments) => JobResult::Status(delete(&segments)),
+            Job::DeleteAll(segments, topic, key) => {
+                JobResult::Status(delete(&segments).and_then(|()| store.delete_partition(&topic, key)))
+            }
+            Job::Read(read) => JobResult::Records(read.run(store)),
+            Job::ReadAhead(segment, offset) => {
+                store.read_ahead(&segment, offset);
+                JobResult::Status(Ok(()))
+            }
+            Job::Search(search) => JobResult::Offset(search.run(store)),
+            Job::Restore { segment, replaced } => JobResult::State(restore(store, &segment, replaced.as_deref())),
+        }
+    }
+}
+
+/// Whether an error shows that a segment's objects are of no use, and not only out of reach.
+pub(crate) fn is_loss(error: &StoreError) -> bool {
+    matches!(error.kind, ErrorKind::NotFound | ErrorKind::Damaged)
+}
+
+/// Returns the producers at the end of a segment.
+pub(crate) fn parse_snapshot(segment: &RemoteSegment, bytes: &[u8]) -> Result<ProducerStates, StoreError> {
+    ProducerStates::parse_snapshot(bytes, segment.end).ok_or_else(|| {
+        let message = format!("the producer snapshot of the remote segment at offset {} is damaged", segment.start);
+        StoreError::new(ErrorKind::Damaged, message)
+    })
+}
+
+fn restore(
+    store: &SegmentStore,
+    segment: &RemoteSegment,
+    replaced: Option<&[Arc<RemoteSegment>]>,
+) -> Result<RemoteState, StoreError> {
+    let (epochs, snapshot) = store.end_state(segment)?;
+    parse_snapshot(segment, &snapshot)?;
+    let verdict = replaced.map(|all| all.iter().try_for_each(|segment| store.verify(segment, Depth::Objects)));
+    let covers_log = match verdict {
+        Some(Err(error)) if !is_loss(&error) => return Err(error),
+        verdict => verdict == Some(Ok(())),
+    };
+    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log })
+}

@@ -1,0 +1,21 @@
+//! The decisions of tiered storage (KIP-405): what a replica copies, verifies, expires and deletes.
+//!
+//! Start at [`TieredPartition`]. It reads a partition's [`Catalog`] and its log, and returns steps: records for
+//! `__remote_log_metadata`, changes of the log, and [`Job`]s that use the store. It knows no network.
+
+mod catalog;
+mod coverage;
+mod job;
+mod partition;
+mod read;
+mod record;
+mod retention;
+mod troubles;
+
+pub use catalog::Catalog;
+pub use job::{Job, JobResult};
+pub use partition::{Context, Duty, PlantedFaults, Replica, Step, TieredPartition};
+pub use read::{ReadError, RemoteRecords};
+pub use record::{METADATA_TOPIC, MetadataRecord, SegmentState, metadata_partition};
+pub use retention::{Limits, Policy};
+pub use troubles::{RetryPolicy, Task, Trouble};

@@ -1,0 +1,619 @@
+//! The state machine of one tiered partition on one broker.
+//!
+//! It runs one job or one write of metadata at a time, and decides each step anew from the catalog and the log. A successor therefore
+//! finishes whatever a dead leader has begun.
+
+use std::collections::BTreeSet;
+use std::io;
+use std::ops::Range;
+use std::sync::Arc;
+
+use faults::Fault;
+use protocol::time::Now;
+use protocol::wire::Uuid;
+use protocol::{NodeId, Offset, PartitionKey};
+use remote::{Depth, ErrorKind, RemoteSegment, StoreError};
+use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RecordQuery, TimestampOffset};
+
+use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
+use crate::job::is_loss;
+use crate::read::{RecordRead, TimeSearch};
+use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
+use crate::retention::Retention;
+use crate::troubles::Troubles;
+use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, ReadError, RemoteRecords, RetryPolicy, Task, Trouble};
+
+/// The segments of one deletion.
+const DELETIONS_MAX: usize = 64;
+/// A leader makes no further copy while the objects of this many failed ones remain, so a dead store does not fill the metadata topic.
+const FAILED_COPIES_MAX: usize = 3;
+
+/// Deliberate bugs with which the simulator tests its checkers. All are off in a real node.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct PlantedFaults {
+    /// A failed upload counts as finished, and no replica verifies it.
+    pub trust_failed_uploads: Fault,
+    /// The leader deletes every segment that does not belong to its log, as Kafka does.
+    pub delete_other_histories: Fault,
+}
+
+pub struct Replica<'a> {
+    pub topic: &'a str,
+    pub log: &'a Log,
+    pub is_leader: bool,
+    pub high_watermark: Offset,
+    pub last_stable_offset: Offset,
+    pub policy: Policy,
+}
+
+/// What this broker has to do for the partition.
+pub enum Duty<'a> {
+    Replica(Replica<'a>),
+    /// The topic has left tiered storage, and this broker leads the partition (KIP-950).
+    Purge,
+    TopicDeleted,
+    /// The broker only cleans up after its own copies.
+    None,
+}
+
+pub struct Context<'a> {
+    pub broker: NodeId,
+    pub now: Now,
+    /// The wall-clock time by which remote records expire.
+    pub retention_now_ms: i64,
+    /// The broker is in contact with the controller, so its metadata are current enough to delete by.
+    pub may_delete: bool,
+    /// A worker is free, and the quota allows a copy.
+    pub may_copy: bool,
+    /// A worker is free for a verification or a deletion.
+    pub may_maintain: bool,
+    pub custom_bytes_max: usize,
+    pub retry: RetryPolicy,
+    pub planted: PlantedFaults,
+    pub rng: &'a mut fastrand::Rng,
+}
+
+pub enum Step {
+    /// [`TieredPartition::on_job_done`] follows.
+    Run(Task, Job),
+    /// [`TieredPartition::on_published`] follows once the catalog has the records.
+    Publish(Vec<MetadataRecord>),
+    /// The task has work and no worker.
+    Wait(Task),
+    /// See [`Log::expire_remote_head`].
+    MoveStart { offset: Offset, size: u64 },
+    /// See [`Log::adopt_remote_epochs`].
+    AdoptEpochs { epochs: Vec<EpochEntry>, end: Offset },
+    /// See [`Log::reclaim_remote_head`].
+    Reclaim(Offset),
+    Offload(Offset),
+    /// The active segment has outlasted the local retention.
+    Roll,
+    /// See [`Log::keep_snapshot`].
+    KeepSnapshot(Offset, Vec<u8>),
+    /// An export has found damage in the local segment with this base offset.
+    CheckSegment(Offset),
+}
+
+#[derive(Default)]
+enum Activity {
+    #[default]
+    Idle,
+    /// The segment lacks what only its batches tell.
+    Exporting(RemoteSegment),
+    /// The start of the copy is being published, or is in the catalog already.
+    Announcing { segment: Arc<RemoteSegment>, source: Box<ExportedSegment>, is_published: bool },
+    Uploading(Arc<RemoteSegment>),
+    Verifying(Uuid, Depth),
+    Deleting(Vec<Arc<RemoteSegment>>),
+    Publishing,
+}
+
+/// A coverage and the inputs for which it holds.
+#[derive(Default)]
+struct CachedCoverage {
+    coverage: Coverage,
+    /// `None` forces a new coverage.
+    catalog_version: Option<u64>,
+    epochs: Vec<EpochEntry>,
+    /// The coverage depends on the log end only below the end of the last segment.
+    segments_end: Offset,
+    log_end: Offset,
+}
+
+#[derive(Default)]
+pub struct TieredPartition {
+    catalog: Catalog,
+    cached: CachedCoverage,
+    activity: Activity,
+    troubles: Troubles,
+    /// A read or a verification has found these segments missing or damaged.
+    suspects: BTreeSet<Uuid>,
+    /// These segments were verified for the offload that is under way.
+    verified: BTreeSet<Uuid>,
+    /// This process has read all batches of these segments from the store.
+    read_back: BTreeSet<Uuid>,
+    /// This process has begun these copies and will not finish them.
+    failed_copies: BTreeSet<Uuid>,
+    /// The catalog version with which the log's lost epochs were last looked for.
+    epochs_sought: Option<u64>,
+    has_reclaimed: bool,
+}
+
+impl TieredPartition {
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub fn apply(&mut self, record: MetadataRecord) {
+        self.catalog.apply(record);
+    }
+
+    /// The metadata topic has lost records, and is read again from its start.
+    pub fn forget_catalog(&mut self) {
+        (self.catalog, self.cached, self.epochs_sought) = Default::default();
+    }
+
+    pub fn troubles(&self) -> impl Iterator<Item = (Task, &Trouble)> {
+        self.troubles.iter()
+    }
+
+    pub fn next_retry_ms(&self, now: Now) -> Option<i64> {
+        self.troubles.next_retry_ms(now.mono_ms)
+    }
+
+    /// The task whose worker is in use or reserved.
+    pub fn running_task(&self) -> Option<Task> {
+        match self.activity {
+            Activity::Exporting(_) | Activity::Announcing { .. } | Activity::Uploading(_) => Some(Task::Copy),
+            Activity::Verifying(..) => Some(Task::Verify),
+            Activity::Deleting(_) => Some(Task::Delete),
+            Activity::Idle | Activity::Publishing => None,
+        }
+    }
+
+    /// Whether a broker without a duty can forget the partition.
+    pub fn is_finished(&self) -> bool {
+        matches!(self.activity, Activity::Idle) && self.failed_copies.is_empty()
+    }
+
+    fn coverage(&mut self, log: &Log) -> Coverage {
+        let (cached, epochs, version) = (&mut self.cached, log.epochs().entries(), Some(self.catalog.version()));
+        let log_end = log.end_offset();
+        if cached.catalog_version != version || cached.epochs != epochs || cached.log_end != log_end.min(cached.segments_end) {
+            let finished = || self.catalog.segments(CopyFinished);
+            let segments_end = finished().map(|segment| segment.end).max().unwrap_or_default();
+            let coverage = Coverage::new(finished(), &self.suspects, epochs, log_end);
+            let (epochs, log_end) = (epochs.to_vec(), log_end.min(segments_end));
+            *cached = CachedCoverage { coverage, catalog_version: version, epochs, segments_end, log_end };
+        }
+        cached.coverage.clone()
+    }
+
+    /// Remote storage has the offsets from the log's local start up to this one.
+    pub fn copied_end(&mut self, log: &Log) -> Offset {
+        self.coverage(log).reach(log.local_start(), Extent::is_sound)
+    }
+
+    /// The offsets of the remote head that no segment holds.
+    pub fn missing_offsets(&mut self, log: &Log) -> Vec<Range<Offset>> {
+        self.coverage(log).gaps(log.remote_head())
+    }
+
+    fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {
+        let has_changed = if is_suspect { self.suspects.insert(id) } else { self.suspects.remove(&id) };
+        if has_changed {
+            self.cached.catalog_version = None;
+        }
+    }
+
+    /// Returns the next step, or `None` if there is nothing to do. The caller carries a step out before it asks again.
+    pub fn next_step(&mut self, key: PartitionKey, duty: &Duty<'_>, cx: &mut Context<'_>) -> Option<Step> {
+        if matches!(self.activity, Activity::Announcing { is_published: true, .. }) {
+            return self.begin_upload(duty);
+        }
+        if matches!(self.activity, Activity::Idle) {
+            for ids in [&mut self.suspects, &mut self.read_back, &mut self.failed_copies] {
+                ids.retain(|id| self.catalog.state(*id).is_some());
+            }
+        }
+        let Duty::Replica(replica) = duty else {
+            [Task::Copy, Task::Verify].into_iter().for_each(|task| self.troubles.clear(task));
+            return self.delete_all(key, duty, cx);
+        };
+        let (local, coverage) = (replica.log.local_segments(), self.coverage(replica.log));
+        let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
+        let may_expire = replica.is_leader && cx.may_delete;
+        let expired = || retention.new_start().filter(|_| may_expire).map(|(offset, size)| Step::MoveStart { offset, size });
+        if let Some(step) = self.mend_head(replica.log, &coverage).or_else(expired) {
+            return Some(step);
+        }
+        if !matches!(self.activity, Activity::Idle) {
+            return None;
+        }
+        let mut wait = None;
+        for task in [Task::Verify, Task::Delete, Task::Copy] {
+            let step = match task {
+                Task::Verify => self.offload(replica, &local, &coverage, cx),
+                Task::Delete => {
+                    let unused = if may_expire { self.unused_segments(replica.log, &coverage, &retention, cx) } else { Vec::new() };
+                    self.delete(unused, replica.is_leader, cx)
+                }
+                Task::Copy => self.copy(key, replica, &local, &coverage, cx),
+            };
+            match step {
+                Some(Step::Wait(_)) | None => wait = wait.or(step),
+                step => return step,
+            }
+        }
+        wait
+    }
+
+    /// Looks for the reason why no segment holds a part of the remote head.
+    fn mend_head(&mut self, log: &Log, coverage: &Coverage) -> Option<Step> {
+        let (head, epochs) = (log.remote_head(), log.epochs().entries());
+        let gaps = coverage.gaps(head.clone());
+        let (first, last) = (gaps.first()?, gaps.last()?);
+        let deleted_end = self.catalog.deleted_end(epochs, log.end_offset());
+        if first.start == head.start && deleted_end > head.start {
+            return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
+        }
+        let may_lack_epochs = epochs.get(1).is_none_or(|second| second.start_offset >= first.end);
+        if may_lack_epochs && self.epochs_sought.replace(self.catalog.version()) != Some(self.catalog.version()) {
+            let finished: Vec<_> = self.catalog.segments(CopyFinished).collect();
+            let epochs = epochs_below(&finished, first.end, epoch_at(epochs, first.end)?);
+            if !epochs.is_empty() {
+                return Some(Step::AdoptEpochs { epochs, end: first.end });
+            }
+        }
+        (last.end == head.end && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(last.start))
+    }
+
+    /// Deletes the local segments that the local retention no longer keeps, or whose records no replica has intact.
+    // DIFFERS: Kafka deletes a local segment once the metadata list a copy. Here each replica checks the copy's objects first, and the
+    // leader has read all its batches.
+    fn offload(&mut self, replica: &Replica<'_>, local: &[LocalSegment], coverage: &Coverage, cx: &Context<'_>) -> Option<Step> {
+        let (log, policy, start) = (replica.log, replica.policy, replica.log.local_start());
+        let expired = &local[..if policy.copies { policy.local.count_exceeding(local, cx.now.wall_ms) } else { 0 }];
+        let committed = expired.iter().take_while(|segment| segment.offsets.end <= replica.high_watermark);
+        if expired.len() == local.len() && committed.clone().count() == local.len() && local.last()?.size > 0 {
+            return Some(Step::Roll);
+        }
+        let lost = log.first_lost_offsets();
+        let lost_end = lost.map(|lost| log.segment_end(lost.end - 1).min(replica.high_watermark));
+        let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end).filter(|end| *end > start);
+        let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
+        let (verified_end, whole_end) = (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
+        let lost_end = lost_end.map(|end| end.min(whole_end)).filter(|end| log.first_lost_offsets().is_some_and(|lost| lost.start < *end));
+        let ends = ends.chain(lost_end).filter(|end| *end > start && *end <= whole_end);
+        if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
+            return Some(Step::Offload(end));
+        }
+        let Some(extent) = coverage.at(verified_end).filter(|_| ends.count() > 0) else {
+            // A verification counts only for the deletion that follows it at once.
+            self.verified.clear();
+            self.troubles.clear(Task::Verify);
+            return None;
+        };
+        if self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
+            self.verified.clear();
+            return None;
+        }
+        if !cx.may_maintain {
+            return Some(Step::Wait(Task::Verify));
+        }
+        let id = extent.segment.id;
+        if cx.planted.trust_failed_uploads.is_on() {
+            return Some(Step::Offload(extent.offsets.end.min(replica.high_watermark)));
+        }
+        let is_deep = extent.is_suspect || lost_end.is_some() || (replica.is_leader && !self.read_back.contains(&id));
+        let depth = if is_deep { Depth::Batches } else { Depth::Objects };
+        self.activity = Activity::Verifying(id, depth);
+        Some(Step::Run(Task::Verify, Job::Verify(extent.segment.clone(), depth)))
+    }
+
+    /// The segments that a leader may delete.
+    fn unused_segments(&self, log: &Log, coverage: &Coverage, retention: &Retention<'_>, cx: &Context<'_>) -> Vec<Arc<RemoteSegment>> {
+        let start = log.log_start_offset();
+        let used: BTreeSet<Uuid> = coverage.from(start).iter().map(|extent| extent.segment.id).collect();
+        let may_go = |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
+        let finished = self.catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id) && may_go(segment));
+        // An earlier leader may still finish its copy, so that goes only once another one has the same records.
+        let is_replaced = |segment: &RemoteSegment| coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end;
+        let abandoned = self.catalog.segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
+        let mut unused: Vec<_> = finished.chain(abandoned).cloned().collect();
+        unused.sort_by_key(|segment| segment.start);
+        unused
+    }
+
+    fn delete_all(&mut self, key: PartitionKey, duty: &Duty<'_>, cx: &mut Context<'_>) -> Option<Step> {
+        if !matches!(self.activity, Activity::Idle) {
+            return None;
+        }
+        let is_deleted = matches!(duty, Duty::TopicDeleted);
+        if !is_deleted && !(matches!(duty, Duty::Purge) && cx.may_delete) {
+            return self.delete(Vec::new(), false, cx);
+        }
+        let topic = self.catalog.topic().map(str::to_owned);
+        if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.catalog.is_partition_deleted()) {
+            return self.publish(vec![MetadataRecord::PartitionDeleted { topic, key }]);
+        }
+        let all = self.catalog.segments(CopyFinished).chain(self.catalog.segments(CopyStarted)).cloned().collect();
+        Some(match (self.delete(all, true, cx)?, topic) {
+            (Step::Run(task, Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.catalog.len() => {
+                Step::Run(task, Job::DeleteAll(last, topic, key))
+            }
+            (step, _) => step,
+        })
+    }
+
+    /// Announces the deletion of these segments and of failed copies, and then deletes the objects. `is_in_charge` extends that to the
+    /// deletions that other brokers have announced.
+    fn delete(&mut self, unused: Vec<Arc<RemoteSegment>>, is_in_charge: bool, cx: &Context<'_>) -> Option<Step> {
+        let is_own = |segment: &&Arc<RemoteSegment>| self.failed_copies.contains(&segment.id);
+        let doomed = self.catalog.segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
+        let records: Vec<_> = doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted)).collect();
+        if !records.is_empty() {
+            return self.publish(records);
+        }
+        let announced = self.catalog.segments(DeleteStarted).filter(|segment| is_in_charge || is_own(segment));
+        let mut segments: Vec<_> = announced.cloned().collect();
+        // Failed copies go first, because they hold up the next one.
+        segments.sort_by_key(|segment| (!is_own(&segment), segment.start));
+        segments.truncate(DELETIONS_MAX);
+        if segments.is_empty() {
+            self.troubles.clear(Task::Delete);
+            return None;
+        }
+        if self.troubles.is_paused(Task::Delete, cx.now.mono_ms) {
+            return None;
+        }
+        if !cx.may_maintain {
+            return Some(Step::Wait(Task::Delete));
+        }
+        self.activity = Activity::Deleting(segments.clone());
+        Some(Step::Run(Task::Delete, Job::Delete(segments)))
+    }
+
+    fn copy(
+        &mut self,
+        key: PartitionKey,
+        replica: &Replica<'_>,
+        local: &[LocalSegment],
+        coverage: &Coverage,
+        cx: &mut Context<'_>,
+    ) -> Option<Step> {
+        let (log, policy) = (replica.log, replica.policy);
+        let position = coverage.reach(log.local_start(), Extent::is_sound);
+        let due = &local[..policy.copy_lag.count_exceeding(local, cx.now.wall_ms)];
+        let next = due.iter().find(|segment| segment.offsets.contains(&position) && segment.is_sealed);
+        let next = next.filter(|next| replica.is_leader && policy.copies && next.offsets.end <= replica.last_stable_offset);
+        let Some(LocalSegment { offsets, size, .. }) = next else {
+            self.troubles.clear(Task::Copy);
+            return None;
+        };
+        if self.troubles.is_paused(Task::Copy, cx.now.mono_ms) || self.failed_copies.len() >= FAILED_COPIES_MAX {
+            return None;
+        }
+        let is_damaged = log.damaged_offsets().any(|damaged| damaged.start < offsets.end);
+        let export = log.export(offsets.start).filter(|_| !is_damaged && log.epochs().epoch_at(position).is_some());
+        let Some(export) = export else {
+            let why = match log.epochs().epoch_at(position) {
+                Some(_) => "waits for a repair of the log",
+                None => "has messages of format 0 or 1, which cannot be tiered; the copies resume once they have expired",
+            };
+            let message = format!("the segment at offset {} {why}", offsets.start);
+            self.fail(Task::Copy, StoreError::new(ErrorKind::Source, message), cx);
+            return None;
+        };
+        if !cx.may_copy {
+            return Some(Step::Wait(Task::Copy));
+        }
+        let id = Uuid::from_random(cx.rng.u128(..).to_be_bytes());
+        self.activity = Activity::Exporting(RemoteSegment {
+            topic: replica.topic.to_owned(),
+            key,
+            id,
+            start: offsets.start,
+            end: offsets.end,
+            broker: cx.broker,
+            copied_ms: cx.now.wall_ms,
+            max_timestamp: -1,
+            epochs: export.segment_epochs(),
+            size: *size as u32,
+            custom: None,
+            may_have_aborts: true,
+        });
+        Some(Step::Run(Task::Copy, Job::Export(export)))
+    }
+
+    fn begin_upload(&mut self, duty: &Duty<'_>) -> Option<Step> {
+        let Activity::Announcing { segment, source, .. } = std::mem::take(&mut self.activity) else { return None };
+        if !self.may_finish(&segment, duty) {
+            self.failed_copies.insert(segment.id);
+            return self.publish(vec![MetadataRecord::update(&segment, DeleteStarted)]);
+        }
+        self.activity = Activity::Uploading(segment.clone());
+        Some(Step::Run(Task::Copy, Job::Upload(segment, source)))
+    }
+
+    /// Kafka can lose sight of a successor's segment if an earlier leader finishes an overlapping one late.
+    fn may_finish(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
+        leads(segment, duty) && self.catalog.state(segment.id) == Some(CopyStarted)
+    }
+
+    fn publish(&mut self, records: Vec<MetadataRecord>) -> Option<Step> {
+        self.activity = Activity::Publishing;
+        Some(Step::Publish(records))
+    }
+
+    fn fail(&mut self, task: Task, error: StoreError, cx: &mut Context<'_>) {
+        self.troubles.on_failure(task, error, cx.retry, cx.rng.f64(), cx.now.mono_ms);
+    }
+
+    pub fn on_published(&mut self) {
+        match &mut self.activity {
+            Activity::Announcing { is_published, .. } => *is_published = true,
+            activity => *activity = Activity::Idle,
+        }
+    }
+
+    /// Takes the result of a [`Step::Run`], and returns the steps that follow from it.
+    pub fn on_job_done(&mut self, result: JobResult, duty: &Duty<'_>, cx: &mut Context<'_>) -> Vec<Step> {
+        match (std::mem::take(&mut self.activity), result) {
+            (Activity::Exporting(segment), JobResult::Export(result)) => return self.on_exported(segment, result, duty, cx),
+            (Activity::Uploading(segment), JobResult::Upload(result)) => {
+                return self.on_uploaded(&segment, result, duty, cx).into_iter().collect();
+            }
+            (Activity::Verifying(id, depth), JobResult::Status(Ok(()))) => {
+                self.troubles.clear(Task::Verify);
+                self.set_suspect(id, false);
+                self.verified.insert(id);
+                self.read_back.extend((depth == Depth::Batches).then_some(id));
+            }
+            (Activity::Verifying(id, _), JobResult::Status(Err(error))) => {
+                if is_loss(&error) {
+                    self.set_suspect(id, true);
+                }
+                self.fail(Task::Verify, error, cx);
+            }
+            (Activity::Deleting(segments), JobResult::Status(Ok(()))) => {
+                self.troubles.clear(Task::Delete);
+                let records = segments.iter().map(|segment| MetadataRecord::update(segment, DeleteFinished));
+                return self.publish(records.collect()).into_iter().collect();
+            }
+            (Activity::Deleting(_), JobResult::Status(Err(error))) => self.fail(Task::Delete, error, cx),
+            _ => unreachable!("a job returns the result of its kind"),
+        }
+        Vec::new()
+    }
+
+    fn on_exported(
+        &mut self,
+        segment: RemoteSegment,
+        result: io::Result<Box<ExportedSegment>>,
+        duty: &Duty<'_>,
+        cx: &mut Context<'_>,
+    ) -> Vec<Step> {
+        if !leads(&segment, duty) {
+            return Vec::new();
+        }
+        let source = match result {
+            Ok(source) => source,
+            Err(error) => {
+                self.fail(Task::Copy, StoreError::new(ErrorKind::Source, error.to_string()), cx);
+                return vec![Step::CheckSegment(segment.start)];
+            }
+        };
+        let (max_timestamp, may_have_aborts) = (source.max_timestamp, !source.txn_index.is_empty());
+        let segment = Arc::new(RemoteSegment { max_timestamp, may_have_aborts, ..segment });
+        let steps = vec![
+            Step::KeepSnapshot(segment.end, source.snapshot.clone()),
+            Step::Publish(vec![MetadataRecord::CopyStarted(segment.clone())]),
+        ];
+        self.activity = Activity::Announcing { segment, source, is_published: false };
+        steps
+    }
+
+    fn on_uploaded(
+        &mut self,
+        segment: &RemoteSegment,
+        result: Result<Option<Vec<u8>>, StoreError>,
+        duty: &Duty<'_>,
+        cx: &mut Context<'_>,
+    ) -> Option<Step> {
+        let result = match result {
+            Ok(Some(custom)) if custom.len() > cx.custom_bytes_max => {
+                let message = format!(
+                    "the custom metadata take {} bytes; raise remote.log.metadata.custom.metadata.max.bytes",
+                    custom.len()
+                );
+                Err(StoreError::new(ErrorKind::Unsupported, message))
+            }
+            Err(_) if cx.planted.trust_failed_uploads.is_on() => Ok(None),
+            result => result,
+        };
+        match result {
+            Ok(custom) if self.may_finish(segment, duty) => {
+                self.troubles.clear(Task::Copy);
+                self.verified.insert(segment.id);
+                self.read_back.insert(segment.id);
+                return self.publish(vec![MetadataRecord::update(&RemoteSegment { custom, ..segment.clone() }, CopyFinished)]);
+            }
+            Ok(_) => {}
+            Err(error) => self.fail(Task::Copy, error, cx),
+        }
+        self.failed_copies.insert(segment.id);
+        // Another broker has given the copy up and deleted its objects, and the upload has written them again.
+        let is_unlisted = self.catalog.state(segment.id).is_none();
+        is_unlisted.then(|| self.publish(vec![MetadataRecord::CopyStarted(Arc::new(segment.clone()))])).flatten()
+    }
+}
+
+/// Whether this broker still leads the log from which a segment was exported.
+fn leads(segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
+    let Duty::Replica(Replica { log, is_leader: true, .. }) = duty else { return false };
+    let last = segment.end - 1;
+    last < log.end_offset() && log.epochs().epoch_at(last) == epoch_at(&segment.epochs, last)
+}
+
+/// The jobs of readers and of followers. They run beside the steps above.
+impl TieredPartition {
+    pub fn read(&mut self, log: &Log, query: RecordQuery) -> Result<Job, ReadError> {
+        let coverage = self.coverage(log);
+        coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
+        let markers = query.with_aborted.then(|| log.local_markers());
+        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start: log.local_start(), markers })))
+    }
+
+    /// Returns whether the records still belong to the log.
+    pub fn on_read(&mut self, log: &Log, records: &RemoteRecords) -> bool {
+        let last = records.headers.last().map(|last| (last.last_offset(), last.partition_leader_epoch));
+        last.is_some_and(|(offset, _)| {
+            offset < log.end_offset() && log.epochs().epoch_at(offset) == epoch_at(&records.segment.epochs, offset)
+        })
+    }
+
+    /// The next read tries another copy of a lost segment, if there is one.
+    pub fn on_read_failed(&mut self, failure: &ReadError) {
+        failure.lost.into_iter().for_each(|id| self.set_suspect(id, true));
+    }
+
+    pub fn read_ahead(&mut self, log: &Log, offset: Offset) -> Option<Job> {
+        let extent = self.coverage(log).at(offset).filter(|_| offset < log.local_start()).cloned()?;
+        Some(Job::ReadAhead(extent.segment, offset))
+    }
+
+    /// Continues a search that has found `local` in the local segments. A timestamp of `None` selects the record with the largest one.
+    /// Returns `None` if that result stands.
+    pub fn search(&mut self, log: &Log, timestamp: Option<i64>, local: Option<TimestampOffset>) -> Option<Job> {
+        let coverage = self.coverage(log);
+        let head = coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
+        let largest = || head.clone().map(|extent| extent.segment.max_timestamp).chain(local.map(|found| found.timestamp)).max();
+        let timestamp = timestamp.or_else(largest)?;
+        let clip = |extent: &Extent| Extent { offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()), ..extent.clone() };
+        let candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= timestamp).map(clip).collect();
+        (!candidates.is_empty()).then(|| Job::Search(Box::new(TimeSearch { timestamp, candidates, local })))
+    }
+
+    /// The segments behind which a follower can continue if its leader's segments begin at `local_start`, the best one last. Only the
+    /// leader knows which of them belong to its log.
+    pub fn restore_points(&self, local_start: Offset) -> Vec<Arc<RemoteSegment>> {
+        let mut points: Vec<_> = self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
+        points.sort_by_key(|of| std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms))));
+        points
+    }
+
+    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {
+        let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
+        let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
+        let replaced = coverage.gaps(local.clone()).is_empty().then(|| extents.map(|extent| extent.segment.clone()).collect());
+        Job::Restore { segment, replaced }
+    }
+
+    pub fn on_restore_failed(&mut self, segment: &RemoteSegment, error: &StoreError) {
+        if is_loss(error) {
+            self.set_suspect(segment.id, true);
+        }
+    }
+}

@@ -1,0 +1,140 @@
+//! Reads records and offsets from a log's remote head, on a worker.
+
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use protocol::Offset;
+use protocol::records::BatchHeader;
+use protocol::wire::Uuid;
+use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use storage::{AbortedTxn, LocalMarkers, Log, RecordQuery, TimestampOffset};
+
+use crate::coverage::{Coverage, Extent, epoch_at};
+use crate::job::{is_loss, parse_snapshot};
+
+#[derive(Debug)]
+pub struct ReadError {
+    pub error: StoreError,
+    /// This segment is missing or damaged.
+    pub(crate) lost: Option<Uuid>,
+}
+
+impl ReadError {
+    fn of(segment: &RemoteSegment) -> impl Fn(StoreError) -> ReadError + use<> {
+        let id = segment.id;
+        move |error| ReadError { lost: is_loss(&error).then_some(id), error }
+    }
+
+    pub(crate) fn unlisted(offset: Offset) -> ReadError {
+        let message = format!("__remote_log_metadata lists no segment for offset {offset}");
+        ReadError { error: StoreError::new(ErrorKind::NotFound, message), lost: None }
+    }
+}
+
+pub struct RemoteRecords {
+    pub bytes: Vec<u8>,
+    pub headers: Vec<BatchHeader>,
+    pub aborted: Vec<AbortedTxn>,
+    pub(crate) segment: Arc<RemoteSegment>,
+}
+
+pub struct RecordRead {
+    pub(crate) query: RecordQuery,
+    pub(crate) coverage: Coverage,
+    pub(crate) local_start: Offset,
+    /// This is set for a `read_committed` reader.
+    pub(crate) markers: Option<LocalMarkers>,
+}
+
+impl RecordRead {
+    pub(crate) fn run(&self, store: &SegmentStore) -> Result<RemoteRecords, ReadError> {
+        let RecordQuery { offset, upto, bytes_max, .. } = self.query;
+        let Extent { segment, offsets, .. } = self.coverage.at(offset).ok_or_else(|| ReadError::unlisted(offset))?;
+        let upto = upto.min(offsets.end);
+        let (mut bytes, mut headers) = store.read(segment, offset, upto, bytes_max).map_err(ReadError::of(segment))?;
+        if headers.is_empty() && offset < upto {
+            bytes = Log::gap_batch(offset..upto, epoch_at(&segment.epochs, offset).unwrap_or_default());
+            headers.extend(BatchHeader::parse(&bytes));
+        }
+        let aborted = match &self.markers {
+            Some(markers) => self.aborted(store, &headers, markers)?,
+            None => Vec::new(),
+        };
+        Ok(RemoteRecords { bytes, headers, aborted, segment: segment.clone() })
+    }
+
+    /// A segment's index lists the transactions that it aborts, and its snapshot those that outlast it.
+    // DIFFERS: Kafka reads the transaction indexes of all later segments until one has an entry behind the fetch. Here the search ends
+    // with the last transaction of the returned batches, and needs no index if they have none.
+    fn aborted(
+        &self,
+        store: &SegmentStore,
+        headers: &[BatchHeader],
+        markers: &LocalMarkers,
+    ) -> Result<Vec<AbortedTxn>, ReadError> {
+        let has_records = |header: &BatchHeader| header.is_transactional() && !header.is_control();
+        let Some(last) = headers.last().filter(|_| headers.iter().any(has_records)) else { return Ok(Vec::new()) };
+        let (offsets, mut open) = (self.query.offset..last.next_offset(), open_transactions(headers));
+        let (mut aborted, mut at) = (Vec::new(), offsets.start);
+        while at == offsets.start || (!open.is_empty() && at < self.local_start) {
+            let Extent { segment, offsets: held, is_whole, .. } =
+                self.coverage.at(at).ok_or_else(|| ReadError::unlisted(at))?;
+            let listed = store.aborted(segment).map_err(ReadError::of(segment))?;
+            let end = if *is_whole { segment.end } else { held.end };
+            let later = &listed[listed.partition_point(|txn| txn.last_offset < at)..];
+            aborted.extend(later.iter().filter(|txn| txn.last_offset < end && txn.first_offset < offsets.end));
+            if !open.is_empty() && *is_whole {
+                let snapshot = store.end_state(segment).and_then(|(_, bytes)| parse_snapshot(segment, &bytes));
+                let producers = snapshot.map_err(ReadError::of(segment))?;
+                let began = |id: &i64| producers.entries().get(id).and_then(|entry| entry.current_txn_first_offset);
+                open.retain(|id, first| began(id).is_some_and(|began| began <= *first));
+            } else if !open.is_empty() && end >= self.local_start {
+                return Err(undecided(&open, "its segment has records of another history"));
+            }
+            at = end;
+        }
+        if !open.is_empty() {
+            let found = markers.aborted(&open).map_err(|error| undecided(&open, &error.to_string()))?;
+            aborted.extend(found.ok_or_else(|| undecided(&open, "its marker was not found yet"))?);
+        }
+        Ok(aborted)
+    }
+}
+
+/// The first offset of each transaction whose marker is not among the batches, by producer.
+fn open_transactions(headers: &[BatchHeader]) -> BTreeMap<i64, Offset> {
+    let mut open = BTreeMap::new();
+    for header in headers.iter().filter(|header| header.is_transactional()) {
+        match header.is_control() {
+            true => _ = open.remove(&header.producer_id),
+            false => _ = open.entry(header.producer_id).or_insert(header.base_offset),
+        }
+    }
+    open
+}
+
+fn undecided(open: &BTreeMap<i64, Offset>, why: &str) -> ReadError {
+    let offset = open.values().min().copied().unwrap_or_default();
+    let message = format!("the outcome of the transaction at offset {offset} is unknown: {why}");
+    ReadError { error: StoreError::new(ErrorKind::Source, message), lost: None }
+}
+
+/// Continues a search by timestamp that has covered the local segments.
+pub struct TimeSearch {
+    pub(crate) timestamp: i64,
+    /// The extents of the remote head whose segments reach the timestamp.
+    pub(crate) candidates: Vec<Extent>,
+    pub(crate) local: Option<TimestampOffset>,
+}
+
+impl TimeSearch {
+    pub(crate) fn run(&self, store: &SegmentStore) -> Result<Option<TimestampOffset>, ReadError> {
+        for Extent { segment, offsets, .. } in &self.candidates {
+            let found = store.search(segment, self.timestamp, offsets.start).map_err(ReadError::of(segment))?;
+            if let Some(found) = found.filter(|found| found.offset < offsets.end) {
+                return Ok(Some(found));
+            }
+        }
+        Ok(self.local)
+    }
+}

@@ -1,0 +1,102 @@
+//! Applies a topic's settings to its local and remote segments: what is due for a copy, and what has expired in each place.
+
+use protocol::Offset;
+use remote::RemoteSegment;
+use storage::{LocalSegment, Log};
+
+use crate::coverage::{Coverage, Extent};
+
+/// `None` means no limit.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Limits {
+    pub ms: Option<i64>,
+    pub bytes: Option<u64>,
+}
+
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Policy {
+    /// This is false with `remote.log.copy.disable`. Local segments then stay for the whole retention.
+    pub copies: bool,
+    pub total: Limits,
+    pub local: Limits,
+    /// A segment is copied once it exceeds either limit (KIP-1241).
+    pub copy_lag: Limits,
+}
+
+impl Limits {
+    pub(crate) fn is_too_old(&self, latest_ms: i64, now_ms: i64) -> bool {
+        self.ms.is_some_and(|ms| latest_ms < now_ms.saturating_sub(ms))
+    }
+
+    /// Size retention keeps at least its limit.
+    pub(crate) fn is_filled_by(&self, newer_bytes: u64) -> bool {
+        self.bytes.is_some_and(|bytes| newer_bytes >= bytes)
+    }
+
+    /// The number of oldest segments that exceed a limit.
+    pub(crate) fn count_exceeding(&self, segments: &[LocalSegment], now_ms: i64) -> usize {
+        let mut newer_bytes = size_of_all(segments);
+        let exceeds = |segment: &&LocalSegment| {
+            newer_bytes -= segment.size;
+            self.ms == Some(0) || self.is_too_old(segment.latest_ms, now_ms) || self.is_filled_by(newer_bytes)
+        };
+        segments.iter().take_while(exceeds).count()
+    }
+}
+
+pub(crate) fn size_of_all(segments: &[LocalSegment]) -> u64 {
+    segments.iter().map(|segment| segment.size).sum()
+}
+
+/// A part of a segment has no known size. It counts as nothing, so that retention keeps too much rather than too little.
+fn counted_size(extent: &Extent) -> u64 {
+    let is_all = extent.offsets == (extent.segment.start..extent.segment.end);
+    if is_all { u64::from(extent.segment.size) } else { 0 }
+}
+
+/// A log's total retention at one moment.
+pub(crate) struct Retention<'a> {
+    limits: Limits,
+    now_ms: i64,
+    log: &'a Log,
+    local: &'a [LocalSegment],
+    /// The extents that begin in the remote head.
+    head: &'a [Extent],
+    /// The size of the log, with each record counted at most once.
+    size: u64,
+}
+
+impl<'a> Retention<'a> {
+    pub fn new(limits: Limits, now_ms: i64, log: &'a Log, local: &'a [LocalSegment], coverage: &'a Coverage) -> Self {
+        let extents = coverage.from(log.log_start_offset());
+        let head = &extents[..extents.partition_point(|extent| extent.offsets.start < log.local_start())];
+        // The last extent may reach into the local segments, which count in full.
+        let remote = head.iter().filter(|extent| extent.offsets.end <= log.local_start()).map(counted_size);
+        Retention { limits, now_ms, log, local, head, size: remote.sum::<u64>() + size_of_all(local) }
+    }
+
+    /// Returns the new log start if the remote head has expired records, and the size behind it if that was the reason.
+    pub fn new_start(&self) -> Option<(Offset, u64)> {
+        let (head_end, mut size, mut start) = (self.log.local_start(), self.size, None);
+        for extent in self.head {
+            size -= if extent.offsets.end <= head_end { counted_size(extent) } else { 0 };
+            let is_surplus = self.limits.is_filled_by(size);
+            if !is_surplus && !self.limits.is_too_old(extent.segment.max_timestamp, self.now_ms) {
+                return start;
+            }
+            start = Some((extent.offsets.end.min(head_end), if is_surplus { size } else { 0 }));
+        }
+        // Offsets that no segment holds leave with the records behind them.
+        let has_expired_successor = self.limits.count_exceeding(self.local, self.now_ms) > 0;
+        start.or((has_expired_successor && !self.log.remote_head().is_empty()).then_some((head_end, 0)))
+    }
+
+    /// Whether a segment that serves no offset of the log may be deleted.
+    // DIFFERS: Kafka deletes every remote segment below the log start or of an older history, so an unclean election of an empty replica
+    // deletes them all. Here a segment goes only if delete-records or this broker's own retention settings explain it.
+    pub fn allows_deleting(&self, segment: &RemoteSegment) -> bool {
+        segment.end <= self.log.user_deleted_end()
+            || self.limits.is_too_old(segment.max_timestamp, self.now_ms)
+            || (segment.end <= self.log.log_start_offset() && self.limits.is_filled_by(self.size))
+    }
+}
