@@ -32,6 +32,15 @@ impl StoreError {
     pub fn new(kind: ErrorKind, message: impl Into<String>) -> StoreError {
         StoreError { kind, message: message.into() }
     }
+
+    pub(crate) fn damaged(message: impl Into<String>) -> StoreError {
+        StoreError::new(ErrorKind::Damaged, message)
+    }
+
+    /// Names what the error concerns.
+    pub(crate) fn about(self, subject: impl fmt::Display) -> StoreError {
+        StoreError::new(self.kind, format!("{subject}: {}", self.message))
+    }
 }
 
 impl fmt::Display for StoreError {

@@ -6,7 +6,19 @@ use protocol::records::BatchHeader;
 use protocol::{Offset, PartitionKey};
 use storage::{AbortedTxn, EpochEntry, ExportedSegment, TimestampOffset};
 
-use crate::{KeyRing, ObjectStore, RemoteSegment, StoreError};
+use crate::cache::Cache;
+use crate::counting::CountingStore;
+use crate::keys::{Object, ObjectKeys, partition_folder};
+use crate::objects::SegmentObjects;
+use crate::reader::{self, SegmentReader};
+use crate::{Depth, ErrorKind, KeyRing, ObjectStore, RemoteSegment, RequestCounts, StoreError, upload, verify};
+
+/// Readers fetch the log in blocks, whose size lets the cache hold this many within the limits below.
+const CACHED_BLOCKS: u64 = 16;
+const BLOCK_BYTES_MIN: u64 = 64 << 10;
+const BLOCK_BYTES_MAX: u64 = 4 << 20;
+/// S3 lists and deletes at most this many objects with one request.
+const LISTED_OBJECTS_MAX: usize = 1000;
 
 /// The plugin's settings that decide the names and the bytes of new objects.
 #[derive(Clone)]
@@ -16,53 +28,60 @@ pub struct Format {
     pub compress: bool,
     /// A segment whose first batch is compressed is stored as it is.
     pub compress_by_heuristic: bool,
-    /// New segments are encrypted if this is set.
+    /// Encrypted segments can be read if this is set.
     pub keys: Option<Arc<dyn KeyRing>>,
+    /// New segments are encrypted with `keys`.
+    pub encrypt: bool,
     /// The tags of the fields of the custom metadata: 0 for the remote size, 1 for the prefix and 2 for the key.
     pub custom_fields: Vec<u32>,
 }
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub enum Depth {
-    /// The manifest matches the segment, and the other two objects have their full length and can be decrypted.
-    Objects,
-    /// Every batch has a valid checksum, and the offsets and epochs are those of the segment.
-    Batches,
+impl Default for Format {
+    fn default() -> Format {
+        Format {
+            key_prefix: String::new(),
+            chunk_bytes: 4 << 20,
+            compress: false,
+            compress_by_heuristic: false,
+            keys: None,
+            encrypt: false,
+            custom_fields: Vec::new(),
+        }
+    }
 }
 
-/// The requests that a store has had since the start.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RequestCounts {
-    pub puts: u64,
-    pub gets: u64,
-    pub deletes: u64,
-    pub lists: u64,
-    pub errors: u64,
-    pub bytes_written: u64,
-    pub bytes_read: u64,
+pub struct SegmentStore {
+    store: CountingStore,
+    format: Format,
+    cache: Cache,
+    block_bytes: u64,
 }
 
-pub struct SegmentStore;
-
-#[allow(unused_variables)]
 impl SegmentStore {
     /// All caches together keep at most `cache_bytes`.
     pub fn new(store: Arc<dyn ObjectStore>, format: Format, cache_bytes: usize) -> SegmentStore {
-        unimplemented!()
+        let block_bytes = (cache_bytes as u64 / CACHED_BLOCKS).clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX);
+        SegmentStore { store: CountingStore::new(store), format, cache: Cache::new(cache_bytes), block_bytes }
     }
 
-    /// Stores the three objects and reads them back. Returns the custom metadata.
+    /// Stores the three objects and reads them back. Returns the custom metadata. After a failure, the caller removes the
+    /// objects with [`SegmentStore::delete`].
     pub fn upload(&self, segment: &RemoteSegment, source: &ExportedSegment) -> Result<Option<Vec<u8>>, StoreError> {
-        unimplemented!()
+        let keys = ObjectKeys::new(&self.format.key_prefix, segment);
+        let remote_size = upload::upload(&self.store, &self.format, &keys, segment, source)?;
+        let objects = SegmentObjects::open(&self.store, keys, self.format.keys.as_deref(), segment)?;
+        verify::verify_copy(&self.store, &objects, segment, source)?;
+        objects.keys.custom_metadata(&self.format.custom_fields, remote_size)
     }
 
     /// Asks the store and not the caches.
     pub fn verify(&self, segment: &RemoteSegment, depth: Depth) -> Result<(), StoreError> {
-        unimplemented!()
+        verify::verify(&self.store, &self.open(segment)?, segment, depth)
     }
 
     /// Returns whole, verified batches, from the one that holds `offset` or else the next one, and below `upto`. The first may exceed
-    /// `bytes_max`. The result is empty only if the segment has no such batch.
+    /// `bytes_max`. The result is empty only if the segment has no such batch. A failure after the first batch ends the result
+    /// early, and the next read reports it.
     pub fn read(
         &self,
         segment: &RemoteSegment,
@@ -70,17 +89,28 @@ impl SegmentStore {
         upto: Offset,
         bytes_max: u32,
     ) -> Result<(Vec<u8>, Vec<BatchHeader>), StoreError> {
-        unimplemented!()
+        let (mut bytes, mut headers) = (Vec::new(), Vec::new());
+        if offset < upto.min(segment.end) {
+            let result =
+                self.with_reader(segment, |reader| reader.read((offset, upto), bytes_max, &mut bytes, &mut headers));
+            if headers.is_empty() {
+                result?;
+            }
+        }
+        Ok((bytes, headers))
     }
 
-    /// Loads what a sequential reader at this offset needs after its next read, unless the cache has it.
+    /// Loads what a sequential reader at this offset needs after its next read, unless the cache has it or lacks the room.
     pub fn read_ahead(&self, segment: &RemoteSegment, offset: Offset) {
-        unimplemented!()
+        if offset < segment.end {
+            // The read that needs these bytes repeats the request and reports its failure.
+            let _ = self.with_reader(segment, |reader| reader.read_ahead(offset));
+        }
     }
 
     /// The transactions whose abort markers are in the segment, in the order of the markers.
     pub fn aborted(&self, segment: &RemoteSegment) -> Result<Arc<[AbortedTxn]>, StoreError> {
-        unimplemented!()
+        if segment.may_have_aborts { self.with_reader(segment, |reader| reader.aborted()) } else { Ok(Arc::default()) }
     }
 
     /// Returns the first record at or after `from` whose timestamp is at least `timestamp`.
@@ -90,28 +120,68 @@ impl SegmentStore {
         timestamp: i64,
         from: Offset,
     ) -> Result<Option<TimestampOffset>, StoreError> {
-        unimplemented!()
+        if from < segment.end { self.with_reader(segment, |reader| reader.search(timestamp, from)) } else { Ok(None) }
     }
 
     /// The partition's leader epochs and the bytes of its producer snapshot, at the segment's end.
     pub fn end_state(&self, segment: &RemoteSegment) -> Result<(Vec<EpochEntry>, Vec<u8>), StoreError> {
-        unimplemented!()
+        self.with_reader(segment, |reader| reader.end_state())
     }
 
+    /// Removes the manifest first, so an interrupted deletion leaves nothing that looks like a complete segment.
     pub fn delete(&self, segment: &RemoteSegment) -> Result<(), StoreError> {
-        unimplemented!()
+        let keys = ObjectKeys::of(&self.format.key_prefix, segment)?;
+        let result = self.store.delete(&[keys.key(Object::Manifest)]);
+        reader::forget(&self.cache, segment);
+        result.and_then(|()| self.store.delete(&[keys.key(Object::Log), keys.key(Object::Indexes)]))
     }
 
     /// Deletes every object of a deleted topic's partition, including those that no metadata name.
     pub fn delete_partition(&self, topic: &str, key: PartitionKey) -> Result<(), StoreError> {
-        unimplemented!()
+        self.cache.forget(|cached| cached.partition == key);
+        let folder = partition_folder(topic, key);
+        let prefix = format!("{}{folder}", self.format.key_prefix);
+        let mut deleted = Vec::new();
+        loop {
+            let listed: Vec<String> =
+                self.store.list(&prefix, LISTED_OBJECTS_MAX)?.into_iter().map(|o| o.key).collect();
+            if listed.is_empty() {
+                return Ok(());
+            }
+            if listed == deleted || listed.iter().any(|key| !key.starts_with(&prefix)) {
+                let message = "the store lists objects that were deleted or that lie outside this folder";
+                return Err(StoreError::new(ErrorKind::Unavailable, message).about(folder));
+            }
+            self.store.delete(&listed)?;
+            deleted = listed;
+        }
     }
 
     pub fn counts(&self) -> RequestCounts {
-        unimplemented!()
+        self.store.counts()
     }
 
     pub fn cached_bytes(&self) -> usize {
-        unimplemented!()
+        self.cache.bytes()
+    }
+
+    fn open(&self, segment: &RemoteSegment) -> Result<SegmentObjects, StoreError> {
+        let keys = ObjectKeys::of(&self.format.key_prefix, segment)?;
+        SegmentObjects::open(&self.store, keys, self.format.keys.as_deref(), segment)
+    }
+
+    /// Damage may have happened in transit or may be repaired, and any cached part may be its cause, so the cache forgets
+    /// the whole segment.
+    fn with_reader<T>(
+        &self,
+        segment: &RemoteSegment,
+        work: impl FnOnce(&SegmentReader) -> Result<T, StoreError>,
+    ) -> Result<T, StoreError> {
+        let reader = SegmentReader::new(&self.store, &self.cache, segment, self.block_bytes, || self.open(segment));
+        let result = reader.and_then(|reader| work(&reader));
+        if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Damaged) {
+            reader::forget(&self.cache, segment);
+        }
+        result
     }
 }
