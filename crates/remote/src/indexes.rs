@@ -40,7 +40,11 @@ impl Hints {
         let decode = move |&[time @ .., a, b, c, d]: &[u8; TIME_ENTRY_LEN]| {
             (i64::from_be_bytes(time), absolute(base, [a, b, c, d]))
         };
+        // Timestamps can repeat, so a later batch may confirm an entry whose offset is damaged. The next entry exposes that.
+        let entries = self.times.as_chunks::<TIME_ENTRY_LEN>().0;
+        let next = entries.get(entries.partition_point(|entry| decode(entry).0 < timestamp)).map(decode);
         last_entries(&self.times, decode, move |entry| entry.0 < timestamp)
+            .filter(move |entry| next.is_none_or(|next| entry.1 < next.1))
     }
 }
 

@@ -19,6 +19,9 @@ mod segment_store;
 mod upload;
 mod verify;
 
+#[cfg(test)]
+mod tests;
+
 pub use counting::RequestCounts;
 pub use object_store::{Cipher, ErrorKind, KeyRing, ObjectInfo, ObjectStore, StoreError};
 pub use segment::RemoteSegment;
