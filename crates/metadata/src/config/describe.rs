@@ -119,7 +119,13 @@ pub(crate) fn is_sensitive_broker_key(name: &str) -> bool {
 
 /// DIFFERS: Kafka's DescribeConfigs returns a URL with its user and password. Zwirn hides them.
 pub(super) fn shown_value(name: &str, value: &str) -> String {
-    if name.ends_with(".url") { security::url::redact(value) } else { value.to_owned() }
+    let is_store = name == super::remote::LOCATION || name.contains("storage.") && name.ends_with(".endpoint.url");
+    match value.split_once('?') {
+        // The parameters of a store's URL may be an access token.
+        Some((url, _)) if is_store && !value.contains('@') => format!("{url}?[hidden]"),
+        _ if is_store || name.ends_with(".url") => security::url::redact(value),
+        _ => value.to_owned(),
+    }
 }
 
 /// Returns a broker's setting as DescribeConfigs shows it, or `None` if it may be a secret.

@@ -9,7 +9,7 @@ use super::keys::{ConfigType, Update, broker_key};
 use super::listeners::{self, MAX_CONNECTIONS, MAX_CREATION_RATE, own_key};
 use super::node::{LogTimes, Problems, conflicts};
 use super::validate::{check, list};
-use super::{DynamicConfigs, NodeConfig, Settings, classes, relations, sasl, synonyms, tls};
+use super::{DynamicConfigs, NodeConfig, Settings, classes, relations, remote_rules, sasl, synonyms, tls};
 
 /// Kafka's thread pools, which one change may at most halve or double.
 const THREADS: &[&str] = &[
@@ -116,6 +116,9 @@ impl NodeConfig {
             return Err(why);
         }
         check_local_retention(&values_then, &config)?;
+        if let Some((key, message)) = remote_rules::check_defaults(then, self).into_iter().next() {
+            return Err(format!("{key} {message}"));
+        }
         let known = relations::contradictions(&values_now, &self.if_dynamic(now).0);
         let mut found = relations::contradictions(&values_then, &config).into_iter();
         if let Some((key, message)) = found.find(|contradiction| !known.contains(contradiction)) {

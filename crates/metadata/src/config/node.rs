@@ -1,5 +1,5 @@
-//! The typed and validated server.properties. It enforces every rule of KafkaConfig for a KRaft node without tiered
-//! storage or Java plugins. Settings that need those are rejected by name instead of being silently ignored.
+//! The typed and validated server.properties. It enforces every rule of KafkaConfig for a KRaft node without Java
+//! plugins. Settings that need those are rejected by name instead of being silently ignored.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -21,10 +21,10 @@ use super::keys::{broker_key, nearest_broker_key};
 use super::listeners::{self, Listener, ListenerLimits, Network, SecurityProtocol, own_key, split_host_port};
 use super::properties::parse_properties;
 use super::providers::{self, ProviderInputs};
-use super::relations;
 use super::sasl::{self, LoginFile, Sasl};
 use super::tls::{self, Tls};
 use super::validate::{check_file, list};
+use super::{relations, remote, remote_rules};
 
 /// The two supported values of `replica.selector.class`. Other classes are ignored.
 const LEADER_SELECTOR: &str = "org.apache.kafka.common.replica.LeaderSelector";
@@ -161,6 +161,12 @@ impl Problems<'_> {
         self.errors.push(error);
     }
 
+    /// Reports an error of a plugin's key that is known to hold no secret.
+    pub(super) fn error_with_value(&mut self, key: &str, message: &str) {
+        let value = self.entries.get(key).map(|(value, _)| super::describe::shown_value(key, value));
+        self.errors.push(ConfigError { value, ..self.about(key, message) });
+    }
+
     /// Returns the errors without file positions, for dynamic changes.
     pub(super) fn messages(self) -> Vec<String> {
         self.errors.into_iter().map(|error| format!("{}: {}", error.key, error.message)).collect()
@@ -258,7 +264,7 @@ impl NodeConfig {
         for (key, message) in check_file(&values) {
             problems.error(key, &message);
         }
-        refuse_unsupported(&values, &mut problems);
+        classes::refuse(&values, &mut problems);
         warn_unknown(&values, &mut problems);
         for (key, value) in &values {
             super::literals::doubts(key, value).into_iter().for_each(|doubt| problems.warn(key, doubt));
@@ -269,6 +275,10 @@ impl NodeConfig {
         }
         let mut config = read(&values, logins, &mut problems);
         check_together(&config, &mut problems);
+        remote::check(&config, &mut problems);
+        for (key, message) in remote_rules::check_defaults(super::DynamicConfigs::default(), &config) {
+            problems.error(&key, &message);
+        }
         warn_of_no_listener(&values, &config, &mut problems);
         warn_of_ineffective_values(&config, &mut problems);
         for (key, message) in relations::contradictions(&values, &config) {
@@ -369,15 +379,6 @@ fn share_node_id<'a>(values: &mut BTreeMap<&'a str, &'a str>, problems: &mut Pro
     }
 }
 
-/// Rejects unsupported settings that would affect access control or where data is stored.
-fn refuse_unsupported(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
-    classes::refuse(values, problems);
-    let is_true = |key: &str| values.get(key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
-    if is_true("remote.log.storage.system.enable") {
-        problems.error("remote.log.storage.system.enable", "tiered storage is not implemented; set it to false");
-    }
-}
-
 fn warn_unknown(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
     // Only plugins read these keys, or Kafka 4.0 removed them. Kafka just logs them as unused.
     const GONE: &[&str] = &[
@@ -396,10 +397,16 @@ fn warn_unknown(values: &BTreeMap<&str, &str>, problems: &mut Problems<'_>) {
         "group.coordinator.new.enable",
         "eligible.leader.replicas.enable",
     ];
-    const PREFIXES: &[&str] = &["listener.name.", "rsm.config.", "rlmm.config.", "config.providers."];
+    let prefix = |key: &str, default| values.get(key).map_or(default, |prefix| prefix.trim());
+    let prefixes = [
+        "listener.name.",
+        "config.providers.",
+        prefix("remote.log.storage.manager.impl.prefix", "rsm.config."),
+        prefix("remote.log.metadata.manager.impl.prefix", "rlmm.config."),
+    ];
     for name in values.keys() {
         let is_known = broker_key(name).is_some() || authorizer::KEYS.contains(name);
-        if is_known || PREFIXES.iter().any(|prefix| name.starts_with(prefix)) {
+        if is_known || prefixes.iter().any(|prefix| name.starts_with(prefix)) {
             continue;
         }
         if GONE.contains(name) || name.starts_with("zookeeper.") || name.starts_with("password.encoder.") {

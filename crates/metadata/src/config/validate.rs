@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use super::keys::{ConfigKey, ConfigType, Update, Valid, broker_key, broker_keys, topic_key};
 use super::resolver::Resolver;
-use super::{DynamicConfigs, NodeConfig, synonyms};
+use super::{DynamicConfigs, NodeConfig, TopicConfig, remote_rules, synonyms};
 
 /// Checks that a topic key is known and that its value is valid.
 pub fn validate_topic_config(name: &str, value: &str) -> Result<(), String> {
@@ -12,9 +12,11 @@ pub fn validate_topic_config(name: &str, value: &str) -> Result<(), String> {
     check(key, value)
 }
 
-/// Validates a topic's configs as a whole, on top of the broker's settings (LogConfig.validate).
+/// Validates a topic's configs as a whole, on top of the broker's settings (LogConfig.validate). `before` holds the topic's
+/// current configs.
 pub fn validate_topic_configs(
     overrides: &BTreeMap<String, String>,
+    before: Option<&BTreeMap<String, String>>,
     dynamic: DynamicConfigs<'_>,
     node: &NodeConfig,
 ) -> Result<(), String> {
@@ -33,13 +35,8 @@ pub fn validate_topic_configs(
             "conflict topic config setting min.compaction.lag.ms ({min}) > max.compaction.lag.ms ({max})"
         ));
     }
-    // The broker never runs tiered storage (`node` refuses the key that would switch it on).
-    if overrides.get("remote.storage.enable").is_some_and(|value| value.trim().eq_ignore_ascii_case("true")) {
-        return Err("Tiered Storage functionality is disabled in the broker. \
-                    Topic cannot be configured with remote log storage."
-            .to_owned());
-    }
-    Ok(())
+    let was_tiered = Resolver::new(before, dynamic, node).topic_value("remote.storage.enable") == "true";
+    remote_rules::check_topic(&TopicConfig::resolve(Some(overrides), dynamic, node), was_tiered, node)
 }
 
 /// One dynamic configuration of brokers. Unknown names pass: they may belong to a plugin (DynamicConfig.Broker).

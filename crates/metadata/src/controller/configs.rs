@@ -187,7 +187,7 @@ impl Controller {
             TOPIC if target.name.is_empty() => invalid("Default topic resources are not allowed."),
             TOPIC => {
                 validate_topic_name(&target.name)?;
-                self.check_topic_configs(after)?;
+                self.check_topic_configs(after, self.image.configs.get(target))?;
                 if self.image.topic_ids.contains_key(&target.name) {
                     return Ok(());
                 }
@@ -239,12 +239,42 @@ impl Controller {
         if id.is_none_or(|id| id == node.node_id) {
             checked = checked.and_then(|()| node.check_change(current, proposed, after));
         }
+        checked = checked.and_then(|()| self.check_tiered_topics(after, id));
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidRequest, why))
     }
 
+    /// DIFFERS: Kafka lets a tiered topic inherit compaction from a new broker default, and then no longer serves its remote records.
+    fn check_tiered_topics(&self, after: &BTreeMap<String, String>, id: Option<NodeId>) -> Result<(), String> {
+        const POLICY: &str = "log.cleanup.policy";
+        let target = id.map_or_else(ConfigResource::all_brokers, ConfigResource::broker);
+        let cluster = id.and_then(|_| self.image.config(&ConfigResource::all_brokers(), POLICY));
+        let own = after.get(POLICY).map(String::as_str);
+        let policy = own.or(cluster).or(self.settings.node.properties.get(POLICY).map(String::as_str));
+        if own == self.image.config(&target, POLICY) || !policy.is_some_and(|policy| policy.contains("compact")) {
+            return Ok(());
+        }
+        let inherits = |name: &&String| {
+            self.image.topic_configs(name).is_some_and(|own| {
+                let is_tiered =
+                    own.get("remote.storage.enable").is_some_and(|on| on.trim().eq_ignore_ascii_case("true"));
+                is_tiered && !own.contains_key("cleanup.policy")
+            })
+        };
+        match self.image.topics.values().map(|topic| &topic.name).find(inherits) {
+            Some(name) => {
+                Err(format!("{POLICY} would compact the tiered topic {name}; give it cleanup.policy=delete first"))
+            }
+            None => Ok(()),
+        }
+    }
+
     /// Validates all explicit values of a topic on top of this node's defaults.
-    pub(super) fn check_topic_configs(&self, configs: &BTreeMap<String, String>) -> Result<(), ApiError> {
-        let checked = config::validate_topic_configs(configs, self.dynamic_configs(), &self.settings.node);
+    pub(super) fn check_topic_configs(
+        &self,
+        configs: &BTreeMap<String, String>,
+        before: Option<&BTreeMap<String, String>>,
+    ) -> Result<(), ApiError> {
+        let checked = config::validate_topic_configs(configs, before, self.dynamic_configs(), &self.settings.node);
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
     }
 

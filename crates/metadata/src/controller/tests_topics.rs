@@ -169,3 +169,27 @@ fn partitions_are_added_and_topics_deleted() {
     assert_eq!(delete(vec![state(None, id)]), [ErrorCode::None]);
     assert_eq!(delete(vec![state(None, id)]), [ErrorCode::UnknownTopicId]);
 }
+
+#[test]
+fn a_tiered_topic_loses_its_remote_records_only_on_request() {
+    let mut settings = super::tests::settings();
+    std::sync::Arc::make_mut(&mut settings.node).remote_log_storage_system_enable = true;
+    let mut cluster = Cluster::new(settings);
+    cluster.start(NodeId(1), -1);
+    let tiered = [("remote.storage.enable", "true")];
+    assert_eq!(Cluster::of_three().create("t", 1, 1, &tiered), ErrorCode::InvalidConfig);
+    assert_eq!(cluster.create("t", 1, 1, &tiered), ErrorCode::None);
+    let (topic, brokers, set, delete) = ((2, "t"), (4, ""), 0, 1);
+    for (resource, change, expected) in [
+        (topic, ("remote.storage.enable", set, Some("false")), ErrorCode::InvalidConfig),
+        (topic, ("remote.storage.enable", delete, None), ErrorCode::InvalidConfig),
+        (brokers, ("log.cleanup.policy", set, Some("compact")), ErrorCode::InvalidRequest),
+        (topic, ("cleanup.policy", set, Some("delete")), ErrorCode::None),
+        (brokers, ("log.cleanup.policy", set, Some("compact")), ErrorCode::None),
+        (topic, ("cleanup.policy", delete, None), ErrorCode::InvalidConfig),
+        (topic, ("remote.log.delete.on.disable", set, Some("true")), ErrorCode::None),
+        (topic, ("remote.storage.enable", delete, None), ErrorCode::None),
+    ] {
+        assert_eq!(cluster.alter_config(true, resource, change), expected, "{change:?}");
+    }
+}
