@@ -58,6 +58,15 @@ fn chunk_sizes_have_the_plugins_encoding() {
     }
 }
 
+/// Version 1.0.0 of the plugin has written this chunk index.
+#[test]
+fn the_plugins_variable_chunk_index_is_read() {
+    let index = r#""type":"variable","originalChunkSize":4096,"originalFileSize":16029,"transformedChunks":"KLUv/SAQgQAAAAAABAAAANwBADE9AAAA9g==""#;
+    let segment = RemoteSegment { size: 16029, ..sample().segment };
+    let manifest = Manifest::parse(MANIFEST.replace(FIXED, index).as_bytes(), &segment).unwrap();
+    assert_eq!(*manifest.chunks.stored_sizes(), StoredSizes::variable([220, 269, 281, 246]));
+}
+
 #[test]
 fn compressed_chunks_state_their_size() {
     let sample = sample();
