@@ -12,7 +12,7 @@ struct Rule {
 }
 
 /// The crates that may call the operating system. The files of the real disk may too.
-const MAINS: [&str; 8] = ["credentials", "server", "tls", "tools", "console", "zwirn", "acceptance", "xtask"];
+const MAINS: [&str; 9] = ["credentials", "stores", "server", "tls", "tools", "console", "zwirn", "acceptance", "xtask"];
 const REAL_DISK: &str = "crates/storage/src/real.rs";
 const REAL_MEMORY: &str = "crates/storage/src/real/memory.rs";
 const REAL_PLATFORM: &str = "crates/storage/src/real/platform.rs";
@@ -39,6 +39,7 @@ const RULES: &[Rule] = &[
             REAL_DISK,
             INTERLEAVING,
             "credentials",
+            "stores",
             "server",
             "tools",
             "console",
@@ -54,6 +55,7 @@ const RULES: &[Rule] = &[
         what: "a file: the trait storage::Disk is for that",
         allowed: &[
             "credentials",
+            "stores",
             "server",
             "tls",
             "tools",
@@ -71,6 +73,7 @@ const RULES: &[Rule] = &[
         what: "a clock: time is an argument (protocol::time::Now)",
         allowed: &[
             "credentials",
+            "stores",
             "server",
             "tools",
             "console",
@@ -85,6 +88,7 @@ const RULES: &[Rule] = &[
         patterns: &["std::env", "env::var", "std::process", "process::Command"],
         what: "the process: configuration is an argument",
         allowed: &[
+            "stores",
             "server",
             "tools",
             "zwirn",

@@ -49,8 +49,24 @@ const EDGES: &[(&str, &[&str])] = &[
     // L4: the programs, and the crates that only they use.
     ("tls", &["text"]),
     ("credentials", &["security", "text", "tls"]),
+    ("stores", &["metadata", "remote"]),
     ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials"]),
-    ("tools", &["protocol", "security", "text", "storage", "metadata", "raft", "tls", "chronicle", "credentials"]),
+    (
+        "tools",
+        &[
+            "protocol",
+            "security",
+            "text",
+            "storage",
+            "metadata",
+            "raft",
+            "tls",
+            "chronicle",
+            "credentials",
+            "remote",
+            "stores",
+        ],
+    ),
     (
         "simulator",
         &[

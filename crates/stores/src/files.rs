@@ -1,0 +1,220 @@
+//! A store in a directory, usually a network share. An object's key is its path below the root, as in the plugin's file store.
+//!
+//! Only the mount's options limit the time of a call.
+
+use std::fs::{self, File};
+use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::ops::Range;
+use std::path::{Path, PathBuf};
+use std::time::Duration;
+
+use remote::{ErrorKind, ObjectInfo, ObjectStore, StoreError};
+
+use crate::cloud::source_error;
+use crate::keys::random;
+
+/// This folder of the root holds the files that are being written. It exists only while it has any.
+const UPLOADS: &str = ".uploads";
+/// A file that has not grown for this long belongs to a broker that has died.
+const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
+/// Brokers remove empty folders, so a folder may vanish between its creation and its use.
+const FOLDER_ATTEMPTS: u32 = 16;
+const COPY_BYTES: usize = 256 << 10;
+
+pub struct FileStore {
+    root: PathBuf,
+}
+
+impl FileStore {
+    /// No later call creates the root, so that no segment lands on the local disk while a share is gone.
+    pub fn open(root: &Path, creates_root: bool) -> FileStore {
+        // If this fails, every request reports the missing root.
+        if creates_root && !root.exists() && fs::create_dir_all(root).is_ok() {
+            drop(root.ancestors().try_for_each(sync_folder));
+        }
+        FileStore { root: root.to_owned() }
+    }
+
+    fn path(&self, key: &str) -> Result<PathBuf, StoreError> {
+        if key.contains('\0') || key.split('/').any(|name| ["", ".", "..", UPLOADS].contains(&name)) {
+            let why = format!("{key:?} is not a valid key in file:{}", self.root.display());
+            return Err(StoreError::new(ErrorKind::Unsupported, why));
+        }
+        Ok(self.root.join(key))
+    }
+
+    fn check_root(&self) -> Result<(), StoreError> {
+        if self.root.is_dir() {
+            return Ok(());
+        }
+        let why = format!("the store's directory {} is missing; mount or create it", self.root.display());
+        Err(StoreError::new(ErrorKind::Unavailable, why))
+    }
+
+    fn failed(&self, verb: &str, path: &Path, error: &io::Error) -> StoreError {
+        use io::ErrorKind::{NotFound, PermissionDenied, QuotaExceeded, ReadOnlyFilesystem, StorageFull};
+        if let Err(missing) = self.check_root() {
+            return missing;
+        }
+        let (kind, remedy) = match error.kind() {
+            NotFound if verb == "read" => (ErrorKind::NotFound, ""),
+            PermissionDenied | ReadOnlyFilesystem => {
+                (ErrorKind::Denied, "; let the broker's user read and write there")
+            }
+            StorageFull | QuotaExceeded => (ErrorKind::Full, "; free space there, or raise the quota"),
+            _ => (ErrorKind::Unavailable, "; check the file system"),
+        };
+        StoreError::new(kind, format!("cannot {verb} {}: {error}{remedy}", path.display()))
+    }
+
+    /// Returns the folders between the root and `path`, the deepest first.
+    fn folders<'a>(&self, path: &'a Path) -> Vec<&'a Path> {
+        path.ancestors().skip(1).take_while(|folder| *folder != self.root).collect()
+    }
+
+    /// Creates the folders of `path`, and runs `action`, which creates the file.
+    fn in_folders<T>(&self, path: &Path, action: impl Fn() -> io::Result<T>) -> io::Result<T> {
+        let create = |folder: &Path| match fs::create_dir(folder) {
+            Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
+            result => result,
+        };
+        for _ in 1..FOLDER_ATTEMPTS {
+            match self.folders(path).into_iter().rev().try_for_each(create).and_then(|()| action()) {
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                result => return result,
+            }
+        }
+        action()
+    }
+
+    fn write(&self, path: &Path, temporary: &Path, source: &mut dyn Read) -> Result<(), StoreError> {
+        let failed = |error| self.failed("write", path, &error);
+        let mut file = self.in_folders(temporary, || File::create_new(temporary)).map_err(failed)?;
+        drop(self.remove_abandoned(&file));
+        let mut buffer = vec![0; COPY_BYTES];
+        loop {
+            match source.read(&mut buffer) {
+                Ok(0) => break,
+                Ok(len) => file.write_all(&buffer[..len]).map_err(failed)?,
+                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+                Err(error) => return Err(source_error(error)),
+            }
+        }
+        file.sync_all().map_err(failed)?;
+        self.in_folders(path, || fs::rename(temporary, path)).map_err(failed)?;
+        // Another writer may have created a folder and not synced it yet.
+        self.folders(path).into_iter().chain([self.root.as_path()]).try_for_each(sync_folder).map_err(failed)
+    }
+
+    /// Ages count from the creation of `newest`, so that only the file server's clock matters.
+    fn remove_abandoned(&self, newest: &File) -> io::Result<()> {
+        let now = newest.metadata()?.modified()?;
+        for entry in fs::read_dir(self.root.join(UPLOADS))? {
+            let entry = entry?;
+            if now.duration_since(entry.metadata()?.modified()?).is_ok_and(|age| age > ABANDONED_AFTER) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        Ok(())
+    }
+
+    /// Adds the objects of one folder to `objects`, and its subfolders to `pending`.
+    fn list_folder(
+        &self,
+        prefix: &str,
+        objects: &mut Vec<ObjectInfo>,
+        pending: &mut Vec<String>,
+        count_max: usize,
+    ) -> io::Result<()> {
+        for entry in fs::read_dir(self.root.join(prefix))? {
+            let entry = entry?;
+            let Ok(name) = entry.file_name().into_string() else { continue };
+            if objects.len() >= count_max {
+                break;
+            }
+            match entry.metadata() {
+                _ if name == UPLOADS || name == "lost+found" => {}
+                Ok(found) if found.is_dir() => pending.push(format!("{prefix}{name}/")),
+                Ok(found) => objects.push(ObjectInfo { key: format!("{prefix}{name}"), len: found.len() }),
+                Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+                Err(error) => return Err(error),
+            }
+        }
+        Ok(())
+    }
+}
+
+fn sync_folder(folder: &Path) -> io::Result<()> {
+    File::open(folder)?.sync_all()
+}
+
+impl ObjectStore for FileStore {
+    /// DIFFERS: the plugin writes in place and does not sync, so a crash can leave half of an object.
+    fn put(&self, key: &str, source: &mut dyn Read) -> Result<(), StoreError> {
+        let path = self.path(key)?;
+        let uploads = self.root.join(UPLOADS);
+        let temporary = uploads.join(format!("{:032x}", u128::from_le_bytes(random()?)));
+        let result = self.write(&path, &temporary, source);
+        if result.is_err() {
+            drop(fs::remove_file(&temporary));
+        }
+        drop(fs::remove_dir(uploads));
+        result
+    }
+
+    fn get(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>, StoreError> {
+        let path = self.path(key)?;
+        let read = || {
+            let mut file = File::open(&path)?;
+            let len = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
+            let mut bytes = Vec::new();
+            if len > 0 {
+                bytes.try_reserve_exact(usize::try_from(len).unwrap_or(usize::MAX))?;
+                file.seek(SeekFrom::Start(range.start))?;
+                file.take(len).read_to_end(&mut bytes)?;
+            }
+            Ok(bytes)
+        };
+        read().map_err(|error| self.failed("read", &path, &error))
+    }
+
+    fn delete(&self, keys: &[String]) -> Result<(), StoreError> {
+        for (index, key) in keys.iter().enumerate() {
+            let path = self.path(key)?;
+            match fs::remove_file(&path) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => self.check_root()?,
+                Err(error) => return Err(self.failed("delete", &path, &error)),
+            }
+            if keys.get(index + 1).is_some_and(|next| self.root.join(next).parent() == path.parent()) {
+                continue;
+            }
+            // Empty folders go too, and the first one that stays makes the deletions durable.
+            let is_gone = |folder: &Path| fs::remove_dir(folder).is_ok() || !folder.exists();
+            let kept = self.folders(&path).into_iter().find(|folder| !is_gone(folder)).unwrap_or(&self.root);
+            match sync_folder(kept) {
+                Err(error) if error.kind() != io::ErrorKind::NotFound => {
+                    return Err(self.failed("delete", &path, &error));
+                }
+                _ => {}
+            }
+        }
+        Ok(())
+    }
+
+    fn list(&self, prefix: &str, count_max: usize) -> Result<Vec<ObjectInfo>, StoreError> {
+        if !prefix.is_empty() {
+            self.path(prefix.strip_suffix('/').unwrap_or(prefix))?;
+        }
+        let (mut objects, mut pending) = (Vec::new(), vec![prefix.to_owned()]);
+        while let Some(folder) = pending.pop().filter(|_| objects.len() < count_max) {
+            match self.list_folder(&folder, &mut objects, &mut pending, count_max) {
+                Ok(()) => {}
+                Err(error) if error.kind() == io::ErrorKind::NotFound => self.check_root()?,
+                Err(error) => return Err(self.failed("list", &self.root.join(folder), &error)),
+            }
+        }
+        objects.sort_unstable_by(|a, b| a.key.cmp(&b.key));
+        Ok(objects)
+    }
+}

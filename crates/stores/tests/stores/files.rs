@@ -1,0 +1,66 @@
+//! The file store.
+
+use std::fs;
+use std::time::{Duration, SystemTime};
+
+use metadata::config::Backend;
+use remote::ErrorKind;
+
+use crate::{Scratch, assert_error, conformance, connect, errors, settings};
+
+#[test]
+fn the_file_store_conforms_and_leaves_nothing_behind() {
+    let dir = Scratch::new("conformance");
+    conformance::run(&*connect(
+        &format!("file:{}/new/root", dir.0.display()),
+        "upload.rate.limit.bytes.per.second=1000000000",
+    ));
+    assert_eq!(fs::read_dir(dir.0.join("new/root")).unwrap().count(), 0);
+}
+
+#[test]
+fn a_missing_root_is_an_outage_and_is_not_created() {
+    let dir = Scratch::new("missing-root");
+    let root = dir.0.join("root");
+    let location = format!("file:{}", root.display());
+    let vanished = connect(&location, "");
+    fs::remove_dir(&root).unwrap();
+    let mut of_plugin = settings(&location, "");
+    of_plugin.backend = Backend::Files { root: root.clone(), creates_root: false };
+    for store in [vanished, stores::connect(&of_plugin, &Default::default()).unwrap()] {
+        errors(&*store).iter().for_each(|error| assert_error(error, ErrorKind::Unavailable, "mount or create it"));
+    }
+    assert!(!root.exists());
+}
+
+#[test]
+fn a_deletion_does_not_take_the_folder_from_under_a_write() {
+    let dir = Scratch::new("race");
+    let store = connect(&format!("file:{}", dir.0.display()), "");
+    std::thread::scope(|scope| {
+        for writer in 0..4 {
+            let store = &store;
+            scope.spawn(move || {
+                let key = format!("t/0/{writer}");
+                for _ in 0..50 {
+                    store.put(&key, &mut &b"x"[..]).unwrap();
+                    assert_eq!(store.get(&key, 0..1).unwrap(), b"x");
+                    store.delete(std::slice::from_ref(&key)).unwrap();
+                }
+            });
+        }
+    });
+}
+
+#[test]
+fn only_the_uploads_of_dead_brokers_are_removed() {
+    let dir = Scratch::new("abandoned");
+    fs::create_dir(dir.0.join(".uploads")).unwrap();
+    let [dead, running] = [".uploads/dead", ".uploads/running"].map(|name| dir.file(name, "half"));
+    let file = fs::File::options().write(true).open(&dead).unwrap();
+    file.set_modified(SystemTime::now() - Duration::from_secs(7200)).unwrap();
+    let store = connect(&format!("file:{}", dir.0.display()), "");
+    assert_eq!(store.list("", 10), Ok(Vec::new()));
+    store.put("a", &mut &b"x"[..]).unwrap();
+    assert!(!fs::exists(dead).unwrap() && fs::exists(running).unwrap());
+}
