@@ -24,6 +24,7 @@ mod partition_files;
 mod patterns;
 mod properties;
 mod records;
+mod remote_objects;
 mod schemas;
 mod tokens;
 mod world;
@@ -59,6 +60,7 @@ pub const TARGETS: &[Target] = &[
     target("groups", "the records of a partition of __consumer_offsets", groups::run, groups::seeds),
     target("share-state", "the records of __share_group_state", groups::run_share_state, groups::share_state_seeds),
     target("digests", "the digests of other replicas, compared", digests::run, digests::seeds),
+    target("remote-objects", "the objects of a remote segment", remote_objects::run, remote_objects::seeds),
     target("patterns", "subscription patterns", patterns::run, patterns::seeds),
     target("properties", "server.properties", properties::run, properties::seeds),
     target("handshakes", "the first bytes on a TLS listener", handshakes::run, handshakes::seeds),

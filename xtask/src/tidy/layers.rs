@@ -95,6 +95,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "extremes",
             "security",
             "storage",
+            "remote",
             "metadata",
             "coordinator",
             "broker",
