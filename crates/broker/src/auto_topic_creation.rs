@@ -156,7 +156,7 @@ impl AutoTopicCreation {
 }
 
 fn is_internal(topic: &str) -> bool {
-    INTERNAL_TOPICS.contains(&topic)
+    INTERNAL_TOPICS.contains(&topic) || topic == tiering::METADATA_TOPIC
 }
 
 fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
@@ -191,6 +191,16 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
             ];
             let factor = config.share_coordinator_state_topic_replication_factor;
             (config.share_coordinator_state_topic_num_partitions, factor, configs)
+        }
+        tiering::METADATA_TOPIC if config.remote_log_storage_system_enable => {
+            let topic = config.remote_metadata_topic();
+            let configs = vec![
+                ("cleanup.policy", "delete".to_owned()),
+                ("min.insync.replicas", topic.min_isr.to_string()),
+                ("remote.storage.enable", "false".to_owned()),
+                ("retention.ms", topic.retention_ms.to_string()),
+            ];
+            (topic.partitions, topic.replication_factor, configs)
         }
         _ => (
             if is_told("num.partitions") { config.num_partitions } else { -1 },
@@ -229,6 +239,10 @@ fn needed_by(topic: &str, config: &NodeConfig) -> Option<(&'static str, &'static
         SHARE_STATE_TOPIC => {
             let factor = config.share_coordinator_state_topic_replication_factor;
             Some(("share group", "share.coordinator.state.topic.replication.factor", factor))
+        }
+        tiering::METADATA_TOPIC if config.remote_log_storage_system_enable => {
+            let factor = config.remote_metadata_topic().replication_factor;
+            Some(("tiered topic", "rlmm.config.remote.log.metadata.topic.replication.factor", factor))
         }
         _ => None,
     }

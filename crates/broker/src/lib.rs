@@ -26,6 +26,7 @@ mod random;
 mod rate;
 mod recorder;
 mod registration;
+mod remote_logs;
 mod replicas;
 mod request_holds;
 mod settings;

@@ -86,6 +86,16 @@ impl MemoryBudget {
         self.0 / 8
     }
 
+    /// The manifests, indexes and blocks that were read from remote storage.
+    pub fn remote_cache(self) -> usize {
+        (self.0 / 16).min(64 << 20)
+    }
+
+    /// The buffers of uploads to remote storage.
+    pub(crate) fn remote_copies(self) -> usize {
+        self.0 / 16
+    }
+
     /// The page needs no more than this for the largest record that it shows.
     pub fn page(self) -> usize {
         (self.0 / 8).min(256 << 20)

@@ -63,6 +63,8 @@ pub enum Purpose {
     ShareState,
     /// Requests for a sign of life before this node is stopped. Their timeout must not close another link.
     StopCheck,
+    /// Requests for `__remote_log_metadata`, and a follower's questions before it skips to remote storage.
+    RemoteLogs,
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]

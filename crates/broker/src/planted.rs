@@ -14,6 +14,7 @@ pub struct PlantedFaults {
     pub runtime: PlantedRuntimeFaults,
     pub share_partitions: coordinator::share_partition::PlantedSharePartitionFaults,
     pub evacuation: metadata::controller::PlantedEvacuationFaults,
+    pub tiering: tiering::PlantedFaults,
     pub health: PlantedHealthFaults,
     pub replacement: metadata::controller::PlantedReplacementFaults,
     /// Records are acknowledged before `flush.messages` has them flushed.

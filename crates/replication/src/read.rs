@@ -176,7 +176,10 @@ impl Partition {
         let upto = self.end_of_read(request);
         match source {
             // The high watermark may have passed older records since the fetch was planned.
-            RecordSource::Log if self.log.knows_position(request.offset) && !self.log.remote_head().contains(&request.offset) && self.knows_aborts(request) => {}
+            RecordSource::Log
+                if self.log.knows_position(request.offset)
+                    && !self.log.remote_head().contains(&request.offset)
+                    && self.knows_aborts(request) => {}
             RecordSource::Loaded(loaded) if in_log && (request.whole_first || loaded.plan.len <= request.bytes_max) => {
                 return Ok(ReadResult { plan: Some(loaded.plan), aborted: loaded.aborted, ..result });
             }

@@ -37,6 +37,7 @@ mod output;
 mod platform;
 mod reactor;
 mod reload;
+mod remote_threads;
 mod reservations;
 mod secured;
 mod shared;
@@ -53,7 +54,7 @@ use std::path::Path;
 use std::process::ExitCode;
 use std::sync::Arc;
 
-use broker::Node;
+use broker::{MemoryBudget, Node};
 use metadata::config::{NodeConfig, ProviderInputs, decode_node_properties, decode_text};
 
 pub use crate::args::USAGE;
@@ -139,6 +140,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     available_memory::apply(&mut config);
     let here = std::env::current_dir().map_err(|error| format!("no working directory: {error}"))?;
     config.set_work_dir(&here);
+    let store = stores::open(&config, MemoryBudget::of(&config).remote_cache())?;
     let listeners = sockets::bind_listeners(&mut config)?;
     let env = |name: &str| std::env::var(name).ok();
     let mut endpoints = Endpoints::find(args.http_listen, &config.zwirn_http_listen, &env)?;
@@ -161,6 +163,7 @@ fn start(args: &Args, before_start: BeforeStart, handoffs: HandoffSink) -> Resul
     let supervisor = Supervisor::new(std::env::var("NOTIFY_SOCKET").ok().as_deref(), doing);
     let disk = Arc::new(writeback::paced_disk(config.zwirn_writeback_bytes));
     let mut node = Node::start(config.clone(), disk, seed(), now).map_err(|error| error.to_string())?;
+    store.into_iter().for_each(|store| node.set_remote_store(Arc::new(store)));
     node.set_secret(random().map_err(|error| format!("/dev/urandom: {error}"))?);
     node.set_log_levels(log_levels);
     node.set_http_addresses(http.local_addresses());

@@ -22,6 +22,7 @@ use crate::disk_threads::DiskThreads;
 use crate::ip_family::IpPreference;
 use crate::metrics::{self, Facts, Names, Process};
 use crate::platform;
+use crate::remote_threads::RemoteThreads;
 use crate::secured::{KeyReload, NewKeys, ReloadedKeys};
 use crate::sockets::listen_at;
 
@@ -31,7 +32,7 @@ const RESOLVERS: usize = 2;
 const RESOLVERS_MAX: usize = 16;
 /// Handshakes have their own threads, because they use the CPU and many clients make a long queue.
 const HANDSHAKERS: usize = 2;
-const BACKGROUND_NICE: i32 = 5;
+pub const BACKGROUND_NICE: i32 = 5;
 /// Incoming and outgoing logins each have their own threads, so that a slow token endpoint does not block clients'
 /// logins.
 const LOGIN_THREADS: usize = 2;
@@ -66,6 +67,7 @@ pub enum JobResult {
 /// Nothing joins the threads, so that a hanging flush cannot keep the node from stopping.
 pub struct Workers {
     pub disks: Arc<DiskThreads>,
+    remote: Arc<RemoteThreads>,
     names: Arc<Queue>,
     handshakes: Arc<Queue>,
     pages: Arc<Queue>,
@@ -101,6 +103,7 @@ impl Workers {
         let dirs = config.log_dirs.iter().chain([&config.metadata_log_dir]).cloned().collect();
         let mut workers = Workers {
             disks: DiskThreads::new(dirs, results.clone()),
+            remote: RemoteThreads::new(results.clone()),
             names: queue(),
             handshakes: queue(),
             pages: queue(),
@@ -174,7 +177,16 @@ impl Workers {
     }
 
     pub fn submit(&self, job: Job) {
+        let job = match job {
+            Job::Node { id, job: job @ broker::Job::Remote(..) } => match self.remote.submit(id, job) {
+                Ok(()) => return,
+                Err(job) => Job::Node { id, job: *job },
+            },
+            job => job,
+        };
         let queue = match job {
+            // The process cannot start another thread. This one has the least urgent work.
+            Job::Node { job: broker::Job::Remote(..), .. } => &self.pages,
             Job::Node { job: broker::Job::Clean(_), .. } => &self.cleanings,
             Job::Node { job: broker::Job::DeriveCredential(_) | broker::Job::ProveScram(_), .. } => &self.handshakes,
             Job::Node { job: broker::Job::Validate(_) | broker::Job::EncodeDeadLetters(_), .. } => &self.validations,

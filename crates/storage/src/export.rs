@@ -97,7 +97,8 @@ impl SegmentExport {
     pub fn run(&self) -> io::Result<ExportedSegment> {
         let ((offsets, size), earlier) = self.segments.split_last().expect("the exported segment is listed");
         let snapshot = |index: usize| {
-            ProducerStates::read_snapshot(&*self.disk, &self.dir, self.segments[index].0.start).map(|found| (index, found))
+            ProducerStates::read_snapshot(&*self.disk, &self.dir, self.segments[index].0.start)
+                .map(|found| (index, found))
         };
         let (first, mut producers) = (0..self.segments.len()).rev().find_map(snapshot).unwrap_or_default();
         for (offsets, size) in &earlier[first..] {
@@ -107,7 +108,8 @@ impl SegmentExport {
         let listed = txn_index::read(&*self.disk, &self.dir.join(file_name(base, "txnindex")))?;
         let file = self.scan(offsets, *size, &mut producers, |at, header, aborted| {
             indexes.add(base, at, header, self.index_interval_bytes);
-            aborts.extend(aborted.map(|aborted| with_listed_start(aborted, &listed)).iter().flat_map(AbortedTxn::encode));
+            aborts
+                .extend(aborted.map(|aborted| with_listed_start(aborted, &listed)).iter().flat_map(AbortedTxn::encode));
         })?;
         indexes.add_latest(base);
         producers.end_offset = offsets.end;

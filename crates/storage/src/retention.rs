@@ -225,7 +225,8 @@ impl Log {
                 self.unwritten.deletion = Some((reason, now));
                 break;
             }
-            let is_copy = self.segment_end(self.first_segment_base()) > self.log_start_offset() || reason == Deletion::Duplicate;
+            let is_copy =
+                self.segment_end(self.first_segment_base()) > self.log_start_offset() || reason == Deletion::Duplicate;
             let is_kept = !is_copy && self.keeps_first_segment(now);
             let (base, mut segment) = self.segments.pop_first().expect("two segments");
             self.size -= u64::from(segment.size);

@@ -155,7 +155,8 @@ impl Log {
 
     /// Returns `None` unless this is the base offset of a sealed segment whose producer state is current.
     pub fn export(&self, base: Offset) -> Option<Box<SegmentExport>> {
-        let segment = self.segments.get(&base).filter(|_| base < self.first_unsealed() && self.stale_offsets().is_none())?;
+        let segment =
+            self.segments.get(&base).filter(|_| base < self.first_unsealed() && self.stale_offsets().is_none())?;
         let (end, epochs) = (self.segment_end(base), self.epochs.entries());
         let segments = self.segments.range(..=base).map(|(of, segment)| (*of..self.segment_end(*of), segment.size));
         Some(Box::new(SegmentExport {
@@ -170,10 +171,10 @@ impl Log {
     }
 
     /// Stores the snapshot of an export, because the next export and the start after an offload begin with it.
-    pub fn keep_snapshot(&mut self, offset: Offset, bytes: Vec<u8>) {
+    pub fn keep_snapshot(&mut self, offset: Offset, bytes: &[u8]) {
         if self.segments.contains_key(&offset) {
             // A disk that cannot take this change reports that with its next write.
-            let _ = self.disk.replace_later(&self.dir.join(file_name(offset, "snapshot")), bytes);
+            let _ = self.disk.replace_later(&self.dir.join(file_name(offset, "snapshot")), bytes.to_vec());
         }
     }
 

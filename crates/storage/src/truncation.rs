@@ -54,7 +54,8 @@ impl TruncationWork {
                 .and_then(|()| log.truncate_fully_and_start_at(start.offset, now))
                 .map(|()| None),
             Truncation::SkipToRemoteEnd(ref state) => {
-                let kept = (!state.covers_log).then(|| log.prepare_truncation(log.log_start, Reason::ExpiredByLeader, now));
+                let kept =
+                    (!state.covers_log).then(|| log.prepare_truncation(log.log_start, Reason::ExpiredByLeader, now));
                 match kept.unwrap_or(Ok(None)) {
                     Ok(None) => log.continue_behind(state, now).map(|()| None),
                     other => other,
@@ -194,7 +195,11 @@ impl Log {
         self.quarantined.extend(cut.commit()?);
         if at == 0 && base == self.first_segment_base() {
             let end = offset.min(self.log_start);
-            return if end > self.log_start_offset() { self.reset_behind_head(end, now) } else { self.reset_to(end, now) };
+            return if end > self.log_start_offset() {
+                self.reset_behind_head(end, now)
+            } else {
+                self.reset_to(end, now)
+            };
         }
         self.segments.retain(|of, _| *of < base || (*of == base && at > 0));
         self.dir_is_dirty |= cut.pieces.iter().any(|piece| piece.from == 0);

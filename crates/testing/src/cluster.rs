@@ -8,6 +8,8 @@ use std::sync::Arc;
 use broker::{ConnId, Effect, Job, LinkId, Node, Output, StartError, Work, WorkId};
 use metadata::config::NodeConfig;
 use protocol::time::Now;
+use remote::mem::MemoryStore;
+use remote::{Format, SegmentStore};
 use storage::Payload;
 use storage::mem::MemDisk;
 
@@ -58,6 +60,10 @@ pub struct Cluster {
     /// Work on these directories waits in `hung_jobs` for [`Cluster::release_disks`].
     hung_dirs: Vec<(i32, PathBuf)>,
     hung_jobs: Vec<(i32, WorkId, Job)>,
+    /// The object store of all members with tiered storage.
+    pub store: Arc<MemoryStore>,
+    /// If this is set, jobs for the store wait in `hung_jobs` too.
+    pub is_store_hung: bool,
     /// Nodes that stopped with a fatal error, and the error. If this is `None`, a fatal error
     /// panics.
     pub fatal: Option<Vec<(i32, String)>>,
@@ -105,6 +111,8 @@ impl Cluster {
             new_logs: None,
             hung_dirs: Vec::new(),
             hung_jobs: Vec::new(),
+            store: Arc::new(MemoryStore::new()),
+            is_store_hung: false,
             fatal: None,
             close_reasons: None,
             tamper: None,
@@ -118,7 +126,11 @@ impl Cluster {
     pub fn try_start(&mut self, id: i32) -> Result<(), StartError> {
         let (now, seed) = (self.now, id as u64 + self.now.mono_ms as u64);
         let member = self.members.get_mut(&id).expect("a member");
-        member.node = Some(Node::start(member.config.clone(), Arc::new(member.disk.clone()), seed, now)?);
+        let node = member.node.insert(Node::start(member.config.clone(), Arc::new(member.disk.clone()), seed, now)?);
+        if member.config.remote_log_storage_system_enable {
+            // Without a cache, a test sees what it does to the objects.
+            node.set_remote_store(Arc::new(SegmentStore::new(self.store.clone(), Format::default(), 0)));
+        }
         member.needs_turn = true;
         Ok(())
     }
@@ -157,6 +169,7 @@ impl Cluster {
 
     pub fn release_disks(&mut self) {
         self.hung_dirs.clear();
+        self.is_store_hung = false;
         for (id, work_id, job) in std::mem::take(&mut self.hung_jobs) {
             self.start_work(id, work_id, Work::Job(job));
         }
@@ -168,7 +181,9 @@ impl Cluster {
     }
 
     fn hangs(&self, id: i32, job: &Job) -> bool {
-        self.hung_dirs.iter().any(|(of, dir)| *of == id && job.path().is_some_and(|path| path.starts_with(dir)))
+        let is_on = |dir| job.path().is_some_and(|path| path.starts_with(dir));
+        (self.is_store_hung && matches!(job, Job::Remote(..)))
+            || self.hung_dirs.iter().any(|(of, dir)| *of == id && is_on(dir))
     }
 
     pub fn finish_new_logs(&mut self) {
@@ -378,6 +393,7 @@ impl Cluster {
             Work::Job(job @ (Job::Read(_) | Job::ColdReads(_) | Job::Truncate(_) | Job::Clean(_) | Job::Write(_))) => {
                 return self.queue.push_back(Event::Run(id, work_id, job));
             }
+            Work::Job(job @ Job::Remote(..)) => return self.queue.push_back(Event::Run(id, work_id, job)),
             Work::Job(job @ Job::CreateLogs(_)) if let Some(delayed) = &mut self.new_logs => {
                 return delayed.push((id, work_id, job));
             }

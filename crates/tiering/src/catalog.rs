@@ -39,7 +39,10 @@ impl Catalog {
             (CopyStarted, DeleteStarted) => return *state = new,
             (CopyFinished, DeleteStarted) => {
                 for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
-                    self.deleted_ends.entry(epoch).and_modify(|end| *end = offsets.end.max(*end)).or_insert(offsets.end);
+                    self.deleted_ends
+                        .entry(epoch)
+                        .and_modify(|end| *end = offsets.end.max(*end))
+                        .or_insert(offsets.end);
                 }
             }
             (DeleteStarted, DeleteFinished) => return drop(self.segments.remove(&id)),

@@ -57,7 +57,8 @@ fn agreed_extent(segment: &Arc<RemoteSegment>, epochs: &[EpochEntry], log_end: O
         Some(theirs.end.min(ours.end)).filter(|end| *end > theirs.start.max(ours.start))
     })?;
     let start = segment.start.max(segment.epochs.first()?.start_offset).max(epochs.first()?.start_offset);
-    let extent = Extent { segment: segment.clone(), offsets: start..end, is_whole: end == segment.end, is_suspect: false };
+    let extent =
+        Extent { segment: segment.clone(), offsets: start..end, is_whole: end == segment.end, is_suspect: false };
     (start < end).then_some(extent)
 }
 
@@ -80,7 +81,8 @@ impl Coverage {
             begun.extend(std::iter::from_fn(|| waiting.next_if(|next| next.offsets.start <= at)));
             begun.retain(|extent: &Extent| extent.offsets.end > at);
             let next_start = waiting.peek().map(|next| next.offsets.start);
-            let rank = |extent: &&Extent| (!extent.is_suspect, extent.is_whole, extent.offsets.end, extent.segment.copied_ms);
+            let rank =
+                |extent: &&Extent| (!extent.is_suspect, extent.is_whole, extent.offsets.end, extent.segment.copied_ms);
             at = match (begun.iter().max_by_key(rank), next_start) {
                 (None, None) => return Coverage(chosen.into()),
                 (None, Some(next_start)) => next_start,

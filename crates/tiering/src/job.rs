@@ -23,7 +23,10 @@ pub enum Job {
     Search(Box<TimeSearch>),
     /// Reads the state from which a follower continues behind `segment`. `replaced` hold the records that the follower has now, if all
     /// of them are in remote storage.
-    Restore { segment: Arc<RemoteSegment>, replaced: Option<Vec<Arc<RemoteSegment>>> },
+    Restore {
+        segment: Arc<RemoteSegment>,
+        replaced: Option<Vec<Arc<RemoteSegment>>>,
+    },
 }
 
 pub enum JobResult {

@@ -21,7 +21,7 @@ use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
-use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, ReadError, RemoteRecords, RetryPolicy, Task, Trouble};
+use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, ReadError, RetryPolicy, Task, Trouble};
 
 /// The segments of one deletion.
 const DELETIONS_MAX: usize = 64;
@@ -67,6 +67,7 @@ pub struct Context<'a> {
     pub may_copy: bool,
     /// A worker is free for a verification or a deletion.
     pub may_maintain: bool,
+    pub may_roll: bool,
     pub custom_bytes_max: usize,
     pub retry: RetryPolicy,
     pub planted: PlantedFaults,
@@ -75,15 +76,21 @@ pub struct Context<'a> {
 
 pub enum Step {
     /// [`TieredPartition::on_job_done`] follows.
-    Run(Task, Job),
+    Run(Job),
     /// [`TieredPartition::on_published`] follows once the catalog has the records.
     Publish(Vec<MetadataRecord>),
     /// The task has work and no worker.
     Wait(Task),
     /// See [`Log::expire_remote_head`].
-    MoveStart { offset: Offset, size: u64 },
+    MoveStart {
+        offset: Offset,
+        size: u64,
+    },
     /// See [`Log::adopt_remote_epochs`].
-    AdoptEpochs { epochs: Vec<EpochEntry>, end: Offset },
+    AdoptEpochs {
+        epochs: Vec<EpochEntry>,
+        end: Offset,
+    },
     /// See [`Log::reclaim_remote_head`].
     Reclaim(Offset),
     Offload(Offset),
@@ -102,7 +109,11 @@ enum Activity {
     /// The segment lacks what only its batches tell.
     Exporting(RemoteSegment),
     /// The start of the copy is being published, or is in the catalog already.
-    Announcing { segment: Arc<RemoteSegment>, source: Box<ExportedSegment>, is_published: bool },
+    Announcing {
+        segment: Arc<RemoteSegment>,
+        source: Box<ExportedSegment>,
+        is_published: bool,
+    },
     Uploading(Arc<RemoteSegment>),
     Verifying(Uuid, Depth),
     Deleting(Vec<Arc<RemoteSegment>>),
@@ -180,7 +191,10 @@ impl TieredPartition {
     fn coverage(&mut self, log: &Log) -> Coverage {
         let (cached, epochs, version) = (&mut self.cached, log.epochs().entries(), Some(self.catalog.version()));
         let log_end = log.end_offset();
-        if cached.catalog_version != version || cached.epochs != epochs || cached.log_end != log_end.min(cached.segments_end) {
+        if cached.catalog_version != version
+            || cached.epochs != epochs
+            || cached.log_end != log_end.min(cached.segments_end)
+        {
             let finished = || self.catalog.segments(CopyFinished);
             let segments_end = finished().map(|segment| segment.end).max().unwrap_or_default();
             let coverage = Coverage::new(finished(), &self.suspects, epochs, log_end);
@@ -224,7 +238,8 @@ impl TieredPartition {
         let (local, coverage) = (replica.log.local_segments(), self.coverage(replica.log));
         let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
         let may_expire = replica.is_leader && cx.may_delete;
-        let expired = || retention.new_start().filter(|_| may_expire).map(|(offset, size)| Step::MoveStart { offset, size });
+        let expired =
+            || retention.new_start().filter(|_| may_expire).map(|(offset, size)| Step::MoveStart { offset, size });
         if let Some(step) = self.mend_head(replica.log, &coverage).or_else(expired) {
             return Some(step);
         }
@@ -236,7 +251,11 @@ impl TieredPartition {
             let step = match task {
                 Task::Verify => self.offload(replica, &local, &coverage, cx),
                 Task::Delete => {
-                    let unused = if may_expire { self.unused_segments(replica.log, &coverage, &retention, cx) } else { Vec::new() };
+                    let unused = if may_expire {
+                        self.unused_segments(replica.log, &coverage, &retention, cx)
+                    } else {
+                        Vec::new()
+                    };
                     self.delete(unused, replica.is_leader, cx)
                 }
                 Task::Copy => self.copy(key, replica, &local, &coverage, cx),
@@ -272,19 +291,29 @@ impl TieredPartition {
     /// Deletes the local segments that the local retention no longer keeps, or whose records no replica has intact.
     // DIFFERS: Kafka deletes a local segment once the metadata list a copy. Here each replica checks the copy's objects first, and the
     // leader has read all its batches.
-    fn offload(&mut self, replica: &Replica<'_>, local: &[LocalSegment], coverage: &Coverage, cx: &Context<'_>) -> Option<Step> {
+    fn offload(
+        &mut self,
+        replica: &Replica<'_>,
+        local: &[LocalSegment],
+        coverage: &Coverage,
+        cx: &Context<'_>,
+    ) -> Option<Step> {
         let (log, policy, start) = (replica.log, replica.policy, replica.log.local_start());
         let expired = &local[..if policy.copies { policy.local.count_exceeding(local, cx.now.wall_ms) } else { 0 }];
         let committed = expired.iter().take_while(|segment| segment.offsets.end <= replica.high_watermark);
-        if expired.len() == local.len() && committed.clone().count() == local.len() && local.last()?.size > 0 {
+        if cx.may_roll && committed.clone().count() == local.len() && local.last()?.size > 0 {
             return Some(Step::Roll);
         }
         let lost = log.first_lost_offsets();
         let lost_end = lost.map(|lost| log.segment_end(lost.end - 1).min(replica.high_watermark));
-        let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end).filter(|end| *end > start);
+        let ends =
+            committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end).filter(|end| *end > start);
         let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
-        let (verified_end, whole_end) = (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
-        let lost_end = lost_end.map(|end| end.min(whole_end)).filter(|end| log.first_lost_offsets().is_some_and(|lost| lost.start < *end));
+        let (verified_end, whole_end) =
+            (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
+        let lost_end = lost_end
+            .map(|end| end.min(whole_end))
+            .filter(|end| log.first_lost_offsets().is_some_and(|lost| lost.start < *end));
         let ends = ends.chain(lost_end).filter(|end| *end > start && *end <= whole_end);
         if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
             return Some(Step::Offload(end));
@@ -309,17 +338,26 @@ impl TieredPartition {
         let is_deep = extent.is_suspect || lost_end.is_some() || (replica.is_leader && !self.read_back.contains(&id));
         let depth = if is_deep { Depth::Batches } else { Depth::Objects };
         self.activity = Activity::Verifying(id, depth);
-        Some(Step::Run(Task::Verify, Job::Verify(extent.segment.clone(), depth)))
+        Some(Step::Run(Job::Verify(extent.segment.clone(), depth)))
     }
 
     /// The segments that a leader may delete.
-    fn unused_segments(&self, log: &Log, coverage: &Coverage, retention: &Retention<'_>, cx: &Context<'_>) -> Vec<Arc<RemoteSegment>> {
+    fn unused_segments(
+        &self,
+        log: &Log,
+        coverage: &Coverage,
+        retention: &Retention<'_>,
+        cx: &Context<'_>,
+    ) -> Vec<Arc<RemoteSegment>> {
         let start = log.log_start_offset();
         let used: BTreeSet<Uuid> = coverage.from(start).iter().map(|extent| extent.segment.id).collect();
-        let may_go = |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
-        let finished = self.catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id) && may_go(segment));
+        let may_go =
+            |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
+        let finished =
+            self.catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id) && may_go(segment));
         // An earlier leader may still finish its copy, so that goes only once another one has the same records.
-        let is_replaced = |segment: &RemoteSegment| coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end;
+        let is_replaced =
+            |segment: &RemoteSegment| coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end;
         let abandoned = self.catalog.segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
         let mut unused: Vec<_> = finished.chain(abandoned).cloned().collect();
         unused.sort_by_key(|segment| segment.start);
@@ -340,8 +378,8 @@ impl TieredPartition {
         }
         let all = self.catalog.segments(CopyFinished).chain(self.catalog.segments(CopyStarted)).cloned().collect();
         Some(match (self.delete(all, true, cx)?, topic) {
-            (Step::Run(task, Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.catalog.len() => {
-                Step::Run(task, Job::DeleteAll(last, topic, key))
+            (Step::Run(Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.catalog.len() => {
+                Step::Run(Job::DeleteAll(last, topic, key))
             }
             (step, _) => step,
         })
@@ -372,7 +410,7 @@ impl TieredPartition {
             return Some(Step::Wait(Task::Delete));
         }
         self.activity = Activity::Deleting(segments.clone());
-        Some(Step::Run(Task::Delete, Job::Delete(segments)))
+        Some(Step::Run(Job::Delete(segments)))
     }
 
     fn copy(
@@ -387,7 +425,8 @@ impl TieredPartition {
         let position = coverage.reach(log.local_start(), Extent::is_sound);
         let due = &local[..policy.copy_lag.count_exceeding(local, cx.now.wall_ms)];
         let next = due.iter().find(|segment| segment.offsets.contains(&position) && segment.is_sealed);
-        let next = next.filter(|next| replica.is_leader && policy.copies && next.offsets.end <= replica.last_stable_offset);
+        let next =
+            next.filter(|next| replica.is_leader && policy.copies && next.offsets.end <= replica.last_stable_offset);
         let Some(LocalSegment { offsets, size, .. }) = next else {
             self.troubles.clear(Task::Copy);
             return None;
@@ -400,7 +439,9 @@ impl TieredPartition {
         let Some(export) = export else {
             let why = match log.epochs().epoch_at(position) {
                 Some(_) => "waits for a repair of the log",
-                None => "has messages of format 0 or 1, which cannot be tiered; the copies resume once they have expired",
+                None => {
+                    "has messages of format 0 or 1, which cannot be tiered; the copies resume once they have expired"
+                }
             };
             let message = format!("the segment at offset {} {why}", offsets.start);
             self.fail(Task::Copy, StoreError::new(ErrorKind::Source, message), cx);
@@ -424,7 +465,7 @@ impl TieredPartition {
             custom: None,
             may_have_aborts: true,
         });
-        Some(Step::Run(Task::Copy, Job::Export(export)))
+        Some(Step::Run(Job::Export(export)))
     }
 
     fn begin_upload(&mut self, duty: &Duty<'_>) -> Option<Step> {
@@ -434,7 +475,7 @@ impl TieredPartition {
             return self.publish(vec![MetadataRecord::update(&segment, DeleteStarted)]);
         }
         self.activity = Activity::Uploading(segment.clone());
-        Some(Step::Run(Task::Copy, Job::Upload(segment, source)))
+        Some(Step::Run(Job::Upload(segment, source)))
     }
 
     /// Kafka can lose sight of a successor's segment if an earlier leader finishes an overlapping one late.
@@ -461,7 +502,9 @@ impl TieredPartition {
     /// Takes the result of a [`Step::Run`], and returns the steps that follow from it.
     pub fn on_job_done(&mut self, result: JobResult, duty: &Duty<'_>, cx: &mut Context<'_>) -> Vec<Step> {
         match (std::mem::take(&mut self.activity), result) {
-            (Activity::Exporting(segment), JobResult::Export(result)) => return self.on_exported(segment, result, duty, cx),
+            (Activity::Exporting(segment), JobResult::Export(result)) => {
+                return self.on_exported(segment, result, duty, cx);
+            }
             (Activity::Uploading(segment), JobResult::Upload(result)) => {
                 return self.on_uploaded(&segment, result, duty, cx).into_iter().collect();
             }
@@ -538,7 +581,8 @@ impl TieredPartition {
                 self.troubles.clear(Task::Copy);
                 self.verified.insert(segment.id);
                 self.read_back.insert(segment.id);
-                return self.publish(vec![MetadataRecord::update(&RemoteSegment { custom, ..segment.clone() }, CopyFinished)]);
+                return self
+                    .publish(vec![MetadataRecord::update(&RemoteSegment { custom, ..segment.clone() }, CopyFinished)]);
             }
             Ok(_) => {}
             Err(error) => self.fail(Task::Copy, error, cx),
@@ -566,14 +610,6 @@ impl TieredPartition {
         Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start: log.local_start(), markers })))
     }
 
-    /// Returns whether the records still belong to the log.
-    pub fn on_read(&mut self, log: &Log, records: &RemoteRecords) -> bool {
-        let last = records.headers.last().map(|last| (last.last_offset(), last.partition_leader_epoch));
-        last.is_some_and(|(offset, _)| {
-            offset < log.end_offset() && log.epochs().epoch_at(offset) == epoch_at(&records.segment.epochs, offset)
-        })
-    }
-
     /// The next read tries another copy of a lost segment, if there is one.
     pub fn on_read_failed(&mut self, failure: &ReadError) {
         failure.lost.into_iter().for_each(|id| self.set_suspect(id, true));
@@ -588,10 +624,15 @@ impl TieredPartition {
     /// Returns `None` if that result stands.
     pub fn search(&mut self, log: &Log, timestamp: Option<i64>, local: Option<TimestampOffset>) -> Option<Job> {
         let coverage = self.coverage(log);
-        let head = coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
-        let largest = || head.clone().map(|extent| extent.segment.max_timestamp).chain(local.map(|found| found.timestamp)).max();
+        let head =
+            coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
+        let largest =
+            || head.clone().map(|extent| extent.segment.max_timestamp).chain(local.map(|found| found.timestamp)).max();
         let timestamp = timestamp.or_else(largest)?;
-        let clip = |extent: &Extent| Extent { offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()), ..extent.clone() };
+        let clip = |extent: &Extent| Extent {
+            offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()),
+            ..extent.clone()
+        };
         let candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= timestamp).map(clip).collect();
         (!candidates.is_empty()).then(|| Job::Search(Box::new(TimeSearch { timestamp, candidates, local })))
     }
@@ -599,15 +640,19 @@ impl TieredPartition {
     /// The segments behind which a follower can continue if its leader's segments begin at `local_start`, the best one last. Only the
     /// leader knows which of them belong to its log.
     pub fn restore_points(&self, local_start: Offset) -> Vec<Arc<RemoteSegment>> {
-        let mut points: Vec<_> = self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
-        points.sort_by_key(|of| std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms))));
+        let mut points: Vec<_> =
+            self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
+        points.sort_by_key(|of| {
+            std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms)))
+        });
         points
     }
 
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {
         let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
         let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
-        let replaced = coverage.gaps(local.clone()).is_empty().then(|| extents.map(|extent| extent.segment.clone()).collect());
+        let replaced =
+            coverage.gaps(local.clone()).is_empty().then(|| extents.map(|extent| extent.segment.clone()).collect());
         Job::Restore { segment, replaced }
     }
 

@@ -38,6 +38,14 @@ pub struct RemoteRecords {
     pub(crate) segment: Arc<RemoteSegment>,
 }
 
+impl RemoteRecords {
+    /// A truncation may have overtaken the read.
+    pub fn belong_to(&self, log: &Log) -> bool {
+        let last = self.headers.last().map(BatchHeader::last_offset).filter(|last| *last < log.end_offset());
+        last.is_some_and(|last| log.epochs().epoch_at(last) == epoch_at(&self.segment.epochs, last))
+    }
+}
+
 pub struct RecordRead {
     pub(crate) query: RecordQuery,
     pub(crate) coverage: Coverage,

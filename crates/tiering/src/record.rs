@@ -30,9 +30,18 @@ pub enum SegmentState {
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub enum MetadataRecord {
     CopyStarted(Arc<RemoteSegment>),
-    Update { topic: String, key: PartitionKey, id: Uuid, custom: Option<Vec<u8>>, state: SegmentState },
+    Update {
+        topic: String,
+        key: PartitionKey,
+        id: Uuid,
+        custom: Option<Vec<u8>>,
+        state: SegmentState,
+    },
     /// The partition's topic was deleted, so all its objects may go.
-    PartitionDeleted { topic: String, key: PartitionKey },
+    PartitionDeleted {
+        topic: String,
+        key: PartitionKey,
+    },
 }
 
 /// The partition of `__remote_log_metadata` that has a partition's records. It follows from Java's hash codes.
@@ -79,7 +88,12 @@ impl MetadataRecord {
                 })
             }
             MetadataRecord::PartitionDeleted { topic, .. } => frame(&RemotePartitionDeleteMetadataRecord {
-                topic_id_partition: deleted::TopicIdPartitionEntry { name: topic.into(), id, partition, ..Default::default() },
+                topic_id_partition: deleted::TopicIdPartitionEntry {
+                    name: topic.into(),
+                    id,
+                    partition,
+                    ..Default::default()
+                },
                 broker_id: broker.0,
                 event_timestamp_ms: now_ms,
                 remote_partition_delete_state: PARTITION_MARKED,
@@ -94,9 +108,8 @@ impl MetadataRecord {
         let [frame, kind, version] = [reader.uvarint().ok()?, reader.uvarint().ok()?, reader.uvarint().ok()?];
         let (body, version) = (reader.rest(), i16::try_from(version).ok().filter(|_| frame == FRAME_VERSION)?);
         match i16::try_from(kind).ok()? {
-            RemoteLogSegmentMetadataRecord::TYPE => {
-                segment_of(decode_all(body, version).ok()?).map(|segment| MetadataRecord::CopyStarted(Arc::new(segment)))
-            }
+            RemoteLogSegmentMetadataRecord::TYPE => segment_of(decode_all(body, version).ok()?)
+                .map(|segment| MetadataRecord::CopyStarted(Arc::new(segment))),
             RemoteLogSegmentMetadataUpdateRecord::TYPE => {
                 let record: RemoteLogSegmentMetadataUpdateRecord<'_> = decode_all(body, version).ok()?;
                 let updated::RemoteLogSegmentIdEntry { topic_id_partition: of, id, .. } = record.remote_log_segment_id;
@@ -131,7 +144,11 @@ fn started_record(segment: &RemoteSegment) -> RemoteLogSegmentMetadataRecord<'_>
         ..Default::default()
     };
     RemoteLogSegmentMetadataRecord {
-        remote_log_segment_id: added::RemoteLogSegmentIdEntry { topic_id_partition, id: segment.id, ..Default::default() },
+        remote_log_segment_id: added::RemoteLogSegmentIdEntry {
+            topic_id_partition,
+            id: segment.id,
+            ..Default::default()
+        },
         start_offset: segment.start.0,
         end_offset: segment.end.0 - 1,
         broker_id: segment.broker.0,

@@ -26,6 +26,7 @@ const EDGES: &[(&str, &[&str])] = &[
     // L2: the state machines, which do not depend on each other.
     ("raft", &["faults", "protocol", "storage"]),
     ("replication", &["faults", "protocol", "storage"]),
+    ("tiering", &["faults", "protocol", "storage", "remote"]),
     ("coordinator", &["faults", "protocol"]),
     // L3: the Node.
     (
@@ -39,18 +40,20 @@ const EDGES: &[(&str, &[&str])] = &[
             "metadata",
             "raft",
             "replication",
+            "remote",
+            "tiering",
             "coordinator",
             "chronicle",
             "testing",
         ],
     ),
     // In-process clusters for tests, including the broker's own.
-    ("testing", &["protocol", "extremes", "security", "storage", "metadata", "broker"]),
+    ("testing", &["protocol", "extremes", "security", "storage", "remote", "metadata", "broker"]),
     // L4: the programs, and the crates that only they use.
     ("tls", &["text"]),
     ("credentials", &["security", "text", "tls"]),
     ("stores", &["metadata", "remote"]),
-    ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials"]),
+    ("server", &["protocol", "security", "storage", "metadata", "broker", "tls", "credentials", "stores"]),
     (
         "tools",
         &[

@@ -57,6 +57,8 @@ pub(crate) struct ActiveController {
     contacted_by: BTreeSet<NodeId>,
     /// Brokers may not have found the new controller before this time.
     discovery_end_ms: Option<i64>,
+    /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
+    unclean_elections: u64,
     planted: PlantedFaults,
     outcomes: Vec<Outcome>,
 }
@@ -64,6 +66,14 @@ pub(crate) struct ActiveController {
 impl ActiveController {
     pub fn new(planted: PlantedFaults) -> Self {
         Self { planted, ..Self::default() }
+    }
+
+    pub fn unclean_elections(&self) -> u64 {
+        self.unclean_elections
+    }
+
+    pub fn count_unclean_elections(&mut self, replayed: u64) {
+        self.unclean_elections += replayed;
     }
 
     /// All counts are zero unless this node is the active controller.

@@ -2,6 +2,7 @@
 
 use std::io;
 use std::path::Path;
+use std::sync::Arc;
 
 use metadata::config::Trial;
 use protocol::Offset;
@@ -104,6 +105,8 @@ pub enum Job {
     /// It can take as much, and so takes turns with the validations.
     EncodeDeadLetters(DeadLetterEncoding),
     Match(Box<PatternMatch>),
+    /// It may wait for the object store for minutes. The node limits how many run at once.
+    Remote(Arc<remote::SegmentStore>, Box<tiering::Job>),
     /// Derives the SCRAM credential of a delegation token.
     DeriveCredential(Box<CredentialWork>),
     /// Computes this node's proof in a SCRAM login.
@@ -142,6 +145,7 @@ pub enum Output {
     Validate(Box<BatchValidation>),
     DeadLetters(EncodedDeadLetters),
     Match(Option<Vec<String>>),
+    Remote(Box<tiering::JobResult>),
     Credential(Box<(CredentialWork, Credential)>),
     ScramProof(Box<Answered>),
     /// The error is shown to the client that asked for the change.
@@ -224,6 +228,7 @@ impl Job {
             }
             Job::EncodeDeadLetters(work) => Output::DeadLetters(work()),
             Job::Match(work) => Output::Match(work.run()),
+            Job::Remote(store, job) => Output::Remote(Box::new(job.run(&store))),
             Job::DeriveCredential(work) => {
                 let credential = work.run();
                 Output::Credential(Box::new((*work, credential)))

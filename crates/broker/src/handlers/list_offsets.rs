@@ -99,7 +99,11 @@ fn begin_searches(call: &Call<'_>, body: &[u8], request: &ListOffsetsRequest<'_>
     }
     let has_any = !queries.is_empty();
     if has_any {
-        replicas.search_for(queries.into_iter().collect(), call.cx, body, call.world.now);
+        let timeout_ms = match request.timeout_ms {
+            1.. => i64::from(request.timeout_ms),
+            _ => call.world.config.remote_list_offsets_request_timeout_ms,
+        };
+        replicas.search_for(queries.into_iter().collect(), call.cx, body, timeout_ms, call.world.now);
     }
     has_any
 }
@@ -115,7 +119,7 @@ fn offset_for(
 ) -> Result<Option<TimestampOffset>, ErrorCode> {
     match timestamp {
         // KIP-1005 and KIP-1023: these offsets do not exist without tiered storage.
-        -5 | -6 => return Ok(None),
+        -5 | -6 if !call.world.config.remote_log_storage_system_enable => return Ok(None),
         ..-6 => return Err(ErrorCode::UnsupportedVersion),
         _ => {}
     }
@@ -132,6 +136,8 @@ fn offset_for(
         -2 => TimestampQuery::Earliest,
         list_offsets_timestamp::MAX_TIMESTAMP => TimestampQuery::MaxTimestamp(found()?),
         -4 => TimestampQuery::EarliestLocal,
+        list_offsets_timestamp::LATEST_TIERED => TimestampQuery::LatestTiered,
+        list_offsets_timestamp::EARLIEST_PENDING_UPLOAD => TimestampQuery::EarliestPendingUpload,
         _ => TimestampQuery::At(found()?),
     };
     partition.offset_for(query, isolation, leader_epoch, from_any_replica)

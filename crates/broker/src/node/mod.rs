@@ -57,11 +57,11 @@ mod outcomes;
 mod overflow;
 mod publish;
 mod recording;
+mod remote_logs;
 mod requests;
 mod shares;
 mod start;
 mod stop;
-mod streams_topics;
 mod thread;
 mod turn_schedule;
 mod work;
@@ -95,6 +95,7 @@ use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
 use crate::registration::Registration;
+use crate::remote_logs::RemoteLogs;
 use crate::replicas::Replicas;
 use crate::request_holds::RequestHolds;
 use crate::share_partitions::SharePartitions;
@@ -138,6 +139,7 @@ pub struct Node {
     replicas: Replicas,
     coordinators: Coordinators,
     shares: SharePartitions,
+    remote_logs: RemoteLogs,
     topic_creation: AutoTopicCreation,
     holds: RequestHolds,
     long_responses: LongResponses,
@@ -156,8 +158,6 @@ pub struct Node {
     /// A pause uses the first one.
     threads: Vec<Padded<Mutex<ThreadState>>>,
     deferred: Queue<Deferred>,
-    /// The number of leaders elected outside the ISR, as far back as the metadata log goes.
-    unclean_elections: u64,
     shutdown: Shutdown,
     has_failed: bool,
 }
@@ -383,6 +383,7 @@ impl Node {
             busy |= self.drive_controller(now);
             busy |= self.drain_loopback(now);
             busy |= self.drive_broker(now);
+            busy |= self.remote_logs.next_deadline() <= now.mono_ms && self.drive_remote_logs(now);
             busy |= self.shares.is_active() && self.drive_shares(now);
             busy |= self.drive_coordinators(now);
             busy |= self.drive_forwarder(now);
@@ -451,7 +452,7 @@ impl Node {
         at = at.min(self.gateway.next_deadline()).min(self.holds.next_deadline());
         at = at.min(self.peers.next_deadline()).min(self.recorder.next_deadline());
         at = at.min(self.health.next_deadline()).min(self.shares.next_deadline());
-        at.min(self.long_responses.next_deadline()).min(self.shutdown_deadline())
+        at.min(self.remote_logs.next_deadline()).min(self.long_responses.next_deadline()).min(self.shutdown_deadline())
     }
 
     pub fn take_effects(&self) -> Vec<Effect> {

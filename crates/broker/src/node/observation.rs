@@ -149,7 +149,7 @@ impl Node {
     pub fn cluster_status(&self) -> ClusterStatus {
         let mut status = ClusterStatus {
             topics: self.image.topics.len(),
-            unclean_elections: self.unclean_elections,
+            unclean_elections: self.controller.unclean_elections(),
             ..ClusterStatus::default()
         };
         for partition in self.image.topics.values().flat_map(|topic| topic.partitions.values()) {

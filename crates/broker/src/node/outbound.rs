@@ -8,7 +8,8 @@ use std::collections::BTreeMap;
 use protocol::api::ApiKey;
 use protocol::codec::decode_all;
 use protocol::error::ErrorCode;
-use protocol::header::decode_response_header;
+use protocol::header::{decode_response_header, encode_request};
+use protocol::messages::{CreateTopicsResponse, EnvelopeResponse};
 use protocol::time::Now;
 use protocol::wire::{DecodeError, Reader, Uuid};
 use protocol::{NodeId, PartitionKey};
@@ -22,7 +23,7 @@ use crate::coordinators::CoordinatorOp;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId, Reply};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
-use crate::{peers, registration, replicas};
+use crate::{peers, registration, remote_logs, replicas};
 
 /// A shorter heartbeat interval does not make a busy controller faster.
 const HEARTBEAT_TIMEOUT_MIN_MS: i64 = 1_000;
@@ -50,6 +51,7 @@ pub(super) enum Pending {
     Digest,
     /// A share partition waits with the operation that has this id.
     DeadLetters(u64),
+    RemoteLogs(remote_logs::Request),
     Peer(peers::Question),
     /// `/can-stop` asks whether this broker answers.
     StopCheck(NodeId),
@@ -257,6 +259,7 @@ impl Node {
             Pending::DeadLetters(id) => {
                 self.shares.on_dead_letters_produced(id, Some((version, body)), &world!(self, now))
             }
+            Pending::RemoteLogs(of) => self.remote_logs.on_response(of, Some((version, body)), &world!(self, now)),
             Pending::Peer(question) => self.peers.on_answer(question, (version, body), now),
         }
     }
@@ -274,6 +277,7 @@ impl Node {
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, None, now),
             Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),
             Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),
+            Pending::RemoteLogs(of) => self.remote_logs.on_response(of, None, &world!(self, now)),
             Pending::Peer(question) => self.peers.on_failure(question, failure, now),
         }
     }
@@ -334,6 +338,49 @@ impl Node {
             ControllerRequest::MetadataBarrier => self.holds.on_barrier_response(None, now),
             ControllerRequest::Forward(forward) => self.forwarder.retry_later(forward, now),
         }
+    }
+}
+
+/// Every controller since Kafka 2.8 knows this version.
+const CREATE_TOPICS_VERSION: i16 = 7;
+
+impl Node {
+    /// The CreateTopics request of a streams group travels like a client's forwarded request, so the controller applies the member's
+    /// permissions and quota.
+    pub(super) fn create_streams_topics(&mut self, now: Now) {
+        let Some((creation, request, requester)) = self.topic_creation.streams.take_request() else { return };
+        let purpose = |is_enveloped| ControllerRequest::StreamsTopics { creation, is_enveloped };
+        let Some(client) = requester else {
+            return self.send_to_controller(purpose(false), Outgoing::new(request), now);
+        };
+        let frame = encode_request(ApiKey::CreateTopics, CREATE_TOPICS_VERSION, 0, Some("streams-groups"), &request);
+        let frame = frame.expect("the names and configs of a heartbeat fit the same fields of CreateTopics");
+        let request = frame.get(4..).expect("a frame begins with its length");
+        if self.controller.is_active() {
+            let pending = Pending::Controller(purpose(false));
+            self.dispatch_own(pending, Some(&client), request, now).expect("this node can read its own CreateTopics");
+        } else {
+            self.send_to_controller(purpose(true), Outgoing::new(client.envelope(request.to_vec())), now);
+        }
+    }
+
+    fn on_streams_topics_created(
+        &mut self,
+        creation: &Creation,
+        is_enveloped: bool,
+        (version, body): (i16, &[u8]),
+        now: Now,
+    ) {
+        let envelope = is_enveloped.then(|| decode_all::<EnvelopeResponse<'_>>(body, version).unwrap_or_default());
+        let response: Option<CreateTopicsResponse<'_>> = match &envelope {
+            None => decode_all(body, version).ok(),
+            Some(envelope) => {
+                let mut reader = Reader::new(envelope.response_data.as_deref().unwrap_or_default());
+                let header = decode_response_header(&mut reader, ApiKey::CreateTopics, CREATE_TOPICS_VERSION);
+                header.and_then(|_| decode_all(reader.rest(), CREATE_TOPICS_VERSION)).ok()
+            }
+        };
+        self.topic_creation.streams.end(creation, response.as_ref(), now);
     }
 }
 

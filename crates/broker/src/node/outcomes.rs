@@ -83,12 +83,18 @@ impl Node {
                     wait.reply.respond(&FetchResponse { error_code, session_id, ..Default::default() }),
                 );
             }
-            replicas::Outcome::Read(Reader::Offsets { cx, body }, results) => {
+            replicas::Outcome::Read(Reader::Offsets { cx, body, .. }, results) => {
                 self.resume_list_offsets(&cx, &body, results, now)
             }
             replicas::Outcome::Read(Reader::Shard(key), results) => self.coordinators.on_read(key, results),
             replicas::Outcome::Read(Reader::SharePartition(id), results) => {
                 self.shares.on_read(id, results, &world!(self, now))
+            }
+            replicas::Outcome::RemoteRead(read) => {
+                self.remote_logs.begin_read(read, &mut self.replicas, &world!(self, now))
+            }
+            replicas::Outcome::MovedToRemote(key) => {
+                self.remote_logs.begin_restore(key, &self.replicas, &world!(self, now))
             }
             replicas::Outcome::QuarantineRead(to, result) => self.reply(to, quarantine::on_read(to, result)),
             replicas::Outcome::Strays(to, result) => self.reply(to, disasters::on_strays_listed(to, result)),

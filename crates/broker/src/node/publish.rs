@@ -42,6 +42,7 @@ impl Node {
         if self.has_failed {
             return;
         }
+        self.remote_logs.compare_clocks(self.quorum.applied_time(), now);
         if self.delta.everything || !self.delta.brokers.is_empty() {
             self.peers.monitors_mut().update(&world!(self, now));
             self.health.hurry(now);
@@ -58,7 +59,7 @@ impl Node {
     /// Nothing is published before this broker's registration is in the image. Earlier records describe a previous
     /// incarnation, and acting on them could make the broker lead in a stale epoch.
     fn publish(&mut self, now: Now) {
-        self.unclean_elections += std::mem::take(&mut self.delta.unclean_elections);
+        self.controller.count_unclean_elections(std::mem::take(&mut self.delta.unclean_elections));
         let incarnation = self.registration.broker_mut().map(|broker| broker.incarnation);
         if self.delta.everything && incarnation.is_some_and(|incarnation| self.is_of_other_history(incarnation)) {
             self.replicas.mark_metadata_unconfirmed(&self.config);
@@ -126,6 +127,7 @@ impl Node {
         }
         self.replicas.apply_configs(delta, self.concerns_settings(delta), &world!(self, now));
         self.replicas.apply_brokers(delta);
+        self.remote_logs.apply_delta(delta, &self.replicas, &world!(self, now));
         self.shares.apply_delta(delta, &world!(self, now));
         if delta.features_changed || delta.brokers.contains(&self.config.node_id) {
             self.registration.check_broker(&self.replicas, &world!(self, now));

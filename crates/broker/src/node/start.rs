@@ -29,6 +29,7 @@ use crate::quorum::MetadataQuorum;
 use crate::random::random_uuid;
 use crate::recorder::Recorder;
 use crate::registration::Registration;
+use crate::remote_logs::RemoteLogs;
 use crate::replicas::{Directories, Replicas};
 use crate::share_partitions::SharePartitions;
 
@@ -107,6 +108,7 @@ impl Node {
             replicas: Replicas::new(&config, directories, rng.fork(), planted, now),
             coordinators: Coordinators::new(&config, rng.fork(), planted, now),
             shares: SharePartitions::new(planted.share_partitions),
+            remote_logs: RemoteLogs::new(&config, fastrand::Rng::with_seed(!seed), planted.tiering, now),
             topic_creation: Default::default(),
             holds: Default::default(),
             long_responses: Default::default(),
@@ -117,7 +119,6 @@ impl Node {
             stop_check: Default::default(),
             overflow: Default::default(),
             schedule: super::TurnSchedule::default(),
-            unclean_elections: 0,
             recorder,
             threads: vec![Default::default()],
             deferred: Queue::default(),

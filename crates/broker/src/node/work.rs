@@ -36,6 +36,7 @@ pub(super) enum Task {
     Validation(Box<DeferredProduce>),
     /// The id of the share partitions' operation.
     DeadLetters(u64),
+    RemoteLogs(crate::remote_logs::JobOf),
     Subscription(Box<coordinator::RegexQuery>),
     ListTransactions(Box<UnfilteredList>),
 }
@@ -174,6 +175,9 @@ impl Node {
             (Task::DiskTest, Output::Flush(result)) => self.health.on_disk_tested(result.is_ok(), now),
             (Task::Validation(request), Output::Validate(work)) => self.on_validation_step(request, work, now),
             (Task::DeadLetters(id), Output::DeadLetters(batch)) => self.shares.on_dead_letters_encoded(id, batch),
+            (Task::RemoteLogs(of), Output::Remote(result)) => {
+                self.remote_logs.on_job_done(of, *result, &mut self.replicas, &world!(self, now));
+            }
             (Task::Subscription(query), Output::Match(topics)) => {
                 self.coordinators.on_regex_matched(&query, topics, &world!(self, now));
                 self.on_match_done(now);

@@ -78,7 +78,12 @@ impl Peers {
         // A broker's listeners need not be reachable from every node that probes it.
         if matches!(
             peer.purpose,
-            Purpose::Probe | Purpose::Handover | Purpose::Repair | Purpose::Comparison | Purpose::StopCheck
+            Purpose::Probe
+                | Purpose::Handover
+                | Purpose::Repair
+                | Purpose::Comparison
+                | Purpose::StopCheck
+                | Purpose::RemoteLogs
         ) {
             return;
         }
@@ -176,6 +181,7 @@ fn report_failure(
         | Purpose::Repair
         | Purpose::Comparison
         | Purpose::StopCheck
+        | Purpose::RemoteLogs
         | Purpose::ShareState => {
             tracing::warn!(
                 broker = broker.map(|id| id.0),

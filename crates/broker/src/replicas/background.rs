@@ -16,7 +16,7 @@ use storage::compare::{DigestRefusal, DigestRequest};
 use storage::disposal::Deletion;
 use storage::quarantine::Entry;
 use storage::rebuild::{Rebuild, RebuildStep};
-use storage::{CleanStep, CleanWork, StorageError};
+use storage::{CleanStep, CleanWork, Log, StorageError};
 
 use super::dirs::DirFailure;
 use super::following::truncation;
@@ -147,6 +147,21 @@ impl Replicas {
         self.handle_failures(failures, world);
         // The next segment may have expired too.
         retention::read_oldest_segments(&changed_logs, &mut self.table, &mut self.reads, &mut self.outcomes, world);
+    }
+
+    /// Changes the start of a log or rolls it, for tiered storage.
+    pub fn change_log(
+        &mut self,
+        key: PartitionKey,
+        change: &dyn Fn(&mut Log) -> Result<(), StorageError>,
+        world: &World<'_>,
+    ) {
+        let Some(partition) = self.table.partition_mut(key) else { return };
+        let failure = partition.move_log_start(change).err();
+        self.purgatory.touch(key);
+        self.fetchers.sync(key, &self.table);
+        self.handle_failures(failure, world);
+        self.check_damage(key, world);
     }
 
     pub(super) fn poll_cleaner(&mut self, world: &World<'_>) {

@@ -101,7 +101,7 @@ fn throttled_moves(replica: &Replica, rates: [Option<RateLimit>; 3], world: &Wor
     let copying = copying.filter(|id| !state.removing.contains(id));
     // The estimate assumes records of equal size.
     let bytes_after = |offset: Offset| {
-        let (start, end) = (log.log_start_offset(), log.end_offset());
+        let (start, end) = (log.local_start(), log.end_offset());
         (log.size_bytes() as f64 * (end - offset.max(start)).max(0) as f64 / (end - start).max(1) as f64) as i64
     };
     let unsent = copying

@@ -11,7 +11,7 @@ use storage::ReadAnswer;
 use super::agenda::{reuse, take_distinct};
 use super::fetch::cold_reads::{ReadResults, STALLED_READ_MS};
 use super::fetch::fetch_plan::LoadedFetch;
-use super::fetch::read_queue::ReadQueries;
+use super::fetch::read_queue::{ReadQueries, ReadQuery};
 use super::following::fetchers::FetchInputs;
 use super::{Agenda, AwaitedOffset, DeleteWait, FetchWait, Notice, Outcome, ReadOwner, Replicas, World};
 use crate::authorization::Requester;
@@ -176,7 +176,11 @@ impl Replicas {
             return self.outcomes.push(Outcome::Fetch(wait.into()));
         }
         let client = wait.requester.as_ref().map(Requester::client_key);
-        let (id, _) = self.planner().park(wait, 0, Some(world.now.mono_ms + STALLED_READ_MS));
+        let check_ms = match reads.iter().any(|(_, query)| matches!(query, ReadQuery::Remote(_))) {
+            true => self.reads.remote_wait_end_ms(world),
+            false => world.now.mono_ms + STALLED_READ_MS,
+        };
+        let (id, _) = self.planner().park(wait, 0, Some(check_ms));
         self.reads.read_for_fetch(id, reads, client, &self.table, world.now, &mut self.outcomes);
     }
 

@@ -70,9 +70,9 @@ use upkeep::scrub::ScrubStep;
 
 pub(crate) use agenda::{Agenda, reuse};
 pub(crate) use dirs::Directories;
-pub(crate) use fetch::cold_reads::{ReadOwner, ReadResults, Reader};
+pub(crate) use fetch::cold_reads::{ReadOwner, ReadResults, Reader, RemoteRead};
 pub(crate) use fetch::fetch_plan::ReadyFetch;
-pub(crate) use fetch::read_queue::ReadQuery;
+pub(crate) use fetch::read_queue::{ReadQuery, RemoteQuery};
 pub(crate) use fetch::reading::PartitionRead;
 pub(crate) use fetch::sessions::{FetchSource, Sessions};
 pub(crate) use following::fetchers::FetcherId;
@@ -227,6 +227,14 @@ impl Replicas {
     pub fn led(&mut self, key: PartitionKey) -> Option<(&mut Partition, &TopicConfig)> {
         let replica = self.table.get_mut(key).filter(|r| self.service.is_published() && r.partition.is_leader())?;
         Some(replica.partition_and_config())
+    }
+
+    pub fn partition_and_config(&mut self, key: PartitionKey) -> Option<(&mut Partition, &TopicConfig)> {
+        self.table.get_mut(key).map(Replica::partition_and_config)
+    }
+
+    pub fn topic_with_remote_head(&self) -> Option<String> {
+        self.table.partitions().find(|p| !p.log().remote_head().is_empty()).map(|p| p.topic.clone())
     }
 
     pub fn count_producers(&mut self) {

@@ -75,6 +75,10 @@ pub(crate) enum Outcome {
     FetchRefused(FetchWait, ErrorCode),
     /// The data that another component waited for is in memory.
     Read(Reader, super::ReadResults),
+    /// [`Replicas::on_remote_read`](super::Replicas::on_remote_read) follows.
+    RemoteRead(super::RemoteRead),
+    /// The leader has this follower's next offset only in remote storage.
+    MovedToRemote(PartitionKey),
     /// A worker has read a page of a quarantine entry.
     QuarantineRead(ReplyTo, std::io::Result<Vec<u8>>),
     Strays(ReplyTo, std::io::Result<Vec<chronicle::disasters::StrayInfo>>),

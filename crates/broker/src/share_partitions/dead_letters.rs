@@ -194,17 +194,16 @@ impl SharePartitions {
         // A read returns nothing if a compaction has removed its whole range. Only the next batch proves that.
         let upto = if queue.unreadable_since_ms.is_some() { Offset::MAX } else { end };
         let query = RecordQuery { offset, upto, bytes_max: READ_BYTES, with_aborted: false, with_bytes: true };
-        let Some(read) = log.cold_read(query) else {
+        let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
+        let bytes = (batch_bytes_max.max(READ_BYTES) as usize).max(target.bytes_max).max(queue.large_batch_bytes);
+        let Some(query) = ReadQuery::of(log, query, |read| read.with_batches_up_to(bytes)) else {
             let end = if offset < log.log_start_offset() { log.log_start_offset() } else { end };
             queue.unreadable_since_ms = None;
             return self.encode_dead_letters(key, Originals::Unavailable { end }, world);
         };
-        let batch_bytes_max = topic_config(world.image, world.config, &cached.topic).max_message_bytes.unsigned_abs();
-        let bytes = (batch_bytes_max.max(READ_BYTES) as usize).max(target.bytes_max).max(queue.large_batch_bytes);
         queue.step = Step::Reading;
         // The read holds memory that all groups share, so it must not wait behind a client's fetches. All dead letters share one turn.
-        let read =
-            (OperationKind::ReadDeadLetters(offset), ReadQuery::Prepared(Box::new(read.with_batches_up_to(bytes))));
+        let read = (OperationKind::ReadDeadLetters(offset), query);
         let id = self.begin_read(key, read, ClientKey::default(), replicas, world);
         self.dead_letter_budget.reserve(id, bytes);
     }

@@ -146,8 +146,9 @@ impl LogReader {
 
     /// Counts the bytes from `offset` on, until there are `enough`.
     pub fn readable_bytes(&self, key: PartitionKey, offset: Offset, enough: u64, replicas: &Replicas) -> u64 {
-        let count = |partition: &Partition| {
-            partition.log().bytes_from(offset, partition.readable_end(self.isolation), None, enough)
+        let count = |partition: &Partition| match partition.log().remote_head().contains(&offset) {
+            true => enough,
+            false => partition.log().bytes_from(offset, partition.readable_end(self.isolation), None, enough),
         };
         replicas.get(key).map_or(0, |partition| count(&partition))
     }
@@ -184,6 +185,9 @@ fn read_latest(
     world: &World<'_>,
 ) -> Result<Option<(ReadPlan, Vec<LogBatch>)>, ErrorCode> {
     let partition = replicas.leader_for_reads(key, world.image)?;
+    if wanted.start < partition.log().local_start() {
+        return Ok(None);
+    }
     let end = wanted.end.min(partition.readable_end(isolation));
     let (mut batches, mut total) = (Vec::new(), 0);
     for batch in partition.log().cached_batches(wanted.start).take_while(|batch| batch.base_offset < end) {
@@ -328,13 +332,14 @@ impl SharePartitions {
         let (bytes_max, with_aborted) = (reader.window_bytes, reader.isolation == Isolation::Committed);
         let query =
             RecordQuery { offset: offsets.start, upto: offsets.end, bytes_max, with_aborted, with_bytes: false };
-        let Some(read) = replicas.get(key.0).and_then(|partition| partition.log().cold_read(query)) else { return };
+        let read =
+            |partition: &Partition| ReadQuery::of(partition.log(), query, |read| read.with_headers(counts_records));
+        let Some(query) = replicas.get(key.0).and_then(|partition| read(&partition)) else { return };
         (reader.is_reading, reader.window, *bytes_left) = (true, None, bytes_left.saturating_sub(bytes_max));
         if reader.overtaken_ms.take().is_none_or(|at_ms| world.now.mono_ms - at_ms > DISK_WAIT_MS) {
             reader.read_since_ms = world.now.mono_ms;
         }
         let kind = OperationKind::ReadRecords(reader.isolation);
-        let query = ReadQuery::Prepared(Box::new(read.with_headers(counts_records)));
         self.begin_read(key, (kind, query), self.client_of(key.1, member), replicas, world);
     }
 

@@ -8,10 +8,10 @@ use base64::engine::general_purpose::STANDARD;
 use protocol::error::ErrorCode;
 use protocol::messages::ProduceRequest;
 use protocol::messages::produce_request::{PartitionProduceData, TopicProduceData};
+use protocol::murmur2;
 use protocol::records::{BatchBuilder, BatchSpec};
 use protocol::wire::{Records, Uuid};
 use serde_json::{Value, json};
-use protocol::murmur2;
 use tools::client::{Client, ClientError, Target};
 
 use super::body::Body;

@@ -149,11 +149,13 @@ impl LocalMarkers {
     /// `open` has the first offset of each producer's transaction. Returns the aborted ones, or `None` if an outcome is unknown.
     pub fn aborted(&self, open: &BTreeMap<i64, Offset>) -> io::Result<Option<Vec<AbortedTxn>>> {
         let Some(base) = self.markers.sources.first().map(|source| source.base) else { return Ok(None) };
-        let findings = self.markers.run(&*self.disk, (base, Boundary::start_of(base)), open.keys().copied().collect())?;
+        let findings =
+            self.markers.run(&*self.disk, (base, Boundary::start_of(base)), open.keys().copied().collect())?;
         let outcome = |(&producer_id, &first_offset): (&i64, &Offset)| {
             let finding = findings.get(&producer_id).filter(|finding| finding.holes.is_empty())?;
             let marker = finding.marker.filter(|marker| marker.offset > first_offset)?;
-            let txn = AbortedTxn { producer_id, first_offset, last_offset: marker.offset, last_stable_offset: first_offset };
+            let txn =
+                AbortedTxn { producer_id, first_offset, last_offset: marker.offset, last_stable_offset: first_offset };
             Some(marker.is_abort.then_some(txn))
         };
         Ok(open.iter().map(outcome).collect::<Option<Vec<_>>>().map(|all| all.into_iter().flatten().collect()))

@@ -72,7 +72,9 @@ impl Log {
                 self.keep_unconfirmed_start(checkpoint)?;
             }
             // All records of an idle tiered log can be in remote storage.
-            (_, None) if self.config.may_be_tiered && checkpoint.is_known() => self.keep_unconfirmed_start(checkpoint)?,
+            (_, None) if self.config.may_be_tiered && checkpoint.is_known() => {
+                self.keep_unconfirmed_start(checkpoint)?
+            }
             _ => {}
         }
         self.next_offset = self.next_offset.max(self.log_start);
@@ -109,8 +111,11 @@ impl Log {
     /// truncation would leave it without any. Returns whether the log now agrees with the leader's.
     pub fn adopt_epoch_if_empty(&mut self, leader_end: EpochEnd) -> Result<bool, StorageError> {
         let is_earlier = self.latest_epoch().is_some_and(|latest| leader_end.epoch < latest);
-        let adopts =
-            is_earlier && self.size == 0 && self.remote_head().is_empty() && self.log_start > Offset::ZERO && leader_end.end_offset == self.log_start;
+        let adopts = is_earlier
+            && self.size == 0
+            && self.remote_head().is_empty()
+            && self.log_start > Offset::ZERO
+            && leader_end.end_offset == self.log_start;
         if adopts {
             self.epochs.forget_from(Offset::MIN);
             self.epochs.assign(leader_end.epoch, self.log_start).map_err(|e| self.failed(e))?;

@@ -182,7 +182,8 @@ impl Log {
 }
 
 fn refusal(finding: &str) -> io::Error {
-    let message =
-        format!("{finding}. Move them away if they are another partition's, and delete {ADDED_SEGMENTS_FILE}, which names them");
+    let message = format!(
+        "{finding}. Move them away if they are another partition's, and delete {ADDED_SEGMENTS_FILE}, which names them"
+    );
     io::Error::new(io::ErrorKind::InvalidData, message)
 }

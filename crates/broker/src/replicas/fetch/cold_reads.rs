@@ -8,7 +8,7 @@ use protocol::error::ErrorCode;
 use protocol::time::Now;
 use storage::{ColdRead, ReadAnswer};
 
-use super::read_queue::{ReadQueries, ReadQueue, ReadStep, Turn};
+use super::read_queue::{ReadQueries, ReadQuery, ReadQueue, ReadStep, RemoteQuery, Turn};
 use crate::effect::{ConnId, Job};
 use crate::gateway::Context;
 use crate::limits::{ClientKey, MemoryBudget};
@@ -35,8 +35,8 @@ pub(in crate::replicas) enum Continuation {
 
 /// A reader outside this component.
 pub(crate) enum Reader {
-    /// A ListOffsets request searches for timestamps.
-    Offsets { cx: Context, body: Vec<u8> },
+    /// A ListOffsets request searches for timestamps. The partitions in `remote` continue in remote storage, for at most `timeout_ms`.
+    Offsets { cx: Context, body: Vec<u8>, remote: Vec<(PartitionKey, Option<i64>)>, timeout_ms: i64 },
     /// A coordinator is loading this partition of an internal topic.
     Shard(PartitionKey),
     /// A share partition waits with the operation that has this id.
@@ -61,6 +61,14 @@ pub(crate) struct ReadPart {
     keys: Vec<PartitionKey>,
     /// This is set for a step of a client's reads.
     turn: Option<Turn>,
+}
+
+/// A part of an operation that tiered storage reads.
+pub(crate) struct RemoteRead {
+    operation: u64,
+    pub key: PartitionKey,
+    pub query: RemoteQuery,
+    pub client: ClientKey,
 }
 
 /// The client in whose turn a read runs.
@@ -96,6 +104,8 @@ pub(in crate::replicas) struct ColdReads {
     queues: BTreeMap<usize, ReadQueue>,
     /// The memory of sealed segments' indexes at the last count, and what reads have added since.
     index_bytes: usize,
+    /// Reads have waited for remote storage since this time, and none has brought records.
+    remote_pending_ms: Option<i64>,
 }
 
 impl ColdReads {
@@ -131,7 +141,7 @@ impl ColdReads {
         now: Now,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let (operation, parts) = self.begin_operation(table, reads, then, None);
+        let (operation, parts) = self.add_operation(table, reads, then, None);
         for (dir, reads) in parts {
             self.begin_part(dir, operation, reads, None, now, outcomes);
         }
@@ -157,7 +167,7 @@ impl ColdReads {
                 outcomes,
             );
         }
-        let (operation, parts) = self.begin_operation(table, queries, Continuation::Fetch(id), None);
+        let (operation, parts) = self.begin_operation(table, queries, Continuation::Fetch(id), None, now, outcomes);
         for (dir, queries) in parts {
             self.begin_part(dir, operation, prepare_reads(queries, table), None, now, outcomes);
         }
@@ -172,15 +182,84 @@ impl ColdReads {
         now: Now,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let (operation, parts) = self.begin_operation(table, queries, then, owner);
+        let (operation, parts) =
+            self.begin_operation(table, queries, then, Some(ReadClient { client, owner }), now, outcomes);
         for (dir, queries) in parts {
             self.queues.entry(dir).or_default().add(client, operation, queries);
             self.begin_steps(dir, table, now, outcomes);
         }
     }
 
+    /// Begins the operation's reads of remote storage. Returns its id, and the other queries by directory.
+    fn begin_operation(
+        &mut self,
+        table: &ReplicaTable,
+        mut queries: ReadQueries,
+        then: Continuation,
+        client: Option<ReadClient>,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) -> (u64, BTreeMap<usize, ReadQueries>) {
+        let remote: ReadQueries = queries.extract_if(.., |(_, query)| matches!(query, ReadQuery::Remote(_))).collect();
+        let ReadClient { client, owner } = client.unwrap_or(ReadClient { client: ClientKey::default(), owner: None });
+        let (operation, parts) = self.add_operation(table, queries, then, owner);
+        for (key, query) in remote {
+            let ReadQuery::Remote(query) = query else { continue };
+            self.operations.entry(operation).and_modify(|of| of.parts_left += 1);
+            self.remote_pending_ms.get_or_insert(now.mono_ms);
+            outcomes.push(Outcome::RemoteRead(RemoteRead { operation, key, query, client }));
+        }
+        (operation, parts)
+    }
+
+    /// Continues a search in the remote heads of its partitions. Returns it if it is complete.
+    pub fn search_remote_heads(
+        &mut self,
+        mut reader: Reader,
+        results: ReadResults,
+        table: &ReplicaTable,
+        now: Now,
+        outcomes: &mut Vec<Outcome>,
+    ) -> Option<(Reader, ReadResults)> {
+        let Reader::Offsets { cx, remote, timeout_ms, .. } = &mut reader else { return Some((reader, results)) };
+        let query = |(key, timestamp)| match results.get(&key) {
+            Some(Ok(ReadAnswer::Offset(local))) if !table.log(key)?.remote_head().is_empty() => Some((
+                key,
+                ReadQuery::Remote(RemoteQuery::Search { timestamp, local: *local, timeout_ms: *timeout_ms }),
+            )),
+            _ => None,
+        };
+        let queries: ReadQueries = remote.drain(..).filter_map(query).collect();
+        if queries.is_empty() {
+            return Some((reader, results));
+        }
+        let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
+        let (operation, _) =
+            self.begin_operation(table, queries, Continuation::Other(reader), Some(client), now, outcomes);
+        self.operations.entry(operation).and_modify(|of| of.results = results);
+        None
+    }
+
+    /// The time until which a fetch that has other records waits for remote storage. A stalled store delays no fetch.
+    pub fn remote_wait_end_ms(&self, world: &World<'_>) -> i64 {
+        self.remote_pending_ms.unwrap_or(world.now.mono_ms) + world.config.remote_fetch_max_wait_ms
+    }
+
+    /// Whether the read's owner has not canceled it.
+    pub fn awaits(&self, read: &RemoteRead) -> bool {
+        let owner = self.operations.get(&read.operation).and_then(|operation| operation.owner);
+        owner.is_none_or(|owner| self.by_owner.contains(&(owner, read.operation)))
+    }
+
+    pub fn add_remote_result(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>) -> Option<Completion> {
+        if matches!(result, Ok(ReadAnswer::Records(_) | ReadAnswer::Offset(_))) {
+            self.remote_pending_ms = None;
+        }
+        self.end_part_of(read.operation, [(read.key, result)].into())
+    }
+
     /// Returns the operation's id, and its items by directory.
-    fn begin_operation<T>(
+    fn add_operation<T>(
         &mut self,
         table: &ReplicaTable,
         items: Vec<(PartitionKey, T)>,
@@ -249,7 +328,7 @@ impl ColdReads {
     pub fn add_results(
         &mut self,
         part: ReadPart,
-        mut results: ReadResults,
+        results: ReadResults,
         table: &ReplicaTable,
         outcomes: &mut Vec<Outcome>,
         world: &World<'_>,
@@ -259,7 +338,11 @@ impl ColdReads {
             self.queues.entry(part.dir).or_default().end_step(turn);
             self.begin_steps(part.dir, table, world.now, outcomes);
         }
-        let mut operation = self.operations.remove(&part.operation).expect("it waits for this part");
+        self.end_part_of(part.operation, results)
+    }
+
+    fn end_part_of(&mut self, id: u64, mut results: ReadResults) -> Option<Completion> {
+        let mut operation = self.operations.remove(&id).expect("it waits for this part");
         operation.parts_left -= 1;
         operation.results.append(&mut results);
         if operation.parts_left > 0 {
@@ -271,11 +354,11 @@ impl ColdReads {
                 }),
                 _ => None,
             };
-            self.operations.insert(part.operation, operation);
+            self.operations.insert(id, operation);
             return partial;
         }
         if let Some(owner) = operation.owner {
-            self.by_owner.remove(&(owner, part.operation));
+            self.by_owner.remove(&(owner, id));
         }
         Some(Completion { then: operation.then, results: operation.results, is_last: true })
     }

@@ -10,7 +10,7 @@ use security::acl::{Operation, ResourceType};
 use storage::LoadedRecords;
 
 use super::cold_reads::ColdReads;
-use super::read_queue::{ReadQueries, ReadQuery};
+use super::read_queue::{ReadQueries, ReadQuery, RemoteQuery};
 use super::reading::SentState;
 use crate::planted::PlantedFaults;
 use crate::replicas::pacing::Pacer;
@@ -19,6 +19,8 @@ use crate::replicas::{Agenda, FetchWait, Notice, Outcome, Purgatory, Replica, Re
 
 /// After this many repeated reads, a fetch waits for its deadline or for the next change.
 const REREADS_MAX: u8 = 3;
+/// Records from remote storage wait in memory for their response, so one fetch reads at most this much of them.
+const REMOTE_BYTES_MAX: u32 = 16 << 20;
 
 #[derive(Clone, Copy, PartialEq, Eq)]
 pub(in crate::replicas) enum Action {
@@ -28,6 +30,8 @@ pub(in crate::replicas) enum Action {
     Loaded,
     /// A worker has to read the records first.
     Cold,
+    /// A worker has to get them from remote storage first.
+    Remote,
     /// The follower is out of sync and the replication throttle is exceeded, or its copy is paced. It gets no
     /// records (KIP-73).
     Throttle,
@@ -244,6 +248,13 @@ impl FetchPlanner<'_> {
                 break;
             }
         }
+        let mut left = wait.max_bytes.clamp(1, REMOTE_BYTES_MAX);
+        for part in plan.partitions.iter().filter(|part| part.action == Action::Remote) {
+            let Some(partition) = self.table.partition(part.key).filter(|_| left > 0) else { continue };
+            let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max.min(left), true);
+            reads.push((part.key, ReadQuery::Remote(RemoteQuery::Records(partition.record_query(&request)))));
+            left -= request.bytes_max.max(1);
+        }
         reads
     }
 
@@ -330,7 +341,11 @@ fn read_action(partition: &Partition, entry: &SessionEntry, wait: &FetchWait, wo
         return Action::Loaded;
     }
     let request = read_request(entry, wait.isolation, entry.bytes_max, false);
-    if partition.is_cold(&request, wait.reader, world.now) { Action::Cold } else { Action::Read }
+    match partition.is_cold(&request, wait.reader, world.now) {
+        true => Action::Cold,
+        false if partition.is_remote(&request, wait.reader) => Action::Remote,
+        false => Action::Read,
+    }
 }
 
 pub(in crate::replicas) fn read_request(

@@ -29,7 +29,7 @@ use crate::effect::Region;
 use crate::gateway::Context;
 use crate::limits::ClientKey;
 use crate::links::Failure;
-use cold_reads::{Completion, Continuation, ReadClient, ReadOwner, ReadPart, ReadResults};
+use cold_reads::{Completion, Continuation, ReadClient, ReadOwner, ReadPart, ReadResults, RemoteRead};
 use fetch_plan::{FetchPlanner, ReadyFetch};
 use read_queue::ReadQuery;
 use reading::{FetchReader, FetchResult};
@@ -90,8 +90,22 @@ impl Replicas {
     }
 
     /// Searches at least one partition by timestamp. [`Outcome::Read`] follows.
-    pub fn search_for(&mut self, queries: Vec<(PartitionKey, Option<i64>)>, cx: &Context, body: &[u8], now: Now) {
-        let then = Continuation::Other(cold_reads::Reader::Offsets { cx: cx.clone(), body: body.to_vec() });
+    pub fn search_for(
+        &mut self,
+        queries: Vec<(PartitionKey, Option<i64>)>,
+        cx: &Context,
+        body: &[u8],
+        timeout_ms: i64,
+        now: Now,
+    ) {
+        let is_tiered = |key| self.table.log(key).is_some_and(|log| log.config().is_tiered);
+        let remote = queries.iter().copied().filter(|(key, _)| is_tiered(*key)).collect();
+        let then = Continuation::Other(cold_reads::Reader::Offsets {
+            cx: cx.clone(),
+            body: body.to_vec(),
+            remote,
+            timeout_ms,
+        });
         let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
         let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
         self.reads.queue_reads(queries, then, client, &self.table, now, &mut self.outcomes);
@@ -127,6 +141,19 @@ impl Replicas {
         let finish = |(key, read)| Some((key, self.finish_read(key, read, world)?));
         let results: ReadResults = keys.into_iter().zip(reads).filter_map(finish).collect();
         let completion = self.reads.add_results(part, results, &self.table, &mut self.outcomes, world);
+        self.resume_after_reads(completion, world);
+    }
+
+    pub fn awaits_remote_read(&self, read: &RemoteRead) -> bool {
+        self.reads.awaits(read)
+    }
+
+    pub fn on_remote_read(&mut self, read: RemoteRead, result: Result<ReadAnswer, ErrorCode>, world: &World<'_>) {
+        let completion = self.reads.add_remote_result(read, result);
+        self.resume_after_reads(completion, world);
+    }
+
+    fn resume_after_reads(&mut self, completion: Option<Completion>, world: &World<'_>) {
         let Some(Completion { then, results, is_last }) = completion else { return };
         match then {
             Continuation::Fetch(id) => self.on_fetch_loaded(id, results, is_last, world),
@@ -144,7 +171,11 @@ impl Replicas {
                 );
                 self.handle_failures(result.err(), world);
             }
-            Continuation::Other(reader) => self.outcomes.push(Outcome::Read(reader, results)),
+            Continuation::Other(reader) => {
+                let complete =
+                    self.reads.search_remote_heads(reader, results, &self.table, world.now, &mut self.outcomes);
+                self.outcomes.extend(complete.map(|(reader, results)| Outcome::Read(reader, results)));
+            }
         }
     }
 

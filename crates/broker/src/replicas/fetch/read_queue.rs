@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, VecDeque};
 
 use protocol::PartitionKey;
 use replication::{Partition, ReadRequest};
-use storage::ColdRead;
+use storage::{ColdRead, Log, RecordQuery, TimestampOffset};
 
 use crate::client_queues::ClientQueues;
 use crate::limits::ClientKey;
@@ -24,14 +24,37 @@ pub(crate) enum ReadQuery {
     /// See [`storage::Log::cold_search`].
     Search(Option<i64>),
     Prepared(Box<ColdRead>),
+    /// This one needs no disk, and never enters a [`ReadQueue`].
+    Remote(RemoteQuery),
+}
+
+/// A read of a log's remote head.
+#[derive(Clone, Copy)]
+pub(crate) enum RemoteQuery {
+    Records(RecordQuery),
+    /// It continues a search that has found `local` in the local segments.
+    Search {
+        timestamp: Option<i64>,
+        local: Option<TimestampOffset>,
+        timeout_ms: i64,
+    },
 }
 
 impl ReadQuery {
+    /// Returns `None` if the log has nothing to read there. `prepare` adjusts a read of local segments.
+    pub fn of(log: &Log, query: RecordQuery, prepare: impl FnOnce(ColdRead) -> ColdRead) -> Option<ReadQuery> {
+        match log.remote_head().contains(&query.offset) {
+            true => Some(ReadQuery::Remote(RemoteQuery::Records(query))),
+            false => log.cold_read(query).map(|read| ReadQuery::Prepared(Box::new(prepare(read)))),
+        }
+    }
+
     pub(in crate::replicas) fn into_read(self, partition: &Partition) -> Option<ColdRead> {
         match self {
             ReadQuery::Fetch(request) => partition.cold_read(&request),
             ReadQuery::Search(timestamp) => Some(partition.log().cold_search(timestamp)),
             ReadQuery::Prepared(read) => Some(*read),
+            ReadQuery::Remote(_) => None,
         }
     }
 }

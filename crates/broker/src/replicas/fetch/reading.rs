@@ -234,7 +234,12 @@ impl FetchReader<'_> {
         }
         // Only a pause shortens or replaces a file, so the bytes stay in place without the replica's lock.
         drop(replica);
-        let records = plan.map_or(Ok(Records::EMPTY), |plan| records_of(plan, &mut result.regions));
+        let records = match plan {
+            None => Ok(Records::EMPTY),
+            // The node's own request has no socket to send a file to.
+            Some(plan) if wait.reply.to.conn().is_none() => plan.bytes().map(|bytes| Records::Inline(bytes.into())),
+            Some(plan) => records_of(plan, &mut result.regions),
+        };
         let records = records.map_err(|error| self.on_unreadable_file(key, error))?;
         result.bytes += records.len() as u64;
         let preferred_replica = if let Action::Redirect(id) = action { Some(id) } else { None };

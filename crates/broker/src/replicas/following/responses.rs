@@ -157,6 +157,10 @@ impl ResponseHandler<'_> {
                 self.notices.push(Notice::AskOffset { leader, key, asks_latest: true });
                 return later(world.config.request_timeout_ms);
             }
+            ErrorCode::OffsetMovedToTieredStorage => {
+                self.notices.push(Notice::Outcome(Outcome::MovedToRemote(key)));
+                return later(backoff_ms);
+            }
             error => return later(backoff_after(error, &partition.topic, key.partition, backoff_ms)),
         }
         if let Some(ends) = diverging_epoch(data) {
@@ -171,10 +175,16 @@ impl ResponseHandler<'_> {
             return later(backoff_ms);
         }
         let (log_start, high_watermark) = (Offset(data.log_start_offset), Offset(data.high_watermark));
+        let start = tagged_start(log_start, &data.unknown_tags);
+        // A tiered log that has lost its remote head gets it back like a new replica.
+        if partition.log().config().is_tiered && partition.log().is_empty_above(log_start) {
+            let start = start.unwrap_or(LeaderStart::requested(log_start));
+            self.notices.push(Notice::Truncate(key, Truncation::StartOver(start)));
+            return later(backoff_ms);
+        }
         if partition.log_mut().lower_start_if_empty(log_start) {
             self.notices.push(Notice::CheckDamage(key));
         }
-        let start = tagged_start(log_start, &data.unknown_tags);
         start.into_iter().for_each(|start| partition.log_mut().follow_requested_start(start.requested));
         partition.log_mut().set_leaders_compacted_end(tagged_compacted_end(&data.unknown_tags));
         let fed = partition.append_as_follower(

@@ -36,13 +36,13 @@ pub(in crate::replicas) fn begin(
     let replica = table.get_mut(key).filter(|replica| !replica.is_quarantining())?;
     let log = replica.partition.log_mut();
     let before = PendingTruncation {
-        truncation,
+        truncation: truncation.clone(),
         end: log.end_offset(),
         recovery_point: log.recovery_point(),
         epoch: log.latest_epoch(),
         flushed: None,
     };
-    let mut work = log.begin_truncation(truncation, world.now);
+    let mut work = log.begin_truncation(truncation.clone(), world.now);
     // Dropping an epoch without records needs no disk. The work of a move must find its replica at any time.
     let is_immediate = matches!(truncation, Truncation::To(to, _) if to >= before.end) || replica.future.is_some();
     if is_immediate {
@@ -73,7 +73,7 @@ pub(in crate::replicas) fn finish(
     let has_moved = to != from || replica.partition.log().latest_epoch() != before.epoch;
     replica.partition.on_truncated(reason == Some(Reason::LostByLeader) && to < from);
     let is_repeated = replica.note_truncation(from, to);
-    if to != from && reason != Some(Reason::Damaged) {
+    if to != from && reason != Some(Reason::Damaged) && !matches!(before.truncation, Truncation::SkipToRemoteEnd(_)) {
         let (topic, leader) = (replica.partition.topic.clone(), replica.partition.leader().unwrap_or(NodeId::NONE));
         outcomes.push(Outcome::Event(EventKind::Truncated {
             topic,

@@ -391,7 +391,7 @@ impl Replicas {
         }
     }
 
-    pub(in crate::replicas) fn truncate(&mut self, key: PartitionKey, truncation: Truncation, world: &World<'_>) {
+    pub fn truncate(&mut self, key: PartitionKey, truncation: Truncation, world: &World<'_>) {
         if self.repair.is_patching(key) {
             return;
         }

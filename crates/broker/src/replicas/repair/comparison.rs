@@ -216,7 +216,7 @@ impl Comparisons {
             let is_compared = repairs.contains_key(key) || (partition.is_leader() && world.config.zwirn_scrub_enable);
             let has_peer = |id: &NodeId| *id != world.config.node_id && partition.state().replicas.contains(id);
             is_compared
-                && divergence.end_offset > partition.log().log_start_offset()
+                && divergence.end_offset > partition.log().local_start()
                 && divergence.brokers.iter().any(has_peer)
         });
     }
@@ -248,7 +248,7 @@ impl Comparisons {
     fn begin_background_comparison(&mut self, key: PartitionKey, table: &ReplicaTable, world: &World<'_>) {
         let is_ready = |p: &Partition| p.is_leader() && has_something_to_compare(p) && !p.log().knows_of_damage();
         if let Some(partition) = table.partition(key).filter(|p| is_ready(p)) {
-            let offsets = partition.log().log_start_offset()..partition.last_stable_offset();
+            let offsets = partition.log().local_start()..partition.last_stable_offset();
             self.run = Some(new_run(key, &partition, offsets, world));
         }
     }
@@ -467,7 +467,7 @@ fn membership(key: PartitionKey, world: &World<'_>) -> Membership {
 }
 
 fn has_something_to_compare(partition: &Partition) -> bool {
-    partition.state().isr.len() > 1 && partition.log().log_start_offset() < partition.last_stable_offset()
+    partition.state().isr.len() > 1 && partition.log().local_start() < partition.last_stable_offset()
 }
 
 /// Has a worker read a digest for another broker. [`Outcome::Digest`] brings the result.

@@ -169,7 +169,7 @@ impl RangeRepairs {
             retry.due_ms = world.now.mono_ms + backoff_ms(0);
             return self.reschedule();
         }
-        let found = cx.table.log(key).and_then(|log| Some((log.log_start_offset(), log.damaged_range(id)?.clone())));
+        let found = cx.table.log(key).and_then(|log| Some((log.local_start(), log.damaged_range(id)?.clone())));
         let Some((log_start, range)) = found else { return self.remove_range(key, id, damage_list, cx) };
         let remaining = sources_of(key, world).into_iter().rev().collect();
         let mut round = Round {
@@ -272,8 +272,7 @@ impl RangeRepairs {
             (_, CopyProgress::Partial) => return self.fetch_range(round, damage_list, cx, world),
             (Some(report), _) if report.hole_end == Offset::MAX => "does not have these offsets",
             (Some(report), _) if report.hole_end > offset => {
-                round.can_rebuild |=
-                    report.hole_end < end || offset > round.range.from.offset.max(log.log_start_offset());
+                round.can_rebuild |= report.hole_end < end || offset > round.range.from.offset.max(log.local_start());
                 "is damaged there too"
             }
             (_, CopyProgress::Absent) => {
@@ -306,7 +305,7 @@ impl RangeRepairs {
         let Some(log) = log_of_round(&round, cx.table, cx.service) else { return };
         let (key, range) = (round.key, &round.range);
         let path = log.segment_path(range.segment);
-        round.copy = RangeCopy::new(range, log.log_start_offset());
+        round.copy = RangeCopy::new(range, log.local_start());
         match result {
             PatchResult::Identical if range.defect == Defect::LeaderEpoch => {
                 round.is_confirmed = true;

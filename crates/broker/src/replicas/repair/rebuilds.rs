@@ -177,7 +177,8 @@ impl Rebuilds {
             .table
             .partition(key)
             .is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
-        if awaits_election || cx.table.is_lent(key) {
+        let awaits_store = cx.table.partition(key).is_some_and(|p| p.awaits_remote_repair());
+        if awaits_election || awaits_store || cx.table.is_lent(key) {
             self.restart(key, world.now.mono_ms + BUSY_MS);
             return None;
         }
@@ -509,7 +510,7 @@ impl Rebuilds {
         if !is_pending {
             log_swap(&topic, key, &offsets, is_changed);
         }
-        let log_start = replica.partition.log().log_start_offset();
+        let log_start = replica.partition.log().local_start();
         if unconfirmed.is_some_and(|offsets| log_start > offsets.start.max(repair.deleted_end)) {
             tracing::warn!(
                 topic,

@@ -161,9 +161,12 @@ impl Upkeep {
         failures
     }
 
-    /// A start within the first segment survives a kill only once it is in the checkpoint.
+    /// A start within the first segment or the remote head survives a kill only once it is in the checkpoint.
     pub fn on_log_start_moved(&mut self, key: PartitionKey, table: &ReplicaTable, now: Now) {
-        if table.partition(key).is_some_and(|p| p.log().log_start_offset() > p.log().first_segment_base()) {
+        if table
+            .log(key)
+            .is_some_and(|log| log.log_start_offset() > log.first_segment_base() || !log.remote_head().is_empty())
+        {
             self.checkpoints.hurry(now);
         }
     }

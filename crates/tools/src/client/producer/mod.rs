@@ -14,7 +14,6 @@ mod partitioner;
 mod send;
 mod transaction;
 
-
 use std::collections::{BTreeMap, VecDeque};
 use std::sync::mpsc::{Receiver, Sender, channel};
 use std::time::{Duration, Instant};

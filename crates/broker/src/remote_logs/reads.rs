@@ -1,0 +1,273 @@
+//! Clients' reads from remote storage. Clients take turns for the readers, and every read is answered by its deadline, even if its
+//! worker still waits for the store.
+
+use std::collections::{BTreeMap, VecDeque};
+
+use metadata::config::NodeConfig;
+use protocol::PartitionKey;
+use protocol::error::ErrorCode;
+use storage::ReadAnswer;
+use tiering::{Job, JobResult, ReadError};
+
+use super::{Failure, JobOf, Outcome, Partitions};
+use crate::client_queues::ClientQueues;
+use crate::rate::{Rate, Window};
+use crate::replicas::{RemoteQuery, RemoteRead, Replicas};
+use crate::world::World;
+
+/// Clients give up on a fetch after 30 s.
+const RECORDS_WAIT_MS: i64 = 10_000;
+
+struct Read {
+    request: RemoteRead,
+    began_ms: i64,
+    deadline_ms: i64,
+}
+
+impl Read {
+    fn is_search(&self) -> bool {
+        matches!(self.request.query, RemoteQuery::Search { .. })
+    }
+
+    fn answer(self, result: Result<ReadAnswer, ErrorCode>, replicas: &mut Replicas, world: &World<'_>) {
+        replicas.on_remote_read(self.request, result, world);
+    }
+
+    /// A fetch gets no records, and asks again.
+    fn time_out(self, replicas: &mut Replicas, world: &World<'_>) {
+        let result = if self.is_search() { Err(ErrorCode::RequestTimedOut) } else { Ok(ReadAnswer::Nothing) };
+        self.answer(result, replicas, world);
+    }
+}
+
+pub(super) struct Reads {
+    waiting: ClientQueues<Read>,
+    /// The number of waiting reads of records.
+    waiting_fetches: usize,
+    /// These wait for their partitions' catalogs.
+    unloaded: Vec<Read>,
+    /// By job. A job that reads ahead or has missed its deadline has no read.
+    running: BTreeMap<u64, Option<Read>>,
+    /// Failed reads wait until their deadline, so that their clients do not retry at once.
+    failed: Vec<Read>,
+    next_job: u64,
+    /// No read has an earlier deadline.
+    expiry_ms: i64,
+    quota: Rate,
+    throttled_until_ms: Option<i64>,
+}
+
+impl Reads {
+    pub fn new(config: &NodeConfig) -> Reads {
+        let (samples, seconds) = (
+            config.remote_log_manager_fetch_quota_window_num,
+            config.remote_log_manager_fetch_quota_window_size_seconds,
+        );
+        Reads {
+            waiting: ClientQueues::default(),
+            waiting_fetches: 0,
+            unloaded: Vec::new(),
+            running: BTreeMap::new(),
+            failed: Vec::new(),
+            next_job: 0,
+            expiry_ms: i64::MAX,
+            quota: Rate::over_elapsed(Window::new(samples, seconds)),
+            throttled_until_ms: None,
+        }
+    }
+
+    pub fn next_deadline(&self) -> i64 {
+        self.expiry_ms.min(self.throttled_until_ms.unwrap_or(i64::MAX))
+    }
+
+    pub fn add(&mut self, request: RemoteRead, replicas: &mut Replicas, world: &World<'_>) {
+        let wait_ms =
+            if let RemoteQuery::Search { timeout_ms, .. } = request.query { timeout_ms } else { RECORDS_WAIT_MS };
+        let read =
+            Read { request, began_ms: world.now.mono_ms, deadline_ms: world.now.mono_ms.saturating_add(wait_ms) };
+        let is_full = self.waiting_fetches >= world.config.remote_log_reader_max_pending_tasks as usize;
+        // DIFFERS: Kafka answers UNKNOWN_SERVER_ERROR while its readers' queue is full. Here the fetch gets no records, and a client
+        // that has no waiting read is always admitted.
+        if is_full && !read.is_search() && self.waiting.iter().any(|(client, _)| client == read.request.client) {
+            return read.time_out(replicas, world);
+        }
+        self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
+        self.enqueue(read);
+    }
+
+    fn enqueue(&mut self, read: Read) {
+        self.waiting_fetches += usize::from(!read.is_search());
+        self.waiting.update(read.request.client, |queue| queue.push_back(read));
+    }
+
+    pub fn on_loaded(&mut self, key: PartitionKey) {
+        let ready: Vec<Read> = self.unloaded.extract_if(.., |read| read.request.key == key).collect();
+        ready.into_iter().for_each(|read| self.enqueue(read));
+    }
+
+    fn has_free_reader(&self, config: &NodeConfig) -> bool {
+        self.running.len() < config.remote_log_reader_threads as usize
+    }
+
+    /// Begins the reads that have a reader, and answers those whose time is up.
+    pub fn poll(
+        &mut self,
+        partitions: &mut Partitions,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let now_ms = world.now.mono_ms;
+        self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
+        while self.has_free_reader(world.config) && self.throttled_until_ms.is_none() {
+            let Some(client) = self.waiting.first() else { break };
+            let wait_ms = self.quota.wait_ms(world.config.remote_log_manager_fetch_max_bytes_per_second as f64, now_ms);
+            if wait_ms > 0 {
+                self.throttled_until_ms = Some(now_ms + wait_ms.min(1_000));
+                break;
+            }
+            let read = self.waiting.update(client, VecDeque::pop_front).expect("no queue is empty");
+            self.waiting.end_turn(client);
+            self.waiting_fetches -= usize::from(!read.is_search());
+            self.begin(read, partitions, replicas, world, outcomes);
+        }
+        if self.expiry_ms <= now_ms {
+            self.expire(replicas, world);
+        }
+    }
+
+    fn begin(
+        &mut self,
+        read: Read,
+        partitions: &mut Partitions,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let key = read.request.key;
+        let is_wanted = replicas.awaits_remote_read(&read.request);
+        let Some((entry, partition)) = partitions.get_mut(&key).zip(replicas.get_mut(key)).filter(|_| is_wanted) else {
+            let result = if is_wanted { Err(ErrorCode::KafkaStorageError) } else { Ok(ReadAnswer::Nothing) };
+            return read.answer(result, replicas, world);
+        };
+        if !entry.is_loaded {
+            return self.unloaded.push(read);
+        }
+        let log = partition.log();
+        let job = match read.request.query {
+            RemoteQuery::Records(query) if log.remote_head().contains(&query.offset) => entry.state.read(log, query),
+            RemoteQuery::Records(_) => return read.answer(Ok(ReadAnswer::Nothing), replicas, world),
+            RemoteQuery::Search { timestamp, local, .. } => match entry.state.search(log, timestamp, local) {
+                Some(job) => Ok(job),
+                None => return read.answer(Ok(ReadAnswer::Offset(local)), replicas, world),
+            },
+        };
+        match job {
+            Ok(job) => self.run(key, Some(read), job, outcomes),
+            Err(failure) => self.on_failure(key, Some(read), &failure, partitions, world),
+        }
+    }
+
+    fn run(&mut self, key: PartitionKey, read: Option<Read>, job: Job, outcomes: &mut Vec<Outcome>) {
+        self.next_job += 1;
+        self.running.insert(self.next_job, read);
+        outcomes.push(Outcome::Run(JobOf::Read(key, self.next_job), job));
+    }
+
+    // DIFFERS: Kafka answers OFFSET_OUT_OF_RANGE if no remote segment holds an offset, so the consumer skips records, and
+    // UNKNOWN_SERVER_ERROR if the store fails. Zwirn answers KAFKA_STORAGE_ERROR, after which clients retry.
+    fn on_failure(
+        &mut self,
+        key: PartitionKey,
+        read: Option<Read>,
+        failure: &ReadError,
+        partitions: &mut Partitions,
+        world: &World<'_>,
+    ) {
+        if let Some(entry) = partitions.get_mut(&key) {
+            entry.state.on_read_failed(failure);
+            if Failure::note(&mut entry.read_failure, failure.error.to_string(), world.now.mono_ms) {
+                let (topic, partition, error) = (&entry.topic, key.partition, &failure.error);
+                tracing::error!(topic, partition, %error, "records cannot be read from remote storage");
+            }
+        }
+        if let Some(mut read) = read {
+            read.deadline_ms = read.deadline_ms.min(read.began_ms + world.config.remote_fetch_max_wait_ms);
+            self.expiry_ms = self.expiry_ms.min(read.deadline_ms);
+            self.failed.push(read);
+        }
+    }
+
+    pub fn on_job_done(
+        &mut self,
+        (key, job): (PartitionKey, u64),
+        result: JobResult,
+        partitions: &mut Partitions,
+        replicas: &mut Replicas,
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
+        let read = self.running.remove(&job).flatten();
+        let records = match result {
+            JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => {
+                return self.on_failure(key, read, &failure, partitions, world);
+            }
+            JobResult::Offset(Ok(found)) => {
+                return read.into_iter().for_each(|read| read.answer(Ok(ReadAnswer::Offset(found)), replicas, world));
+            }
+            JobResult::Records(Ok(records)) => records,
+            _ => return,
+        };
+        let Some(read) = read else { return };
+        let RemoteQuery::Records(query) = read.request.query else {
+            unreachable!("a job returns the result of its kind")
+        };
+        let is_wanted = replicas.awaits_remote_read(&read.request);
+        let found = partitions.get_mut(&key).zip(replicas.get_mut(key));
+        let Some((entry, partition)) = found.filter(|(_, partition)| records.belong_to(partition.log())) else {
+            return read.answer(Ok(ReadAnswer::Nothing), replicas, world);
+        };
+        entry.read_failure = None;
+        let (log, next) = (partition.log(), records.headers.last().map_or(query.offset, |last| last.next_offset()));
+        if is_wanted {
+            self.quota.record(records.bytes.len() as f64, world.now.mono_ms);
+        }
+        if is_wanted
+            && self.waiting_fetches == 0
+            && self.running.len() * 2 < world.config.remote_log_reader_threads as usize
+        {
+            entry.state.read_ahead(log, next).into_iter().for_each(|job| self.run(key, None, job, outcomes));
+        }
+        let records = log.remote_records(query.offset, records.bytes, records.headers, records.aborted);
+        read.answer(Ok(ReadAnswer::Records(records)), replicas, world);
+    }
+
+    /// This also drops the reads that nobody waits for any more.
+    fn expire(&mut self, replicas: &mut Replicas, world: &World<'_>) {
+        let is_due = |read: &mut Read| read.deadline_ms <= world.now.mono_ms;
+        let mut late: Vec<Read> = self.running.values_mut().filter_map(|read| read.take_if(is_due)).collect();
+        let is_over = |read: &mut Read| is_due(read) || !replicas.awaits_remote_read(&read.request);
+        late.extend(self.unloaded.extract_if(.., is_over));
+        let clients: Vec<_> = self.waiting.iter().map(|(client, _)| client).collect();
+        for client in clients {
+            self.waiting.update(client, |queue| {
+                let mut reads = Vec::from(std::mem::take(queue));
+                late.extend(
+                    reads
+                        .extract_if(.., is_over)
+                        .inspect(|read| self.waiting_fetches -= usize::from(!read.is_search())),
+                );
+                *queue = reads.into();
+            });
+        }
+        late.into_iter().for_each(|read| read.time_out(replicas, world));
+        for read in self.failed.extract_if(.., is_due).collect::<Vec<_>>() {
+            read.answer(Err(ErrorCode::KafkaStorageError), replicas, world);
+        }
+        let waiting = self.waiting.iter().flat_map(|(_, queue)| queue);
+        let all = waiting.chain(&self.unloaded).chain(self.running.values().flatten()).chain(&self.failed);
+        // Many reads with close deadlines end in one scan.
+        let earliest_ms = all.map(|read| read.deadline_ms).min();
+        self.expiry_ms = earliest_ms.map_or(i64::MAX, |at_ms| at_ms.max(world.now.mono_ms + 20));
+    }
+}
