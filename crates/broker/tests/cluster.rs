@@ -94,6 +94,8 @@ mod share_leases;
 mod share_progress;
 #[path = "cluster/suspect_leader.rs"]
 mod suspect_leader;
+#[path = "cluster/tiered.rs"]
+mod tiered;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 #[path = "cluster/unmounted.rs"]

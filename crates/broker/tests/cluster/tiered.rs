@@ -1,0 +1,388 @@
+//! Tiered storage, with one store in memory for the whole cluster.
+
+use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
+use protocol::records::ControlRecordType;
+use remote::mem::FaultMode;
+
+use super::*;
+
+pub(super) const SETTINGS: &str = "remote.log.storage.system.enable=true\nzwirn.remote.storage=file:/memory\n\
+    remote.log.manager.task.interval.ms=500\nremote.log.manager.task.retry.backoff.max.ms=1000\n\
+    rlmm.config.remote.log.metadata.topic.num.partitions=3\nlog.initial.task.delay.ms=0\nlog.retention.check.interval.ms=500\n\
+    unclean.leader.election.interval.ms=1000\nlog.segment.delete.delay.ms=0\n";
+/// A segment has four records, and only the active one stays local.
+pub(super) const TIERED: [(&str, &str); 3] =
+    [("remote.storage.enable", "true"), ("internal.segment.bytes", "300"), ("local.retention.bytes", "1")];
+
+/// Returns three brokers and the topic `t`. Its 14 records have their offsets as values, and those below 12 are only remote.
+pub(super) fn tiered(replicas: i16, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, replicas, &[&TIERED, configs].concat());
+    cluster.run(500);
+    cluster.write_numbers(topic, 0..14);
+    cluster.await_local_start(topic, 12);
+    (cluster, topic)
+}
+
+fn numbers(offsets: std::ops::Range<i64>) -> Vec<String> {
+    offsets.map(|offset| offset.to_string()).collect()
+}
+
+impl Cluster {
+    pub(super) fn write_numbers(&mut self, topic: Uuid, offsets: std::ops::Range<i64>) {
+        for offset in offsets {
+            assert_eq!(self.produce_somewhere(PartitionKey::new(topic, 0), &offset.to_string()), offset);
+            self.run(10);
+        }
+    }
+
+    /// The base offsets of a broker's segment files.
+    fn local_segments(&self, id: i32) -> Vec<i64> {
+        let paths = self.members[&id].disk.paths().into_iter().filter(|path| path.parent().is_some_and(|dir| dir.ends_with("t-0")));
+        paths.filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok()).collect()
+    }
+
+    pub(super) fn await_local_start(&mut self, topic: Uuid, offset: i64) {
+        self.run_until("the replicas offload", |cluster| {
+            let mut running = cluster.partition(topic, 0).replicas.into_iter().filter(|id| cluster.ids().contains(id));
+            running.all(|id| cluster.local_segments(id).first() == Some(&offset))
+        });
+    }
+
+    /// The base offsets of the segments in the store.
+    fn remote_segments(&self) -> Vec<i64> {
+        let base = |key: &String| key.strip_suffix(".log")?.rsplit('/').next()?[..20].parse().ok();
+        self.store.keys().iter().filter_map(base).collect()
+    }
+
+    fn remote_log(&self, base: i64) -> String {
+        let is_wanted = |key: &String| key.contains(&format!("/{base:020}-")) && key.ends_with(".log");
+        self.store.keys().into_iter().find(is_wanted).expect("the store has the segment")
+    }
+
+    fn offset(&mut self, topic: Uuid, timestamp: i64) -> Result<i64, ErrorCode> {
+        let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
+        let topics = vec![ListOffsetsTopic { name: "t".into(), partitions, ..Default::default() }];
+        let request = ListOffsetsRequest { replica_id: -1, topics, timeout_ms: 2_000, ..Default::default() };
+        let bytes = self.ask(self.leader(topic), ApiKey::ListOffsets, 11, &request);
+        let (_, response) = decode_response::<ListOffsetsRequest<'_>>(&bytes, 11).expect("decodes");
+        let part = &response.topics[0].partitions[0];
+        if part.error_code == 0 { Ok(part.offset) } else { Err(ErrorCode::from_i16(part.error_code)) }
+    }
+
+    /// Reads from the log start to the end like a consumer, which drops the aborted records if it reads committed ones.
+    fn consume(&mut self, topic: Uuid, isolation_level: i8) -> Vec<String> {
+        let (mut offset, end) = (self.offset(topic, -2).expect("a start"), self.offset(topic, -1).expect("an end"));
+        let (mut values, mut scratch) = (Vec::new(), Scratch::default());
+        while offset < end {
+            let mut request = FetchRequest { isolation_level, ..fetch_request(topic, offset) };
+            request.topics[0].partitions[0].partition_max_bytes = 200;
+            let bytes = self.ask(self.leader(topic), ApiKey::Fetch, 17, &request);
+            let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+            let part = &response.responses[0].partitions[0];
+            let records = part.records.as_ref().map_or(&[][..], |records| records.bytes());
+            assert!(part.error_code == 0 && !records.is_empty(), "error {} at offset {offset}", part.error_code);
+            let mut aborted: Vec<_> = part.aborted_transactions.iter().flatten().collect();
+            for batch in Batches::new(records).map(|batch| batch.expect("a batch")) {
+                let header = batch.header;
+                let applies = |txn: &&fetch_response::AbortedTransaction| {
+                    txn.producer_id == header.producer_id && txn.first_offset <= header.base_offset.0
+                };
+                for record in batch.records(&mut scratch).expect("records").map(|record| record.expect("a record")) {
+                    if header.is_control() && record.key.and_then(ControlRecordType::parse) == Some(ControlRecordType::Abort) {
+                        aborted.retain(|txn| !applies(txn));
+                    } else if !header.is_control() && record.offset.0 >= offset && !aborted.iter().any(applies) {
+                        values.push(String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned());
+                    }
+                }
+                offset = header.next_offset().0;
+            }
+        }
+        values
+    }
+
+    fn set(&mut self, key: &'static str, value: &str) {
+        let id = self.ids()[0];
+        assert_eq!(self.alter_config(id, (TOPIC, "t"), key, Some(value)), (ErrorCode::None, String::new()));
+    }
+
+    fn remove_replica_files(&mut self, id: i32) {
+        self.restart_changed(&[id], |_, disk| disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists"));
+    }
+
+    /// Restarts the other replicas in turn until this one leads.
+    fn make_leader(&mut self, topic: Uuid, id: i32) {
+        for _ in 0..6 {
+            let replicas = self.partition(topic, 0).replicas.len();
+            self.run_until("all are in sync", |cluster| cluster.partition(topic, 0).isr.len() == replicas);
+            let view = self.partition(topic, 0);
+            if view.leader == id {
+                return;
+            }
+            // The preferred replica would win each election, so it returns only after the next one.
+            self.kill(view.leader);
+            self.run(12_000);
+            let second = self.leader(topic);
+            self.start(view.leader);
+            if second != id {
+                self.kill(second);
+                self.run(100);
+                self.start(second);
+            }
+            self.run(12_000);
+        }
+        panic!("broker {id} never leads");
+    }
+}
+
+#[test]
+fn old_records_are_read_from_the_store_by_offset_and_by_time_and_after_restarts() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    for is_restarted in [false, true] {
+        assert_eq!(cluster.remote_segments(), [0, 4, 8]);
+        assert_eq!([-2, -4, -5, -6, -3, 0].map(|time| cluster.offset(topic, time)), [0, 12, 11, 12, 13, 0].map(Ok));
+        assert_eq!(cluster.consume(topic, 0), numbers(0..14), "{is_restarted}");
+        cluster.restart_changed(&[1, 2, 3], |_, _| {});
+        cluster.run_until_ready();
+        cluster.run(1_000);
+    }
+    let times = (14..24).map(|offset| {
+        let time = cluster.now.wall_ms;
+        cluster.write_numbers(topic, offset..offset + 1);
+        (time, offset)
+    });
+    let times: Vec<_> = times.collect();
+    cluster.await_local_start(topic, 20);
+    times.into_iter().for_each(|(time, offset)| assert_eq!(cluster.offset(topic, time), Ok(offset)));
+    assert!((1..=3).all(|id| cluster.members[&id].disk.files_with(Path::new("/data/t-0"), "zwirn-damage").is_empty()));
+}
+
+#[test]
+fn an_empty_replica_copies_only_the_local_tail_and_knows_the_producers() {
+    let (mut cluster, topic) = tiered(2, &[]);
+    let mut producer = cluster.init("p", 600_000);
+    assert_eq!(cluster.write("p", &mut producer, topic, "kept"), ErrorCode::None);
+    assert_eq!(cluster.end("p", &mut producer, true), ErrorCode::None);
+    cluster.run(500);
+    cluster.write_numbers(topic, 16..26);
+    cluster.run(3_000);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let (all, tail) = (cluster.consume(topic, 1), cluster.local_segments(leader));
+    cluster.remove_replica_files(follower);
+    cluster.make_leader(topic, follower);
+    assert_eq!((cluster.local_segments(follower), cluster.consume(topic, 1)), (tail, all));
+    let snapshots = cluster.members[&follower].disk.files_with(Path::new("/data/t-0"), ".snapshot");
+    assert!(snapshots[0].windows(8).any(|bytes| bytes == producer.id.to_be_bytes()));
+}
+
+/// The markers lie in the same remote segment, in later ones, and in the local log.
+#[test]
+fn read_committed_skips_the_aborted_records_of_the_remote_head() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    let mut expected = numbers(0..14);
+    let [mut long, mut short] = ["long", "short"].map(|id| cluster.init(id, 600_000));
+    for (round, commits) in [false, true, false, true, false].into_iter().enumerate() {
+        cluster.write("long", &mut long, topic, if commits { "L" } else { "l" });
+        expected.extend(commits.then(|| "L".to_owned()));
+        for commits in [true, false, false, true].into_iter().cycle().skip(round).take(round + 2) {
+            cluster.write("short", &mut short, topic, if commits { "S" } else { "s" });
+            assert_eq!(cluster.end("short", &mut short, commits), ErrorCode::None);
+            expected.extend(commits.then(|| "S".to_owned()));
+            cluster.run(100);
+        }
+        assert_eq!(cluster.end("long", &mut long, commits), ErrorCode::None);
+        cluster.run(3_000);
+        let files = cluster.members[&cluster.leader(topic)].disk.paths().into_iter();
+        for index in files.filter(|path| path.extension().is_some_and(|suffix| suffix == "txnindex")) {
+            cluster.members[&cluster.leader(topic)].disk.remove_file(&index).expect("it exists");
+        }
+        assert_eq!(cluster.local_segments(cluster.leader(topic)).len(), 1);
+        assert_eq!(cluster.consume(topic, 1), expected, "round {round}");
+    }
+}
+
+#[test]
+fn a_dead_store_deletes_nothing_resets_nobody_and_delays_no_local_reader() {
+    for is_hung in [false, true] {
+        let (mut cluster, topic) = tiered(3, &[]);
+        let (leader, local) = (cluster.leader(topic), cluster.create_topic_on(&[cluster.leader(topic)], "local"));
+        cluster.is_store_hung = is_hung;
+        cluster.store.set_fault(FaultMode::Unavailable);
+        cluster.write_numbers(topic, 14..22);
+        cluster.produce_somewhere(PartitionKey::new(local, 0), "here");
+        let mut both = fetch_request(topic, 0);
+        both.topics.extend(fetch_request(local, 0).topics);
+        let waits = [(); 3].map(|()| {
+            let begun_ms = cluster.now.mono_ms;
+            let bytes = cluster.ask(leader, ApiKey::Fetch, 17, &both);
+            let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+            assert!(response.responses.iter().flat_map(|topic| &topic.partitions).any(|part| part.records.as_ref().is_some_and(|records| !records.is_empty())));
+            cluster.now.mono_ms - begun_ms
+        });
+        assert!(waits[0] <= 550 && waits[1..] == [25, 25], "only the first fetch waits, in simulated time: {waits:?}");
+        assert_eq!(cluster.offset(topic, 0), Err(if is_hung { ErrorCode::RequestTimedOut } else { ErrorCode::KafkaStorageError }));
+        if !is_hung {
+            assert_eq!(cluster.fetch(leader, topic, 0).0, ErrorCode::KafkaStorageError);
+        }
+        cluster.run(60_000);
+        assert!((1..=3).all(|id| cluster.local_segments(id) == [12, 16, 20]));
+        cluster.store.set_fault(FaultMode::None);
+        cluster.release_disks();
+        cluster.await_local_start(topic, 20);
+        assert_eq!((cluster.remote_segments(), cluster.consume(topic, 0)), (vec![0, 4, 8, 12, 16], numbers(0..22)));
+    }
+}
+
+#[test]
+fn retention_and_delete_records_remove_remote_segments_and_the_start_stays() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    assert_eq!(cluster.delete_records(cluster.leader(topic), "t", 5), (ErrorCode::None, 5));
+    cluster.run(2_000);
+    cluster.restart_changed(&[1, 2, 3], |_, _| {});
+    cluster.run_until_ready();
+    assert_eq!((cluster.remote_segments(), cluster.consume(topic, 0)), (vec![4, 8], numbers(5..14)));
+    assert_eq!(cluster.fetch(cluster.leader(topic), topic, 4).0, ErrorCode::OffsetOutOfRange);
+    cluster.set("retention.bytes", "400");
+    cluster.run(2_000);
+    assert_eq!((cluster.remote_segments(), cluster.consume(topic, 0)), (vec![8], numbers(8..14)));
+    cluster.set("retention.ms", "1000");
+    cluster.run(5_000);
+    assert_eq!((cluster.store.keys(), cluster.offset(topic, -2)), (Vec::new(), Ok(14)));
+}
+
+#[test]
+fn a_deleted_topic_leaves_no_object_although_all_brokers_restart_while_the_store_is_down() {
+    for is_down in [false, true] {
+        let (mut cluster, _) = tiered(1, &[]);
+        cluster.store.set_fault(if is_down { FaultMode::Unavailable } else { FaultMode::None });
+        cluster.delete_topic(1, "t");
+        cluster.run(2_000);
+        assert_eq!(cluster.store.keys().is_empty(), !is_down);
+        cluster.restart_changed(&[1, 2, 3], |_, _| {});
+        cluster.store.set_fault(FaultMode::None);
+        cluster.run_until("the store is empty", |cluster| cluster.store.keys().is_empty());
+    }
+}
+
+#[test]
+fn disabling_deletes_the_remote_records_and_enabling_copies_what_is_local() {
+    let (mut cluster, topic) = tiered(3, &[("remote.log.delete.on.disable", "true")]);
+    cluster.set("remote.storage.enable", "false");
+    cluster.write_numbers(topic, 14..18);
+    cluster.run(2_000);
+    assert_eq!((cluster.store.keys(), cluster.consume(topic, 0)), (Vec::new(), numbers(12..18)));
+    cluster.set("remote.storage.enable", "true");
+    cluster.await_local_start(topic, 16);
+    assert_eq!(cluster.consume(topic, 0), numbers(12..18));
+}
+
+#[test]
+fn a_damaged_copy_is_replaced_before_the_local_segment_goes() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..22);
+    cluster.run(2_000);
+    cluster.store.remove(&cluster.remote_log(12));
+    // Only a leader that has not uploaded a segment reads all of it again.
+    cluster.store.flip_bits(&cluster.remote_log(16), 68, 1);
+    cluster.restart_changed(&[1, 2, 3], |_, _| {});
+    cluster.run_until_ready();
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 20);
+    for id in 1..=3 {
+        let values = [12, 16].map(|offset| cluster.fetch(id, topic, offset));
+        assert_eq!(values, [12, 16].map(|offset| (ErrorCode::None, numbers(offset..offset + 4))), "broker {id}");
+    }
+}
+
+#[test]
+fn the_store_repairs_a_sole_replica() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..26);
+    cluster.run(2_000);
+    let leader = cluster.leader(topic);
+    cluster.members[&leader].disk.flip_bits(Path::new("/data/t-0/00000000000000000016.log"), 68, 1);
+    assert_ne!(cluster.fetch(leader, topic, 16).0, ErrorCode::None);
+    cluster.run(120_000);
+    assert_eq!((cluster.local_segments(leader), cluster.consume(topic, 0)), (vec![20, 24], numbers(0..26)));
+}
+
+#[test]
+fn lost_side_files_and_segments_hide_no_record() {
+    let epochs = "/data/t-0/leader-epoch-checkpoint";
+    let (starts, segment) = ("/data/log-start-offset-checkpoint", "/data/t-0/00000000000000000020.log");
+    for lost in [&[epochs][..], &[starts], &[epochs, starts], &[segment]] {
+        let (mut cluster, topic) = tiered(2, &[]);
+        let [first, second] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+        cluster.make_leader(topic, second);
+        cluster.write_numbers(topic, 14..22);
+        cluster.await_local_start(topic, 20);
+        cluster.set("remote.copy.lag.ms", "-1");
+        cluster.set("local.retention.bytes", "100000");
+        cluster.write_numbers(topic, 22..30);
+        cluster.run(6_000);
+        cluster.restart_changed(&[first], |_, disk| lost.iter().for_each(|path| disk.remove_file(Path::new(path)).expect("it exists")));
+        cluster.run(20_000);
+        cluster.make_leader(topic, first);
+        assert_eq!((cluster.remote_segments(), cluster.consume(topic, 0)), (vec![0, 4, 8, 12, 16], numbers(0..30)), "{lost:?}");
+    }
+}
+
+#[test]
+fn an_unclean_election_of_an_empty_replica_deletes_no_remote_segment() {
+    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
+    let ([leader, follower], old) = (cluster.partition(topic, 0).replicas[..].try_into().expect("two"), cluster.store.keys());
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.kill(leader);
+    cluster.remove_replica_files(follower);
+    cluster.run(30_000);
+    assert_eq!(cluster.leader(topic), follower);
+    (0..10).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
+    cluster.start(leader);
+    cluster.await_local_start(topic, 8);
+    cluster.make_leader(topic, leader);
+    assert_eq!(cluster.consume(topic, 0), ["new"; 10]);
+    assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
+}
+
+#[test]
+fn a_lost_metadata_topic_deletes_nothing_and_resets_nobody() {
+    let (mut cluster, topic) = tiered(3, &[]);
+    let old = cluster.store.keys();
+    cluster.delete_topic(1, "__remote_log_metadata");
+    cluster.write_numbers(topic, 14..22);
+    cluster.run(60_000);
+    cluster.await_local_start(topic, 20);
+    let leader = cluster.leader(topic);
+    assert_eq!([0, 12].map(|offset| cluster.fetch(leader, topic, offset).0), [ErrorCode::KafkaStorageError, ErrorCode::None]);
+    assert!(old.iter().all(|key| cluster.store.object(key).is_some()) && cluster.offset(topic, -2) == Ok(0));
+}
+
+#[test]
+fn a_move_to_another_directory_keeps_the_remote_head() {
+    let mut cluster = Cluster::configured(3, &["/data", "/other"], &|_| {}, SETTINGS);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &TIERED);
+    cluster.write_numbers(topic, 0..14);
+    for (dir, end) in [("/data", 18), ("/other", 22), ("/data", 26)] {
+        cluster.run(2_000);
+        assert_eq!(cluster.alter_dir(cluster.leader(topic), "t", 0, dir), ErrorCode::None);
+        cluster.run(5_000);
+        cluster.write_numbers(topic, end - 4..end);
+        cluster.await_local_start(topic, end - 2);
+        assert_eq!(cluster.consume(topic, 0), numbers(0..end));
+    }
+}
+
+#[test]
+fn a_share_group_gets_remote_records() {
+    let (mut cluster, topic) = share_fetch::queue_with(3, SETTINGS, 1, &TIERED);
+    cluster.write_numbers(topic, 0..14);
+    cluster.await_local_start(topic, 12);
+    let mut consumer = cluster.share_consumer("a", topic);
+    let batches: Vec<i64> = (0..4).flat_map(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches).collect();
+    assert_eq!(batches, Vec::from_iter(0..14));
+}
