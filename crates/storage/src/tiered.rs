@@ -136,9 +136,11 @@ impl Log {
         self.holes().iter().map(|hole| hole.offsets.clone()).chain(ranges)
     }
 
-    /// The first offsets that a rebuild has found on no replica, and has not given up yet.
+    /// The first offsets that a repair has found on no replica, and has not given up yet.
     pub fn first_lost_offsets(&self) -> Option<Range<Offset>> {
-        self.holes().iter().find(|hole| hole.kind == HoleKind::Lost).map(|hole| hole.offsets.clone())
+        let holes = self.holes().iter().filter(|hole| hole.kind == HoleKind::Lost).map(|hole| hole.offsets.clone());
+        let lost = holes.chain(self.unrepairable_offsets()).filter(|lost| lost.end > self.log_start);
+        lost.min_by_key(|lost| lost.start)
     }
 
     /// Lists the segments without reading a file.

@@ -277,12 +277,13 @@ impl TieredPartition {
         if first.start == head.start && deleted_end > head.start {
             return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
         }
-        let may_lack_epochs = epochs.get(1).is_none_or(|second| second.start_offset >= first.end);
-        if may_lack_epochs && self.epochs_sought.replace(self.catalog.version()) != Some(self.catalog.version()) {
+        // The log's first epoch may stand in for lost ones.
+        let end = epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end));
+        if first.start < end && self.epochs_sought.replace(self.catalog.version()) != Some(self.catalog.version()) {
             let finished: Vec<_> = self.catalog.segments(CopyFinished).collect();
-            let epochs = epochs_below(&finished, first.end, epoch_at(epochs, first.end)?);
-            if !epochs.is_empty() {
-                return Some(Step::AdoptEpochs { epochs, end: first.end });
+            let found = epochs_below(&finished, end, epoch_at(epochs, end)?);
+            if found.iter().any(|entry| Some(entry.epoch) != epoch_at(epochs, head.start)) {
+                return Some(Step::AdoptEpochs { epochs: found, end });
             }
         }
         (last.end == head.end && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(last.start))

@@ -20,6 +20,7 @@ use super::Node;
 use crate::apis::waits_for_brokers;
 use crate::auto_topic_creation::Creation;
 use crate::coordinators::CoordinatorOp;
+use crate::effect::ListenerKind;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId, Reply};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
@@ -203,7 +204,11 @@ impl Node {
         let (id, head) = (LocalId(self.loopback.next), Head::parse(frame)?);
         self.loopback.next += 1;
         self.loopback.pending.insert(id, (pending, head.key, head.version));
-        let cx = self.gateway.for_controller(Destination::Local(id), client, &head, frame);
+        let mut cx = self.gateway.for_controller(Destination::Local(id), client, &head, frame);
+        // A node fetches a topic from itself, and never the metadata log.
+        if head.key == ApiKey::Fetch && client.is_none() {
+            cx.kind = ListenerKind::Broker;
+        }
         let reply = self
             .dispatch(&cx, frame.into(), head.body_at, now)
             .inspect_err(|_| drop(self.loopback.pending.remove(&id)))?;

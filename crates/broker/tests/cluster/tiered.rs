@@ -1,5 +1,6 @@
 //! Tiered storage, with one store in memory for the whole cluster.
 
+use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::records::ControlRecordType;
 use remote::mem::FaultMode;
@@ -16,7 +17,7 @@ pub(super) const TIERED: [(&str, &str); 3] =
 
 /// Returns three brokers and the topic `t`. Its 14 records have their offsets as values, and those below 12 are only remote.
 pub(super) fn tiered(replicas: i16, configs: &[(&'static str, &'static str)]) -> (Cluster, Uuid) {
-    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
+    let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
     cluster.run_until_ready();
     let topic = cluster.create_topic_with(1, "t", 1, replicas, &[&TIERED, configs].concat());
     cluster.run(500);
@@ -39,7 +40,11 @@ impl Cluster {
 
     /// The base offsets of a broker's segment files.
     fn local_segments(&self, id: i32) -> Vec<i64> {
-        let paths = self.members[&id].disk.paths().into_iter().filter(|path| path.parent().is_some_and(|dir| dir.ends_with("t-0")));
+        let paths = self.members[&id]
+            .disk
+            .paths()
+            .into_iter()
+            .filter(|path| path.parent().is_some_and(|dir| dir.ends_with("t-0")));
         paths.filter_map(|path| path.file_name()?.to_str()?.strip_suffix(".log")?.parse().ok()).collect()
     }
 
@@ -90,7 +95,9 @@ impl Cluster {
                     txn.producer_id == header.producer_id && txn.first_offset <= header.base_offset.0
                 };
                 for record in batch.records(&mut scratch).expect("records").map(|record| record.expect("a record")) {
-                    if header.is_control() && record.key.and_then(ControlRecordType::parse) == Some(ControlRecordType::Abort) {
+                    if header.is_control()
+                        && record.key.and_then(ControlRecordType::parse) == Some(ControlRecordType::Abort)
+                    {
                         aborted.retain(|txn| !applies(txn));
                     } else if !header.is_control() && record.offset.0 >= offset && !aborted.iter().any(applies) {
                         values.push(String::from_utf8_lossy(record.value.unwrap_or_default()).into_owned());
@@ -111,28 +118,19 @@ impl Cluster {
         self.restart_changed(&[id], |_, disk| disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists"));
     }
 
-    /// Restarts the other replicas in turn until this one leads.
+    /// Makes a replica the preferred one, and elects it once it is in sync.
     fn make_leader(&mut self, topic: Uuid, id: i32) {
-        for _ in 0..6 {
-            let replicas = self.partition(topic, 0).replicas.len();
-            self.run_until("all are in sync", |cluster| cluster.partition(topic, 0).isr.len() == replicas);
-            let view = self.partition(topic, 0);
-            if view.leader == id {
-                return;
-            }
-            // The preferred replica would win each election, so it returns only after the next one.
-            self.kill(view.leader);
-            self.run(12_000);
-            let second = self.leader(topic);
-            self.start(view.leader);
-            if second != id {
-                self.kill(second);
-                self.run(100);
-                self.start(second);
-            }
-            self.run(12_000);
-        }
-        panic!("broker {id} never leads");
+        self.run_until_ready();
+        let mut replicas = self.partition(topic, 0).replicas;
+        self.run_until("all are in sync", |cluster| cluster.partition(topic, 0).isr.len() == replicas.len());
+        replicas.sort_by_key(|replica| *replica != id);
+        let partitions = vec![ReassignablePartition { replicas: Some(replicas), ..Default::default() }];
+        let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
+        let reorder = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+        self.ask(id, ApiKey::AlterPartitionReassignments, 0, &reorder);
+        self.ask(id, ApiKey::ElectLeaders, 2, &ElectLeadersRequest { topic_partitions: None, ..Default::default() });
+        self.run(1_000);
+        assert_eq!(self.leader(topic), id);
     }
 }
 
@@ -217,11 +215,20 @@ fn a_dead_store_deletes_nothing_resets_nobody_and_delays_no_local_reader() {
             let begun_ms = cluster.now.mono_ms;
             let bytes = cluster.ask(leader, ApiKey::Fetch, 17, &both);
             let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
-            assert!(response.responses.iter().flat_map(|topic| &topic.partitions).any(|part| part.records.as_ref().is_some_and(|records| !records.is_empty())));
+            assert!(
+                response
+                    .responses
+                    .iter()
+                    .flat_map(|topic| &topic.partitions)
+                    .any(|part| part.records.as_ref().is_some_and(|records| !records.is_empty()))
+            );
             cluster.now.mono_ms - begun_ms
         });
         assert!(waits[0] <= 550 && waits[1..] == [25, 25], "only the first fetch waits, in simulated time: {waits:?}");
-        assert_eq!(cluster.offset(topic, 0), Err(if is_hung { ErrorCode::RequestTimedOut } else { ErrorCode::KafkaStorageError }));
+        assert_eq!(
+            cluster.offset(topic, 0),
+            Err(if is_hung { ErrorCode::RequestTimedOut } else { ErrorCode::KafkaStorageError })
+        );
         if !is_hung {
             assert_eq!(cluster.fetch(leader, topic, 0).0, ErrorCode::KafkaStorageError);
         }
@@ -323,17 +330,24 @@ fn lost_side_files_and_segments_hide_no_record() {
         cluster.set("local.retention.bytes", "100000");
         cluster.write_numbers(topic, 22..30);
         cluster.run(6_000);
-        cluster.restart_changed(&[first], |_, disk| lost.iter().for_each(|path| disk.remove_file(Path::new(path)).expect("it exists")));
+        cluster.restart_changed(&[first], |_, disk| {
+            lost.iter().for_each(|path| disk.remove_file(Path::new(path)).expect("it exists"))
+        });
         cluster.run(20_000);
         cluster.make_leader(topic, first);
-        assert_eq!((cluster.remote_segments(), cluster.consume(topic, 0)), (vec![0, 4, 8, 12, 16], numbers(0..30)), "{lost:?}");
+        assert_eq!(
+            (cluster.remote_segments(), cluster.consume(topic, 0)),
+            (vec![0, 4, 8, 12, 16], numbers(0..30)),
+            "{lost:?}"
+        );
     }
 }
 
 #[test]
 fn an_unclean_election_of_an_empty_replica_deletes_no_remote_segment() {
     let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
-    let ([leader, follower], old) = (cluster.partition(topic, 0).replicas[..].try_into().expect("two"), cluster.store.keys());
+    let ([leader, follower], old) =
+        (cluster.partition(topic, 0).replicas[..].try_into().expect("two"), cluster.store.keys());
     cluster.kill(follower);
     cluster.run(12_000);
     cluster.kill(leader);
@@ -342,6 +356,7 @@ fn an_unclean_election_of_an_empty_replica_deletes_no_remote_segment() {
     assert_eq!(cluster.leader(topic), follower);
     (0..10).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
     cluster.start(leader);
+    cluster.run_until_ready();
     cluster.await_local_start(topic, 8);
     cluster.make_leader(topic, leader);
     assert_eq!(cluster.consume(topic, 0), ["new"; 10]);
@@ -357,7 +372,10 @@ fn a_lost_metadata_topic_deletes_nothing_and_resets_nobody() {
     cluster.run(60_000);
     cluster.await_local_start(topic, 20);
     let leader = cluster.leader(topic);
-    assert_eq!([0, 12].map(|offset| cluster.fetch(leader, topic, offset).0), [ErrorCode::KafkaStorageError, ErrorCode::None]);
+    assert_eq!(
+        [0, 12].map(|offset| cluster.fetch(leader, topic, offset).0),
+        [ErrorCode::KafkaStorageError, ErrorCode::None]
+    );
     assert!(old.iter().all(|key| cluster.store.object(key).is_some()) && cluster.offset(topic, -2) == Ok(0));
 }
 
