@@ -287,6 +287,7 @@ impl Partition {
             TimestampQuery::LatestTiered => {
                 Ok(copied_end.filter(|end| *end > self.log.log_start_offset()).map(|end| at(end - 1)))
             }
+            // DIFFERS: Kafka knows no first offset that is pending upload while the active segment is empty. Zwirn answers the log end.
             TimestampQuery::EarliestPendingUpload => Ok(copied_end.map(|end| at(end.max(self.log.local_start())))),
             TimestampQuery::Latest if is_high_watermark_stale => Err(ErrorCode::OffsetNotAvailable),
             TimestampQuery::Latest => {

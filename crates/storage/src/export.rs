@@ -93,6 +93,11 @@ impl SegmentExport {
         self.epochs[first..].iter().map(clip).collect()
     }
 
+    /// Whether the log has no valid producer snapshot at the segment's end. This reads the file.
+    pub fn lacks_snapshot(&self) -> bool {
+        ProducerStates::read_snapshot(&*self.disk, &self.dir, self.offsets().end).is_none()
+    }
+
     /// Damage has the kind [`io::ErrorKind::InvalidData`].
     pub fn run(&self) -> io::Result<ExportedSegment> {
         let ((offsets, size), earlier) = self.segments.split_last().expect("the exported segment is listed");

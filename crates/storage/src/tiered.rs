@@ -172,11 +172,11 @@ impl Log {
         }))
     }
 
-    /// Stores the snapshot of an export, because the next export and the start after an offload begin with it.
-    pub fn keep_snapshot(&mut self, offset: Offset, bytes: &[u8]) {
+    /// Replaces a missing snapshot with that of an export, because the next export and the start after an offload begin with it.
+    pub fn keep_snapshot(&mut self, offset: Offset, bytes: Vec<u8>) {
         if self.segments.contains_key(&offset) {
             // A disk that cannot take this change reports that with its next write.
-            let _ = self.disk.replace_later(&self.dir.join(file_name(offset, "snapshot")), bytes.to_vec());
+            let _ = self.disk.replace_later(&self.dir.join(file_name(offset, "snapshot")), bytes);
         }
     }
 

@@ -30,7 +30,10 @@ pub enum Job {
 }
 
 pub enum JobResult {
-    Export(io::Result<Box<ExportedSegment>>),
+    Export {
+        result: io::Result<Box<ExportedSegment>>,
+        lacks_snapshot: bool,
+    },
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
     /// A verification, a deletion or a read-ahead has ended.
@@ -44,7 +47,9 @@ impl Job {
     pub fn run(self, store: &SegmentStore) -> JobResult {
         let delete = |segments: &[Arc<RemoteSegment>]| segments.iter().try_for_each(|segment| store.delete(segment));
         match self {
-            Job::Export(export) => JobResult::Export(export.run().map(Box::new)),
+            Job::Export(export) => {
+                JobResult::Export { result: export.run().map(Box::new), lacks_snapshot: export.lacks_snapshot() }
+            }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
             Job::Verify(segment, depth) => JobResult::Status(store.verify(&segment, depth)),
             Job::Delete(segments) => JobResult::Status(delete(&segments)),

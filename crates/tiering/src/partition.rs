@@ -503,8 +503,8 @@ impl TieredPartition {
     /// Takes the result of a [`Step::Run`], and returns the steps that follow from it.
     pub fn on_job_done(&mut self, result: JobResult, duty: &Duty<'_>, cx: &mut Context<'_>) -> Vec<Step> {
         match (std::mem::take(&mut self.activity), result) {
-            (Activity::Exporting(segment), JobResult::Export(result)) => {
-                return self.on_exported(segment, result, duty, cx);
+            (Activity::Exporting(segment), JobResult::Export { result, lacks_snapshot }) => {
+                return self.on_exported(segment, result, lacks_snapshot, duty, cx);
             }
             (Activity::Uploading(segment), JobResult::Upload(result)) => {
                 return self.on_uploaded(&segment, result, duty, cx).into_iter().collect();
@@ -536,6 +536,7 @@ impl TieredPartition {
         &mut self,
         segment: RemoteSegment,
         result: io::Result<Box<ExportedSegment>>,
+        lacks_snapshot: bool,
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
     ) -> Vec<Step> {
@@ -551,10 +552,9 @@ impl TieredPartition {
         };
         let (max_timestamp, may_have_aborts) = (source.max_timestamp, !source.txn_index.is_empty());
         let segment = Arc::new(RemoteSegment { max_timestamp, may_have_aborts, ..segment });
-        let steps = vec![
-            Step::KeepSnapshot(segment.end, source.snapshot.clone()),
-            Step::Publish(vec![MetadataRecord::CopyStarted(segment.clone())]),
-        ];
+        let mut steps =
+            Vec::from_iter(lacks_snapshot.then(|| Step::KeepSnapshot(segment.end, source.snapshot.clone())));
+        steps.push(Step::Publish(vec![MetadataRecord::CopyStarted(segment.clone())]));
         self.activity = Activity::Announcing { segment, source, is_published: false };
         steps
     }
@@ -623,6 +623,7 @@ impl TieredPartition {
 
     /// Continues a search that has found `local` in the local segments. A timestamp of `None` selects the record with the largest one.
     /// Returns `None` if that result stands.
+    // DIFFERS: Kafka looks for the largest timestamp only in the local segments. Zwirn looks in the remote ones too.
     pub fn search(&mut self, log: &Log, timestamp: Option<i64>, local: Option<TimestampOffset>) -> Option<Job> {
         let coverage = self.coverage(log);
         let head =

@@ -12,7 +12,7 @@ use replication::{Isolation, Reader};
 
 use super::DataPath;
 use crate::gateway::{Gateway, Kind, Reply};
-use crate::replicas::{FetchWait, PartitionRead, ReadyFetch};
+use crate::replicas::{FetchWait, PartitionRead, ReadyFetch, Replicas};
 use crate::topics::leader_hint;
 use crate::world::World;
 
@@ -39,6 +39,7 @@ pub(crate) fn respond(
         thread.traffic.count_fetched(key.topic_id, world.image, by_follower, (bytes, read.is_err()));
         let data = match read {
             Ok(read) => partition_data(key.partition, read, wait.isolation, wait.reply.version),
+            Err(code @ ErrorCode::OffsetMovedToTieredStorage) => moved_to_remote(key, code, replicas),
             Err(code) => failed_read(key, code, (wait, gateway), &mut response.node_endpoints, world),
         };
         match response.responses.last_mut().filter(|_| last_topic == Some(key.topic_id)) {
@@ -128,6 +129,18 @@ fn failed_read(
         }
     }
     data
+}
+
+/// An Apache Kafka follower takes its log start from this response.
+#[cold]
+fn moved_to_remote(key: PartitionKey, code: ErrorCode, replicas: &Replicas) -> PartitionData<'static> {
+    let Some(partition) = replicas.get(key) else { return failed(key.partition, ErrorCode::NotLeaderOrFollower) };
+    PartitionData {
+        high_watermark: partition.high_watermark().0,
+        log_start_offset: partition.log().log_start_offset().0,
+        aborted_transactions: None,
+        ..failed(key.partition, code)
+    }
 }
 
 pub(super) fn failed(partition_index: i32, code: ErrorCode) -> PartitionData<'static> {

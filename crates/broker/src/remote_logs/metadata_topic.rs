@@ -23,6 +23,8 @@ use crate::world::World;
 
 /// The node decodes a response in one turn.
 const FETCH_BYTES: i32 = 256 << 10;
+/// The topic's `compression.type` may compress the records, which then shrink to about a fifth.
+const EXPANSION_MAX: usize = 64;
 /// A batch stays far below `max.message.bytes`.
 const BATCH_RECORDS_MAX: usize = 256;
 const PRODUCE_TIMEOUT_MS: i32 = 10_000;
@@ -371,20 +373,31 @@ impl Shard {
         })
     }
 
+    // DIFFERS: A record that Kafka cannot decode ends its reader of `__remote_log_metadata` for good. Zwirn skips it.
     fn read(&mut self, data: &PartitionData<'_>, world: &World<'_>, events: &mut Vec<Event>) -> Result<(), String> {
-        let (from, mut scratch) = (self.next, Scratch::default());
+        let (from, mut scratch, mut skipped) = (self.next, Scratch::default(), 0);
         let damaged = |offset: Offset| format!("its partition {} is damaged at offset {offset}", data.partition_index);
         for batch in Batches::new(data.records.as_ref().map_or(&[][..], |records| records.bytes())) {
             let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|_| damaged(self.next))?;
-            let records = batch.records(&mut scratch).map_err(|_| damaged(self.next))?;
-            for record in records.filter(|_| !batch.header.is_control()) {
-                let record = record.map_err(|_| damaged(self.next))?;
-                if record.offset >= self.next {
-                    self.deliver(record.offset, record.value.unwrap_or_default(), world, events);
+            let records = batch.records_up_to(EXPANSION_MAX * batch.header.size(), &mut scratch).inspect_err(|_| skipped += 1);
+            for record in records.into_iter().flatten().map_while(Result::ok).filter(|_| !batch.header.is_control()) {
+                match record.value.and_then(MetadataRecord::decode) {
+                    _ if record.offset < self.next => {}
+                    Some(decoded) => self.deliver(record.offset, decoded, world, events),
+                    None => skipped += 1,
                 }
             }
             self.next = self.next.max(batch.header.next_offset());
             self.last_epoch = Some(batch.header.partition_leader_epoch);
+        }
+        if skipped > 0 {
+            let (partition, offset) = (data.partition_index, from.0);
+            tracing::warn!(
+                partition,
+                offset,
+                skipped,
+                "records of {METADATA_TOPIC} cannot be decoded, and are skipped"
+            );
         }
         if self.writes.is_empty() {
             self.failure = None;
@@ -400,11 +413,7 @@ impl Shard {
         Ok(())
     }
 
-    // DIFFERS: A record that Kafka cannot decode ends its reader of `__remote_log_metadata` for good. Zwirn skips it.
-    fn deliver(&mut self, offset: Offset, value: &[u8], world: &World<'_>, events: &mut Vec<Event>) {
-        let Some(record) = MetadataRecord::decode(value) else {
-            return tracing::warn!(offset = offset.0, "a record of {METADATA_TOPIC} cannot be decoded, and is skipped");
-        };
+    fn deliver(&mut self, offset: Offset, record: MetadataRecord, world: &World<'_>, events: &mut Vec<Event>) {
         let key = record.key();
         if self.is_sweeping && !world.image.topics.contains_key(&key.topic_id) {
             self.members.entry(key).or_insert(Member::Loading);

@@ -320,7 +320,9 @@ impl Steps {
                 change(&|log| log.roll(log.end_offset(), now))
             }
             Step::KeepSnapshot(offset, bytes) => {
-                parts.replicas.get_mut(key).into_iter().for_each(|p| p.log_mut().keep_snapshot(offset, &bytes))
+                if let Some(partition) = parts.replicas.get_mut(key) {
+                    partition.log_mut().keep_snapshot(offset, bytes);
+                }
             }
             Step::CheckSegment(base) => change(&|log| {
                 if !log.forget_missing_segments() {

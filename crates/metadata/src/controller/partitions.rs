@@ -12,6 +12,8 @@ use super::partition_change::default_directory;
 use super::placement::{Placer, usable_brokers};
 use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, outcome, own};
 
+const REMOTE_METADATA_TOPIC: &str = "__remote_log_metadata";
+
 impl Controller {
     /// Returns the replicas of each new partition, or the reason why they cannot be placed.
     pub(super) fn place(&mut self, partitions: usize, replication_factor: i32) -> Result<Vec<Vec<NodeId>>, String> {
@@ -118,6 +120,11 @@ impl Controller {
             } else if is_excessive {
                 let why = "Excessively large number of additional partitions per request.";
                 Err(ApiError::new(ErrorCode::PolicyViolation, why))
+            } else if topic.name == REMOTE_METADATA_TOPIC {
+                // DIFFERS: Kafka adds partitions to `__remote_log_metadata`. Its brokers then no longer start, or no longer find the
+                // records of their remote segments. Zwirn refuses that.
+                let why = "The brokers find the metadata of remote segments by the number of this topic's partitions.";
+                Err(ApiError::new(ErrorCode::InvalidRequest, why))
             } else {
                 self.new_partitions(topic, quota)
             };
