@@ -21,6 +21,8 @@ pub const TOPIC_BASED_METADATA: &str =
 
 pub(super) const LOCATION: &str = "zwirn.remote.storage";
 const SYSTEM: &str = "remote.log.storage.system.enable";
+const STORAGE_PREFIX: &str = "remote.log.storage.manager.impl.prefix";
+const METADATA_PREFIX: &str = "remote.log.metadata.manager.impl.prefix";
 const PLUGIN_CLASS: &str = "remote.log.storage.manager.class.name";
 const METADATA_CLASS: &str = "remote.log.metadata.manager.class.name";
 
@@ -87,18 +89,31 @@ impl NodeConfig {
         if !self.remote_log_storage_system_enable || !self.roles.broker {
             return None;
         }
-        read_storage(&mut PluginKeys::new(self, &self.remote_log_storage_manager_impl_prefix, &mut Problems::default()))
+        read_storage(&mut PluginKeys::new(
+            self,
+            setting(self, STORAGE_PREFIX).unwrap_or_default(),
+            &mut Problems::default(),
+        ))
     }
 
     pub fn remote_metadata_topic(&self) -> RemoteMetadataTopic {
-        read_topic(&mut PluginKeys::new(self, &self.remote_log_metadata_manager_impl_prefix, &mut Problems::default()))
+        read_topic(&mut PluginKeys::new(
+            self,
+            setting(self, METADATA_PREFIX).unwrap_or_default(),
+            &mut Problems::default(),
+        ))
     }
+}
+
+/// Returns the value of a read-only key of the table, or its default.
+pub(super) fn setting<'a>(config: &'a NodeConfig, key: &str) -> Option<&'a str> {
+    config.properties.get(key).map(|value| value.trim()).or_else(|| broker_key(key)?.default_value())
 }
 
 /// Reports what is wrong with the settings, and the keys that have no effect.
 pub(super) fn check(config: &NodeConfig, problems: &mut Problems<'_>) {
     if !config.remote_log_storage_system_enable {
-        if config.zwirn_remote_storage.is_some() {
+        if setting(config, LOCATION).is_some() {
             problems.warn(LOCATION, &format!("has no effect unless {SYSTEM} is true"));
         }
         return;
@@ -107,21 +122,20 @@ pub(super) fn check(config: &NodeConfig, problems: &mut Problems<'_>) {
     if !config.roles.broker {
         return;
     }
-    let class = |key: &str| config.properties.get(key).map(|class| class.trim());
-    if class(METADATA_CLASS).is_some_and(|class| class != TOPIC_BASED_METADATA) {
+    if setting(config, METADATA_CLASS).is_some_and(|class| class != TOPIC_BASED_METADATA) {
         let why = "Zwirn cannot load Java classes, and keeps the metadata of remote segments only in \
                    __remote_log_metadata; remove this key unless the class holds metadata that are still needed";
         problems.error(METADATA_CLASS, why);
     }
-    match class(PLUGIN_CLASS) {
+    match setting(config, PLUGIN_CLASS) {
         Some(class) if class != AIVEN_PLUGIN => {
             let why = format!(
                 "Zwirn cannot load Java classes, and reads only the objects of {AIVEN_PLUGIN}; \
-                 for a new store, replace this key with {LOCATION}"
+                 for a new store, replace this key with {LOCATION}, or else set {SYSTEM}=false"
             );
             return problems.error(PLUGIN_CLASS, &why);
         }
-        None if config.zwirn_remote_storage.is_none() => {
+        None if setting(config, LOCATION).is_none() => {
             let why = format!(
                 "a broker needs a store; set {LOCATION} to s3://bucket/prefix, gs://bucket/prefix, \
                  az://container/prefix or file:/directory"
@@ -131,7 +145,7 @@ pub(super) fn check(config: &NodeConfig, problems: &mut Problems<'_>) {
         _ => {}
     }
     let (storage, metadata) =
-        (&config.remote_log_storage_manager_impl_prefix, &config.remote_log_metadata_manager_impl_prefix);
+        (setting(config, STORAGE_PREFIX).unwrap_or_default(), setting(config, METADATA_PREFIX).unwrap_or_default());
     let mut keys = PluginKeys::new(config, storage, problems);
     let is_complete = read_storage(&mut keys).is_some();
     keys.prefix = metadata;
@@ -295,7 +309,7 @@ impl<'a, 'p> PluginKeys<'a, 'p> {
         }
     }
 
-    fn warn_of_unused(&mut self, prefixes: &[&String]) {
+    fn warn_of_unused(&mut self, prefixes: &[&str]) {
         let names = self.config.properties.keys();
         for name in names.filter(|name| !self.used.contains(*name) && broker_key(name).is_none()) {
             let Some(key) = prefixes.iter().find_map(|prefix| name.strip_prefix(*prefix)) else { continue };

@@ -5,7 +5,7 @@ use std::path::PathBuf;
 
 use security::Secret;
 
-use super::remote::{INVALID_PREFIX, LOCATION, PluginKeys, is_valid_prefix};
+use super::remote::{INVALID_PREFIX, LOCATION, PluginKeys, is_valid_prefix, setting};
 
 const BACKEND_CLASS: &str = "storage.backend.class";
 const CLASS_PACKAGE: &str = "io.aiven.kafka.tieredstorage.storage.";
@@ -117,7 +117,7 @@ pub enum AzureCredentials {
 
 /// Returns the store, and the prefix that `zwirn.remote.storage` names.
 pub(super) fn read(keys: &mut PluginKeys<'_, '_>) -> Option<(Backend, String)> {
-    let url = keys.config.zwirn_remote_storage.as_deref();
+    let url = setting(keys.config, LOCATION);
     let (scheme, bucket, prefix) = match url {
         Some(url) => {
             for key in BACKENDS.map(|(.., key)| key).into_iter().chain([BACKEND_CLASS]) {

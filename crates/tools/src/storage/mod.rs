@@ -7,6 +7,7 @@ pub(crate) mod features;
 mod first_quorum;
 mod format;
 mod info;
+mod remote;
 pub(crate) mod restore;
 mod scram;
 
@@ -32,6 +33,7 @@ pub(crate) const PROGRAM: Program = Program {
         "zwirn storage info -c server-1.properties",
         "zwirn storage certificates --directory certificates --node broker-1.example.com,10.0.0.1",
         "zwirn storage check /var/lib/kafka/data-1 /var/lib/kafka/data-2",
+        "zwirn storage remote check -c server-1.properties",
     ],
     options: &[],
     commands: &[
@@ -45,6 +47,12 @@ pub(crate) const PROGRAM: Program = Program {
             name: "check",
             about: "Check whether directories of Zwirn or Apache Kafka can be taken over as they are: check DIR…",
             options: &[value("config", "-c", "Take the directories from this server.properties.")],
+            exclusive: &[],
+        },
+        Command {
+            name: "remote",
+            about: "Write, read, list and delete a test object in a broker's tiered storage: remote check",
+            options: &[CONFIG],
             exclusive: &[],
         },
         Command {
@@ -112,9 +120,12 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     let is_check = args.first().is_some_and(|command| command == "check");
     if is_check && args.len() > 1 && args.iter().all(|arg| !arg.starts_with('-')) {
         let dirs: Vec<PathBuf> = args.iter().skip(1).map(PathBuf::from).collect();
-        return check::run(&dirs, terminal);
+        return check::run(&dirs, None, terminal);
     }
-    let parsed = match PROGRAM.parse(args, terminal) {
+    // The parser knows only commands of one word.
+    let is_remote_check = args.starts_with(&["remote".into(), "check".into()]);
+    let words = if is_remote_check { [&args[..1], &args[2..]].concat() } else { args.to_vec() };
+    let parsed = match PROGRAM.parse(&words, terminal) {
         Ok(parsed) => parsed,
         Err(code) => return code,
     };
@@ -127,8 +138,12 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     };
     let result = match (parsed.command, &config) {
         ("info", Some(config)) => return info::run(config, terminal),
-        ("check", Some(config)) => return check::run(&format::directories(config), terminal),
+        ("check", Some(config)) => return check::run(&format::directories(config), Some(config), terminal),
         ("check", None) => return PROGRAM.refuse(args, "name directories, or give --config", terminal),
+        ("remote", Some(config)) if is_remote_check => {
+            return remote::check(parsed.get("config").unwrap_or_default(), config, terminal);
+        }
+        ("remote", _) => return PROGRAM.refuse(args, "the command is remote check", terminal),
         ("format", Some(config)) => {
             Formatting::of(&parsed, config).and_then(|formatting| format(&formatting, terminal))
         }

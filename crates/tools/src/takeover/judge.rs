@@ -21,6 +21,7 @@ pub fn judge(facts: &Facts, report: &mut Report) {
     levels(facts, report);
     quorum(facts, report);
     topics(facts, report);
+    tiered_topics(facts, report);
     directories(facts, report);
     groups(facts, report);
     security(facts, report);
@@ -128,12 +129,25 @@ fn topics(facts: &Facts, report: &mut Report) {
         );
         report.note("replicas", what);
     }
-    for topic in &facts.topics {
-        if config(facts, &topic.name, "remote.storage.enable") == Some("true") {
-            let what = "has remote.storage.enable=true: records in remote storage could not be read";
-            report.lose("tiered-topics", &topic.name, what);
-        }
+}
+
+fn tiered_topics(facts: &Facts, report: &mut Report) {
+    let names = facts.topics.iter().map(|topic| &topic.name);
+    let tiered: Vec<&String> =
+        names.filter(|name| config(facts, name, "remote.storage.enable") == Some("true")).collect();
+    let mut brokers = facts.brokers.values().map(|broker| visible_values(&broker.configs));
+    if !brokers.all(|values| keys::has_tiering(&values) && keys::tiering_plugin(&values).is_none()) {
+        let what = "has remote.storage.enable=true: records in remote storage could not be read";
+        tiered.into_iter().for_each(|topic| report.lose("tiered-topics", topic, what));
+    } else if !tiered.is_empty() {
+        let what =
+            format!("{}; brokers hide the plugin's keys, so check the store with --config on a broker", tiered.len());
+        report.note("tiered topics", what);
     }
+}
+
+fn visible_values(configs: &[ConfigDescription]) -> BTreeMap<&str, &str> {
+    configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?))).collect()
 }
 
 fn config<'a>(facts: &'a Facts, topic: &str, key: &str) -> Option<&'a str> {
@@ -194,8 +208,8 @@ fn security(facts: &Facts, report: &mut Report) {
 fn settings(facts: &Facts, report: &mut Report) {
     let mut found: Vec<(Finding, Vec<i32>)> = Vec::new();
     for (id, broker) in &facts.brokers {
-        let configs = broker.configs.iter().filter_map(|config| Some((config.name.as_str(), config.value.as_deref()?)));
-        for finding in keys::judge(&configs.collect()).into_iter().chain(dormant_logins(&broker.configs)) {
+        for finding in keys::judge(&visible_values(&broker.configs)).into_iter().chain(dormant_logins(&broker.configs))
+        {
             match found.iter_mut().find(|(known, _)| *known == finding) {
                 Some((_, ids)) => ids.push(*id),
                 None => found.push((finding, vec![*id])),

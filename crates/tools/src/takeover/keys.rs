@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use metadata::config::foreign_classes;
+use metadata::config::{AIVEN_PLUGIN, TOPIC_BASED_METADATA, foreign_classes};
 use security::sasl::{Mechanism, OFFERED};
 
 use crate::storage::check::{Report, Verdict};
@@ -55,7 +55,6 @@ const RULES: &[Rule] = &[
         Never,
         "no access would be checked; the ACLs stay in the metadata",
     ),
-    rule("remote.log.storage.system.enable", &["false"], Never, "records in remote storage could not be read"),
     rule(
         "zookeeper.metadata.migration.enable",
         &["false"],
@@ -158,12 +157,33 @@ pub fn judge(values: &BTreeMap<&str, &str>) -> Vec<Finding> {
         findings.push(finding);
     }
     findings.extend(providers(values));
+    findings.extend(tiering_plugin(values));
     findings.extend(mechanisms(
         get("sasl.enabled.mechanisms"),
         get("listeners"),
         get("listener.security.protocol.map"),
     ));
     findings
+}
+
+pub fn has_tiering(values: &BTreeMap<&str, &str>) -> bool {
+    values.get("remote.log.storage.system.enable").is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+}
+
+/// Finds a plugin of tiered storage whose data Zwirn cannot read.
+pub fn tiering_plugin(values: &BTreeMap<&str, &str>) -> Option<Finding> {
+    let plugins = [
+        ("remote.log.storage.manager.class.name", AIVEN_PLUGIN),
+        ("remote.log.metadata.manager.class.name", TOPIC_BASED_METADATA),
+    ];
+    plugins.into_iter().filter(|_| has_tiering(values)).find_map(|(key, known)| {
+        let class = values.get(key).map(|class| class.trim()).filter(|class| !class.is_empty() && *class != known)?;
+        let detail = format!(
+            "remote.log.storage.system.enable=true: records in remote storage could not be read, \
+             because {key} is {class} and not {known}"
+        );
+        Some(Finding { key: key.to_owned(), verdict: Verdict::Refused, detail, loss: None })
+    })
 }
 
 /// Cruise Control reads the brokers' load from a topic that its reporter writes from inside each JVM.
@@ -278,9 +298,8 @@ mod tests {
 
     #[test]
     fn each_key_has_its_weight() {
-        for key in ["authorizer.class.name", "create.topic.policy.class.name", "remote.log.storage.system.enable"] {
-            let value = if key.ends_with(".enable") { "true" } else { "com.example.X" };
-            let found = of(&[(key, value)]);
+        for key in ["authorizer.class.name", "create.topic.policy.class.name"] {
+            let found = of(&[(key, "com.example.X")]);
             assert!(matches!(&found[..], [(Verdict::Refused, None, detail)] if detail.starts_with(key)), "{found:?}");
         }
         for (key, loss) in [

@@ -6,7 +6,7 @@ use metadata::config::{NodeConfig, TlsListener};
 
 use super::{accepted, keys, plan, start};
 use crate::props::Props;
-use crate::storage::check::{self, CheckInput, Cluster, Report, Verdict};
+use crate::storage::check::{self, CheckInput, Cluster, NodeSettings, Report, Verdict};
 use crate::storage::directories;
 use crate::terminal::{Terminal, wall_ms};
 
@@ -54,7 +54,9 @@ pub fn check(path: &str, more: &[String], terminal: &mut Terminal<'_>) -> Result
     let dirs = config.as_ref().map_or_else(|| directories_of(&props), directories);
     let node_id = config.as_ref().map(|config| config.node_id);
     let node_id = node_id.or_else(|| props.get("node.id").or_else(|| props.get("broker.id"))?.trim().parse().ok());
-    let worst = report.worst().max(check::look(&CheckInput { dirs: &dirs, node_id, accepted: &accepted }, terminal));
+    let settings = config.as_ref().map_or(NodeSettings::Invalid, NodeSettings::Valid);
+    let input = CheckInput { dirs: &dirs, node_id, accepted: &accepted, settings };
+    let worst = report.worst().max(check::look(&input, terminal));
     if worst != Verdict::Refused {
         plan::of_node(path, terminal);
     }

@@ -12,7 +12,7 @@ use storage::{Disk, MetaProperties};
 use super::keys::{self, Finding};
 use super::logins;
 use super::node::ACCEPT;
-use crate::storage::check::{self, CLEAN_SHUTDOWN, Cluster, METADATA_DIR, Report, Verdict};
+use crate::storage::check::{self, CLEAN_SHUTDOWN, Cluster, METADATA_DIR, NodeSettings, Report, Verdict};
 use crate::storage::directories;
 
 /// An error explains to the operator what prevents the takeover, and nothing has been written. `Ok` has a log line if
@@ -30,7 +30,7 @@ pub fn before_start(config: &NodeConfig) -> Result<Option<String>, String> {
     }
     let cluster = Cluster::read(dir, dir.join(CLEAN_SHUTDOWN).exists());
     let mut report = Report::default();
-    cluster.report(&mut report);
+    cluster.report(NodeSettings::Valid(config), &mut report);
     for finding in judge_keys(config, &cluster) {
         let key = finding.key.clone();
         finding.tell(key, &mut report);

@@ -130,6 +130,17 @@ fn what_would_be_lost_is_refused() {
         &lines(|facts| set_topic(facts, "remote.storage.enable", "true")),
         &["REFUSED t: has remote.storage.enable=true"],
     );
+    let tiered_by = |class: &'static str| {
+        lines(move |facts| {
+            set_topic(facts, "remote.storage.enable", "true");
+            for id in 1..=3 {
+                set(facts, id, "remote.log.storage.system.enable", Some("true"), 4);
+                set(facts, id, "remote.log.storage.manager.class.name", Some(class), 4);
+            }
+        })
+    };
+    says(&tiered_by(metadata::config::AIVEN_PLUGIN), &["note tiered topics: 1"]);
+    says(&tiered_by("com.example.X"), &["REFUSED t: has remote.storage.enable=true", "REFUSED brokers"]);
     let set_all = |name: &'static str, value: &'static str| {
         lines(move |facts| (1..=3).for_each(|id| set(facts, id, name, Some(value), 4)))
     };
@@ -257,6 +268,8 @@ fn a_server_refuses_what_it_would_lose() {
     let other = config(&dir, "zwirn.takeover.accept=share-groups,streams-groups\n");
     assert!(before_start(&other).unwrap_err().contains("remote storage"), "the rest is still refused");
     assert!(before_start(&config(&dir, "zwirn.takeover.accept=tiered-topics\n")).unwrap().is_some());
+    let tiered = config(&dir, "remote.log.storage.system.enable=true\nzwirn.remote.storage=file:/unused\n");
+    assert!(before_start(&tiered).unwrap().is_some());
 
     // The key was set dynamically, so the file does not have it.
     let dir = Copy::new("start-class");

@@ -4,7 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 
 use metadata::features::{self, KRAFT_VERSION, METADATA_VERSION};
-use metadata::{ConfigResource, MetadataDelta, MetadataImage, MetadataVersion};
+use metadata::{MetadataDelta, MetadataImage, MetadataVersion};
 use protocol::codec::decode_all;
 use protocol::messages::{KRaftVersionRecord, MetadataRecord, SnapshotHeaderRecord, VotersRecord};
 use protocol::records::{Batch, ControlRecordType, Scratch};
@@ -13,8 +13,10 @@ use protocol::{NodeId, Offset};
 use storage::real::RealDisk;
 use storage::{Disk, MetaProperties};
 
+use super::NodeSettings;
 use super::walk::{self, End, Order};
 use super::{BOOTSTRAP_CHECKPOINT, METADATA_DIR, Report, Verdict, topic_id};
+use crate::storage::remote::tiered_topics;
 use crate::terminal::timestamp;
 
 /// The ZkMigrationStateRecord values for no migration and for a completed one.
@@ -300,12 +302,12 @@ impl Cluster {
     }
 
     /// Adds the report lines of the metadata directory.
-    pub fn report(&self, report: &mut Report) {
+    pub fn report(&self, settings: NodeSettings<'_>, report: &mut Report) {
         for line in &self.lines.lines {
             report.add(line.what.clone(), line.verdict, line.detail.clone());
         }
         self.report_features(report);
-        self.report_topics(report);
+        self.report_topics(settings, report);
         let image = &self.image;
         let is_migrating = image.brokers.values().any(|broker| broker.is_migrating_zk);
         if is_migrating || !NO_MIGRATION.contains(&self.zk_migration) {
@@ -356,15 +358,21 @@ impl Cluster {
         }
     }
 
-    fn report_topics(&self, report: &mut Report) {
+    fn report_topics(&self, settings: NodeSettings<'_>, report: &mut Report) {
         report.ok("topics", format!("{} with {} partitions", self.image.topics.len(), self.image.partition_count()));
-        let tiered = |name: &str| {
-            let value = self.image.config(&ConfigResource::topic(name), "remote.storage.enable");
-            value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-        };
-        for topic in self.image.topics.values().filter(|topic| tiered(&topic.name)) {
-            let what = "has remote.storage.enable=true: records in remote storage could not be read";
-            report.lose("tiered-topics", &topic.name, what);
+        let tiered = tiered_topics(&self.image);
+        match settings {
+            _ if tiered.is_empty() => {}
+            NodeSettings::Unknown => {
+                report.note("tiered topics", format!("{}; give --config to check their remote store", tiered.len()));
+            }
+            NodeSettings::Valid(config) if config.remote_log_storage_system_enable => {
+                report.ok("tiered topics", tiered.len().to_string());
+            }
+            _ => {
+                let what = "has remote.storage.enable=true: without the keys of tiered storage, records in remote storage could not be read";
+                tiered.into_iter().for_each(|(topic, _)| report.lose("tiered-topics", topic, what));
+            }
         }
     }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeSet;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use ::metadata::config::NodeConfig;
 use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::quarantine::{self, Reason};
@@ -16,6 +17,7 @@ use storage::real::RealDisk;
 use storage::{DirKind, Disk, MetaProperties, checkpoint, logs_in, parse_partition_dir};
 
 pub use self::metadata::Cluster;
+use super::remote;
 use crate::terminal::Terminal;
 
 pub const METADATA_DIR: &str = "__cluster_metadata-0";
@@ -126,11 +128,21 @@ pub struct CheckInput<'a> {
     /// The node that must own the directories, if a configuration was given.
     pub node_id: Option<NodeId>,
     pub accepted: &'a [String],
+    pub settings: NodeSettings<'a>,
+}
+
+/// What a check knows about the node's server.properties.
+#[derive(Clone, Copy)]
+pub enum NodeSettings<'a> {
+    Unknown,
+    Invalid,
+    Valid(&'a NodeConfig),
 }
 
 /// Exit code 0 if all directories can be taken over, 1 if one cannot.
-pub fn run(dirs: &[PathBuf], terminal: &mut Terminal<'_>) -> u8 {
-    let worst = look(&CheckInput { dirs, node_id: None, accepted: &[] }, terminal);
+pub fn run(dirs: &[PathBuf], config: Option<&NodeConfig>, terminal: &mut Terminal<'_>) -> u8 {
+    let settings = config.map_or(NodeSettings::Unknown, NodeSettings::Valid);
+    let worst = look(&CheckInput { dirs, node_id: None, accepted: &[], settings }, terminal);
     conclude(worst, terminal)
 }
 
@@ -144,7 +156,7 @@ pub fn conclude(worst: Verdict, terminal: &mut Terminal<'_>) -> u8 {
     u8::from(worst == Verdict::Refused)
 }
 
-/// Prints each directory's table and returns the worst verdict.
+/// Prints the table of each directory and of the remote store, and returns the worst verdict.
 pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
     let mut worst = Verdict::Ok;
     let dirs = asked.dirs;
@@ -158,11 +170,20 @@ pub fn look(asked: &CheckInput<'_>, terminal: &mut Terminal<'_>) -> Verdict {
             owners.push((dir.clone(), meta));
         }
         if let Some((_, cluster)) = cluster.as_ref().filter(|(of, _)| of == dir) {
-            cluster.report(&mut report);
+            cluster.report(asked.settings, &mut report);
         }
         report.accept(asked.accepted);
         worst = worst.max(report.worst());
         print(&dir.display().to_string(), &report, terminal);
+    }
+    if let NodeSettings::Valid(config) = asked.settings
+        && let Some(store) = config.remote_storage()
+    {
+        let (mut report, location) = (Report::default(), remote::location(&store));
+        let cluster = cluster.as_ref().map(|(_, cluster)| cluster).filter(|cluster| cluster.has_log);
+        remote::survey(store, cluster.map(|cluster| &cluster.image), &mut report);
+        worst = worst.max(report.worst());
+        print(&location, &report, terminal);
     }
     worst
 }

@@ -73,7 +73,7 @@ impl Copy {
 
     fn check(&self) -> (u8, String) {
         let (mut out, mut err) = (Vec::new(), Vec::new());
-        let code = run(std::slice::from_ref(&self.0), &mut Terminal { out: &mut out, err: &mut err });
+        let code = run(std::slice::from_ref(&self.0), None, &mut Terminal { out: &mut out, err: &mut err });
         (code, String::from_utf8(out).unwrap())
     }
 
@@ -155,17 +155,20 @@ fn what_the_operator_accepts_is_a_note() {
     let dirs = [dir.0.clone()];
     let look = |accepted: &[&str], out: &mut Vec<u8>, err: &mut Vec<u8>| {
         let accepted: Vec<String> = accepted.iter().map(|name| (*name).to_owned()).collect();
-        look(&CheckInput { dirs: &dirs, node_id: Some(NodeId(1)), accepted: &accepted }, &mut Terminal { out, err })
+        look(
+            &CheckInput { dirs: &dirs, node_id: Some(NodeId(1)), accepted: &accepted, settings: NodeSettings::Invalid },
+            &mut Terminal { out, err },
+        )
     };
     assert_eq!(look(&["share-groups"], &mut out, &mut err), Verdict::Refused);
     assert_eq!(look(&["share-groups", "tiered-topics"], &mut out, &mut err), Verdict::Note);
 }
 
 #[test]
-fn tiered_topics_and_a_migration_are_refused() {
+fn tiered_topics_are_noted_and_a_migration_is_refused() {
     let dir = Copy::new("tiered").with_tiered_topic();
-    let (code, line) = dir.line("remote.storage.enable");
-    assert!(code == 1 && line.starts_with("REFUSED") && line.contains("[tiered-topics]"), "{line}");
+    let (code, line) = dir.line("tiered topics");
+    assert!(code == 0 && line.starts_with("note") && line.contains("--config"), "{line}");
 
     for (state, code) in [(1, 1), (2, 1), (3, 0)] {
         let dir = Copy::new(&format!("migration-{state}"));
@@ -185,7 +188,12 @@ fn the_files_of_a_node_with_zookeeper_or_of_another_node_are_refused() {
 
     let dir = Copy::new("other-node");
     let (mut out, mut err) = (Vec::new(), Vec::new());
-    let asked = CheckInput { dirs: std::slice::from_ref(&dir.0), node_id: Some(NodeId(7)), accepted: &[] };
+    let asked = CheckInput {
+        dirs: std::slice::from_ref(&dir.0),
+        node_id: Some(NodeId(7)),
+        accepted: &[],
+        settings: NodeSettings::Unknown,
+    };
     assert_eq!(look(&asked, &mut Terminal { out: &mut out, err: &mut err }), Verdict::Refused);
     let text = String::from_utf8(out).unwrap();
     assert!(text.contains("node.id=1, the configuration says node.id=7"), "{text}");
