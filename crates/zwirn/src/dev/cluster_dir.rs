@@ -34,6 +34,8 @@ pub struct ClusterInfo {
     pub port: u16,
     /// Only a cluster that requires logins has these.
     pub passwords: Option<Passwords>,
+    /// Tiered storage stays on once it was enabled, because topics may have records in the store.
+    pub tiered: bool,
 }
 
 impl ClusterDir {
@@ -89,6 +91,7 @@ impl ClusterDir {
                 brokers: props.get("brokers")?.parse().ok()?,
                 port: props.get("port")?.parse().ok()?,
                 passwords: Passwords::read(&props),
+                tiered: props.get("tiered") == Some("true"),
             })
         };
         let broken = format!("{} is damaged; zwirn dev purge{} removes the directory", path.display(), self.option());
@@ -108,7 +111,7 @@ impl ClusterDir {
     }
 
     /// Returns the directory's cluster, or creates one. The number of nodes is fixed, but the ports may change.
-    pub fn claim(&self, brokers: Option<i32>, port: u16, secure: bool) -> Result<ClusterInfo, String> {
+    pub fn claim(&self, brokers: Option<i32>, port: u16, secure: bool, tiered: bool) -> Result<ClusterInfo, String> {
         let known = match self.known()? {
             Some(known) if brokers.is_some_and(|wanted| wanted != known.brokers) => {
                 return Err(format!(
@@ -126,21 +129,23 @@ impl ClusterDir {
                     self.option()
                 ));
             }
-            Some(known) => ClusterInfo { port, ..known },
+            Some(known) => ClusterInfo { port, tiered: tiered || known.tiered, ..known },
             None => ClusterInfo {
                 cluster_id: random_uuid().to_string(),
                 brokers: brokers.unwrap_or(3),
                 port,
                 passwords: secure.then(Passwords::fresh),
+                tiered,
             },
         };
         self.check_owner(&known)?;
         fs::create_dir_all(&self.dir).map_err(|error| cannot(&self.dir, &error))?;
         let text = format!(
-            "{MARK_HEAD}\ncluster.id={}\nbrokers={}\nport={}\n{}",
+            "{MARK_HEAD}\ncluster.id={}\nbrokers={}\nport={}\ntiered={}\n{}",
             known.cluster_id,
             known.brokers,
             known.port,
+            known.tiered,
             known.passwords.as_ref().map(Passwords::lines).unwrap_or_default()
         );
         let path = self.dir.join(MARK);
@@ -209,12 +214,13 @@ mod tests {
         let dir = std::env::temp_dir().join(format!("zwirn-place-{}", std::process::id()));
         let place = ClusterDir::of(Some(dir.clone()), false);
         assert!(place.known().is_ok_and(|known| known.is_none()));
-        let claim = |brokers, port| place.claim(brokers, port, false);
+        let claim = |brokers, port| place.claim(brokers, port, false, false);
         let known = claim(Some(3), 9092).unwrap();
         assert!(claim(None, 9500).unwrap() == ClusterInfo { port: 9500, ..known.clone() });
+        assert!(place.claim(None, 9092, false, true).unwrap().tiered && claim(None, 9092).unwrap().tiered);
         assert!(claim(Some(5), 9092).err().unwrap().contains("a cluster of 3 nodes"));
         assert!(claim(Some(5), 9092).err().unwrap().contains("zwirn dev purge --dir "));
-        assert!(place.claim(None, 9092, true).err().unwrap().contains("needs no logins"));
+        assert!(place.claim(None, 9092, true, false).err().unwrap().contains("needs no logins"));
         fs::create_dir_all(dir.join("node-2")).unwrap();
         fs::write(dir.join("node-2/meta.properties"), "version=1\ncluster.id=another\n").unwrap();
         assert!(claim(None, 9092).err().unwrap().contains("belongs to cluster another"));

@@ -16,7 +16,7 @@ use crate::security::{CLIENT, ClusterSecurity};
 use cluster_dir::ClusterDir;
 
 pub const HELP: &str = "\
-zwirn dev [--secure] [--brokers 3] [--port 9092] [--dir .zwirn | --ephemeral]
+zwirn dev [--secure] [--tiered] [--brokers 3] [--port 9092] [--dir .zwirn | --ephemeral]
 
 Runs a cluster in the foreground until Ctrl-C. Clients connect to ports 9092, 9192, 9292, …; the data stays in
 ./.zwirn for the next time. In the same directory, zwirn's commands find the cluster without an address, and these
@@ -31,6 +31,7 @@ control it:
   zwirn dev purge        stop the cluster and remove its data
 
   --secure        require logins: create certificates, users and ACLs, and print a client's properties
+  --tiered        enable tiered storage, with a folder in the data directory as the store
   --brokers N     the number of nodes, 1 to 9 (default 3)
   --port P        the first node's port (default 9092); each further node adds 100. A node's controller
                   listens on the next port, and its page on the one after that
@@ -63,6 +64,7 @@ pub struct Args {
     dir: Option<PathBuf>,
     ephemeral: bool,
     secure: bool,
+    tiered: bool,
 }
 
 pub fn run(args: &[String]) -> ExitCode {
@@ -129,7 +131,15 @@ pub fn running_cluster() -> Option<Endpoint> {
 }
 
 fn parse(args: &[String]) -> Result<Args, String> {
-    let mut out = Args { action: Action::Run, brokers: None, port: None, dir: None, ephemeral: false, secure: false };
+    let mut out = Args {
+        action: Action::Run,
+        brokers: None,
+        port: None,
+        dir: None,
+        ephemeral: false,
+        secure: false,
+        tiered: false,
+    };
     let mut words = Vec::new();
     let mut args = args.iter();
     while let Some(arg) = args.next() {
@@ -153,6 +163,7 @@ fn parse(args: &[String]) -> Result<Args, String> {
             "--dir" => out.dir = Some(PathBuf::from(value()?)),
             "--ephemeral" => out.ephemeral = true,
             "--secure" => out.secure = true,
+            "--tiered" => out.tiered = true,
             _ if name.starts_with('-') => return Err(format!("unknown option {name}")),
             _ => words.push(arg.as_str()),
         }

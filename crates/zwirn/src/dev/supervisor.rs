@@ -27,6 +27,9 @@ const STOP_TIMEOUT: Duration = Duration::from_secs(120);
 /// The interval for polling signals, commands and the nodes' processes.
 const TICK: Duration = Duration::from_millis(20);
 
+/// The store of `--tiered`, in the cluster's directory.
+const REMOTE_DIR: &str = "remote";
+
 struct Supervisor {
     cluster: LocalCluster,
     paused: BTreeSet<i32>,
@@ -56,7 +59,7 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
     if place.ephemeral && place.known()?.is_some() {
         place.remove()?;
     }
-    let known = place.claim(args.brokers, args.port.unwrap_or(super::DEFAULT_PORT), args.secure)?;
+    let known = place.claim(args.brokers, args.port.unwrap_or(super::DEFAULT_PORT), args.secure, args.tiered)?;
     let socket = ControlSocket::open(&place)?;
     let nodes = specs(&known);
     check_ports(&nodes)?;
@@ -68,6 +71,9 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
          group.streams.initial.rebalance.delay.ms=0\n",
         known.brokers.min(3)
     );
+    if known.tiered {
+        cluster.extra += &tiered_settings(&cluster.dir, known.brokers);
+    }
     cluster.security = known.passwords.clone().map(|passwords| ClusterSecurity::new(&cluster.dir, passwords));
     if let Some(security) = &cluster.security {
         security.prepare()?;
@@ -82,7 +88,7 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
         let _ = supervisor.cluster.stop_all(STOP_TIMEOUT);
         return Err(message);
     }
-    welcome(&supervisor.cluster, &place, begun.elapsed());
+    welcome(&supervisor.cluster, &place, known.tiered, begun.elapsed());
     let request = supervisor.watch(&socket, &stop);
     say!("Stopping the cluster.");
     let result = supervisor.cluster.stop_all(STOP_TIMEOUT);
@@ -96,6 +102,19 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
     result?;
     say!("The cluster has stopped.");
     Ok(())
+}
+
+/// The short intervals let a user watch segments move to the store and leave the local disk.
+fn tiered_settings(dir: &Path, brokers: i32) -> String {
+    let topic = "rlmm.config.remote.log.metadata.topic";
+    format!(
+        "remote.log.storage.system.enable=true\nzwirn.remote.storage=file:{}\nremote.log.manager.task.interval.ms=1000\n\
+         log.initial.task.delay.ms=1000\nlog.retention.check.interval.ms=1000\n\
+         {topic}.num.partitions=3\n{topic}.replication.factor={}\n{topic}.min.isr={}\n",
+        dir.join(REMOTE_DIR).display(),
+        brokers.min(3),
+        if brokers >= 3 { 2 } else { 1 }
+    )
 }
 
 fn wait_ready(cluster: &mut LocalCluster, stop: &AtomicBool) -> Result<(), String> {
@@ -152,7 +171,7 @@ fn check_ports(nodes: &[NodeSpec]) -> Result<(), String> {
     Ok(())
 }
 
-fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
+fn welcome(cluster: &LocalCluster, place: &ClusterDir, is_tiered: bool, took: Duration) {
     let noun = if cluster.nodes.len() == 1 { "node" } else { "nodes" };
     say!("A cluster of {} {noun} is ready after {} ms.\n", cluster.nodes.len(), took.as_millis());
     for node in &cluster.nodes {
@@ -197,6 +216,14 @@ fn welcome(cluster: &LocalCluster, place: &ClusterDir, took: Duration) {
         say!("  zwirn dev kill 2{dir}\n  zwirn why first{address}\n  zwirn dev restart 2{dir}");
     }
     say!("  zwirn dev status{dir}");
+    if is_tiered {
+        let store = shell_word(&place.dir.join(REMOTE_DIR));
+        say!("\nThis topic's segments move to {store} a few seconds after they are written:");
+        let settings = "--config remote.storage.enable=true --config local.retention.ms=5000 --config segment.ms=5000";
+        say!("  zwirn topics{address} --create --topic archive {settings}");
+        say!("  seq 1000 | zwirn produce archive{address}");
+        say!("  find {store} -type f");
+    }
     say!("\nCtrl-C stops the cluster.");
 }
 
