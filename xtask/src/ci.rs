@@ -12,7 +12,7 @@ use acceptance::{
 };
 
 use crate::report::{self, SkipPolicy};
-use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, request_work, tidy};
+use crate::{codegen, deny, fuzz, hot_paths, lanes, lint, package, platforms, request_work, stores, tidy};
 
 const USAGE: &str =
     "usage: cargo xtask test [--quick|--rest] [--long] [--only STAGE]... [--fail-on-skip [--allow-skip STAGE]...]";
@@ -43,6 +43,7 @@ fn computing() -> Vec<Stage> {
         // Its result changes without a commit, and it needs the advisory database from the internet.
         Stage::new("advisories", deny::advisories).long(),
         Stage::new("unit tests", fuzz::stage),
+        Stage::new("stores", stores::stage),
         Stage::new("oracle", oracle::stage),
         Stage::new("certificates", certificates::stage),
         Stage::new("compaction", compaction::stage),

@@ -13,6 +13,7 @@ mod package;
 mod platforms;
 mod report;
 mod request_work;
+mod stores;
 mod tidy;
 
 use std::path::PathBuf;

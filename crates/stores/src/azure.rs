@@ -4,12 +4,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use metadata::config::{AzureCredentials, AzureSettings};
-use object_store::azure::{AzureConfigKey, MicrosoftAzureBuilder};
+use object_store::azure::{AzureAuthorizer, AzureConfigKey, AzureCredential, MicrosoftAzureBuilder};
+use object_store::client::{HttpClient, HttpRequest, HttpRequestBody};
+use remote::{ErrorKind, StoreError};
+use ureq::http::Method;
 
-use crate::Environment;
 use crate::cloud::CloudStore;
-use crate::credentials::{Service, read_file};
+use crate::credentials::{Provider, Service, read_file};
 use crate::http::{self, Connector};
+use crate::{Environment, errors};
 
 /// The variables that select a service principal, a workload identity or a managed identity.
 const IDENTITY: [(&str, AzureConfigKey); 6] = [
@@ -51,16 +54,16 @@ pub fn open(settings: &AzureSettings, environment: &Environment) -> Result<Cloud
     let name = name.ok_or(
         "Azure's storage account is not named; set rsm.config.storage.azure.account.name or AZURE_STORAGE_ACCOUNT",
     )?;
-    let mut builder = MicrosoftAzureBuilder::new()
+    let endpoint = endpoint.unwrap_or_else(|| format!("https://{name}.blob.core.windows.net"));
+    let connector = Connector::new(environment)?;
+    let builder = MicrosoftAzureBuilder::new()
         .with_account(name)
+        .with_endpoint(endpoint.clone())
         .with_container_name(&settings.container)
         .with_client_options(http::options())
         .with_retry(http::retries(None))
-        .with_http_connector(Connector::new(environment)?);
-    if let Some(endpoint) = endpoint {
-        builder = builder.with_endpoint(endpoint);
-    }
-    builder = match (account.key, account.sas_token) {
+        .with_http_connector(connector.clone());
+    let builder = match (account.key, account.sas_token) {
         (Some(key), _) => builder.with_access_key(key),
         (None, Some(token)) => builder.with_config(AzureConfigKey::SasKey, token),
         (None, None) if settings.credentials != AzureCredentials::Default => {
@@ -68,7 +71,42 @@ pub fn open(settings: &AzureSettings, environment: &Environment) -> Result<Cloud
         }
         (None, None) => with_identity(builder, environment)?,
     };
-    CloudStore::new(builder.build().map_err(invalid)?, format!("az://{}", settings.container), settings.part_bytes)
+    let store = builder.build().map_err(invalid)?;
+    let deleter = BlobDeleter {
+        client: connector.client()?,
+        container_url: format!("{}/{}", endpoint.trim_end_matches('/'), settings.container),
+        account: name.to_owned(),
+        credentials: Arc::clone(store.credentials()),
+    };
+    let mut store = CloudStore::new(store, format!("az://{}", settings.container), settings.part_bytes)?;
+    store.blob_deleter = Some(deleter);
+    Ok(store)
+}
+
+/// Deletes one blob per request, as the plugin does. `object_store` always sends batches, which Azurite fails with a SAS token.
+pub struct BlobDeleter {
+    client: HttpClient,
+    container_url: String,
+    account: String,
+    credentials: Provider<AzureCredential>,
+}
+
+impl BlobDeleter {
+    /// A missing blob is no error.
+    pub async fn delete(&self, key: &str) -> Result<(), StoreError> {
+        let credential = self.credentials.get_credential().await.map_err(|error| errors::classify(&error))?;
+        let path: Vec<String> = key.split('/').map(http::encode).collect();
+        let invalid = || StoreError::new(ErrorKind::Unavailable, errors::INVALID_REQUEST);
+        let mut request = HttpRequest::new(HttpRequestBody::empty());
+        *request.method_mut() = Method::DELETE;
+        *request.uri_mut() = format!("{}/{}", self.container_url, path.join("/")).parse().map_err(|_| invalid())?;
+        AzureAuthorizer::new(&credential, &self.account).try_authorize(&mut request).map_err(|_| invalid())?;
+        let (status, body) = http::send(&self.client, request).await?;
+        match errors::of_response(status.as_u16(), &body) {
+            error if !status.is_success() && error.kind != ErrorKind::NotFound => Err(error),
+            _ => Ok(()),
+        }
+    }
 }
 
 /// The builder's own message may quote the key.

@@ -7,13 +7,15 @@ use std::ops::Range;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures_util::{StreamExt, TryStreamExt, stream};
+use futures_util::{FutureExt, StreamExt, TryStreamExt, stream};
 use object_store::path::Path;
 use object_store::{Attributes, GetOptions, MultipartUpload, PutMultipartOptions, PutOptions};
 use remote::{ErrorKind, ObjectInfo, ObjectStore, StoreError};
 use tokio::runtime::Runtime;
 
+use crate::azure::BlobDeleter;
 use crate::errors;
+use crate::uploads::Uploads;
 
 /// The limit for a request with its retries, and with the wait for credentials that another thread is fetching. An attempt that
 /// has begun runs until its own limit.
@@ -31,6 +33,8 @@ pub struct CloudStore {
     runtime: Runtime,
     pub attributes: Attributes,
     pub call_timeout: Option<Duration>,
+    pub uploads: Option<Uploads>,
+    pub blob_deleter: Option<BlobDeleter>,
 }
 
 impl CloudStore {
@@ -47,6 +51,8 @@ impl CloudStore {
             runtime: runtime.map_err(|error| format!("the thread of the object store cannot start: {error}"))?,
             attributes: Attributes::new(),
             call_timeout: None,
+            uploads: None,
+            blob_deleter: None,
         })
     }
 
@@ -127,7 +133,7 @@ impl ObjectStore for CloudStore {
         let mut upload = self.run(begin).map_err(|error| self.failed("write", key, &error))?;
         let result = self.put_parts(key, upload.as_mut(), first, source);
         if result.is_err() {
-            // The first error is the one to report.
+            // If this fails too, the deletion of the key tries again.
             drop(self.run(upload.abort()));
         }
         result
@@ -161,6 +167,13 @@ impl ObjectStore for CloudStore {
     fn delete(&self, keys: &[String]) -> Result<(), StoreError> {
         let Some(first) = keys.first() else { return Ok(()) };
         let paths = keys.iter().map(|key| self.path(key)).collect::<Result<Vec<Path>, StoreError>>()?;
+        if let Some(deleter) = &self.blob_deleter {
+            return keys.iter().try_for_each(|key| {
+                let deleted =
+                    self.run(deleter.delete(key).map(Ok)).unwrap_or_else(|error| Err(errors::classify(&error)));
+                deleted.map_err(|error| self.explain("delete", key, &error))
+            });
+        }
         let mut results = self.store.delete_stream(stream::iter(paths).map(Ok).boxed());
         let (mut answered, mut has_doubt) = (0, false);
         loop {
@@ -181,6 +194,9 @@ impl ObjectStore for CloudStore {
         if answered < keys.len() {
             let error = StoreError::new(ErrorKind::Unavailable, "the store did not confirm every deletion");
             return Err(self.explain("delete", first, &error));
+        }
+        if let Some(uploads) = &self.uploads {
+            drop(self.run(uploads.abort_all(keys).map(Ok)));
         }
         Ok(())
     }

@@ -11,6 +11,7 @@ use crate::http::TransportError;
 
 const DETAIL_CHARS_MAX: usize = 300;
 
+pub const INVALID_REQUEST: &str = "the request is invalid; check the endpoint and the credentials";
 const CREDENTIALS: &str = "check the credentials, which may be mistyped or expired";
 const PERMISSIONS: &str =
     "check the credentials, and allow them to read, write, list and delete objects under the prefix";
@@ -28,10 +29,7 @@ pub fn classify(error: &object_store::Error) -> StoreError {
     match cause::<RetryError>(error) {
         Some(failed) => match failed.status() {
             Some(status) => of_response(status.as_u16(), failed.body().unwrap_or_default()),
-            None => StoreError::new(
-                ErrorKind::Unavailable,
-                "the request is invalid; check the endpoint and the credentials",
-            ),
+            None => StoreError::new(ErrorKind::Unavailable, INVALID_REQUEST),
         },
         // What remains are unreadable responses, and the errors for single objects of a deletion.
         None => {
@@ -66,7 +64,7 @@ pub fn wrong_region(region: &str) -> String {
     format!("the bucket is in the region {0}; set rsm.config.storage.s3.region={0}", printable(region))
 }
 
-fn of_response(status: u16, body: &str) -> StoreError {
+pub fn of_response(status: u16, body: &str) -> StoreError {
     let (code, region) = (field(body, "Code"), field(body, "Region"));
     let is_skewed = field(body, "AuthenticationErrorDetail").contains("Request date header");
     let (kind, remedy) = match (status, code.as_str()) {
@@ -115,7 +113,7 @@ fn printable(text: &str) -> String {
     text.chars().filter(|c| !c.is_control()).take(DETAIL_CHARS_MAX).collect()
 }
 
-pub fn cause<T: Error + 'static>(error: &object_store::Error) -> Option<&T> {
+fn cause<T: Error + 'static>(error: &object_store::Error) -> Option<&T> {
     std::iter::successors(Some(error as &(dyn Error + 'static)), |error| (*error).source())
         .find_map(|error| error.downcast_ref())
 }

@@ -11,21 +11,22 @@ use crate::Environment;
 use crate::cloud::CloudStore;
 use crate::credentials::{Provider, Service, WatchedFile, read_file};
 use crate::http::{self, Connector};
+use crate::uploads::{Authorization, Uploads};
 
 const SUPPORTED: &str = "holds neither the key of a service account, nor a user's credentials, nor an access_token";
 
 pub fn open(settings: &GcsSettings, environment: &Environment) -> Result<CloudStore, String> {
-    let mut builder = GoogleCloudStorageBuilder::new()
+    let connector = Connector::new(environment)?;
+    let endpoint = settings.endpoint.as_deref().unwrap_or("https://storage.googleapis.com");
+    let builder = GoogleCloudStorageBuilder::new()
+        .with_base_url(endpoint)
         .with_bucket_name(&settings.bucket)
         // Batches belong to the JSON API, which private endpoints may not serve.
         .with_disable_bulk_delete(true)
         .with_skip_signature(settings.credentials == GcsCredentials::Anonymous)
         .with_client_options(http::options())
         .with_retry(http::retries(None))
-        .with_http_connector(Connector::new(environment)?);
-    if let Some(endpoint) = &settings.endpoint {
-        builder = builder.with_base_url(endpoint);
-    }
+        .with_http_connector(connector.clone());
     let credentials = match &settings.credentials {
         GcsCredentials::Anonymous => Arc::new(StaticCredentialProvider::new(GcpCredential { bearer: String::new() })),
         GcsCredentials::Json(json) => match access_token(json.reveal()) {
@@ -42,9 +43,17 @@ pub fn open(settings: &GcsSettings, environment: &Environment) -> Result<CloudSt
             }
         },
     };
+    let authorization = match settings.credentials {
+        GcsCredentials::Anonymous => Authorization::Anonymous,
+        _ => Authorization::Google(Arc::clone(&credentials)),
+    };
     let store = builder.with_credentials(credentials).build();
     let store = store.map_err(|error| format!("the settings of Google Cloud Storage are invalid: {error}"))?;
-    CloudStore::new(store, format!("gs://{}", settings.bucket), settings.part_bytes)
+    let bucket_url = format!("{endpoint}/{}", settings.bucket);
+    let uploads = Uploads { store: Arc::new(store.clone()), client: connector.client()?, bucket_url, authorization };
+    let mut store = CloudStore::new(store, format!("gs://{}", settings.bucket), settings.part_bytes)?;
+    store.uploads = Some(uploads);
+    Ok(store)
 }
 
 fn from_file(builder: &GoogleCloudStorageBuilder, path: &Path) -> Result<Provider<GcpCredential>, String> {

@@ -6,7 +6,7 @@ use std::future::poll_fn;
 use std::io::Read;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use async_trait::async_trait;
 use bytes::{Buf, Bytes};
@@ -15,6 +15,7 @@ use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpResponse, HttpService,
 };
 use object_store::{BackoffConfig, ClientConfigKey, ClientOptions, RetryConfig};
+use remote::StoreError;
 use ureq::http::{HeaderMap, Method, Request, Response, StatusCode, header};
 use ureq::tls::{Certificate, RootCerts, TlsConfig};
 use ureq::{Agent, Proxy, SendBody};
@@ -43,9 +44,40 @@ pub fn retries(call_timeout: Option<Duration>) -> RetryConfig {
     RetryConfig { backoff, max_retries: 3, retry_timeout: call_timeout.unwrap_or(RETRY_TIMEOUT) }
 }
 
+/// Sends a request that `object_store` does not make, with the same retries. Returns the status and the body.
+pub async fn send(client: &HttpClient, request: HttpRequest) -> Result<(StatusCode, String), StoreError> {
+    let (limits, begun, mut count) = (retries(None), Instant::now(), 0);
+    loop {
+        let result = async {
+            let (head, body) = client.execute(request.clone()).await?.into_parts();
+            Ok::<_, HttpError>((head.status, String::from_utf8_lossy(&body.bytes().await?).into_owned()))
+        };
+        let result = result.await;
+        let is_transient = match &result {
+            Ok((status, _)) => status.is_server_error() || *status == StatusCode::TOO_MANY_REQUESTS,
+            Err(error) => matches!(error.kind(), HttpErrorKind::Request | HttpErrorKind::Timeout),
+        };
+        if !is_transient || count == limits.max_retries || begun.elapsed() > limits.retry_timeout {
+            let source = |error| object_store::Error::Generic { store: "remote", source: Box::new(error) };
+            return result.map_err(|error| crate::errors::classify(&source(error)));
+        }
+        tokio::time::sleep(limits.backoff.init_backoff * (1 << count)).await;
+        count += 1;
+    }
+}
+
 /// Plain HTTP is used only where an endpoint says so.
 pub fn options() -> ClientOptions {
     ClientOptions::new().with_allow_http(true)
+}
+
+/// Escapes a part of a URL.
+pub fn encode(text: &str) -> String {
+    let encode = |byte: u8| match byte.is_ascii_alphanumeric() || b"-._~".contains(&byte) {
+        true => char::from(byte).to_string(),
+        false => format!("%{byte:02X}"),
+    };
+    text.bytes().map(encode).collect()
 }
 
 #[derive(Clone)]
@@ -69,6 +101,11 @@ impl Connector {
         };
         let roots = found.certs.iter().map(|der| Certificate::from_der(der).to_owned()).into();
         Ok(Connector { proxy, roots, checks_certificates: true, attempt_timeout: None })
+    }
+
+    /// Returns a client for requests that `object_store` does not make.
+    pub fn client(&self) -> Result<HttpClient, String> {
+        self.connect(&options()).map_err(|error| error.to_string())
     }
 }
 
@@ -175,8 +212,8 @@ impl Client {
         if bytes.len() as u64 > limit {
             return Err(ureq::Error::BodyExceedsLimit(limit));
         }
-        // Some servers ignore the range if the object is empty.
-        if range_len.is_some() && head.status == StatusCode::OK && bytes.is_empty() {
+        // Some servers ignore the range if the object is empty, and Azurite accepts a range that starts at the object's end.
+        if range_len.is_some() && bytes.is_empty() && (head.status == StatusCode::OK || starts_at_end(&head.headers)) {
             head.status = StatusCode::RANGE_NOT_SATISFIABLE;
         }
         Ok(Response::from_parts(head, bytes))
@@ -187,6 +224,11 @@ impl Client {
 fn range_len(headers: &HeaderMap) -> Option<u64> {
     let (first, last) = headers.get(header::RANGE)?.to_str().ok()?.strip_prefix("bytes=")?.split_once('-')?;
     last.parse::<u64>().ok()?.checked_sub(first.parse().ok()?)?.checked_add(1)
+}
+
+fn starts_at_end(headers: &HeaderMap) -> bool {
+    let range = headers.get(header::CONTENT_RANGE).and_then(|range| range.to_str().ok()?.strip_prefix("bytes "));
+    range.is_some_and(|range| range.split('-').next() == range.rsplit('/').next())
 }
 
 /// A request that got no usable response. Its text names the host and never the URL, which may hold a token.

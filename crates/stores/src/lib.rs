@@ -13,6 +13,7 @@ mod http;
 mod keys;
 mod s3;
 mod throttle;
+mod uploads;
 
 use std::collections::BTreeMap;
 use std::sync::Arc;

@@ -15,6 +15,7 @@ use crate::Environment;
 use crate::cloud::CloudStore;
 use crate::credentials::{Provider, Service, WatchedFile, read_file};
 use crate::http::{self, Connector};
+use crate::uploads::{Authorization, Uploads};
 
 const SET_CREDENTIALS: &str = "set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or rsm.config.storage.aws.access.key.id and \
     rsm.config.storage.aws.secret.access.key, or give the machine a role";
@@ -34,6 +35,7 @@ pub fn open(settings: &S3Settings, environment: &Environment) -> Result<CloudSto
     let attempt_timeout = attempt_timeout.map(|limit| limit.min(Duration::from_secs(86_400)));
     let connector = Connector::new(environment)?;
     let (endpoint, is_virtual_hosted) = endpoint(settings, environment, region)?;
+    let bucket_url = if is_virtual_hosted { format!("{endpoint}/") } else { format!("{endpoint}/{}", settings.bucket) };
     let builder = AmazonS3Builder::new()
         .with_bucket_name(&settings.bucket)
         .with_region(region)
@@ -44,18 +46,22 @@ pub fn open(settings: &S3Settings, environment: &Environment) -> Result<CloudSto
         .with_client_options(http::options())
         .with_retry(http::retries(call_timeout))
         .with_http_connector(connector.clone());
-    let sources = Sources { environment, profile, builder: &builder };
+    let sources = Sources { environment, profile: &profile, builder: &builder };
     let credentials = sources.select(&settings.credentials)?;
     let mut connector = connector;
     (connector.checks_certificates, connector.attempt_timeout) = (settings.checks_certificates, attempt_timeout);
-    let store = builder
-        .with_credentials(credentials)
-        .with_skip_signature(settings.credentials == AwsCredentials::Anonymous)
-        .with_http_connector(connector)
-        .build();
+    let client = connector.client()?;
+    let is_anonymous = settings.credentials == AwsCredentials::Anonymous;
+    let authorization = match is_anonymous {
+        true => Authorization::Anonymous,
+        false => Authorization::Aws { credentials: Arc::clone(&credentials), region: region.to_owned() },
+    };
+    let store =
+        builder.with_credentials(credentials).with_skip_signature(is_anonymous).with_http_connector(connector).build();
     let store = store.map_err(|error| format!("the settings of S3 are invalid: {error}"))?;
+    let uploads = Uploads { store: Arc::new(store.clone()), client, bucket_url, authorization };
     let mut store = CloudStore::new(store, format!("s3://{}", settings.bucket), settings.part_bytes)?;
-    store.call_timeout = call_timeout;
+    (store.call_timeout, store.uploads) = (call_timeout, Some(uploads));
     // Some compatible stores reject the header, so the default class is not sent.
     if let Some(class) = settings.storage_class.clone().filter(|class| class != "STANDARD") {
         store.attributes.insert(Attribute::StorageClass, class.into());
@@ -82,7 +88,7 @@ fn endpoint(settings: &S3Settings, environment: &Environment, region: &str) -> R
 
 struct Sources<'a> {
     environment: &'a Environment,
-    profile: Profile,
+    profile: &'a Profile,
     /// `object_store` exposes its clients for token services only through a store that it has built.
     builder: &'a AmazonS3Builder,
 }
@@ -131,7 +137,7 @@ impl Sources<'_> {
     }
 
     fn profile(&self) -> Found {
-        let Profile { name, is_required, file_with_keys, .. } = &self.profile;
+        let Profile { name, is_required, file_with_keys, .. } = self.profile;
         let Some((path, section)) = file_with_keys.clone() else {
             let why = format!(
                 "AWS's profile {name} has no aws_access_key_id and aws_secret_access_key; \

@@ -2,7 +2,7 @@
 
 use base64::Engine;
 use base64::engine::general_purpose::STANDARD;
-use remote::ErrorKind;
+use remote::{ErrorKind, ObjectStore};
 use ring::hmac;
 
 use crate::conformance::{self, PART_BYTES};
@@ -18,6 +18,22 @@ fn assert_all(location: &str, keys: &str, kind: ErrorKind, text: &str) {
     errors(&*connect(location, keys)).iter().for_each(|error| assert_error(error, kind, text));
 }
 
+fn agent() -> ureq::Agent {
+    ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build().new_agent()
+}
+
+/// `store` is the bucket `public` of SeaweedFS.
+fn abandoned_uploads_end_with_their_key(store: &dyn ObjectStore, folder: &str) {
+    let (url, encoded) = (format!("{}/public", endpoint("ZWIRN_TEST_S3")), folder.replace(' ', "%20"));
+    for name in ["a.log", "a.log2"] {
+        assert!(agent().post(format!("{url}/{encoded}/{name}?uploads")).send_empty().unwrap().status().is_success());
+    }
+    store.delete(&["a.indexes", "a.log"].map(|name| format!("{folder}/{name}"))).unwrap();
+    let left =
+        agent().get(format!("{url}?uploads&prefix={encoded}")).call().unwrap().body_mut().read_to_string().unwrap();
+    assert!(!left.contains("/a.log<") && left.contains("/a.log2<"), "{left}");
+}
+
 #[test]
 #[ignore = "needs SeaweedFS"]
 fn s3() {
@@ -29,6 +45,7 @@ fn s3() {
         )
     };
     conformance::run(&*connect("s3://segments", &keys("zwirn-secret")));
+    abandoned_uploads_end_with_their_key(&*connect("s3://public", &keys("zwirn-secret")), "of s3");
     assert_all("s3://segments", &keys("hunter2"), ErrorKind::Denied, "check the credentials");
     let missing = connect("s3://missing", &keys("zwirn-secret"));
     assert_error(&missing.get("a/b", 0..1).unwrap_err(), ErrorKind::Unavailable, "create the bucket");
@@ -46,6 +63,7 @@ fn gcs() {
         endpoint("ZWIRN_TEST_S3")
     );
     conformance::run(&*connect("gs://public", &keys));
+    abandoned_uploads_end_with_their_key(&*connect("gs://public", &keys), "of gcs");
     assert_all("gs://segments", &keys, ErrorKind::Denied, "check the credentials");
     assert_error(
         &connect("gs://missing", &keys).get("a/b", 0..1).unwrap_err(),
@@ -59,10 +77,7 @@ fn gcs() {
 fn azure() {
     let (url, key) = (format!("{}/zwirn", endpoint("ZWIRN_TEST_AZURE")), b"zwirn-secret");
     let token = account_token(key);
-    ureq::Agent::new_with_config(ureq::Agent::config_builder().proxy(None).http_status_as_error(false).build())
-        .put(format!("{url}/segments?restype=container&{token}"))
-        .send_empty()
-        .unwrap();
+    agent().put(format!("{url}/segments?restype=container&{token}")).send_empty().unwrap();
     let with_key = |key: &[u8]| {
         format!(
             "storage.azure.upload.block.size={PART_BYTES} \
