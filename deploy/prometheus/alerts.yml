@@ -152,6 +152,22 @@ groups:
           summary: "{{ $value }} of the log directories of {{ $labels.instance }} failed"
           action: Replace the disk that the node's log names. The broker then copies its replicas again.
 
+      - alert: KafkaRemoteCopiesStuck
+        expr: zwirn_remote_stuck_replicas > 0
+        for: 5m
+        labels: {severity: warning}
+        annotations:
+          summary: "{{ $value }} of the tiered replicas on {{ $labels.instance }} cannot move their segments to remote storage"
+          action: zwirn why names the cause, and says how long the local disk will last.
+
+      - alert: KafkaRemoteRecordsUnreadable
+        expr: zwirn_remote_problems{cause=~"missing|unreadable"} > 0
+        for: 1m
+        labels: {severity: critical}
+        annotations:
+          summary: "{{ $labels.instance }} cannot read all remote records of {{ $value }} of its partitions"
+          action: zwirn why names the partitions and the remedy.
+
       - alert: KafkaGroupFallsBehind
         expr: >
           sum by (consumergroup, topic) (kafka_consumergroup_lag_sum) > 1000

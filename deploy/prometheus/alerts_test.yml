@@ -17,6 +17,12 @@ tests:
         values: 1x20
       - series: zwirn_tls_certificate_not_after_seconds{instance="a"}
         values: 1210000x20
+      - series: zwirn_remote_stuck_replicas{instance="a"}
+        values: 0 1 1 0x7 1x10
+      - series: zwirn_remote_problems{instance="a",cause="unused"}
+        values: 1x20
+      - series: zwirn_remote_problems{instance="a",cause="missing"}
+        values: 0x10 1x10
       - series: zwirn_scrub_damaged_ranges{instance="a"}
         values: 0x10 1x10
       - series: zwirn_repair_ranges_lost_total{instance="a"}
@@ -47,6 +53,8 @@ tests:
           - {labels: '{alertname="KafkaNodeBusy"}', value: 1}
           - {labels: '{alertname="KafkaInternalTopicMissing"}', value: 1}
           - {labels: '{alertname="KafkaCertificateEnds"}', value: 1}
+          - {labels: '{alertname="KafkaRemoteCopiesStuck"}', value: 1}
+          - {labels: '{alertname="KafkaRemoteRecordsUnreadable"}', value: 1}
           - {labels: '{alertname="KafkaDamageNotRepaired"}', value: 1}
           - {labels: '{alertname="KafkaRecordsLost"}', value: 1}
           - {labels: '{alertname="KafkaRecordsInDoubt"}', value: 1}

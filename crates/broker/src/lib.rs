@@ -47,6 +47,7 @@ pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_
 pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
+pub use remote_logs::{JobCounts, LedSegments, RemoteTraffic, TieredTopicStatus, TieringStatus};
 pub use status::{
     BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, LatencySample,
     NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues, ScrubStatus, ShareCoordinatorStatus,

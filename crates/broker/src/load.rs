@@ -33,10 +33,33 @@ pub(crate) struct LoadHistory {
     watched_until_ms: Option<i64>,
     due_ms: Option<i64>,
     traffic: VecDeque<(i64, Traffic)>,
-    /// The time and the free bytes of each sample.
-    disks: BTreeMap<PathBuf, VecDeque<(i64, u64)>>,
+    disks: DiskSamples,
     /// The lags by group and topic.
     lags: BTreeMap<(String, String), VecDeque<i64>>,
+}
+
+/// The time and the free bytes of each sample, by log directory. The samples are about 10 s apart.
+#[derive(Default)]
+pub(crate) struct DiskSamples(BTreeMap<PathBuf, VecDeque<(i64, u64)>>);
+
+impl DiskSamples {
+    pub fn add(&mut self, dirs: Vec<DirStatus>, now_ms: i64) {
+        for dir in dirs {
+            push(self.0.entry(dir.path).or_default(), (now_ms, dir.free_bytes), DISK_SAMPLES);
+        }
+    }
+
+    /// Returns how many bytes the disk loses per second, and the time over which that was measured.
+    pub fn growth(&self, path: &Path) -> (f64, i64) {
+        let Some(samples) = self.0.get(path).filter(|all| all.len() >= DISK_SAMPLES_MIN) else { return (0.0, 0) };
+        let (now_ms, free) = samples[samples.len() - 1];
+        let since = |index: usize| {
+            let (then_ms, free_then) = samples[index];
+            ((free_then as f64 - free as f64) * 1e3 / (now_ms - then_ms).max(1) as f64, now_ms - then_ms)
+        };
+        let recent = since(samples.len().saturating_sub(DISK_SAMPLES_RECENT + 1));
+        if recent.0 * DISK_URGENT_SECONDS > free as f64 { recent } else { since(0) }
+    }
 }
 
 fn push<T>(samples: &mut VecDeque<T>, sample: T, max: usize) {
@@ -68,9 +91,7 @@ impl LoadHistory {
     pub fn add_sample(&mut self, traffic: &Traffic, dirs: Vec<DirStatus>, groups: Vec<GroupStatus>, now_ms: i64) {
         self.due_ms = Some(now_ms + LAG_PERIOD_MS);
         push(&mut self.traffic, (now_ms, traffic.clone()), TRAFFIC_SAMPLES);
-        for dir in dirs {
-            push(self.disks.entry(dir.path).or_default(), (now_ms, dir.free_bytes), DISK_SAMPLES);
-        }
+        self.disks.add(dirs, now_ms);
         let mut before = std::mem::take(&mut self.lags);
         let topics = groups.iter().flat_map(|group| group.topics.iter().map(move |topic| (&group.group, topic)));
         for (group, topic) in topics.take(LAG_SERIES_MAX) {
@@ -99,16 +120,8 @@ impl LoadHistory {
         Rates { bytes_in: rate(|t| t.bytes_in), bytes_out: rate(|t| t.bytes_out), records_in: rate(|t| t.messages_in) }
     }
 
-    /// Returns how many bytes the disk loses per second, and the time over which that was measured.
     pub fn disk_growth(&self, path: &Path) -> (f64, i64) {
-        let Some(samples) = self.disks.get(path).filter(|all| all.len() >= DISK_SAMPLES_MIN) else { return (0.0, 0) };
-        let (now_ms, free) = samples[samples.len() - 1];
-        let since = |index: usize| {
-            let (then_ms, free_then) = samples[index];
-            ((free_then as f64 - free as f64) * 1e3 / (now_ms - then_ms).max(1) as f64, now_ms - then_ms)
-        };
-        let recent = since(samples.len().saturating_sub(DISK_SAMPLES_RECENT + 1));
-        if recent.0 * DISK_URGENT_SECONDS > free as f64 { recent } else { since(0) }
+        self.disks.growth(path)
     }
 
     /// Returns each history with its group and topic.

@@ -72,6 +72,8 @@ pub struct BrokerStatus {
     pub fetch_sessions: usize,
     pub fetch_session_partitions: usize,
     pub shares: ShareStatus,
+    /// `None` without tiered storage.
+    pub tiering: Option<crate::TieringStatus>,
 }
 
 /// The share sessions and share partitions of a partition leader.

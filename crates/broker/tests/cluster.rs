@@ -96,6 +96,8 @@ mod share_progress;
 mod suspect_leader;
 #[path = "cluster/tiered.rs"]
 mod tiered;
+#[path = "cluster/tiered_reports.rs"]
+mod tiered_reports;
 #[path = "cluster/transactions.rs"]
 mod transactions;
 #[path = "cluster/unmounted.rs"]

@@ -12,6 +12,7 @@ use crate::event::{Event, EventKind};
 use crate::merge::MergedEvent;
 use crate::queues::QueueReport;
 use crate::text::list;
+use crate::tiering::Cause;
 
 use Permission::*;
 
@@ -113,7 +114,7 @@ impl<'a> Viewer<'a> {
             QuorumLeader { .. } | QuorumLeaderLost { .. } | Decided { .. } | ClientsReleased { .. } => true,
             Evacuated { .. } | EvacuationWithheld { .. } | EvacuationEnded { .. } => true,
             ReplacementStarted { .. } | ReplacementEnded { .. } | ReportTruncated { .. } => true,
-            OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } => true,
+            OfflineReplicasReplaced { .. } | DirectoriesOffline { .. } | RemoteBacklog { .. } => true,
             OutOfReach { address, .. } | IdTaken { address, .. } => self.hide(address, &[DescribeClusterConfigs]),
             NodeFailed { error } => self.hide(error, &[SuperUser]),
             SlowDisk { what: text, .. } | DirectoryFailed { error: text, .. } => self.hide_partition_names(text),
@@ -127,6 +128,7 @@ impl<'a> Viewer<'a> {
 
             TopicChanged { .. } | ConfigChanged { .. } | ResourceConfigChanged { .. } => self.redact_settings(event),
             TopicNotCreated { .. } | IdleThrottle { .. } | ThrottledMove { .. } => self.redact_settings(event),
+            RemoteTrouble { .. } => self.redact_settings(event),
             PartitionChanged { topic, .. } | RecordsDeleted { topic, .. } => self.may_see(topic),
             FellBehind { topic, .. } | NoLeader { topic, .. } | NoReplicaOnline { topic, .. } => self.may_see(topic),
             PartitionEnd { topic, .. } | Truncated { topic, .. } => self.may_see(topic),
@@ -232,6 +234,12 @@ impl<'a> Viewer<'a> {
                     && topics.all(|topic| self.hide_topic_names(topic))
             }
             EventKind::ResourceConfigChanged { .. } => self.may(&[DescribeClusterConfigs]),
+            // A store's error names its endpoint and its bucket.
+            EventKind::RemoteTrouble { cause, topic, error, bytes, .. } => {
+                self.may_see(topic)
+                    && (error.is_empty() || self.hide(error, &[DescribeClusterConfigs]))
+                    && (cause != Cause::Quota.name() || self.hide(bytes, &[DescribeClusterConfigs]))
+            }
             // The reason quotes the brokers' settings, and can name a topic whose name collides with this one.
             EventKind::TopicNotCreated { topic, reason, setting, .. } => {
                 self.may_see(topic)

@@ -22,6 +22,7 @@ impl EventKind {
         (100..120).contains(&self.id())
             || matches!(self, EventKind::RecordsInFlight { .. } | EventKind::StreamsGroupNotReady { .. })
             || matches!(self, EventKind::NoReplicaOnline { .. } | EventKind::DirectoriesOffline { .. })
+            || matches!(self, EventKind::RemoteTrouble { .. } | EventKind::RemoteBacklog { .. })
     }
 }
 
@@ -29,6 +30,8 @@ impl EventKind {
 /// withheld something.
 pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
     let scope = Scope { all, subject, clients: Clients::new(all, subject) };
+    let covers = |node: i32, topic: &str, partition: Option<i32>| scope.covers(node, topic, partition);
+    let [remote_problems, remote_backlogs] = crate::tiering::diagnose(all, &covers);
     let kinds = [
         scope.quorum().into_iter().collect(),
         scope.fenced_brokers(),
@@ -38,11 +41,13 @@ pub fn diagnose(all: &[MergedEvent], subject: &Subject) -> Vec<String> {
         scope.leaderless(),
         scope.under_min_isr(),
         scope.damaged_replicas(),
+        remote_problems,
+        remote_backlogs,
         scope.transactions(),
         crate::streams::diagnose(all, subject),
         crate::groups::diagnose(all, subject),
         crate::share_groups::diagnose(all, subject),
-        crate::throttles::diagnose(all, &|node, topic, partition| scope.covers(node, topic, partition)),
+        crate::throttles::diagnose(all, &covers),
         scope.stranded_clients(),
         scope.truncated_reports(),
     ];
@@ -328,7 +333,7 @@ impl Scope<'_> {
                 if has_more_groups { "group" } else { "topic" }
             ))
         };
-        self.all.iter().filter_map(line).collect()
+        self.all.iter().filter_map(line).collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn stranded_clients(&self) -> Vec<String> {

@@ -174,6 +174,36 @@ events! {
     NoReplicaOnline = 211 { topic: String, partition: i32, replicas: Vec<i32> }
     /// This is a condition. That many of the node's log directories have failed, or were missing at its start.
     DirectoriesOffline = 212 { count: i32 }
+    /// This is a condition. The broker has a problem with `count` tiered partitions of a topic, and `partitions` has the first of them.
+    RemoteTrouble = 220 {
+        /// The name of a `tiering::Cause`.
+        cause: String,
+        topic: String,
+        partitions: Vec<i32>,
+        count: i32,
+        /// The affected tasks, as the bits in `tiering`.
+        tasks: i32,
+        ms: i64,
+        /// The parts of one text.
+        error: Vec<String>,
+        /// The size of unused segments, or the copy quota per second.
+        bytes: i64,
+        /// The first and the last missing offset.
+        offsets: Vec<i64>,
+    }
+    /// This is a condition. The broker's copies to remote storage are stuck, and these segments wait on its disks.
+    RemoteBacklog = 221 {
+        segments: i64,
+        bytes: i64,
+        /// The number of replicas whose segments are not counted, because their metadata are not loaded.
+        unknown: i32,
+        /// The log directory that fills up first. It is empty if no disk has been measured.
+        dir: String,
+        free_bytes: i64,
+        /// The decrease of the free space per second, over `measured_ms`. Both are 0 until there are enough samples.
+        growth: i64,
+        measured_ms: i64,
+    }
     /// The node's replica is damaged. A reassignment that removes other replicas waits for the repair.
     DamagedReplica = 118 { topic: String, partition: i32, delays_reassignment: bool }
     /// The node has left something out of its answer, because the user lacks these kinds of permissions.

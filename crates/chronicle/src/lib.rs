@@ -32,6 +32,7 @@ mod story;
 mod streams;
 mod text;
 mod throttles;
+pub mod tiering;
 pub mod voter_watch;
 
 pub use codec::NAMES_MAX;

@@ -9,6 +9,7 @@ pub const TAG: u32 = crate::TAG + 8;
 pub const WITH_TOPICS: u8 = 1;
 pub const WITH_LAGS: u8 = 2;
 pub const WITH_GAPS: u8 = 4;
+pub const WITH_TIERED: u8 = 8;
 /// The time between two samples of a [`LagHistory`].
 pub const LAG_PERIOD_MS: i64 = 10_000;
 
@@ -29,6 +30,58 @@ pub struct LoadReport {
     pub damaged: Vec<(String, i32)>,
     /// A log directory has failed, or was missing at the start.
     pub has_failed_dir: bool,
+    /// The names of the [`crate::tiering::Cause`]s that the broker has now. They come with the gaps.
+    pub remote_problems: Vec<String>,
+    pub tiered: Vec<TieredLoad>,
+}
+
+/// A tiered partition that the broker leads.
+#[derive(Clone, Debug, Default, PartialEq)]
+pub struct TieredLoad {
+    pub topic: String,
+    pub partition: i32,
+    pub local_start: i64,
+    pub local_bytes: i64,
+    /// It is `None` until the broker has read the partition's records in `__remote_log_metadata`.
+    pub remote: Option<RemoteLoad>,
+}
+
+/// The sizes are those of the segments before the store's compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq)]
+pub struct RemoteLoad {
+    pub segments: i64,
+    pub bytes: i64,
+    /// The rolled local segments without a copy.
+    pub uncopied_bytes: i64,
+    /// The remote segments that serve no offset. `bytes` does not include them.
+    pub unused_bytes: i64,
+}
+
+impl TieredLoad {
+    fn write(&self, w: &mut Writer) {
+        w.string(true, &self.topic);
+        w.varint(self.partition);
+        [self.local_start, self.local_bytes].into_iter().for_each(|number| w.varlong(number));
+        write_list(w, self.remote.as_slice(), |w, of| {
+            [of.segments, of.bytes, of.uncopied_bytes, of.unused_bytes]
+                .into_iter()
+                .for_each(|number| w.varlong(number));
+        });
+    }
+
+    fn read(r: &mut Reader<'_>) -> Result<TieredLoad, DecodeError> {
+        let remote = |r: &mut Reader<'_>| {
+            let (segments, bytes) = (r.varlong()?, r.varlong()?);
+            Ok(RemoteLoad { segments, bytes, uncopied_bytes: r.varlong()?, unused_bytes: r.varlong()? })
+        };
+        Ok(TieredLoad {
+            topic: r.string(true)?.to_string(),
+            partition: r.varint()?,
+            local_start: r.varlong()?,
+            local_bytes: r.varlong()?,
+            remote: read_list(r, remote)?.pop(),
+        })
+    }
 }
 
 /// The gaps that Kafka's own responses do not report. Nothing here names a topic or group that the requester may not describe.
@@ -131,6 +184,8 @@ impl LoadReport {
             w.i32(*partition);
         });
         w.bool(self.has_failed_dir);
+        write_list(&mut w, &self.remote_problems, |w, cause| w.string(true, cause));
+        write_list(&mut w, &self.tiered, |w, partition| partition.write(w));
         w.finish_inline().unwrap_or_default()
     }
 
@@ -168,6 +223,8 @@ impl LoadReport {
             gaps: if r.rest().is_empty() { None } else { read_list(r, gaps)?.pop() },
             damaged: if r.rest().is_empty() { Vec::new() } else { read_list(r, |r| Ok((text(r)?, r.i32()?)))? },
             has_failed_dir: !r.rest().is_empty() && r.bool()?,
+            remote_problems: if r.rest().is_empty() { Vec::new() } else { read_list(r, text)? },
+            tiered: if r.rest().is_empty() { Vec::new() } else { read_list(r, TieredLoad::read)? },
         })
     }
 }
@@ -202,6 +259,14 @@ mod tests {
             lags: vec![LagHistory { group: "g".into(), topic: "t".into(), samples: vec![0, 7] }],
             damaged: vec![("t".into(), 3)],
             has_failed_dir: false,
+            remote_problems: vec!["slow".into()],
+            tiered: vec![TieredLoad {
+                topic: "t".into(),
+                partition: 1,
+                local_start: 2,
+                local_bytes: 3,
+                remote: Some(RemoteLoad { segments: 4, bytes: 5, uncopied_bytes: 6, unused_bytes: 7 }),
+            }],
             gaps: Some(Gaps {
                 has_hidden_topics: true,
                 groups_with_hidden_topics: ["g".into()].into(),
@@ -213,7 +278,9 @@ mod tests {
         // Some prefixes are the reports of older brokers.
         let accepted: Vec<LoadReport> =
             (0..bytes.len()).filter_map(|len| LoadReport::decode(&bytes[..len]).ok()).collect();
-        let older = LoadReport { damaged: Vec::new(), ..report.clone() };
-        assert_eq!(accepted, [LoadReport { gaps: None, ..older.clone() }, older, report]);
+        let untiered = LoadReport { tiered: Vec::new(), ..report };
+        let old = LoadReport { remote_problems: Vec::new(), ..untiered.clone() };
+        let older = LoadReport { damaged: Vec::new(), ..old.clone() };
+        assert_eq!(accepted, [LoadReport { gaps: None, ..older.clone() }, older, old.clone(), old, untiered]);
     }
 }

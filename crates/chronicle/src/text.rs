@@ -11,6 +11,15 @@ pub fn duration(ms: i64) -> String {
     }
 }
 
+/// `300 bytes`, `4.1 kB`, `12.0 GB`.
+pub fn size(bytes: i64) -> String {
+    let mut units = [(1e12, "TB"), (1e9, "GB"), (1e6, "MB"), (1e3, "kB")].into_iter();
+    match units.find(|(unit, _)| bytes as f64 >= *unit) {
+        Some((unit, name)) => format!("{:.1} {name}", bytes as f64 / unit),
+        None => format!("{bytes} bytes"),
+    }
+}
+
 /// `1`, `1 and 2`, `1, 2 and 3`.
 pub fn list<T: ToString>(items: &[T]) -> String {
     let items: Vec<String> = items.iter().map(ToString::to_string).collect();
@@ -28,12 +37,17 @@ pub fn is_internal(name: &str) -> bool {
 
 /// Lists the first few partitions and counts the rest. Those of internal topics come last.
 pub fn abbreviated(names: &[String]) -> String {
+    abbreviated_of(names, names.len())
+}
+
+/// `names` are the first of `count` partitions.
+pub fn abbreviated_of(names: &[String], count: usize) -> String {
     const NAMED: usize = 4;
     let mut names: Vec<&str> = names.iter().map(String::as_str).collect();
     names.sort_by_key(|name| is_internal(name));
     match names.len() {
         0..=NAMED => list(&names),
-        n => format!("{} and {} more partitions", names[..NAMED - 1].join(", "), n - (NAMED - 1)),
+        n => format!("{} and {} more partitions", names[..NAMED - 1].join(", "), count.max(n) - (NAMED - 1)),
     }
 }
 

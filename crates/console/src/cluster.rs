@@ -11,7 +11,7 @@ use tools::client::{Client, Cluster, ConfigDescription, Quorum, Resource};
 use crate::api::{Result, Session};
 use crate::load::Survey;
 use crate::offsets::with_timeout;
-use crate::situation::ClusterState;
+use crate::situation::{ClusterState, remote_headline};
 use crate::topics::refresh_all;
 
 /// The overview names at most this many unhealthy partitions, and counts the rest.
@@ -109,6 +109,7 @@ fn situation(
         full: full_disks(survey),
         failed_disks: failed_disks(survey),
         damaged: survey.damaged(),
+        remote_problems: survey.remote_problems(),
         min_isr: BTreeMap::new(),
         has_hidden_topics: survey.has_hidden_topics(),
         is_controller_down,
@@ -163,6 +164,7 @@ fn problems(
         1 => Some("One partition has a damaged replica.".to_owned()),
         count => Some(format!("{count} partitions have a damaged replica.")),
     });
+    wrong.extend(survey.remote_problems().into_iter().map(|(cause, id)| remote_headline(cause, id)));
     if is_controller_down {
         wrong.push("No controller answers: nothing can be changed, and no leader can be elected.".to_owned());
     }

@@ -4,7 +4,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::net::IpAddr;
 use std::time::Duration;
 
-use chronicle::load::{DirLoad, Gaps, LoadReport, Rates, TAG, WITH_GAPS, WITH_TOPICS};
+use chronicle::load::{DirLoad, Gaps, LoadReport, Rates, TAG, TieredLoad, WITH_GAPS, WITH_TIERED, WITH_TOPICS};
+use chronicle::tiering::Cause;
 use protocol::messages::DescribeClusterRequest;
 use protocol::wire::UnknownTags;
 use serde_json::{Value, json};
@@ -55,6 +56,12 @@ impl Survey {
         self.reports.values().flat_map(|report| &report.damaged).cloned().collect()
     }
 
+    /// Returns the problems of tiered storage with their brokers, the most serious first.
+    pub fn remote_problems(&self) -> BTreeSet<(Cause, i32)> {
+        let named = self.reports.iter().flat_map(|(id, report)| report.remote_problems.iter().map(|name| (name, *id)));
+        named.filter_map(|(name, id)| Some((Cause::parse(name)?, id))).collect()
+    }
+
     pub fn has_hidden_topics(&self) -> bool {
         self.gaps().any(|gaps| gaps.has_hidden_topics)
     }
@@ -69,7 +76,8 @@ impl Survey {
 }
 
 pub fn describe(session: &mut Session, request: &Request) -> Result<Value> {
-    let mut reports = Survey::with(session, WITH_TOPICS)?.reports;
+    let flags = if request.text("topic").is_some() { WITH_TOPICS | WITH_TIERED } else { WITH_TOPICS };
+    let mut reports = Survey::with(session, flags)?.reports;
     reports.retain(|_, report| report.traffic.is_some());
     let missing: Vec<&i32> = session.client.metadata.brokers.keys().filter(|id| !reports.contains_key(id)).collect();
     let (node, part, name) =
@@ -97,11 +105,20 @@ pub fn describe(session: &mut Session, request: &Request) -> Result<Value> {
         let disks: Vec<Value> = report.dirs.iter().map(disk_json).collect();
         json!({ "id": id, "traffic": report.traffic.as_ref().map(rates_json), "disks": disks })
     };
+    // For a moment, two brokers can both report a partition as its leader.
+    let tiered = reports.values().flat_map(|report| &report.tiered).filter(|load| name == Some(&load.topic));
+    let tiered: BTreeMap<i32, &TieredLoad> = tiered.map(|load| (load.partition, load)).collect();
     Ok(json!({
+        "tiered": tiered.into_values().map(tiered_json).collect::<Vec<_>>(),
         "nodes": reports.iter().map(node).collect::<Vec<_>>(),
         "topics": topics.iter().map(topic).collect::<Vec<_>>(),
         "missing": missing,
     }))
+}
+
+fn tiered_json(load: &TieredLoad) -> Value {
+    let remote_bytes = load.remote.map(|remote| remote.bytes);
+    json!({ "partition": load.partition, "local_start": load.local_start, "remote_bytes": remote_bytes })
 }
 
 fn rates_json(rates: &Rates) -> Value {

@@ -3,6 +3,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use chronicle::tiering::Cause;
 use serde_json::{Value, json};
 use tools::client::Metadata;
 
@@ -21,6 +22,8 @@ pub struct ClusterState {
     pub failed_disks: BTreeSet<i32>,
     /// The partitions with a damaged replica.
     pub damaged: BTreeSet<(String, i32)>,
+    /// The problems of tiered storage with their brokers.
+    pub remote_problems: BTreeSet<(Cause, i32)>,
     pub has_hidden_topics: bool,
     /// `min.insync.replicas` of the topics whose configuration the visitor may describe.
     pub min_isr: BTreeMap<String, usize>,
@@ -123,6 +126,8 @@ impl ClusterState {
                 "The brokers repair it if another replica has the records. Follow that with zwirn why --topic {topic}"
             );
             (format!("A replica of {topic}-{partition} is damaged."), step)
+        } else if let Some((cause, id)) = self.remote_problems.first() {
+            (remote_headline(*cause, *id), format!("Read the error and its remedy: zwirn why --broker {id}"))
         } else if let Some(first) = lagging.first() {
             let step =
                 format!("Wait while the replicas catch up. If the count does not fall, run zwirn why --broker {first}");
@@ -171,6 +176,7 @@ impl ClusterState {
                 partitions(self.damaged.len())
             ));
         }
+        sentences.extend(self.remote_effects().map(str::to_owned));
         if self.has_hidden_topics {
             sentences.push("The state of the other topics is unknown.".to_owned());
         }
@@ -179,6 +185,22 @@ impl ClusterState {
                 .push("Without an active controller, no leader can be elected and nothing can be changed.".to_owned());
         }
         sentences.join(" ")
+    }
+
+    fn remote_effects(&self) -> impl Iterator<Item = &'static str> {
+        use Cause::*;
+        let effects: [(&[Cause], _); 2] = [
+            (
+                &[Missing, Unreadable, Denied, Unavailable, Slow, Metadata],
+                "Consumers may have to wait at records that are only in remote storage.",
+            ),
+            (
+                &[NoStore, Denied, Full, Unavailable, Slow, Metadata, Unverified, Uncopied, Quota, Overdue],
+                "Segments of tiered topics may pile up on the local disks.",
+            ),
+        ];
+        let applies = |causes: &[Cause]| self.remote_problems.iter().any(|(cause, _)| causes.contains(cause));
+        effects.into_iter().filter(move |(causes, _)| applies(causes)).map(|(_, effect)| effect)
     }
 
     /// Describes the worst failure of one more node.
@@ -210,6 +232,12 @@ impl ClusterState {
         }
         Some(sentences.join(" ")).filter(|text| !text.is_empty())
     }
+}
+
+pub fn remote_headline(cause: Cause, broker: i32) -> String {
+    let mut text = cause.headline(broker) + ".";
+    text[..1].make_ascii_uppercase();
+    text
 }
 
 fn partitions(count: usize) -> String {
@@ -312,6 +340,9 @@ mod tests {
         );
         let damaged = ClusterState { damaged: [("t".to_owned(), 0)].into(), ..Default::default() };
         assert!(statement_with(&[(ALL, ALL)], &[], damaged).unwrap().starts_with("A replica of t-0 is damaged."));
+        let denied = ClusterState { remote_problems: [(Cause::Denied, 2)].into(), ..Default::default() };
+        let text = statement_with(&[(ALL, ALL)], &[], denied).unwrap();
+        assert!(text.starts_with("The remote store refuses broker 2 access.") && text.contains("pile up"), "{text}");
         let hidden = ClusterState { has_hidden_topics: true, ..Default::default() };
         let text = statement_with(&[(ALL, &[1, 3])], &[2], hidden).unwrap();
         assert!(

@@ -51,7 +51,7 @@ pub(crate) fn epoch_at(epochs: &[EpochEntry], offset: Offset) -> Option<LeaderEp
 }
 
 /// Returns the part of a segment that belongs to the log with these epochs.
-fn agreed_extent(segment: &Arc<RemoteSegment>, epochs: &[EpochEntry], log_end: Offset) -> Option<Extent> {
+pub(crate) fn agreed_extent(segment: &Arc<RemoteSegment>, epochs: &[EpochEntry], log_end: Offset) -> Option<Extent> {
     let end = epoch_spans(&segment.epochs, segment.end).rev().find_map(|(epoch, theirs)| {
         let ours = span_at(epochs, epochs.binary_search_by_key(&epoch, |entry| entry.epoch).ok()?, log_end);
         Some(theirs.end.min(ours.end)).filter(|end| *end > theirs.start.max(ours.start))

@@ -10,6 +10,7 @@ mod partition;
 mod read;
 mod record;
 mod retention;
+mod summary;
 mod troubles;
 
 pub use catalog::Catalog;
@@ -18,4 +19,5 @@ pub use partition::{Context, Duty, PlantedFaults, Replica, Step, TieredPartition
 pub use read::{ReadError, RemoteRecords};
 pub use record::{METADATA_TOPIC, MetadataRecord, SegmentState, metadata_partition};
 pub use retention::{Limits, Policy};
+pub use summary::{Amount, Summary};
 pub use troubles::{RetryPolicy, Task, Trouble};

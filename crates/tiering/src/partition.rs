@@ -209,6 +209,11 @@ impl TieredPartition {
         self.coverage(log).reach(log.local_start(), Extent::is_sound)
     }
 
+    pub fn summary(&mut self, replica: &Replica<'_>, wall_ms: i64) -> crate::Summary {
+        let coverage = self.coverage(replica.log);
+        crate::Summary::new(replica, &self.catalog, &coverage, wall_ms)
+    }
+
     /// The offsets of the remote head that no segment holds.
     pub fn missing_offsets(&mut self, log: &Log) -> Vec<Range<Offset>> {
         self.coverage(log).gaps(log.remote_head())

@@ -55,6 +55,10 @@ pub struct RecordRead {
 }
 
 impl RecordRead {
+    pub fn offset(&self) -> Offset {
+        self.query.offset
+    }
+
     pub(crate) fn run(&self, store: &SegmentStore) -> Result<RemoteRecords, ReadError> {
         let RecordQuery { offset, upto, bytes_max, .. } = self.query;
         let Extent { segment, offsets, .. } = self.coverage.at(offset).ok_or_else(|| ReadError::unlisted(offset))?;

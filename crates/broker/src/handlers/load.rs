@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use chronicle::load::{DirLoad, Gaps, LagHistory, LoadReport, TAG, TopicLoad, WITH_GAPS, WITH_LAGS, WITH_TOPICS};
+use chronicle::load::{
+    DirLoad, Gaps, LagHistory, LoadReport, TAG, TopicLoad, WITH_GAPS, WITH_LAGS, WITH_TIERED, WITH_TOPICS,
+};
 use coordinator::OFFSETS_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use protocol::messages::{DescribeClusterRequest, DescribeClusterResponse};
@@ -14,6 +16,7 @@ use crate::coordinators::Coordinators;
 use crate::effect::ListenerKind;
 use crate::gateway::Gateway;
 use crate::load::LoadHistory;
+use crate::remote_logs::RemoteLogs;
 use crate::replicas::Replicas;
 
 const DAMAGED_MAX: usize = 1_000;
@@ -33,6 +36,7 @@ pub(crate) fn handle(
     gateway: &Gateway,
     replicas: &Replicas,
     coordinators: &Coordinators,
+    remote_logs: &RemoteLogs,
 ) -> Handled {
     let (flags, rights, now_ms) = (requested(call, body).unwrap_or(0), call.rights(), call.world.now.mono_ms);
     let may_describe = |kind, name: &str| rights.may_quietly(Operation::Describe, kind, name);
@@ -59,6 +63,13 @@ pub(crate) fn handle(
             let topic = call.world.image.topics.get(&id).filter(|topic| may_describe(ResourceType::Topic, &topic.name));
             let traffic = history.rates(gateway.traffic(), Some(id), now_ms);
             report.topics.extend(topic.map(|t| TopicLoad { topic: t.name.clone(), bytes: bytes as i64, traffic }));
+        }
+        if flags & WITH_GAPS != 0 {
+            report.remote_problems = remote_logs.alarming_causes(replicas, &call.world);
+        }
+        if flags & WITH_TIERED != 0 {
+            let led = remote_logs.led_partitions(replicas);
+            report.tiered.extend(led.filter(|partition| may_describe(ResourceType::Topic, &partition.topic)));
         }
     }
     for ((group, topic), samples) in history.lags().take_while(|_| flags & WITH_LAGS != 0) {

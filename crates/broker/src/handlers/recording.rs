@@ -21,6 +21,7 @@ use crate::gateway::Gateway;
 use crate::peers::Peers;
 use crate::quorum::MetadataQuorum;
 use crate::recorder::Recorder;
+use crate::remote_logs::RemoteLogs;
 use crate::replicas::Replicas;
 use crate::share_partitions::SharePartitions;
 use crate::world::World;
@@ -37,6 +38,7 @@ pub(crate) struct ConditionSources<'a> {
     pub shares: &'a SharePartitions,
     pub gateway: &'a Gateway,
     pub topic_creation: &'a AutoTopicCreation,
+    pub remote_logs: &'a RemoteLogs,
 }
 
 impl ConditionSources<'_> {
@@ -62,6 +64,7 @@ impl ConditionSources<'_> {
             fenced,
         }];
         out.extend(self.replicas.conditions(query, world));
+        out.extend(self.remote_logs.conditions(query, self.replicas, world));
         out.extend(self.coordinators.conditions(query, world));
         out.extend(self.shares.conditions(query, self.replicas, world));
         out.extend(self.topic_creation.conditions(query, world));

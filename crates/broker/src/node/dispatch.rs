@@ -250,7 +250,7 @@ impl Node {
             }
             ApiKey::DescribeCluster if load::requested(call, body).is_some() => {
                 self.threads.iter_mut().for_each(|thread| gateway.collect_traffic(&mut thread.0.get_mut().traffic));
-                load::handle(call, body, &mut self.load, gateway, replicas, &self.coordinators)
+                load::handle(call, body, &mut self.load, gateway, replicas, &self.coordinators, &self.remote_logs)
             }
             ApiKey::DescribeCluster if let Some(group) = share_fetch::requested_report(call, body) => {
                 share_fetch::report(call, &group, &self.shares, replicas)

@@ -44,6 +44,7 @@ macro_rules! condition_sources {
             shares: &$node.shares,
             gateway: &$node.gateway,
             topic_creation: &$node.topic_creation,
+            remote_logs: &$node.remote_logs,
         }
     };
 }

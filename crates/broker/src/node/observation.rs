@@ -20,6 +20,7 @@ impl Node {
         let broker = self.registration.broker().map(|broker| BrokerStatus {
             topics_waited_for: self.topic_creation.waited_for(&self.image),
             shares: self.shares.status(),
+            tiering: self.remote_logs.status(&self.replicas),
             streams_rebalances: self.coordinators.streams_rebalances,
             ..self.replicas.status(broker, &self.config)
         });
@@ -48,7 +49,8 @@ impl Node {
             ("share_state", self.coordinators.share_state_bytes(), budget.share_state()),
             ("producers", self.replicas.producer_memory.bytes(), budget.producers()),
         ];
-        shares.into_iter().map(|(name, used, limit)| MemoryShare { name, used, limit }).collect()
+        let cache = self.remote_logs.store().map(|store| ("remote_cache", store.cached_bytes(), budget.remote_cache()));
+        shares.into_iter().chain(cache).map(|(name, used, limit)| MemoryShare { name, used, limit }).collect()
     }
 
     pub fn quorum_status(&self) -> QuorumStatus {

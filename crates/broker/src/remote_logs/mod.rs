@@ -1,11 +1,13 @@
 //! Tiered storage on this broker (KIP-405). The crate `tiering` decides, and this component carries its steps out.
 //!
 //! `metadata_topic.rs` keeps the partitions' catalogs current, `steps.rs` runs copies, offloads and deletions, `reads.rs` serves clients,
-//! and `restores.rs` serves followers. Only workers use the store.
+//! and `restores.rs` serves followers. Only workers use the store. `status.rs` and `counters.rs` report on all of it.
 
+mod counters;
 mod metadata_topic;
 mod reads;
 mod restores;
+mod status;
 mod steps;
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -26,9 +28,11 @@ use tiering::{Job, JobResult, PlantedFaults, TieredPartition};
 use crate::links::Outgoing;
 use crate::replicas::{RemoteRead, Replicas};
 use crate::world::World;
+pub use counters::{JobCounts, RemoteTraffic};
 use metadata_topic::{Event, MetadataTopic};
 use reads::Reads;
 use restores::Restores;
+pub use status::{LedSegments, TieredTopicStatus, TieringStatus};
 use steps::Steps;
 
 /// A failure that goes on is logged again after this time.
@@ -49,6 +53,7 @@ pub(crate) enum Outcome {
 }
 
 /// The purpose of a job.
+#[derive(Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum JobOf {
     Step(PartitionKey),
     Read(PartitionKey, u64),
@@ -97,7 +102,7 @@ struct Entry {
     /// A sweep has found the partition, and the cluster's metadata lack it.
     is_orphan: bool,
     has_deleted: bool,
-    step_failure: Option<Failure>,
+    observation: status::Observation,
     read_failure: Option<Failure>,
     restore_failure: Option<Failure>,
 }
@@ -111,6 +116,8 @@ pub(crate) struct RemoteLogs {
     steps: Steps,
     reads: Reads,
     restores: Restores,
+    counters: counters::Counters,
+    monitor: status::Monitor,
     outcomes: Vec<Outcome>,
     /// The earliest timer as of the last change.
     deadline_ms: i64,
@@ -125,6 +132,8 @@ impl RemoteLogs {
             steps: Steps::new(config, rng, planted, now),
             reads: Reads::new(config),
             restores: Restores::default(),
+            counters: Default::default(),
+            monitor: Default::default(),
             outcomes: Vec::new(),
             deadline_ms: i64::MAX,
         }
@@ -240,6 +249,7 @@ impl RemoteLogs {
 
     pub fn on_job_done(&mut self, of: JobOf, result: JobResult, replicas: &mut Replicas, world: &World<'_>) {
         self.deadline_ms = i64::MIN;
+        self.counters.on_job_done(of, &result, world.now.mono_ms);
         let Self { partitions, metadata, outcomes, .. } = self;
         match of {
             JobOf::Read(key, job) => self.reads.on_job_done((key, job), result, partitions, replicas, world, outcomes),
@@ -289,8 +299,10 @@ impl RemoteLogs {
             self.steps.poll(&mut steps::Parts { partitions, metadata, replicas, outcomes }, world);
             metadata.poll(world, outcomes);
             self.deadline_ms = self.deadline_ms.min(self.steps.next_deadline()).min(metadata.next_deadline());
+            self.deadline_ms = self.deadline_ms.min(self.poll_monitor(replicas, world));
         }
-        std::mem::take(outcomes)
+        self.counters.on_outcomes(&self.outcomes, world.now.mono_ms);
+        std::mem::take(&mut self.outcomes)
     }
 }
 

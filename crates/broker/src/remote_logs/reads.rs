@@ -76,6 +76,10 @@ impl Reads {
         }
     }
 
+    pub fn waiting_fetches(&self) -> usize {
+        self.waiting_fetches
+    }
+
     pub fn next_deadline(&self) -> i64 {
         self.expiry_ms.min(self.throttled_until_ms.unwrap_or(i64::MAX))
     }

@@ -11,7 +11,7 @@ use storage::{Log, StorageError};
 use tiering::{Context, Duty, Job, JobResult, Limits, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task};
 
 use super::metadata_topic::MetadataTopic;
-use super::{Entry, Failure, JobOf, Outcome, Partitions, tracked_topic};
+use super::{Entry, JobOf, Outcome, Partitions, status, tracked_topic};
 use crate::limits::MemoryBudget;
 use crate::rate::{Rate, Window};
 use crate::replicas::Replicas;
@@ -112,6 +112,10 @@ impl Steps {
             planted,
             rng,
         }
+    }
+
+    pub fn is_throttled(&self) -> bool {
+        self.throttled_until_ms.is_some()
     }
 
     pub fn wake(&mut self, key: PartitionKey) {
@@ -261,7 +265,8 @@ impl Steps {
         }
         let Some(entry) = parts.partitions.get_mut(&key) else { return };
         self.retries.extend(entry.state.next_retry_ms(world.now).map(|at_ms| (at_ms, key)));
-        log_troubles(key, entry, parts.metadata, world);
+        let replica = parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config));
+        status::observe(entry, &duty(false, replica), waits_for, world);
         if let Some(partition) = parts.replicas.get_mut(key) {
             let copied_end = entry.is_loaded.then(|| entry.state.copied_end(partition.log()));
             partition.set_copied_end(copied_end);
@@ -381,31 +386,5 @@ fn policy(config: &TopicConfig, log: &Log) -> Policy {
             or(config.remote_copy_lag_ms, -1, local_ms),
             or(config.remote_copy_lag_bytes, -1, local_bytes),
         ),
-    }
-}
-
-/// Logs the partition's oldest failure once a minute.
-fn log_troubles(key: PartitionKey, entry: &mut Entry, metadata: &MetadataTopic, world: &World<'_>) {
-    /// An election makes the metadata unavailable for a moment.
-    const PATIENCE_MS: i64 = 10_000;
-    let unavailable = metadata.failure_of(key).filter(|failure| world.now.mono_ms - failure.since_ms > PATIENCE_MS);
-    let unavailable = unavailable.map(|failure| format!("__remote_log_metadata is unavailable: {}", failure.why));
-    let failed = entry.state.troubles().next().map(|(task, trouble)| {
-        let what = match task {
-            Task::Copy => "a segment cannot be copied to remote storage",
-            Task::Verify => "local segments are kept, because their remote copy cannot be verified",
-            Task::Delete => "a remote segment cannot be deleted",
-        };
-        format!("{what}: {}", trouble.error)
-    });
-    match unavailable.or(failed) {
-        Some(why) if Failure::note(&mut entry.step_failure, why.clone(), world.now.mono_ms) => {
-            tracing::error!(topic = entry.topic, partition = key.partition, "{why}");
-        }
-        Some(_) => {}
-        None if entry.step_failure.take().is_some() => {
-            tracing::info!(topic = entry.topic, partition = key.partition, "tiered storage works again");
-        }
-        None => {}
     }
 }

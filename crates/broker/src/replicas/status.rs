@@ -52,6 +52,7 @@ impl Replicas {
             fetch_sessions,
             fetch_session_partitions,
             shares: Default::default(),
+            tiering: None,
         }
     }
 

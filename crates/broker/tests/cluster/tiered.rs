@@ -61,7 +61,7 @@ impl Cluster {
         self.store.keys().iter().filter_map(base).collect()
     }
 
-    fn remote_log(&self, base: i64) -> String {
+    pub(super) fn remote_log(&self, base: i64) -> String {
         let is_wanted = |key: &String| key.contains(&format!("/{base:020}-")) && key.ends_with(".log");
         self.store.keys().into_iter().find(is_wanted).expect("the store has the segment")
     }
@@ -114,7 +114,7 @@ impl Cluster {
         assert_eq!(self.alter_config(id, (TOPIC, "t"), key, Some(value)), (ErrorCode::None, String::new()));
     }
 
-    fn remove_replica_files(&mut self, id: i32) {
+    pub(super) fn remove_replica_files(&mut self, id: i32) {
         self.restart_changed(&[id], |_, disk| disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists"));
     }
 

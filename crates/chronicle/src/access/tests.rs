@@ -60,7 +60,7 @@ fn a_user_without_permissions_sees_only_the_listed_texts() {
     // The texts that are checked for partition names have none here.
     let expected = "BrokerChanged.change CertificateExpired.listener CertificateExpired.subject DirectoryFailed.dir \
         DirectoryFailed.error DirectoryFormatted.dir DirectoryFull.dir Evacuated.symptom EvacuationWithheld.restraint \
-        EvacuationWithheld.symptom OutOfDescriptors.action OutOfReach.why ReplacementBlocked.example \
+        EvacuationWithheld.symptom OutOfDescriptors.action OutOfReach.why RemoteBacklog.dir ReplacementBlocked.example \
         ReplacementBlocked.obstacle SlowDisk.what Started.before Withheld.lacking";
     assert_eq!(visible.join(" "), expected);
 }

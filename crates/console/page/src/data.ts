@@ -62,7 +62,15 @@ export interface TopicLoad {
   traffic: Traffic;
 }
 
+export interface TieredPartition {
+  partition: number;
+  local_start: number;
+  remote_bytes: number | null;
+}
+
 export interface Load {
+  /** Only a request for one topic has entries. */
+  tiered: TieredPartition[];
   nodes: { id: number; traffic: Traffic; disks: Disk[] }[];
   topics: TopicLoad[];
   missing: number[];

@@ -266,6 +266,22 @@ pub const BEANS: &[Bean] = beans! {
     "server" "BrokerTopicMetrics" "FailedShareFetchRequestsPerSec" Meter "ShareFetch responses with an error, counted per topic." |f, out| out.traffic(f, |t| t.share_fetch_failures);
     "server" "BrokerTopicMetrics" "TotalShareAcknowledgementRequestsPerSec" Meter "Requests with acknowledgements of a share group, counted per topic." |f, out| out.traffic(f, |t| t.share_acknowledgements);
     "server" "BrokerTopicMetrics" "FailedShareAcknowledgementRequestsPerSec" Meter "Requests with refused acknowledgements, counted per topic." |f, out| out.traffic(f, |t| t.share_acknowledgement_failures);
+    "server" "BrokerTopicMetrics" "RemoteCopyBytesPerSec" Meter "Bytes of segments that were copied to remote storage." |f, out| out.remote_traffic(f, |t| t.copies.bytes);
+    "server" "BrokerTopicMetrics" "RemoteCopyRequestsPerSec" Meter "Copies of a segment that have ended." |f, out| out.remote_traffic(f, |t| t.copies.requests);
+    "server" "BrokerTopicMetrics" "RemoteCopyErrorsPerSec" Meter "Failed copies of a segment." |f, out| out.remote_traffic(f, |t| t.copies.errors);
+    "server" "BrokerTopicMetrics" "RemoteFetchBytesPerSec" Meter "Bytes of records that were read from remote storage." |f, out| out.remote_traffic(f, |t| t.fetches.bytes);
+    "server" "BrokerTopicMetrics" "RemoteFetchRequestsPerSec" Meter "Reads of records from remote storage, including those that the cache serves." |f, out| out.remote_traffic(f, |t| t.fetches.requests);
+    "server" "BrokerTopicMetrics" "RemoteFetchErrorsPerSec" Meter "Failed reads of records from remote storage." |f, out| out.remote_traffic(f, |t| t.fetches.errors);
+    "server" "BrokerTopicMetrics" "RemoteDeleteRequestsPerSec" Meter "Attempts to delete a remote segment." |f, out| out.remote_traffic(f, |t| t.deletions.requests);
+    "server" "BrokerTopicMetrics" "RemoteDeleteErrorsPerSec" Meter "Failed deletions of one or more remote segments." |f, out| out.remote_traffic(f, |t| t.deletions.errors);
+    "server" "BrokerTopicMetrics" "BuildRemoteLogAuxStateRequestsPerSec" Meter "Reads of the state with which a follower continues behind a remote segment." |f, out| out.remote_traffic(f, |t| t.restores.requests);
+    "server" "BrokerTopicMetrics" "BuildRemoteLogAuxStateErrorsPerSec" Meter "Failed reads of that state." |f, out| out.remote_traffic(f, |t| t.restores.errors);
+    "server" "BrokerTopicMetrics" "RemoteCopyLagBytes" Gauge "Bytes of the led partitions' rolled segments that have no copy yet." |f, out| out.remote_segments(f, |s| s.uncopied.bytes);
+    "server" "BrokerTopicMetrics" "RemoteCopyLagSegments" Gauge "Rolled segments of the led partitions that have no copy yet." |f, out| out.remote_segments(f, |s| s.uncopied.segments);
+    "server" "BrokerTopicMetrics" "RemoteDeleteLagBytes" Gauge "Bytes of the led partitions' remote segments that wait for their deletion." |f, out| out.remote_segments(f, |s| s.to_delete.bytes);
+    "server" "BrokerTopicMetrics" "RemoteDeleteLagSegments" Gauge "Remote segments of the led partitions that wait for their deletion." |f, out| out.remote_segments(f, |s| s.to_delete.segments);
+    "server" "BrokerTopicMetrics" "RemoteLogSizeBytes" Gauge "Bytes of the led partitions' remote segments, before the store's compression." |f, out| out.remote_segments(f, |s| s.remote.bytes);
+    "server" "BrokerTopicMetrics" "RemoteLogMetadataCount" Gauge "Segments of the led partitions that `__remote_log_metadata` lists." |f, out| out.remote_segments(f, |s| s.listed);
     "server" "ShareSessionCache" "ShareSessionsCount" Gauge "Share sessions." |f, out| out.broker(f, |b| b.shares.sessions);
     "server" "ShareSessionCache" "SharePartitionsCount" Gauge "Partitions in all share sessions." |f, out| out.broker(f, |b| b.shares.session_partitions);
     "server" "ShareSessionCache" "ShareSessionEvictionsPerSec" Meter "Share sessions that ended because their connection closed." |f, out| out.maybe(f.node.broker.as_ref().map(|b| b.shares.session_evictions));
@@ -305,6 +321,8 @@ pub const BEANS: &[Bean] = beans! {
     "log" "Log" "LogEndOffset" PartitionGauge "Log end offset of a replica." |f, out| out.partitions(f, false, |p| Some(p.log_end));
     "log" "Log" "LogStartOffset" PartitionGauge "Log start offset of a replica." |f, out| out.partitions(f, false, |p| Some(p.log_start));
     "log" "Log" "NumLogSegments" PartitionGauge "Segments of a replica." |f, out| out.partitions(f, true, |p| Some(p.segments as i64));
+    "log.remote" "RemoteLogManager" "RemoteLogReaderFetchRateAndTimeMs" Histogram "Durations of the last 64 reads of records from remote storage." |f, out| out.tiering(f, |t| Value::Recent(&t.read_ms));
+    "log.remote" "RemoteStorageThreadPool" "RemoteLogReaderTaskQueueSize" Gauge "Reads of remote records that wait for a thread or for the quota." |f, out| out.tiering(f, |t| Value::Number(t.waiting_reads.number()));
     "cluster" "Partition" "UnderReplicated" PartitionGauge "1 for a led partition with replicas out of sync." |f, out| out.partitions(f, true, |p| p.is_leader.then_some(i64::from(p.isr.len() < p.replicas)));
     "cluster" "Partition" "UnderMinIsr" PartitionGauge "1 for a led partition below min.insync.replicas." |f, out| out.partitions(f, true, |p| p.is_leader.then_some(p.under_min_isr.into()));
     "cluster" "Partition" "AtMinIsr" PartitionGauge "1 for a led partition whose ISR size equals min.insync.replicas." |f, out| out.partitions(f, true, |p| p.is_leader.then_some(p.at_min_isr.into()));
@@ -357,6 +375,14 @@ pub const ABSENT: &[(&str, &str)] = &[
     (
         "kafka.server SharePartitionMetrics FetchLockTimeMs, FetchLockRatio; ShareGroupMetrics TopicPartitionsAcquireTimeMs",
         "A share partition has no fetch lock. RequestTopicPartitionsFetchRatio falls when too many records are in flight.",
+    ),
+    (
+        "RemoteLogManagerTasksAvgIdlePercent, RemoteLogReaderAvgIdlePercent, the remote throttle times and ExpiresPerSec of remote requests",
+        "Use RemoteCopyLagBytes, RemoteLogReaderTaskQueueSize and `zwirn_remote_problems`.",
+    ),
+    (
+        "RemoteLogSizeComputationTime, RetentionSizeInPercent, LocalRetentionSizeInPercent",
+        "Use RemoteLogSizeBytes and `zwirn_remote_local_bytes`.",
     ),
     ("zookeeper_*", "The metadata quorum replaces ZooKeeper. Use raft-metrics."),
 ];

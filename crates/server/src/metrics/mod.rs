@@ -13,6 +13,7 @@ mod page;
 mod process;
 mod reference;
 mod share_partitions;
+mod tiering;
 
 use std::collections::BTreeMap;
 use std::time::Duration;

@@ -78,6 +78,7 @@ fn broker(page: &mut Page, broker: &BrokerStatus) {
     quarantine(page, &broker.quarantine);
     scrub(page, &broker.scrub);
     topics(page, broker);
+    broker.tiering.iter().for_each(|status| super::tiering::write(page, status));
 }
 
 fn moves(page: &mut Page, facts: &Facts) {

@@ -14,6 +14,7 @@ These are the Apache Kafka metrics that `/metrics` has. [monitoring.md](monitori
 `zwirn.metrics.names` selects the columns. Where a cell has several names, the rules or the exporter have changed over time,
 or the MBean has a count besides its value. The labels are those of the rules, such as `topic`, `partition`, `request` and
 `quantile`. With Confluent's rules, a histogram's count is the series without `quantile`.
+Only a broker with tiered storage has the metrics whose names contain `Remote`.
 ";
 
 const OWN: &str = "

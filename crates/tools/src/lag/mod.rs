@@ -106,7 +106,7 @@ fn print_partitions(group: &GroupLag, terminal: &mut Terminal<'_>) {
     }
 }
 
-fn print_table(header: &[&str], rows: impl Iterator<Item = Vec<String>>, terminal: &mut Terminal<'_>) {
+pub(crate) fn print_table(header: &[&str], rows: impl Iterator<Item = Vec<String>>, terminal: &mut Terminal<'_>) {
     /// One long name must not pad every row.
     const WIDTH_MAX: usize = 60;
     let header: Vec<String> = header.iter().map(|title| (*title).to_owned()).collect();

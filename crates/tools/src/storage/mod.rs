@@ -8,6 +8,7 @@ mod first_quorum;
 mod format;
 mod info;
 mod remote;
+mod remote_describe;
 pub(crate) mod restore;
 mod scram;
 
@@ -34,6 +35,7 @@ pub(crate) const PROGRAM: Program = Program {
         "zwirn storage certificates --directory certificates --node broker-1.example.com,10.0.0.1",
         "zwirn storage check /var/lib/kafka/data-1 /var/lib/kafka/data-2",
         "zwirn storage remote check -c server-1.properties",
+        "zwirn storage remote describe --topic orders",
     ],
     options: &[],
     commands: &[
@@ -51,7 +53,7 @@ pub(crate) const PROGRAM: Program = Program {
         },
         Command {
             name: "remote",
-            about: "Write, read, list and delete a test object in a broker's tiered storage: remote check",
+            about: "remote check tries a broker's store with a test object, and remote describe shows what is stored where.",
             options: &[CONFIG],
             exclusive: &[],
         },
@@ -116,6 +118,9 @@ pub(crate) const PROGRAM: Program = Program {
 };
 
 pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
+    if args.starts_with(&["remote".into(), "describe".into()]) {
+        return remote_describe::main(&args[2..], terminal);
+    }
     // `check` accepts directories as positional arguments. Everything else takes options.
     let is_check = args.first().is_some_and(|command| command == "check");
     if is_check && args.len() > 1 && args.iter().all(|arg| !arg.starts_with('-')) {
@@ -143,7 +148,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         ("remote", Some(config)) if is_remote_check => {
             return remote::check(parsed.get("config").unwrap_or_default(), config, terminal);
         }
-        ("remote", _) => return PROGRAM.refuse(args, "the command is remote check", terminal),
+        ("remote", _) => return PROGRAM.refuse(args, "the command is remote check or remote describe", terminal),
         ("format", Some(config)) => {
             Formatting::of(&parsed, config).and_then(|formatting| format(&formatting, terminal))
         }

@@ -2,7 +2,7 @@
 
 import * as actions from "../actions";
 import { live, once } from "../api";
-import type { Load, Partition, Readers, Topic, Topics, TopicSummary, Why } from "../data";
+import type { Load, Partition, Readers, TieredPartition, Topic, Topics, TopicSummary, Why } from "../data";
 import { Child, h, update } from "../dom";
 import { atLeast, count, number, rate, size } from "../format";
 import { visitor } from "../header";
@@ -59,7 +59,7 @@ export function topicsView(main: HTMLElement, { query }: Route, signal: AbortSig
 }
 
 /** Each replica is a bar that ends where its log ends. */
-function partitionCard({ partition, leader, replicas, start, end }: Partition, topic: string): HTMLElement {
+function partitionCard({ partition, leader, replicas, start, end }: Partition, topic: string, tiered: TieredPartition | undefined): HTMLElement {
   const longest = Math.max(...replicas.map((replica) => replica.end ?? 0), 0);
   const shortest = Math.min(...replicas.map((replica) => replica.end ?? longest));
   // The scale makes a few missing records among a million visible.
@@ -74,7 +74,7 @@ function partitionCard({ partition, leader, replicas, start, end }: Partition, t
   });
   return h("li", { class: "partition", "data-key": String(partition) },
     h("h3", {}, link(["topic", topic, "records"], `Partition ${partition}`, { partition }), " ", leader < 0 && h("strong", { class: "bad" }, "has no leader")),
-    note(start === null || end === null ? "The number of records is unknown." : `${count(end - start, "record")}, start offset ${number(start)}`), h("ul", {}, rows));
+    note(start === null || end === null ? "The number of records is unknown." : `${count(end - start, "record")}, start offset ${number(start)}${tiered ? `, local from ${number(tiered.local_start)}` : ""}`), h("ul", {}, rows));
 }
 
 function replicasView(topic: Topic, load: Load | undefined): Child {
@@ -83,11 +83,14 @@ function replicasView(topic: Topic, load: Load | undefined): Child {
     `${from}–${Math.min(from + PARTITIONS_PER_PAGE, topic.count) - 1}`);
   const figure = (name: string, value: string): HTMLElement => h("div", {}, h("dt", {}, name), h("dd", {}, value));
   const own = load?.topics[0];
+  const tiered = new Map(load?.tiered.map((partition) => [partition.partition, partition]));
+  const sizes = [...tiered.values()].flatMap((partition) => partition.remote_bytes ?? []);
+  const remote = sizes.length === 0 ? "unknown" : `${sizes.length < topic.count ? "≥ " : ""}${size(sizes.reduce((sum, bytes) => sum + bytes))}`;
   return [
     h("dl", { class: "figures" }, figure("Partitions", number(topic.count)), figure("Records", atLeast(topic.records, topic.is_partial)), own && [figure("Size on running brokers", size(own.bytes)),
-      figure("In", rate(own.traffic.bytes_in)), figure("Out", rate(own.traffic.bytes_out)), figure("Records/s", number(own.traffic.records_in))]),
+      tiered.size > 0 && figure("In remote storage", remote), figure("In", rate(own.traffic.bytes_in)), figure("Out", rate(own.traffic.bytes_out)), figure("Records/s", number(own.traffic.records_in))]),
     starts.length > 1 && h("nav", { class: "tabs", "aria-label": "Partitions" }, starts.map(page)),
-    h("ol", { class: "partitions" }, topic.partitions.map((partition) => partitionCard(partition, topic.name))),
+    h("ol", { class: "partitions" }, topic.partitions.map((partition) => partitionCard(partition, topic.name, tiered.get(partition.partition)))),
     loadGaps(load),
   ];
 }

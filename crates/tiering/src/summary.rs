@@ -1,0 +1,89 @@
+//! Counts what a replica has in each place, for the metrics and `zwirn why`. No decision depends on it.
+
+use std::collections::BTreeSet;
+use std::ops::Range;
+
+use protocol::Offset;
+use protocol::wire::Uuid;
+use storage::LocalSegment;
+
+use crate::coverage::{Coverage, Extent, agreed_extent};
+use crate::retention::Retention;
+use crate::{Catalog, Replica, SegmentState};
+
+/// A number of segments and their size before the store's compression.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct Amount {
+    pub segments: u64,
+    pub bytes: u64,
+}
+
+impl Amount {
+    pub fn of(sizes: impl Iterator<Item = u64>) -> Amount {
+        let mut sum = Amount::default();
+        sizes.for_each(|bytes| sum.add(Amount { segments: 1, bytes }));
+        sum
+    }
+
+    pub fn add(&mut self, other: Amount) {
+        self.segments += other.segments;
+        self.bytes += other.bytes;
+    }
+}
+
+#[derive(Clone, Debug, Default)]
+pub struct Summary {
+    pub copied_end: Offset,
+    /// The finished remote segments that have records of the log.
+    pub remote: Amount,
+    /// The rolled local segments without a copy. It is empty if the topic makes no copies.
+    pub uncopied: Amount,
+    /// Those of them that the topic's copy lag no longer holds back.
+    pub due: Amount,
+    /// One of them has outlasted the local retention.
+    pub is_overdue: bool,
+    /// The remote segments that have expired or whose deletion has begun.
+    pub to_delete: Amount,
+    /// The remote segments that serve no offset, and that the retention still keeps.
+    pub unused: Amount,
+    /// The first offsets of the remote head that no segment holds.
+    pub missing: Option<Range<Offset>>,
+}
+
+impl Summary {
+    pub(crate) fn new(replica: &Replica<'_>, catalog: &Catalog, coverage: &Coverage, now_ms: i64) -> Summary {
+        let (log, policy, local) = (replica.log, replica.policy, replica.log.local_segments());
+        let copied_end = coverage.reach(log.local_start(), Extent::is_sound);
+        let uncopied = |count: usize| {
+            let lacks_copy = |of: &&LocalSegment| policy.copies && of.is_sealed && of.offsets.end > copied_end;
+            Amount::of(local[..count].iter().filter(lacks_copy).map(|segment| segment.size))
+        };
+        let due = policy.copy_lag.count_exceeding(&local, now_ms);
+        let mut summary = Summary {
+            copied_end,
+            uncopied: uncopied(local.len()),
+            due: uncopied(due),
+            is_overdue: uncopied(policy.local.count_exceeding(&local, now_ms).min(due)).segments > 0,
+            to_delete: Amount::of(catalog.segments(SegmentState::DeleteStarted).map(|of| u64::from(of.size))),
+            missing: coverage.gaps(log.remote_head()).into_iter().next(),
+            ..Summary::default()
+        };
+        let (start, retention) = (log.log_start_offset(), Retention::new(policy.total, now_ms, log, &local, coverage));
+        let used: BTreeSet<Uuid> = coverage.from(start).iter().map(|extent| extent.segment.id).collect();
+        for segment in catalog.segments(SegmentState::CopyFinished) {
+            // Replicas roll at different offsets, so a change of leader leaves segments that others cover.
+            let is_duplicate = || {
+                agreed_extent(segment, log.epochs().entries(), log.end_offset())
+                    .is_some_and(|extent| extent.offsets.end > start)
+            };
+            let amount = match used.contains(&segment.id) {
+                true => &mut summary.remote,
+                false if retention.allows_deleting(segment) => &mut summary.to_delete,
+                false if is_duplicate() => &mut summary.remote,
+                false => &mut summary.unused,
+            };
+            amount.add(Amount { segments: 1, bytes: u64::from(segment.size) });
+        }
+        summary
+    }
+}
