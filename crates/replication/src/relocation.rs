@@ -17,6 +17,7 @@ impl Partition {
         let (start, end) = (self.log.local_start(), self.log.end_offset());
         if copy.end_offset() < start || copy.local_start() > start {
             copy.truncate_fully_and_start_at(start, now)?;
+            copy.inherit_producers(&self.log)?;
         }
         copy.follow_local_start(&self.log, now)?;
         while let Some(latest) = copy.epochs().latest() {

@@ -232,10 +232,14 @@ impl Log {
         if start > self.log_start {
             self.delete_below(start, Deletion::Duplicate, now)?;
         }
-        // The copy's snapshots go to remote storage later, and have to list the transactions that began in the remote head.
-        let lacks_producers = self.size == 0 && self.producers.entries().is_empty();
-        let read = || ProducerStates::read_snapshot(&*self.disk, &original.dir, start);
-        if let Some(producers) = lacks_producers.then(read).flatten() {
+        Ok(())
+    }
+
+    /// Gives a move's empty copy the producers at its start. Its snapshots go to remote storage later, and have to list the transactions
+    /// that began in the remote head.
+    pub fn inherit_producers(&mut self, original: &Log) -> Result<(), StorageError> {
+        let read = || ProducerStates::read_snapshot(&*self.disk, &original.dir, self.log_start);
+        if let Some(producers) = self.config.is_tiered.then(read).flatten() {
             self.write_snapshot(&producers)?;
             self.producers = producers;
         }

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeSet;
 use std::io;
-use std::ops::Range;
 use std::sync::Arc;
 
 use faults::Fault;
@@ -13,15 +12,14 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{NodeId, Offset, PartitionKey};
 use remote::{Depth, ErrorKind, RemoteSegment, StoreError};
-use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RecordQuery, TimestampOffset};
+use storage::{EpochEntry, ExportedSegment, LocalSegment, Log};
 
 use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
 use crate::job::is_loss;
-use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
-use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, ReadError, RetryPolicy, Task, Trouble};
+use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble};
 
 /// The segments of one deletion.
 const DELETIONS_MAX: usize = 64;
@@ -120,26 +118,11 @@ enum Activity {
     Publishing,
 }
 
-/// A coverage and the inputs for which it holds.
-#[derive(Default)]
-struct CachedCoverage {
-    coverage: Coverage,
-    /// `None` forces a new coverage.
-    catalog_version: Option<u64>,
-    epochs: Vec<EpochEntry>,
-    /// The coverage depends on the log end only below the end of the last segment.
-    segments_end: Offset,
-    log_end: Offset,
-}
-
 #[derive(Default)]
 pub struct TieredPartition {
-    catalog: Catalog,
-    cached: CachedCoverage,
+    remote: RemoteLog,
     activity: Activity,
     troubles: Troubles,
-    /// A read or a verification has found these segments missing or damaged.
-    suspects: BTreeSet<Uuid>,
     /// These segments were verified for the offload that is under way.
     verified: BTreeSet<Uuid>,
     /// This process has read all batches of these segments from the store.
@@ -152,17 +135,17 @@ pub struct TieredPartition {
 }
 
 impl TieredPartition {
-    pub fn catalog(&self) -> &Catalog {
-        &self.catalog
+    pub fn remote(&mut self) -> &mut RemoteLog {
+        &mut self.remote
     }
 
-    pub fn apply(&mut self, record: MetadataRecord) {
-        self.catalog.apply(record);
+    pub fn catalog(&self) -> &Catalog {
+        self.remote.catalog()
     }
 
     /// The metadata topic has lost records, and is read again from its start.
     pub fn forget_catalog(&mut self) {
-        (self.catalog, self.cached, self.epochs_sought) = Default::default();
+        (self.remote, self.epochs_sought) = Default::default();
     }
 
     pub fn troubles(&self) -> impl Iterator<Item = (Task, &Trouble)> {
@@ -188,42 +171,9 @@ impl TieredPartition {
         matches!(self.activity, Activity::Idle) && self.failed_copies.is_empty()
     }
 
-    fn coverage(&mut self, log: &Log) -> Coverage {
-        let (cached, epochs, version) = (&mut self.cached, log.epochs().entries(), Some(self.catalog.version()));
-        let log_end = log.end_offset();
-        if cached.catalog_version != version
-            || cached.epochs != epochs
-            || cached.log_end != log_end.min(cached.segments_end)
-        {
-            let finished = || self.catalog.segments(CopyFinished);
-            let segments_end = finished().map(|segment| segment.end).max().unwrap_or_default();
-            let coverage = Coverage::new(finished(), &self.suspects, epochs, log_end);
-            let (epochs, log_end) = (epochs.to_vec(), log_end.min(segments_end));
-            *cached = CachedCoverage { coverage, catalog_version: version, epochs, segments_end, log_end };
-        }
-        cached.coverage.clone()
-    }
-
-    /// Remote storage has the offsets from the log's local start up to this one.
-    pub fn copied_end(&mut self, log: &Log) -> Offset {
-        self.coverage(log).reach(log.local_start(), Extent::is_sound)
-    }
-
     pub fn summary(&mut self, replica: &Replica<'_>, wall_ms: i64) -> crate::Summary {
-        let coverage = self.coverage(replica.log);
-        crate::Summary::new(replica, &self.catalog, &coverage, wall_ms)
-    }
-
-    /// The offsets of the remote head that no segment holds.
-    pub fn missing_offsets(&mut self, log: &Log) -> Vec<Range<Offset>> {
-        self.coverage(log).gaps(log.remote_head())
-    }
-
-    fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {
-        let has_changed = if is_suspect { self.suspects.insert(id) } else { self.suspects.remove(&id) };
-        if has_changed {
-            self.cached.catalog_version = None;
-        }
+        let coverage = self.remote.coverage(replica.log);
+        crate::Summary::new(replica, self.remote.catalog(), &coverage, wall_ms)
     }
 
     /// Returns the next step, or `None` if there is nothing to do. The caller carries a step out before it asks again.
@@ -232,15 +182,15 @@ impl TieredPartition {
             return self.begin_upload(duty);
         }
         if matches!(self.activity, Activity::Idle) {
-            for ids in [&mut self.suspects, &mut self.read_back, &mut self.failed_copies] {
-                ids.retain(|id| self.catalog.state(*id).is_some());
+            for ids in [&mut self.read_back, &mut self.failed_copies] {
+                ids.retain(|id| self.remote.catalog().state(*id).is_some());
             }
         }
         let Duty::Replica(replica) = duty else {
             [Task::Copy, Task::Verify].into_iter().for_each(|task| self.troubles.clear(task));
             return self.delete_all(key, duty, cx);
         };
-        let (local, coverage) = (replica.log.local_segments(), self.coverage(replica.log));
+        let (local, coverage) = (replica.log.local_segments(), self.remote.coverage(replica.log));
         let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
         let may_expire = replica.is_leader && cx.may_delete;
         let expired =
@@ -278,14 +228,16 @@ impl TieredPartition {
         let (head, epochs) = (log.remote_head(), log.epochs().entries());
         let gaps = coverage.gaps(head.clone());
         let (first, last) = (gaps.first()?, gaps.last()?);
-        let deleted_end = self.catalog.deleted_end(epochs, log.end_offset());
+        let deleted_end = self.remote.catalog().deleted_end(epochs, log.end_offset());
         if first.start == head.start && deleted_end > head.start {
             return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
         }
         // The log's first epoch may stand in for lost ones.
         let end = epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end));
-        if first.start < end && self.epochs_sought.replace(self.catalog.version()) != Some(self.catalog.version()) {
-            let finished: Vec<_> = self.catalog.segments(CopyFinished).collect();
+        if first.start < end
+            && self.epochs_sought.replace(self.remote.catalog().version()) != Some(self.remote.catalog().version())
+        {
+            let finished: Vec<_> = self.remote.catalog().segments(CopyFinished).collect();
             let found = epochs_below(&finished, end, epoch_at(epochs, end)?);
             if found.iter().any(|entry| Some(entry.epoch) != epoch_at(epochs, head.start)) {
                 return Some(Step::AdoptEpochs { epochs: found, end });
@@ -359,12 +311,16 @@ impl TieredPartition {
         let used: BTreeSet<Uuid> = coverage.from(start).iter().map(|extent| extent.segment.id).collect();
         let may_go =
             |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
-        let finished =
-            self.catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id) && may_go(segment));
+        let finished = self
+            .remote
+            .catalog()
+            .segments(CopyFinished)
+            .filter(|segment| !used.contains(&segment.id) && may_go(segment));
         // An earlier leader may still finish its copy, so that goes only once another one has the same records.
         let is_replaced =
             |segment: &RemoteSegment| coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end;
-        let abandoned = self.catalog.segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
+        let abandoned =
+            self.remote.catalog().segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
         let mut unused: Vec<_> = finished.chain(abandoned).cloned().collect();
         unused.sort_by_key(|segment| segment.start);
         unused
@@ -378,13 +334,19 @@ impl TieredPartition {
         if !is_deleted && !(matches!(duty, Duty::Purge) && cx.may_delete) {
             return self.delete(Vec::new(), false, cx);
         }
-        let topic = self.catalog.topic().map(str::to_owned);
-        if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.catalog.is_partition_deleted()) {
+        let topic = self.remote.catalog().topic().map(str::to_owned);
+        if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.remote.catalog().is_partition_deleted()) {
             return self.publish(vec![MetadataRecord::PartitionDeleted { topic, key }]);
         }
-        let all = self.catalog.segments(CopyFinished).chain(self.catalog.segments(CopyStarted)).cloned().collect();
+        let all = self
+            .remote
+            .catalog()
+            .segments(CopyFinished)
+            .chain(self.remote.catalog().segments(CopyStarted))
+            .cloned()
+            .collect();
         Some(match (self.delete(all, true, cx)?, topic) {
-            (Step::Run(Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.catalog.len() => {
+            (Step::Run(Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.remote.catalog().len() => {
                 Step::Run(Job::DeleteAll(last, topic, key))
             }
             (step, _) => step,
@@ -395,12 +357,13 @@ impl TieredPartition {
     /// deletions that other brokers have announced.
     fn delete(&mut self, unused: Vec<Arc<RemoteSegment>>, is_in_charge: bool, cx: &Context<'_>) -> Option<Step> {
         let is_own = |segment: &&Arc<RemoteSegment>| self.failed_copies.contains(&segment.id);
-        let doomed = self.catalog.segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
+        let doomed =
+            self.remote.catalog().segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
         let records: Vec<_> = doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted)).collect();
         if !records.is_empty() {
             return self.publish(records);
         }
-        let announced = self.catalog.segments(DeleteStarted).filter(|segment| is_in_charge || is_own(segment));
+        let announced = self.remote.catalog().segments(DeleteStarted).filter(|segment| is_in_charge || is_own(segment));
         let mut segments: Vec<_> = announced.cloned().collect();
         // Failed copies go first, because they hold up the next one.
         segments.sort_by_key(|segment| (!is_own(&segment), segment.start));
@@ -486,7 +449,7 @@ impl TieredPartition {
 
     /// Kafka can lose sight of a successor's segment if an earlier leader finishes an overlapping one late.
     fn may_finish(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
-        leads(segment, duty) && self.catalog.state(segment.id) == Some(CopyStarted)
+        leads(segment, duty) && self.remote.catalog().state(segment.id) == Some(CopyStarted)
     }
 
     fn publish(&mut self, records: Vec<MetadataRecord>) -> Option<Step> {
@@ -516,13 +479,13 @@ impl TieredPartition {
             }
             (Activity::Verifying(id, depth), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Verify);
-                self.set_suspect(id, false);
+                self.remote.set_suspect(id, false);
                 self.verified.insert(id);
                 self.read_back.extend((depth == Depth::Batches).then_some(id));
             }
             (Activity::Verifying(id, _), JobResult::Status(Err(error))) => {
                 if is_loss(&error) {
-                    self.set_suspect(id, true);
+                    self.remote.set_suspect(id, true);
                 }
                 self.fail(Task::Verify, error, cx);
             }
@@ -595,7 +558,7 @@ impl TieredPartition {
         }
         self.failed_copies.insert(segment.id);
         // Another broker has given the copy up and deleted its objects, and the upload has written them again.
-        let is_unlisted = self.catalog.state(segment.id).is_none();
+        let is_unlisted = self.remote.catalog().state(segment.id).is_none();
         is_unlisted.then(|| self.publish(vec![MetadataRecord::CopyStarted(Arc::new(segment.clone()))])).flatten()
     }
 }
@@ -605,67 +568,4 @@ fn leads(segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
     let Duty::Replica(Replica { log, is_leader: true, .. }) = duty else { return false };
     let last = segment.end - 1;
     last < log.end_offset() && log.epochs().epoch_at(last) == epoch_at(&segment.epochs, last)
-}
-
-/// The jobs of readers and of followers. They run beside the steps above.
-impl TieredPartition {
-    pub fn read(&mut self, log: &Log, query: RecordQuery) -> Result<Job, ReadError> {
-        let coverage = self.coverage(log);
-        coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
-        let markers = query.with_aborted.then(|| log.local_markers());
-        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start: log.local_start(), markers })))
-    }
-
-    /// The next read tries another copy of a lost segment, if there is one.
-    pub fn on_read_failed(&mut self, failure: &ReadError) {
-        failure.lost.into_iter().for_each(|id| self.set_suspect(id, true));
-    }
-
-    pub fn read_ahead(&mut self, log: &Log, offset: Offset) -> Option<Job> {
-        let extent = self.coverage(log).at(offset).filter(|_| offset < log.local_start()).cloned()?;
-        Some(Job::ReadAhead(extent.segment, offset))
-    }
-
-    /// Continues a search that has found `local` in the local segments. A timestamp of `None` selects the record with the largest one.
-    /// Returns `None` if that result stands.
-    // DIFFERS: Kafka looks for the largest timestamp only in the local segments. Zwirn looks in the remote ones too.
-    pub fn search(&mut self, log: &Log, timestamp: Option<i64>, local: Option<TimestampOffset>) -> Option<Job> {
-        let coverage = self.coverage(log);
-        let head =
-            coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
-        let largest =
-            || head.clone().map(|extent| extent.segment.max_timestamp).chain(local.map(|found| found.timestamp)).max();
-        let timestamp = timestamp.or_else(largest)?;
-        let clip = |extent: &Extent| Extent {
-            offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()),
-            ..extent.clone()
-        };
-        let candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= timestamp).map(clip).collect();
-        (!candidates.is_empty()).then(|| Job::Search(Box::new(TimeSearch { timestamp, candidates, local })))
-    }
-
-    /// The segments behind which a follower can continue if its leader's segments begin at `local_start`, the best one last. Only the
-    /// leader knows which of them belong to its log.
-    pub fn restore_points(&self, local_start: Offset) -> Vec<Arc<RemoteSegment>> {
-        let mut points: Vec<_> =
-            self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
-        points.sort_by_key(|of| {
-            std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms)))
-        });
-        points
-    }
-
-    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {
-        let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
-        let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
-        let replaced =
-            coverage.gaps(local.clone()).is_empty().then(|| extents.map(|extent| extent.segment.clone()).collect());
-        Job::Restore { segment, replaced }
-    }
-
-    pub fn on_restore_failed(&mut self, segment: &RemoteSegment, error: &StoreError) {
-        if is_loss(error) {
-            self.set_suspect(segment.id, true);
-        }
-    }
 }

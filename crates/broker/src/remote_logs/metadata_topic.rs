@@ -379,7 +379,8 @@ impl Shard {
         let damaged = |offset: Offset| format!("its partition {} is damaged at offset {offset}", data.partition_index);
         for batch in Batches::new(data.records.as_ref().map_or(&[][..], |records| records.bytes())) {
             let batch = batch.and_then(|batch| batch.verify_crc().map(|()| batch)).map_err(|_| damaged(self.next))?;
-            let records = batch.records_up_to(EXPANSION_MAX * batch.header.size(), &mut scratch).inspect_err(|_| skipped += 1);
+            let records =
+                batch.records_up_to(EXPANSION_MAX * batch.header.size(), &mut scratch).inspect_err(|_| skipped += 1);
             for record in records.into_iter().flatten().map_while(Result::ok).filter(|_| !batch.header.is_control()) {
                 match record.value.and_then(MetadataRecord::decode) {
                     _ if record.offset < self.next => {}

@@ -272,7 +272,7 @@ impl RemoteLogs {
             };
             let entry = self.partitions.entry(key).or_insert_with(|| Entry { is_orphan: true, ..Entry::default() });
             match event {
-                Event::Record(record) => entry.state.apply(record),
+                Event::Record(record) => entry.state.remote().apply(record),
                 Event::Loaded(_) => {
                     (entry.is_loaded, entry.is_stale) = (true, false);
                     self.reads.on_loaded(key);

@@ -159,9 +159,11 @@ impl Reads {
         }
         let log = partition.log();
         let job = match read.request.query {
-            RemoteQuery::Records(query) if log.remote_head().contains(&query.offset) => entry.state.read(log, query),
+            RemoteQuery::Records(query) if log.remote_head().contains(&query.offset) => {
+                entry.state.remote().read(log, query)
+            }
             RemoteQuery::Records(_) => return read.answer(Ok(ReadAnswer::Nothing), replicas, world),
-            RemoteQuery::Search { timestamp, local, .. } => match entry.state.search(log, timestamp, local) {
+            RemoteQuery::Search { timestamp, local, .. } => match entry.state.remote().search(log, timestamp, local) {
                 Some(job) => Ok(job),
                 None => return read.answer(Ok(ReadAnswer::Offset(local)), replicas, world),
             },
@@ -189,7 +191,7 @@ impl Reads {
         world: &World<'_>,
     ) {
         if let Some(entry) = partitions.get_mut(&key) {
-            entry.state.on_read_failed(failure);
+            entry.state.remote().on_read_failed(failure);
             if Failure::note(&mut entry.read_failure, failure.error.to_string(), world.now.mono_ms) {
                 let (topic, partition, error) = (&entry.topic, key.partition, &failure.error);
                 tracing::error!(topic, partition, %error, "records cannot be read from remote storage");
@@ -240,7 +242,7 @@ impl Reads {
             && self.waiting_fetches == 0
             && self.running.len() * 2 < world.config.remote_log_reader_threads as usize
         {
-            entry.state.read_ahead(log, next).into_iter().for_each(|job| self.run(key, None, job, outcomes));
+            entry.state.remote().read_ahead(log, next).into_iter().for_each(|job| self.run(key, None, job, outcomes));
         }
         let records = log.remote_records(query.offset, records.bytes, records.headers, records.aborted);
         read.answer(Ok(ReadAnswer::Records(records)), replicas, world);

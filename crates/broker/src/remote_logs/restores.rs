@@ -98,10 +98,10 @@ impl Restore {
     }
 
     /// Returns the stage after the leader's response.
-    fn next_stage(&mut self, response: Response<'_>, entry: &Entry) -> Result<Stage, String> {
+    fn next_stage(&mut self, response: Response<'_>, entry: &mut Entry) -> Result<Stage, String> {
         let segments = match &mut self.stage {
             Stage::Listing(timestamp) => match listed_offset(response) {
-                Ok(start) if start > self.end => entry.state.restore_points(start),
+                Ok(start) if start > self.end => entry.state.remote().restore_points(start),
                 _ if *timestamp == EARLIEST_PENDING_UPLOAD => return Ok(Stage::Listing(EARLIEST_LOCAL)),
                 Ok(start) => {
                     return Err(format!(
@@ -181,7 +181,10 @@ impl Restores {
         self.0.retain(|key, restore| {
             let (Stage::Ready(segment), 1..) = (&restore.stage, free) else { return true };
             let Some((entry, partition)) = partitions.get_mut(key).zip(replicas.get(*key)) else { return false };
-            outcomes.push(Outcome::Run(JobOf::Restore(*key), entry.state.restore(partition.log(), segment.clone())));
+            outcomes.push(Outcome::Run(
+                JobOf::Restore(*key),
+                entry.state.remote().restore(partition.log(), segment.clone()),
+            ));
             (restore.stage, free) = (Stage::Reading(segment.clone()), free - 1);
             true
         });
@@ -212,7 +215,7 @@ impl Restores {
             }
             Ok(_) => {}
             Err(error) => {
-                entry.state.on_restore_failed(segment, &error);
+                entry.state.remote().on_restore_failed(segment, &error);
                 fail(key, entry, error.to_string(), world);
             }
         }

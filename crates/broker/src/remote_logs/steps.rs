@@ -268,7 +268,7 @@ impl Steps {
         let replica = parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config));
         status::observe(entry, &duty(false, replica), waits_for, world);
         if let Some(partition) = parts.replicas.get_mut(key) {
-            let copied_end = entry.is_loaded.then(|| entry.state.copied_end(partition.log()));
+            let copied_end = entry.is_loaded.then(|| entry.state.remote().copied_end(partition.log()));
             partition.set_copied_end(copied_end);
         }
         let (is_janitor, catalog) = (self.is_janitor(key, entry, parts.metadata, world), entry.state.catalog());

@@ -1,0 +1,134 @@
+//! A partition's remote segments, matched against its local log. This prepares the jobs of readers and of followers.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use protocol::Offset;
+use protocol::wire::Uuid;
+use remote::{RemoteSegment, StoreError};
+use storage::{EpochEntry, Log, RecordQuery, TimestampOffset};
+
+use crate::coverage::{Coverage, Extent};
+use crate::job::is_loss;
+use crate::read::{RecordRead, TimeSearch};
+use crate::record::SegmentState::CopyFinished;
+use crate::{Catalog, Job, MetadataRecord, ReadError};
+
+/// A coverage and the inputs for which it holds.
+#[derive(Default)]
+struct CachedCoverage {
+    coverage: Coverage,
+    /// `None` forces a new coverage.
+    catalog_version: Option<u64>,
+    epochs: Vec<EpochEntry>,
+    /// The coverage depends on the log end only below the end of the last segment.
+    segments_end: Offset,
+    log_end: Offset,
+}
+
+#[derive(Default)]
+pub struct RemoteLog {
+    catalog: Catalog,
+    cached: CachedCoverage,
+    /// A read or a verification has found these segments missing or damaged.
+    suspects: BTreeSet<Uuid>,
+}
+
+impl RemoteLog {
+    pub fn catalog(&self) -> &Catalog {
+        &self.catalog
+    }
+
+    pub fn apply(&mut self, record: MetadataRecord) {
+        self.catalog.apply(record);
+        self.suspects.retain(|id| self.catalog.state(*id).is_some());
+    }
+
+    pub(crate) fn coverage(&mut self, log: &Log) -> Coverage {
+        let (cached, epochs, version) = (&mut self.cached, log.epochs().entries(), Some(self.catalog.version()));
+        let log_end = log.end_offset();
+        if cached.catalog_version != version
+            || cached.epochs != epochs
+            || cached.log_end != log_end.min(cached.segments_end)
+        {
+            let finished = || self.catalog.segments(CopyFinished);
+            let segments_end = finished().map(|segment| segment.end).max().unwrap_or_default();
+            let coverage = Coverage::new(finished(), &self.suspects, epochs, log_end);
+            let (epochs, log_end) = (epochs.to_vec(), log_end.min(segments_end));
+            *cached = CachedCoverage { coverage, catalog_version: version, epochs, segments_end, log_end };
+        }
+        cached.coverage.clone()
+    }
+
+    /// Remote storage has the offsets from the log's local start up to this one.
+    pub fn copied_end(&mut self, log: &Log) -> Offset {
+        self.coverage(log).reach(log.local_start(), Extent::is_sound)
+    }
+
+    pub(crate) fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {
+        let has_changed = if is_suspect { self.suspects.insert(id) } else { self.suspects.remove(&id) };
+        if has_changed {
+            self.cached.catalog_version = None;
+        }
+    }
+
+    pub fn read(&mut self, log: &Log, query: RecordQuery) -> Result<Job, ReadError> {
+        let coverage = self.coverage(log);
+        coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
+        let markers = query.with_aborted.then(|| log.local_markers());
+        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start: log.local_start(), markers })))
+    }
+
+    /// The next read tries another copy of a lost segment, if there is one.
+    pub fn on_read_failed(&mut self, failure: &ReadError) {
+        failure.lost.into_iter().for_each(|id| self.set_suspect(id, true));
+    }
+
+    pub fn read_ahead(&mut self, log: &Log, offset: Offset) -> Option<Job> {
+        let extent = self.coverage(log).at(offset).filter(|_| offset < log.local_start()).cloned()?;
+        Some(Job::ReadAhead(extent.segment, offset))
+    }
+
+    /// Continues a search that has found `local` in the local segments. A timestamp of `None` selects the record with the largest one.
+    /// Returns `None` if that result stands.
+    // DIFFERS: Kafka looks for the largest timestamp only in the local segments. Zwirn looks in the remote ones too.
+    pub fn search(&mut self, log: &Log, timestamp: Option<i64>, local: Option<TimestampOffset>) -> Option<Job> {
+        let coverage = self.coverage(log);
+        let head =
+            coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
+        let largest =
+            || head.clone().map(|extent| extent.segment.max_timestamp).chain(local.map(|found| found.timestamp)).max();
+        let timestamp = timestamp.or_else(largest)?;
+        let clip = |extent: &Extent| Extent {
+            offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()),
+            ..extent.clone()
+        };
+        let candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= timestamp).map(clip).collect();
+        (!candidates.is_empty()).then(|| Job::Search(Box::new(TimeSearch { timestamp, candidates, local })))
+    }
+
+    /// The segments behind which a follower can continue if its leader's segments begin at `local_start`, the best one last. Only the
+    /// leader knows which of them belong to its log.
+    pub fn restore_points(&self, local_start: Offset) -> Vec<Arc<RemoteSegment>> {
+        let mut points: Vec<_> =
+            self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
+        points.sort_by_key(|of| {
+            std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms)))
+        });
+        points
+    }
+
+    pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {
+        let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
+        let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
+        let replaced =
+            coverage.gaps(local.clone()).is_empty().then(|| extents.map(|extent| extent.segment.clone()).collect());
+        Job::Restore { segment, replaced }
+    }
+
+    pub fn on_restore_failed(&mut self, segment: &RemoteSegment, error: &StoreError) {
+        if is_loss(error) {
+            self.set_suspect(segment.id, true);
+        }
+    }
+}
