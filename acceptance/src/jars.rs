@@ -15,6 +15,8 @@ pub const PREVIOUS_KAFKA_VERSION: &str = "4.3.1";
 const LOG4J_VERSION: &str = "2.25.4";
 /// Kafka before 4.0 logs through log4j 1, whose successor is reload4j.
 const RELOAD4J_BINDING_VERSION: &str = "1.7.36";
+/// The release of Aiven's plugin for tiered storage whose file store is on Maven Central.
+const AIVEN_VERSION: &str = "1.0.0";
 
 /// A JVM and the jars, ready to run any of Kafka's main classes.
 pub struct Kafka {
@@ -38,7 +40,7 @@ impl Kafka {
         let _alone = lock(&dir).map_err(|e| Missing::new(format!("{}: {e}", dir.display())))?;
         if !is_complete(&libs, version) {
             println!("    fetching Apache Kafka {version} into {}", libs.display());
-            download(|| fetch(&dir, &libs, version))?;
+            download(|| fetch(&dir, &libs, &kafka_artifacts(version)))?;
         }
         let (file, text, property) = if logs_by_log4j_1(version) {
             ("log4j.properties", LOG4J_1_CONFIG, "log4j.configuration=file:")
@@ -56,6 +58,33 @@ impl Kafka {
 
     pub fn libs(&self) -> &Path {
         &self.libs
+    }
+
+    pub fn is_at_least(&self, major: u32, minor: u32) -> bool {
+        let numbers: Vec<u32> = self.version.split('.').filter_map(|part| part.parse().ok()).collect();
+        numbers >= vec![major, minor]
+    }
+
+    /// Downloads Aiven's plugin with its file store unless it is cached, and returns its class path.
+    pub fn aiven_plugin(&self) -> Result<String, Missing> {
+        let dir = self.libs.with_file_name(format!("aiven-{AIVEN_VERSION}"));
+        let (libs, classes) = (dir.join("libs"), dir.join("classes"));
+        let _alone = lock(&dir).map_err(|e| Missing::new(format!("{}: {e}", dir.display())))?;
+        if !libs.exists() {
+            require(&["mvn"])?;
+            println!("    fetching Aiven's plugin {AIVEN_VERSION} into {}", libs.display());
+            let names = ["tiered-storage-for-apache-kafka-core", "tiered-storage-for-apache-kafka-storage-filesystem"];
+            download(|| fetch(&dir, &libs, &names.map(|name| ("io.aiven", name, AIVEN_VERSION))))?;
+        }
+        // The plugin needs one class that Kafka 4.4 has moved.
+        if self.is_at_least(4, 4) && !classes.join("org/apache/kafka/common/utils/ByteBufferInputStream.class").exists()
+        {
+            let mut javac = Command::new("javac");
+            javac.args(["-proc:none", "-cp"]).arg(self.libs.join("*")).arg("-d").arg(&classes);
+            javac.arg(Path::new(env!("CARGO_MANIFEST_DIR")).join("java/aiven/ByteBufferInputStream.java"));
+            process::output(javac).map_err(Missing::new)?;
+        }
+        Ok(format!("{}/*:{}/", libs.display(), classes.display()))
     }
 
     /// Returns the command for a tool's main class. Tools run for a second or two, so the options favor a quick start.
@@ -106,7 +135,7 @@ fn logs_by_log4j_1(version: &str) -> bool {
 }
 
 /// Returns the Maven coordinates of the SLF4J binding for this version.
-fn log_binding(version: &str) -> (&'static str, &'static str, &'static str) {
+fn log_binding(version: &str) -> Artifact<'static> {
     if logs_by_log4j_1(version) {
         ("org.slf4j", "slf4j-reload4j", RELOAD4J_BINDING_VERSION)
     } else {
@@ -122,10 +151,18 @@ fn is_complete(libs: &Path, version: &str) -> bool {
         && has(binding, binding_version)
 }
 
-fn fetch(dir: &Path, libs: &Path, version: &str) -> Result<(), String> {
+/// The group, name and version of a Maven artifact.
+type Artifact<'a> = (&'a str, &'a str, &'a str);
+
+fn kafka_artifacts(version: &str) -> Vec<Artifact<'_>> {
+    let kafka = ["kafka_2.13", "kafka-tools", "kafka-shell"].map(|name| ("org.apache.kafka", name, version));
+    [&kafka[..], &[log_binding(version)]].concat()
+}
+
+fn fetch(dir: &Path, libs: &Path, artifacts: &[Artifact<'_>]) -> Result<(), String> {
     let failed = |e: std::io::Error| format!("{}: {e}", dir.display());
     let pom = dir.join("pom.xml");
-    fs::write(&pom, pom_text(version)).map_err(failed)?;
+    fs::write(&pom, pom_text(artifacts)).map_err(failed)?;
     // Maven writes to a temporary directory, so that the final one is always complete.
     let part = dir.join("libs.part");
     let mut command = Command::new("mvn");
@@ -138,19 +175,14 @@ fn fetch(dir: &Path, libs: &Path, version: &str) -> Result<(), String> {
     fs::rename(&part, libs).map_err(failed)
 }
 
-fn pom_text(kafka_version: &str) -> String {
-    let dependency = |group: &str, artifact: &str, version: &str| {
+fn pom_text(artifacts: &[Artifact<'_>]) -> String {
+    let dependency = |(group, artifact, version): &Artifact<'_>| {
         format!(
             "    <dependency><groupId>{group}</groupId><artifactId>{artifact}</artifactId>\
              <version>{version}</version></dependency>\n"
         )
     };
-    let mut dependencies = String::new();
-    for artifact in ["kafka_2.13", "kafka-tools", "kafka-shell"] {
-        dependencies += &dependency("org.apache.kafka", artifact, kafka_version);
-    }
-    let (group, artifact, version) = log_binding(kafka_version);
-    dependencies += &dependency(group, artifact, version);
+    let dependencies: String = artifacts.iter().map(dependency).collect();
     format!(
         "<project xmlns=\"http://maven.apache.org/POM/4.0.0\">\n  <modelVersion>4.0.0</modelVersion>\n  \
          <groupId>zwirn</groupId><artifactId>kafka-jars</artifactId><version>1</version>\n  \

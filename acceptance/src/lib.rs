@@ -32,5 +32,6 @@ pub mod stories;
 pub mod takeover;
 pub mod testbed;
 pub mod testkit;
+pub mod tiered;
 pub mod tools;
 pub mod wire;

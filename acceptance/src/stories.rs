@@ -40,6 +40,7 @@ mod slow_disk;
 mod streams_groups;
 mod swap;
 mod takeover_check;
+mod tiered;
 mod tls;
 mod transactions;
 mod verify;
@@ -82,6 +83,8 @@ const STORIES: &[(&str, bool, Story)] = &[
     ("story move-dirs", true, move_dirs::story),
     ("story move-dirs-swap", true, move_dirs::swapped),
     ("story compaction", true, compaction::story),
+    ("story tiered", true, tiered::story),
+    ("story tiered-kafka", true, tiered::on_kafka),
     ("story monitoring", false, monitoring::story),
     ("story kubernetes", false, kubernetes::story),
     ("story disk-full", false, disks::full),
@@ -126,7 +129,8 @@ const STORIES: &[(&str, bool, Story)] = &[
 ];
 
 /// These run only with `--long`, because shorter stories, `takeover` or the simulator cover the same ground.
-const LONG: [&str; 15] = [
+const LONG: [&str; 16] = [
+    "story tiered-kafka",
     "story share-move",
     "story streams-groups",
     "story scrub-kafka",
@@ -159,6 +163,7 @@ const THREADED: &[&str] = &[
     "threaded story bad-batches",
     "threaded story consumer-groups",
     "threaded story transactions",
+    "threaded story tiered",
     "threaded story verify",
     "threaded story why",
 ];

@@ -85,6 +85,31 @@ pub fn end_offset(port: u16, topic: &str, partition: i32) -> Result<i64, String>
     listed_offset(&response).map_err(|error| format!("{topic}-{partition}: {error}"))
 }
 
+/// The special timestamps of ListOffsets.
+pub const LATEST: i64 = -1;
+pub const EARLIEST: i64 = -2;
+pub const EARLIEST_LOCAL: i64 = -4;
+pub const LATEST_TIERED: i64 = -5;
+
+/// Sends ListOffsets version 9, the first that knows all of these timestamps. The topic's name has at most 126 bytes.
+pub fn list_offset(port: u16, topic: &str, partition: i32, timestamp: i64) -> Result<i64, String> {
+    // In a flexible version, both headers end with an empty list of tags.
+    let mut body = vec![0];
+    body.extend((-1i32).to_be_bytes());
+    body.extend([0, 2, topic.len() as u8 + 1]);
+    body.extend(topic.as_bytes());
+    body.push(2);
+    body.extend(partition.to_be_bytes());
+    body.extend((-1i32).to_be_bytes());
+    body.extend(timestamp.to_be_bytes());
+    body.extend([0, 0, 0]);
+    let answer = request(port, 2, 9, &body)?;
+    let mut r = Reader { bytes: &answer };
+    // The tags, the throttle time, the topic and the partition's index come first.
+    r.take(1 + 4 + 2 + topic.len() + 1 + 4)?;
+    r.offset_result().map_err(|error| format!("{topic}-{partition}: {error}"))
+}
+
 pub fn end_offset_request(topic: &str, partition: i32) -> Vec<u8> {
     let mut body = Vec::new();
     body.extend((-1i32).to_be_bytes());
@@ -102,10 +127,7 @@ pub fn listed_offset(answer: &[u8]) -> Result<i64, String> {
     r.string()?;
     r.i32()?;
     r.i32()?;
-    let error = i16::from_be_bytes(r.take(2)?.try_into().expect("two bytes"));
-    r.take(8)?;
-    let offset = i64::from_be_bytes(r.take(8)?.try_into().expect("eight bytes"));
-    if error == 0 { Ok(offset) } else { Err(format!("error {error}")) }
+    r.offset_result()
 }
 
 /// Sends Fetch version 4 and returns the records from an offset on, at least one batch.
@@ -220,6 +242,14 @@ impl<'a> Reader<'a> {
     pub fn string(&mut self) -> Result<String, String> {
         let length = i16::from_be_bytes(self.take(2)?.try_into().expect("two bytes"));
         self.take(length.max(0) as usize).map(|bytes| String::from_utf8_lossy(bytes).into_owned())
+    }
+
+    /// Reads the error code, the timestamp and the offset of a ListOffsets response.
+    fn offset_result(&mut self) -> Result<i64, String> {
+        let error = i16::from_be_bytes(self.take(2)?.try_into().expect("two bytes"));
+        self.take(8)?;
+        let offset = i64::from_be_bytes(self.take(8)?.try_into().expect("eight bytes"));
+        if error == 0 { Ok(offset) } else { Err(format!("error {error}")) }
     }
 
     pub fn ids(&mut self) -> Result<Vec<i32>, String> {

@@ -114,6 +114,7 @@ fn waiting() -> Vec<Stage> {
         Stage::new("clients", clients::stage),
         Stage::new("older share consumers", clients::older_queues_stage).long(),
         Stage::new("logins", clients::logins::stage),
+        Stage::new("takeover tiered", takeover::tiered_stage),
         Stage::new("takeover", takeover::stage),
         Stage::new("tools", tools::stage),
         Stage::new("share tools", tools::share_stage).long(),

@@ -100,7 +100,13 @@ public class Load {
 
     static void run(String[] words) throws Exception {
         switch (words[0]) {
-            case "topics" -> topics();
+            case "topics" -> {
+                if (words.length > 1) {
+                    Rereader.enableTiering();
+                }
+                topics();
+            }
+            case "reread" -> Rereader.awaitPass();
             case "start" -> {
                 beCareless();
                 start();
@@ -220,6 +226,7 @@ public class Load {
         feed(new Flow("latest", "gzip", 40, true));
         feed(new Payer("payer-0", 0));
         feed(new Payer("payer-1", 1));
+        Rereader.all.forEach(Thread::start);
         for (String protocol : protocols()) {
             Pump pump = new Pump(protocol);
             pumps.add(pump);

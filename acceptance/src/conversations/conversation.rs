@@ -330,7 +330,7 @@ impl Conversation<'_> {
     fn await_topics(&mut self, topics: &[String], wanted: bool) -> Result<(), String> {
         topics.iter().try_for_each(|topic| self.until(topic, wanted))?;
         // An authorizer may refuse the marker.
-        if self.nodes == Nodes::Open { self.await_publication() } else { Ok(()) }
+        if matches!(self.nodes, Nodes::Open | Nodes::Tiered) { self.await_publication() } else { Ok(()) }
     }
 
     /// Kafka shows a metadata change in its responses before it hands the change to its coordinators and other parts.

@@ -21,6 +21,7 @@ use crate::env::{Env, Side};
 use crate::process::target_dir;
 use crate::secured;
 use crate::stages::Outcome;
+use crate::tiered::{self, Store};
 use crate::tools::SETTINGS;
 use codec::Schema;
 use conversation::Exchange;
@@ -81,6 +82,15 @@ fn hold(root: &Path, names: &[&str], env: &Env) -> Result<String, String> {
         summary
     } else {
         format!("{summary}; Kafka's own answers vary at {}", varying.join(", "))
+    })
+}
+
+/// Both implementations get the settings of Aiven's plugin.
+fn start_tiered(env: &Env, side: Side, dir: &str) -> Result<Cluster, String> {
+    let plugin = tiered::plugin_for(env, Side::Kafka)?;
+    Cluster::serving(env, side, dir, 1, &|plan| {
+        let store = Store::beside(&plan.log_dir).settings(plugin.as_deref());
+        format!("{SETTINGS}{RETENTION}{store}{}{}", tiered::SHORT_INTERVALS, tiered::ONE_NODE)
     })
 }
 
@@ -212,6 +222,7 @@ impl Work {
                     let next = match script.nodes {
                         Nodes::Open => serving("", "")?,
                         Nodes::Locked => serving("-locked", LOCKED)?,
+                        Nodes::Tiered => start_tiered(env, side, &format!("conversations-{name}-tiered"))?,
                         Nodes::Secured => {
                             let dir = format!("conversations-{name}-secured");
                             secured::start(env, side, &dir, &format!("{SETTINGS}{RETENTION}"))?

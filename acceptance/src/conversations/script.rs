@@ -5,6 +5,7 @@
 //! slow                 anywhere: the script is left out of CI, and runs on new nodes
 //! locked               anywhere: the script runs against nodes that authorize requests
 //! secured              anywhere: the nodes also require a login
+//! tiered               anywhere: the nodes have tiered storage
 //! unasked A request that is left out because Kafka mishandles it, and what each broker does with it
 //! CreateTopics 2-7 {Topics:[{Name:a-$v NumPartitions:1 ReplicationFactor:1}] TimeoutMs:9000}
 //!   each k = a b         the request is sent once for each value of $k
@@ -49,12 +50,13 @@ pub struct Script {
     pub nodes: Nodes,
 }
 
-/// The security settings of the nodes that a script runs on.
+/// The settings of the nodes that a script runs on.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Nodes {
     Open,
     Locked,
     Secured,
+    Tiered,
 }
 
 #[derive(Debug)]
@@ -179,6 +181,7 @@ fn parse_step(lines: &[&str]) -> Result<What, String> {
         "slow" => What::Slow,
         "locked" => What::With(Nodes::Locked),
         "secured" => What::With(Nodes::Secured),
+        "tiered" => What::With(Nodes::Tiered),
         "from" => What::From(words()),
         "await" => What::Await(words()),
         "gone" => What::Gone(words()),

@@ -18,8 +18,8 @@ const STOP_MAX: Duration = Duration::from_secs(90);
 
 const STOP_ALL_MAX: Duration = Duration::from_secs(20);
 
-/// A topic of the load that is neither compacted nor moved.
-const PLAIN: &str = "plain";
+/// A topic of the load that is not compacted, moved or tiered.
+const PLAIN: &str = "input";
 /// The last byte of the first batch's leader epoch, which its checksum does not cover.
 const LEADER_EPOCH_END: usize = 15;
 
@@ -74,8 +74,9 @@ impl<'a> Field<'a> {
     ) -> Result<Field<'a>, String> {
         let cluster = shape.cluster(ground, &format!("takeover-{name}"))?;
         let mut command = ground.program("Load", "-Xmx512m")?;
-        // Kafka 3.9 has the new group protocol only as a preview that is off by default.
-        let has_new_groups = !ground.kafka.version().starts_with("3.");
+        // Kafka 3.9 has the new group protocol only as a preview that is off by default. The tiered round needs the
+        // processor time for its own consumers.
+        let has_new_groups = ground.kafka.is_at_least(4, 0) && !shape.is_tiered;
         command.arg(cluster.bootstrap()).arg(if has_new_groups { "all" } else { "classic" });
         let client = cluster.dir.join("client.properties");
         if shape.is_secured {
@@ -94,7 +95,7 @@ impl<'a> Field<'a> {
     /// Starts all nodes and the load.
     pub fn start(&mut self) -> Result<(), String> {
         self.start_all(&[])?;
-        self.ask("topics")?;
+        self.ask(if self.shape.is_tiered { "topics tiered" } else { "topics" })?;
         if self.shape.is_secured {
             // Creates ACLs, a long-lived delegation token, and a separate user for each client.
             self.ask("guard")?;

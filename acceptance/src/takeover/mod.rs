@@ -3,14 +3,15 @@
 //! stopped, killed and frozen. At the end it compares an independent ledger with what consumers see, and the replicas
 //! with each other.
 //!
-//! `rounds` defines the scenarios, `field` performs their steps, `faults` has the rarer steps, and `shape` lays out the
-//! cluster.
+//! `rounds` defines the scenarios, `field` performs their steps, `faults` has the rarer steps, `tiered` those with
+//! remote storage, and `shape` lays out the cluster.
 
 mod faults;
 mod field;
 mod logs;
 mod rounds;
 mod shape;
+mod tiered;
 
 pub(crate) use field::Random;
 
@@ -20,6 +21,7 @@ use std::time::{Duration, Instant};
 
 use crate::env::Env;
 use crate::jars::{KAFKA_VERSION, Kafka, PREVIOUS_KAFKA_VERSION};
+use crate::missing::require;
 use crate::process;
 use crate::stages::Outcome;
 use rounds::Round;
@@ -38,7 +40,8 @@ impl Ground {
     fn new(root: &Path, version: &str, is_control: bool) -> Result<Ground, String> {
         let env = Env::new(root)?;
         let client = env.kafka.as_ref().map_err(String::from)?;
-        let classes = process::target_dir(root).join("takeover-classes");
+        // Stages with different versions run at the same time.
+        let classes = process::target_dir(root).join(format!("takeover-classes-{version}"));
         compile(root, client.libs(), &classes)?;
         let kafka = Kafka::of_version(root, version)?;
         Ok(Ground { env, kafka, classes, is_control })
@@ -56,7 +59,7 @@ fn compile(root: &Path, libs: &Path, classes: &Path) -> Result<(), String> {
     std::fs::create_dir_all(classes).map_err(|e| format!("{}: {e}", classes.display()))?;
     let mut javac = Command::new("javac");
     javac.args(["-proc:none", "-nowarn", "-Xlint:none", "-cp"]).arg(libs.join("*")).arg("-d").arg(classes);
-    for name in ["Load", "Operator", "Verify", "Replicas"] {
+    for name in ["Load", "Operator", "Verify", "Replicas", "Rereader"] {
         javac.arg(root.join(format!("acceptance/java/takeover/{name}.java")));
     }
     process::output(javac).map(drop)
@@ -122,7 +125,8 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     for version in &options.versions {
         let ground = Ground::new(root, version, options.is_control)?;
         for round in Round::all(options.minutes) {
-            if options.only.is_empty() || options.only.iter().any(|only| only == round.name) {
+            let is_selected = options.only.is_empty() || options.only.iter().any(|only| only == round.name);
+            if is_selected && round.supports(&ground.kafka) {
                 told.push(play(&ground, &round, options.seed));
             }
         }
@@ -144,7 +148,19 @@ pub fn stage(root: &Path) -> Result<Outcome, String> {
         return Ok(Outcome::Skipped(missing));
     }
     let ground = Ground::new(root, PREVIOUS_KAFKA_VERSION, false)?;
-    let told = play(&ground, &Round::short(), 1);
+    play_stage(&ground, &Round::short())
+}
+
+/// Takes over a cluster with tiered storage and hands it back.
+pub fn tiered_stage(root: &Path) -> Result<Outcome, String> {
+    if let Err(missing) = require(&["openssl"]).and_then(|()| Kafka::get(root)?.aiven_plugin()) {
+        return Ok(Outcome::Skipped(missing));
+    }
+    play_stage(&Ground::new(root, KAFKA_VERSION, false)?, &Round::tiered())
+}
+
+fn play_stage(ground: &Ground, round: &Round) -> Result<Outcome, String> {
+    let told = play(ground, round, 1);
     if let Some(first) = told.findings.first() {
         return Err(format!("{first}; {} findings", told.findings.len()));
     }

@@ -6,6 +6,7 @@ use super::field::{End, Field};
 use super::shape::Shape;
 use super::{Ground, RoundResult};
 use crate::env::Side;
+use crate::jars::Kafka;
 
 pub struct Round {
     pub name: &'static str,
@@ -20,15 +21,18 @@ enum Course {
     Short,
     /// All nodes change to Zwirn and back.
     Roll,
+    /// All nodes change to Zwirn and back, and each implementation rebuilds a replica from remote storage.
+    Tiered,
     /// Random steps run for this long.
     Wander(Duration),
 }
 
-const TOGETHER: Shape = Shape { is_apart: false, is_dynamic: false, has_two_dirs: false, is_secured: false };
-const TOGETHER_DYNAMIC: Shape = Shape { is_apart: false, is_dynamic: true, has_two_dirs: true, is_secured: false };
-const APART: Shape = Shape { is_apart: true, is_dynamic: false, has_two_dirs: true, is_secured: false };
+const TOGETHER: Shape =
+    Shape { is_apart: false, is_dynamic: false, has_two_dirs: false, is_secured: false, is_tiered: false };
+const TOGETHER_DYNAMIC: Shape = Shape { is_dynamic: true, has_two_dirs: true, ..TOGETHER };
+const APART: Shape = Shape { is_apart: true, has_two_dirs: true, ..TOGETHER };
 const SECURED: Shape = Shape { is_secured: true, ..TOGETHER };
-const APART_DYNAMIC: Shape = Shape { is_apart: true, is_dynamic: true, has_two_dirs: false, is_secured: false };
+const APART_DYNAMIC: Shape = Shape { is_apart: true, is_dynamic: true, ..TOGETHER };
 
 const AUTHORIZER: [&str; 6] = [
     "--override",
@@ -49,6 +53,7 @@ impl Round {
             round("roll-dynamic", TOGETHER_DYNAMIC, Course::Roll),
             round("roll-apart", APART, Course::Roll),
             round("roll-apart-dynamic", APART_DYNAMIC, Course::Roll),
+            Round::tiered(),
             round("mixed", TOGETHER, Course::Wander(long)),
             round("mixed-dynamic", TOGETHER_DYNAMIC, Course::Wander(long)),
             round("mixed-apart", APART, Course::Wander(long)),
@@ -57,6 +62,15 @@ impl Round {
 
     pub fn short() -> Round {
         Round { name: "short", shape: TOGETHER, has_acls: false, course: Course::Short }
+    }
+
+    pub fn tiered() -> Round {
+        Round { name: "tiered", shape: Shape { is_tiered: true, ..TOGETHER }, has_acls: false, course: Course::Tiered }
+    }
+
+    /// Tiered topics get their small segments from `internal.segment.bytes`, which Kafka has had since 4.1.
+    pub fn supports(&self, kafka: &Kafka) -> bool {
+        !self.shape.is_tiered || kafka.is_at_least(4, 1)
     }
 
     pub fn play(&self, ground: &Ground, seed: u64, told: &mut RoundResult) {
@@ -85,6 +99,7 @@ impl Round {
         match self.course {
             Course::Short => short(field)?,
             Course::Roll => roll(field)?,
+            Course::Tiered => super::tiered::roll(field)?,
             Course::Wander(long) => wander(field, long)?,
         }
         if let Some(acls) = acls {

@@ -7,6 +7,7 @@ use super::Ground;
 use crate::cluster::{CLUSTER_ID, Cluster, Plan};
 use crate::process::finish;
 use crate::secured::{ADD_ADMIN, Certificates};
+use crate::tiered::{SHORT_INTERVALS, Store};
 
 #[derive(Clone, Copy)]
 pub struct Shape {
@@ -18,6 +19,8 @@ pub struct Shape {
     pub has_two_dirs: bool,
     /// Every listener has TLS and logins, and ACLs are enforced.
     pub is_secured: bool,
+    /// Aiven's plugin writes compressed and encrypted segments to a file store.
+    pub is_tiered: bool,
 }
 
 /// These limits are small, so that snapshots, rolls, compaction and metadata retention happen within minutes.
@@ -32,6 +35,9 @@ const SETTINGS: &str = "\
     log.cleaner.backoff.ms=1000\n\
     log.retention.hours=1000\n";
 
+/// A segment has several chunks, and the topic for remote metadata is small, because a JVM is slow to load its partitions.
+const TIERED_SETTINGS: &str = "rsm.config.chunk.size=8192\nrlmm.config.remote.log.metadata.topic.num.partitions=3\n";
+
 impl Shape {
     pub fn nodes(self) -> Vec<i32> {
         (1..=if self.is_apart { 6 } else { 3 }).collect()
@@ -45,7 +51,7 @@ impl Shape {
         !self.is_apart || id > 3
     }
 
-    fn properties(self, plan: &Plan) -> String {
+    fn properties(self, plan: &Plan, plugin: Option<&str>) -> String {
         let quorum = if self.is_dynamic { plan.dynamic_voters() } else { plan.static_voters(3) };
         let clients = if self.is_secured { "SASL_SSL" } else { "PLAINTEXT" };
         let (broker, controller) = (plan.client_port(), plan.controller_port(plan.id));
@@ -60,6 +66,11 @@ impl Shape {
             true => Certificates::beside(&plan.log_dir).node_settings(plan.id),
             false => "inter.broker.listener.name=PLAINTEXT\n".to_owned(),
         };
+        if plugin.is_some() {
+            let store = Store::beside(&plan.log_dir);
+            role +=
+                &format!("{}{}{SHORT_INTERVALS}{TIERED_SETTINGS}", store.settings(plugin), store.encryption_settings());
+        }
         let dirs: Vec<String> = self.dirs_in(&plan.log_dir).iter().map(|dir| dir.display().to_string()).collect();
         format!("{role}{quorum}{SETTINGS}log.dirs={}\n", dirs.join(","))
     }
@@ -76,7 +87,12 @@ impl Shape {
     /// Lays out the cluster and formats it with Apache Kafka's tool.
     pub fn cluster(self, ground: &Ground, name: &str) -> Result<Cluster, String> {
         let nodes = self.nodes();
-        let cluster = Cluster::lay_out(&ground.env, name, nodes.len(), &|plan| self.properties(plan))?;
+        let plugin = self.is_tiered.then(|| ground.kafka.aiven_plugin()).transpose()?;
+        let cluster =
+            Cluster::lay_out(&ground.env, name, nodes.len(), &|plan| self.properties(plan, plugin.as_deref()))?;
+        if self.is_tiered {
+            Store::beside(&cluster.node(1).log_dir).create_key_pair()?;
+        }
         if self.is_secured {
             Certificates::beside(&cluster.node(1).log_dir).make(&ground.env, nodes.len())?;
         }

@@ -1,8 +1,10 @@
 //! `cargo xtask bench`: Apache Kafka and Zwirn one after the other, three nodes each, under the same load. `bench` alone
 //! generates docs/benchmarks.md; `bench produce`, `groups`, `transactions`, `failover`, `gray`, `client-timeouts`, `secured`,
-//! `tls`, `acls`, `neighbours`, `cores`, `threads`, `queues`, `scale`, `search`, `streams` and `sustained` each measure one subject in more detail.
+//! `tls`, `acls`, `neighbours`, `cores`, `threads`, `queues`, `scale`, `search`, `streams`, `sustained` and `tiered`
+//! each measure one subject in more detail.
 
 mod acls;
+mod client;
 mod client_timeouts;
 mod coordinators;
 mod cores;
@@ -19,6 +21,7 @@ mod streams;
 mod sustained;
 mod table;
 mod threads;
+mod tiered;
 mod tls_cost;
 mod training;
 mod warm_up;
@@ -84,6 +87,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         ["queues", rest @ ..] => queues::run(root, rest),
         ["streams", rest @ ..] => streams::run(root, rest),
         ["scale", rest @ ..] => scale::run(root, rest),
+        ["tiered", rest @ ..] => tiered::run(root, rest),
         ["sustained", rest @ ..] => sustained::run(root, rest),
         [what @ ("groups" | "transactions"), rest @ ..] => coordinators::run(root, what, rest),
         _ => table::run(root, args),
@@ -178,16 +182,20 @@ fn forget(cluster: &Cluster, topic: &str) -> Result<(), String> {
         dir.is_some_and(|dir| dir.rsplit_once('-').is_some_and(|(of, _)| of == topic))
     };
     for file in cluster.nodes.iter().flat_map(|node| files_under(&node.log_dir, ".log")).filter(is_its) {
-        let mut forget = Command::new("dd");
-        forget.arg(format!("if={}", file.display())).args(["iflag=nocache", "count=0", "status=none"]);
-        forget.stderr(Stdio::null());
-        let forgotten = process::run(forget);
+        let forgotten = evict(&file);
         // Retention may have deleted the file already.
         if file.exists() {
             forgotten?;
         }
     }
     Ok(())
+}
+
+/// Evicts a file's clean pages from the page cache.
+fn evict(file: &Path) -> Result<(), String> {
+    let mut dd = Command::new("dd");
+    dd.arg(format!("if={}", file.display())).args(["iflag=nocache", "count=0", "status=none"]).stderr(Stdio::null());
+    process::run(dd)
 }
 
 fn median_of(mut all: Vec<f64>) -> Option<f64> {

@@ -1,27 +1,23 @@
 //! `cargo xtask bench search`: a producer's latency without searches, and while ten people search a large topic on the web
 //! page. They use the pages of all three nodes and start at different offsets, so that no search profits from another's reads.
 
-use std::net::TcpStream;
 use std::path::Path;
 use std::process::Command;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::{Duration, Instant, SystemTime};
+use std::time::{Duration, Instant};
 
-use acceptance::batch::{Batch, record};
 use acceptance::cluster::Cluster;
 use acceptance::env::{Env, Side};
 use acceptance::ports::free_ports;
-use acceptance::{process, wire};
+use acceptance::process;
 use serde_json::Value;
+
+use super::client::{self, BATCH_RECORDS, RECORD_BYTES, connect, produce};
 
 const USAGE: &str = "usage: cargo xtask bench search [--megabytes N] [--people N] [--seconds N] [--rounds N]";
 const SEARCHED: &str = "searched";
 const PRODUCED: &str = "produced";
 const PARTITIONS: u64 = 6;
-const RECORD_BYTES: usize = 1_000;
-const BATCH_RECORDS: u64 = 64;
-/// The producer sends one record at this interval, with acks=all to three replicas.
-const INTERVAL: Duration = Duration::from_millis(2);
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     let (mut megabytes, mut people, mut seconds, mut rounds) = (10_000, 10, 10, 2);
@@ -41,11 +37,11 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     println!("wrote {megabytes} MB in {:.0} s", began.elapsed().as_secs_f64());
     cluster.create_topic(&env, PRODUCED, 1, &[])?;
     let (leader, time) = (cluster.node(cluster.leader(PRODUCED)?).port, Duration::from_secs(seconds));
-    produce(leader, Duration::from_secs(1))?;
+    produce(leader, PRODUCED, Duration::from_secs(1))?;
     let (mut quiet, mut busy, mut bytes, mut search_time) = (Vec::new(), Vec::new(), 0, Duration::ZERO);
     for _ in 0..rounds {
         super::forget(&cluster, SEARCHED)?;
-        quiet.extend(produce(leader, time)?);
+        quiet.extend(produce(leader, PRODUCED, time)?);
         let (stop, began) = (&AtomicBool::new(false), Instant::now());
         std::thread::scope(|scope| {
             let start = |person: u64| {
@@ -54,7 +50,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
                 scope.spawn(move || search(page, offset, stop))
             };
             let searches: Vec<_> = (0..people).map(start).collect();
-            let latencies = produce(leader, time);
+            let latencies = produce(leader, PRODUCED, time);
             stop.store(true, Ordering::Relaxed);
             busy.extend(latencies?);
             searches
@@ -73,63 +69,13 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     super::end(cluster)
 }
 
-fn batch(records: u64) -> Vec<u8> {
-    let value = r#"{"order":1234567,"state":"Shipped","cents":4999},"#.repeat(RECORD_BYTES);
-    let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);
-    Batch::with(|batch| {
-        (batch.count, batch.last_offset_delta) = (records as i32, records as i32 - 1);
-        (batch.base_timestamp, batch.max_timestamp) = (now_ms, now_ms);
-        batch.records =
-            (0..records as i32).flat_map(|at| record(at, 0, None, Some(&value.as_bytes()[..RECORD_BYTES]))).collect();
-    })
-}
-
-fn connect(port: u16) -> Result<TcpStream, String> {
-    let stream = wire::connect(port)?;
-    let limit = Some(Duration::from_secs(60));
-    let configured = stream.set_nodelay(true).and(stream.set_read_timeout(limit)).and(stream.set_write_timeout(limit));
-    configured.map(|()| stream).map_err(|error| error.to_string())
-}
-
-fn send(stream: &mut TcpStream, request: &[u8]) -> Result<(), String> {
-    wire::send(stream, 0, 8, request)?;
-    match wire::produced(&wire::receive(stream)?)? {
-        (0, _) => Ok(()),
-        (code, _) => Err(format!("a produce request failed with error {code}")),
-    }
-}
-
 /// Writes the searched topic with one replica, and waits until it is on the disk.
 fn fill(env: &Env, cluster: &Cluster, batches: u64) -> Result<(), String> {
     let create = format!("--create --topic {SEARCHED} --partitions {PARTITIONS} --replication-factor 1");
     env.line(&format!("topics --bootstrap-server {} {create}", cluster.bootstrap()))?.good()?;
     cluster.wait_for_isr(SEARCHED, 1, Duration::from_secs(20))?;
-    let partitions = cluster.metadata(SEARCHED)?.partitions;
-    std::thread::scope(|scope| {
-        let write = |partition: &wire::Partition| {
-            let port = cluster.node(partition.leader).port;
-            let request = wire::produce_request(SEARCHED, partition.index, &batch(BATCH_RECORDS));
-            scope.spawn(move || {
-                connect(port).and_then(|mut stream| (0..batches).try_for_each(|_| send(&mut stream, &request)))
-            })
-        };
-        let writers: Vec<_> = partitions.iter().map(write).collect();
-        writers.into_iter().try_for_each(|writer| writer.join().expect("a writer does not panic"))
-    })?;
+    client::fill(cluster, SEARCHED, batches)?;
     process::run(Command::new("sync"))
-}
-
-/// Each latency counts from the time at which its request was due, so a stall also counts for the requests that it delays.
-fn produce(port: u16, time: Duration) -> Result<Vec<Duration>, String> {
-    let (mut stream, request) = (connect(port)?, wire::produce_request(PRODUCED, 0, &batch(1)));
-    let (start, mut latencies) = (Instant::now(), Vec::new());
-    while start.elapsed() < time {
-        let due = start + INTERVAL * latencies.len() as u32;
-        std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        send(&mut stream, &request)?;
-        latencies.push(due.elapsed());
-    }
-    Ok(latencies)
 }
 
 /// Searches for a text that no record has, and starts again at the end. Returns the bytes that the search has read.

@@ -1,0 +1,306 @@
+//! `cargo xtask bench tiered`: one node copies a topic to a file store, and eight consumers read it back while a producer
+//! measures its latency. Apache Kafka has Aiven's plugin. Neither side compresses or encrypts.
+
+use std::fs;
+use std::path::Path;
+use std::process::Command;
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::time::{Duration, Instant};
+
+use acceptance::cluster::{Cluster, files_under};
+use acceptance::env::{Env, Side, expect, wait_until};
+use acceptance::tiered::{self, Store, local_segments};
+use acceptance::{process, wire};
+
+use super::client::{self, BATCH_RECORDS, RECORD_BYTES};
+use super::figures::{Figure, print_table};
+use super::median_of;
+use super::warm_up::{Limits, WarmUp};
+
+const USAGE: &str =
+    "usage: cargo xtask bench tiered [--megabytes N] [--seconds N] [--warm-up SECONDS] [--only kafka|zwirn]";
+const PRODUCED: &str = "produced";
+/// Each partition has one consumer.
+const PARTITIONS: i32 = 8;
+/// The number of segments that each partition copies.
+const SEGMENTS: u64 = 8;
+/// This is the default of a consumer's `max.partition.fetch.bytes`.
+const FETCH_BYTES: i32 = 1 << 20;
+const WINDOW_SECONDS: u64 = 10;
+const LIMIT: Duration = Duration::from_secs(300);
+/// The removal of local segments belongs to the cost of copying, so it must not come in a later phase.
+const SETTINGS: &str = "log.segment.delete.delay.ms=500\n";
+/// Without a chunk cache, the plugin reads a whole chunk of 4 MiB for every fetch.
+const PLUGIN_CACHE: &str = "\
+    rsm.config.fetch.chunk.cache.class=io.aiven.kafka.tieredstorage.fetch.cache.MemoryChunkCache\n\
+    rsm.config.fetch.chunk.cache.size=268435456\n\
+    rsm.config.fetch.chunk.cache.prefetch.max.size=16777216\n";
+
+struct Bench<'a> {
+    env: &'a Env,
+    cluster: Cluster,
+    store: Store,
+    port: u16,
+    /// The number of tiered topics so far. The last one is in use.
+    topics: u32,
+}
+
+pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
+    let (mut megabytes, mut seconds, mut warm_up) = (4_000, 10, Limits::FULL.min_seconds);
+    let mut flags = [("--megabytes", &mut megabytes), ("--seconds", &mut seconds), ("--warm-up", &mut warm_up)];
+    let sides = super::parse_numbers(args, USAGE, &mut flags)?;
+    let env = super::environment(root)?;
+    let mut legs = Vec::new();
+    for side in sides {
+        let mut bench = Bench::start(&env, side)?;
+        let idle_mb = bench.cluster.resident_mb(1).ok_or("the node has no resident memory")?;
+        let window = WINDOW_SECONDS.min(warm_up);
+        match side {
+            Side::Kafka => {
+                let limits = Limits { min_seconds: warm_up, max_seconds: 2 * warm_up };
+                println!("kafka's warm-up: {}", WarmUp::run(limits, window, || bench.warm(megabytes / 8, window))?);
+            }
+            Side::Zwirn => _ = bench.warm(megabytes / 8, 1)?,
+        }
+        let mut figures = bench.measure(megabytes, Duration::from_secs(seconds))?;
+        figures.push(less("resident memory after the start", "MB", idle_mb as f64));
+        figures.push(less("resident memory at its peak", "MB", bench.peak_resident_mb()?));
+        legs.push((side.name(), figures));
+        super::end(bench.cluster)?;
+    }
+    print_table(&legs);
+    Ok(())
+}
+
+fn less(name: &str, unit: &str, value: f64) -> Figure {
+    Figure { name: name.to_owned(), unit: unit.to_owned(), is_more_better: false, value }
+}
+
+fn rate(name: &str, bytes: u64, time: Duration) -> Figure {
+    Figure { is_more_better: true, ..less(name, "MB/s", bytes as f64 / 1e6 / time.as_secs_f64()) }
+}
+
+impl<'a> Bench<'a> {
+    fn start(env: &'a Env, side: Side) -> Result<Bench<'a>, String> {
+        let plugin = tiered::plugin_for(env, side)?;
+        let mut cluster = Cluster::lay_out(env, &format!("bench-tiered-{}", side.name()), 1, &|plan| {
+            let node =
+                format!("process.roles=broker,controller\n{}{}", plan.static_voters(1), plan.combined_listeners());
+            let (store, cache) = (Store::beside(&plan.log_dir), if plugin.is_some() { PLUGIN_CACHE } else { "" });
+            format!(
+                "{node}{SETTINGS}{}{cache}{}{}",
+                store.settings(plugin.as_deref()),
+                tiered::SHORT_INTERVALS,
+                tiered::ONE_NODE
+            )
+        })?;
+        cluster.format_as(env, side, 1, &[])?;
+        super::start_node(&mut cluster, env, side, 1)?;
+        cluster.wait_for_brokers(1)?;
+        let (store, port) = (Store::beside(&cluster.node(1).log_dir), cluster.node(1).port);
+        let bench = Bench { env, cluster, store, port, topics: 0 };
+        bench.tool("topics", &format!("--create --topic {PRODUCED}"))?;
+        bench.cluster.wait_until_served(PRODUCED)?;
+        Ok(bench)
+    }
+
+    /// Repeats every phase on small topics for at least this time. Returns the CPU seconds for each GB that was read back.
+    fn warm(&mut self, megabytes: u64, seconds: u64) -> Result<f64, String> {
+        let (started, mut cpu, mut bytes) = (Instant::now(), 0.0, 0);
+        while started.elapsed().as_secs() < seconds {
+            self.fill(megabytes)?;
+            self.copy()?;
+            let before = self.cpu()?;
+            bytes += self.produce_during_catch_up(Duration::from_secs(2))?.1;
+            cpu += self.cpu()? - before;
+            self.tool("topics", &format!("--delete --topic {}", self.topic()))?;
+            wait_until(LIMIT, "an empty store", || {
+                expect(self.store.objects(&self.topic()).is_empty(), || "it has objects".to_owned())
+            })?;
+        }
+        Ok(cpu / (bytes as f64 / 1e9))
+    }
+
+    fn measure(&mut self, megabytes: u64, time: Duration) -> Result<Vec<Figure>, String> {
+        self.fill(megabytes)?;
+        let mut figures = self.copy()?;
+        self.evict_store()?;
+        figures.push(less("first byte of a cold read, median", "ms", self.cold_reads()?));
+        self.evict_store()?;
+        let (started, before) = (Instant::now(), self.cpu()?);
+        let bytes = self.catch_up()?;
+        figures.push(rate("catching up from a cold store", bytes, started.elapsed()));
+        figures.push(less("CPU for catching up", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)));
+        let quiet = client::produce(self.port, PRODUCED, time)?;
+        self.evict_store()?;
+        let (busy, bytes) = self.produce_during_catch_up(time)?;
+        figures.push(less("p99 of a producer, quiet", "µs", p99_us(quiet)));
+        figures.push(less("p99 of a producer, while consumers catch up", "µs", p99_us(busy)));
+        figures.push(rate("catching up meanwhile, partly from the page cache", bytes, time));
+        Ok(figures)
+    }
+
+    /// Writes a new topic that is not tiered yet, and waits until it is on the disk.
+    fn fill(&mut self, megabytes: u64) -> Result<(), String> {
+        self.topics += 1;
+        let topic = self.topic();
+        let segment_bytes = (megabytes * 1_000_000 / PARTITIONS as u64 / SEGMENTS).max(1 << 20);
+        let flags = format!("--partitions {PARTITIONS} --config segment.bytes={segment_bytes}");
+        self.tool("topics", &format!("--create --topic {topic} {flags}"))?;
+        self.cluster.wait_until_served(&topic)?;
+        client::fill(&self.cluster, &topic, (segment_bytes * SEGMENTS).div_ceil(BATCH_RECORDS * RECORD_BYTES as u64))?;
+        process::run(Command::new("sync"))
+    }
+
+    /// Enables tiering. The rate counts from the first object to the last finished copy. The CPU time counts until the local
+    /// segments are gone, so it includes Zwirn's verification of each copy.
+    fn copy(&self) -> Result<Vec<Figure>, String> {
+        let (topic, node) = (self.topic(), self.cluster.node(1));
+        let (mut bytes, mut ends) = (0, Vec::new());
+        for partition in 0..PARTITIONS {
+            let mut files = files_under(&node.log_dir.join(format!("{topic}-{partition}")), ".log");
+            ends.push(
+                files.pop().and_then(|active| tiered::first_offset(&active)).ok_or("a partition has no segment")?,
+            );
+            bytes += files.iter().filter_map(|path| path.metadata().ok()).map(|file| file.len()).sum::<u64>();
+        }
+        let before = self.cpu()?;
+        self.tool(
+            "configs",
+            &format!("--alter --topic {topic} --add-config remote.storage.enable=true,local.retention.bytes=1"),
+        )?;
+        wait_until(LIMIT, "the first object", || expect(!self.store.objects(&topic).is_empty(), || "none".to_owned()))?;
+        let started = Instant::now();
+        for (partition, end) in (0..).zip(&ends) {
+            wait_until(LIMIT, "a partition to be copied", || {
+                let last = wire::list_offset(self.port, &topic, partition, wire::LATEST_TIERED)?;
+                expect(last + 1 == *end, || format!("{topic}-{partition} is copied up to {last} of {end}"))
+            })?;
+        }
+        let time = started.elapsed();
+        for partition in 0..PARTITIONS {
+            wait_until(LIMIT, "local segments to be deleted", || {
+                let left = files_under(&node.log_dir.join(format!("{topic}-{partition}")), ".deleted").len();
+                let segments = local_segments(node, &topic, partition);
+                expect(segments.len() == 1 && left == 0, || format!("{topic}-{partition} has {segments:?}"))
+            })?;
+        }
+        Ok(vec![
+            rate("copying", bytes, time),
+            less("CPU for copying", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)),
+        ])
+    }
+
+    /// Fetches from the middle of every other segment, which nobody has read before. Returns the median time in milliseconds.
+    fn cold_reads(&self) -> Result<f64, String> {
+        let (topic, mut stream, mut times) = (self.topic(), client::connect(self.port)?, Vec::new());
+        for partition in 0..PARTITIONS {
+            for segment in self.store.segments(&topic, partition).iter().step_by(2) {
+                let offset = segment.offsets.start.midpoint(segment.offsets.end);
+                let (request, started) =
+                    (wire::fetch_request(&topic, partition, offset, 500, FETCH_BYTES), Instant::now());
+                loop {
+                    wire::send(&mut stream, 1, 4, &request)?;
+                    stream.peek(&mut [0]).map_err(|e| e.to_string())?;
+                    let time = started.elapsed();
+                    if !wire::fetched(&wire::receive(&mut stream)?)?.is_empty() {
+                        times.push(time.as_secs_f64() * 1e3);
+                        break;
+                    }
+                    expect(time < LIMIT, || format!("{topic}-{partition} returns no records at {offset}"))?;
+                }
+                // Reading ahead must not delay the next measurement.
+                std::thread::sleep(Duration::from_millis(100));
+            }
+        }
+        median_of(times).ok_or_else(|| "the store has no segment".to_owned())
+    }
+
+    /// Returns the producer's latencies, and the bytes that the consumers read. They start again at the end.
+    fn produce_during_catch_up(&self, time: Duration) -> Result<(Vec<Duration>, u64), String> {
+        let (stop, port, topic) = (&AtomicBool::new(false), self.port, &self.topic());
+        std::thread::scope(|scope| {
+            let repeat = move |partition| {
+                let mut bytes = 0;
+                while !stop.load(Ordering::Relaxed) {
+                    bytes += read_remote(port, topic, partition, stop)?;
+                }
+                Ok(bytes)
+            };
+            let consumers: Vec<_> = (0..PARTITIONS).map(|partition| scope.spawn(move || repeat(partition))).collect();
+            let latencies = client::produce(port, PRODUCED, time);
+            stop.store(true, Ordering::Relaxed);
+            Ok((latencies?, total(consumers)?))
+        })
+    }
+
+    /// Reads all remote records once, and returns their size.
+    fn catch_up(&self) -> Result<u64, String> {
+        let (stop, port, topic) = (&AtomicBool::new(false), self.port, &self.topic());
+        std::thread::scope(|scope| {
+            total(
+                (0..PARTITIONS)
+                    .map(|partition| scope.spawn(move || read_remote(port, topic, partition, stop)))
+                    .collect(),
+            )
+        })
+    }
+
+    fn evict_store(&self) -> Result<(), String> {
+        process::run(Command::new("sync"))?;
+        self.store.objects(&self.topic()).iter().try_for_each(|object| super::evict(object))
+    }
+
+    fn topic(&self) -> String {
+        format!("history{}", self.topics)
+    }
+
+    fn tool(&self, tool: &str, args: &str) -> Result<(), String> {
+        self.env.line(&format!("{tool} --bootstrap-server {} {args}", self.cluster.bootstrap()))?.good().map(drop)
+    }
+
+    fn cpu(&self) -> Result<f64, String> {
+        self.cluster.cpu_seconds(1).ok_or_else(|| "the node does not run".to_owned())
+    }
+
+    fn peak_resident_mb(&self) -> Result<f64, String> {
+        let pid = *self.cluster.pids().first().ok_or("the node does not run")?;
+        let status = fs::read_to_string(format!("/proc/{pid}/status")).map_err(|e| e.to_string())?;
+        let line = status.lines().find_map(|line| line.strip_prefix("VmHWM:"));
+        let kb = line.and_then(|line| line.split_whitespace().next()?.parse::<f64>().ok());
+        kb.map(|kb| kb / 1024.0).ok_or_else(|| format!("process {pid} reports no peak memory"))
+    }
+}
+
+fn total(consumers: Vec<std::thread::ScopedJoinHandle<'_, Result<u64, String>>>) -> Result<u64, String> {
+    consumers.into_iter().map(|consumer| consumer.join().expect("a consumer does not panic")).sum()
+}
+
+/// Reads a partition from offset 0 to its local start, and returns the size of the complete batches.
+fn read_remote(port: u16, topic: &str, partition: i32, stop: &AtomicBool) -> Result<u64, String> {
+    let end = wire::list_offset(port, topic, partition, wire::EARLIEST_LOCAL)?;
+    let (mut stream, mut offset, mut bytes, started) = (client::connect(port)?, 0, 0, Instant::now());
+    while offset < end && !stop.load(Ordering::Relaxed) {
+        expect(started.elapsed() < LIMIT, || format!("{topic}-{partition} was read only up to {offset} of {end}"))?;
+        wire::send(&mut stream, 1, 4, &wire::fetch_request(topic, partition, offset, 500, FETCH_BYTES))?;
+        let records = wire::fetched(&wire::receive(&mut stream)?)?;
+        let mut rest = &records[..];
+        while let Some((base_offset, size)) = first_batch(rest) {
+            expect(base_offset == offset, || format!("{topic}-{partition} returned {base_offset} for {offset}"))?;
+            (offset, bytes, rest) = (offset + BATCH_RECORDS as i64, bytes + size as u64, &rest[size..]);
+        }
+    }
+    Ok(bytes)
+}
+
+/// Returns the base offset and the size of the first batch, if it is complete.
+fn first_batch(records: &[u8]) -> Option<(i64, usize)> {
+    let (base_offset, rest) = records.split_first_chunk()?;
+    let size = 12 + u32::from_be_bytes(*rest.first_chunk()?) as usize;
+    (size <= records.len()).then_some((i64::from_be_bytes(*base_offset), size))
+}
+
+fn p99_us(mut latencies: Vec<Duration>) -> f64 {
+    latencies.sort_unstable();
+    latencies[(latencies.len() - 1) * 99 / 100].as_secs_f64() * 1e6
+}
