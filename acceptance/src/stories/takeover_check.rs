@@ -1,5 +1,5 @@
 //! Tests `zwirn takeover check` and the server's own check on a real Apache Kafka node. The node is first one that
-//! Zwirn can take over, and then one that uses almost every unsupported feature.
+//! Zwirn can take over, and then one with many features, among them a plugin for tiered storage that Zwirn cannot replace.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -11,6 +11,7 @@ use super::cluster::{CLUSTER_ID, Cluster, Plan, files_under};
 use super::process::Output;
 use super::{Env, Side, expect, wait_until, wire};
 use crate::process;
+use crate::tiered::{ONE_NODE, Store};
 
 const SETTINGS: &str = "offsets.topic.replication.factor=1\noffsets.topic.num.partitions=3\n\
     transaction.state.log.replication.factor=1\ntransaction.state.log.min.isr=1\n\
@@ -73,7 +74,7 @@ pub fn story(env: &Env, notes: &mut Vec<String>) -> Result<(), String> {
     node.plain_life()?;
     node.rich_life()?;
     notes.push(format!(
-        "a plain node can go on, one with tiered topics is refused: {} lines",
+        "a plain node can go on, and one with tiered topics only with Aiven's plugin: {} lines",
         RUNNING.len() + FILES.len()
     ));
     node.cluster.done();
@@ -136,6 +137,8 @@ impl Node<'_> {
         fs::write(&self.properties, &was).map_err(|e| e.to_string())?;
         refused(&self.server(&[])?, "set zwirn.takeover.accept=tiered-topics")?;
         self.is_untouched(&before)?;
+        self.accepts_aivens_plugin(&was)?;
+        fs::write(&self.properties, &was).map_err(|e| e.to_string())?;
         let accepted = "tiered-topics";
         self.check_files(&["--accept", accepted])?.good()?;
         fs::write(&self.properties, format!("{was}zwirn.takeover.accept={accepted}\n")).map_err(|e| e.to_string())?;
@@ -145,6 +148,17 @@ impl Node<'_> {
         self.stop()?;
         self.start_kafka()?;
         self.lists_share_group()?;
+        self.stop()
+    }
+
+    /// The same files are accepted if the properties name Aiven's plugin. Zwirn does not need its jars.
+    fn accepts_aivens_plugin(&mut self, plain: &str) -> Result<(), String> {
+        let plugin = Store::beside(&self.cluster.node(1).log_dir).settings(Some("/no/such/jars/*"));
+        fs::write(&self.properties, format!("{plain}{plugin}{ONE_NODE}")).map_err(|e| e.to_string())?;
+        self.check_files(&[])?.good()?.has("tiered topics")?;
+        self.start_zwirn()?;
+        self.produce("tiered")?;
+        self.reads("tiered")?;
         self.stop()
     }
 
