@@ -26,12 +26,8 @@ pub struct FileStore {
 }
 
 impl FileStore {
-    /// No later call creates the root, so that no segment lands on the local disk while a share is gone.
-    pub fn open(root: &Path, creates_root: bool) -> FileStore {
-        // If this fails, every request reports the missing root.
-        if creates_root && !root.exists() && fs::create_dir_all(root).is_ok() {
-            drop(root.ancestors().try_for_each(sync_folder));
-        }
+    /// Nothing creates the root, so that no segment lands on the local disk while a share is not mounted.
+    pub fn open(root: &Path) -> FileStore {
         FileStore { root: root.to_owned() }
     }
 

@@ -37,7 +37,7 @@ pub fn connect(settings: &RemoteStorage, environment: &Environment) -> Result<Ar
         Backend::S3(s3) => Arc::new(s3::open(s3, environment)?),
         Backend::Gcs(gcs) => Arc::new(gcs::open(gcs, environment)?),
         Backend::Azure(azure) => Arc::new(azure::open(azure, environment)?),
-        Backend::Files { root, creates_root } => Arc::new(files::FileStore::open(root, *creates_root)),
+        Backend::Files { root } => Arc::new(files::FileStore::open(root)),
     };
     Ok(match settings.upload_bytes_per_second {
         Some(rate) => Arc::new(throttle::Throttled::new(store, rate)),

@@ -26,11 +26,7 @@ pub enum Backend {
     S3(S3Settings),
     Gcs(GcsSettings),
     Azure(AzureSettings),
-    /// The plugin requires its root to exist, so `creates_root` is set only for `zwirn.remote.storage`.
-    Files {
-        root: PathBuf,
-        creates_root: bool,
-    },
+    Files { root: PathBuf },
 }
 
 impl fmt::Display for Backend {
@@ -39,7 +35,7 @@ impl fmt::Display for Backend {
             Backend::S3(s3) => write!(f, "s3://{}", s3.bucket),
             Backend::Gcs(gcs) => write!(f, "gs://{}", gcs.bucket),
             Backend::Azure(azure) => write!(f, "az://{}", azure.container),
-            Backend::Files { root, .. } => write!(f, "file:{}", root.display()),
+            Backend::Files { root } => write!(f, "file:{}", root.display()),
         }
     }
 }
@@ -138,7 +134,7 @@ pub(super) fn read(keys: &mut PluginKeys<'_, '_>) -> Option<(Backend, String)> {
         "s3" => Backend::S3(s3(keys, bucket)),
         "gs" => Backend::Gcs(gcs(keys, bucket)),
         "az" => Backend::Azure(azure(keys, bucket)),
-        _ => Backend::Files { root: keys.config.work_dir.join(bucket), creates_root: url.is_some() },
+        _ => Backend::Files { root: keys.config.work_dir.join(bucket) },
     };
     Some((backend, prefix))
 }

@@ -3,33 +3,23 @@
 use std::fs;
 use std::time::{Duration, SystemTime};
 
-use metadata::config::Backend;
 use remote::ErrorKind;
 
-use crate::{Scratch, assert_error, conformance, connect, errors, settings};
+use crate::{Scratch, assert_error, conformance, connect, errors};
 
 #[test]
 fn the_file_store_conforms_and_leaves_nothing_behind() {
     let dir = Scratch::new("conformance");
-    conformance::run(&*connect(
-        &format!("file:{}/new/root", dir.0.display()),
-        "upload.rate.limit.bytes.per.second=1000000000",
-    ));
-    assert_eq!(fs::read_dir(dir.0.join("new/root")).unwrap().count(), 0);
+    conformance::run(&*connect(&format!("file:{}", dir.0.display()), "upload.rate.limit.bytes.per.second=1000000000"));
+    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 0);
 }
 
 #[test]
 fn a_missing_root_is_an_outage_and_is_not_created() {
     let dir = Scratch::new("missing-root");
     let root = dir.0.join("root");
-    let location = format!("file:{}", root.display());
-    let vanished = connect(&location, "");
-    fs::remove_dir(&root).unwrap();
-    let mut of_plugin = settings(&location, "");
-    of_plugin.backend = Backend::Files { root: root.clone(), creates_root: false };
-    for store in [vanished, stores::connect(&of_plugin, &Default::default()).unwrap()] {
-        errors(&*store).iter().for_each(|error| assert_error(error, ErrorKind::Unavailable, "mount or create it"));
-    }
+    let store = connect(&format!("file:{}", root.display()), "");
+    errors(&*store).iter().for_each(|error| assert_error(error, ErrorKind::Unavailable, "mount or create it"));
     assert!(!root.exists());
 }
 

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
-use metadata::config::{Backend, NodeConfig, RemoteStorage};
+use metadata::config::{NodeConfig, RemoteStorage};
 use metadata::{ConfigResource, MetadataImage};
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
@@ -137,12 +137,7 @@ fn try_object(store: &dyn ObjectStore, prefix: &str, steps: &mut Steps<'_, '_>) 
 }
 
 /// Reports whether this node could read a sample of the segments in its store. It changes nothing.
-pub fn survey(mut settings: RemoteStorage, image: Option<&MetadataImage>, report: &mut Report) {
-    if let Backend::Files { root, creates_root } = &mut settings.backend {
-        if std::mem::take(creates_root) && !root.exists() {
-            return report.note("segments", "none: the directory does not exist, and the first start creates it");
-        }
-    }
+pub fn survey(settings: RemoteStorage, image: Option<&MetadataImage>, report: &mut Report) {
     match stores::format(&settings)
         .and_then(|format| Ok((stores::connect(&settings, &Environment::of_process())?, format)))
     {

@@ -72,6 +72,8 @@ pub fn run(args: &Args, place: ClusterDir) -> Result<(), String> {
         known.brokers.min(3)
     );
     if known.tiered {
+        let store = cluster.dir.join(REMOTE_DIR);
+        std::fs::create_dir_all(&store).map_err(|error| format!("{}: {error}", store.display()))?;
         cluster.extra += &tiered_settings(&cluster.dir, known.brokers);
     }
     cluster.security = known.passwords.clone().map(|passwords| ClusterSecurity::new(&cluster.dir, passwords));

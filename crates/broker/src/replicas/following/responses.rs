@@ -151,17 +151,8 @@ impl ResponseHandler<'_> {
             // The role changed while the request was in flight, so the response is stale.
             return FetcherOutcome::Moved;
         }
-        match ErrorCode::from_i16(data.error_code) {
-            ErrorCode::None => {}
-            ErrorCode::OffsetOutOfRange => {
-                self.notices.push(Notice::AskOffset { leader, key, asks_latest: true });
-                return later(world.config.request_timeout_ms);
-            }
-            ErrorCode::OffsetMovedToTieredStorage => {
-                self.notices.push(Notice::Outcome(Outcome::MovedToRemote(key)));
-                return later(backoff_ms);
-            }
-            error => return later(backoff_after(error, &partition.topic, key.partition, backoff_ms)),
+        if data.error_code != 0 {
+            return later(self.on_refusal(leader, partition, ErrorCode::from_i16(data.error_code), world));
         }
         if let Some(ends) = diverging_epoch(data) {
             return self.on_divergence(partition, asked, ends, world);
@@ -208,6 +199,23 @@ impl ResponseHandler<'_> {
         }
         let chunk = Chunk { offset: asked.offset, end: high_watermark, bytes: records.len() };
         self.on_appended(&mut replica, chunk, &fed, world)
+    }
+
+    /// Returns how long the follower waits.
+    #[cold]
+    fn on_refusal(&self, leader: NodeId, partition: &Partition, error: ErrorCode, world: &World<'_>) -> i64 {
+        let (key, backoff_ms) = (partition.key, world.config.replica_fetch_backoff_ms);
+        match error {
+            ErrorCode::OffsetOutOfRange => {
+                self.notices.push(Notice::AskOffset { leader, key, asks_latest: true });
+                world.config.request_timeout_ms
+            }
+            ErrorCode::OffsetMovedToTieredStorage => {
+                self.notices.push(Notice::Outcome(Outcome::MovedToRemote(key)));
+                backoff_ms
+            }
+            error => backoff_after(error, &partition.topic, key.partition, backoff_ms),
+        }
     }
 
     /// Takes the epochs that the leader has sent with the records at `offset`, and asks for the first one if that is missing.
