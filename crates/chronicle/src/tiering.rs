@@ -74,7 +74,7 @@ impl Cause {
             Cause::Unreadable => format!("broker {node} cannot read some remote segments"),
             Cause::NoStore => format!("broker {node} has replicas of tiered topics, but no tiered storage"),
             Cause::Denied => format!("the remote store refuses broker {node} access"),
-            Cause::Full => format!("the remote store is full and refuses the copies of broker {node}"),
+            Cause::Full => format!("the remote store of broker {node} is full"),
             Cause::Unavailable => format!("the remote store is unavailable to broker {node}"),
             Cause::Slow => format!("the remote store is slow for broker {node}"),
             Cause::Metadata => format!("__remote_log_metadata is unavailable to broker {node}"),
@@ -144,8 +144,8 @@ impl Problem {
                 "{headline}: {error}. For {time}, {effects} have waited on {names}. Ask `zwirn why __remote_log_metadata`."
             ),
             Cause::Missing => format!(
-                "consumers cannot read all of {names}: __remote_log_metadata lists no segment for offsets {first} to {last} of \
-                 {example}, which broker {node} leads. Restore that topic from a backup, or give the records up with \
+                "consumers cannot read all of {names} on broker {node}, because no remote segment is listed for offsets {first} to \
+                 {last} of {example}. Restore the lost records of __remote_log_metadata, or give the offsets up with \
                  `zwirn delete-records` and the offset {}.",
                 last.saturating_add(1)
             ),
@@ -176,8 +176,8 @@ impl Problem {
                  whose copier threads are all busy."
             ),
             Cause::Follower => format!(
-                "broker {node} has been unable to catch up on {names} for {time}. It has to continue behind a remote segment, \
-                 but {error}."
+                "broker {node} has been unable to catch up on {names} for {time}, because it cannot continue behind a \
+                 remote segment: {error}."
             ),
             Cause::Undeleted => {
                 format!("broker {node} has been unable to delete remote segments of {names} for {time}: {error}.")
@@ -231,16 +231,14 @@ fn backlog(node: i32, event: &EventKind) -> Option<(i64, String)> {
         return None;
     };
     let known = match segments {
-        0 => "no segment that waits".to_owned(),
-        1 => format!("1 segment of {} that waits", size(*bytes)),
-        _ => format!("{segments} segments of {} in total that wait", size(*bytes)),
+        0 => "no segment waits".to_owned(),
+        1 => format!("1 segment ({}) waits", size(*bytes)),
+        _ => format!("{segments} segments ({}) wait", size(*bytes)),
     };
+    let more = if *unknown > 0 { ", and the backlog of some replicas is unknown" } else { "" };
     let waiting = match (segments, unknown) {
-        (_, 0) => format!("broker {node} holds {known} for a copy to remote storage."),
-        (0, _) => format!("broker {node} does not know how much waits for a copy to remote storage."),
-        _ => format!(
-            "broker {node} holds {known} for a copy to remote storage, and an unknown amount in other replicas."
-        ),
+        (0, 1..) => format!("broker {node} does not know how much waits for a copy to remote storage."),
+        _ => format!("{known} on broker {node} for a copy to remote storage{more}."),
     };
     let (free, window) = (size(*free_bytes), duration(*measured_ms));
     let left_ms = (*growth > 0).then(|| free_bytes.saturating_mul(1_000) / growth);
@@ -252,7 +250,7 @@ fn backlog(node: i32, event: &EventKind) -> Option<(i64, String)> {
             duration(left_ms),
             size(*growth)
         ),
-        None => format!("{dir} has {free} free, and has not grown in the last {window}."),
+        None => format!("{dir} has {free} free, and its use has not grown in the last {window}."),
     };
     Some((left_ms.unwrap_or(i64::MAX), format!("{waiting} {disk}")))
 }

@@ -1,7 +1,6 @@
 //! Reports on tiered storage for `zwirn why`, the log, the page and the metrics. It changes nothing but its own samples.
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::ops::Range;
 
 use chronicle::load::{RemoteLoad, TieredLoad};
 use chronicle::tiering::{COPY, Cause, DELETE, READ, RESTORE, VERIFY, error_parts, fills_disk, log_lines};
@@ -25,8 +24,8 @@ const BLIP_MS: i64 = 5_000;
 const LOADING_MS: i64 = 60_000;
 /// An overdue segment is reported if no copy has finished for this long, plus two rounds of the tasks.
 const OVERDUE_MS: i64 = 5 * 60_000;
-/// The quota is judged by the backlogs of the last one to five minutes.
-const QUOTA_SAMPLES: Range<usize> = 7..31;
+/// The quota is judged by the backlogs of the last minute.
+const QUOTA_SAMPLES: usize = 7;
 /// A response has at most this many conditions.
 const CONDITIONS_MAX: usize = 1_000;
 
@@ -96,7 +95,7 @@ pub(super) struct Monitor {
     sample_ms: i64,
     /// The free space since the copies got stuck. Earlier samples would hide the growth.
     disks: DiskSamples,
-    /// The due bytes at each sample since copies began to wait for the quota.
+    /// The due bytes at the last samples, while copies wait for the quota.
     backlogs: VecDeque<u64>,
     throttled_since_ms: i64,
     was_throttled: bool,
@@ -169,20 +168,17 @@ impl RemoteLogs {
             self.add_failures(*key, entry, replicas, world, &mut all);
             // Verifications and deletions share their workers.
             let pool = |task| if task == Task::Copy { COPY } else { VERIFY | DELETE };
-            match (entry.observation.waits_for, quota_ms) {
-                (Some(Task::Copy), Some(ms)) => all.push(Problem {
-                    bytes: world.config.remote_log_manager_copy_max_bytes_per_second,
-                    ..Problem::new(Cause::Quota, *key, COPY, ms, "")
-                }),
-                (Some(task), _) if slow_tasks & pool(task) != 0 => {
-                    all.push(Problem::new(Cause::Slow, *key, describe_task(task).0, 0, ""));
-                }
-                _ => {}
+            if let Some(task) = entry.observation.waits_for.filter(|task| slow_tasks & pool(*task) != 0) {
+                all.push(Problem::new(Cause::Slow, *key, describe_task(task).0, 0, ""));
             }
             let Some(summary) = entry.observation.summary.as_ref().filter(|_| entry.was_leader && !entry.is_stale)
             else {
                 continue;
             };
+            if let Some(ms) = quota_ms.filter(|_| summary.due.segments > 0) {
+                let bytes = world.config.remote_log_manager_copy_max_bytes_per_second;
+                all.push(Problem { bytes, ..Problem::new(Cause::Quota, *key, COPY, ms, "") });
+            }
             if let Some(missing) = &summary.missing {
                 let offsets = vec![missing.start.0, missing.end.0 - 1];
                 all.push(Problem { offsets, ..Problem::new(Cause::Missing, *key, READ, 0, "") });
@@ -312,10 +308,9 @@ impl RemoteLogs {
             return self.monitor.sample_ms;
         }
         self.counters.forget(|key| self.partitions.contains_key(key), |id| world.image.topics.contains_key(id));
-        let waiting = self.partitions.values().filter(|entry| entry.observation.waits_for == Some(Task::Copy));
         let summaries =
             self.partitions.values().filter(|of| of.was_leader).filter_map(|of| of.observation.summary.as_ref());
-        self.monitor.sample_quota(waiting.count() > 0, summaries.map(|summary| summary.due.bytes).sum(), now_ms);
+        self.monitor.sample_quota(summaries.map(|summary| summary.due.bytes).sum(), now_ms);
         let problems = self.problems(replicas, world);
         self.monitor.count(&problems);
         match self.monitor.stuck_replicas {
@@ -389,13 +384,13 @@ impl RemoteLogs {
 }
 
 impl Monitor {
-    fn sample_quota(&mut self, has_waiting_copies: bool, due_bytes: u64, now_ms: i64) {
-        if !std::mem::take(&mut self.was_throttled) || !has_waiting_copies {
+    fn sample_quota(&mut self, due_bytes: u64, now_ms: i64) {
+        if !std::mem::take(&mut self.was_throttled) || due_bytes == 0 {
             return self.backlogs.clear();
         }
         if self.backlogs.is_empty() {
             self.throttled_since_ms = now_ms;
-        } else if self.backlogs.len() == QUOTA_SAMPLES.end {
+        } else if self.backlogs.len() == QUOTA_SAMPLES {
             self.backlogs.pop_front();
         }
         self.backlogs.push_back(due_bytes);
@@ -403,7 +398,7 @@ impl Monitor {
 
     /// The time for which copies have waited for the quota, if their backlog does not shrink.
     fn quota_wait_ms(&self, now_ms: i64) -> Option<i64> {
-        let is_behind = self.backlogs.len() >= QUOTA_SAMPLES.start && self.backlogs.back() >= self.backlogs.front();
+        let is_behind = self.backlogs.len() == QUOTA_SAMPLES && self.backlogs.back() >= self.backlogs.front();
         is_behind.then_some(now_ms - self.throttled_since_ms)
     }
 

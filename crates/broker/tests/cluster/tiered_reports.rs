@@ -17,7 +17,6 @@ impl Cluster {
     #[track_caller]
     fn present_line(&self, text: &str) -> String {
         let all = self.present();
-        println!("{}\n", all.join("\n"));
         let lines: Vec<&String> = all.iter().filter(|line| line.contains(text)).collect();
         let [line] = lines[..] else { panic!("{text:?} is not in exactly one line:\n{}", all.join("\n")) };
         line.clone()
@@ -46,8 +45,11 @@ impl Cluster {
 
 #[test]
 fn a_failing_store_is_named_with_the_backlog_and_the_time_that_the_disk_has_left() {
-    let faults =
-        [(FaultMode::Denied, "refuses"), (FaultMode::Full, "is full"), (FaultMode::Unavailable, "is unavailable")];
+    let faults = [
+        (FaultMode::Denied, "refuses"),
+        (FaultMode::Full, "of broker 1 is full"),
+        (FaultMode::Unavailable, "is unavailable"),
+    ];
     for (fault, words) in faults {
         let (mut cluster, topic) = tiered(1, &[]);
         let leader = cluster.leader(topic);
@@ -57,9 +59,9 @@ fn a_failing_store_is_named_with_the_backlog_and_the_time_that_the_disk_has_left
         cluster.write_numbers(topic, 14..18);
         cluster.run(7_000);
         assert!(cluster.present_line(&format!("the remote store {words}")).contains("on t-0. The error is: "));
-        assert!(cluster.present_line("holds 1 segment of ").ends_with("how long that will last is not known yet."));
+        assert!(cluster.present_line("Now 1 segment (").ends_with("how long that will last is not known yet."));
         cluster.write_slowly(topic, 18..58, 1_000);
-        assert!(cluster.present_line("holds 11 segments").contains("free, and will be full in "));
+        assert!(cluster.present_line("Now 11 segments (").contains("free, and will be full in "));
         let status = cluster.tiering(leader);
         assert!(status.stuck_replicas == 1 && status.traffic.copies.errors > 0 && status.store.errors > 0);
         assert_eq!(status.topics["t"].led.map(|led| led.uncopied.segments), Some(11));
@@ -77,15 +79,17 @@ fn a_failing_store_is_named_with_the_backlog_and_the_time_that_the_disk_has_left
 
 #[test]
 fn a_hung_store_is_one_sentence_for_all_partitions_before_any_job_has_failed() {
-    let settings = format!("{SETTINGS}remote.log.manager.copier.thread.pool.size=1\n");
+    let settings = format!("{SETTINGS}remote.log.manager.expiration.thread.pool.size=1\n");
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, &settings);
     cluster.run_until_ready();
-    let topic = cluster.create_topic_with(1, "t", 18, 1, &TIERED);
+    let topic = cluster.create_topic_with(1, "t", 18, 1, &TIERED[..2]);
     cluster.run(2_000);
-    cluster.is_store_hung = true;
     for (partition, _) in (0..18).flat_map(|partition| (0..6).map(move |record| (partition, record))) {
         cluster.produce_somewhere(PartitionKey::new(topic, partition), "1");
     }
+    cluster.run(5_000);
+    cluster.is_store_hung = true;
+    assert_eq!(cluster.alter_config(1, (TOPIC, "t"), "local.retention.bytes", Some("1")).0, ErrorCode::None);
     cluster.run(8_000);
     for id in 1..=3 {
         assert!(cluster.present_line(&format!("is slow for broker {id}")).contains("and 3 more partitions"));
@@ -103,7 +107,7 @@ fn followers_say_that_their_segments_pile_up_too() {
     cluster.write_numbers(topic, 14..18);
     cluster.run(320_000);
     cluster.present_line(&format!("broker {follower} keeps segments of t-0 beyond their local retention"));
-    cluster.present_line(&format!("broker {follower} holds 1 segment"));
+    cluster.present_line(&format!("waits on broker {follower}"));
 }
 
 #[test]
@@ -128,14 +132,14 @@ fn lost_metadata_are_named_with_the_offsets_and_the_remedy_works() {
     let (mut cluster, topic) = tiered(1, &[]);
     cluster.delete_topic(1, "__remote_log_metadata");
     cluster.run(30_000);
-    assert!(cluster.present_line("no segment for offsets 0 to 11 of t-0").ends_with("and the offset 12."));
+    assert!(cluster.present_line("listed for offsets 0 to 11 of t-0").ends_with("and the offset 12."));
     cluster.delete_records(cluster.leader(topic), "t", 12);
     cluster.run(2_000);
     cluster.expect_no_problem();
 }
 
 #[test]
-fn unavailable_metadata_make_the_backlog_unknown() {
+fn unavailable_metadata_are_named_with_the_backlog() {
     let (mut cluster, topic) = tiered(1, &[]);
     let leader = cluster.leader(topic);
     cluster.ids().into_iter().filter(|id| *id != leader).take(1).for_each(|id| cluster.kill(id));
@@ -146,7 +150,7 @@ fn unavailable_metadata_make_the_backlog_unknown() {
     cluster.run(15_000);
     let line = cluster.present_line(&format!("__remote_log_metadata is unavailable to broker {leader}"));
     assert!(line.contains("NOT_ENOUGH_REPLICAS"), "{line}");
-    cluster.present_line(&format!("broker {leader} holds 1 segment"));
+    cluster.present_line(&format!("waits on broker {leader}"));
 }
 
 #[test]

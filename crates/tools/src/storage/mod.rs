@@ -24,6 +24,7 @@ pub(crate) use format::directories;
 use format::{Formatting, format};
 
 const CONFIG: crate::argparse::Option_ = required("config", "-c", "The node's server.properties.");
+const REMOTE_COMMANDS: &str = "the command is remote check or remote describe";
 
 pub(crate) const PROGRAM: Program = Program {
     name: "storage",
@@ -121,6 +122,9 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     if args.starts_with(&["remote".into(), "describe".into()]) {
         return remote_describe::main(&args[2..], terminal);
     }
+    if args == ["remote"] {
+        return PROGRAM.refuse(args, REMOTE_COMMANDS, terminal);
+    }
     // `check` accepts directories as positional arguments. Everything else takes options.
     let is_check = args.first().is_some_and(|command| command == "check");
     if is_check && args.len() > 1 && args.iter().all(|arg| !arg.starts_with('-')) {
@@ -148,7 +152,7 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
         ("remote", Some(config)) if is_remote_check => {
             return remote::check(parsed.get("config").unwrap_or_default(), config, terminal);
         }
-        ("remote", _) => return PROGRAM.refuse(args, "the command is remote check or remote describe", terminal),
+        ("remote", _) => return PROGRAM.refuse(args, REMOTE_COMMANDS, terminal),
         ("format", Some(config)) => {
             Formatting::of(&parsed, config).and_then(|formatting| format(&formatting, terminal))
         }
