@@ -23,6 +23,7 @@ use crate::producer::Producer;
 use crate::reader::Reader;
 use crate::reassigner::Reassigner;
 use crate::share::ShareClient;
+use crate::tiered::TieredClient;
 use crate::transactor::Transactor;
 use crate::worker::Worker;
 
@@ -99,6 +100,7 @@ pub enum Role {
     AclProbe(AclProbe),
     FlipReader(FlipReader),
     Share(Box<ShareClient>),
+    Tiered(Box<TieredClient>),
 }
 
 impl Role {
@@ -111,6 +113,7 @@ impl Role {
             Role::Reader(reader) => vec![reader.topic],
             Role::Worker(_) => vec![TOPIC, OUTPUT],
             Role::Share(client) => client.topics(),
+            Role::Tiered(client) => client.topics(),
         }
     }
 
@@ -139,6 +142,7 @@ impl Role {
             Role::Reader(reader) => Ok(reader.next_request(metadata_cache)),
             Role::Transactor(transactor) => transactor.next_request(metadata_cache, now, checkers),
             Role::Worker(worker) => worker.next_request(metadata_cache, now, checkers),
+            Role::Tiered(client) => client.next_request(metadata_cache, now),
             Role::Share(client) => client.next_request(metadata_cache, now, checkers),
         }
     }
@@ -155,6 +159,7 @@ impl Role {
             Role::Worker(worker) => worker.on_response(reply, checkers),
             Role::AclAdmin(acl_admin) => acl_admin.on_response(reply.key, frame, now, checkers),
             Role::AclProbe(acl_probe) => acl_probe.on_response(reply, checkers),
+            Role::Tiered(client) => client.on_response(reply, checkers),
             Role::Share(client) => client.on_response(reply, checkers),
             Role::FlipReader(_) => {
                 checkers.scrub.on_fetched(reply.node, reply.sent_ms, frame, &mut checkers.violations);
@@ -168,6 +173,7 @@ impl Role {
         match self {
             Role::Transactor(transactor) => transactor.on_lost(now),
             Role::Worker(worker) => worker.on_lost(now),
+            Role::Tiered(client) => client.on_lost(),
             Role::Share(client) => client.on_lost(),
             _ => {}
         }

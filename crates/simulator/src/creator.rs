@@ -23,6 +23,8 @@ pub struct Creator {
     rng: fastrand::Rng,
     pub is_draining: bool,
     is_compacted: bool,
+    /// The settings of all topics that are not compacted.
+    pub configs: Vec<(&'static str, String)>,
 }
 
 impl Creator {
@@ -38,7 +40,16 @@ impl Creator {
     fn new(named: Vec<&'static str>, seed: u64) -> Self {
         let rng = fastrand::Rng::with_seed(seed);
         let topics_max = named.len();
-        Creator { created: Vec::new(), named, topics_max, next_at_ms: 0, rng, is_draining: false, is_compacted: false }
+        Creator {
+            created: Vec::new(),
+            named,
+            topics_max,
+            next_at_ms: 0,
+            rng,
+            is_draining: false,
+            is_compacted: false,
+            configs: Vec::new(),
+        }
     }
 
     pub fn is_done(&self) -> bool {
@@ -55,16 +66,16 @@ impl Creator {
         if self.is_done() || now.mono_ms < self.next_at_ms {
             return Err(if self.is_done() { now.mono_ms + 1_000 } else { self.next_at_ms });
         }
-        let config = |(name, value): &(&'static str, &'static str)| CreatableTopicConfig {
+        let config = |(name, value): &(&'static str, String)| CreatableTopicConfig {
             name: (*name).into(),
-            value: Some((*value).into()),
+            value: Some(value.clone().into()),
             ..Default::default()
         };
-        let compacted = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")];
-        let configs =
-            if self.is_compacted && self.name() == TOPIC { compacted.iter().map(config).collect() } else { Vec::new() };
+        let compacted = [("cleanup.policy", "compact"), ("min.cleanable.dirty.ratio", "0.01")]
+            .map(|(name, value)| (name, value.to_owned()));
+        let configs = if self.is_compacted && self.name() == TOPIC { &compacted[..] } else { &self.configs };
         let topic = CreatableTopic {
-            configs,
+            configs: configs.iter().map(config).collect(),
             name: self.name().into(),
             num_partitions: if self.named.is_empty() { 1 } else { PARTITIONS },
             replication_factor: 3,

@@ -10,7 +10,8 @@ use crate::durability::damage::{Damage, damages_of, is_segment};
 use crate::network::{CLIENTS, Impairment};
 use crate::plan::Plan;
 use crate::simulation::NODES;
-use crate::world::World;
+use crate::tiered::ARCHIVE;
+use crate::world::{World, partition_dir};
 
 /// A node whose shutdown takes longer than a random part of this time is killed.
 const STOP_MS: i64 = 5_000;
@@ -136,19 +137,40 @@ impl Faults {
             return;
         }
         world.kill(id);
-        let (disk, dir) = (world.hosts[&id].disk.clone(), format!("/data/{TOPIC}-0"));
+        let (disk, dir) = (world.hosts[&id].disk.clone(), partition_dir(&world.hosts[&id].disk, TOPIC, 0));
         let segments: Vec<_> =
-            disk.paths().into_iter().filter(|path| path.starts_with(&dir) && is_segment(path)).collect();
+            disk.paths().into_iter().filter(|path| path.parent() == dir.as_deref() && is_segment(path)).collect();
         if let Some(path) = world.rng.choice(segments) {
             world.note(&format!("delete {} of {id}", path.display()));
             Damage::Missing.apply(&disk, &path);
+            world.checkers.remote_logs.damaged_nodes.insert(id);
             self.damaged = Some(id);
         }
     }
 
+    /// Kills a node and gives it empty disks, under the same conditions. Returns whether it has.
+    pub fn replace_disks(&mut self, world: &mut World, id: i32) -> bool {
+        let is_safe = !self.never_loses_power && self.are_all_recovered(world);
+        if is_safe {
+            world.kill(id);
+            world.replace_log_dirs(id);
+            self.damaged = Some(id);
+        }
+        is_safe
+    }
+
+    pub fn are_all_recovered(&self, world: &World) -> bool {
+        (1..=NODES).all(|id| has_recovered(world, id))
+    }
+
     /// A start cuts a log at unflushed damage, so a flipped bit counts as a power loss if further faults follow it.
     fn flip_bits(&mut self, world: &mut World, id: i32) {
-        if !self.plan.has_records || self.damaged.is_some() || !(1..=NODES).all(|id| has_recovered(world, id)) {
+        // The readers of a tiered run would get the damaged batch before the scrub has seen it.
+        if !self.plan.has_records
+            || self.plan.tiered().is_some()
+            || self.damaged.is_some()
+            || !(1..=NODES).all(|id| has_recovered(world, id))
+        {
             return;
         }
         if self.protects_records && !self.never_loses_power && world.rng.u32(0..3) > 0 {
@@ -277,7 +299,9 @@ fn damage_cache(world: &mut World, id: i32) {
 fn has_recovered(world: &World, id: i32) -> bool {
     let statuses: Vec<_> = world.hosts.values().filter_map(|host| host.node.as_ref()).map(Node::status).collect();
     let partitions = |status: &NodeStatus| -> Vec<PartitionStatus> {
-        status.broker.iter().flat_map(|broker| broker.partitions.clone()).collect()
+        // An archive with fewer replicas is allowed to lose records.
+        let all = status.broker.iter().flat_map(|broker| broker.partitions.clone());
+        all.filter(|of| of.topic != ARCHIVE || of.replicas == NODES as usize).collect()
     };
     let Some(own) = statuses.iter().find(|status| status.node_id == id && status.is_ready()).map(partitions) else {
         return false;

@@ -29,6 +29,7 @@ mod reassigner;
 mod replacement;
 mod share;
 mod simulation;
+mod tiered;
 mod trace;
 mod transaction;
 mod transactor;
@@ -46,7 +47,7 @@ use crate::mutations::MUTATIONS;
 const USAGE: &str = "\
 usage: simulator --seed N [--print]    runs one seed and prints its digest and violations
        simulator --seeds N [--from M]  runs N seeds and lists those that fail
-                 [--workload NAME]     takes them from the runs with a streams or share group, or with a broker's replacement
+                 [--workload NAME]     takes them from the runs with a streams or share group, a broker's replacement or tiered storage
        simulator --mutation NAME       enables a deliberate bug and expects its checker to report it (with --seed N: in that run)
        simulator --mutations           does that for every mutation
        simulator --causes              injects faults, alone and in pairs, and expects `zwirn why` to explain them
@@ -135,9 +136,10 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
                     "streams" => membership::streams::SEEDS.start,
                     "share" => share::SEEDS.start,
                     "replacement" => replacement::SEEDS.start,
+                    "tiered" => tiered::SEEDS.start,
                     other => {
                         return Err(format!(
-                            "unknown workload {other}; the workloads are streams, share and replacement"
+                            "unknown workload {other}; the workloads are streams, share, replacement and tiered"
                         ));
                     }
                 });

@@ -8,6 +8,7 @@ use crate::checkers::Checker;
 use crate::drills::Drill;
 use crate::plan::{Extra, Plan};
 use crate::share::Pace;
+use crate::tiered::{self, Removal};
 
 pub struct Mutation {
     pub name: &'static str,
@@ -169,6 +170,13 @@ pub const MUTATIONS: &[Mutation] = &[
     Mutation::new("replace-many-brokers", 8, |m| m.replacement.ignore_max_brokers = Fault::ON)
         .in_runs(Plan::replaces_brokers)
         .reported_by(&[Checker::Replacements]),
+    Mutation::new("trust-failed-uploads", 10, |m| m.tiering.trust_failed_uploads = Fault::ON)
+        .starting_at(tiered::SEEDS.start)
+        .reported_by(&[Checker::RemoteLogs]),
+    Mutation::new("delete-other-histories", 10, |m| m.tiering.delete_other_histories = Fault::ON)
+        .starting_at(tiered::SEEDS.start)
+        .in_runs(|plan| plan.tiered().is_some_and(|scenario| scenario.removal == Removal::UncleanElection))
+        .reported_by(&[Checker::RemoteRetention]),
     Mutation::new("written-is-heard", 20, |m| m.raft.written_counts_as_known = Fault::ON)
         .in_runs(Plan::has_authorizer)
         .reported_by(&[Checker::Acls]),

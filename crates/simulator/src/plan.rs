@@ -14,6 +14,7 @@ use crate::reassigner::Reassigner;
 use crate::replacement;
 use crate::share::{self, Pace};
 use crate::simulation::{self, NODES, RECOVERY_MS};
+use crate::tiered::{self, Removal, Scenario};
 use crate::transactor::Transactor;
 use crate::worker::Worker;
 use crate::world::World;
@@ -65,6 +66,13 @@ impl Plan {
             // These runs have the plain workload of seed 17.
             return Plan { seed, ..Plan::of(17) };
         }
+        if let Some(scenario) = Scenario::of(seed) {
+            let plan = Plan { seed, ..Plan::of(17) };
+            // An unclean election needs empty disks, which no run with reassignments has.
+            let reassignments = scenario.removal != Removal::UncleanElection && plan.choice(20, 3) == 0;
+            let extra = if plan.choice(21, 3) == 0 { Extra::None } else { Extra::Transactions };
+            return Plan { reassignments, extra, has_long_client_timeouts: reassignments, ..plan };
+        }
         let is_share = share::SEEDS.contains(&seed);
         let has_records = is_share || !seed.is_multiple_of(4);
         let extra = match seed / 4 % 4 {
@@ -91,7 +99,7 @@ impl Plan {
 
     /// The file sets neither the session timeout nor the lag time, so the controller evacuates brokers early.
     pub fn has_default_timeouts(&self) -> bool {
-        matches!(self.seed % 7, 1 | 2 | 4) && !self.replaces_brokers()
+        matches!(self.seed % 7, 1 | 2 | 4) && !self.replaces_brokers() && self.tiered().is_none()
     }
 
     /// The drill that runs before the random faults. The runs with a drill take turns.
@@ -113,6 +121,7 @@ impl Plan {
         self.has_sasl()
             && self.seed.is_multiple_of(9)
             && !self.has_streams()
+            && self.tiered().is_none()
             && !self.replaces_brokers()
             && self.extra != Extra::Share
     }
@@ -125,6 +134,11 @@ impl Plan {
     /// The controller replaces absent brokers, and [`replacement`] injects the faults.
     pub fn replaces_brokers(&self) -> bool {
         replacement::SEEDS.contains(&self.seed)
+    }
+
+    /// The topics are tiered, and [`tiered`] injects the faults.
+    pub fn tiered(&self) -> Option<Scenario> {
+        Scenario::of(self.seed)
     }
 
     /// The pace of the share consumer that works on a backlog before the faults begin, in the runs that have one.
@@ -140,6 +154,9 @@ impl Plan {
 
     /// Each node runs its traffic on several threads, which the seed interleaves.
     pub fn has_threads(&self) -> bool {
+        if self.tiered().is_some() {
+            return self.choice(22, 8) == 0;
+        }
         // Only the seeds that end in 49 or 90 combine threads, regions and records.
         self.seed % 5 == 3 || matches!(self.seed % 100, 49 | 90)
     }
@@ -176,6 +193,9 @@ impl Plan {
             self.add_acl_clients(world);
         }
         self.add_clients(world);
+        if let Some(scenario) = self.tiered() {
+            tiered::add_clients(world, self, scenario, self.seed);
+        }
         for client in world.clients.iter_mut().filter(|_| self.has_long_client_timeouts) {
             client.timeout_min_ms = 2 * RECOVERY_MS;
         }
@@ -194,12 +214,13 @@ impl Plan {
 
     fn add_clients(&self, world: &mut World) {
         let seed = self.seed;
-        let creator = match self.extra {
+        let mut creator = match self.extra {
             _ if !self.has_records => Creator::for_many_topics(seed),
             Extra::None | Extra::Share => Creator::for_topics(vec![TOPIC], self.is_compacted),
             Extra::Transactions => Creator::for_topics(vec![TOPIC, LEDGER], self.is_compacted),
             Extra::Groups | Extra::Loop => Creator::for_topics(vec![TOPIC, OUTPUT], self.is_compacted),
         };
+        creator.configs = self.tiered().map(|scenario| scenario.topic_configs()).unwrap_or_default();
         world.add_client(Client::new(Role::Creator(creator), NODES, seed));
         if !self.has_records {
             return;

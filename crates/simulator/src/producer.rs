@@ -36,6 +36,8 @@ pub struct Producer {
     pub is_draining: bool,
     /// Records have keys, because the topic is compacted.
     has_keys: bool,
+    /// The producer sends an acknowledged batch again for this long, as if the responses were lost.
+    repeats_ms: i64,
 }
 
 impl Producer {
@@ -51,7 +53,13 @@ impl Producer {
             rng: fastrand::Rng::with_seed(seed),
             is_draining: false,
             has_keys,
+            repeats_ms: 0,
         }
+    }
+
+    /// The retries go on until only remote storage has the batch.
+    pub fn repeating(self) -> Self {
+        Producer { repeats_ms: 20_000, ..self }
     }
 
     pub fn is_done(&self) -> bool {
@@ -72,6 +80,9 @@ impl Producer {
             let node = self.rng.i32(1..=NODES);
             return Ok(ClientRequest::new(To::Node(node), ApiKey::InitProducerId, frame));
         };
+        if self.repeats_ms > 0 && now.mono_ms < self.next_at_ms {
+            return Err(self.next_at_ms);
+        }
         if self.batch.is_none() {
             if self.is_draining || now.mono_ms < self.next_at_ms {
                 return Err(if self.is_draining { now.mono_ms + 1_000 } else { self.next_at_ms });
@@ -135,8 +146,14 @@ impl Producer {
                 return Err(error.to_string());
             }
         }
+        let offset = (part.error_code == 0).then_some(part.base_offset);
+        let is_repeated = |batch: &&Batch| !self.is_draining && now.wall_ms < batch.timestamp + self.repeats_ms;
+        if let Some(batch) = self.batch.as_ref().filter(is_repeated) {
+            checkers.acknowledged.on_acknowledged(self.partition, offset, batch.values.clone());
+            self.next_at_ms = now.mono_ms + self.rng.i64(0..1_000);
+            return Ok(());
+        }
         if let Some(batch) = self.batch.take() {
-            let offset = (part.error_code == 0).then_some(part.base_offset);
             checkers.acknowledged.on_acknowledged(self.partition, offset, batch.values);
             // Simulate a restart of the producer.
             if self.rng.u8(0..20) == 0 {

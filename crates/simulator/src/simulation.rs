@@ -15,6 +15,7 @@ use crate::mutations::Mutation;
 use crate::plan::{LOOP_GROUP, Plan};
 use crate::replacement;
 use crate::share;
+use crate::tiered::{self, ARCHIVE};
 use crate::world::World;
 
 pub const NODES: i32 = 3;
@@ -69,10 +70,12 @@ pub fn run(seed: u64, mutation: Option<&Mutation>, is_printed: bool) -> Outcome 
     }
     if plan.replaces_brokers() {
         replacement::run(&mut world, seed)
+    } else if let Some(scenario) = plan.tiered() {
+        tiered::run(&mut world, &plan, scenario)
     } else {
         inject_and_recover(&mut world, &plan)
     }
-    if world.checkers.violations.is_empty() && plan.has_records && !plan.replaces_brokers() {
+    if world.checkers.violations.is_empty() && plan.has_records && !plan.replaces_brokers() && plan.tiered().is_none() {
         bit_flips::flip_and_wait(&mut world, &plan);
         world.check_disks();
     }
@@ -160,7 +163,7 @@ fn check_latency_is_tolerated(world: &mut World) {
 
 /// Runs without faults until all writes are acknowledged, all records are read and all replicas are
 /// in sync.
-fn recover(world: &mut World, recovery_ms: i64) {
+pub fn recover(world: &mut World, recovery_ms: i64) {
     let until = world.now.mono_ms + recovery_ms;
     for client in &mut world.clients {
         match &mut client.role {
@@ -171,6 +174,7 @@ fn recover(world: &mut World, recovery_ms: i64) {
             Role::Worker(worker) => worker.is_draining = true,
             Role::AclAdmin(acl_admin) => acl_admin.is_draining = true,
             Role::Share(client) => client.drain(),
+            Role::Tiered(client) => client.drain(),
             Role::Consumer(_) | Role::Reader(_) | Role::AclProbe(_) | Role::FlipReader(_) => {}
         }
     }
@@ -292,7 +296,8 @@ fn find_unfinished_node(world: &World) -> Option<String> {
             if known != seen || partition.log_end != partition.high_watermark {
                 return Some(format!("replicas of {name} differ: {known:?} and, on node {id}, {seen:?}"));
             }
-            if partition.is_leader && partition.isr.len() != NODES as usize {
+            let replicas = if partition.topic == ARCHIVE { partition.replicas } else { NODES as usize };
+            if partition.is_leader && partition.isr.len() != replicas {
                 return Some(format!("the ISR of {name} is {:?}", partition.isr));
             }
         }

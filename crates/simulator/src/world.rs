@@ -1,6 +1,8 @@
 //! The simulated hosts, network, clients and clock. The seed determines
 //! the order of all events.
 
+mod disks;
+mod remote_store;
 mod threads;
 
 use std::collections::{BTreeMap, BTreeSet, BinaryHeap};
@@ -21,6 +23,8 @@ use crate::membership::{HEARTBEAT_MS, SESSION_MS};
 use crate::network::{CLIENT_PORT, CONTROLLER_PORT, End, INTERNAL_PORT, Item, Network, PipeId};
 use crate::plan::Plan;
 use crate::trace::Trace;
+pub use disks::{first_segment_base, partition_dir};
+pub use remote_store::RemoteStore;
 use threads::{THREADS, Traffic};
 
 const DATA_DIR: &str = "/data";
@@ -77,6 +81,8 @@ enum Event {
         id: WorkId,
         job: Box<Job>,
     },
+    /// The store's job with this number has its effect, or ends.
+    Remote(u64),
     Wake(usize),
 }
 
@@ -109,6 +115,7 @@ pub struct World {
     pub rng: fastrand::Rng,
     pub hosts: BTreeMap<i32, Host>,
     pub net: Network,
+    pub store: Option<RemoteStore>,
     pub clients: Vec<Client>,
     pub checkers: Checkers,
     pub trace: Trace,
@@ -180,6 +187,7 @@ impl World {
             rng: fastrand::Rng::with_seed(seed),
             hosts: BTreeMap::new(),
             net: Network::default(),
+            store: Plan::of(seed).tiered().map(|scenario| scenario.store()),
             clients: Vec::new(),
             checkers: Checkers::default(),
             trace: Trace::default(),
@@ -197,6 +205,7 @@ impl World {
             testing::format(&disk, CLUSTER_ID, id, &[DATA_DIR]);
             let text = properties(id, nodes, &Plan::of(seed))
                 + &crate::replacement::settings(seed)
+                + &crate::tiered::settings(seed)
                 + &crate::share::settings(seed)
                 + &crate::membership::streams::settings(seed);
             let (config, _) = NodeConfig::from_text(&text, "server.properties", &[]).expect("a valid configuration");
@@ -216,6 +225,9 @@ impl World {
                 view: String::new(),
             };
             world.hosts.insert(id, host);
+            if world.store.is_some() {
+                world.replace_log_dirs(id);
+            }
         }
         world
     }
@@ -292,6 +304,7 @@ impl World {
             }
         }
         self.report_impaired_nodes();
+        self.check_store_if_due();
         true
     }
 
@@ -315,7 +328,11 @@ impl World {
         let node = host.node.as_mut()?;
         let (done, waited) = host.disk.serve(|| what(node));
         let is_metadata = waited.iter().any(|waited| waited.contains(METADATA_LOG));
-        if let Some(waited) = waited.into_iter().find(|waited| !is_metadata || waited.starts_with(FSYNC)) {
+        // docs/self-healing.md lists a move between directories among the operations that use a disk.
+        let is_move = waited.iter().any(|waited| waited.contains("-future"));
+        if let Some(waited) =
+            waited.into_iter().filter(|_| !is_move).find(|waited| !is_metadata || waited.starts_with(FSYNC))
+        {
             self.checkers.violation(Checker::Blocking, format!("node {id} blocks its request thread on {waited}"));
         }
         Some(done)
@@ -428,6 +445,7 @@ impl World {
             Event::Dial(pipe) => self.on_dial(pipe),
             Event::Deliver(pipe, side) => self.on_deliver(pipe, side),
             Event::Run { node, incarnation, id, job } => self.on_run(node, incarnation, id, job),
+            Event::Remote(number) => self.continue_remote_job(number),
             Event::Wake(client) => {
                 let now = self.now;
                 self.clients[client].on_wake(now, &mut self.checkers);
@@ -458,6 +476,9 @@ impl World {
     fn start_work(&mut self, node: i32, incarnation: u32, id: WorkId, work: Work) {
         let output = match work {
             Work::Job(job @ (Job::DeriveCredential(_) | Job::ProveScram(_))) => job.run(),
+            Work::Job(Job::Remote(store, job)) if !matches!(*job, tiering::Job::Export(_)) => {
+                return self.start_remote_job(node, id, Job::Remote(store, job));
+            }
             Work::Job(job) => {
                 let delay = self.disk_delay(node);
                 return self.post(delay, Event::Run { node, incarnation, id, job: Box::new(job) });
@@ -673,6 +694,7 @@ impl World {
         match Node::start_with(host.config.clone(), Arc::new(host.disk.clone()), seed, planted, now) {
             Ok(mut node) => {
                 (1..THREADS).filter(|_| self.has_threads).for_each(|_| _ = node.add_thread());
+                self.store.iter().for_each(|store| node.set_remote_store(store.open()));
                 host.node = Some(node);
             }
             Err(error) => self.checkers.violation(Checker::Liveness, format!("node {id} does not start: {error}")),
@@ -693,6 +715,7 @@ impl World {
 
     /// Kills the process. Its kernel closes its connections.
     pub fn kill(&mut self, id: i32) {
+        self.end_remote_jobs(id);
         let host = self.hosts.get_mut(&id).expect("a known host");
         host.node = None;
         host.is_paused = false;
@@ -708,6 +731,7 @@ impl World {
 
     /// Powers a host off, which loses its unsynced writes. Its peers are not notified.
     pub fn cut_power(&mut self, id: i32) {
+        self.end_remote_jobs(id);
         let host = self.hosts.get_mut(&id).expect("a known host");
         host.node = None;
         host.is_paused = false;

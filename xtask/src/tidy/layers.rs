@@ -73,6 +73,8 @@ const EDGES: &[(&str, &[&str])] = &[
     (
         "simulator",
         &[
+            "remote",
+            "tiering",
             "faults",
             "locks",
             "protocol",

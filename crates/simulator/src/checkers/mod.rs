@@ -7,9 +7,11 @@ pub mod compacted;
 pub mod evacuations;
 pub mod groups;
 pub mod high_watermark;
+pub mod history;
 pub mod leaders;
 pub mod pipeline;
 pub mod quorum;
+pub mod remote_logs;
 pub mod replacements;
 pub mod replicas;
 pub mod scrub;
@@ -29,6 +31,7 @@ pub struct Checkers {
     pub leaders: leaders::Leaders,
     pub pipeline: pipeline::Pipeline,
     pub quorum: quorum::QuorumRecords,
+    pub remote_logs: remote_logs::RemoteLogs,
     pub replicas: replicas::Replicas,
     pub scrub: scrub::Scrub,
     pub share: share::ShareGroup,

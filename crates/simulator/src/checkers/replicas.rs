@@ -3,7 +3,6 @@
 //! checkpointed high watermark, and they stay until the leader reports the divergence.
 
 use std::collections::BTreeMap;
-use std::path::PathBuf;
 
 use broker::{NodeStatus, PartitionStatus};
 use protocol::records::Batches;
@@ -11,6 +10,8 @@ use storage::mem::MemDisk;
 
 use super::{Checker, Violations, hash};
 use crate::client::TOPIC;
+use crate::tiered::{ARCHIVE, TOPICS};
+use crate::world::{first_segment_base, partition_dir};
 
 #[derive(Default)]
 pub struct Replicas {
@@ -20,6 +21,8 @@ pub struct Replicas {
     /// Each replica compacts on its own schedule, so replicas may differ and have gaps. The
     /// internal topics are always compacted.
     pub is_compacted: bool,
+    /// The segments of the workload's topics may begin behind the log start. `remote_logs.rs` checks the offsets before them.
+    pub is_tiered: bool,
 }
 
 impl Replicas {
@@ -35,8 +38,11 @@ impl Replicas {
         }
         let (topic, number) = (&partition.topic, partition.partition);
         let is_compacted = topic.starts_with("__") || (topic == TOPIC && self.is_compacted);
-        let dir = PathBuf::from(format!("/data/{topic}-{number}"));
+        let dir = partition_dir(disk, topic, number).unwrap_or_default();
         let mut expected = partition.log_start;
+        if self.is_tiered && TOPICS.contains(&topic.as_str()) {
+            expected = first_segment_base(disk, &dir).unwrap_or(expected);
+        }
         for bytes in disk.files_with(&dir, ".log") {
             for batch in Batches::new(&bytes).map_while(Result::ok) {
                 let (base, next) = (batch.header.base_offset.0, batch.header.next_offset().0);
@@ -44,7 +50,7 @@ impl Replicas {
                     return;
                 }
                 // A share coordinator moves the log start within a segment.
-                if next <= partition.log_start {
+                if next <= partition.log_start && !(self.is_tiered && base == expected) {
                     continue;
                 }
                 if base < expected || (base > expected && !is_compacted) {
@@ -55,7 +61,8 @@ impl Replicas {
                     return;
                 }
                 expected = next;
-                if is_compacted {
+                // That topic's offsets may be used again, so `history.rs` compares its batches.
+                if is_compacted || topic == ARCHIVE {
                     continue;
                 }
                 let seen = (next, hash(batch.bytes));

@@ -27,6 +27,12 @@ pub enum Checker {
     /// A response does not belong to its request.
     Protocol,
     Quorum,
+    /// A replica has a gap between the store and its segments.
+    RemoteLogs,
+    /// A tiered partition returns wrong records, offsets or aborted transactions.
+    RemoteReads,
+    /// A record of a tiered partition is hidden or deleted within its retention.
+    RemoteRetention,
     Replacements,
     Replicas,
     Scrub,
