@@ -20,6 +20,8 @@ pub struct Reassigner {
     pub reassignments: usize,
     /// If set, the client only reassigns every partition to all nodes.
     pub is_draining: bool,
+    /// If set, the client sends no further request.
+    pub is_stopped: bool,
     /// The number of accepted requests that restore a partition. The partitions take turns.
     restored: i32,
     /// The last request restores a partition.
@@ -29,7 +31,15 @@ pub struct Reassigner {
 impl Reassigner {
     pub fn new(seed: u64) -> Self {
         let rng = fastrand::Rng::with_seed(seed);
-        Reassigner { rng, next_at_ms: 0, reassignments: 0, is_draining: false, restored: 0, is_restoring: false }
+        Reassigner {
+            rng,
+            next_at_ms: 0,
+            reassignments: 0,
+            is_draining: false,
+            is_stopped: false,
+            restored: 0,
+            is_restoring: false,
+        }
     }
 
     pub fn is_done(&self) -> bool {
@@ -38,6 +48,9 @@ impl Reassigner {
 
     /// Returns the next request, or the time at which there will be one.
     pub fn next_request(&mut self, now: Now) -> Result<ClientRequest, i64> {
+        if self.is_stopped {
+            return Err(now.mono_ms + PAUSE_MS);
+        }
         // A request whose response was lost may still take effect later, so the client keeps
         // restoring partitions.
         if (self.is_done() || !self.is_draining) && now.mono_ms < self.next_at_ms {

@@ -139,11 +139,21 @@ pub fn run(world: &mut World, plan: &Plan, scenario: Scenario) {
     }
     world.checkers.remote_logs.damaged_nodes.clear();
     settle(world, |world| find_due_work(world, scenario));
-    rereaders(world).for_each(|reader| reader.stop_after(1));
-    settle(world, |world| {
-        let reader = rereaders(world).find(|reader| !reader.is_done())?;
-        Some(format!("the reader of {}-{} stays at {}", reader.topic, reader.partition, reader.position))
-    });
+    // The reassigner would restore the order of the replicas.
+    for client in &mut world.clients {
+        if let Role::Reassigner(reassigner) = &mut client.role {
+            reassigner.is_stopped = true;
+        }
+    }
+    // Only a leader's readers show whether its remote head is intact.
+    for node in 1..=NODES {
+        Operator::new(world, plan, scenario).make_leader(node);
+        rereaders(world).for_each(|reader| reader.stop_after(1));
+        settle(world, |world| {
+            let reader = rereaders(world).find(|reader| !reader.is_done())?;
+            Some(format!("the reader of {}-{} stays at {}", reader.topic, reader.partition, reader.position))
+        });
+    }
 }
 
 fn rereaders(world: &mut World) -> impl Iterator<Item = &mut Rereader> {

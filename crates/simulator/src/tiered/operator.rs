@@ -144,7 +144,11 @@ impl<'a> Operator<'a> {
         }
         match (self.store().uploader(), self.world.rng.bool()) {
             (Some(id), true) => self.world.kill(id),
-            (Some(id), false) => self.world.pause(id, true),
+            (Some(id), false) => {
+                self.world.pause(id, true);
+                let pause_ms = self.world.rng.i64(0..8_000);
+                self.wait(pause_ms);
+            }
             (None, _) => {}
         }
     }
@@ -175,6 +179,28 @@ impl<'a> Operator<'a> {
         let replicas = [node].into_iter().chain(others()).collect();
         self.send(format!("prefer {node} for {partition:?}"), requests::reassign(partition, replicas));
         self.send(format!("elect {node}"), requests::elect(partition, Election::Preferred));
+    }
+
+    /// Makes a node of a healthy cluster the leader of all its tiered partitions.
+    pub fn make_leader(&mut self, node: i32) {
+        let leads_all = |this: &mut Self| {
+            let mut all = TOPICS.into_iter().flat_map(|topic| (0..PARTITIONS).map(move |number| (topic, number)));
+            let is_due = |state: &Partition| state.leader.0 != node && state.replicas.iter().any(|id| id.0 == node);
+            let Some((partition, state)) = all.find_map(|of| Some((of, this.partition(of).filter(is_due)?))) else {
+                return true;
+            };
+            let mut replicas: Vec<i32> = state.replicas.iter().map(|id| id.0).collect();
+            replicas.sort_by_key(|id| *id != node);
+            let request = match state.replicas[0].0 == node {
+                true => requests::elect(partition, Election::Preferred),
+                false => requests::reassign(partition, replicas),
+            };
+            this.send(format!("prefer {node} for {partition:?}"), request);
+            false
+        };
+        if !self.try_for(RECOVERY_MS, leads_all) && self.world.checkers.violations.is_empty() {
+            self.world.checkers.violation(Checker::Liveness, format!("node {node} does not become the leader"));
+        }
     }
 
     fn request_archive(&mut self) {
