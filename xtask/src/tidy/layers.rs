@@ -68,6 +68,7 @@ const EDGES: &[(&str, &[&str])] = &[
             "credentials",
             "remote",
             "stores",
+            "tiering",
         ],
     ),
     (

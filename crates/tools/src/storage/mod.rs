@@ -9,6 +9,7 @@ mod format;
 mod info;
 mod remote;
 mod remote_describe;
+mod remote_verify;
 pub(crate) mod restore;
 mod scram;
 
@@ -24,7 +25,7 @@ pub(crate) use format::directories;
 use format::{Formatting, format};
 
 const CONFIG: crate::argparse::Option_ = required("config", "-c", "The node's server.properties.");
-const REMOTE_COMMANDS: &str = "the command is remote check or remote describe";
+const REMOTE_COMMANDS: &str = "the command is remote check, describe or verify";
 
 pub(crate) const PROGRAM: Program = Program {
     name: "storage",
@@ -37,6 +38,7 @@ pub(crate) const PROGRAM: Program = Program {
         "zwirn storage check /var/lib/kafka/data-1 /var/lib/kafka/data-2",
         "zwirn storage remote check -c server-1.properties",
         "zwirn storage remote describe --topic orders",
+        "zwirn storage remote verify -c server-1.properties",
     ],
     options: &[],
     commands: &[
@@ -54,7 +56,8 @@ pub(crate) const PROGRAM: Program = Program {
         },
         Command {
             name: "remote",
-            about: "remote check tries a broker's store with a test object, and remote describe shows what is stored where.",
+            about: "remote check tries a broker's store with a test object, remote describe shows what is stored where, and \
+                    remote verify finds missing and damaged segments.",
             options: &[CONFIG],
             exclusive: &[],
         },
@@ -124,6 +127,9 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
     }
     if args == ["remote"] {
         return PROGRAM.refuse(args, REMOTE_COMMANDS, terminal);
+    }
+    if args.starts_with(&["remote".into(), "verify".into()]) {
+        return remote_verify::main(&args[2..], terminal);
     }
     // `check` accepts directories as positional arguments. Everything else takes options.
     let is_check = args.first().is_some_and(|command| command == "check");

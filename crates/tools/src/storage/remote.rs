@@ -29,15 +29,7 @@ const ID_CHARS: usize = 22;
 
 /// Exit code 0 if a broker with this file can use its store, and 1 otherwise.
 pub fn check(path: &str, config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8 {
-    let Some(settings) = config.remote_storage() else {
-        terminal.error(match config.remote_log_storage_system_enable {
-            true => format!("{path} configures only a controller, which uses no store; name a broker's file"),
-            false => format!(
-                "{path} has no tiered storage; set remote.log.storage.system.enable=true and zwirn.remote.storage"
-            ),
-        });
-        return 1;
-    };
+    let Ok(settings) = store_settings(path, config).map_err(|why| terminal.error(why)) else { return 1 };
     terminal.line(location(&settings));
     let mut steps = Steps { terminal, has_failed: false };
     let format = try_key_pairs(&settings, &mut steps);
@@ -62,6 +54,15 @@ pub fn check(path: &str, config: &NodeConfig, terminal: &mut Terminal<'_>) -> u8
         true => "\nThe store cannot be used as it is: see the items marked \"FAILED\".",
     });
     u8::from(has_failed)
+}
+
+pub fn store_settings(path: &str, config: &NodeConfig) -> Result<RemoteStorage, String> {
+    config.remote_storage().ok_or_else(|| match config.remote_log_storage_system_enable {
+        true => format!("{path} configures only a controller, which uses no store; name a broker's file"),
+        false => {
+            format!("{path} has no tiered storage; set remote.log.storage.system.enable=true and zwirn.remote.storage")
+        }
+    })
 }
 
 pub fn location(settings: &RemoteStorage) -> String {

@@ -118,17 +118,8 @@ pub fn main(args: &[String], terminal: &mut Terminal<'_>) -> u8 {
 
 fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let mut client = bootstrap::connect(parsed)?;
-    let named = parsed.all("topic");
-    let settings = topic_settings(&mut client, named)?;
-    if let Some(topic) = named.iter().find(|topic| settings.get(*topic) == Some(&Some(false))) {
-        return Err(format!("the topic {topic} is not tiered: its {ENABLE} is false"));
-    }
-    // A topic that the user names needs no permission for its settings.
-    let is_shown = |is_tiered: &Option<bool>| is_tiered.unwrap_or(!named.is_empty());
-    let topics: Vec<&String> =
-        settings.iter().filter(|(_, is_tiered)| is_shown(is_tiered)).map(|(name, _)| name).collect();
-    let unread = settings.values().filter(|is_tiered| is_tiered.is_none() && named.is_empty()).count();
-    let rows = survey(&mut client, &topics);
+    let selection = Selection::find(&mut client, parsed.all("topic"))?;
+    let (rows, unread) = (survey(&mut client, &selection.topics), selection.unread);
     if parsed.has("json") {
         rows.iter().for_each(|row| terminal.row(row.to_json()));
     } else if !rows.is_empty() {
@@ -137,13 +128,39 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     } else if unread == 0 {
         terminal.line(format!("No topic that you may describe has {ENABLE}=true."));
     }
-    if unread > 0 {
-        terminal.error(format!(
-            "The settings of {unread} of the topics cannot be read, so they may be tiered too. Get DescribeConfigs on them, or name \
-             them with --topic."
-        ));
-    }
+    selection.warning().into_iter().for_each(|warning| terminal.error(warning));
     Ok(if unread == 0 && rows.iter().all(|row| row.problem.is_none()) { 0 } else { UNKNOWN })
+}
+
+/// The tiered topics that a command works on.
+pub struct Selection {
+    pub topics: Vec<String>,
+    /// The number of other topics, whose settings cannot be read.
+    pub unread: usize,
+}
+
+impl Selection {
+    /// Without `named` topics, this selects all tiered ones.
+    pub fn find(client: &mut Client, named: &[String]) -> Result<Selection, String> {
+        let mut settings = topic_settings(client, named)?;
+        if let Some(topic) = named.iter().find(|topic| settings.get(*topic) == Some(&Some(false))) {
+            return Err(format!("the topic {topic} is not tiered: its {ENABLE} is false"));
+        }
+        let unread = settings.values().filter(|is_tiered| is_tiered.is_none() && named.is_empty()).count();
+        // A topic that the user names needs no permission for its settings.
+        settings.retain(|_, is_tiered| is_tiered.unwrap_or(!named.is_empty()));
+        Ok(Selection { topics: settings.into_keys().collect(), unread })
+    }
+
+    pub fn warning(&self) -> Option<String> {
+        (self.unread > 0).then(|| {
+            format!(
+                "The settings of {} of the topics cannot be read, so they may be tiered too. Get DescribeConfigs on them, or name \
+                 them with --topic.",
+                self.unread
+            )
+        })
+    }
 }
 
 /// Returns whether each of the named topics, or of all, is tiered. That is `None` if its settings cannot be read.
@@ -197,12 +214,12 @@ fn read_settings(
     Ok(())
 }
 
-fn survey(client: &mut Client, topics: &[&String]) -> Vec<Row> {
+fn survey(client: &mut Client, topics: &[String]) -> Vec<Row> {
     client.settings.api_timeout = client.settings.api_timeout.min(PATIENCE);
     client.settings.request_timeout = client.settings.request_timeout.min(PATIENCE);
-    let partitions_of = |name: &&String| {
-        let numbers = client.metadata.topics.get(*name).into_iter().flat_map(|topic| topic.partitions.keys());
-        numbers.map(|number| (((*name).clone(), *number), client.metadata.leader(name, *number))).collect::<Vec<_>>()
+    let partitions_of = |name: &String| {
+        let numbers = client.metadata.topics.get(name).into_iter().flat_map(|topic| topic.partitions.keys());
+        numbers.map(|number| ((name.clone(), *number), client.metadata.leader(name, *number))).collect::<Vec<_>>()
     };
     let leaders: Vec<(TopicPartition, Option<i32>)> = topics.iter().flat_map(partitions_of).collect();
     // Each offset only grows, so this order keeps a busy partition's offsets in order.

@@ -44,6 +44,8 @@ const DEFAULT_BYTES_PER_SECOND: u64 = 20 << 20;
 const KEYS_MAX: usize = 6 << 20;
 /// A partition whose leader, replicas or cleanup policy change during its comparison is compared at most this often.
 const ATTEMPTS_MAX: usize = 3;
+/// The brokers serve remote records from their caches, and never read a copy whose local segment exists.
+const TIERED_NOTE: &str = "Note: this has not checked the store of the tiered topics. `zwirn storage remote verify -c server.properties` does that.";
 
 /// The metadata of a partition that its comparison relies on.
 #[derive(Clone, PartialEq, Eq)]
@@ -54,6 +56,7 @@ struct Layout {
     brokers: Vec<i32>,
     isr: Vec<i32>,
     is_compacted: bool,
+    is_tiered: bool,
 }
 
 struct Target {
@@ -107,6 +110,7 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
         );
     }
     let total = targets.iter().map(Target::offset_count).fold(0, u64::saturating_add);
+    let has_tiered = targets.iter().any(|target| target.plan.as_ref().is_ok_and(|(layout, _)| layout.is_tiered));
     let reader = ReplicaReader::new(&client, rate);
     let mut verifier = Verifier { client, reader, progress: Progress::new(), done: 0, total };
     let mut summary = Summary::default();
@@ -123,6 +127,11 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     verifier.progress.clear();
     if !parsed.has("json") {
         summary.sentences(verifier.reader.bytes()).iter().for_each(|line| terminal.line(line));
+    }
+    match (has_tiered, parsed.has("json")) {
+        (true, true) => terminal.error(TIERED_NOTE),
+        (true, false) => terminal.line(TIERED_NOTE),
+        (false, _) => {}
     }
     Ok(summary.exit_code())
 }
@@ -141,17 +150,23 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
             _ if client.metadata.is_missing(name) => return Err(format!("the topic {name} does not exist")),
             code => return Err(format!("the topic {name} cannot be described: {}", code.name())),
         }
-        let is_compacted = is_compacted(client, name);
+        let kind = topic_kind(client, name);
         for (index, partition) in topic.partitions.iter().filter(|(index, _)| only.is_none_or(|only| only == **index)) {
             let (mut brokers, mut isr) = (partition.replicas.clone(), partition.isr.clone());
             brokers.sort_by_key(|id| (*id != partition.leader, *id));
             isr.sort_unstable();
-            let layout = is_compacted.clone().and_then(|is_compacted| match client.metadata.leader(name, *index) {
-                Some(_) => {
-                    Ok(Layout { topic_id: topic.id, leader_epoch: partition.leader_epoch, brokers, isr, is_compacted })
-                }
-                None => Err("the partition has no leader".to_owned()),
-            });
+            let layout =
+                kind.clone().and_then(|(is_compacted, is_tiered)| match client.metadata.leader(name, *index) {
+                    Some(_) => Ok(Layout {
+                        topic_id: topic.id,
+                        leader_epoch: partition.leader_epoch,
+                        brokers,
+                        isr,
+                        is_compacted,
+                        is_tiered,
+                    }),
+                    None => Err("the partition has no leader".to_owned()),
+                });
             layouts.insert((name.clone(), *index), layout);
         }
     }
@@ -176,11 +191,18 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
     Ok(layouts.into_iter().map(target).collect())
 }
 
-fn is_compacted(client: &mut Client, topic: &str) -> Result<bool, String> {
+/// Returns whether the topic is compacted, and whether it is tiered.
+fn topic_kind(client: &mut Client, topic: &str) -> Result<(bool, bool), String> {
     let configs = client.topic_configs(&[topic.to_owned()]);
     let configs = configs.map_err(|error| format!("the topic's cleanup.policy cannot be read: {error}"))?;
-    let policy = configs.values().flatten().find(|entry| entry.name == "cleanup.policy");
-    Ok(policy.and_then(|entry| entry.value.as_deref()).is_some_and(|value| value.contains("compact")))
+    let value = |key: &str| {
+        let entry = configs.values().flatten().find(|entry| entry.name == key);
+        entry.and_then(|entry| entry.value.as_deref()).unwrap_or_default()
+    };
+    Ok((
+        value("cleanup.policy").contains("compact"),
+        value("remote.storage.enable").trim().eq_ignore_ascii_case("true"),
+    ))
 }
 
 impl Verifier {
