@@ -27,8 +27,10 @@ public class Load {
     static final int PARTITIONS = 3;
     static String servers;
     static boolean hasNewGroups;
+    static boolean isTiered;
     static Admin admin;
     static volatile boolean feeding = true;
+    static volatile boolean paying = true;
     static volatile boolean working = true;
     static final List<Thread> feeders = new ArrayList<>();
     static final List<Pump> pumps = new ArrayList<>();
@@ -101,11 +103,13 @@ public class Load {
     static void run(String[] words) throws Exception {
         switch (words[0]) {
             case "topics" -> {
-                if (words.length > 1) {
+                isTiered = words.length > 1;
+                if (isTiered) {
                     Rereader.enableTiering();
                 }
                 topics();
             }
+            case "stop-payers" -> Rereader.stopPayers();
             case "reread" -> Rereader.awaitPass();
             case "start" -> {
                 beCareless();
@@ -219,11 +223,14 @@ public class Load {
     }
 
     static void start() {
-        feed(new Flow("plain", "none", 150, false));
-        feed(new Flow("packed", "zstd", 60, false));
-        feed(new Flow("input", "none", 40, false));
-        feed(new Flow("moves", "none", 20, false));
-        feed(new Flow("latest", "gzip", 40, true));
+        // With tiered storage the records are fewer and larger, which fills the segments with less processor time.
+        feed(new Flow("plain", "none", isTiered ? 20 : 150, false));
+        feed(new Flow("packed", "zstd", isTiered ? 10 : 60, false));
+        feed(new Flow("input", "none", isTiered ? 1 : 40, false));
+        if (!isTiered) {
+            feed(new Flow("moves", "none", 20, false));
+            feed(new Flow("latest", "gzip", 40, true));
+        }
         feed(new Payer("payer-0", 0));
         feed(new Payer("payer-1", 1));
         Rereader.all.forEach(Thread::start);
@@ -265,7 +272,7 @@ public class Load {
         @Override
         public void run() {
             int partitions = topic.equals("moves") ? 2 : PARTITIONS;
-            String filler = "-".repeat(100);
+            String filler = "-".repeat(isTiered ? 2000 : 100);
             try (KafkaProducer<String, String> producer = producer(codec, null)) {
                 for (long i = 0; feeding; i++) {
                     underWay.acquire();
@@ -371,12 +378,12 @@ public class Load {
 
         @Override
         public void run() {
-            while (feeding) {
+            while (feeding && paying) {
                 try (KafkaProducer<String, String> producer = producer("none", id)) {
                     producer.initTransactions();
-                    while (feeding) {
+                    while (feeding && paying) {
                         one(producer);
-                        Thread.sleep(100);
+                        Thread.sleep(isTiered ? 300 : 100);
                     }
                 } catch (Throwable e) {
                     finding(id + " begins anew: " + e);

@@ -3,9 +3,12 @@
 
 import java.time.Duration;
 import java.util.*;
+import org.apache.kafka.clients.admin.*;
 import org.apache.kafka.clients.consumer.ConsumerRecord;
 import org.apache.kafka.clients.consumer.KafkaConsumer;
+import org.apache.kafka.common.IsolationLevel;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.config.ConfigResource;
 
 class Rereader extends Thread {
     static final List<String> TOPICS = List.of("plain", "packed", "paid");
@@ -27,10 +30,43 @@ class Rereader extends Thread {
     static void enableTiering() {
         for (String topic : TOPICS) {
             Map<String, String> configs = new HashMap<>(Load.TOPICS.get(topic));
-            configs.putAll(Map.of("remote.storage.enable", "true", "local.retention.bytes", "1", "internal.segment.bytes", "20000"));
+            configs.putAll(Map.of("remote.storage.enable", "true", "local.retention.bytes", "1"));
+            // A segment must hold a whole batch, which has up to 16 KiB except in "paid". Many transactions should span two segments.
+            configs.put("internal.segment.bytes", topic.equals("paid") ? "1024" : "20000");
             Load.TOPICS.put(topic, configs);
         }
         all.addAll(List.of(new Rereader("read_committed"), new Rereader("read_uncommitted")));
+    }
+
+    /** Ends the transactions in "paid" and moves all its records to the store, so that its local log starts behind them. */
+    static void stopPayers() throws Exception {
+        Load.paying = false;
+        for (Thread feeder : Load.feeders) {
+            if (feeder instanceof Load.Payer) {
+                feeder.join();
+            }
+        }
+        changeLocalRetention(AlterConfigOp.OpType.SET);
+        for (int i = 0; i < Load.PARTITIONS; i++) {
+            TopicPartition at = new TopicPartition("paid", i);
+            long end = offset(at, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED);
+            // The last marker may still be on its way.
+            while (offset(at, OffsetSpec.latest(), IsolationLevel.READ_COMMITTED) < end
+                || offset(at, OffsetSpec.earliestLocal(), IsolationLevel.READ_UNCOMMITTED)
+                    < offset(at, OffsetSpec.latest(), IsolationLevel.READ_UNCOMMITTED)) {
+                Thread.sleep(100);
+            }
+        }
+        changeLocalRetention(AlterConfigOp.OpType.DELETE);
+    }
+
+    static void changeLocalRetention(AlterConfigOp.OpType type) throws Exception {
+        Load.admin.incrementalAlterConfigs(Map.of(new ConfigResource(ConfigResource.Type.TOPIC, "paid"),
+            List.of(new AlterConfigOp(new ConfigEntry("local.retention.ms", "1"), type)))).all().get();
+    }
+
+    static long offset(TopicPartition at, OffsetSpec spec, IsolationLevel isolation) throws Exception {
+        return Load.admin.listOffsets(Map.of(at, spec), new ListOffsetsOptions(isolation)).partitionResult(at).get().offset();
     }
 
     /** Waits until each consumer has read everything once more. */
@@ -81,7 +117,7 @@ class Rereader extends Thread {
             progress = "it has read up to " + previous + " of " + ends;
             if (!isAwaited) {
                 // The pause leaves processor time to the nodes.
-                Thread.sleep(100);
+                Thread.sleep(250);
             }
         }
     }

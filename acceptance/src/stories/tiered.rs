@@ -164,7 +164,7 @@ impl<'a> Story<'a> {
             let [new, old] = [FIRST, 2].map(|id| leader_epochs(self.cluster.node(id), TOPIC, 0));
             expect(new == old && !new.is_empty(), || format!("the new replica has {new:?}, node 2 has {old:?}"))
         })?;
-        // Kafka 4.4.0 with Aiven's plugin starts such a replica with an empty producer snapshot, and appends the batch again.
+        // Apache Kafka deletes the producer snapshot that it has downloaded for such a replica, and appends the batch again.
         if self.side == Side::Zwirn {
             self.first_batch_is_at_offset_0()?;
         }

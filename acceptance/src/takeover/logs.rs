@@ -58,6 +58,10 @@ const ORDINARY: &[&str] = &[
     "topicPartitions=[]) hit an unexpected exception: No value present",
     // A killed follower delays these until a JVM controller has waited for its session to expire.
     "failed due to CoordinatorWriteEvent",
+    // A JVM's frequent retention checks race with the truncation of its logs.
+    "cannot be resumed since it is not paused",
+    // A JVM follower tries again once it has read as much of the remote metadata as its leader.
+    "the previous remote log segment metadata was not found",
     // These appear on an overloaded machine.
     "Exceptionally slow controller event",
 ];

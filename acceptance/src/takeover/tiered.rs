@@ -5,7 +5,7 @@ use std::fs;
 use std::time::Duration;
 
 use super::field::{End, Field};
-use super::rounds::{again, turn};
+use super::rounds::turn;
 use crate::env::{Side, expect, wait_until};
 use crate::tiered::{RemoteSegment, Store, leader_epochs, local_segments};
 use crate::wire;
@@ -20,8 +20,9 @@ pub fn roll(field: &mut Field<'_>) -> Result<(), String> {
     rebuild(field, 1, Side::Zwirn, 3)?;
     turn(field, 2, Side::Zwirn, End::Stop)?;
     turn(field, 3, Side::Zwirn, End::Stop)?;
-    field.step("node 2 is killed and comes back", |field| again(field, 2))?;
-    wait_for_upload(field, 1)?;
+    // A JVM that restarts its log from remote storage deletes the producer snapshot that it has just downloaded. It would then
+    // omit a transaction that is open at that offset from its index of aborted transactions.
+    field.ask("stop-payers")?;
     field.ask("reread")?;
     turn(field, 1, Side::Kafka, End::Stop)?;
     // The empty disk comes with the way back, which saves one start of a JVM.
