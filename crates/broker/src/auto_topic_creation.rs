@@ -198,6 +198,8 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
                 ("cleanup.policy", "delete".to_owned()),
                 ("min.insync.replicas", topic.min_isr.to_string()),
                 ("remote.storage.enable", "false".to_owned()),
+                // DIFFERS: Kafka lets the brokers' `log.retention.bytes` delete the index of the store.
+                ("retention.bytes", "-1".to_owned()),
                 ("retention.ms", topic.retention_ms.to_string()),
             ];
             (topic.partitions, topic.replication_factor, configs)

@@ -47,9 +47,9 @@ pub use loggers::{AUTHORIZER_LOGGER, LogLevel, PartLevel, REQUEST_LOGGER, parts_
 pub use node::{Attempt, HostFault, Node, NodeThread, OVER_LIMIT, StartError};
 pub use planted::PlantedFaults;
 pub use registration::lifecycle;
-pub use remote_logs::{JobCounts, LedSegments, RemoteTraffic, TieredTopicStatus, TieringStatus};
 pub use status::{
-    BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, LatencySample,
-    NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues, ScrubStatus, ShareCoordinatorStatus,
-    ShareGroupMetrics, SharePartitionStatus, ShareStatus, TopicOffsets, Waiting,
+    BrokerStatus, CleanerStatus, ClusterStatus, CopyStatus, DirStatus, GroupStatus, HealthStatus, JobCounts,
+    LatencySample, LedSegments, NodeStatus, PartitionStatus, QuarantineStatus, QuorumStatus, RecentValues,
+    RemoteTraffic, ScrubStatus, ShareCoordinatorStatus, ShareGroupMetrics, SharePartitionStatus, ShareStatus,
+    TieredTopicStatus, TieringStatus, TopicOffsets, Waiting,
 };

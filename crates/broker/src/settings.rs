@@ -43,13 +43,14 @@ pub(crate) fn log_config(topic: &TopicConfig, node: &NodeConfig) -> LogConfig {
             TimestampType::LogAppendTime => storage::TimestampType::LogAppendTime,
         },
         producer_expiration_ms: node.producer_id_expiration_ms,
-        is_tiered: topic.remote_storage_enable && (node.remote_log_storage_system_enable || !gives_up_tiering(node)),
+        is_tiered: topic.remote_storage_enable && !gives_up_tiering(node),
+        may_drop_remote_head: topic.remote_log_delete_on_disable || gives_up_tiering(node),
         may_be_tiered: node.remote_log_storage_system_enable,
     }
 }
 
 fn gives_up_tiering(node: &NodeConfig) -> bool {
-    node.zwirn_takeover_accept.iter().any(|loss| loss == "tiered-topics")
+    !node.remote_log_storage_system_enable && node.zwirn_takeover_accept.iter().any(|loss| loss == "tiered-topics")
 }
 
 /// Kafka's settings for `__cluster_metadata`: nothing is deleted by the log itself, snapshots decide.

@@ -150,8 +150,9 @@ impl Problem {
                 last.saturating_add(1)
             ),
             Cause::Unreadable => format!(
-                "broker {node} cannot read remote records of {names}, and consumers wait there: {error}. If the objects are lost \
-                 or damaged, restore them in the store, or give the records up with `zwirn delete-records`."
+                "broker {node} cannot read remote records of {names}, and consumers wait there: {error}. Check that all brokers \
+                 name the same store, and whether a replica still has the records. If the objects are lost or damaged, restore them \
+                 in the store, or give the records up with `zwirn delete-records`."
             ),
             Cause::NoStore => format!(
                 "broker {node} has no tiered storage, but it has replicas of {names} with remote.storage.enable=true. It copies \

@@ -95,6 +95,10 @@ pub struct Partition {
     append_time_ms: i64,
     /// Remote storage has the offsets from the local start to this one. It is `None` until that is known.
     pub(crate) copied_end: Option<Offset>,
+    /// The log has records whose copy in remote storage is missing or damaged. The other replicas may have deleted theirs.
+    pub has_lost_remote_copy: bool,
+    /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
+    blank_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
     pub(crate) role: Role,
     pub(crate) settings: Settings,
@@ -130,6 +134,8 @@ impl Partition {
             leader_log_start: LeaderStart::requested(Offset::NONE),
             append_time_ms: -1,
             copied_end: None,
+            has_lost_remote_copy: false,
+            blank_epoch: LeaderEpoch(0),
             state,
             role: Role::Idle,
             settings,
@@ -158,6 +164,22 @@ impl Partition {
     pub fn awaits_remote_repair(&self) -> bool {
         let lost = self.log.first_lost_offsets().filter(|_| self.log.config().is_tiered);
         lost.is_some_and(|lost| self.copied_end.is_none_or(|end| lost.start < end))
+    }
+
+    /// The replica is elected, but does not lead until it is known whether remote storage has records that it has lost.
+    pub fn is_leader_pending(&self) -> bool {
+        self.state.leader == Some(self.local) && !self.is_leader()
+    }
+
+    /// The next [`Partition::apply`] makes a pending leader lead.
+    pub fn accept_blank_log(&mut self) {
+        self.blank_epoch = self.state.leader_epoch;
+    }
+
+    fn must_ask_remote_storage(&self) -> bool {
+        let config = self.log.config();
+        (config.is_tiered && config.may_be_tiered && self.state.leader == Some(self.local))
+            && (self.log.end_offset() == Offset::ZERO && self.state.leader_epoch > self.blank_epoch)
     }
 
     pub fn state(&self) -> &PartitionState {
@@ -241,7 +263,9 @@ impl Partition {
         if !same_epoch {
             (self.leader_high_watermark, self.leader_log_start) = (Offset::NONE, LeaderStart::requested(Offset::NONE));
         }
-        if self.state.leader == Some(self.local) {
+        if !(was_leader && same_epoch) && self.must_ask_remote_storage() {
+            self.role = Role::Idle;
+        } else if self.state.leader == Some(self.local) {
             match &mut self.role {
                 Role::Leader(leader) if same_epoch => {
                     if is_newer {

@@ -38,6 +38,8 @@ pub struct LogConfig {
     pub producer_expiration_ms: i64,
     /// `remote.storage.enable`
     pub is_tiered: bool,
+    /// `remote.log.delete.on.disable`
+    pub may_drop_remote_head: bool,
     /// The broker has tiered storage. Recovery does not know the topic's settings yet.
     pub may_be_tiered: bool,
 }
@@ -64,6 +66,7 @@ impl Default for LogConfig {
             timestamp_type: TimestampType::CreateTime,
             producer_expiration_ms: 86_400_000,
             is_tiered: false,
+            may_drop_remote_head: false,
             may_be_tiered: false,
         }
     }

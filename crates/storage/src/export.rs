@@ -8,7 +8,7 @@ use std::ops::Range;
 use std::path::PathBuf;
 
 use protocol::Offset;
-use protocol::records::BatchHeader;
+use protocol::records::{BatchHeader, ControlRecordType};
 
 use crate::checkpoint::format_lines;
 use crate::disk::{DiskRef, FileRef, OpenMode};
@@ -34,6 +34,15 @@ pub struct ExportedSegment {
     pub epochs: Vec<u8>,
     /// This is empty if the segment aborts no transaction.
     pub txn_index: Vec<u8>,
+}
+
+/// What the remote segments say about the transactions before an exported segment's new records. A local log that has lost its snapshots
+/// does not know those that began in its remote head.
+pub struct EarlierTransactions {
+    /// The producers where the remote segments end.
+    pub producers: ProducerStates,
+    /// The aborts in the part of the exported segment that they hold already.
+    pub aborted: Vec<AbortedTxn>,
 }
 
 pub struct SegmentExport {
@@ -85,6 +94,10 @@ impl SegmentExport {
         self.segments.last().expect("the exported segment is listed").0.clone()
     }
 
+    pub fn size(&self) -> u32 {
+        self.segments.last().expect("the exported segment is listed").1
+    }
+
     /// The epochs of the segment's records.
     pub fn segment_epochs(&self) -> Vec<EpochEntry> {
         let base = self.offsets().start;
@@ -99,7 +112,7 @@ impl SegmentExport {
     }
 
     /// Damage has the kind [`io::ErrorKind::InvalidData`].
-    pub fn run(&self) -> io::Result<ExportedSegment> {
+    pub fn run(&self, remote: Option<EarlierTransactions>) -> io::Result<ExportedSegment> {
         let ((offsets, size), earlier) = self.segments.split_last().expect("the exported segment is listed");
         let snapshot = |index: usize| {
             ProducerStates::read_snapshot(&*self.disk, &self.dir, self.segments[index].0.start)
@@ -107,14 +120,17 @@ impl SegmentExport {
         };
         let (first, mut producers) = (0..self.segments.len()).rev().find_map(snapshot).unwrap_or_default();
         for (offsets, size) in &earlier[first..] {
-            self.scan(offsets, *size, &mut producers, |_, _, _| {})?;
+            self.scan(offsets, *size, &mut producers, None, |_, _, _| {})?;
         }
         let (base, mut indexes, mut aborts) = (offsets.start, Indexes::default(), Vec::new());
-        let listed = txn_index::read(&*self.disk, &self.dir.join(file_name(base, "txnindex")))?;
-        let file = self.scan(offsets, *size, &mut producers, |at, header, aborted| {
+        let mut listed = txn_index::read(&*self.disk, &self.dir.join(file_name(base, "txnindex")))?;
+        listed.extend(remote.iter().flat_map(|remote| &remote.aborted));
+        listed.sort_by_key(|entry| (entry.last_offset, entry.first_offset));
+        let inherited = remote.as_ref().map(|remote| &remote.producers);
+        let file = self.scan(offsets, *size, &mut producers, inherited, |at, header, aborted| {
             indexes.add(base, at, header, self.index_interval_bytes);
-            aborts
-                .extend(aborted.map(|aborted| with_listed_start(aborted, &listed)).iter().flat_map(AbortedTxn::encode));
+            let aborted = aborted.map(|aborted| with_listed_start(aborted, &listed));
+            aborts.extend(aborted.iter().filter(|txn| txn.first_offset < txn.last_offset).flat_map(AbortedTxn::encode));
         })?;
         indexes.add_latest(base);
         producers.end_offset = offsets.end;
@@ -132,11 +148,13 @@ impl SegmentExport {
     }
 
     /// Verifies a segment's batches and applies them to the producers. `each` gets their positions and the transactions that they abort.
+    /// A transaction of which the producers know no record begins at its marker.
     fn scan(
         &self,
         offsets: &Range<Offset>,
         size: u32,
         producers: &mut ProducerStates,
+        mut inherited: Option<&ProducerStates>,
         mut each: impl FnMut(u32, &BatchHeader, Option<AbortedTxn>),
     ) -> io::Result<FileRef> {
         let path = self.dir.join(file_name(offsets.start, "log"));
@@ -150,16 +168,21 @@ impl SegmentExport {
             let header = scanner.header_at(u64::from(at))?.ok_or_else(|| damaged(end))?;
             // A compressed message of format 0 or 1 carries only its last offset.
             let is_in_place = follows(end, header.base_offset) || (header.is_old() && header.base_offset > end);
-            if !(is_in_place && header.next_offset() <= offsets.end && has_listed_epoch(&header, &self.epochs))
-                || !scanner.has_valid_checksum(u64::from(at), &header)?
-            {
+            let fits = is_in_place && header.next_offset() <= offsets.end && has_listed_epoch(&header, &self.epochs);
+            if !fits || !scanner.has_valid_checksum(u64::from(at), &header)? {
                 return Err(damaged(end));
             }
             let marker = match header.is_control() {
                 true => Log::marker_of(scanner.bytes_at(u64::from(at), header.size())?),
                 false => None,
             };
-            each(at, &header, producers.update(&header, marker));
+            if let Some(remote) = inherited.take_if(|remote| header.next_offset() > remote.end_offset) {
+                producers.adopt_open_transactions(remote);
+            }
+            let (producer_id, last) = (header.producer_id, header.last_offset());
+            let empty = AbortedTxn { producer_id, first_offset: last, last_offset: last, last_stable_offset: last };
+            let is_abort = marker.is_some_and(|(kind, _)| kind == ControlRecordType::Abort);
+            each(at, &header, producers.update(&header, marker).or(is_abort.then_some(empty)));
             (at, end) = (at + header.size() as u32, header.next_offset());
         }
         if follows(end, offsets.end) { Ok(file) } else { Err(damaged(end)) }
@@ -168,7 +191,8 @@ impl SegmentExport {
 
 /// A replay that has no snapshot to start from takes an older transaction to begin in the first local segment. The index knows better.
 fn with_listed_start(aborted: AbortedTxn, listed: &[AbortedTxn]) -> AbortedTxn {
-    let entry = listed.binary_search_by_key(&aborted.last_offset, |entry| entry.last_offset).map(|at| listed[at]);
-    let entry = entry.ok().filter(|entry| entry.producer_id == aborted.producer_id);
+    let entry = listed.get(listed.partition_point(|entry| entry.last_offset < aborted.last_offset)).copied();
+    let entry =
+        entry.filter(|entry| (entry.producer_id, entry.last_offset) == (aborted.producer_id, aborted.last_offset));
     entry.filter(|entry| entry.first_offset < aborted.first_offset).unwrap_or(aborted)
 }

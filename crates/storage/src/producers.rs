@@ -321,6 +321,17 @@ impl ProducerStates {
         }
     }
 
+    /// Takes the open transactions of another state at the same offset, if this one lacks their producers or their first batches.
+    pub(crate) fn adopt_open_transactions(&mut self, other: &ProducerStates) {
+        for (first, id, theirs) in other.open_transactions() {
+            let ours = self.entries.entry(id).or_insert_with(|| theirs.clone());
+            if let Some(own) = ours.current_txn_first_offset.as_mut().filter(|own| **own >= first) {
+                self.ongoing.remove(&std::mem::replace(own, first));
+                self.ongoing.insert(first, id);
+            }
+        }
+    }
+
     /// Takes the producers that only `earlier` knows and whose transaction there began below `offset`, without that transaction.
     pub(crate) fn adopt_as_ended(&mut self, earlier: &ProducerStates, offset: Offset) {
         for (_, id, entry) in earlier.open_transactions().take_while(|(first, ..)| *first < offset) {

@@ -13,12 +13,16 @@ use protocol::{LeaderEpoch, Offset};
 
 use crate::aborts::LocalMarkers;
 use crate::damage::{Hole, HoleKind};
-use crate::disposal::Deletion;
+use crate::disk::DirEntry;
+use crate::disposal::{Deletion, SideFiles};
 use crate::quarantine::Reason;
 use crate::segment::file_name;
 use crate::{
     AbortedTxn, EpochEntry, LeaderStart, LoadedRecords, Log, LogConfig, ProducerStates, SegmentExport, StorageError,
 };
+
+/// This empty file says that the log is tiered, even if a restore of the metadata has lost that setting. Apache Kafka ignores it.
+const TIERED_FILE: &str = "zwirn-tiered";
 
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct LocalSegment {
@@ -62,18 +66,45 @@ impl Log {
     }
 
     pub fn update_config(&mut self, config: LogConfig) {
+        if !config.is_tiered {
+            self.recover_remote_head();
+        }
+        let (was_tiered, has_head) = (self.config.is_tiered, !self.remote_head().is_empty());
         // The controller lets a topic leave tiered storage only if its remote records are to be deleted.
-        let drops_head = !config.is_tiered && !self.remote_head().is_empty();
-        self.config = config;
-        if drops_head {
+        let keeps_head = has_head && !config.is_tiered && !config.may_drop_remote_head;
+        if keeps_head {
+            tracing::error!(dir = %self.dir.display(), "the log has records in remote storage, but its topic is not tiered, so they cannot be read. Set remote.storage.enable=true, or remote.log.delete.on.disable=true to delete them");
+        }
+        self.config = LogConfig { is_tiered: config.is_tiered || keeps_head, ..config };
+        if has_head && !self.config.is_tiered {
             self.set_requested_start(self.log_start);
             // A disk that cannot take this change reports that with its next write.
             let _ = self.epochs.truncate_from_start(self.log_start);
+        }
+        if was_tiered != self.config.is_tiered {
+            self.save_tiered_mark();
         }
         // Without this value the log start would count as a user's deletion, for which remote segments go too.
         if self.config.is_tiered {
             self.requested_start.get_or_insert(Offset::ZERO);
         }
+    }
+
+    pub(crate) fn load_tiered_mark(&mut self, files: &[DirEntry]) {
+        if files.iter().any(|file| file.name == TIERED_FILE) {
+            self.config.is_tiered = true;
+        } else if self.config.is_tiered {
+            self.save_tiered_mark();
+        }
+    }
+
+    pub(crate) fn save_tiered_mark(&self) {
+        let path = self.dir.join(TIERED_FILE);
+        // A disk that cannot take this change reports that with its next write.
+        let _ = match self.config.is_tiered {
+            true => self.disk.replace_later(&path, Vec::new()),
+            false => self.disk.remove_side_file_later(&path),
+        };
     }
 
     /// Recovery takes the offsets before the first segment for a hole. In a tiered log they are the remote head.
@@ -193,12 +224,12 @@ impl Log {
 
     /// Prepares a search for the markers of transactions that begin in the remote head.
     pub fn local_markers(&self) -> LocalMarkers {
-        LocalMarkers::new(self.disk.clone(), self.abort_search(self.first_segment_base()))
+        LocalMarkers::new(self.disk.clone(), self.abort_search(self.first_segment_base()), self.log_start)
     }
 
     /// Empties the log, and continues at the end of a remote segment.
     pub(crate) fn continue_behind(&mut self, state: &RemoteState, now: Now) -> Result<(), StorageError> {
-        let start = self.log_start_offset();
+        let start = self.log_start_offset().max(self.requested_start.unwrap_or_default().min(state.end));
         self.save_requested_start();
         if !state.covers_log {
             self.truncate_to(self.log_start, Reason::ExpiredByLeader, now)?;

@@ -1,17 +1,17 @@
 //! The work that waits for the store. Workers run it.
 
-use std::io;
 use std::sync::Arc;
 
 use protocol::{Offset, PartitionKey};
 use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
-use storage::{ExportedSegment, ProducerStates, RemoteState, SegmentExport, TimestampOffset};
+use storage::{EarlierTransactions, ExportedSegment, ProducerStates, RemoteState, SegmentExport, TimestampOffset};
 
 use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
 
 pub enum Job {
-    /// Verifies a local segment and builds its side files.
-    Export(Box<SegmentExport>),
+    /// Verifies a local segment and builds its side files. The remote segments lead up to its first new record, and are listed only if
+    /// the log has a remote head.
+    Export(Box<SegmentExport>, Vec<Arc<RemoteSegment>>),
     Upload(Arc<RemoteSegment>, Box<ExportedSegment>),
     Verify(Arc<RemoteSegment>, Depth),
     Delete(Vec<Arc<RemoteSegment>>),
@@ -31,7 +31,7 @@ pub enum Job {
 
 pub enum JobResult {
     Export {
-        result: io::Result<Box<ExportedSegment>>,
+        result: Result<Box<ExportedSegment>, StoreError>,
         lacks_snapshot: bool,
     },
     /// An upload returns the custom metadata.
@@ -47,8 +47,14 @@ impl Job {
     pub fn run(self, store: &SegmentStore) -> JobResult {
         let delete = |segments: &[Arc<RemoteSegment>]| segments.iter().try_for_each(|segment| store.delete(segment));
         match self {
-            Job::Export(export) => {
-                JobResult::Export { result: export.run().map(Box::new), lacks_snapshot: export.lacks_snapshot() }
+            Job::Export(export, earlier) => {
+                let run = |remote| export.run(remote).map_err(|e| StoreError::new(ErrorKind::Source, e.to_string()));
+                let result = match earlier_transactions(store, &earlier, export.offsets().start) {
+                    // No reader gets past a lost segment with an open transaction.
+                    Err(error) if is_loss(&error) => run(None),
+                    remote => remote.and_then(run),
+                };
+                JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
             Job::Verify(segment, depth) => JobResult::Status(store.verify(&segment, depth)),
@@ -78,6 +84,19 @@ pub(crate) fn parse_snapshot(segment: &RemoteSegment, bytes: &[u8]) -> Result<Pr
         let message = format!("the producer snapshot of the remote segment at offset {} is damaged", segment.start);
         StoreError::new(ErrorKind::Damaged, message)
     })
+}
+
+fn earlier_transactions(
+    store: &SegmentStore,
+    segments: &[Arc<RemoteSegment>],
+    base: Offset,
+) -> Result<Option<EarlierTransactions>, StoreError> {
+    let Some(last) = segments.last() else { return Ok(None) };
+    let (producers, mut aborted) = (parse_snapshot(last, &store.end_state(last)?.1)?, Vec::new());
+    for segment in segments.iter().filter(|segment| segment.end > base) {
+        aborted.extend_from_slice(&store.aborted(segment)?);
+    }
+    Ok(Some(EarlierTransactions { producers, aborted }))
 }
 
 fn restore(

@@ -3,16 +3,15 @@
 //! It runs one job or one write of metadata at a time, and decides each step anew from the catalog and the log. A successor therefore
 //! finishes whatever a dead leader has begun.
 
-use std::collections::BTreeSet;
-use std::io;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use faults::Fault;
 use protocol::time::Now;
 use protocol::wire::Uuid;
-use protocol::{NodeId, Offset, PartitionKey};
+use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::{Depth, ErrorKind, RemoteSegment, StoreError};
-use storage::{EpochEntry, ExportedSegment, LocalSegment, Log};
+use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState};
 
 use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
 use crate::job::is_loss;
@@ -39,6 +38,8 @@ pub struct Replica<'a> {
     pub topic: &'a str,
     pub log: &'a Log,
     pub is_leader: bool,
+    /// The replica is blank, and was elected for this leader epoch. It leads after [`Step::Lead`].
+    pub pending_epoch: Option<LeaderEpoch>,
     pub high_watermark: Offset,
     pub last_stable_offset: Offset,
     pub policy: Policy,
@@ -98,6 +99,8 @@ pub enum Step {
     KeepSnapshot(Offset, Vec<u8>),
     /// An export has found damage in the local segment with this base offset.
     CheckSegment(Offset),
+    /// The elected replica begins to lead, behind remote storage if that has any segment.
+    Lead(Option<RemoteState>),
 }
 
 #[derive(Default)]
@@ -113,7 +116,8 @@ enum Activity {
         is_published: bool,
     },
     Uploading(Arc<RemoteSegment>),
-    Verifying(Uuid, Depth),
+    Verifying(Uuid),
+    Resuming(Arc<RemoteSegment>),
     Deleting(Vec<Arc<RemoteSegment>>),
     Publishing,
 }
@@ -125,10 +129,10 @@ pub struct TieredPartition {
     troubles: Troubles,
     /// These segments were verified for the offload that is under way.
     verified: BTreeSet<Uuid>,
-    /// This process has read all batches of these segments from the store.
-    read_back: BTreeSet<Uuid>,
     /// This process has begun these copies and will not finish them.
     failed_copies: BTreeSet<Uuid>,
+    /// This process has written objects for these segments, and has neither seen them finished nor deleted them.
+    written: BTreeMap<Uuid, Arc<RemoteSegment>>,
     /// The catalog version with which the log's lost epochs were last looked for.
     epochs_sought: Option<u64>,
     has_reclaimed: bool,
@@ -160,7 +164,7 @@ impl TieredPartition {
     pub fn running_task(&self) -> Option<Task> {
         match self.activity {
             Activity::Exporting(_) | Activity::Announcing { .. } | Activity::Uploading(_) => Some(Task::Copy),
-            Activity::Verifying(..) => Some(Task::Verify),
+            Activity::Verifying(_) | Activity::Resuming(_) => Some(Task::Verify),
             Activity::Deleting(_) => Some(Task::Delete),
             Activity::Idle | Activity::Publishing => None,
         }
@@ -168,7 +172,7 @@ impl TieredPartition {
 
     /// Whether a broker without a duty can forget the partition.
     pub fn is_finished(&self) -> bool {
-        matches!(self.activity, Activity::Idle) && self.failed_copies.is_empty()
+        matches!(self.activity, Activity::Idle) && self.failed_copies.is_empty() && self.written.is_empty()
     }
 
     pub fn summary(&mut self, replica: &Replica<'_>, wall_ms: i64) -> crate::Summary {
@@ -182,14 +186,22 @@ impl TieredPartition {
             return self.begin_upload(duty);
         }
         if matches!(self.activity, Activity::Idle) {
-            for ids in [&mut self.read_back, &mut self.failed_copies] {
-                ids.retain(|id| self.remote.catalog().state(*id).is_some());
+            // Another broker may have deleted a copy before its upload has written the objects.
+            let state = |id: &Uuid| self.remote.catalog().state(*id);
+            self.written.retain(|id, _| state(id) != Some(CopyFinished));
+            self.failed_copies.extend(self.written.keys().filter(|id| state(id) != Some(CopyStarted)));
+            if let Some(unlisted) = self.written.values().find(|segment| state(&segment.id).is_none()) {
+                return self.publish(vec![MetadataRecord::CopyStarted(unlisted.clone())]);
             }
+            self.failed_copies.retain(|id| state(id).is_some());
         }
         let Duty::Replica(replica) = duty else {
             [Task::Copy, Task::Verify].into_iter().for_each(|task| self.troubles.clear(task));
             return self.delete_all(key, duty, cx);
         };
+        if let Some(epoch) = replica.pending_epoch {
+            return self.resume(epoch, cx);
+        }
         let (local, coverage) = (replica.log.local_segments(), self.remote.coverage(replica.log));
         let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
         let may_expire = replica.is_leader && cx.may_delete;
@@ -223,6 +235,19 @@ impl TieredPartition {
         wait
     }
 
+    // DIFFERS: A Kafka leader that has lost its log begins again at offset 0, and deletes the remote segments. Here it continues behind them.
+    fn resume(&mut self, epoch: LeaderEpoch, cx: &Context<'_>) -> Option<Step> {
+        if !matches!(self.activity, Activity::Idle) || self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
+            return None;
+        }
+        let Some(segment) = self.remote.latest_segment(epoch) else { return Some(Step::Lead(None)) };
+        if !cx.may_maintain {
+            return Some(Step::Wait(Task::Verify));
+        }
+        self.activity = Activity::Resuming(segment.clone());
+        Some(Step::Run(Job::Restore { segment, replaced: Some(Vec::new()) }))
+    }
+
     /// Looks for the reason why no segment holds a part of the remote head.
     fn mend_head(&mut self, log: &Log, coverage: &Coverage) -> Option<Step> {
         let (head, epochs) = (log.remote_head(), log.epochs().entries());
@@ -248,7 +273,7 @@ impl TieredPartition {
 
     /// Deletes the local segments that the local retention no longer keeps, or whose records no replica has intact.
     // DIFFERS: Kafka deletes a local segment once the metadata list a copy. Here each replica checks the copy's objects first, and the
-    // leader has read all its batches.
+    // leader reads all its batches.
     fn offload(
         &mut self,
         replica: &Replica<'_>,
@@ -293,9 +318,9 @@ impl TieredPartition {
         if cx.planted.trust_failed_uploads.is_on() {
             return Some(Step::Offload(extent.offsets.end.min(replica.high_watermark)));
         }
-        let is_deep = extent.is_suspect || lost_end.is_some() || (replica.is_leader && !self.read_back.contains(&id));
+        let is_deep = extent.is_suspect || lost_end.is_some() || replica.is_leader;
         let depth = if is_deep { Depth::Batches } else { Depth::Objects };
-        self.activity = Activity::Verifying(id, depth);
+        self.activity = Activity::Verifying(id);
         Some(Step::Run(Job::Verify(extent.segment.clone(), depth)))
     }
 
@@ -434,7 +459,10 @@ impl TieredPartition {
             custom: None,
             may_have_aborts: true,
         });
-        Some(Step::Run(Job::Export(export)))
+        let earlier = coverage.from(offsets.start.min(position - 1)).iter();
+        let earlier =
+            earlier.take_while(|of| of.is_whole && of.offsets.end <= position && !log.remote_head().is_empty());
+        Some(Step::Run(Job::Export(export, earlier.map(|extent| extent.segment.clone()).collect())))
     }
 
     fn begin_upload(&mut self, duty: &Duty<'_>) -> Option<Step> {
@@ -475,22 +503,34 @@ impl TieredPartition {
                 return self.on_exported(segment, result, lacks_snapshot, duty, cx);
             }
             (Activity::Uploading(segment), JobResult::Upload(result)) => {
+                self.written.insert(segment.id, segment.clone());
                 return self.on_uploaded(&segment, result, duty, cx).into_iter().collect();
             }
-            (Activity::Verifying(id, depth), JobResult::Status(Ok(()))) => {
+            (Activity::Verifying(id), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Verify);
                 self.remote.set_suspect(id, false);
                 self.verified.insert(id);
-                self.read_back.extend((depth == Depth::Batches).then_some(id));
             }
-            (Activity::Verifying(id, _), JobResult::Status(Err(error))) => {
+            (Activity::Verifying(id), JobResult::Status(Err(error))) => {
                 if is_loss(&error) {
                     self.remote.set_suspect(id, true);
                 }
                 self.fail(Task::Verify, error, cx);
             }
+            (Activity::Resuming(_), JobResult::State(Ok(state))) => {
+                self.troubles.clear(Task::Verify);
+                let is_pending = matches!(duty, Duty::Replica(Replica { pending_epoch: Some(_), .. }));
+                return Vec::from_iter(is_pending.then_some(Step::Lead(Some(state))));
+            }
+            (Activity::Resuming(segment), JobResult::State(Err(error))) => {
+                self.remote.on_restore_failed(&segment, &error);
+                if !is_loss(&error) {
+                    self.fail(Task::Verify, error, cx);
+                }
+            }
             (Activity::Deleting(segments), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Delete);
+                segments.iter().for_each(|segment| drop(self.written.remove(&segment.id)));
                 let records = segments.iter().map(|segment| MetadataRecord::update(segment, DeleteFinished));
                 return self.publish(records.collect()).into_iter().collect();
             }
@@ -503,7 +543,7 @@ impl TieredPartition {
     fn on_exported(
         &mut self,
         segment: RemoteSegment,
-        result: io::Result<Box<ExportedSegment>>,
+        result: Result<Box<ExportedSegment>, StoreError>,
         lacks_snapshot: bool,
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
@@ -514,8 +554,9 @@ impl TieredPartition {
         let source = match result {
             Ok(source) => source,
             Err(error) => {
-                self.fail(Task::Copy, StoreError::new(ErrorKind::Source, error.to_string()), cx);
-                return vec![Step::CheckSegment(segment.start)];
+                let check = (error.kind == ErrorKind::Source).then_some(Step::CheckSegment(segment.start));
+                self.fail(Task::Copy, error, cx);
+                return Vec::from_iter(check);
             }
         };
         let (max_timestamp, may_have_aborts) = (source.max_timestamp, !source.txn_index.is_empty());
@@ -549,7 +590,6 @@ impl TieredPartition {
             Ok(custom) if self.may_finish(segment, duty) => {
                 self.troubles.clear(Task::Copy);
                 self.verified.insert(segment.id);
-                self.read_back.insert(segment.id);
                 return self
                     .publish(vec![MetadataRecord::update(&RemoteSegment { custom, ..segment.clone() }, CopyFinished)]);
             }
@@ -557,9 +597,7 @@ impl TieredPartition {
             Err(error) => self.fail(Task::Copy, error, cx),
         }
         self.failed_copies.insert(segment.id);
-        // Another broker has given the copy up and deleted its objects, and the upload has written them again.
-        let is_unlisted = self.remote.catalog().state(segment.id).is_none();
-        is_unlisted.then(|| self.publish(vec![MetadataRecord::CopyStarted(Arc::new(segment.clone()))])).flatten()
+        None
     }
 }
 

@@ -62,7 +62,7 @@ impl RecordRead {
     pub(crate) fn run(&self, store: &SegmentStore) -> Result<RemoteRecords, ReadError> {
         let RecordQuery { offset, upto, bytes_max, .. } = self.query;
         let Extent { segment, offsets, .. } = self.coverage.at(offset).ok_or_else(|| ReadError::unlisted(offset))?;
-        let upto = upto.min(offsets.end);
+        let upto = upto.min(offsets.end).min(self.local_start);
         let (mut bytes, mut headers) = store.read(segment, offset, upto, bytes_max).map_err(ReadError::of(segment))?;
         if headers.is_empty() && offset < upto {
             bytes = Log::gap_batch(offset..upto, epoch_at(&segment.epochs, offset).unwrap_or_default());

@@ -3,12 +3,12 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use protocol::Offset;
 use protocol::wire::Uuid;
+use protocol::{LeaderEpoch, Offset};
 use remote::{RemoteSegment, StoreError};
 use storage::{EpochEntry, Log, RecordQuery, TimestampOffset};
 
-use crate::coverage::{Coverage, Extent};
+use crate::coverage::{Coverage, Extent, epoch_at};
 use crate::job::is_loss;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::CopyFinished;
@@ -65,6 +65,11 @@ impl RemoteLog {
         self.coverage(log).reach(log.local_start(), Extent::is_sound)
     }
 
+    /// Whether the log has records whose remote copy was found missing or damaged.
+    pub fn has_lost_copy(&mut self, log: &Log) -> bool {
+        !self.suspects.is_empty() && self.coverage(log).from(log.local_start()).iter().any(|extent| extent.is_suspect)
+    }
+
     pub(crate) fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {
         let has_changed = if is_suspect { self.suspects.insert(id) } else { self.suspects.remove(&id) };
         if has_changed {
@@ -116,6 +121,13 @@ impl RemoteLog {
             std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms)))
         });
         points
+    }
+
+    /// The last readable segment of the latest history up to this leader epoch.
+    pub(crate) fn latest_segment(&self, epoch: LeaderEpoch) -> Option<Arc<RemoteSegment>> {
+        let rank = |segment: &&Arc<RemoteSegment>| (epoch_at(&segment.epochs, segment.end - 1), segment.end);
+        let readable = self.catalog.segments(CopyFinished).filter(|segment| !self.suspects.contains(&segment.id));
+        readable.filter(|segment| rank(segment).0 <= Some(epoch)).max_by_key(rank).cloned()
     }
 
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {

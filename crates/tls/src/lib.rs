@@ -1,5 +1,5 @@
 //! TLS as the `ssl.*` keys describe it: key stores and trust stores, the configuration of either side of a connection,
-//! and the state of one connection, which consumes and produces bytes. No other crate uses rustls.
+//! and the state of one connection, which consumes and produces bytes. Only the object stores' client has TLS of its own.
 //!
 //! Start at [`Server::load`], [`Client::load`] and [`Session`].
 

@@ -5,11 +5,11 @@ use std::collections::BTreeMap;
 use chronicle::tiering::{COPY, DELETE, READ, RESTORE, VERIFY};
 use protocol::wire::Uuid;
 use protocol::{Offset, PartitionKey};
-use remote::{Depth, StoreError};
+use remote::{Depth, ErrorKind, StoreError};
 use tiering::{Job, JobResult};
 
 use super::{JobOf, Outcome};
-use crate::status::RecentValues;
+use crate::status::{RecentValues, RemoteTraffic};
 
 /// A job is slow once it has taken this long, plus the time for its bytes and its segments.
 const SLOW_MS: i64 = 5_000;
@@ -17,23 +17,6 @@ const SLOW_BYTES_PER_MS: i64 = 2_000;
 const SLOW_MS_PER_DELETION: i64 = 1_000;
 /// A slow job or a failed read counts for this long after its end, unless a later one succeeds.
 pub(super) const RECENT_MS: i64 = 60_000;
-
-/// The jobs of one kind that have ended. A deletion counts once for each segment, as in Kafka.
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct JobCounts {
-    pub requests: u64,
-    pub errors: u64,
-    /// The segments that were copied, or the records that were read.
-    pub bytes: u64,
-}
-
-#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct RemoteTraffic {
-    pub copies: JobCounts,
-    pub fetches: JobCounts,
-    pub deletions: JobCounts,
-    pub restores: JobCounts,
-}
 
 impl RemoteTraffic {
     fn count(&mut self, job: &RunningJob, has_failed: bool) {
@@ -65,7 +48,8 @@ impl RunningJob {
     /// Returns `None` for a job that does not use the store.
     fn of(job: &Job, now_ms: i64) -> Option<RunningJob> {
         let (task, requests, bytes) = match job {
-            Job::Export(_) => return None,
+            Job::Export(_, earlier) if earlier.is_empty() => return None,
+            Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
             Job::Verify(segment, depth) => (VERIFY, 1, if *depth == Depth::Batches { segment.size } else { 0 }),
             Job::Delete(segments) | Job::DeleteAll(segments, ..) => (DELETE, segments.len() as i64, 0),
@@ -123,6 +107,8 @@ impl Counters {
         let error = match result {
             JobResult::Upload(Err(error)) | JobResult::Status(Err(error)) | JobResult::State(Err(error)) => Some(error),
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => Some(&failure.error),
+            JobResult::Export { result: Err(error), .. } if error.kind != ErrorKind::Source => Some(error),
+            JobResult::Export { .. } => return,
             _ => None,
         };
         if let JobResult::Records(Ok(records)) = result {

@@ -19,6 +19,7 @@ use tiering::{METADATA_TOPIC, MetadataRecord, metadata_partition};
 
 use super::{Failure, Outcome, Request, Response, list_offset, listed_offset};
 use crate::links::Outgoing;
+use crate::replicas::Replicas;
 use crate::world::World;
 
 /// The node decodes a response in one turn.
@@ -115,6 +116,10 @@ impl MetadataTopic {
         }
     }
 
+    pub fn exists(&self) -> bool {
+        self.identity.is_some()
+    }
+
     pub fn join(&mut self, key: PartitionKey) {
         let shard = self.shard_of(key);
         shard.members.insert(key, Member::Joining);
@@ -195,13 +200,17 @@ impl MetadataTopic {
     }
 
     /// Sends the requests that are due.
-    pub fn poll(&mut self, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
+    pub fn poll(&mut self, replicas: &Replicas, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
         let now_ms = world.now.mono_ms;
         let Some((topic, _)) = self.identity else {
             if !self.homeless.members.is_empty() && self.create_ms <= now_ms {
                 self.create_ms = now_ms + CREATE_RETRY_MS;
-                self.homeless.fail("it does not exist yet".to_owned(), now_ms);
-                outcomes.push(Outcome::CreateMetadataTopic);
+                // A new topic of this name would keep the stray logs from being adopted.
+                let has_stray = replicas.has_stray(METADATA_TOPIC);
+                let why =
+                    if has_stray { "its logs are strays; run zwirn metadata adopt" } else { "it does not exist yet" };
+                self.homeless.fail(why.to_owned(), now_ms);
+                outcomes.extend((!has_stray).then_some(Outcome::CreateMetadataTopic));
             }
             return;
         };

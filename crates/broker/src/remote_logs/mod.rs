@@ -28,11 +28,9 @@ use tiering::{Job, JobResult, PlantedFaults, TieredPartition};
 use crate::links::Outgoing;
 use crate::replicas::{RemoteRead, Replicas};
 use crate::world::World;
-pub use counters::{JobCounts, RemoteTraffic};
 use metadata_topic::{Event, MetadataTopic};
 use reads::Reads;
 use restores::Restores;
-pub use status::{LedSegments, TieredTopicStatus, TieringStatus};
 use steps::Steps;
 
 /// A failure that goes on is logged again after this time.
@@ -185,9 +183,13 @@ impl RemoteLogs {
             .chain(deleted)
             .collect();
         for key in changed {
-            if let Some(topic) = tracked_topic(key, world).filter(|_| !self.partitions.contains_key(&key)) {
-                self.partitions.insert(key, Entry { topic: topic.to_owned(), ..Entry::default() });
-                self.metadata.join(key);
+            if let Some(topic) = tracked_topic(key, world) {
+                let entry = self.partitions.entry(key).or_insert_with(|| {
+                    self.metadata.join(key);
+                    Entry::default()
+                });
+                topic.clone_into(&mut entry.topic);
+                entry.is_orphan = false;
             }
             if let Some(entry) = self.partitions.get_mut(&key) {
                 let state = world.image.partition(key.topic_id, key.partition);
@@ -297,7 +299,7 @@ impl RemoteLogs {
         if self.store.is_some() && replicas.is_published() {
             self.restores.poll(partitions, replicas, world, outcomes);
             self.steps.poll(&mut steps::Parts { partitions, metadata, replicas, outcomes }, world);
-            metadata.poll(world, outcomes);
+            metadata.poll(replicas, world, outcomes);
             self.deadline_ms = self.deadline_ms.min(self.steps.next_deadline()).min(metadata.next_deadline());
             self.deadline_ms = self.deadline_ms.min(self.poll_monitor(replicas, world));
         }

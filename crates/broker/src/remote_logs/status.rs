@@ -7,14 +7,13 @@ use chronicle::tiering::{COPY, Cause, DELETE, READ, RESTORE, VERIFY, error_parts
 use chronicle::{EventKind, Query, STALLED_MS};
 use metadata::MetadataImage;
 use protocol::{Offset, PartitionKey};
-use remote::{ErrorKind, RequestCounts, StoreError};
+use remote::{ErrorKind, StoreError};
 use tiering::{Amount, Duty, Summary, Task};
 
-use super::counters::{RECENT_MS, RemoteTraffic};
+use super::counters::RECENT_MS;
 use super::{Entry, LOG_AGAIN_MS, RemoteLogs};
-use crate::load::DiskSamples;
 use crate::replicas::Replicas;
-use crate::status::RecentValues;
+use crate::status::{DiskSamples, LedSegments, TieredTopicStatus, TieringStatus};
 use crate::world::World;
 
 const SAMPLE_MS: i64 = 10_000;
@@ -28,40 +27,6 @@ const OVERDUE_MS: i64 = 5 * 60_000;
 const QUOTA_SAMPLES: usize = 7;
 /// A response has at most this many conditions.
 const CONDITIONS_MAX: usize = 1_000;
-
-/// Tiered storage on one broker. The sizes are those of the partitions' last visits.
-#[derive(Clone, Debug, Default)]
-pub struct TieringStatus {
-    pub traffic: RemoteTraffic,
-    pub topics: BTreeMap<String, TieredTopicStatus>,
-    pub store: RequestCounts,
-    pub waiting_reads: usize,
-    pub read_ms: RecentValues,
-    /// The name of each cause, and the replicas that had it at the last sample.
-    pub problems: Vec<(&'static str, usize)>,
-    /// The replicas whose problem keeps segments on the local disk.
-    pub stuck_replicas: usize,
-}
-
-#[derive(Clone, Debug, Default)]
-pub struct TieredTopicStatus {
-    pub traffic: RemoteTraffic,
-    /// The size of all replicas on this broker.
-    pub local_bytes: u64,
-    /// The sums over the partitions that this broker leads. It is `None` while the metadata of one of them are not loaded.
-    pub led: Option<LedSegments>,
-}
-
-/// See [`Summary`] for the amounts.
-#[derive(Clone, Copy, Debug, Default)]
-pub struct LedSegments {
-    pub remote: Amount,
-    pub uncopied: Amount,
-    pub to_delete: Amount,
-    pub unused: Amount,
-    /// The segments in `__remote_log_metadata`, in any state.
-    pub listed: u64,
-}
 
 /// What the last visit of a partition has found.
 #[derive(Default)]

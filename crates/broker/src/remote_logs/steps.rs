@@ -8,7 +8,9 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::Partition;
 use storage::{Log, StorageError};
-use tiering::{Context, Duty, Job, JobResult, Limits, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task};
+use tiering::{
+    Context, Duty, Job, JobResult, Limits, METADATA_TOPIC, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task,
+};
 
 use super::metadata_topic::MetadataTopic;
 use super::{Entry, JobOf, Outcome, Partitions, status, tracked_topic};
@@ -234,6 +236,10 @@ impl Steps {
     }
 
     fn visit(&mut self, key: PartitionKey, parts: &mut Parts<'_>, world: &World<'_>) {
+        let is_pending = parts.replicas.get(key).is_some_and(|partition| partition.is_leader_pending());
+        if is_pending && !parts.metadata.exists() && !parts.replicas.has_stray(METADATA_TOPIC) {
+            parts.replicas.begin_leading(key, None, world);
+        }
         let mut waits_for = None;
         for count in 1..=STEPS_MAX {
             let Some(entry) = parts.partitions.get_mut(&key).filter(|entry| entry.is_loaded && !entry.is_stale) else {
@@ -270,6 +276,7 @@ impl Steps {
         if let Some(partition) = parts.replicas.get_mut(key) {
             let copied_end = entry.is_loaded.then(|| entry.state.remote().copied_end(partition.log()));
             partition.set_copied_end(copied_end);
+            partition.has_lost_remote_copy = entry.state.remote().has_lost_copy(partition.log());
         }
         let (is_janitor, catalog) = (self.is_janitor(key, entry, parts.metadata, world), entry.state.catalog());
         let may_have_work = (is_janitor || entry.is_orphan) && !entry.is_loaded || (is_janitor && !catalog.is_empty());
@@ -329,6 +336,17 @@ impl Steps {
                     partition.log_mut().keep_snapshot(offset, bytes);
                 }
             }
+            Step::Lead(remote) => {
+                if let Some((state, partition)) = remote.as_ref().zip(parts.replicas.get(key)) {
+                    tracing::warn!(
+                        topic = partition.topic,
+                        partition = key.partition,
+                        offset = state.end.0,
+                        "the new leader has no log, and continues behind remote storage"
+                    );
+                }
+                parts.replicas.begin_leading(key, remote, world);
+            }
             Step::CheckSegment(base) => change(&|log| {
                 if !log.forget_missing_segments() {
                     log.note_damage(base, "cannot be copied to remote storage");
@@ -357,6 +375,7 @@ fn duty<'a>(is_janitor: bool, replica: Option<(&'a Partition, &'a TopicConfig)>)
             topic: &partition.topic,
             log: partition.log(),
             is_leader: partition.is_leader(),
+            pending_epoch: partition.is_leader_pending().then(|| partition.leader_epoch()),
             high_watermark: partition.high_watermark(),
             last_stable_offset: partition.last_stable_offset(),
             policy: policy(config, partition.log()),

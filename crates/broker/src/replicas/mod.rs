@@ -233,6 +233,10 @@ impl Replicas {
         self.table.get_mut(key).map(Replica::partition_and_config)
     }
 
+    pub fn has_stray(&self, topic: &str) -> bool {
+        self.new.strays().any(|stray| stray.topic == topic && stray.kind != storage::StrayKind::Outdated)
+    }
+
     pub fn topic_with_remote_head(&self) -> Option<String> {
         self.table.partitions().find(|p| !p.log().remote_head().is_empty()).map(|p| p.topic.clone())
     }

@@ -1,5 +1,8 @@
 //! Tiered storage, with one store in memory for the whole cluster.
 
+use std::path::PathBuf;
+
+use metadata::controller::{AdoptedPartition, Adoption};
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::records::ControlRecordType;
@@ -118,16 +121,20 @@ impl Cluster {
         self.restart_changed(&[id], |_, disk| disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists"));
     }
 
+    fn reassign_tiered(&mut self, id: i32, replicas: Vec<i32>) {
+        let partitions = vec![ReassignablePartition { replicas: Some(replicas), ..Default::default() }];
+        let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
+        let reorder = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
+        self.ask(id, ApiKey::AlterPartitionReassignments, 0, &reorder);
+    }
+
     /// Makes a replica the preferred one, and elects it once it is in sync.
     fn make_leader(&mut self, topic: Uuid, id: i32) {
         self.run_until_ready();
         let mut replicas = self.partition(topic, 0).replicas;
         self.run_until("all are in sync", |cluster| cluster.partition(topic, 0).isr.len() == replicas.len());
         replicas.sort_by_key(|replica| *replica != id);
-        let partitions = vec![ReassignablePartition { replicas: Some(replicas), ..Default::default() }];
-        let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
-        let reorder = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
-        self.ask(id, ApiKey::AlterPartitionReassignments, 0, &reorder);
+        self.reassign_tiered(id, replicas);
         self.ask(id, ApiKey::ElectLeaders, 2, &ElectLeadersRequest { topic_partitions: None, ..Default::default() });
         self.run(1_000);
         assert_eq!(self.leader(topic), id);
@@ -291,10 +298,7 @@ fn a_damaged_copy_is_replaced_before_the_local_segment_goes() {
     cluster.write_numbers(topic, 14..22);
     cluster.run(2_000);
     cluster.store.remove(&cluster.remote_log(12));
-    // Only a leader that has not uploaded a segment reads all of it again.
     cluster.store.flip_bits(&cluster.remote_log(16), 68, 1);
-    cluster.restart_changed(&[1, 2, 3], |_, _| {});
-    cluster.run_until_ready();
     cluster.set("local.retention.bytes", "1");
     cluster.await_local_start(topic, 20);
     for id in 1..=3 {
@@ -344,7 +348,7 @@ fn lost_side_files_and_segments_hide_no_record() {
 }
 
 #[test]
-fn an_unclean_election_of_an_empty_replica_deletes_no_remote_segment() {
+fn an_empty_replica_that_is_elected_continues_behind_remote_storage() {
     let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
     let ([leader, follower], old) =
         (cluster.partition(topic, 0).replicas[..].try_into().expect("two"), cluster.store.keys());
@@ -354,13 +358,88 @@ fn an_unclean_election_of_an_empty_replica_deletes_no_remote_segment() {
     cluster.remove_replica_files(follower);
     cluster.run(30_000);
     assert_eq!(cluster.leader(topic), follower);
-    (0..10).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "new"));
+    cluster.write_numbers(topic, 12..22);
     cluster.start(leader);
     cluster.run_until_ready();
-    cluster.await_local_start(topic, 8);
+    cluster.await_local_start(topic, 20);
     cluster.make_leader(topic, leader);
-    assert_eq!(cluster.consume(topic, 0), ["new"; 10]);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..22));
     assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
+}
+
+#[test]
+fn a_sole_replica_without_a_log_waits_for_the_store_and_repeats_no_remote_offset() {
+    let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
+    let leader = cluster.leader(topic);
+    cluster.store.set_fault(FaultMode::Unavailable);
+    cluster.remove_replica_files(leader);
+    cluster.run(30_000);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
+    cluster.store.set_fault(FaultMode::None);
+    cluster.run(3_000);
+    cluster.write_numbers(topic, 12..14);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+}
+
+#[test]
+fn an_unclean_election_of_a_stale_replica_deletes_no_remote_segment() {
+    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.write_numbers(topic, 14..22);
+    cluster.await_local_start(topic, 20);
+    let old = cluster.store.keys();
+    cluster.kill(leader);
+    cluster.start(follower);
+    cluster.run(30_000);
+    (0..12).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"));
+    cluster.start(leader);
+    cluster.make_leader(topic, leader);
+    assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat());
+    assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
+}
+
+#[test]
+fn a_transaction_from_the_remote_head_stays_aborted_without_local_snapshots() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    let (leader, mut producer) = (cluster.leader(topic), cluster.init("p", 600_000));
+    cluster.set("local.retention.bytes", "900");
+    cluster.set("remote.copy.lag.ms", "-1");
+    cluster.set("remote.copy.lag.bytes", "900");
+    cluster.write("p", &mut producer, topic, "x");
+    cluster.write_numbers(topic, 15..29);
+    assert_eq!(cluster.end("p", &mut producer, false), ErrorCode::None);
+    cluster.await_local_start(topic, 16);
+    cluster.restart_changed(&[leader], |_, disk| {
+        let is_state = |path: &Path| path.extension().is_some_and(|end| end == "snapshot" || end == "txnindex");
+        let files = disk.paths().into_iter().filter(|path| path.starts_with("/data/t-0") && is_state(path));
+        files.for_each(|path| disk.remove_file(&path).expect("it exists"));
+    });
+    cluster.run_until_ready();
+    cluster.write_numbers(topic, 30..50);
+    cluster.run(3_000);
+    assert!(cluster.local_segments(leader)[0] > 30);
+    assert_eq!(cluster.consume(topic, 1), [numbers(0..14), numbers(15..29), numbers(30..50)].concat());
+}
+
+#[test]
+fn a_crash_right_after_delete_records_keeps_the_start() {
+    for start in [5, 12, 13] {
+        let (mut cluster, topic) = tiered(1, &[]);
+        let leader = cluster.leader(topic);
+        cluster.run(61_000);
+        cluster.store.set_fault(FaultMode::Unavailable);
+        let starts = Path::new("/data/log-start-offset-checkpoint");
+        let before = cluster.members[&leader].disk.read_head(starts, 1_000).expect("it exists");
+        assert_eq!(cluster.delete_records(leader, "t", start), (ErrorCode::None, start));
+        cluster.kill(leader);
+        cluster.members[&leader].disk.write_atomically(starts, &before).expect("it is written");
+        cluster.start(leader);
+        cluster.store.set_fault(FaultMode::None);
+        cluster.run(20_000);
+        assert_eq!(cluster.consume(topic, 0), numbers(start..14));
+    }
 }
 
 #[test]
@@ -403,4 +482,59 @@ fn a_share_group_gets_remote_records() {
     let mut consumer = cluster.share_consumer("a", topic);
     let batches: Vec<i64> = (0..4).flat_map(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches).collect();
     assert_eq!(batches, Vec::from_iter(0..14));
+}
+
+#[test]
+fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost() {
+    let (mut cluster, topic) = tiered(2, &[]);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..18);
+    cluster.run(2_000);
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 16);
+    cluster.store.remove(&cluster.remote_log(12));
+    cluster.start(follower);
+    cluster.run(5_000);
+    cluster.reassign_tiered(leader, vec![leader]);
+    cluster.run(5_000);
+    let is_kept = |path: &PathBuf| path.to_string_lossy().ends_with("-stray/00000000000000000012.log");
+    assert!(cluster.members[&follower].disk.paths().iter().any(is_kept));
+}
+
+#[test]
+fn a_topic_that_is_adopted_without_its_settings_keeps_the_remote_head() {
+    let settings = format!("{SETTINGS}rlmm.config.remote.log.metadata.topic.replication.factor=1\n");
+    let mut cluster = Cluster::configured(1, &["/data"], &|_| {}, &settings);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &TIERED);
+    cluster.write_numbers(topic, 0..14);
+    cluster.await_local_start(topic, 12);
+    let index = cluster.members[&1].disk.read(Path::new("/data/__remote_log_metadata-0/partition.metadata"));
+    let index = String::from_utf8(index.expect("it exists")).expect("text");
+    let index = index.rsplit(' ').next().and_then(Uuid::parse).expect("an id");
+    cluster
+        .restart_changed(&[1], |_, disk| disk.remove_dir_all(Path::new("/data/__cluster_metadata-0")).expect("memory"));
+    let adopt = |cluster: &mut Cluster, name: &'static str, topic_id, count| {
+        cluster.run(20_000);
+        let partition =
+            |number| AdoptedPartition { number, leader_epoch: LeaderEpoch(0), holders: vec![(NodeId(1), Uuid::ZERO)] };
+        let unknown_tags = Adoption { topic_id, partitions: (0..count).map(partition).collect() }.to_tags();
+        let topics =
+            vec![CreatableTopic { name: name.into(), replication_factor: -1, unknown_tags, ..Default::default() }];
+        cluster.ask(
+            1,
+            ApiKey::CreateTopics,
+            7,
+            &CreateTopicsRequest { topics, timeout_ms: 9_000, ..Default::default() },
+        );
+        cluster.run(20_000);
+    };
+    adopt(&mut cluster, "t", topic, 1);
+    assert_eq!(cluster.fetch(1, topic, 0).0, ErrorCode::KafkaStorageError);
+    cluster.set("remote.storage.enable", "true");
+    adopt(&mut cluster, "__remote_log_metadata", index, 3);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
 }

@@ -120,6 +120,20 @@ impl MarkerSearch {
         &self.sources[self.sources.partition_point(|source| source.base <= offset).saturating_sub(1)..]
     }
 
+    /// The segment and the position of the batch that begins at an offset.
+    pub fn place_of(&self, disk: &dyn Disk, offset: Offset) -> io::Result<Option<(Offset, Boundary)>> {
+        let Some(source) = self.sources_from(offset).first() else { return Ok(None) };
+        let mut here = Boundary::start_of(source.base);
+        let mut scanner = Scanner::new(disk.open(&source.file.path, OpenMode::Read)?, source.end.at);
+        while here.offset < offset && here.at < source.end.at {
+            here = match scanner.step(here, source.end.offset)? {
+                Step::Intact(header) => Boundary { at: here.at + header.size() as u64, offset: header.next_offset() },
+                Step::Damaged(_, to) => to,
+            };
+        }
+        Ok((here.offset == offset).then_some((source.base, here)))
+    }
+
     /// Finds the next marker of each producer, from a place in a segment on. A producer whose marker is too far away for
     /// one read has no finding.
     pub fn run(

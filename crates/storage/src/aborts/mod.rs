@@ -139,18 +139,18 @@ impl Log {
 pub struct LocalMarkers {
     disk: DiskRef,
     markers: MarkerSearch,
+    local_start: Offset,
 }
 
 impl LocalMarkers {
-    pub(crate) fn new(disk: DiskRef, search: AbortSearch) -> LocalMarkers {
-        LocalMarkers { disk, markers: search.markers }
+    pub(crate) fn new(disk: DiskRef, search: AbortSearch, local_start: Offset) -> LocalMarkers {
+        LocalMarkers { disk, markers: search.markers, local_start }
     }
 
     /// `open` has the first offset of each producer's transaction. Returns the aborted ones, or `None` if an outcome is unknown.
     pub fn aborted(&self, open: &BTreeMap<i64, Offset>) -> io::Result<Option<Vec<AbortedTxn>>> {
-        let Some(base) = self.markers.sources.first().map(|source| source.base) else { return Ok(None) };
-        let findings =
-            self.markers.run(&*self.disk, (base, Boundary::start_of(base)), open.keys().copied().collect())?;
+        let Some(start) = self.markers.place_of(&*self.disk, self.local_start)? else { return Ok(None) };
+        let findings = self.markers.run(&*self.disk, start, open.keys().copied().collect())?;
         let outcome = |(&producer_id, &first_offset): (&i64, &Offset)| {
             let finding = findings.get(&producer_id).filter(|finding| finding.holes.is_empty())?;
             let marker = finding.marker.filter(|marker| marker.offset > first_offset)?;

@@ -229,7 +229,11 @@ impl Log {
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
         self.on_segments_rewritten((offsets.start.min(end), 0), offsets.end - 1);
         if rebuild.has_other_epochs {
+            let start = self.log_start_offset();
             self.epochs.splice(offsets.start..rebuild.output.end, &rebuild.output.epochs, self.next_offset)?;
+            if self.config.is_tiered {
+                self.epochs.truncate_from_start(start)?;
+            }
         }
         let lost = if rebuild.is_giving_up() { &[][..] } else { &rebuild.lost };
         if offsets.start <= self.log_start && lost.first().is_none_or(|lost| lost.start > self.log_start) {

@@ -33,8 +33,12 @@ impl Log {
     // DIFFERS: Kafka applies a line of `log-start-offset-checkpoint` by the topic's name alone. Here the partition's own
     // leader epochs must confirm it. If they do not, deleted records may reappear, but no record is hidden or deleted.
     pub(super) fn recover_log_start(&mut self, options: &OpenOptions, deleted_end: Offset) -> io::Result<()> {
-        let (first, checkpoint) = (self.first_segment_base(), options.log_start_offset);
+        let (first, mut checkpoint) = (self.first_segment_base(), options.log_start_offset);
         let epochs_start = self.epochs.entries().first().map(|entry| entry.start_offset);
+        // A tiered log always has a line, which a crash may have left behind the start.
+        if self.config.is_tiered {
+            checkpoint = checkpoint.max(self.requested_start.min(epochs_start).unwrap_or(Offset::NONE));
+        }
         // Messages of formats 0 and 1 have no epochs, and no topic is created with them any more.
         let is_old =
             epochs_start.is_none() && self.last_batch()?.is_some_and(|last| !last.partition_leader_epoch.is_known());
@@ -54,7 +58,8 @@ impl Log {
             Some(start) if !is_explained && start > first => self.epoch_of(first)?.is_some(),
             start => start == Some(first),
         };
-        let has_lower_line = checkpoint == Offset::ZERO || (checkpoint > Offset::ZERO && !has_moved_epochs);
+        let has_lower_line =
+            (checkpoint == Offset::ZERO && !self.config.is_tiered) || (checkpoint.is_known() && !has_moved_epochs);
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
             (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(Offset::ZERO)),

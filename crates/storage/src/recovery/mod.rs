@@ -129,6 +129,7 @@ impl Log {
         if files.iter().any(|file| file.name == REQUESTED_START_FILE) {
             self.load_requested_start();
         }
+        self.load_tiered_mark(&files);
         if files.iter().any(|file| file.name == COMPACTED_END_FILE) {
             self.load_compacted_end();
         }

@@ -203,6 +203,10 @@ impl<'a> CommandLine<'a> {
                 self.known.extend(command.options.iter().map(KnownOption::of_argparse));
             }
             None if word == "--help" || word == "-h" => self.wants_help = !matches!(self.tool.table, Table::Text(_)),
+            None if self.subcommand == "remote" && ["describe", "verify"].contains(&word) => {
+                self.known
+                    .extend(crate::storage::remote_describe::PROGRAM.options.iter().map(KnownOption::of_argparse));
+            }
             None if word.starts_with('-') => {}
             None => self.operands.push(word.to_owned()),
         }

@@ -8,7 +8,7 @@ mod first_quorum;
 mod format;
 mod info;
 mod remote;
-mod remote_describe;
+pub(crate) mod remote_describe;
 mod remote_verify;
 pub(crate) mod restore;
 mod scram;

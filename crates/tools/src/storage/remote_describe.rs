@@ -21,7 +21,7 @@ use crate::lag::print_table;
 use crate::progress::size;
 use crate::terminal::{Terminal, printable};
 
-const PROGRAM: Program = Program {
+pub(crate) const PROGRAM: Program = Program {
     name: "storage remote describe",
     about: "Shows the local and the remote part of each tiered partition. Exit code: 0 if all offsets are known, 2 if one is \
             unknown, 1 after an error.",

@@ -9,7 +9,7 @@ use protocol::{Offset, PartitionKey};
 use replication::{Partition, PartitionState, Settings};
 use storage::checkpoint::is_full;
 use storage::disposal::Deletion;
-use storage::{Log, LogConfig, NewLog, StorageError, StrayKind, Truncation, TruncationWork};
+use storage::{Log, LogConfig, NewLog, RemoteState, StorageError, StrayKind, Truncation, TruncationWork};
 
 use super::new_replicas::Placement;
 use super::{found_logs, lifecycle_context, offline_logs, removal};
@@ -223,6 +223,7 @@ impl Replicas {
         let mut config = settings::log_config(topic, world.config);
         // A follower then also keeps what its leader's retention deletes.
         config.delete &= !self.upkeep.rollback().holds(key.topic_id);
+        config.may_drop_remote_head &= !world.image.is_restoring();
         if self.planted.ignore_flush_messages.is_on() {
             config.flush_messages = i64::MAX;
         }
@@ -246,6 +247,10 @@ impl Replicas {
         tracing::info!(topic = %replica.partition.topic, partition = key.partition, ?reason, "replica is removed");
         if let Some(future) = replica.future {
             self.delete_log(future.log, reason, delay_ms, world);
+        }
+        if reason == Deletion::Reassigned && replica.partition.has_lost_remote_copy {
+            let (log, why) = (replica.partition.into_log(), "remote storage lacks an intact copy of its records");
+            return removal::set_log_aside(log, StrayKind::Outdated, why, &mut self.new, &mut lifecycle_context!(self));
         }
         self.delete_log(replica.partition.into_log(), reason, delay_ms, world);
     }
@@ -300,6 +305,9 @@ impl Replicas {
         let throttled = ThrottleState::of(world.image, world.config, &topic, key.partition);
         let Some(replica) = self.table.get_mut(key) else { return };
         replica.configure(config, log_config, partition_settings, throttled);
+        if replica.partition.is_leader_pending() && !replica.partition.log().config().is_tiered {
+            self.begin_leading(key, None, world);
+        }
         self.purgatory.touch(key);
     }
 
@@ -407,6 +415,16 @@ impl Replicas {
         if let Some((work, before)) = finished {
             self.finish_truncation(key, *work, &before, world);
         }
+    }
+
+    /// Lets a [pending leader](Partition::is_leader_pending) lead, with its blank log or behind remote storage.
+    pub fn begin_leading(&mut self, key: PartitionKey, remote: Option<RemoteState>, world: &World<'_>) {
+        match remote {
+            Some(state) => self.truncate(key, Truncation::SkipToRemoteEnd(state.into()), world),
+            None => self.table.partition_mut(key).into_iter().for_each(Partition::accept_blank_log),
+        }
+        // A log that a worker has is applied when it returns.
+        self.apply_partitions(self.get(key).map(|_| key), world);
     }
 
     fn finish_truncation(

@@ -1,5 +1,8 @@
 //! A snapshot of a node's state for health and readiness checks, metrics and the simulator's checkers.
 
+mod disk_samples;
+mod tiering;
+
 use std::collections::{BTreeMap, VecDeque};
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -8,6 +11,8 @@ use protocol::wire::Uuid;
 
 use crate::links::QuorumChannel;
 use crate::world::State;
+pub(crate) use disk_samples::{DiskSamples, push};
+pub use tiering::{JobCounts, LedSegments, RemoteTraffic, TieredTopicStatus, TieringStatus};
 
 #[derive(Clone, Debug)]
 pub struct NodeStatus {
@@ -73,7 +78,7 @@ pub struct BrokerStatus {
     pub fetch_session_partitions: usize,
     pub shares: ShareStatus,
     /// `None` without tiered storage.
-    pub tiering: Option<crate::TieringStatus>,
+    pub tiering: Option<TieringStatus>,
 }
 
 /// The share sessions and share partitions of a partition leader.
