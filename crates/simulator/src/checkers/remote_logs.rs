@@ -77,6 +77,11 @@ impl RemoteLogs {
         self.histories.entry(folder(topic, id, partition)).or_insert_with(new)
     }
 
+    /// The offset from which a partition's records must exist.
+    pub fn required_start(&self, of: &PartitionStatus) -> i64 {
+        self.histories.get(&folder(&of.topic, of.topic_id, of.partition)).map_or(0, History::required_start)
+    }
+
     pub fn check(
         &mut self,
         nodes: &[(&Node, &MemDisk)],

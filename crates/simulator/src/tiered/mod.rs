@@ -201,14 +201,19 @@ fn find_due_work(world: &World, scenario: Scenario) -> Option<String> {
         if of.size_bytes > 0 {
             return Some(format!("{name} still has {} bytes in {} segments", of.size_bytes, of.segments));
         }
-        if of.log_start != leader.log_start || (expires && of.log_start < of.log_end) {
+        // When a topic leaves tiered storage, each replica starts at its own first segment.
+        let has_own_start = scenario.removal == Removal::DisableTiering;
+        let start_max = if has_own_start { world.checkers.remote_logs.required_start(of) } else { 0 };
+        if !(leader.log_start..=leader.log_start.max(start_max)).contains(&of.log_start)
+            || (expires && of.log_start < of.log_end)
+        {
             return Some(format!(
                 "{name} has {}..{}, and its leader starts at {}",
                 of.log_start, of.log_end, leader.log_start
             ));
         }
         let may_diverge = of.topic == ARCHIVE && scenario.removal == Removal::UncleanElection;
-        starts.push((of, if expires { Some(i64::MAX) } else { Some(of.log_start).filter(|_| !may_diverge) }));
+        starts.push((of, if expires { Some(i64::MAX) } else { Some(leader.log_start).filter(|_| !may_diverge) }));
     }
     world.checkers.remote_logs.find_leftover(&world.store.as_ref()?.objects, &starts)
 }
