@@ -328,8 +328,7 @@ impl World {
         let node = host.node.as_mut()?;
         let (done, waited) = host.disk.serve(|| what(node));
         let is_metadata = waited.iter().any(|waited| waited.contains(METADATA_LOG));
-        // docs/self-healing.md lists a move between directories among the operations that use a disk.
-        let is_move = waited.iter().any(|waited| waited.contains("-future"));
+        let is_move = waited.iter().any(|waited| disks::belongs_to_move(&host.disk, waited));
         if let Some(waited) =
             waited.into_iter().filter(|_| !is_move).find(|waited| !is_metadata || waited.starts_with(FSYNC))
         {

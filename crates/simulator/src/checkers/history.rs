@@ -55,6 +55,8 @@ pub struct History {
     requested_start: i64,
     /// The store has had the offsets below this one.
     pub copied_end: i64,
+    /// Size retention also counts the bytes that a replica has not written yet.
+    pub unwritten_bytes: u64,
     /// Size retention may remove the batches that begin below this offset.
     surplus_end: i64,
     required_start: i64,
@@ -76,6 +78,7 @@ impl History {
             acknowledged: BTreeMap::new(),
             requested_start: 0,
             copied_end: 0,
+            unwritten_bytes: 0,
             surplus_end: 0,
             required_start: 0,
             observations: Vec::new(),
@@ -139,12 +142,12 @@ impl History {
 
     pub fn check(&mut self, now_ms: i64, mut report: impl FnMut(Checker, String)) {
         if let Retention::Bytes(limit) = self.retention {
-            let mut size = 0;
+            let mut size = std::mem::take(&mut self.unwritten_bytes);
             let fills = |(_, batch): &(&BatchId, &KnownBatch)| {
                 size += batch.size;
                 size >= limit
             };
-            self.surplus_end = self.batches.iter().rev().find(fills).map_or(0, |(id, _)| id.base);
+            self.surplus_end = self.batches.iter().rev().find(fills).map_or(0, |(id, _)| id.base).max(self.surplus_end);
         }
         if self.retention != Retention::Unlimited {
             let expired =

@@ -126,7 +126,10 @@ impl RemoteLogs {
         let dir = partition_dir(disk, &of.topic, of.partition)?;
         let history = self.history(&of.topic, of.topic_id, of.partition);
         let committed_end = if of.isr.contains(&id) { of.high_watermark } else { 0 };
-        for bytes in disk.files_with(&dir, ".log") {
+        let segments = disk.files_with(&dir, ".log");
+        let written = segments.iter().map(|bytes| bytes.len() as u64).sum();
+        history.unwritten_bytes = history.unwritten_bytes.max(of.size_bytes.saturating_sub(written));
+        for bytes in segments {
             for batch in Batches::new(&bytes).map_while(Result::ok) {
                 // A power loss can tear a batch that no reader gets.
                 if batch.header.next_offset().0 <= committed_end {

@@ -21,6 +21,17 @@ pub fn first_segment_base(disk: &MemDisk, dir: &Path) -> Option<i64> {
     names.iter().filter_map(|entry| entry.name.strip_suffix(".log")?.parse().ok()).min()
 }
 
+/// Whether a blocking operation is the start of a move between directories, or the truncation of a replica that moves.
+/// docs/self-healing.md lists both among the operations that can stall a node.
+pub fn belongs_to_move(disk: &MemDisk, operation: &str) -> bool {
+    let Some(partition) = operation.strip_suffix(".log").and_then(|path| path.rsplit('/').nth(1)) else {
+        return operation.contains("-future");
+    };
+    let is_copy =
+        |name: &str| name.ends_with("-future") && (name == partition || name.starts_with(&format!("{partition}.")));
+    LOG_DIRS.iter().flat_map(|dir| disk.read_dir(Path::new(dir))).flatten().any(|entry| is_copy(&entry.name))
+}
+
 impl World {
     /// Gives a host without a process empty log directories with new ids. The metadata log stays.
     pub fn replace_log_dirs(&mut self, id: i32) {
