@@ -220,6 +220,12 @@ impl Log {
     /// Deletes the segments below the log start offset. Those that are still being sealed follow later.
     pub(crate) fn delete_hidden_segments(&mut self, reason: Deletion, now: Now) -> io::Result<()> {
         let oldest = self.first_segment_base();
+        // No replay can rebuild the snapshot at the local start of a tiered log, so it is on disk before the earlier segments go.
+        let kept = self.segments.range(..=self.log_start.min(self.first_unsealed())).next_back().map(|(base, _)| *base);
+        if let Some(kept) = kept.filter(|kept| *kept > oldest && self.config.is_tiered) {
+            self.disk.sync_file_later(&self.dir.join(crate::segment::file_name(kept, "snapshot")))?;
+            self.disk.sync_dir_later(&self.dir)?;
+        }
         while self.segment_end(self.first_segment_base()) <= self.log_start {
             if self.first_segment_base() >= self.first_unsealed() {
                 self.unwritten.deletion = Some((reason, now));

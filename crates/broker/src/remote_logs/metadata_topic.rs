@@ -69,6 +69,8 @@ struct Shard {
     /// The reader's position, and the epoch of the record before it.
     next: Offset,
     last_epoch: Option<LeaderEpoch>,
+    /// The leader of this epoch has a high watermark that covers all records of its predecessors (KIP-207).
+    current_epoch: Option<LeaderEpoch>,
     /// The position has left the log.
     needs_start: bool,
     /// The reader goes back to the start once the current pass has ended.
@@ -219,7 +221,7 @@ impl MetadataTopic {
         {
             let partition = PartitionKey::new(topic, *index);
             match world.image.partition(topic, *index).filter(|state| state.has_leader()) {
-                Some(state) => shard.send(partition, state.leader, world, outcomes),
+                Some(state) => shard.send(partition, (state.leader, state.leader_epoch), world, outcomes),
                 None => shard.fail(format!("its partition {index} has no leader"), now_ms),
             }
         }
@@ -270,6 +272,21 @@ impl MetadataTopic {
         (shard.next, shard.last_epoch, shard.needs_start, shard.is_in_pass) = (start, None, false, true);
     }
 
+    pub fn on_end_listed(
+        &mut self,
+        partition: PartitionKey,
+        epoch: LeaderEpoch,
+        response: Response<'_>,
+        world: &World<'_>,
+    ) {
+        let Some((shard, _)) = self.shard(partition).filter(|(shard, _)| shard.is_reading) else { return };
+        (shard.is_reading, shard.wants_read) = (false, true);
+        match listed_offset(response) {
+            Ok(_) => shard.current_epoch = Some(epoch),
+            Err(code) => shard.fail(refusal(partition, code), world.now.mono_ms),
+        }
+    }
+
     pub fn on_produced(&mut self, partition: PartitionKey, response: Response<'_>, world: &World<'_>) {
         let Some((shard, _)) = self.shard(partition) else { return };
         let count = std::mem::take(&mut shard.writing);
@@ -315,7 +332,13 @@ impl Shard {
         Failure::note(&mut self.failure, why, now_ms);
     }
 
-    fn send(&mut self, partition: PartitionKey, leader: NodeId, world: &World<'_>, outcomes: &mut Vec<Outcome>) {
+    fn send(
+        &mut self,
+        partition: PartitionKey,
+        (leader, epoch): (NodeId, LeaderEpoch),
+        world: &World<'_>,
+        outcomes: &mut Vec<Outcome>,
+    ) {
         let mut ask = |purpose, request| outcomes.push(Outcome::Ask { broker: leader, purpose, request });
         if self.writing == 0 && !self.writes.is_empty() {
             ask(Request::Produce(partition), self.produce_request(partition, world));
@@ -324,6 +347,10 @@ impl Shard {
             return;
         }
         self.is_reading = true;
+        if self.current_epoch != Some(epoch) {
+            let end = list_offset(METADATA_TOPIC, partition, (NodeId::NONE, epoch), list_offsets_timestamp::LATEST);
+            return ask(Request::ListEnd(partition, epoch), end);
+        }
         self.catching_up.append(&mut self.behind);
         if self.needs_start {
             let start = list_offset(
@@ -339,6 +366,7 @@ impl Shard {
         }
         let wanted = FetchPartition {
             partition: partition.partition,
+            current_leader_epoch: epoch.0,
             fetch_offset: self.next.0,
             last_fetched_epoch: self.last_epoch.unwrap_or(LeaderEpoch::NONE).0,
             partition_max_bytes: FETCH_BYTES,

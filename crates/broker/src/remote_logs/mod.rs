@@ -58,10 +58,11 @@ pub(crate) enum JobOf {
     Restore(PartitionKey),
 }
 
-/// The purpose of a request. The first three name a partition of `__remote_log_metadata`.
+/// The purpose of a request. All but the last name a partition of `__remote_log_metadata`.
 pub(crate) enum Request {
     Fetch(PartitionKey),
     ListStart(PartitionKey),
+    ListEnd(PartitionKey, LeaderEpoch),
     Produce(PartitionKey),
     Restore(PartitionKey),
 }
@@ -241,6 +242,7 @@ impl RemoteLogs {
         match purpose {
             Request::Fetch(partition) => self.metadata.on_fetched(partition, response, world),
             Request::ListStart(partition) => self.metadata.on_start_listed(partition, response, world),
+            Request::ListEnd(partition, epoch) => self.metadata.on_end_listed(partition, epoch, response, world),
             Request::Produce(partition) => self.metadata.on_produced(partition, response, world),
             Request::Restore(key) => {
                 self.restores.on_response(key, response, &mut self.partitions, world, &mut self.outcomes)

@@ -62,6 +62,12 @@ impl Log {
             (checkpoint == Offset::ZERO && !self.config.is_tiered) || (checkpoint.is_known() && !has_moved_epochs);
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
+            // A remote head may lie before the unconfirmed offsets.
+            (Some(offsets), Some(start))
+                if self.config.is_tiered && (checkpoint.max(Offset::ZERO)..offsets.start).contains(&start) =>
+            {
+                self.keep_start(start..offsets.start, HoleKind::Gap, &format!("has no segment for offset {start}"));
+            }
             (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(Offset::ZERO)),
             // The cleaner leaves the same files. `check_against_metadata` accepts them unless the log is compacted.
             (_, start) if deleted_end >= first && start.is_none_or(|start| start < first) => {
