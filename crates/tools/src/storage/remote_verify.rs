@@ -128,9 +128,9 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     let sum = |count: fn(&Report) -> usize| reports.iter().map(|(_, report)| count(report)).sum::<usize>();
     let (findings, unknown) = (sum(|of| of.findings.len()), sum(|of| of.problem.is_some().into()));
     if !parsed.has("json") {
-        let what = if depth == Depth::Objects { "the objects, but not the batches," } else { "every batch" };
+        let limit = if depth == Depth::Objects { " The batches were not read." } else { "" };
         let (store, intact, all) = (location(&settings), sum(|of| of.intact), reports.len());
-        terminal.row(format_args!("The check covers {what} in {store}."));
+        terminal.row(format_args!("The store is {store}.{limit}"));
         terminal.row(format_args!(
             "Intact segments: {intact}. Findings: {findings}. Partitions that could not be checked: {unknown} of {all}."
         ));
