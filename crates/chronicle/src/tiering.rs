@@ -10,6 +10,8 @@ use crate::text::{abbreviated_of, duration, list, size};
 /// The most serious cause comes first.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Cause {
+    /// The elected replica has no record, and waits for remote storage before it leads.
+    Leaderless,
     /// No segment holds some offsets of the remote head.
     Missing,
     Unreadable,
@@ -40,7 +42,8 @@ pub const RESTORE: i32 = 16;
 
 impl Cause {
     /// Events and the labels of metrics have these names.
-    pub const ALL: [(Cause, &str); 15] = [
+    pub const ALL: [(Cause, &str); 16] = [
+        (Cause::Leaderless, "leaderless"),
         (Cause::Missing, "missing"),
         (Cause::Unreadable, "unreadable"),
         (Cause::NoStore, "no-store"),
@@ -82,6 +85,7 @@ impl Cause {
             Cause::Uncopied => format!("broker {node} cannot copy some segments to remote storage"),
             Cause::Quota => format!("the copy quota of broker {node} cannot keep up"),
             Cause::Overdue => format!("broker {node} keeps segments beyond their local retention"),
+            Cause::Leaderless => format!("broker {node} cannot begin to lead a tiered log"),
             Cause::Follower => format!("broker {node} cannot catch up as a follower of a tiered log"),
             Cause::Undeleted => format!("broker {node} cannot delete some remote segments"),
             Cause::Unused => format!("broker {node} keeps remote segments that serve no offset"),
@@ -175,6 +179,10 @@ impl Problem {
                 "broker {node} keeps segments of {names} beyond their local retention, because their leader has finished no copy for \
                  {time}. If no other line names the cause, look for an open transaction, too few in-sync replicas, or a leader \
                  whose copier threads are all busy."
+            ),
+            Cause::Leaderless => format!(
+                "clients have been unable to use {names} for {time}. Broker {node} is elected but has no record, and leads once it has \
+                 read __remote_log_metadata and the last remote segment."
             ),
             Cause::Follower => format!(
                 "broker {node} has been unable to catch up on {names} for {time}, because it cannot continue behind a \

@@ -82,7 +82,7 @@ fn seed(compress: bool, value_bytes: usize) -> Vec<u8> {
         max_timestamp: 3,
         offset_index,
         time_index,
-        snapshot: Vec::new(),
+        snapshot: storage::ProducerStates::default().snapshot("".as_ref()).1,
         epochs: b"0\n1\n0 0\n".to_vec(),
         txn_index: aborted.encode(),
     };

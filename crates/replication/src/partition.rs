@@ -179,7 +179,9 @@ impl Partition {
     fn must_ask_remote_storage(&self) -> bool {
         let config = self.log.config();
         (config.is_tiered && config.may_be_tiered && self.state.leader == Some(self.local))
-            && (self.log.end_offset() == Offset::ZERO && self.state.leader_epoch > self.blank_epoch)
+            && (self.log.size_bytes() == 0
+                && self.log.remote_head().is_empty()
+                && self.state.leader_epoch > self.blank_epoch)
     }
 
     pub fn state(&self) -> &PartitionState {

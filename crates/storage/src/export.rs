@@ -168,7 +168,12 @@ impl SegmentExport {
             let header = scanner.header_at(u64::from(at))?.ok_or_else(|| damaged(end))?;
             // A compressed message of format 0 or 1 carries only its last offset.
             let is_in_place = follows(end, header.base_offset) || (header.is_old() && header.base_offset > end);
-            let fits = is_in_place && header.next_offset() <= offsets.end && has_listed_epoch(&header, &self.epochs);
+            // A log that has lost its segments gets one at offset 0, and keeps its start.
+            let is_first = at == 0
+                && self.epochs.first().is_some_and(|first| (end..=first.start_offset).contains(&header.base_offset));
+            let fits = (is_in_place || is_first)
+                && header.next_offset() <= offsets.end
+                && has_listed_epoch(&header, &self.epochs);
             if !fits || !scanner.has_valid_checksum(u64::from(at), &header)? {
                 return Err(damaged(end));
             }

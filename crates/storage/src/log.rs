@@ -515,7 +515,7 @@ impl Log {
         Ok(())
     }
 
-    pub(crate) fn marker_of(batch: &[u8]) -> Option<(ControlRecordType, i32)> {
+    pub fn marker_of(batch: &[u8]) -> Option<(ControlRecordType, i32)> {
         let batch = Batch::parse(batch).ok()?;
         let mut scratch = Scratch::default();
         let record = batch.records(&mut scratch).ok()?.next()?.ok()?;

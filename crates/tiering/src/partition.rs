@@ -200,7 +200,7 @@ impl TieredPartition {
             return self.delete_all(key, duty, cx);
         };
         if let Some(epoch) = replica.pending_epoch {
-            return self.resume(epoch, cx);
+            return self.resume(replica.log, epoch, cx);
         }
         let (local, coverage) = (replica.log.local_segments(), self.remote.coverage(replica.log));
         let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
@@ -236,11 +236,15 @@ impl TieredPartition {
     }
 
     // DIFFERS: A Kafka leader that has lost its log begins again at offset 0, and deletes the remote segments. Here it continues behind them.
-    fn resume(&mut self, epoch: LeaderEpoch, cx: &Context<'_>) -> Option<Step> {
+    fn resume(&mut self, log: &Log, epoch: LeaderEpoch, cx: &Context<'_>) -> Option<Step> {
         if !matches!(self.activity, Activity::Idle) || self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
             return None;
         }
-        let Some(segment) = self.remote.latest_segment(epoch) else { return Some(Step::Lead(None)) };
+        // A log whose records have all expired is blank too.
+        let is_ahead = |segment: &Arc<RemoteSegment>| {
+            segment.end > log.end_offset() && epoch_at(&segment.epochs, segment.end - 1) >= log.latest_epoch()
+        };
+        let Some(segment) = self.remote.latest_segment(epoch).filter(is_ahead) else { return Some(Step::Lead(None)) };
         if !cx.may_maintain {
             return Some(Step::Wait(Task::Verify));
         }
@@ -356,7 +360,8 @@ impl TieredPartition {
             return None;
         }
         let is_deleted = matches!(duty, Duty::TopicDeleted);
-        if !is_deleted && !(matches!(duty, Duty::Purge) && cx.may_delete) {
+        let is_purged = matches!(duty, Duty::Purge) && cx.may_delete;
+        if !is_deleted && !is_purged {
             return self.delete(Vec::new(), false, cx);
         }
         let topic = self.remote.catalog().topic().map(str::to_owned);
@@ -517,16 +522,14 @@ impl TieredPartition {
                 }
                 self.fail(Task::Verify, error, cx);
             }
-            (Activity::Resuming(_), JobResult::State(Ok(state))) => {
+            (Activity::Resuming(_), JobResult::State(Err(error))) if !is_loss(&error) => {
+                self.fail(Task::Verify, error, cx)
+            }
+            (Activity::Resuming(segment), JobResult::State(result)) => {
                 self.troubles.clear(Task::Verify);
+                let state = result.unwrap_or_else(|_| self.remote.listed_state(&segment));
                 let is_pending = matches!(duty, Duty::Replica(Replica { pending_epoch: Some(_), .. }));
                 return Vec::from_iter(is_pending.then_some(Step::Lead(Some(state))));
-            }
-            (Activity::Resuming(segment), JobResult::State(Err(error))) => {
-                self.remote.on_restore_failed(&segment, &error);
-                if !is_loss(&error) {
-                    self.fail(Task::Verify, error, cx);
-                }
             }
             (Activity::Deleting(segments), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Delete);

@@ -1,14 +1,15 @@
 //! A partition's remote segments, matched against its local log. This prepares the jobs of readers and of followers.
 
 use std::collections::BTreeSet;
+use std::path::Path;
 use std::sync::Arc;
 
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset};
 use remote::{RemoteSegment, StoreError};
-use storage::{EpochEntry, Log, RecordQuery, TimestampOffset};
+use storage::{EpochEntry, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
-use crate::coverage::{Coverage, Extent, epoch_at};
+use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
 use crate::job::is_loss;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::CopyFinished;
@@ -123,11 +124,21 @@ impl RemoteLog {
         points
     }
 
-    /// The last readable segment of the latest history up to this leader epoch.
+    /// The last segment of the latest history up to this leader epoch.
     pub(crate) fn latest_segment(&self, epoch: LeaderEpoch) -> Option<Arc<RemoteSegment>> {
         let rank = |segment: &&Arc<RemoteSegment>| (epoch_at(&segment.epochs, segment.end - 1), segment.end);
-        let readable = self.catalog.segments(CopyFinished).filter(|segment| !self.suspects.contains(&segment.id));
-        readable.filter(|segment| rank(segment).0 <= Some(epoch)).max_by_key(rank).cloned()
+        self.catalog.segments(CopyFinished).filter(|segment| rank(segment).0 <= Some(epoch)).max_by_key(rank).cloned()
+    }
+
+    /// The state behind a segment whose objects cannot be found. They may come back, so its offsets are not used again. Its producers
+    /// are unknown.
+    pub(crate) fn listed_state(&self, segment: &RemoteSegment) -> RemoteState {
+        let finished: Vec<_> = self.catalog.segments(CopyFinished).collect();
+        let earlier = segment.epochs.first().map(|first| epochs_below(&finished, segment.start, first.epoch));
+        let mut epochs = [earlier.unwrap_or_default(), segment.epochs.clone()].concat();
+        epochs.dedup_by_key(|entry| entry.epoch);
+        let snapshot = ProducerStates::default().snapshot(Path::new("")).1;
+        RemoteState { end: segment.end, epochs, snapshot, covers_log: true }
     }
 
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {

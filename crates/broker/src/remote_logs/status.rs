@@ -35,14 +35,19 @@ pub(super) struct Observation {
     summary: Option<Summary>,
     waits_for: Option<Task>,
     loading_since_ms: Option<i64>,
+    /// The replica has been a pending leader since then.
+    pending_since_ms: Option<i64>,
     /// An overdue segment has existed since then, and no copy has finished.
     overdue_since_ms: Option<i64>,
 }
 
 pub(super) fn observe(entry: &mut Entry, duty: &Duty<'_>, waits_for: Option<Task>, world: &World<'_>) {
     let (before, now_ms) = (std::mem::take(&mut entry.observation), world.now.mono_ms);
+    let is_pending = matches!(duty, Duty::Replica(replica) if replica.pending_epoch.is_some());
     let summary = match duty {
-        Duty::Replica(replica) if entry.is_loaded => Some(entry.state.summary(replica, world.now.wall_ms)),
+        Duty::Replica(replica) if entry.is_loaded && !is_pending => {
+            Some(entry.state.summary(replica, world.now.wall_ms))
+        }
         _ => None,
     };
     let copied_end = |summary: &Option<Summary>| summary.as_ref().map(|summary| summary.copied_end);
@@ -50,6 +55,7 @@ pub(super) fn observe(entry: &mut Entry, duty: &Duty<'_>, waits_for: Option<Task
     entry.observation = Observation {
         waits_for,
         loading_since_ms: (!entry.is_loaded).then(|| before.loading_since_ms.unwrap_or(now_ms)),
+        pending_since_ms: is_pending.then(|| before.pending_since_ms.unwrap_or(now_ms)),
         overdue_since_ms: summary.as_ref().filter(|of| of.is_overdue).map(|_| overdue_since_ms.unwrap_or(now_ms)),
         summary,
     };
@@ -182,8 +188,14 @@ impl RemoteLogs {
         {
             add(Cause::Metadata, COPY | DELETE | if entry.is_loaded { 0 } else { READ }, ms, &why);
         }
+        let pending_ms = entry.observation.pending_since_ms.map(|since_ms| now_ms - since_ms);
+        if let Some(ms) = pending_ms.filter(|ms| *ms >= STALLED_MS) {
+            add(Cause::Leaderless, 0, ms, &"");
+        }
         for (task, trouble) in entry.state.troubles() {
-            let ((task, own_cause), ms) = (describe_task(task), now_ms - trouble.since_ms);
+            let (task, own_cause) =
+                if pending_ms.is_some() { (RESTORE, Cause::Unreadable) } else { describe_task(task) };
+            let ms = now_ms - trouble.since_ms;
             match store_cause(&trouble.error).unwrap_or(own_cause) {
                 Cause::Unavailable if ms < BLIP_MS => {}
                 cause => add(cause, task, ms, &trouble.error),

@@ -371,14 +371,18 @@ fn an_empty_replica_that_is_elected_continues_behind_remote_storage() {
 fn a_sole_replica_without_a_log_waits_for_the_store_and_repeats_no_remote_offset() {
     let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
     let leader = cluster.leader(topic);
+    assert_eq!(cluster.delete_records(leader, "t", 2), (ErrorCode::None, 2));
     cluster.store.set_fault(FaultMode::Unavailable);
-    cluster.remove_replica_files(leader);
+    let active = Path::new("/data/t-0/00000000000000000012.log");
+    cluster.restart_changed(&[leader], |_, disk| disk.remove_file(active).expect("it exists"));
     cluster.run(30_000);
     assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
+    let status = cluster.members[&leader].node.as_ref().expect("alive").status().broker.and_then(|of| of.tiering);
+    assert!(status.expect("it has a store").problems.contains(&("leaderless", 1)));
     cluster.store.set_fault(FaultMode::None);
     cluster.run(3_000);
     cluster.write_numbers(topic, 12..14);
-    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+    assert_eq!(cluster.consume(topic, 0), numbers(2..14));
 }
 
 #[test]
@@ -537,4 +541,35 @@ fn a_topic_that_is_adopted_without_its_settings_keeps_the_remote_head() {
     cluster.set("remote.storage.enable", "true");
     adopt(&mut cluster, "__remote_log_metadata", index, 3);
     assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+}
+
+#[test]
+fn a_sole_replica_without_a_log_repeats_no_offset_whose_objects_are_missing() {
+    let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
+    let objects: Vec<_> = cluster.store.keys().into_iter().map(|key| (cluster.store.remove(&key), key)).collect();
+    cluster.remove_replica_files(cluster.leader(topic));
+    cluster.run(30_000);
+    cluster.write_numbers(topic, 12..14);
+    objects.into_iter().for_each(|(bytes, key)| cluster.store.insert(&key, bytes.expect("it was listed")));
+    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+}
+
+#[test]
+fn a_copy_with_a_wrong_index_of_aborts_is_replaced_before_the_local_segment_goes() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    let mut producer = cluster.init("p", 600_000);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..16);
+    cluster.write("p", &mut producer, topic, "x");
+    assert_eq!(cluster.end("p", &mut producer, false), ErrorCode::None);
+    cluster.run(500);
+    cluster.write_numbers(topic, 18..26);
+    cluster.run(2_000);
+    let indexes = cluster.remote_log(16).replace(".log", ".indexes");
+    let producer_id = cluster.store.object(&indexes).expect("it exists").len() - 25;
+    cluster.store.flip_bits(&indexes, producer_id, 1);
+    cluster.set("local.retention.bytes", "1");
+    cluster.run(5_000);
+    assert!(cluster.local_segments(cluster.leader(topic))[0] > 17);
+    assert_eq!(cluster.consume(topic, 1), [numbers(0..16), numbers(18..26)].concat());
 }

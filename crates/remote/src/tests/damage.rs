@@ -8,7 +8,8 @@ use crate::{Depth, ObjectInfo, ObjectStore};
 
 #[test]
 fn a_flipped_bit_in_the_log_never_changes_or_hides_a_record() {
-    let sample = Sample::new(4, 2);
+    let mut sample = Sample::new(4, 2);
+    sample.source.txn_index.clear();
     let (key, headers) = (sample.key(Object::Log), sample.headers());
     for format in formats(150) {
         let (memory, store) = sample.upload(&format, 0);

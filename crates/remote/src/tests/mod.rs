@@ -118,7 +118,7 @@ impl Sample {
             max_timestamp: latest.0,
             offset_index,
             time_index,
-            snapshot: b"snapshot".to_vec(),
+            snapshot: snapshot(),
             epochs: storage::checkpoint::format_lines(lines).into_bytes(),
             txn_index: aborted.encode(),
         };
@@ -186,4 +186,8 @@ impl Sample {
             }
         }
     }
+}
+
+fn snapshot() -> Vec<u8> {
+    storage::ProducerStates::default().snapshot("".as_ref()).1
 }

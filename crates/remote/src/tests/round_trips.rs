@@ -16,9 +16,11 @@ fn every_format_returns_what_was_uploaded() {
         }
         assert_eq!(store.read(segment, Offset(1004), Offset(1009), u32::MAX).unwrap().1, sample.headers()[1..3]);
         assert_eq!(store.read(segment, Offset(1004), Offset(1005), u32::MAX).unwrap().1, []);
-        assert_eq!(store.end_state(segment).unwrap(), (segment.epochs.clone(), b"snapshot".to_vec()));
+        assert_eq!(store.end_state(segment).unwrap(), (segment.epochs.clone(), snapshot()));
         assert_eq!(store.aborted(segment).unwrap()[..], [AbortedTxn::decode(&sample.source.txn_index).unwrap()]);
-        assert_eq!([Depth::Objects, Depth::Batches].map(|depth| store.verify(segment, depth)), [Ok(()), Ok(())]);
+        // No marker matches the sample's aborted transaction.
+        let verdicts = [Depth::Objects, Depth::Batches].map(|depth| store.verify(segment, depth).map_err(|e| e.kind));
+        assert_eq!(verdicts, [Ok(()), Err(ErrorKind::Damaged)]);
     }
 }
 

@@ -264,12 +264,22 @@ impl RemoteLogs {
 
     /// Returns an object or an entry of the metadata that has to go. `starts` has the log start of each tiered partition, or `None` if
     /// the partition may keep segments of another history.
-    pub fn find_leftover(&self, store: &MemoryStore, starts: &[(&PartitionStatus, Option<i64>)]) -> Option<String> {
+    pub fn find_leftover(
+        &self,
+        store: &MemoryStore,
+        forgotten: &BTreeSet<Uuid>,
+        starts: &[(&PartitionStatus, Option<i64>)],
+    ) -> Option<String> {
         let starts: BTreeMap<String, Option<i64>> =
             starts.iter().map(|(of, start)| (folder(&of.topic, of.topic_id, of.partition), *start)).collect();
         for (key, state) in self.listed.values() {
             let is_used = |start: &Option<i64>| self.stored.get(key).is_some_and(|of| Some(of.offsets.end) > *start);
-            if *state != SegmentState::CopyFinished || !starts.get(folder_of(key)).is_some_and(is_used) {
+            let may_stay = match state {
+                SegmentState::CopyFinished => starts.get(folder_of(key)).is_some_and(is_used),
+                SegmentState::CopyStarted => starts.get(folder_of(key)) == Some(&None),
+                _ => false,
+            };
+            if !may_stay {
                 let (end, start) = (self.stored.get(key).map(|of| of.offsets.end), starts.get(folder_of(key)));
                 return Some(format!(
                     "{key} is still listed as {state:?}; it ends at {end:?}, and the log starts at {start:?}"
@@ -277,7 +287,8 @@ impl RemoteLogs {
             }
         }
         let listed: BTreeSet<&str> = self.listed.values().map(|(key, _)| key.as_str()).collect();
-        let orphan = store.keys().into_iter().find(|key| !listed.contains(segment_of(key)));
+        let is_forgotten = |key: &str| forgotten.iter().any(|id| segment_of(key).ends_with(&id.to_string()));
+        let orphan = store.keys().into_iter().find(|key| !listed.contains(segment_of(key)) && !is_forgotten(key));
         orphan.map(|key| format!("the store keeps {key}, which {METADATA_TOPIC} does not list"))
     }
 }

@@ -215,5 +215,6 @@ fn find_due_work(world: &World, scenario: Scenario) -> Option<String> {
         let may_diverge = of.topic == ARCHIVE && scenario.removal == Removal::UncleanElection;
         starts.push((of, if expires { Some(i64::MAX) } else { Some(leader.log_start).filter(|_| !may_diverge) }));
     }
-    world.checkers.remote_logs.find_leftover(&world.store.as_ref()?.objects, &starts)
+    let store = world.store.as_ref()?;
+    world.checkers.remote_logs.find_leftover(&store.objects, &store.forgotten_uploads, &starts)
 }

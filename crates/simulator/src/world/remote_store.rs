@@ -1,9 +1,10 @@
 //! The cluster's object store. A job takes a seeded time, and has its effect at a seeded moment within that time.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use broker::{Job, Output, WorkId};
+use protocol::wire::Uuid;
 use remote::mem::{FaultMode, MemoryStore};
 use remote::{Format, SegmentStore};
 
@@ -33,6 +34,11 @@ pub struct RemoteStore {
     pub latency_ms: (i64, i64),
     /// The size of each node's cache.
     pub cache_bytes: usize,
+    /// Each of these uploads has come after its segment's deletion, and its node has died since. Nobody knows its objects.
+    pub forgotten_uploads: BTreeSet<Uuid>,
+    /// The node of each upload that has come after its segment's deletion.
+    late_uploads: BTreeMap<Uuid, i32>,
+    deleted: BTreeSet<Uuid>,
     jobs: BTreeMap<u64, PendingJob>,
     next_job: u64,
     next_check_ms: i64,
@@ -53,7 +59,18 @@ impl RemoteStore {
         self.jobs.values().find(is_uploading).map(|job| job.node)
     }
 
-    fn run(&self, job: Job, fault: FaultMode, seed: u64) -> Output {
+    fn run(&mut self, node: i32, job: Job, fault: FaultMode, seed: u64) -> Output {
+        if let Job::Remote(_, job) = &job {
+            match &**job {
+                tiering::Job::Upload(of, _) if self.deleted.contains(&of.id) => {
+                    _ = self.late_uploads.insert(of.id, node)
+                }
+                tiering::Job::Delete(all) | tiering::Job::DeleteAll(all, ..) => {
+                    self.deleted.extend(all.iter().map(|of| of.id))
+                }
+                _ => {}
+            }
+        }
         let reseeded = match fault {
             FaultMode::Flaky { percent, .. } => FaultMode::Flaky { seed, percent },
             fault => fault,
@@ -96,7 +113,7 @@ impl World {
             stage if self.hosts[&node].is_paused => (stage, RETRY_MS),
             Stage::Waiting(job, rest_ms) => {
                 what = describe(&job);
-                (Stage::Finished(store.run(job, store.fault, self.rng.u64(..))), rest_ms)
+                (Stage::Finished(store.run(node, job, store.fault, self.rng.u64(..))), rest_ms)
             }
             Stage::Finished(output) => {
                 self.trace.event(now.mono_ms, "~remote job done", &[node as u8]);
@@ -121,9 +138,10 @@ impl World {
                 && self.rng.bool()
             {
                 notes.push(describe(&job));
-                store.run(job, FaultMode::Flaky { seed: 0, percent: DYING_PERCENT }, self.rng.u64(..));
+                store.run(node, job, FaultMode::Flaky { seed: 0, percent: DYING_PERCENT }, self.rng.u64(..));
             }
         }
+        store.forgotten_uploads.extend(store.late_uploads.extract_if(.., |_, of| *of == node).map(|(id, _)| id));
         notes
             .iter()
             .filter(|what| !what.is_empty())
