@@ -13,7 +13,7 @@ use coordinator::OFFSETS_TOPIC;
 use coordinator::share_state::SHARE_STATE_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
 use metadata::MetadataImage;
-use metadata::config::NodeConfig;
+use metadata::config::{NodeConfig, TopicConfig};
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
@@ -194,14 +194,15 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
         }
         tiering::METADATA_TOPIC if config.remote_log_storage_system_enable => {
             let topic = config.remote_metadata_topic();
-            let configs = vec![
+            let mut configs = vec![
                 ("cleanup.policy", "delete".to_owned()),
                 ("min.insync.replicas", topic.min_isr.to_string()),
                 ("remote.storage.enable", "false".to_owned()),
-                // DIFFERS: Kafka lets the brokers' `log.retention.bytes` delete the index of the store.
-                ("retention.bytes", "-1".to_owned()),
                 ("retention.ms", topic.retention_ms.to_string()),
             ];
+            // DIFFERS: Kafka lets the brokers' `log.retention.bytes` delete the index of the store.
+            let has_limit = TopicConfig::resolve(None, Default::default(), config).retention_bytes >= 0;
+            configs.extend(has_limit.then(|| ("retention.bytes", "-1".to_owned())));
             (topic.partitions, topic.replication_factor, configs)
         }
         _ => (

@@ -162,7 +162,7 @@ impl Partition {
 
     /// Whether remote storage may have offsets that no replica has. A rebuild must not give those up.
     pub fn awaits_remote_repair(&self) -> bool {
-        let lost = self.log.first_lost_offsets().filter(|_| self.log.config().is_tiered);
+        let lost = self.log.first_lost_offsets().filter(|_| self.log.config().uses_remote_storage());
         lost.is_some_and(|lost| self.copied_end.is_none_or(|end| lost.start < end))
     }
 
@@ -177,8 +177,7 @@ impl Partition {
     }
 
     fn must_ask_remote_storage(&self) -> bool {
-        let config = self.log.config();
-        (config.is_tiered && config.may_be_tiered && self.state.leader == Some(self.local))
+        (self.log.config().uses_remote_storage() && self.state.leader == Some(self.local))
             && (self.log.size_bytes() == 0
                 && self.log.remote_head().is_empty()
                 && self.state.leader_epoch > self.blank_epoch)

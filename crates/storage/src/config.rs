@@ -40,7 +40,7 @@ pub struct LogConfig {
     pub is_tiered: bool,
     /// `remote.log.delete.on.disable`
     pub may_drop_remote_head: bool,
-    /// The broker has tiered storage. Recovery does not know the topic's settings yet.
+    /// The broker has tiered storage, and would use it for this log. Recovery does not know the topic's settings yet.
     pub may_be_tiered: bool,
 }
 
@@ -73,6 +73,11 @@ impl Default for LogConfig {
 }
 
 impl LogConfig {
+    /// A log that only keeps its remote head is tiered, but the broker does not read its remote metadata.
+    pub fn uses_remote_storage(&self) -> bool {
+        self.is_tiered && self.may_be_tiered
+    }
+
     /// `retention.bytes`, if it applies.
     pub(crate) fn size_limit(&self) -> Option<u64> {
         u64::try_from(self.retention_bytes).ok().filter(|_| self.delete)

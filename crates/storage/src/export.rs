@@ -16,7 +16,7 @@ use crate::index::{IndexEntry, Position, Stamp};
 use crate::scan::Scanner;
 use crate::scrub::has_listed_epoch;
 use crate::segment::file_name;
-use crate::{AbortedTxn, EpochEntry, Log, ProducerStates, txn_index};
+use crate::{AbortedTxn, EpochEntry, LocalMarkers, Log, ProducerStates, txn_index};
 
 /// The index of a remote segment has an entry for at least this many bytes, so a large segment needs 2 MiB of them.
 const INDEX_INTERVAL_BYTES_MIN: u32 = 4096;
@@ -56,6 +56,8 @@ pub struct SegmentExport {
     /// This stands in for the timestamp of records that have none.
     pub(crate) modified_ms: i64,
     pub(crate) may_have_gaps: bool,
+    /// The cleaner may have removed a transaction, with its marker, that an old snapshot lists as open.
+    pub(crate) later_markers: Option<LocalMarkers>,
 }
 
 #[derive(Default)]
@@ -133,6 +135,11 @@ impl SegmentExport {
             aborts.extend(aborted.iter().filter(|txn| txn.first_offset < txn.last_offset).flat_map(AbortedTxn::encode));
         })?;
         indexes.add_latest(base);
+        if let Some(markers) = &self.later_markers {
+            for id in markers.without_marker(producers.open_transactions().map(|(_, id, _)| id).collect())? {
+                producers.end_without_marker(id, |_| true);
+            }
+        }
         producers.end_offset = offsets.end;
         let lines = self.epochs.iter().map(|entry| format!("{} {}", entry.epoch, entry.start_offset));
         Ok(ExportedSegment {

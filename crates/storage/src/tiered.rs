@@ -75,7 +75,8 @@ impl Log {
         if keeps_head {
             tracing::error!(dir = %self.dir.display(), "the log has records in remote storage, but its topic is not tiered, so they cannot be read. Set remote.storage.enable=true, or remote.log.delete.on.disable=true to delete them");
         }
-        self.config = LogConfig { is_tiered: config.is_tiered || keeps_head, ..config };
+        let (is_tiered, may_be_tiered) = (config.is_tiered || keeps_head, config.may_be_tiered && !keeps_head);
+        self.config = LogConfig { is_tiered, may_be_tiered, ..config };
         if has_head && !self.config.is_tiered {
             self.set_requested_start(self.log_start);
             // A disk that cannot take this change reports that with its next write.
@@ -192,6 +193,7 @@ impl Log {
             self.segments.get(&base).filter(|_| base < self.first_unsealed() && self.stale_offsets().is_none())?;
         let (end, epochs) = (self.segment_end(base), self.epochs.entries());
         let segments = self.segments.range(..=base).map(|(of, segment)| (*of..self.segment_end(*of), segment.size));
+        let may_have_gaps = self.may_be_compacted() || self.has_copied_gap;
         Some(Box::new(SegmentExport {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -199,7 +201,8 @@ impl Log {
             epochs: epochs[..epochs.partition_point(|entry| entry.start_offset < end)].to_vec(),
             index_interval_bytes: self.config.index_interval_bytes,
             modified_ms: segment.modified_ms,
-            may_have_gaps: self.may_be_compacted() || self.has_copied_gap,
+            may_have_gaps,
+            later_markers: may_have_gaps.then(|| LocalMarkers::new(self.disk.clone(), self.abort_search(end), end)),
         }))
     }
 

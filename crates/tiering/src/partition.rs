@@ -69,6 +69,8 @@ pub struct Context<'a> {
     pub may_roll: bool,
     pub custom_bytes_max: usize,
     pub retry: RetryPolicy,
+    /// The time for which a leader waits for another broker's copy to finish, or for missing objects to come back.
+    pub grace_ms: i64,
     pub planted: PlantedFaults,
     pub rng: &'a mut fastrand::Rng,
 }
@@ -345,9 +347,12 @@ impl TieredPartition {
             .catalog()
             .segments(CopyFinished)
             .filter(|segment| !used.contains(&segment.id) && may_go(segment));
-        // An earlier leader may still finish its copy, so that goes only once another one has the same records.
-        let is_replaced =
-            |segment: &RemoteSegment| coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end;
+        // An earlier leader may still finish its copy, so that goes only once another one has the same records. Kafka reads the copy
+        // that has finished last, and has a gap if the deletion crosses that record.
+        let is_replaced = |segment: &RemoteSegment| {
+            coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end
+                && segment.copied_ms.saturating_add(cx.grace_ms) <= cx.now.wall_ms
+        };
         let abandoned =
             self.remote.catalog().segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
         let mut unused: Vec<_> = finished.chain(abandoned).cloned().collect();
@@ -503,6 +508,8 @@ impl TieredPartition {
 
     /// Takes the result of a [`Step::Run`], and returns the steps that follow from it.
     pub fn on_job_done(&mut self, result: JobResult, duty: &Duty<'_>, cx: &mut Context<'_>) -> Vec<Step> {
+        let has_waited =
+            self.troubles.iter().any(|(task, of)| task == Task::Verify && cx.now.mono_ms - of.since_ms >= cx.grace_ms);
         match (std::mem::take(&mut self.activity), result) {
             (Activity::Exporting(segment), JobResult::Export { result, lacks_snapshot }) => {
                 return self.on_exported(segment, result, lacks_snapshot, duty, cx);
@@ -522,7 +529,7 @@ impl TieredPartition {
                 }
                 self.fail(Task::Verify, error, cx);
             }
-            (Activity::Resuming(_), JobResult::State(Err(error))) if !is_loss(&error) => {
+            (Activity::Resuming(_), JobResult::State(Err(error))) if !(is_loss(&error) && has_waited) => {
                 self.fail(Task::Verify, error, cx)
             }
             (Activity::Resuming(segment), JobResult::State(result)) => {

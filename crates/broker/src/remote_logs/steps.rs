@@ -19,6 +19,8 @@ use crate::rate::{Rate, Window};
 use crate::replicas::Replicas;
 use crate::world::World;
 
+/// These task intervals are ten minutes by default.
+const GRACE_INTERVALS: i64 = 20;
 /// One turn visits this many partitions.
 const VISITS_MAX: usize = 32;
 /// A visit ends after this many steps, and the partition queues up again.
@@ -222,6 +224,7 @@ impl Steps {
                 backoff_max_ms: config.remote_log_manager_task_retry_backoff_max_ms,
                 jitter: config.remote_log_manager_task_retry_jitter,
             },
+            grace_ms: config.remote_log_manager_task_interval_ms.saturating_mul(GRACE_INTERVALS),
             planted: self.planted,
             rng: &mut self.rng,
         }

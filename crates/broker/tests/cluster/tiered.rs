@@ -573,3 +573,19 @@ fn a_copy_with_a_wrong_index_of_aborts_is_replaced_before_the_local_segment_goes
     assert!(cluster.local_segments(cluster.leader(topic))[0] > 17);
     assert_eq!(cluster.consume(topic, 1), [numbers(0..16), numbers(18..26)].concat());
 }
+
+#[test]
+fn a_replica_that_has_missed_the_disabling_leads() {
+    let (mut cluster, topic) = tiered(2, &[("remote.log.delete.on.disable", "true")]);
+    let late = cluster.leader(topic);
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 14);
+    cluster.kill(late);
+    cluster.run(12_000);
+    cluster.set("remote.storage.enable", "false");
+    cluster.run(2_000);
+    cluster.set("remote.log.delete.on.disable", "false");
+    cluster.start(late);
+    cluster.make_leader(topic, late);
+    cluster.write_numbers(topic, 14..15);
+}

@@ -147,6 +147,17 @@ impl LocalMarkers {
         LocalMarkers { disk, markers: search.markers, local_start }
     }
 
+    /// Returns those of the producers that certainly have no marker up to the log end.
+    pub(crate) fn without_marker(&self, producers: BTreeSet<i64>) -> io::Result<Vec<i64>> {
+        let findings = match self.markers.place_of(&*self.disk, self.local_start)? {
+            Some(start) => self.markers.run(&*self.disk, start, producers)?,
+            None if self.markers.sources.is_empty() => return Ok(Vec::from_iter(producers)),
+            None => return Ok(Vec::new()),
+        };
+        let lacks_marker = |finding: &Finding| finding.marker.is_none() && finding.holes.is_empty();
+        Ok(findings.iter().filter(|(_, finding)| lacks_marker(finding)).map(|(id, _)| *id).collect())
+    }
+
     /// `open` has the first offset of each producer's transaction. Returns the aborted ones, or `None` if an outcome is unknown.
     pub fn aborted(&self, open: &BTreeMap<i64, Offset>) -> io::Result<Option<Vec<AbortedTxn>>> {
         let Some(start) = self.markers.place_of(&*self.disk, self.local_start)? else { return Ok(None) };

@@ -305,7 +305,7 @@ impl Replicas {
         let throttled = ThrottleState::of(world.image, world.config, &topic, key.partition);
         let Some(replica) = self.table.get_mut(key) else { return };
         replica.configure(config, log_config, partition_settings, throttled);
-        if replica.partition.is_leader_pending() && !replica.partition.log().config().is_tiered {
+        if replica.partition.is_leader_pending() && !replica.partition.log().config().uses_remote_storage() {
             self.begin_leading(key, None, world);
         }
         self.purgatory.touch(key);
