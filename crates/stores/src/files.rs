@@ -3,6 +3,7 @@
 //! Only the mount's options limit the time of a call.
 
 use std::fs::{self, File};
+use std::hash::{DefaultHasher, Hash, Hasher};
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -114,6 +115,18 @@ impl FileStore {
         Ok(())
     }
 
+    /// Removes what a writer of these keys has left, or is still writing.
+    fn abort_uploads(&self, keys: &[String]) -> io::Result<()> {
+        let uploads = self.root.join(UPLOADS);
+        let prefixes: Vec<String> = keys.iter().map(|key| upload_prefix(key)).collect();
+        for entry in fs::read_dir(&uploads)?.flatten() {
+            if prefixes.iter().any(|prefix| entry.file_name().to_string_lossy().starts_with(prefix)) {
+                fs::remove_file(entry.path())?;
+            }
+        }
+        fs::remove_dir(uploads)
+    }
+
     /// Adds the objects of one folder to `objects`, and its subfolders to `pending`.
     fn list_folder(
         &self,
@@ -140,6 +153,13 @@ impl FileStore {
     }
 }
 
+/// The names of a key's unfinished files begin with this. If another release has another hash, they go by their age.
+fn upload_prefix(key: &str) -> String {
+    let mut hasher = DefaultHasher::new();
+    key.hash(&mut hasher);
+    format!("{:016x}-", hasher.finish())
+}
+
 fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -149,7 +169,7 @@ impl ObjectStore for FileStore {
     fn put(&self, key: &str, source: &mut dyn Read) -> Result<(), StoreError> {
         let path = self.path(key)?;
         let uploads = self.root.join(UPLOADS);
-        let temporary = uploads.join(format!("{:032x}", u128::from_le_bytes(random()?)));
+        let temporary = uploads.join(format!("{}{:032x}", upload_prefix(key), u128::from_le_bytes(random()?)));
         let result = self.write(&path, &temporary, source);
         if result.is_err() {
             drop(fs::remove_file(&temporary));
@@ -175,6 +195,7 @@ impl ObjectStore for FileStore {
     }
 
     fn delete(&self, keys: &[String]) -> Result<(), StoreError> {
+        drop(self.abort_uploads(keys));
         for (index, key) in keys.iter().enumerate() {
             let path = self.path(key)?;
             match fs::remove_file(&path) {

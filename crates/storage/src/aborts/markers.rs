@@ -19,7 +19,7 @@ use crate::scrub::{Boundary, RangeId};
 use crate::writes::SegmentFile;
 
 /// One read scans at most this far, so that it does not keep a worker from other partitions.
-const SCAN_BYTES_MAX: u64 = 256 << 20;
+pub(super) const SCAN_BYTES_MAX: u64 = 256 << 20;
 /// A shorter scan is repeated instead of kept.
 const WINDOW_BYTES_MIN: u64 = 64 << 10;
 const WINDOWS_MAX: usize = 4;

@@ -21,7 +21,7 @@ use crate::log::StorageError;
 use crate::producers::{ProducerEntry, ProducerStates};
 use crate::scrub::Boundary;
 use crate::txn_index::{self, AbortedTxn};
-use markers::{Finding, Marker, MarkerCache, MarkerSearch, Source};
+use markers::{Finding, Marker, MarkerCache, MarkerSearch, SCAN_BYTES_MAX, Source};
 
 /// A log remembers this many ranges that nobody can repair, which is as many as the scrub tracks.
 const UNREPAIRABLE_MAX: usize = 1024;
@@ -148,14 +148,19 @@ impl LocalMarkers {
     }
 
     /// Returns those of the producers that certainly have no marker up to the log end.
-    pub(crate) fn without_marker(&self, producers: BTreeSet<i64>) -> io::Result<Vec<i64>> {
-        let findings = match self.markers.place_of(&*self.disk, self.local_start)? {
-            Some(start) => self.markers.run(&*self.disk, start, producers)?,
-            None if self.markers.sources.is_empty() => return Ok(Vec::from_iter(producers)),
-            None => return Ok(Vec::new()),
+    pub(crate) fn without_marker(&self, mut producers: BTreeSet<i64>) -> io::Result<Vec<i64>> {
+        let Some(start) = self.markers.place_of(&*self.disk, self.local_start)? else {
+            return Ok(Vec::from_iter(producers.into_iter().filter(|_| self.markers.sources.is_empty())));
         };
-        let lacks_marker = |finding: &Finding| finding.marker.is_none() && finding.holes.is_empty();
-        Ok(findings.iter().filter(|(_, finding)| lacks_marker(finding)).map(|(id, _)| *id).collect())
+        let mut found = Vec::new();
+        // Each search continues the one before, and has a limit in bytes.
+        for _ in 0..=self.markers.sources.iter().map(|source| source.end.at).sum::<u64>() / SCAN_BYTES_MAX + 1 {
+            for (id, finding) in self.markers.run(&*self.disk, start, producers.clone())? {
+                producers.remove(&id);
+                found.extend((finding.marker.is_none() && finding.holes.is_empty()).then_some(id));
+            }
+        }
+        Ok(found)
     }
 
     /// `open` has the first offset of each producer's transaction. Returns the aborted ones, or `None` if an outcome is unknown.

@@ -54,3 +54,19 @@ fn only_the_uploads_of_dead_brokers_are_removed() {
     store.put("a", &mut &b"x"[..]).unwrap();
     assert!(!fs::exists(dead).unwrap() && fs::exists(running).unwrap());
 }
+
+#[test]
+fn a_deletion_removes_the_unfinished_file_of_its_key() {
+    struct Deleter<'a>(&'a dyn remote::ObjectStore, &'a str);
+    impl std::io::Read for Deleter<'_> {
+        fn read(&mut self, _: &mut [u8]) -> std::io::Result<usize> {
+            self.0.delete(&[self.1.to_owned()]).unwrap();
+            Ok(0)
+        }
+    }
+    let dir = Scratch::new("aborted");
+    let store = connect(&format!("file:{}", dir.0.display()), "");
+    assert!(store.put("a", &mut Deleter(&*store, "b")).is_ok());
+    assert!(store.put("c", &mut Deleter(&*store, "c")).is_err());
+    assert_eq!(fs::read_dir(&dir.0).unwrap().count(), 1);
+}
