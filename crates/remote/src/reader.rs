@@ -20,7 +20,7 @@ const CURSORS_MAX: usize = 32;
 /// A read allocates at most this much before it has seen the batches.
 const RESERVED_BYTES_MAX: u64 = 16 << 20;
 
-/// What the cache keeps as [`Part::Manifest`].
+/// The cached value of [`Part::Manifest`].
 struct OpenSegment {
     objects: SegmentObjects,
     /// The ends of the latest reads. A sequential reader continues there, so it needs neither the offset index nor the

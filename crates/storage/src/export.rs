@@ -36,7 +36,7 @@ pub struct ExportedSegment {
     pub txn_index: Vec<u8>,
 }
 
-/// What the remote segments say about the transactions before an exported segment's new records. A local log that has lost its snapshots
+/// The remote segments' transaction state before an exported segment's new records. A local log that has lost its snapshots
 /// does not know those that began in its remote head.
 pub struct EarlierTransactions {
     /// The producers where the remote segments end.

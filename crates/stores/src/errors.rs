@@ -31,7 +31,7 @@ pub fn classify(error: &object_store::Error) -> StoreError {
             Some(status) => of_response(status.as_u16(), failed.body().unwrap_or_default()),
             None => StoreError::new(ErrorKind::Unavailable, INVALID_REQUEST),
         },
-        // What remains are unreadable responses, and the errors for single objects of a deletion.
+        // The remaining errors are unreadable responses, and failures of single objects in a deletion.
         None => {
             let text = printable(&error.to_string());
             let is_denied = ["AccessDenied", "Authorization"].iter().any(|code| text.contains(code));

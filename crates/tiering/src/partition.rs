@@ -1,6 +1,6 @@
 //! The state machine of one tiered partition on one broker.
 //!
-//! It runs one job or one write of metadata at a time, and decides each step anew from the catalog and the log. A successor therefore
+//! It runs one job or one write of metadata at a time, and derives each step from the catalog and the log. A successor therefore
 //! finishes whatever a dead leader has begun.
 
 use std::collections::{BTreeMap, BTreeSet};
@@ -45,7 +45,7 @@ pub struct Replica<'a> {
     pub policy: Policy,
 }
 
-/// What this broker has to do for the partition.
+/// This broker's role for the partition.
 pub enum Duty<'a> {
     Replica(Replica<'a>),
     /// The topic has left tiered storage, and this broker leads the partition (KIP-950).

@@ -28,7 +28,7 @@ const QUOTA_SAMPLES: usize = 7;
 /// A response has at most this many conditions.
 const CONDITIONS_MAX: usize = 1_000;
 
-/// What the last visit of a partition has found.
+/// A partition's state at its last visit.
 #[derive(Default)]
 pub(super) struct Observation {
     /// It is `None` without a tiered replica, and while the catalog is not loaded.

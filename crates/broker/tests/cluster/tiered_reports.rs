@@ -1,4 +1,4 @@
-//! What `zwirn why` and the metrics say about tiered storage.
+//! Tests the reports on tiered storage in `zwirn why` and the metrics.
 
 use broker::TieringStatus;
 use chronicle::Subject;

@@ -131,7 +131,7 @@ pub struct CheckInput<'a> {
     pub settings: NodeSettings<'a>,
 }
 
-/// What a check knows about the node's server.properties.
+/// The check's view of the node's server.properties.
 #[derive(Clone, Copy)]
 pub enum NodeSettings<'a> {
     Unknown,
