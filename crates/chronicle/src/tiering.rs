@@ -14,7 +14,11 @@ pub enum Cause {
     Leaderless,
     /// No segment holds some offsets of the remote head.
     Missing,
+    /// The broker's store has none of a sample of the partition's segments.
+    WrongStore,
     Unreadable,
+    /// The replica has a remote head, but its topic has lost `remote.storage.enable`.
+    Untiered,
     /// The broker has a replica of a tiered topic, but no tiered storage.
     NoStore,
     Denied,
@@ -42,10 +46,12 @@ pub const RESTORE: i32 = 16;
 
 impl Cause {
     /// Events and the labels of metrics have these names.
-    pub const ALL: [(Cause, &str); 16] = [
+    pub const ALL: [(Cause, &str); 18] = [
         (Cause::Leaderless, "leaderless"),
         (Cause::Missing, "missing"),
+        (Cause::WrongStore, "wrong-store"),
         (Cause::Unreadable, "unreadable"),
+        (Cause::Untiered, "untiered"),
         (Cause::NoStore, "no-store"),
         (Cause::Denied, "denied"),
         (Cause::Full, "full"),
@@ -75,6 +81,8 @@ impl Cause {
         match self {
             Cause::Missing => format!("broker {node} finds no remote segment for some offsets"),
             Cause::Unreadable => format!("broker {node} cannot read some remote segments"),
+            Cause::WrongStore => format!("the remote store of broker {node} lacks the listed segments"),
+            Cause::Untiered => format!("broker {node} has remote records of topics that are not tiered"),
             Cause::NoStore => format!("broker {node} has replicas of tiered topics, but no tiered storage"),
             Cause::Denied => format!("the remote store refuses broker {node} access"),
             Cause::Full => format!("the remote store of broker {node} is full"),
@@ -157,6 +165,14 @@ impl Problem {
                 "broker {node} cannot read remote records of {names}, and consumers wait there: {error}. Check that all brokers \
                  name the same store, and whether a replica still has the records. If the objects are lost or damaged, restore them \
                  in the store, or give the records up with `zwirn delete-records`."
+            ),
+            Cause::WrongStore => format!(
+                "{headline} of {names}, so {effects} have waited for {time}: {error}. Give it the bucket and the prefix to which \
+                 they were copied. If the objects are lost, restore them, or give the remote records up with `zwirn delete-records`."
+            ),
+            Cause::Untiered => format!(
+                "consumers cannot read the remote records of {names} on broker {node}, because the topic is not tiered. Set \
+                 remote.storage.enable=true, or remote.log.delete.on.disable=true to delete them."
             ),
             Cause::NoStore => format!(
                 "broker {node} has no tiered storage, but it has replicas of {names} with remote.storage.enable=true. It copies \

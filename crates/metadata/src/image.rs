@@ -337,6 +337,16 @@ impl MetadataImage {
         self.configs.get(&ConfigResource::topic(name))
     }
 
+    /// Whether a topic has `remote.storage.enable=true`, which it cannot inherit.
+    pub fn is_tiered(&self, topic: &str) -> bool {
+        self.is_enabled(topic, "remote.storage.enable")
+    }
+
+    /// Whether a topic's own settings have a boolean key with the value true.
+    pub fn is_enabled(&self, topic: &str, key: &str) -> bool {
+        self.config(&ConfigResource::topic(topic), key).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
+    }
+
     pub fn partition_count(&self) -> usize {
         self.topics.values().map(|t| t.partitions.len()).sum()
     }

@@ -59,6 +59,10 @@ impl ObjectStore for CountingStore {
         result
     }
 
+    fn range_bytes(&self) -> u64 {
+        self.store.range_bytes()
+    }
+
     fn delete(&self, keys: &[String]) -> Result<(), StoreError> {
         let result = self.store.delete(keys);
         self.count(&result, |counts| counts.deletes += 1);

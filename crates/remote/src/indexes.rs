@@ -1,7 +1,7 @@
 //! Parses the side files in a segment's `.indexes` object.
 
 use protocol::{LeaderEpoch, Offset};
-use storage::{AbortedTxn, EpochEntry};
+use storage::{AbortedTxn, EpochEntry, ProducerStates};
 
 use crate::{RemoteSegment, StoreError};
 
@@ -71,7 +71,11 @@ fn last_entries<const LEN: usize, T>(
     entries[..count].iter().rev().take(CANDIDATES_MAX).map(decode).filter(is_before)
 }
 
-pub(crate) fn parse_aborted(index: &[u8], segment: &RemoteSegment) -> Result<Vec<AbortedTxn>, StoreError> {
+pub(crate) fn parse_aborted(
+    index: &[u8],
+    segment: &RemoteSegment,
+    snapshot: impl FnOnce() -> Result<Vec<u8>, StoreError>,
+) -> Result<Vec<AbortedTxn>, StoreError> {
     let (entries, rest) = index.as_chunks::<TXN_ENTRY_LEN>();
     if !rest.is_empty() {
         return Err(StoreError::damaged("the transaction index ends within an entry"));
@@ -83,15 +87,25 @@ pub(crate) fn parse_aborted(index: &[u8], segment: &RemoteSegment) -> Result<Vec
     let parse = |(number, entry): (usize, &[u8; TXN_ENTRY_LEN])| {
         let txn = AbortedTxn::decode(entry).filter(|txn| {
             entry.starts_with(&[0, 0])
-                && (previous..segment.end).contains(&txn.last_offset)
-                && (Offset::ZERO..=txn.last_offset).contains(&txn.first_offset)
+                && txn.last_offset >= previous
+                && (Offset::ZERO..=txn.last_offset.min(segment.end - 1)).contains(&txn.first_offset)
         });
         let txn =
             txn.ok_or_else(|| StoreError::damaged(format!("entry {number} of the transaction index is invalid")))?;
         previous = txn.last_offset;
         Ok(txn)
     };
-    entries.iter().enumerate().map(parse).collect()
+    let txns: Vec<AbortedTxn> = entries.iter().enumerate().map(parse).collect::<Result<_, _>>()?;
+    // The snapshot has a checksum, and confirms the transactions that outlast the segment.
+    let outlasting = &txns[txns.partition_point(|txn| txn.last_offset < segment.end)..];
+    if !outlasting.is_empty() {
+        let producers = ProducerStates::parse_snapshot(&snapshot()?, segment.end).unwrap_or_default();
+        let began = |id| producers.entries().get(&id).and_then(|entry| entry.current_txn_first_offset);
+        if outlasting.iter().any(|txn| began(txn.producer_id) != Some(txn.first_offset)) {
+            return Err(StoreError::damaged("the transaction index does not match the producer snapshot"));
+        }
+    }
+    Ok(txns)
 }
 
 /// Parses the text of a leader epoch checkpoint. Epochs and start offsets both increase strictly in the result.

@@ -64,6 +64,10 @@ pub trait ObjectStore: Send + Sync {
     fn put(&self, key: &str, source: &mut dyn Read) -> Result<(), StoreError>;
     /// Returns the bytes of a range that is not empty. They are fewer if the object ends earlier.
     fn get(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>, StoreError>;
+    /// The size of the ranges in which a long object is read best. Large requests to a cloud cost less CPU and less money for each byte.
+    fn range_bytes(&self) -> u64 {
+        8 << 20
+    }
     /// A missing object is not an error.
     fn delete(&self, keys: &[String]) -> Result<(), StoreError>;
     /// Returns up to `count_max` objects below a prefix that is empty or ends with a slash.

@@ -40,11 +40,6 @@ fn key(segment: &RemoteSegment, part: Part) -> CacheKey {
     CacheKey { partition: segment.key, segment: segment.id, part }
 }
 
-/// Drops all that the cache has of a segment.
-pub(crate) fn forget(cache: &Cache, segment: &RemoteSegment) {
-    cache.forget(|key| key.partition == segment.key && key.segment == segment.id);
-}
-
 impl<'a> SegmentReader<'a> {
     /// `open` runs if the cache lacks the manifest.
     pub fn new(
@@ -146,7 +141,9 @@ impl<'a> SegmentReader<'a> {
     pub fn aborted(&self) -> Result<Arc<[AbortedTxn]>, StoreError> {
         let load = || {
             let [index] = self.open.objects.indexes(self.store, [Index::Transactions])?;
-            let txns = indexes::parse_aborted(&index, self.segment).map_err(|e| e.about(self.name(Object::Indexes)))?;
+            let snapshot = || self.open.objects.indexes(self.store, [Index::Snapshot]).map(|[snapshot]| snapshot);
+            let txns = indexes::parse_aborted(&index, self.segment, snapshot)
+                .map_err(|e| e.about(self.name(Object::Indexes)))?;
             let bytes = size_of_val(&txns[..]);
             Ok((Arc::<[AbortedTxn]>::from(txns), bytes))
         };

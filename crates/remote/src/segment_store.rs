@@ -10,7 +10,7 @@ use crate::cache::Cache;
 use crate::counting::CountingStore;
 use crate::keys::{Object, ObjectKeys, partition_folder};
 use crate::objects::SegmentObjects;
-use crate::reader::{self, SegmentReader};
+use crate::reader::SegmentReader;
 use crate::{Depth, ErrorKind, KeyRing, ObjectStore, RemoteSegment, RequestCounts, StoreError, upload, verify};
 
 /// Readers fetch the log in blocks, whose size lets the cache hold this many within the limits below.
@@ -60,7 +60,8 @@ pub struct SegmentStore {
 impl SegmentStore {
     /// All caches together keep at most `cache_bytes`.
     pub fn new(store: Arc<dyn ObjectStore>, format: Format, cache_bytes: usize) -> SegmentStore {
-        let block_bytes = (cache_bytes as u64 / CACHED_BLOCKS).clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX);
+        let block_bytes =
+            (cache_bytes as u64 / CACHED_BLOCKS).min(store.range_bytes()).clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX);
         SegmentStore { store: CountingStore::new(store), format, cache: Cache::new(cache_bytes), block_bytes }
     }
 
@@ -72,6 +73,23 @@ impl SegmentStore {
         let objects = SegmentObjects::open(&self.store, keys, self.format.keys.as_deref(), segment)?;
         verify::verify_copy(&self.store, &objects, segment, source)?;
         objects.keys.custom_metadata(&self.format.custom_fields, remote_size)
+    }
+
+    /// Succeeds if the store has an object of any of these segments.
+    pub fn find_any(&self, segments: &[Arc<RemoteSegment>]) -> Result<(), StoreError> {
+        let mut result = Ok(());
+        for (segment, object) in segments.iter().flat_map(|of| [(of, Object::Manifest), (of, Object::Log)]) {
+            result = self.store.get(&ObjectKeys::of(&self.format.key_prefix, segment)?.key(object), 0..1).map(drop);
+            if !result.as_ref().is_err_and(|error| error.kind == ErrorKind::NotFound) {
+                break;
+            }
+        }
+        result
+    }
+
+    /// Drops all that the cache has of a segment.
+    pub fn forget(&self, segment: &RemoteSegment) {
+        self.cache.forget(|key| key.partition == segment.key && key.segment == segment.id);
     }
 
     /// Asks the store and not the caches.
@@ -97,6 +115,8 @@ impl SegmentStore {
                 result?;
             }
         }
+        // The buffer stays in a response's queue, which counts only its length.
+        bytes.shrink_to(2 * bytes.len());
         Ok((bytes, headers))
     }
 
@@ -108,7 +128,7 @@ impl SegmentStore {
         }
     }
 
-    /// The transactions whose abort markers are in the segment, in the order of the markers.
+    /// The aborted transactions that the segment lists, in the order of their markers. The last ones may outlast it.
     pub fn aborted(&self, segment: &RemoteSegment) -> Result<Arc<[AbortedTxn]>, StoreError> {
         if segment.may_have_aborts { self.with_reader(segment, |reader| reader.aborted()) } else { Ok(Arc::default()) }
     }
@@ -132,7 +152,7 @@ impl SegmentStore {
     pub fn delete(&self, segment: &RemoteSegment) -> Result<(), StoreError> {
         let keys = ObjectKeys::of(&self.format.key_prefix, segment)?;
         let result = self.store.delete(&[keys.key(Object::Manifest)]);
-        reader::forget(&self.cache, segment);
+        self.forget(segment);
         result.and_then(|()| self.store.delete(&[keys.key(Object::Log), keys.key(Object::Indexes)]))
     }
 
@@ -180,7 +200,7 @@ impl SegmentStore {
         let reader = SegmentReader::new(&self.store, &self.cache, segment, self.block_bytes, || self.open(segment));
         let result = reader.and_then(|reader| work(&reader));
         if result.as_ref().is_err_and(|error| error.kind == ErrorKind::Damaged) {
-            reader::forget(&self.cache, segment);
+            self.forget(segment);
         }
         result
     }

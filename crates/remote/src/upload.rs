@@ -77,7 +77,7 @@ fn check_source(segment: &RemoteSegment, source: &ExportedSegment) -> Result<(),
         return Err(StoreError::damaged(format!("it has {} bytes instead of {}", source.size, segment.size)));
     }
     parse_epochs(&source.epochs, segment)?;
-    parse_aborted(&source.txn_index, segment).map(drop)
+    parse_aborted(&source.txn_index, segment, || Ok(source.snapshot.clone())).map(drop)
 }
 
 fn starts_compressed(source: &ExportedSegment) -> Result<bool, StoreError> {

@@ -15,10 +15,6 @@ use crate::scan::{Block, BlockSource, Scanner};
 use crate::upload::{as_source_error, read_source, side_files};
 use crate::{ErrorKind, ObjectStore, RemoteSegment, StoreError};
 
-/// Large requests cost less CPU and less money for each byte.
-const PLAIN_BLOCK_BYTES: u64 = 8 << 20;
-/// A compressed or encrypted block is in memory twice while it is decoded.
-const ENCODED_BLOCK_BYTES: u64 = 4 << 20;
 const LOCAL_BLOCK_BYTES: u64 = 1 << 20;
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -40,7 +36,7 @@ pub(crate) fn verify(
         Depth::Objects => objects.indexes(store, [Index::Snapshot, Index::Epochs, Index::Transactions])?,
         Depth::Batches => objects.indexes(store, Index::ALL).map(|[_, _, rest @ ..]| rest)?,
     };
-    let parsed = parse_epochs(&epochs, segment).and_then(|_| parse_aborted(&txns, segment));
+    let parsed = parse_epochs(&epochs, segment).and_then(|_| parse_aborted(&txns, segment, || Ok(snapshot.clone())));
     let about = |error: StoreError| error.about(objects.keys.name(Object::Indexes));
     let listed = parsed.map_err(about)?;
     if ProducerStates::parse_snapshot(&snapshot, segment.end).is_none() {
@@ -52,7 +48,7 @@ pub(crate) fn verify(
         (Depth::Batches, _) => {
             let mut check = AbortCheck { listed: &listed, producers: BTreeMap::new(), has_mismatch: false };
             scan_stored(store, objects, segment, &mut |header, bytes| check.add(header, bytes))?;
-            match check.has_mismatch || !check.listed.is_empty() {
+            match check.has_mismatch || check.listed.iter().any(|txn| txn.last_offset < segment.end) {
                 true => Err(about(StoreError::damaged("the aborted transactions do not match the markers"))),
                 false => Ok(()),
             }
@@ -131,7 +127,8 @@ fn scan_stored(
     segment: &RemoteSegment,
     each: BatchVisitor<'_>,
 ) -> Result<ScanSummary, StoreError> {
-    let wanted_bytes = if objects.manifest.is_plain() { PLAIN_BLOCK_BYTES } else { ENCODED_BLOCK_BYTES };
+    // A compressed or encrypted block is in memory twice while it is decoded.
+    let wanted_bytes = store.range_bytes() / if objects.manifest.is_plain() { 1 } else { 2 };
     scan(segment, objects.keys.name(Object::Log), &mut StoredBlocks { store, objects, wanted_bytes }, each)
 }
 

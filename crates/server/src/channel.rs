@@ -173,10 +173,10 @@ impl Channel {
     }
 
     /// Writes as much as the socket accepts; see `Output::write`.
-    pub fn write(&mut self, staging: &mut Staging<'_>) -> io::Result<(usize, Progress)> {
+    pub fn write(&mut self, staging: &mut Staging<'_>, share: usize) -> io::Result<(usize, Progress)> {
         match &mut self.encryption {
-            Encryption::Session(session) => self.output.write_encrypted(&mut self.stream, session, staging),
-            _ => self.output.write(&self.stream, staging),
+            Encryption::Session(session) => self.output.write_encrypted(&mut self.stream, session, staging, share),
+            _ => self.output.write(&self.stream, staging, share),
         }
     }
 

@@ -20,7 +20,7 @@ use crate::frame::Budget;
 use crate::load_meter::LoadMeter;
 use crate::metrics::Metrics;
 use crate::node_lock::NodeLock;
-use crate::output::{Progress, Staging};
+use crate::output::{self, Progress, Staging};
 use crate::shared::{ThreadMessage, frame_share};
 
 const SCRATCH_BYTES: usize = 256 * 1024;
@@ -36,6 +36,8 @@ const TURN_FRAMES_MAX: usize = 1000;
 const TURN_TIME: Duration = Duration::from_millis(4);
 /// The work that a system call counts as, in addition to the bytes that it moves.
 const CALL_WORK: u64 = 8 * 1024;
+/// A quiet turn sends this much of the records that workers have loaded, which takes about as long as a produce request.
+const SLICE_BYTES: u64 = 64 * 1024;
 
 pub struct Channels {
     all: FxHashMap<Token, Channel>,
@@ -55,6 +57,10 @@ pub struct Channels {
     ready: VecDeque<Token>,
     /// Connections that have bytes to write.
     dirty: Vec<Token>,
+    /// Connections that have loaded records to write. Their readers are behind anyway, so the other connections go first.
+    catching_up: VecDeque<Token>,
+    /// The work of all connections since the last slice.
+    work: u64,
     /// Connections whose TLS handshake can continue.
     handshaking: Vec<Token>,
     /// Other threads share the node, so this thread does as much as it can where it delays no pause.
@@ -79,6 +85,8 @@ impl Channels {
             paused: FxHashSet::default(),
             ready: VecDeque::new(),
             dirty: Vec::new(),
+            catching_up: VecDeque::new(),
+            work: 0,
             handshaking: Vec::new(),
             has_company: false,
             records: Scratch::default(),
@@ -108,7 +116,7 @@ impl Channels {
 
     /// Whether any connection has work that can be done right away.
     pub fn has_work(&self) -> bool {
-        !self.ready.is_empty() || !self.dirty.is_empty() || !self.handshaking.is_empty()
+        !self.ready.is_empty() || !self.dirty.is_empty() || !self.handshaking.is_empty() || !self.catching_up.is_empty()
     }
 
     /// Records a socket's readiness. It ignores a link whose TCP connection is not established yet.
@@ -158,7 +166,7 @@ impl Channels {
         if channel.output.is_empty() {
             self.dirty.push(token);
         }
-        self.unsent_bytes += frame.bytes.len();
+        self.unsent_bytes += frame.memory();
         channel.output.push(frame);
     }
 
@@ -242,7 +250,7 @@ impl Channels {
             return Pass::new();
         }
         self.free_scratch();
-        let Channels { all, scratches, wire, budget, paused, ready, handshaking, .. } = self;
+        let Channels { all, scratches, wire, budget, paused, ready, handshaking, work, .. } = self;
         let scratch = Arc::get_mut(&mut scratches[0]).expect("no write uses it");
         let has_company = self.has_company;
         let mut records = has_company.then_some(&mut self.records);
@@ -264,6 +272,7 @@ impl Channels {
             let mut at = Intake { scratch, wire, budget, now_ms, records };
             let received = channel.receive(&mut at).map(|received| {
                 channel.work += received.len as u64 + CALL_WORK;
+                *work += received.len as u64 + CALL_WORK;
                 let start = filled;
                 filled += if received.is_shared { received.len } else { 0 };
                 (received, start..filled)
@@ -300,10 +309,22 @@ impl Channels {
         // A connection that uses up its share is listed again.
         let (count, mut wire) = (self.dirty.len(), std::mem::take(&mut self.wire));
         let mut staging = Staging::new(&mut wire);
-        let broken = (0..count)
-            .filter_map(|at| Some(self.dirty[at]).filter(|token| !self.write_channel(*token, &mut staging, metrics)))
+        let mut broken: Vec<Token> = (0..count)
+            .filter_map(|at| {
+                Some(self.dirty[at]).filter(|token| !self.write_channel(*token, None, &mut staging, metrics))
+            })
             .collect();
         self.dirty.drain(..count);
+        // A busy turn sends as much as it has moved for others, so that readers that catch up get half of the thread.
+        let mut left = std::mem::take(&mut self.work).clamp(SLICE_BYTES, output::TURN_BYTES_MAX as u64);
+        while left > 0
+            && let Some(token) = self.catching_up.pop_front()
+        {
+            if !self.write_channel(token, Some(left as usize), &mut staging, metrics) {
+                broken.push(token);
+            }
+            left = left.saturating_sub(std::mem::take(&mut self.work));
+        }
         self.wire = wire;
         broken
     }
@@ -311,12 +332,18 @@ impl Channels {
     /// Writes what the socket of a closing connection still accepts.
     pub fn write_one(&mut self, token: Token, metrics: &mut Metrics) {
         let mut wire = std::mem::take(&mut self.wire);
-        self.write_channel(token, &mut Staging::new(&mut wire), metrics);
+        self.write_channel(token, Some(output::TURN_BYTES_MAX), &mut Staging::new(&mut wire), metrics);
         self.wire = wire;
     }
 
-    /// Returns false if the connection broke.
-    fn write_channel(&mut self, token: Token, staging: &mut Staging<'_>, metrics: &mut Metrics) -> bool {
+    /// Returns false if the connection broke. Loaded records are written only with a `slice`, and wait for one otherwise.
+    fn write_channel(
+        &mut self,
+        token: Token,
+        slice: Option<usize>,
+        staging: &mut Staging<'_>,
+        metrics: &mut Metrics,
+    ) -> bool {
         let Some(channel) = self.all.get_mut(&token) else { return true };
         if matches!(channel.encryption, Encryption::Handshaking { .. }) {
             self.handshaking.push(token);
@@ -325,8 +352,14 @@ impl Channels {
         if channel.write_blocked || matches!(channel.purpose, Purpose::Link { connected: false, .. }) {
             return true;
         }
+        if slice.is_none() && channel.output.has_loaded_records() {
+            if !self.catching_up.contains(&token) {
+                self.catching_up.push_back(token);
+            }
+            return true;
+        }
         let memory = channel.output.memory();
-        let written = channel.write(staging);
+        let written = channel.write(staging, slice.unwrap_or(output::TURN_BYTES_MAX));
         self.unsent_bytes -= memory - channel.output.memory();
         match written {
             Ok((n, progress)) => {
@@ -335,6 +368,7 @@ impl Channels {
                     channel.last_active_ms = clock::mono_ms();
                     channel.last_written_ms = channel.last_active_ms;
                     channel.work += n as u64 + CALL_WORK;
+                    self.work += n as u64 + CALL_WORK;
                 }
                 match progress {
                     Progress::Empty => {}

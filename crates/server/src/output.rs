@@ -1,12 +1,13 @@
 //! A socket's output queue. Frames leave in order: their bytes in few vectored writes, and their file regions by
-//! sendfile. Output that fits one packet leaves in one call, with its regions copied.
+//! sendfile. Output that fits one packet leaves in one call, with its regions copied. Records that a worker has loaded leave in
+//! slices, whose size the caller decides.
 
 use std::collections::VecDeque;
 use std::io::{self, ErrorKind, IoSlice, Write};
 use std::os::fd::AsFd;
 use std::sync::Arc;
 
-use broker::Frame;
+use broker::{Frame, Region};
 use rustix::net::SendAncillaryBuffer;
 use storage::FileRef;
 use tls::Session;
@@ -21,7 +22,7 @@ const GATHER_BYTES_MAX: usize = 16 * 1024;
 /// and each of them wakes the reader. That costs more than a copy.
 const PACKET_BYTES: usize = 64 * 1024;
 /// One connection's share of a turn, so that a fast reader does not delay others.
-const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
+pub const TURN_BYTES_MAX: usize = 4 * 1024 * 1024;
 /// The share is smaller with TLS, because encryption takes longer.
 const TURN_ENCRYPTED_BYTES_MAX: usize = 1024 * 1024;
 /// This is four full TLS records.
@@ -34,7 +35,7 @@ const PLAINTEXT_AT: usize = PACKET_BYTES + 2048;
 const COPY_BYTES: usize = 64 * 1024;
 
 enum Piece {
-    Bytes { bytes: Vec<u8>, at: usize },
+    Bytes { bytes: Vec<u8>, at: usize, is_loaded: bool },
     Region { file: FileRef, at: u64, left: usize },
 }
 
@@ -108,6 +109,12 @@ impl Output {
         self.pieces.is_empty()
     }
 
+    /// Whether the output has records that a worker has loaded.
+    #[inline]
+    pub fn has_loaded_records(&self) -> bool {
+        self.memory > PACKET_BYTES && self.pieces.iter().any(|of| matches!(of, Piece::Bytes { is_loaded: true, .. }))
+    }
+
     pub fn push_bytes(&mut self, bytes: Vec<u8>) {
         self.bytes += bytes.len();
         self.memory += bytes.len();
@@ -117,7 +124,7 @@ impl Output {
                 last.extend_from_slice(&bytes);
             }
             _ if bytes.is_empty() => {}
-            _ => self.pieces.push_back(Piece::Bytes { bytes, at: 0 }),
+            _ => self.pieces.push_back(Piece::Bytes { bytes, at: 0, is_loaded: false }),
         }
     }
 
@@ -129,10 +136,15 @@ impl Output {
             let after = bytes.split_off(splice.at.min(bytes.len()));
             self.memory += after.len();
             if !after.is_empty() {
-                tail.push(Piece::Bytes { bytes: after, at: 0 });
+                tail.push(Piece::Bytes { bytes: after, at: 0, is_loaded: false });
             }
-            if region.len > 0 {
-                tail.push(Piece::Region { file: region.file, at: region.at, left: region.len as usize });
+            match region {
+                Region::File { len: 0, .. } => {}
+                Region::File { file, at, len } => tail.push(Piece::Region { file, at, left: len as usize }),
+                Region::Loaded(bytes) => {
+                    self.memory += bytes.len();
+                    tail.push(Piece::Bytes { bytes, at: 0, is_loaded: true });
+                }
             }
         }
         if !tail.is_empty() {
@@ -148,19 +160,26 @@ impl Output {
         }
     }
 
-    /// Writes as much as the socket takes, and returns the number of bytes. An error ends the connection.
-    pub fn write(&mut self, socket: impl AsFd, staging: &mut Staging<'_>) -> io::Result<(usize, Progress)> {
+    /// Writes as much as the socket takes, up to about `share`, and returns the number of bytes. An error ends the connection.
+    pub fn write(
+        &mut self,
+        socket: impl AsFd,
+        staging: &mut Staging<'_>,
+        share: usize,
+    ) -> io::Result<(usize, Progress)> {
         let mut written = 0;
-        while written < TURN_BYTES_MAX {
+        while written < share {
             let sent = match self.pieces.front() {
                 None => return Ok((written, Progress::Empty)),
                 Some(_) if self.is_one_packet() => {
                     staging.load(&self.pieces).and_then(|copied| self.send(&socket, copied))
                 }
-                Some(Piece::Bytes { .. }) => self.send(&socket, &[]),
-                Some(Piece::Region { file, at, left }) => {
-                    send_region(&socket, file, *at, *left, TURN_BYTES_MAX - written)
+                Some(Piece::Bytes { bytes, at, is_loaded: true }) => {
+                    let slice = &bytes[*at..bytes.len().min(at + share - written)];
+                    rustix::net::send(&socket, slice, send_flags(slice.len() < self.bytes)).map_err(io::Error::from)
                 }
+                Some(Piece::Bytes { .. }) => self.send(&socket, &[]),
+                Some(Piece::Region { file, at, left }) => send_region(&socket, file, *at, *left, share - written),
             };
             match sent {
                 Ok(n) => {
@@ -181,6 +200,7 @@ impl Output {
         socket: &mut (impl AsFd + Write),
         session: &mut Session,
         staging: &mut Staging<'_>,
+        share: usize,
     ) -> io::Result<(usize, Progress)> {
         let (plaintext, mut written) = (&mut staging.bytes[PLAINTEXT_AT..Staging::BYTES], 0);
         loop {
@@ -192,7 +212,7 @@ impl Output {
             if self.pieces.is_empty() {
                 return Ok((written, Progress::Empty));
             }
-            if written >= TURN_ENCRYPTED_BYTES_MAX {
+            if written >= share.min(TURN_ENCRYPTED_BYTES_MAX) {
                 return Ok((written, Progress::More));
             }
             let n = self.gather(plaintext)?;
@@ -208,7 +228,7 @@ impl Output {
             let place = &mut room[filled..];
             let n = match self.pieces.front() {
                 None => break,
-                Some(Piece::Bytes { bytes, at }) => {
+                Some(Piece::Bytes { bytes, at, .. }) => {
                     let n = place.len().min(bytes.len() - at);
                     place[..n].copy_from_slice(&bytes[*at..at + n]);
                     n
@@ -232,10 +252,11 @@ impl Output {
         (2..=SLICES_MAX).contains(&self.pieces.len()) && self.bytes <= PACKET_BYTES
     }
 
-    /// Sends the pieces in front of the first region that `copied` does not hold.
+    /// Sends the pieces in front of the first loaded records, or of the first region that `copied` does not hold.
     fn send(&self, socket: &impl AsFd, mut copied: &[u8]) -> io::Result<usize> {
         let mut parts = self.pieces.iter().take(SLICES_MAX).map_while(|piece| match piece {
-            Piece::Bytes { bytes, at } => Some(&bytes[*at..]),
+            Piece::Bytes { is_loaded: true, .. } if self.bytes > PACKET_BYTES => None,
+            Piece::Bytes { bytes, at, .. } => Some(&bytes[*at..]),
             Piece::Region { left, .. } => copied.split_off(..*left),
         });
         // A further piece should share a packet with these.
@@ -258,7 +279,7 @@ impl Output {
         while n > 0 {
             let Some(front) = self.pieces.front_mut() else { return };
             let done = match front {
-                Piece::Bytes { bytes, at } => {
+                Piece::Bytes { bytes, at, .. } => {
                     let step = n.min(bytes.len() - *at);
                     *at += step;
                     n -= step;
@@ -307,7 +328,6 @@ fn ended_early() -> io::Error {
 mod tests {
     use std::os::unix::net::UnixStream;
 
-    use broker::Region;
     use protocol::wire::Splice;
     use storage::mem::MemDisk;
     use storage::{Disk, OpenMode};
@@ -327,7 +347,7 @@ mod tests {
                 .open(&dir.join("segment"), OpenMode::Truncate(storage::disposal::TEST_PERMIT))
                 .expect("a new file");
             file.write_at(&mut [IoSlice::new(b"0123456789")], 0).expect("room");
-            let region = |at, len| Region { file: file.clone(), at, len };
+            let region = |at, len| Region::File { file: file.clone(), at, len };
             // The long tail keeps the second output from being sent as one packet.
             for tail in [String::new(), "x".repeat(PACKET_BYTES)] {
                 let mut output = Output::default();
@@ -350,13 +370,31 @@ mod tests {
                     assert!(sendfile(&ours, &file, 0, 1).is_none());
                 }
                 let reader = std::thread::spawn(|| io::read_to_string(theirs).expect("read"));
-                let written = output.write(&ours, &mut Staging::new(&mut vec![0; Staging::BYTES])).expect("written");
+                let written = output
+                    .write(&ours, &mut Staging::new(&mut vec![0; Staging::BYTES]), TURN_BYTES_MAX)
+                    .expect("written");
                 assert_eq!(written, (17 + tail.len(), Progress::Empty));
                 drop(ours);
                 assert_eq!(reader.join().expect("no panic"), format!("firstab4560cdef89{tail}"));
             }
         }
         std::fs::remove_dir_all(dir).expect("ours");
+    }
+
+    #[test]
+    fn loaded_records_leave_in_slices_and_count_as_memory() {
+        let records = "0123456789".repeat(PACKET_BYTES / 4);
+        let splices = vec![Splice { at: 1, len: records.len() as u32, id: 0 }];
+        let frame = Frame { bytes: b"<>".to_vec(), splices, regions: vec![Region::Loaded(records.clone().into())] };
+        let (mut output, memory, (ours, theirs)) = (Output::default(), frame.memory(), UnixStream::pair().unwrap());
+        output.push(frame);
+        assert!(output.has_loaded_records() && [output.memory(), memory] == [records.len() + 2; 2]);
+        let reader = std::thread::spawn(|| io::read_to_string(theirs).unwrap());
+        let slices = [(); 3].map(|()| output.write(&ours, &mut Staging::new(&mut []), PACKET_BYTES).unwrap());
+        let (whole, last) = (|| (PACKET_BYTES, Progress::More), (memory - 2 * PACKET_BYTES, Progress::Empty));
+        assert_eq!((slices, output.memory()), ([whole(), whole(), last], 0));
+        drop(ours);
+        assert_eq!(reader.join().unwrap(), format!("<{records}>"));
     }
 
     #[test]
@@ -368,9 +406,13 @@ mod tests {
         let put = |file: &FileRef, text: &str| file.write_at(&mut [IoSlice::new(text.as_bytes())], 0).unwrap();
         let sent = |copy: &mut Staging<'_>, file: &FileRef, at, len| {
             let (mut output, (ours, theirs)) = (Output::default(), UnixStream::pair().unwrap());
-            let (splices, regions) = (vec![Splice { at: 1, len, id: 0 }], vec![Region { file: file.clone(), at, len }]);
+            let (splices, regions) =
+                (vec![Splice { at: 1, len, id: 0 }], vec![Region::File { file: file.clone(), at, len }]);
             output.push(Frame { bytes: b"<>".to_vec(), splices, regions });
-            output.write(ours, copy).and_then(|_| io::read_to_string(theirs)).map_err(|error| error.kind())
+            output
+                .write(ours, copy, TURN_BYTES_MAX)
+                .and_then(|_| io::read_to_string(theirs))
+                .map_err(|error| error.kind())
         };
         put(&a, "0123");
         put(&b, "abcd");

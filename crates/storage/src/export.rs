@@ -3,6 +3,7 @@
 //! DIFFERS: Kafka uploads a segment and its side files unread, and cannot upload one that lacks a producer snapshot. Here every batch is
 //! verified first, and the side files are built from the batches.
 
+use std::collections::BTreeMap;
 use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
@@ -32,7 +33,7 @@ pub struct ExportedSegment {
     pub snapshot: Vec<u8>,
     /// The leader epochs from the log start to the segment's end, as the text of a checkpoint file.
     pub epochs: Vec<u8>,
-    /// This is empty if the segment aborts no transaction.
+    /// This is empty if the segment lists no aborted transaction.
     pub txn_index: Vec<u8>,
 }
 
@@ -56,7 +57,7 @@ pub struct SegmentExport {
     /// This stands in for the timestamp of records that have none.
     pub(crate) modified_ms: i64,
     pub(crate) may_have_gaps: bool,
-    /// The cleaner may have removed a transaction, with its marker, that an old snapshot lists as open.
+    /// This is set for a log that may have been compacted; see [`later_aborts`].
     pub(crate) later_markers: Option<LocalMarkers>,
 }
 
@@ -136,9 +137,7 @@ impl SegmentExport {
         })?;
         indexes.add_latest(base);
         if let Some(markers) = &self.later_markers {
-            for id in markers.without_marker(producers.open_transactions().map(|(_, id, _)| id).collect())? {
-                producers.end_without_marker(id, |_| true);
-            }
+            aborts.extend(later_aborts(markers, &mut producers)?.iter().flat_map(AbortedTxn::encode));
         }
         producers.end_offset = offsets.end;
         let lines = self.epochs.iter().map(|entry| format!("{} {}", entry.epoch, entry.start_offset));
@@ -199,6 +198,29 @@ impl SegmentExport {
         }
         if follows(end, offsets.end) { Ok(file) } else { Err(damaged(end)) }
     }
+}
+
+/// Settles the transactions that are open at a segment's end, and returns those that a later segment aborts. The cleaner may have removed
+/// one, with its marker, that an old snapshot still lists.
+// DIFFERS: Kafka lists an aborted transaction only with its marker. If another replica copies that segment, its cleaner may have removed
+// the marker, and `read_committed` consumers get the records. Here a compacted log's copy lists each aborted transaction that it has.
+fn later_aborts(markers: &LocalMarkers, producers: &mut ProducerStates) -> io::Result<Vec<AbortedTxn>> {
+    let open: BTreeMap<i64, Offset> = producers.open_transactions().map(|(first, id, _)| (id, first)).collect();
+    // Kafka's search for aborted transactions ends at an entry whose last stable offset lies behind the fetch.
+    let last_stable_offset = open.values().min().copied().unwrap_or_default();
+    let mut aborts = Vec::new();
+    for (producer_id, marker) in markers.next_markers(open.keys().copied().collect())? {
+        match marker {
+            None => _ = producers.end_without_marker(producer_id, |_| true),
+            Some(marker) if marker.is_abort => {
+                let (first_offset, last_offset) = (open[&producer_id], marker.offset);
+                aborts.push(AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset });
+            }
+            Some(_) => {}
+        }
+    }
+    aborts.sort_by_key(|txn| txn.last_offset);
+    Ok(aborts)
 }
 
 /// A replay that has no snapshot to start from takes an older transaction to begin in the first local segment. The index knows better.

@@ -4,7 +4,7 @@
 
 use std::fs::{self, File};
 use std::hash::{DefaultHasher, Hash, Hasher};
-use std::io::{self, Read, Seek, SeekFrom, Write};
+use std::io::{self, Read};
 use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
@@ -13,6 +13,7 @@ use remote::{ErrorKind, ObjectInfo, ObjectStore, StoreError};
 
 use crate::cloud::source_error;
 use crate::keys::random;
+use crate::platform;
 
 /// This folder of the root holds the files that are being written. It exists only while it has any.
 const UPLOADS: &str = ".uploads";
@@ -20,7 +21,8 @@ const UPLOADS: &str = ".uploads";
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// Brokers remove empty folders, so a folder may vanish between its creation and its use.
 const FOLDER_ATTEMPTS: u32 = 16;
-const COPY_BYTES: usize = 256 << 10;
+/// A request to a file system costs little, so its buffers can stay in the processor's cache.
+const TRANSFER_BYTES: usize = 1 << 20;
 
 pub struct FileStore {
     root: PathBuf,
@@ -86,15 +88,15 @@ impl FileStore {
 
     fn write(&self, path: &Path, temporary: &Path, source: &mut dyn Read) -> Result<(), StoreError> {
         let failed = |error| self.failed("write", path, &error);
-        let mut file = self.in_folders(temporary, || File::create_new(temporary)).map_err(failed)?;
+        let file = self.in_folders(temporary, || File::create_new(temporary)).map_err(failed)?;
         drop(self.remove_abandoned(&file));
-        let mut buffer = vec![0; COPY_BYTES];
-        loop {
-            match source.read(&mut buffer) {
-                Ok(0) => break,
-                Ok(len) => file.write_all(&buffer[..len]).map_err(failed)?,
-                Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
-                Err(error) => return Err(source_error(error)),
+        let (mut buffer, start) = platform::aligned_buffer(TRANSFER_BYTES).map_err(failed)?;
+        let buffer = &mut buffer[start..start + TRANSFER_BYTES];
+        for at in (0..).step_by(TRANSFER_BYTES) {
+            let len = fill(buffer, source).map_err(source_error)?;
+            platform::write_at(&file, &buffer[..len], at).map_err(failed)?;
+            if len < TRANSFER_BYTES {
+                break;
             }
         }
         file.sync_all().map_err(failed)?;
@@ -160,6 +162,20 @@ fn upload_prefix(key: &str) -> String {
     format!("{:016x}-", hasher.finish())
 }
 
+/// Reads until the buffer is full or the source ends.
+fn fill(buffer: &mut [u8], source: &mut dyn Read) -> io::Result<usize> {
+    let mut filled = 0;
+    while filled < buffer.len() {
+        match source.read(&mut buffer[filled..]) {
+            Ok(0) => break,
+            Ok(len) => filled += len,
+            Err(error) if error.kind() == io::ErrorKind::Interrupted => {}
+            Err(error) => return Err(error),
+        }
+    }
+    Ok(filled)
+}
+
 fn sync_folder(folder: &Path) -> io::Result<()> {
     File::open(folder)?.sync_all()
 }
@@ -180,18 +196,12 @@ impl ObjectStore for FileStore {
 
     fn get(&self, key: &str, range: Range<u64>) -> Result<Vec<u8>, StoreError> {
         let path = self.path(key)?;
-        let read = || {
-            let mut file = File::open(&path)?;
-            let len = range.end.min(file.metadata()?.len()).saturating_sub(range.start);
-            let mut bytes = Vec::new();
-            if len > 0 {
-                bytes.try_reserve_exact(usize::try_from(len).unwrap_or(usize::MAX))?;
-                file.seek(SeekFrom::Start(range.start))?;
-                file.take(len).read_to_end(&mut bytes)?;
-            }
-            Ok(bytes)
-        };
-        read().map_err(|error| self.failed("read", &path, &error))
+        let read = File::open(&path).and_then(|file| platform::read(&file, range));
+        read.map_err(|error| self.failed("read", &path, &error))
+    }
+
+    fn range_bytes(&self) -> u64 {
+        TRANSFER_BYTES as u64
     }
 
     fn delete(&self, keys: &[String]) -> Result<(), StoreError> {

@@ -11,6 +11,7 @@ mod files;
 mod gcs;
 mod http;
 mod keys;
+mod platform;
 mod s3;
 mod throttle;
 mod uploads;

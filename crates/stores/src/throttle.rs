@@ -62,6 +62,10 @@ impl ObjectStore for Throttled {
         self.store.get(key, range)
     }
 
+    fn range_bytes(&self) -> u64 {
+        self.store.range_bytes()
+    }
+
     fn delete(&self, keys: &[String]) -> Result<(), StoreError> {
         self.store.delete(keys)
     }

@@ -8,7 +8,7 @@ mod limited_node;
 
 use std::path::Path;
 
-use broker::Frame;
+use broker::{Frame, Region};
 use protocol::NodeId;
 use protocol::wire::Uuid;
 use storage::{Disk, MetaProperties};
@@ -40,9 +40,14 @@ pub fn assemble(frame: &Frame) -> Vec<u8> {
     for (splice, region) in frame.splices.iter().zip(&frame.regions) {
         out.extend_from_slice(&frame.bytes[at..splice.at]);
         at = splice.at;
-        let from = out.len();
-        out.resize(from + region.len as usize, 0);
-        region.file.read_at(&mut out[from..], region.at).expect("an in-memory disk can be read");
+        match region {
+            Region::File { file, at, len } => {
+                let from = out.len();
+                out.resize(from + *len as usize, 0);
+                file.read_at(&mut out[from..], *at).expect("an in-memory disk can be read");
+            }
+            Region::Loaded(bytes) => out.extend_from_slice(bytes),
+        }
     }
     out.extend_from_slice(&frame.bytes[at..]);
     out

@@ -14,6 +14,8 @@ pub enum Job {
     Export(Box<SegmentExport>, Vec<Arc<RemoteSegment>>),
     Upload(Arc<RemoteSegment>, Box<ExportedSegment>),
     Verify(Arc<RemoteSegment>, Depth),
+    /// Succeeds if the store has any of these segments.
+    Find(Vec<Arc<RemoteSegment>>),
     Delete(Vec<Arc<RemoteSegment>>),
     /// Deletes the last segments of a deleted topic's partition, and any object that they do not name.
     DeleteAll(Vec<Arc<RemoteSegment>>, String, PartitionKey),
@@ -36,7 +38,7 @@ pub enum JobResult {
     },
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
-    /// A verification, a deletion or a read-ahead has ended.
+    /// A job without another result has ended.
     Status(Result<(), StoreError>),
     Records(Result<RemoteRecords, ReadError>),
     Offset(Result<Option<TimestampOffset>, ReadError>),
@@ -58,6 +60,7 @@ impl Job {
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
             Job::Verify(segment, depth) => JobResult::Status(store.verify(&segment, depth)),
+            Job::Find(segments) => JobResult::Status(store.find_any(&segments)),
             Job::Delete(segments) => JobResult::Status(delete(&segments)),
             Job::DeleteAll(segments, topic, key) => {
                 JobResult::Status(delete(&segments).and_then(|()| store.delete_partition(&topic, key)))

@@ -119,6 +119,7 @@ enum Activity {
     },
     Uploading(Arc<RemoteSegment>),
     Verifying(Uuid),
+    Finding,
     Resuming(Arc<RemoteSegment>),
     Deleting(Vec<Arc<RemoteSegment>>),
     Publishing,
@@ -138,6 +139,8 @@ pub struct TieredPartition {
     /// The catalog version with which the log's lost epochs were last looked for.
     epochs_sought: Option<u64>,
     has_reclaimed: bool,
+    /// This broker's store has had one of the partition's segments.
+    has_found_segment: bool,
 }
 
 impl TieredPartition {
@@ -167,6 +170,7 @@ impl TieredPartition {
         match self.activity {
             Activity::Exporting(_) | Activity::Announcing { .. } | Activity::Uploading(_) => Some(Task::Copy),
             Activity::Verifying(_) | Activity::Resuming(_) => Some(Task::Verify),
+            Activity::Finding => Some(Task::Find),
             Activity::Deleting(_) => Some(Task::Delete),
             Activity::Idle | Activity::Publishing => None,
         }
@@ -216,16 +220,17 @@ impl TieredPartition {
             return None;
         }
         let mut wait = None;
-        for task in [Task::Verify, Task::Delete, Task::Copy] {
+        for task in [Task::Verify, Task::Find, Task::Delete, Task::Copy] {
             let step = match task {
                 Task::Verify => self.offload(replica, &local, &coverage, cx),
+                Task::Find => self.find_segment(replica.is_leader, cx),
                 Task::Delete => {
-                    let unused = if may_expire {
+                    let unused = if may_expire && self.is_store_confirmed() {
                         self.unused_segments(replica.log, &coverage, &retention, cx)
                     } else {
                         Vec::new()
                     };
-                    self.delete(unused, replica.is_leader, cx)
+                    self.delete(unused, replica.is_leader && self.is_store_confirmed(), cx)
                 }
                 Task::Copy => self.copy(key, replica, &local, &coverage, cx),
             };
@@ -330,6 +335,41 @@ impl TieredPartition {
         Some(Step::Run(Job::Verify(extent.segment.clone(), depth)))
     }
 
+    fn is_store_confirmed(&self) -> bool {
+        self.has_found_segment || self.remote.catalog().segments(CopyFinished).next().is_none()
+    }
+
+    // DIFFERS: A Kafka broker with the wrong bucket or prefix copies a log's next segments there, and records deletions that have not
+    // happened. Here it waits until its store has one of the segments that the metadata list.
+    fn find_segment(&mut self, is_in_charge: bool, cx: &Context<'_>) -> Option<Step> {
+        if !is_in_charge || self.is_store_confirmed() {
+            self.troubles.clear(Task::Find);
+            return None;
+        }
+        if self.troubles.is_paused(Task::Find, cx.now.mono_ms) {
+            return None;
+        }
+        if !cx.may_maintain {
+            return Some(Step::Wait(Task::Find));
+        }
+        let mut finished: Vec<_> = self.remote.catalog().segments(CopyFinished).collect();
+        finished.sort_by_key(|segment| segment.end);
+        let mut sample = [finished.len() - 1, finished.len() / 2, 0].map(|at| finished[at].clone()).to_vec();
+        sample.dedup();
+        self.activity = Activity::Finding;
+        Some(Step::Run(Job::Find(sample)))
+    }
+
+    /// The objects may be lost instead. The leader assumes that after a while, unless its log still needs them.
+    fn on_search_ended(&mut self, result: Result<(), StoreError>, duty: &Duty<'_>, cx: &mut Context<'_>) {
+        let has_head = matches!(duty, Duty::Replica(replica) if !replica.log.remote_head().is_empty());
+        let may_give_up = !has_head && self.troubles.has_lasted(Task::Find, cx.grace_ms, cx.now.mono_ms);
+        match result {
+            Err(error) if !(is_loss(&error) && may_give_up) => self.fail(Task::Find, error, cx),
+            _ => self.has_found_segment = true,
+        }
+    }
+
     /// The segments that a leader may delete.
     fn unused_segments(
         &self,
@@ -367,11 +407,16 @@ impl TieredPartition {
         let is_deleted = matches!(duty, Duty::TopicDeleted);
         let is_purged = matches!(duty, Duty::Purge) && cx.may_delete;
         if !is_deleted && !is_purged {
+            self.troubles.clear(Task::Find);
             return self.delete(Vec::new(), false, cx);
         }
         let topic = self.remote.catalog().topic().map(str::to_owned);
         if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.remote.catalog().is_partition_deleted()) {
             return self.publish(vec![MetadataRecord::PartitionDeleted { topic, key }]);
+        }
+        let search = self.find_segment(true, cx);
+        if !self.is_store_confirmed() {
+            return search;
         }
         let all = self
             .remote
@@ -435,7 +480,8 @@ impl TieredPartition {
             self.troubles.clear(Task::Copy);
             return None;
         };
-        if self.troubles.is_paused(Task::Copy, cx.now.mono_ms) || self.failed_copies.len() >= FAILED_COPIES_MAX {
+        let is_paused = self.troubles.is_paused(Task::Copy, cx.now.mono_ms);
+        if is_paused || self.failed_copies.len() >= FAILED_COPIES_MAX || !self.is_store_confirmed() {
             return None;
         }
         let is_damaged = log.damaged_offsets().any(|damaged| damaged.start < offsets.end);
@@ -508,8 +554,7 @@ impl TieredPartition {
 
     /// Takes the result of a [`Step::Run`], and returns the steps that follow from it.
     pub fn on_job_done(&mut self, result: JobResult, duty: &Duty<'_>, cx: &mut Context<'_>) -> Vec<Step> {
-        let has_waited =
-            self.troubles.iter().any(|(task, of)| task == Task::Verify && cx.now.mono_ms - of.since_ms >= cx.grace_ms);
+        let has_waited = self.troubles.has_lasted(Task::Verify, cx.grace_ms, cx.now.mono_ms);
         match (std::mem::take(&mut self.activity), result) {
             (Activity::Exporting(segment), JobResult::Export { result, lacks_snapshot }) => {
                 return self.on_exported(segment, result, lacks_snapshot, duty, cx);
@@ -529,6 +574,7 @@ impl TieredPartition {
                 }
                 self.fail(Task::Verify, error, cx);
             }
+            (Activity::Finding, JobResult::Status(result)) => self.on_search_ended(result, duty, cx),
             (Activity::Resuming(_), JobResult::State(Err(error))) if !(is_loss(&error) && has_waited) => {
                 self.fail(Task::Verify, error, cx)
             }
@@ -600,6 +646,7 @@ impl TieredPartition {
             Ok(custom) if self.may_finish(segment, duty) => {
                 self.troubles.clear(Task::Copy);
                 self.verified.insert(segment.id);
+                self.has_found_segment = true;
                 return self
                     .publish(vec![MetadataRecord::update(&RemoteSegment { custom, ..segment.clone() }, CopyFinished)]);
             }

@@ -6,7 +6,7 @@ use std::sync::Arc;
 use protocol::Offset;
 use protocol::records::BatchHeader;
 use protocol::wire::Uuid;
-use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::{AbortedTxn, LocalMarkers, Log, RecordQuery, TimestampOffset};
 
 use crate::coverage::{Coverage, Extent, epoch_at};
@@ -52,6 +52,8 @@ pub struct RecordRead {
     pub(crate) local_start: Offset,
     /// This is set for a `read_committed` reader.
     pub(crate) markers: Option<LocalMarkers>,
+    /// The read checks the segment's objects first, and uses nothing that was cached before.
+    pub(crate) checks_objects: bool,
 }
 
 impl RecordRead {
@@ -63,6 +65,10 @@ impl RecordRead {
         let RecordQuery { offset, upto, bytes_max, .. } = self.query;
         let Extent { segment, offsets, .. } = self.coverage.at(offset).ok_or_else(|| ReadError::unlisted(offset))?;
         let upto = upto.min(offsets.end).min(self.local_start);
+        if self.checks_objects {
+            store.forget(segment);
+            store.verify(segment, Depth::Objects).map_err(ReadError::of(segment))?;
+        }
         let (mut bytes, mut headers) = store.read(segment, offset, upto, bytes_max).map_err(ReadError::of(segment))?;
         if headers.is_empty() && offset < upto {
             bytes = Log::gap_batch(offset..upto, epoch_at(&segment.epochs, offset).unwrap_or_default());
@@ -94,7 +100,13 @@ impl RecordRead {
             let listed = store.aborted(segment).map_err(ReadError::of(segment))?;
             let end = if *is_whole { segment.end } else { held.end };
             let later = &listed[listed.partition_point(|txn| txn.last_offset < at)..];
-            aborted.extend(later.iter().filter(|txn| txn.last_offset < end && txn.first_offset < offsets.end));
+            for txn in later.iter().filter(|txn| (txn.last_offset < end || *is_whole) && txn.first_offset < offsets.end)
+            {
+                // The copy of a compacted log lists a transaction in each segment that has a part of it.
+                if txn.last_offset < offsets.end || open.remove(&txn.producer_id).is_some() {
+                    aborted.push(*txn);
+                }
+            }
             if !open.is_empty() && *is_whole {
                 let snapshot = store.end_state(segment).and_then(|(_, bytes)| parse_snapshot(segment, &bytes));
                 let producers = snapshot.map_err(ReadError::of(segment))?;

@@ -78,11 +78,13 @@ impl RemoteLog {
         }
     }
 
-    pub fn read(&mut self, log: &Log, query: RecordQuery) -> Result<Job, ReadError> {
+    /// `is_check` is set for `zwirn verify`, which reads from the log start on.
+    pub fn read(&mut self, log: &Log, query: RecordQuery, is_check: bool) -> Result<Job, ReadError> {
         let coverage = self.coverage(log);
-        coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
-        let markers = query.with_aborted.then(|| log.local_markers());
-        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start: log.local_start(), markers })))
+        let extent = coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
+        let checks_objects = is_check && query.offset <= extent.offsets.start.max(log.log_start_offset());
+        let (local_start, markers) = (log.local_start(), query.with_aborted.then(|| log.local_markers()));
+        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start, markers, checks_objects })))
     }
 
     /// The next read tries another copy of a lost segment, if there is one.

@@ -9,6 +9,8 @@ use remote::StoreError;
 pub enum Task {
     Copy,
     Verify,
+    /// A leader makes sure that its store is the one with the partition's segments.
+    Find,
     Delete,
 }
 
@@ -48,6 +50,10 @@ impl Troubles {
 
     pub fn is_paused(&self, task: Task, now_ms: i64) -> bool {
         self.0.get(&task).is_some_and(|trouble| now_ms < trouble.retry_ms)
+    }
+
+    pub fn has_lasted(&self, task: Task, ms: i64, now_ms: i64) -> bool {
+        self.0.get(&task).is_some_and(|trouble| now_ms - trouble.since_ms >= ms)
     }
 
     pub fn next_retry_ms(&self, now_ms: i64) -> Option<i64> {

@@ -1,4 +1,4 @@
-//! `zwirn storage remote verify` against a real node and a file store.
+//! `zwirn storage remote verify` and `zwirn verify` against a real node and a file store.
 
 #[allow(dead_code)]
 mod one_node;
@@ -28,8 +28,12 @@ fn wait_for(node: &Node, field: &str) {
 }
 
 fn remote(node: &Node, args: &[&str]) -> (Option<i32>, String) {
+    zwirn(node, &[&["storage", "remote"], args].concat())
+}
+
+fn zwirn(node: &Node, args: &[&str]) -> (Option<i32>, String) {
     let mut command = Command::new(env!("CARGO_BIN_EXE_zwirn"));
-    let output = command.args(["storage", "remote"]).args(args).args(["--bootstrap-server", &node.address()]).output();
+    let output = command.args(args).args(["--bootstrap-server", &node.address()]).output();
     let output = output.unwrap();
     (output.status.code(), String::from_utf8([output.stdout, output.stderr].concat()).unwrap())
 }
@@ -70,7 +74,6 @@ fn missing_damaged_and_unlisted_segments_are_found() {
     }
     wait_for(&node, r#""copied_to":3"#);
     expect(&[], 0, &["Intact segments: 4. Findings: 0."]);
-    assert!(node.tool("verify --topic t", b"").contains("zwirn storage remote verify"));
 
     let objects = log_objects(&store);
     let intact = fs::read(&objects[2]).unwrap();
@@ -83,11 +86,15 @@ fn missing_damaged_and_unlisted_segments_are_found() {
     fs::write(&objects[2], intact).unwrap();
     node.tool("configs --alter --topic t --add-config local.retention.bytes=1", b"");
     wait_for(&node, r#""local_start":4"#);
+    // This leaves the objects in the broker's cache.
+    assert!(node.tool("verify --topic t", b"").contains("The store has returned all remote records of 1 partition."));
     fs::write(&objects[2], flipped).unwrap();
     fs::remove_file(&objects[1]).unwrap();
     let lost = "Offsets 1 to 1 are not on the leader's disk";
     expect(&[], 1, &["missing: offsets 1 to 1", lost, "damaged: offsets 2 to 2", "Intact segments: 2. Findings: 2."]);
     expect(&["--objects-only", "--json"], 1, &[r#""kind":"missing""#, r#""intact_segments":3"#]);
+    let (code, text) = zwirn(&node, &["verify", "--topic", "t"]);
+    assert!(code == Some(2) && text.contains("t-0: unknown: the remote offsets 1 to 2 were not read"), "{text}");
 
     fs::rename(&store, dir.join("away")).unwrap();
     expect(&[], 2, &["t-0: unknown: 4 of its segments could not be read", "Findings: 0."]);

@@ -221,6 +221,7 @@ impl<'a> Bench<'a> {
         let (stop, port, topic) = (&AtomicBool::new(false), self.port, &self.topic());
         std::thread::scope(|scope| {
             let repeat = move |partition| {
+                yield_to_all()?;
                 let mut bytes = 0;
                 while !stop.load(Ordering::Relaxed) {
                     bytes += read_remote(port, topic, partition, stop)?;
@@ -270,6 +271,14 @@ impl<'a> Bench<'a> {
         let kb = line.and_then(|line| line.split_whitespace().next()?.parse::<f64>().ok());
         kb.map(|kb| kb / 1024.0).ok_or_else(|| format!("process {pid} reports no peak memory"))
     }
+}
+
+/// Lets the calling thread use only the CPU time that nobody else wants, as if it ran on another machine.
+fn yield_to_all() -> Result<(), String> {
+    let thread = fs::read_link("/proc/thread-self").map_err(|error| error.to_string())?;
+    let mut command = Command::new("chrt");
+    command.args(["--idle", "--pid", "0"]).arg(thread.file_name().unwrap_or_default());
+    process::run(command)
 }
 
 fn total(consumers: Vec<std::thread::ScopedJoinHandle<'_, Result<u64, String>>>) -> Result<u64, String> {

@@ -29,12 +29,16 @@ pub enum ListenerKind {
     Controller,
 }
 
-/// Bytes of a segment file that go to a socket without passing through the node.
+/// Records that go to a socket without being copied into their frame.
 #[derive(Clone)]
-pub struct Region {
-    pub file: FileRef,
-    pub at: u64,
-    pub len: u32,
+pub enum Region {
+    File {
+        file: FileRef,
+        at: u64,
+        len: u32,
+    },
+    /// A worker has read them, for a consumer that is behind.
+    Loaded(Vec<u8>),
 }
 
 /// A whole frame, its four length bytes included.
@@ -44,6 +48,15 @@ pub struct Frame {
     /// Regions to insert, in order; `splices[i]` says before which byte `regions[i]` belongs.
     pub splices: Vec<Splice>,
     pub regions: Vec<Region>,
+}
+
+impl Frame {
+    /// The bytes that the frame holds in memory.
+    #[inline]
+    pub fn memory(&self) -> usize {
+        let loaded = |region: &Region| if let Region::Loaded(bytes) = region { bytes.len() } else { 0 };
+        self.bytes.len() + self.regions.iter().map(loaded).sum::<usize>()
+    }
 }
 
 /// The request that a response belongs to, for metrics.

@@ -233,7 +233,7 @@ impl Connections {
     #[inline]
     pub fn answer(&self, id: ConnId, slot: Slot, frame: Option<Frame>, mut emit: impl FnMut(Effect)) {
         let answered = self.change(id, |connection, flow| {
-            let bytes = frame.as_ref().map(|frame| frame.bytes.len());
+            let bytes = frame.as_ref().map(Frame::memory);
             if let (true, Some(bytes)) = (flow.answer(slot, frame), bytes.filter(|_| connection.is_client())) {
                 flow.note_waiting_response(bytes);
             }

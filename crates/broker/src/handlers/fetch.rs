@@ -1,7 +1,7 @@
 //! Fetch: consumers and followers, with sessions (KIP-227), long polls, and file ranges instead of copies.
 
 use metadata::config::RACK_AWARE_SELECTOR;
-use protocol::enums::isolation_level;
+use protocol::enums::{isolation_level, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::FetchTopic;
 use protocol::messages::fetch_response::FetchableTopicResponse;
@@ -95,6 +95,7 @@ fn serve(call: &Call<'_>, request: &FetchRequest<'_>, path: &mut DataPath<'_>) -
         reader,
         isolation,
         rack: rack_of(call, request, reader),
+        is_check: request.replica_state.replica_id == replica_id::DEBUGGING,
         min_bytes: u64::from(request.min_bytes.clamp(0, max_bytes.max(1)).unsigned_abs()),
         max_bytes: max_bytes.unsigned_abs(),
         listener: call.cx.listener,

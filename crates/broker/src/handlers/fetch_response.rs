@@ -67,7 +67,7 @@ pub(crate) fn respond(
     }
     let reply = wait.reply.respond_with_regions(&response, result.regions);
     if !by_follower && let Reply::Send(frame) = &reply {
-        thread.responses.add(frame.bytes.len(), world.now);
+        thread.responses.add(frame.memory(), world.now);
     }
     reply
 }

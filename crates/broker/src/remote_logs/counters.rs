@@ -52,6 +52,7 @@ impl RunningJob {
             Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
             Job::Verify(segment, depth) => (VERIFY, 1, if *depth == Depth::Batches { segment.size } else { 0 }),
+            Job::Find(_) => (VERIFY, 1, 0),
             Job::Delete(segments) | Job::DeleteAll(segments, ..) => (DELETE, segments.len() as i64, 0),
             Job::Read(_) | Job::ReadAhead(..) | Job::Search(_) => (READ, 1, 0),
             Job::Restore { .. } => (RESTORE, 1, 0),

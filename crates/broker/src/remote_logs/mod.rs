@@ -313,10 +313,10 @@ impl RemoteLogs {
 /// Returns the topic's name if this broker has a replica of the partition that is tiered, or whose remote records are to be deleted.
 fn tracked_topic<'a>(key: PartitionKey, world: &World<'a>) -> Option<&'a str> {
     let topic = world.image.topics.get(&key.topic_id)?;
-    let settings = world.image.topic_configs(&topic.name)?;
-    let is_set = |name: &str| settings.get(name).is_some_and(|value| value.trim().eq_ignore_ascii_case("true"));
     let is_here = topic.partitions.get(&key.partition)?.replicas.contains(&world.config.node_id);
-    (is_here && (is_set("remote.storage.enable") || is_set("remote.log.delete.on.disable"))).then_some(&topic.name)
+    let has_duty =
+        world.image.is_tiered(&topic.name) || world.image.is_enabled(&topic.name, "remote.log.delete.on.disable");
+    (is_here && has_duty).then_some(&topic.name)
 }
 
 /// Asks for one offset, as the replica with this id or as a client.

@@ -159,10 +159,10 @@ impl Reads {
         }
         let log = partition.log();
         let job = match read.request.query {
-            RemoteQuery::Records(query) if log.remote_head().contains(&query.offset) => {
-                entry.state.remote().read(log, query)
+            RemoteQuery::Records { query, is_check } if log.remote_head().contains(&query.offset) => {
+                entry.state.remote().read(log, query, is_check)
             }
-            RemoteQuery::Records(_) => return read.answer(Ok(ReadAnswer::Nothing), replicas, world),
+            RemoteQuery::Records { .. } => return read.answer(Ok(ReadAnswer::Nothing), replicas, world),
             RemoteQuery::Search { timestamp, local, .. } => match entry.state.remote().search(log, timestamp, local) {
                 Some(job) => Ok(job),
                 None => return read.answer(Ok(ReadAnswer::Offset(local)), replicas, world),
@@ -225,7 +225,7 @@ impl Reads {
             _ => return,
         };
         let Some(read) = read else { return };
-        let RemoteQuery::Records(query) = read.request.query else {
+        let RemoteQuery::Records { query, .. } = read.request.query else {
             unreachable!("a job returns the result of its kind")
         };
         let is_wanted = replicas.awaits_remote_read(&read.request);

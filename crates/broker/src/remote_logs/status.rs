@@ -107,17 +107,14 @@ fn describe_task(task: Task) -> (i32, Cause) {
     match task {
         Task::Copy => (COPY, Cause::Uncopied),
         Task::Verify => (VERIFY, Cause::Unverified),
+        Task::Find => (COPY | DELETE, Cause::WrongStore),
         Task::Delete => (DELETE, Cause::Undeleted),
     }
 }
 
 /// The replicas of tiered topics on a broker that has no store.
 fn replicas_without_store(world: &World<'_>) -> Vec<Problem> {
-    let is_tiered = |name: &str| {
-        let value = world.image.topic_configs(name).and_then(|settings| settings.get("remote.storage.enable"));
-        value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-    };
-    let topics = world.image.topics.values().filter(|topic| is_tiered(&topic.name));
+    let topics = world.image.topics.values().filter(|topic| world.image.is_tiered(&topic.name));
     let keys = topics.flat_map(|topic| {
         let here = topic.partitions.iter().filter(|(_, state)| state.replicas.contains(&world.config.node_id));
         here.map(|(index, _)| PartitionKey::new(topic.id, *index))
@@ -158,6 +155,7 @@ impl RemoteLogs {
                 all.push(Problem { bytes: summary.unused.bytes as i64, ..Problem::new(Cause::Unused, *key, 0, 0, "") });
             }
         }
+        all.extend(replicas.untiered_remote_heads().map(|key| Problem::new(Cause::Untiered, key, READ, 0, "")));
         if !all.iter().any(|problem| fills_disk(problem.tasks)) {
             let patience_ms =
                 world.config.remote_log_manager_task_interval_ms.saturating_mul(2).saturating_add(OVERDUE_MS);
@@ -197,7 +195,7 @@ impl RemoteLogs {
                 if pending_ms.is_some() { (RESTORE, Cause::Unreadable) } else { describe_task(task) };
             let ms = now_ms - trouble.since_ms;
             match store_cause(&trouble.error).unwrap_or(own_cause) {
-                Cause::Unavailable if ms < BLIP_MS => {}
+                Cause::Unavailable | Cause::WrongStore if ms < BLIP_MS => {}
                 cause => add(cause, task, ms, &trouble.error),
             }
         }

@@ -241,6 +241,12 @@ impl Replicas {
         self.table.partitions().find(|p| !p.log().remote_head().is_empty()).map(|p| p.topic.clone())
     }
 
+    /// The replicas that have records in remote storage, although their topics' settings say otherwise.
+    pub fn untiered_remote_heads(&self) -> impl Iterator<Item = PartitionKey> {
+        let untiered = self.table.partitions().filter(|p| !p.log().config().uses_remote_storage());
+        untiered.filter(|p| !p.log().remote_head().is_empty()).map(|p| p.key)
+    }
+
     pub fn count_producers(&mut self) {
         self.producer_memory = ProducerMemory::count(self.table.partitions());
     }

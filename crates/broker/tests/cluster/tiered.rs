@@ -112,7 +112,7 @@ impl Cluster {
         values
     }
 
-    fn set(&mut self, key: &'static str, value: &str) {
+    pub(super) fn set(&mut self, key: &'static str, value: &str) {
         let id = self.ids()[0];
         assert_eq!(self.alter_config(id, (TOPIC, "t"), key, Some(value)), (ErrorCode::None, String::new()));
     }
@@ -538,6 +538,7 @@ fn a_topic_that_is_adopted_without_its_settings_keeps_the_remote_head() {
     };
     adopt(&mut cluster, "t", topic, 1);
     assert_eq!(cluster.fetch(1, topic, 0).0, ErrorCode::KafkaStorageError);
+    cluster.present_line("cannot read the remote records of t-0 on broker 1, because the topic is not tiered");
     cluster.set("remote.storage.enable", "true");
     adopt(&mut cluster, "__remote_log_metadata", index, 3);
     assert_eq!(cluster.consume(topic, 0), numbers(0..14));
@@ -588,4 +589,65 @@ fn a_replica_that_has_missed_the_disabling_leads() {
     cluster.start(late);
     cluster.make_leader(topic, late);
     cluster.write_numbers(topic, 14..15);
+}
+
+/// Returns a broker whose topic `t` has had a cleaner, and a transaction that a later segment aborts. It begins at offset 3 if the
+/// cleaner has removed it, and otherwise at 19.
+fn once_compacted(is_transaction_cleaned: bool) -> (Cluster, Uuid) {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
+    cluster.run_until_ready();
+    let configs = [TIERED[1], ("min.cleanable.dirty.ratio", "0"), ("delete.retention.ms", "0")];
+    let topic = cluster.create_topic_with(1, "t", 1, 1, &configs);
+    let (leader, mut producer, mut keys) = (cluster.leader(topic), cluster.init("p", 600_000), 0..);
+    let mut write = |cluster: &mut Cluster, count: usize| {
+        for key in keys.by_ref().take(count) {
+            cluster.produce_with(leader, topic, Some(&format!("{key:x}")), "k");
+        }
+        cluster.run(20_000);
+    };
+    let mut abort = |cluster: &mut Cluster, write: &mut dyn FnMut(&mut Cluster, usize)| {
+        cluster.write("p", &mut producer, topic, "x");
+        write(cluster, 5);
+        assert_eq!(cluster.end("p", &mut producer, false), ErrorCode::None);
+    };
+    write(&mut cluster, 3);
+    if is_transaction_cleaned {
+        abort(&mut cluster, &mut write);
+    }
+    cluster.set("cleanup.policy", "compact");
+    (0..4).for_each(|_| write(&mut cluster, 4));
+    cluster.set("cleanup.policy", "delete");
+    if !is_transaction_cleaned {
+        abort(&mut cluster, &mut write);
+    }
+    write(&mut cluster, 4);
+    cluster.set("remote.storage.enable", "true");
+    cluster.set("local.retention.bytes", "1");
+    cluster.run_until("one segment is local", |cluster| cluster.local_segments(leader).len() == 1);
+    (cluster, topic)
+}
+
+#[test]
+fn a_transaction_that_the_cleaner_has_removed_is_not_open_in_a_copy() {
+    let (mut cluster, topic) = once_compacted(true);
+    let indexes = cluster.store.keys().into_iter().filter(|key| key.ends_with(".indexes"));
+    // A snapshot's entry ends with the first offset of the open transaction, and the leader epochs follow as text.
+    let open_at_3 = [&3i64.to_be_bytes()[..], b"0\n"].concat();
+    assert!(indexes.filter_map(|key| cluster.store.object(&key)).all(|of| !of.windows(10).any(|at| at == open_at_3)));
+    assert_eq!(cluster.consume(topic, 1), ["k"; 28]);
+}
+
+/// Another replica could have copied the later segments, without the marker.
+#[test]
+fn the_copy_of_a_compacted_log_needs_no_later_segment_to_hide_aborted_records() {
+    let (mut cluster, topic) = once_compacted(false);
+    assert_eq!(cluster.consume(topic, 1), ["k"; 28]);
+    for base in cluster.remote_segments().into_iter().filter(|base| *base > 19) {
+        cluster.store.remove(&cluster.remote_log(base).replace(".log", ".indexes"));
+    }
+    let request = FetchRequest { isolation_level: 1, ..fetch_request(topic, 19) };
+    let bytes = cluster.ask(cluster.leader(topic), ApiKey::Fetch, 17, &request);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+    let aborted = response.responses[0].partitions[0].aborted_transactions.iter().flatten();
+    assert_eq!(Vec::from_iter(aborted.map(|txn| txn.first_offset)), [19]);
 }

@@ -15,7 +15,7 @@ impl Cluster {
 
     /// Returns the only line that has the text.
     #[track_caller]
-    fn present_line(&self, text: &str) -> String {
+    pub(super) fn present_line(&self, text: &str) -> String {
         let all = self.present();
         let lines: Vec<&String> = all.iter().filter(|line| line.contains(text)).collect();
         let [line] = lines[..] else { panic!("{text:?} is not in exactly one line:\n{}", all.join("\n")) };
@@ -211,4 +211,29 @@ fn a_broker_without_a_store_names_its_tiered_replicas_and_has_no_metrics() {
     let status = cluster.node(3).expect("it runs").status();
     assert!(status.memory.iter().all(|share| share.name != "remote_cache"));
     assert!(status.broker.is_some_and(|broker| broker.tiering.is_none()));
+}
+
+#[test]
+fn a_leader_with_another_store_copies_nothing_and_records_no_deletion() {
+    for is_lost in [false, true] {
+        let (mut cluster, topic) = tiered(1, &[]);
+        let (leader, right) = (cluster.leader(topic), std::mem::take(&mut cluster.store));
+        cluster.restart(leader);
+        cluster.run_until_ready();
+        cluster.write_numbers(topic, 14..18);
+        cluster.set("retention.bytes", "900");
+        cluster.run(60_000);
+        cluster.present_line(&format!("the remote store of broker {leader} lacks the listed segments of t-0"));
+        assert_eq!((cluster.store.keys().len(), right.keys().len()), (0, 9));
+        if is_lost {
+            cluster.delete_records(leader, "t", 12);
+        } else {
+            cluster.store = right;
+            cluster.restart(leader);
+        }
+        cluster.await_local_start(topic, 16);
+        cluster.run(11_000);
+        cluster.expect_no_problem();
+        assert_eq!(cluster.store.keys().len(), if is_lost { 3 } else { 9 });
+    }
 }

@@ -254,11 +254,7 @@ impl Controller {
             return Ok(());
         }
         let inherits = |name: &&String| {
-            self.image.topic_configs(name).is_some_and(|own| {
-                let is_tiered =
-                    own.get("remote.storage.enable").is_some_and(|on| on.trim().eq_ignore_ascii_case("true"));
-                is_tiered && !own.contains_key("cleanup.policy")
-            })
+            self.image.is_tiered(name) && self.image.config(&ConfigResource::topic(name), "cleanup.policy").is_none()
         };
         match self.image.topics.values().map(|topic| &topic.name).find(inherits) {
             Some(name) => {

@@ -150,10 +150,11 @@ fn hostile_side_files_are_refused() {
     for text in texts {
         assert!(parse_epochs(text.as_bytes(), &segment).is_err(), "{text:?}");
     }
-    assert!((1..34).all(|len| parse_aborted(&source.txn_index[..len], &segment).is_err()));
+    let snapshot = || Ok(source.snapshot.clone());
+    assert!((1..34).all(|len| parse_aborted(&source.txn_index[..len], &segment, snapshot).is_err()));
     for at in [1, 10, 16, 18, 24] {
         let mut index = source.txn_index.clone();
         index[at] ^= 0x80;
-        assert!(parse_aborted(&index, &segment).is_err(), "{at}");
+        assert!(parse_aborted(&index, &segment, snapshot).is_err(), "{at}");
     }
 }

@@ -31,7 +31,7 @@ const HOLES_MAX: usize = 64;
 const MARKER_BYTES_MAX: usize = 128;
 
 #[derive(Clone, Copy, Debug)]
-pub(super) struct Marker {
+pub(crate) struct Marker {
     pub offset: Offset,
     pub is_abort: bool,
 }

@@ -147,17 +147,21 @@ impl LocalMarkers {
         LocalMarkers { disk, markers: search.markers, local_start }
     }
 
-    /// Returns those of the producers that certainly have no marker up to the log end.
-    pub(crate) fn without_marker(&self, mut producers: BTreeSet<i64>) -> io::Result<Vec<i64>> {
+    /// Returns the next marker of each producer for which that is certain, or `None` if it has none up to the log end.
+    pub(crate) fn next_markers(&self, mut producers: BTreeSet<i64>) -> io::Result<Vec<(i64, Option<Marker>)>> {
         let Some(start) = self.markers.place_of(&*self.disk, self.local_start)? else {
-            return Ok(Vec::from_iter(producers.into_iter().filter(|_| self.markers.sources.is_empty())));
+            return Ok(producers
+                .into_iter()
+                .filter(|_| self.markers.sources.is_empty())
+                .map(|id| (id, None))
+                .collect());
         };
         let mut found = Vec::new();
         // Each search continues the one before, and has a limit in bytes.
         for _ in 0..=self.markers.sources.iter().map(|source| source.end.at).sum::<u64>() / SCAN_BYTES_MAX + 1 {
             for (id, finding) in self.markers.run(&*self.disk, start, producers.clone())? {
                 producers.remove(&id);
-                found.extend((finding.marker.is_none() && finding.holes.is_empty()).then_some(id));
+                found.extend(finding.holes.is_empty().then_some((id, finding.marker)));
             }
         }
         Ok(found)

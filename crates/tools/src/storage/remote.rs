@@ -4,8 +4,8 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Instant;
 
+use metadata::MetadataImage;
 use metadata::config::{NodeConfig, RemoteStorage};
-use metadata::{ConfigResource, MetadataImage};
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::{Depth, ErrorKind, Format, KeyRing, ObjectInfo, ObjectStore, RemoteSegment, SegmentStore, StoreError};
@@ -149,11 +149,12 @@ pub fn survey(settings: RemoteStorage, image: Option<&MetadataImage>, report: &m
 
 /// Returns the names and ids of the topics with `remote.storage.enable=true`.
 pub fn tiered_topics(image: &MetadataImage) -> Vec<(&str, Uuid)> {
-    let is_tiered = |name: &str| {
-        let value = image.config(&ConfigResource::topic(name), "remote.storage.enable");
-        value.is_some_and(|value| value.trim().eq_ignore_ascii_case("true"))
-    };
-    image.topics.values().filter(|topic| is_tiered(&topic.name)).map(|topic| (topic.name.as_str(), topic.id)).collect()
+    image
+        .topics
+        .values()
+        .filter(|topic| image.is_tiered(&topic.name))
+        .map(|topic| (topic.name.as_str(), topic.id))
+        .collect()
 }
 
 struct Survey {

@@ -1,4 +1,4 @@
-//! `zwirn verify` tells whether all replicas hold the same committed records (docs/repair.md).
+//! `zwirn verify` tells whether all replicas hold the same committed records, and whether the remote ones can be read (docs/repair.md).
 
 mod output;
 mod reader;
@@ -9,7 +9,7 @@ use std::ops::Range;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
-use storage::compare::{Comparison, ComparisonPlan, Report, UnreadRange};
+use storage::compare::{Comparison, ComparisonPlan, Digest, DigestQuery, Granularity, Report, UnreadRange};
 
 use crate::argparse::{Parsed, Program, append, flag, selector, value};
 use crate::bootstrap::{self, connect};
@@ -22,7 +22,7 @@ use reader::{ReadFailure, ReplicaReader};
 
 pub(crate) const PROGRAM: Program = Program {
     name: "verify",
-    about: "Checks that all replicas hold the same committed records. Exit code: 0 yes, 1 no, 2 unknown.",
+    about: "Checks that all replicas hold the same committed records, and reads those in remote storage. Exit code: 0 yes, 1 no, 2 unknown.",
     examples: &["zwirn verify", "zwirn verify --topic orders --max-bytes-per-second 100000000"],
     options: &[
         bootstrap::SERVER,
@@ -44,8 +44,6 @@ const DEFAULT_BYTES_PER_SECOND: u64 = 20 << 20;
 const KEYS_MAX: usize = 6 << 20;
 /// A partition whose leader, replicas or cleanup policy change during its comparison is compared at most this often.
 const ATTEMPTS_MAX: usize = 3;
-/// The brokers serve remote records from their caches, and never read a copy whose local segment exists.
-const TIERED_NOTE: &str = "Note: this has not checked the store of the tiered topics. `zwirn storage remote verify -c server.properties` does that.";
 
 /// The metadata of a partition that its comparison relies on.
 #[derive(Clone, PartialEq, Eq)]
@@ -65,9 +63,21 @@ struct Target {
     plan: Result<(Layout, Range<Offset>), String>,
     /// An open transaction keeps these offsets, up to the high watermark, out of the comparison.
     unstable: Option<Range<Offset>>,
+    /// This is set once a tiered partition's remote head was read.
+    remote: Option<RemoteCheck>,
+}
+
+/// The offsets that the leader has only in remote storage, and those of them that it could not read there.
+struct RemoteCheck {
+    offsets: Range<Offset>,
+    unread: Vec<UnreadRange>,
 }
 
 impl Target {
+    fn has_unread_remote_offsets(&self) -> bool {
+        self.remote.as_ref().is_some_and(|remote| !remote.unread.is_empty())
+    }
+
     fn offset_count(&self) -> u64 {
         self.plan.as_ref().map_or(0, |(_, offsets)| offsets.end.saturating_since(offsets.start).max(0) as u64)
     }
@@ -110,7 +120,6 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
         );
     }
     let total = targets.iter().map(Target::offset_count).fold(0, u64::saturating_add);
-    let has_tiered = targets.iter().any(|target| target.plan.as_ref().is_ok_and(|(layout, _)| layout.is_tiered));
     let reader = ReplicaReader::new(&client, rate);
     let mut verifier = Verifier { client, reader, progress: Progress::new(), done: 0, total };
     let mut summary = Summary::default();
@@ -127,11 +136,6 @@ fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<u8, String> {
     verifier.progress.clear();
     if !parsed.has("json") {
         summary.sentences(verifier.reader.bytes()).iter().for_each(|line| terminal.line(line));
-    }
-    match (has_tiered, parsed.has("json")) {
-        (true, true) => terminal.error(TIERED_NOTE),
-        (true, false) => terminal.line(TIERED_NOTE),
-        (false, _) => {}
     }
     Ok(summary.exit_code())
 }
@@ -186,7 +190,7 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
             _ => Err("the leader does not report its offsets".to_owned()),
         });
         let unstable = end.clone().ok().zip(high_watermark.ok()).map(|(from, to)| from..to).filter(|r| !r.is_empty());
-        Target { plan: layout.and_then(|layout| Ok((layout, start?..end?))), unstable, key }
+        Target { plan: layout.and_then(|layout| Ok((layout, start?..end?))), unstable, key, remote: None }
     };
     Ok(layouts.into_iter().map(target).collect())
 }
@@ -211,7 +215,7 @@ impl Verifier {
     fn verify(&mut self, target: &mut Target) -> Result<Report, String> {
         for _ in 0..ATTEMPTS_MAX {
             let result = self.compare(target);
-            if result.as_ref().is_ok_and(Report::is_equal) {
+            if result.as_ref().is_ok_and(Report::is_equal) && !target.has_unread_remote_offsets() {
                 return result;
             }
             let (topic, partition) = target.key.clone();
@@ -226,19 +230,22 @@ impl Verifier {
         Err("its leader or its replicas keep changing".to_owned())
     }
 
-    fn compare(&mut self, target: &Target) -> Result<Report, String> {
-        let (layout, offsets) = target.plan.clone()?;
+    fn compare(&mut self, target: &mut Target) -> Result<Report, String> {
+        let (layout, mut offsets) = target.plan.clone()?;
+        let asked = if layout.is_tiered { &layout.brokers[..] } else { &[] };
+        let local_starts = self.reader.learn_local_starts(asked, &target.key).clone();
+        if let Some(leader) = asked.first() {
+            let end = local_starts.get(leader).ok_or("the leader does not report where its segments begin")?;
+            target.remote = Some(self.read_remote(target, &layout, offsets.start..offsets.end.min(*end)));
+            // All replicas would read the earlier offsets from the same objects.
+            offsets.start = local_starts.values().fold(offsets.end, |all, start| all.min(*start)).max(offsets.start);
+        }
         let (brokers, is_compacted) = (NodeId::from_wire(&layout.brokers), layout.is_compacted);
         let plan = ComparisonPlan { brokers, offsets: offsets.clone(), is_compacted, keys_max: KEYS_MAX };
-        let (mut comparison, mut reached) = (Comparison::new(plan), 0);
+        let (mut comparison, mut reached) = (Comparison::new(plan), offsets.start);
         while let Some((broker, query)) = comparison.next_query() {
-            reached = (query.from.saturating_since(offsets.start).max(0) as u64).clamp(reached, target.offset_count());
-            let (done, (topic, partition)) = (self.done.saturating_add(reached), &target.key);
-            let mut show = |bytes| {
-                self.progress
-                    .update(done, self.total, || format!("Comparing {topic}-{partition}, {} read", size(bytes)));
-            };
-            match self.reader.digest(broker.0, (&target.key, layout.topic_id), query, &mut show) {
+            reached = reached.max(query.from);
+            match self.digest(broker.0, (target, &layout), query, reached) {
                 Ok(digest) => comparison.on_digest(digest),
                 Err(ReadFailure { resume_at, reason }) => comparison.on_unreadable(resume_at, &reason),
             }
@@ -253,6 +260,40 @@ impl Verifier {
             self.check_cleaner_offsets(target.key.1, &layout, &mut report);
         }
         Ok(report)
+    }
+
+    /// The progress shows the offset `reached`.
+    fn digest(
+        &mut self,
+        broker: i32,
+        (target, layout): (&Target, &Layout),
+        query: DigestQuery,
+        reached: Offset,
+    ) -> Result<Digest, ReadFailure> {
+        let start = target.plan.as_ref().map_or(reached, |(_, offsets)| offsets.start);
+        let done = self.done.saturating_add((reached.saturating_since(start).max(0) as u64).min(target.offset_count()));
+        let (topic, partition) = &target.key;
+        let mut show = |bytes| {
+            self.progress.update(done, self.total, || format!("Comparing {topic}-{partition}, {} read", size(bytes)));
+        };
+        self.reader.digest(broker, (&target.key, layout.topic_id), query, &mut show)
+    }
+
+    /// Reads through the leader, which verifies every batch.
+    fn read_remote(&mut self, target: &Target, layout: &Layout, offsets: Range<Offset>) -> RemoteCheck {
+        let (leader, mut from, mut unread) = (layout.brokers[0], offsets.start, Vec::new());
+        while from < offsets.end {
+            let query = DigestQuery { granularity: Granularity::Batch, from, until: offsets.end };
+            from = match self.digest(leader, (target, layout), query, from) {
+                Ok(digest) => digest.next_offset(),
+                Err(ReadFailure { resume_at, reason }) => {
+                    let end = resume_at.unwrap_or(offsets.end);
+                    unread.push(UnreadRange { broker: NodeId(leader), offsets: from..end, reason });
+                    end
+                }
+            };
+        }
+        RemoteCheck { offsets, unread }
     }
 
     /// The comparison of an empty range reads no replica, but a replica that is down must not count as equal.

@@ -12,6 +12,7 @@ use crate::progress::size;
 
 const DIFFERENT: u8 = 1;
 pub const UNKNOWN: u8 = 2;
+const REMOTE_REMEDY: &str = "`zwirn why` has the store's error, and `zwirn storage remote verify -c server.properties` names the missing and damaged objects.";
 
 /// The number of partitions with each result.
 #[derive(Default)]
@@ -19,8 +20,11 @@ pub struct Summary {
     equal: usize,
     different: usize,
     unknown: usize,
-    /// These have one replica, so nothing was read.
+    /// These have one replica, so nothing was compared.
     single: usize,
+    /// The partitions whose remote records were all read, and those with one that was not.
+    remote_read: usize,
+    remote_unread: usize,
 }
 
 impl Summary {
@@ -28,12 +32,16 @@ impl Summary {
     pub fn add(&mut self, target: &Target, result: &Result<Report, String>, is_json: bool) -> Vec<String> {
         let is_single = target.plan.as_ref().is_ok_and(|(layout, _)| layout.brokers.len() < 2);
         let (count, verdict) = match result {
-            Ok(_) if is_single => (&mut self.single, "single-replica"),
             Ok(report) if !report.differences.is_empty() => (&mut self.different, "different"),
+            _ if target.has_unread_remote_offsets() => (&mut self.unknown, "unknown"),
+            Ok(_) if is_single => (&mut self.single, "single-replica"),
             Ok(report) if report.is_equal() => (&mut self.equal, "equal"),
             _ => (&mut self.unknown, "unknown"),
         };
         *count += 1;
+        if let Some(remote) = target.remote.as_ref().filter(|remote| !remote.offsets.is_empty()) {
+            *if remote.unread.is_empty() { &mut self.remote_read } else { &mut self.remote_unread } += 1;
+        }
         if is_json {
             return vec![to_json(target, result, verdict).to_string()];
         }
@@ -51,7 +59,7 @@ impl Summary {
     }
 
     pub fn sentences(&self, bytes: u64) -> Vec<String> {
-        let Summary { equal, different, unknown, single } = *self;
+        let Summary { equal, different, unknown, single, remote_read, remote_unread } = *self;
         let partitions =
             |count: usize| if count == 1 { "1 partition".to_owned() } else { format!("{count} partitions") };
         let (compared, read) = (partitions(equal + different + unknown), size(bytes));
@@ -61,6 +69,11 @@ impl Summary {
             _ => format!("Checked {compared} ({read} read): {equal} equal, {different} different, {unknown} unknown."),
         }];
         lines.extend((single > 0).then(|| format!("Skipped {} with one replica.", partitions(single))));
+        lines.extend(
+            (remote_read > 0)
+                .then(|| format!("The store has returned all remote records of {}.", partitions(remote_read))),
+        );
+        lines.extend((remote_unread > 0).then(|| REMOTE_REMEDY.to_owned()));
         lines.extend((different > 0).then(|| "Nothing was changed. See docs/repair.md for the remedy.".to_owned()));
         lines
     }
@@ -80,6 +93,15 @@ fn describe(target: &Target, result: &Result<Report, String>) -> Vec<String> {
     let unexplained =
         |d| format!("unknown: {d}. Earlier compaction could explain that, but no replica shows that a cleaner has run");
     lines.extend(report.unexplained.iter().map(unexplained));
+    lines.extend(target.remote.iter().flat_map(|remote| &remote.unread).map(
+        |UnreadRange { broker, offsets, reason }| {
+            format!(
+                "unknown: the remote offsets {} to {} were not read through broker {broker}: {reason}",
+                offsets.start,
+                offsets.end - 1
+            )
+        },
+    ));
     lines.extend(report.unread.iter().map(|range| format!("unknown: {range}")));
     if report.is_by_key && !layout.is_compacted && lines.is_empty() {
         lines.push(
@@ -127,6 +149,10 @@ fn to_json(target: &Target, result: &Result<Report, String>, verdict: &str) -> V
             object["unstable"] = target.unstable.as_ref().map(|offsets| with_offsets(json!({}), offsets)).into();
             object["unread"] = report.unread.iter().map(unread).collect();
             object["log_starts"] = report.log_starts.iter().map(log_start).collect();
+            if let Some(remote) = &target.remote {
+                let unread: Value = remote.unread.iter().map(unread).collect();
+                object["remote"] = with_offsets(json!({"unread": unread}), &remote.offsets);
+            }
             with_offsets(object, offsets)
         }
         (Err(reason), _) | (_, Err(reason)) => {

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
+use protocol::enums::list_offsets_timestamp::EARLIEST_LOCAL;
 use protocol::enums::{isolation_level, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
@@ -27,6 +28,7 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(15);
 /// A response can be empty because compaction has overtaken the read. This many in a row mean that the log has a gap.
 const EMPTY_RESPONSES_MAX: u32 = 5;
 const NOT_SERVED: &str = "the broker does not serve the replica";
+const STORE_FAILS: &str = "the broker cannot read them from the store";
 
 type PartitionRef<'a> = (&'a TopicPartition, Uuid);
 
@@ -55,6 +57,8 @@ pub struct ReplicaReader {
     next_fetch: Instant,
     /// When each broker last used up the patience, and the reason if it was unreachable.
     penalties: BTreeMap<i32, (Instant, Option<String>)>,
+    /// The brokers serve the current partition's offsets below these from remote storage.
+    local_starts: BTreeMap<i32, Offset>,
     scratch: Scratch,
 }
 
@@ -62,14 +66,39 @@ impl ReplicaReader {
     pub fn new(of: &Client, bytes_per_second: u64) -> ReplicaReader {
         let mut client = of.with_short_timeouts();
         client.settings.request_timeout = of.settings.request_timeout.min(REQUEST_TIMEOUT);
-        let (penalties, scratch) = Default::default();
-        ReplicaReader { client, bytes_per_second, bytes: 0, next_fetch: Instant::now(), penalties, scratch }
+        let (penalties, local_starts, scratch) = Default::default();
+        ReplicaReader {
+            client,
+            bytes_per_second,
+            bytes: 0,
+            next_fetch: Instant::now(),
+            penalties,
+            local_starts,
+            scratch,
+        }
     }
 
     /// Takes fresh metadata. A broker that is in sync again gets another chance.
     pub fn learn_brokers(&mut self, from: &Client, in_sync: &[i32]) {
         self.penalties.retain(|broker, _| !in_sync.contains(broker));
         self.client.metadata.brokers.clone_from(&from.metadata.brokers);
+    }
+
+    /// Begins a partition, and returns where the segments of these brokers' replicas begin. A broker that does not answer is missing.
+    pub fn learn_local_starts(&mut self, brokers: &[i32], partition: &TopicPartition) -> &BTreeMap<i32, Offset> {
+        self.local_starts.clear();
+        for &broker in brokers {
+            if self.probe(broker, partition).is_ok()
+                && let Ok(Some(start)) = self.list_offset(broker, partition, EARLIEST_LOCAL)
+            {
+                self.local_starts.insert(broker, start);
+            }
+        }
+        &self.local_starts
+    }
+
+    fn is_remote(&self, broker: i32, offset: Offset) -> bool {
+        self.local_starts.get(&broker).is_some_and(|start| offset < *start)
     }
 
     /// The bytes of all responses so far.
@@ -115,7 +144,12 @@ impl ReplicaReader {
                 FetchError::Damaged if is_late => {
                     self.penalties.insert(broker, (Instant::now(), None));
                     let resume_at = self.find_end_of_damage(broker, partition, query);
-                    return Err(ReadFailure { resume_at, reason: "the replica is damaged or offline".to_owned() });
+                    let reason = if self.is_remote(broker, query.from) {
+                        STORE_FAILS
+                    } else {
+                        "the replica is damaged or offline"
+                    };
+                    return Err(ReadFailure { resume_at, reason: reason.to_owned() });
                 }
                 _ => std::thread::sleep(RETRY_PAUSE),
             }
@@ -130,7 +164,7 @@ impl ReplicaReader {
         }
         let deadline = Instant::now() + if penalty.is_some() { RETRY_PAUSE } else { PATIENCE };
         loop {
-            let unreachable = match self.log_start(broker, partition).map_err(FetchError::from) {
+            let unreachable = match self.list_offset(broker, partition, EARLIEST).map_err(FetchError::from) {
                 Ok(Some(_)) => return Ok(()),
                 Err(FetchError::Refused(reason)) => return Err(reason),
                 Err(FetchError::Unreachable(reason)) => Some(reason),
@@ -196,8 +230,16 @@ impl ReplicaReader {
     ) -> Result<Digest, FetchError> {
         self.wait_for_rate();
         let begun = Instant::now();
-        let answer =
-            self.client.once(Target::Broker(broker), |_| fetch_request(partition, query.from, max_bytes as i32))?;
+        let is_remote = self.is_remote(broker, query.from);
+        let build = |version| {
+            let mut request = fetch_request(partition, query.from, max_bytes as i32);
+            // Zwirn then asks the store and not its caches.
+            if is_remote && version >= FetchRequest::REPLICA_STATE_SINCE {
+                request.replica_state.replica_id = replica_id::DEBUGGING;
+            }
+            request
+        };
+        let answer = self.client.once(Target::Broker(broker), build)?;
         let response = answer.get()?;
         // Apache Kafka answers a throttled fetch without any topic.
         let Some(data) = response.responses.first().and_then(|topic| topic.partitions.first()) else {
@@ -228,6 +270,9 @@ impl ReplicaReader {
             true => Ok(builder.finish()),
             false if data.last_stable_offset <= query.from.0 => Err(lagging()),
             false if !records.is_empty() => Err(FetchError::Damaged),
+            false if is_remote => {
+                Err(FetchError::NotYet("the store is slow, or its fetch quota is used up".to_owned()))
+            }
             false => {
                 builder.skip_to(query.until);
                 Err(FetchError::Empty(builder.finish()))
@@ -248,7 +293,7 @@ impl ReplicaReader {
             ErrorCode::TopicAuthorizationFailed => Err(FetchError::Refused("you need Read on the topic".to_owned())),
             // A follower of Zwirn answers the second for any offset outside its log.
             ErrorCode::OffsetOutOfRange | ErrorCode::NotLeaderOrFollower => {
-                match self.log_start(broker, partition.0)? {
+                match self.list_offset(broker, partition.0, EARLIEST)? {
                     Some(start) if start > query.from => Ok(DigestBuilder::new(query, start, start).finish()),
                     Some(_) => Err(lagging()),
                     None => Err(FetchError::NotYet(NOT_SERVED.to_owned())),
@@ -258,10 +303,14 @@ impl ReplicaReader {
         }
     }
 
-    fn log_start(&mut self, broker: i32, (topic, partition): &TopicPartition) -> Result<Option<Offset>, ClientError> {
+    fn list_offset(
+        &mut self,
+        broker: i32,
+        (topic, partition): &TopicPartition,
+        timestamp: i64,
+    ) -> Result<Option<Offset>, ClientError> {
         let build = |_: i16| {
-            let wanted =
-                ListOffsetsPartition { partition_index: *partition, timestamp: EARLIEST, ..Default::default() };
+            let wanted = ListOffsetsPartition { partition_index: *partition, timestamp, ..Default::default() };
             let topic =
                 ListOffsetsTopic { name: topic.as_str().into(), partitions: vec![wanted], ..Default::default() };
             ListOffsetsRequest { replica_id: replica_id::DEBUGGING, topics: vec![topic], ..Default::default() }

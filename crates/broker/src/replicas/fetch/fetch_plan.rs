@@ -252,7 +252,8 @@ impl FetchPlanner<'_> {
         for part in plan.partitions.iter().filter(|part| part.action == Action::Remote) {
             let Some(partition) = self.table.partition(part.key).filter(|_| left > 0) else { continue };
             let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max.min(left), true);
-            reads.push((part.key, ReadQuery::Remote(RemoteQuery::Records(partition.record_query(&request)))));
+            let query = RemoteQuery::Records { query: partition.record_query(&request), is_check: wait.is_check };
+            reads.push((part.key, ReadQuery::Remote(query)));
             left -= request.bytes_max.max(1);
         }
         reads

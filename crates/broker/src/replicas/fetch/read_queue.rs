@@ -31,7 +31,10 @@ pub(crate) enum ReadQuery {
 /// A read of a log's remote head.
 #[derive(Clone, Copy)]
 pub(crate) enum RemoteQuery {
-    Records(RecordQuery),
+    Records {
+        query: RecordQuery,
+        is_check: bool,
+    },
     /// It continues a search that has found `local` in the local segments.
     Search {
         timestamp: Option<i64>,
@@ -44,7 +47,7 @@ impl ReadQuery {
     /// Returns `None` if the log has nothing to read there. `prepare` adjusts a read of local segments.
     pub fn of(log: &Log, query: RecordQuery, prepare: impl FnOnce(ColdRead) -> ColdRead) -> Option<ReadQuery> {
         match log.remote_head().contains(&query.offset) {
-            true => Some(ReadQuery::Remote(RemoteQuery::Records(query))),
+            true => Some(ReadQuery::Remote(RemoteQuery::Records { query, is_check: false })),
             false => log.cold_read(query).map(|read| ReadQuery::Prepared(Box::new(prepare(read)))),
         }
     }

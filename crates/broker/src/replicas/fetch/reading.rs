@@ -361,12 +361,15 @@ fn add_names(session: &FetchSession, wait: &FetchWait, result: &mut FetchResult,
     }));
 }
 
-/// Copies a short range, and leaves a long one in its file for sendfile.
+/// Copies a short range. A long one stays in its file for sendfile, or in the buffer into which a worker has read it.
 pub(in crate::replicas) fn records_of(plan: ReadPlan, regions: &mut Vec<Region>) -> std::io::Result<Records<'static>> {
-    let is_long = plan.len > COPY_BYTES_MAX && plan.loaded.is_none();
-    let Some(file) = plan.file.as_ref().filter(|file| is_long && file.raw_fd().is_some()) else {
-        return Ok(Records::Inline(plan.bytes()?.into()));
-    };
-    regions.push(Region { file: file.clone(), at: plan.at, len: plan.len });
-    Ok(Records::External { len: plan.len, id: regions.len() as u64 - 1 })
+    let len = plan.len;
+    regions.push(match plan {
+        ReadPlan { loaded: Some(bytes), .. } if len > COPY_BYTES_MAX => Region::Loaded(bytes),
+        ReadPlan { file: Some(file), at, .. } if len > COPY_BYTES_MAX && file.raw_fd().is_some() => {
+            Region::File { file, at, len }
+        }
+        _ => return Ok(Records::Inline(plan.bytes()?.into())),
+    });
+    Ok(Records::External { len, id: regions.len() as u64 - 1 })
 }

@@ -29,6 +29,8 @@ pub(crate) struct FetchWait {
     pub isolation: Isolation,
     /// The consumer's rack, if it may be redirected to a replica in that rack.
     pub rack: Option<String>,
+    /// The reader has the replica id for debugging, and wants the store's answer instead of the cache's.
+    pub is_check: bool,
     pub min_bytes: u64,
     pub max_bytes: u32,
     pub listener: Option<usize>,
