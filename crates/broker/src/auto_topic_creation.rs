@@ -20,8 +20,8 @@ use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
 use protocol::time::Now;
 
 pub(crate) use self::streams::{Creation, StreamsTopicCreation};
-use crate::topics::INTERNAL_TOPICS;
 use crate::world::World;
+use metadata::is_system_topic;
 
 /// The minimum interval between log lines for the same topic and reason.
 const SILENCE_MS: i64 = 60_000;
@@ -54,7 +54,7 @@ impl AutoTopicCreation {
     pub fn request(&mut self, names: Vec<String>, config: &NodeConfig) {
         let mut topics = Vec::new();
         for name in names {
-            let has_capacity = is_internal(&name) || self.under_way.len() < UNDER_WAY_MAX;
+            let has_capacity = is_system_topic(&name) || self.under_way.len() < UNDER_WAY_MAX;
             if has_capacity && self.under_way.insert(name.clone()) {
                 topics.push(creatable(name, config));
             }
@@ -115,8 +115,8 @@ impl AutoTopicCreation {
             known.said_ms = if is_due { now.mono_ms } else { known.said_ms };
             return is_due;
         }
-        if self.refused.len() >= TOPICS_MAX && !self.refused.contains_key(topic) && !is_internal(topic) {
-            self.refused.retain(|name, old| is_internal(name) || now.mono_ms - old.said_ms < SILENCE_MS);
+        if self.refused.len() >= TOPICS_MAX && !self.refused.contains_key(topic) && !is_system_topic(topic) {
+            self.refused.retain(|name, old| is_system_topic(name) || now.mono_ms - old.said_ms < SILENCE_MS);
             if self.refused.len() >= TOPICS_MAX {
                 return false;
             }
@@ -127,13 +127,13 @@ impl AutoTopicCreation {
 
     /// Internal topics that clients wait for, each with the reason why it is not there.
     pub fn waited_for(&self, image: &MetadataImage) -> Vec<(String, String)> {
-        let refused = self.refused.iter().filter(|(name, _)| is_internal(name) && image.topic(name).is_none());
+        let refused = self.refused.iter().filter(|(name, _)| is_system_topic(name) && image.topic(name).is_none());
         refused.map(|(name, refusal)| (name.clone(), refusal.why.clone())).collect()
     }
 
     pub fn conditions(&self, query: &Query, world: &World<'_>) -> Vec<EventKind> {
         let condition = |(topic, refusal): (&String, &Refusal)| {
-            let (is_internal, ago_ms) = (is_internal(topic), world.now.mono_ms - refusal.refused_ms);
+            let (is_internal, ago_ms) = (is_system_topic(topic), world.now.mono_ms - refusal.refused_ms);
             let is_wanted = is_internal || (query.has_topic(topic) && ago_ms < WAITING_MS);
             let factor = needed_by(topic, world.config).filter(|_| refusal.code == ErrorCode::InvalidReplicationFactor);
             (is_wanted && world.image.topic(topic).is_none()).then(|| EventKind::TopicNotCreated {
@@ -149,14 +149,10 @@ impl AutoTopicCreation {
 
     pub fn check(&self) {
         assert!(self.unsent.is_empty(), "the node sends each request at once");
-        assert!(self.under_way.iter().filter(|name| !is_internal(name)).count() <= UNDER_WAY_MAX);
+        assert!(self.under_way.iter().filter(|name| !is_system_topic(name)).count() <= UNDER_WAY_MAX);
         assert!(self.refused.len() <= TOPICS_MAX);
         self.streams.check();
     }
-}
-
-fn is_internal(topic: &str) -> bool {
-    INTERNAL_TOPICS.contains(&topic) || topic == tiering::METADATA_TOPIC
 }
 
 fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
@@ -200,7 +196,7 @@ fn creatable(name: String, config: &NodeConfig) -> CreatableTopic<'static> {
                 ("remote.storage.enable", "false".to_owned()),
                 ("retention.ms", topic.retention_ms.to_string()),
             ];
-            // DIFFERS: Kafka lets the brokers' `log.retention.bytes` delete the index of the store.
+            // A broker that runs Kafka would apply its `log.retention.bytes`.
             let has_limit = TopicConfig::resolve(None, Default::default(), config).retention_bytes >= 0;
             configs.extend(has_limit.then(|| ("retention.bytes", "-1".to_owned())));
             (topic.partitions, topic.replication_factor, configs)

@@ -18,7 +18,14 @@ pub(crate) fn dynamic_configs<'a>(image: &'a MetadataImage, node: &NodeConfig) -
 
 /// The effective settings of a topic.
 pub(crate) fn topic_config(image: &MetadataImage, node: &NodeConfig, topic: &str) -> TopicConfig {
-    TopicConfig::resolve(image.topic_configs(topic), dynamic_configs(image, node), node)
+    let own = image.topic_configs(topic);
+    let mut config = TopicConfig::resolve(own, dynamic_configs(image, node), node);
+    config.remote_storage_enable &= !metadata::is_system_topic(topic);
+    // DIFFERS: Kafka lets the brokers' `log.retention.bytes` delete the index of remote storage. Here only the topic's own value does.
+    if topic == metadata::REMOTE_METADATA_TOPIC && own.is_none_or(|own| !own.contains_key("retention.bytes")) {
+        config.retention_bytes = -1;
+    }
+    config
 }
 
 pub(crate) fn log_config(topic: &TopicConfig, node: &NodeConfig) -> LogConfig {

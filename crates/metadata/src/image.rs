@@ -337,9 +337,9 @@ impl MetadataImage {
         self.configs.get(&ConfigResource::topic(name))
     }
 
-    /// Whether a topic has `remote.storage.enable=true`, which it cannot inherit.
+    /// Whether a topic has `remote.storage.enable=true`, which it cannot inherit, and may have it.
     pub fn is_tiered(&self, topic: &str) -> bool {
-        self.is_enabled(topic, "remote.storage.enable")
+        self.is_enabled(topic, "remote.storage.enable") && !crate::is_system_topic(topic)
     }
 
     /// Whether a topic's own settings have a boolean key with the value true.

@@ -23,3 +23,10 @@ pub use image::{ConfigResource, MetadataDelta, MetadataImage, NO_LEADER, RESTORE
 
 /// The coordinators keep their state in these topics.
 pub const INTERNAL_TOPICS: [&str; 3] = ["__consumer_offsets", "__transaction_state", "__share_group_state"];
+/// The index of remote storage. Kafka does not mark it as internal.
+pub const REMOTE_METADATA_TOPIC: &str = "__remote_log_metadata";
+
+/// Whether the brokers keep their own state in a topic. They need all of it on their disks.
+pub fn is_system_topic(name: &str) -> bool {
+    INTERNAL_TOPICS.contains(&name) || name == REMOTE_METADATA_TOPIC
+}

@@ -127,11 +127,16 @@ impl Cache {
         result.map(|(value, _)| value)
     }
 
-    /// Marks an entry as idle.
+    /// Marks an entry as idle. Idle entries keep a quarter of the cache, for a reader that follows closely.
     pub fn release(&self, key: CacheKey) {
         let mut state = self.lock();
         let idle = state.idle_clock();
         state.set_rank(key, idle);
+        let mut room = state.bytes_max / 4;
+        let is_kept = |key: &&CacheKey| room.checked_sub(state.entries[key].bytes).map(|left| room = left).is_some();
+        let latest_first = state.order.range(..=(idle, u64::MAX)).rev().map(|(_, key)| key);
+        let surplus: Vec<CacheKey> = latest_first.skip_while(is_kept).copied().collect();
+        surplus.iter().for_each(|key| state.remove(key));
     }
 
     pub fn forget(&self, is_match: impl Fn(&CacheKey) -> bool) {

@@ -73,13 +73,13 @@ impl<'a> SegmentReader<'a> {
         let mut blocks = CachedBlocks { reader: self, current: None };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek(&mut scanner, offset, Part::OffsetIndex)?;
-        if let Some(header) = next.filter(|header| header.next_offset() > upto) {
+        if let Some(header) = next.filter(|header| header.base_offset >= upto) {
             // Damage must not pass for the end of the wanted range.
             return scanner.take(&header, None);
         }
         let left = self.open.objects.size().saturating_sub(scanner.boundary().at);
         bytes.reserve(left.min(u64::from(bytes_max)).min(RESERVED_BYTES_MAX) as usize);
-        while let Some(header) = next.filter(|header| header.next_offset() <= upto) {
+        while let Some(header) = next.filter(|header| header.base_offset < upto) {
             if !headers.is_empty() && bytes.len() + header.size() > bytes_max as usize {
                 break;
             }

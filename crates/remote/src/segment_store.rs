@@ -97,7 +97,7 @@ impl SegmentStore {
         verify::verify(&self.store, &self.open(segment)?, segment, depth)
     }
 
-    /// Returns whole, verified batches, from the one that holds `offset` or else the next one, and below `upto`. The first may exceed
+    /// Returns whole, verified batches, from the one that holds `offset` or else the next one, that begin below `upto`. The first may exceed
     /// `bytes_max`. The result is empty only if the segment has no such batch. A failure after the first batch ends the result
     /// early, and the next read reports it.
     pub fn read(

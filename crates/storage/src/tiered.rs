@@ -42,6 +42,8 @@ pub struct RemoteState {
     pub snapshot: Vec<u8>,
     /// Remote storage has all records of the follower's log. Otherwise they go to the quarantine.
     pub covers_log: bool,
+    /// An elected replica has no leader to ask, and keeps its own start.
+    pub leader_start: Option<LeaderStart>,
 }
 
 impl Log {
@@ -232,12 +234,14 @@ impl Log {
 
     /// Empties the log, and continues at the end of a remote segment.
     pub(crate) fn continue_behind(&mut self, state: &RemoteState, now: Now) -> Result<(), StorageError> {
-        let start = self.log_start_offset().max(self.requested_start.unwrap_or_default().min(state.end));
+        let own_start = self.log_start_offset().max(self.requested_start.unwrap_or_default());
+        let start = state.leader_start.map_or(own_start, |start| start.offset).min(state.end);
         self.save_requested_start();
         if !state.covers_log {
             self.truncate_to(self.log_start, Reason::ExpiredByLeader, now)?;
         }
         self.truncate_fully_and_start_at(state.end, now)?;
+        state.leader_start.into_iter().for_each(|start| self.set_requested_start(start.requested.max(Offset::ZERO)));
         self.adopt_state(state, start, now).map_err(|e| self.failed(e))
     }
 
@@ -250,10 +254,10 @@ impl Log {
         self.recover_producers(Offset::MAX, now)
     }
 
-    /// Empties the local segments in a truncation. The remote head stays below `end`.
-    pub(crate) fn reset_behind_head(&mut self, end: Offset, now: Now) -> io::Result<()> {
-        self.epochs.truncate_from_end(end)?;
-        self.reset_segments(end, now)?;
+    /// Empties the local segments in a truncation, and keeps the remote head.
+    pub(crate) fn reset_behind_head(&mut self, now: Now) -> io::Result<()> {
+        self.epochs.truncate_from_end(self.log_start)?;
+        self.reset_segments(self.log_start, now)?;
         self.recover_producers(Offset::MAX, now)
     }
 

@@ -125,7 +125,8 @@ impl Log {
             self.is_parent_synced = false;
         }
         self.note_compacted_values(offset, reason).map_err(|e| self.failed(e))?;
-        self.commit_truncation(&cut, (base, at), offset.max(Offset::ZERO), now).map_err(|e| self.failed_midway(&e))
+        self.commit_truncation(&cut, (base, at), (offset.max(Offset::ZERO), reason), now)
+            .map_err(|e| self.failed_midway(&e))
     }
 
     /// Asks for a rebuild if a cleaner may have removed values in favour of the records from `offset` on. A crash must not separate the cut
@@ -186,19 +187,25 @@ impl Log {
         &mut self,
         cut: &TailCut,
         (base, at): (Offset, u32),
-        offset: Offset,
+        (offset, reason): (Offset, Reason),
         now: Now,
     ) -> io::Result<()> {
         self.cancel_cleaning();
+        // Other records get the offsets that a user had deleted.
+        if self.requested_start > Some(offset) {
+            self.set_requested_start(offset);
+        }
         self.on_segments_rewritten((base, u64::from(at)), Offset::MAX);
         self.adopted_end = self.adopted_end.min(offset);
         self.quarantined.extend(cut.commit()?);
         if at == 0 && base == self.first_segment_base() {
-            let end = offset.min(self.log_start);
-            return if end > self.log_start_offset() {
-                self.reset_behind_head(end, now)
-            } else {
-                self.reset_to(end, now)
+            // The producers within a remote head are unknown, and after an unclean election its last segment may end in another
+            // history. Such a log gets its remote head back like a new replica.
+            let keeps_head =
+                !self.remote_head().is_empty() && offset >= self.log_start && reason != Reason::LostByLeader;
+            return match keeps_head {
+                true => self.reset_behind_head(now),
+                false => self.reset_to(offset.min(self.log_start_offset()), now),
             };
         }
         self.segments.retain(|of, _| *of < base || (*of == base && at > 0));

@@ -90,8 +90,10 @@ impl FileStore {
         let failed = |error| self.failed("write", path, &error);
         let file = self.in_folders(temporary, || File::create_new(temporary)).map_err(failed)?;
         drop(self.remove_abandoned(&file));
-        let (mut buffer, start) = platform::aligned_buffer(TRANSFER_BYTES).map_err(failed)?;
-        let buffer = &mut buffer[start..start + TRANSFER_BYTES];
+        let mut buffer = platform::aligned_buffer(TRANSFER_BYTES).map_err(failed)?;
+        let start = buffer.len();
+        buffer.resize(start + TRANSFER_BYTES, 0);
+        let buffer = &mut buffer[start..];
         for at in (0..).step_by(TRANSFER_BYTES) {
             let len = fill(buffer, source).map_err(source_error)?;
             platform::write_at(&file, &buffer[..len], at).map_err(failed)?;

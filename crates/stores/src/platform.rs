@@ -1,6 +1,7 @@
 //! Reads and writes past the page cache, which only Linux offers here. Other systems, and file systems that refuse it, use the cache.
 //!
 //! A store's objects would evict the local segments from the cache, and a copy that is read back from there proves nothing.
+#![allow(unsafe_code)] // Zeroing a read's buffer first would cost as much as verifying its checksums.
 
 use std::fs::File;
 use std::io::{self, ErrorKind};
@@ -12,13 +13,12 @@ const ALIGNMENT: usize = 4096;
 /// Manifests and small indexes use the page cache.
 const DIRECT_BYTES_MIN: usize = 64 << 10;
 
-/// Returns zeros, and the position of the first of `len` aligned ones.
-pub fn aligned_buffer(len: usize) -> io::Result<(Vec<u8>, usize)> {
-    let mut bytes = Vec::new();
+/// Returns a buffer whose next byte is aligned, with room for `len` more.
+pub fn aligned_buffer(len: usize) -> io::Result<Vec<u8>> {
+    let mut bytes = Vec::<u8>::new();
     bytes.try_reserve_exact(len.saturating_add(ALIGNMENT))?;
-    bytes.resize(len + ALIGNMENT, 0);
-    let start = bytes.as_ptr().align_offset(ALIGNMENT);
-    Ok((bytes, start))
+    bytes.resize(bytes.as_ptr().align_offset(ALIGNMENT), 0);
+    Ok(bytes)
 }
 
 /// Returns `None` if the caller has to use the page cache.
@@ -49,11 +49,15 @@ pub fn read(file: &File, range: Range<u64>) -> io::Result<Vec<u8>> {
     let len = usize::try_from(len).map_err(|_| ErrorKind::OutOfMemory)?;
     let skip = (range.start % ALIGNMENT as u64) as usize;
     let (at, blocks_len) = (range.start - skip as u64, (skip + len).next_multiple_of(ALIGNMENT));
-    let (mut bytes, start) = aligned_buffer(blocks_len)?;
-    let blocks = &mut bytes[start..start + blocks_len];
-    let filled = directly(file, blocks_len, || file.read_at(blocks, at))?.unwrap_or(0).clamp(skip, skip + len);
-    file.read_exact_at(&mut blocks[filled..skip + len], at + filled as u64)?;
-    bytes.truncate(start + skip + len);
+    let mut bytes = aligned_buffer(blocks_len)?;
+    let start = bytes.len();
+    let room = &mut bytes.spare_capacity_mut()[..blocks_len];
+    let filled = directly(file, blocks_len, || Ok(rustix::io::pread(file, room, at)?.0.len()))?.unwrap_or(0);
+    // SAFETY: The read has initialized this many bytes of the spare capacity.
+    unsafe { bytes.set_len(start + filled) };
+    bytes.resize(start + skip + len, 0);
+    let filled = filled.clamp(skip, skip + len);
+    file.read_exact_at(&mut bytes[start + filled..], at + filled as u64)?;
     bytes.drain(..start + skip);
     Ok(bytes)
 }

@@ -114,5 +114,5 @@ fn restore(
         Some(Err(error)) if !is_loss(&error) => return Err(error),
         verdict => verdict == Some(Ok(())),
     };
-    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log })
+    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log, leader_start: None })
 }

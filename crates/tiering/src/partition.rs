@@ -95,7 +95,7 @@ pub enum Step {
     /// See [`Log::reclaim_remote_head`].
     Reclaim(Offset),
     Offload(Offset),
-    /// The active segment has outlasted the local retention.
+    /// The active segment has outlasted the local retention, or is needed in remote storage.
     Roll,
     /// See [`Log::keep_snapshot`].
     KeepSnapshot(Offset, Vec<u8>),
@@ -139,6 +139,7 @@ pub struct TieredPartition {
     /// The catalog version with which the log's lost epochs were last looked for.
     epochs_sought: Option<u64>,
     has_reclaimed: bool,
+    has_rolled: bool,
     /// This broker's store has had one of the partition's segments.
     has_found_segment: bool,
 }
@@ -472,7 +473,14 @@ impl TieredPartition {
     ) -> Option<Step> {
         let (log, policy) = (replica.log, replica.policy);
         let position = coverage.reach(log.local_start(), Extent::is_sound);
-        let due = &local[..policy.copy_lag.count_exceeding(local, cx.now.wall_ms)];
+        // After an unclean election, the segment that reaches the local start may end in another history. A new replica then needs a copy.
+        let is_urgent = position == log.local_start() && coverage.at(position - 1).is_some_and(|of| !of.is_whole);
+        let needs_roll =
+            is_urgent && replica.is_leader && policy.copies && matches!(local, [active] if active.size > 0);
+        if needs_roll && (!std::mem::replace(&mut self.has_rolled, true) || cx.may_roll) {
+            return Some(Step::Roll);
+        }
+        let due = &local[..policy.copy_lag.count_exceeding(local, cx.now.wall_ms).max(is_urgent.into())];
         let next = due.iter().find(|segment| segment.offsets.contains(&position) && segment.is_sealed);
         let next =
             next.filter(|next| replica.is_leader && policy.copies && next.offsets.end <= replica.last_stable_offset);

@@ -1,6 +1,7 @@
 //! Reads records and offsets from a log's remote head, on a worker.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use protocol::Offset;
@@ -11,6 +12,8 @@ use storage::{AbortedTxn, LocalMarkers, Log, RecordQuery, TimestampOffset};
 
 use crate::coverage::{Coverage, Extent, epoch_at};
 use crate::job::{is_loss, parse_snapshot};
+
+const SCAN_BYTES: u32 = 1 << 20;
 
 #[derive(Debug)]
 pub struct ReadError {
@@ -113,7 +116,8 @@ impl RecordRead {
                 let began = |id: &i64| producers.entries().get(id).and_then(|entry| entry.current_txn_first_offset);
                 open.retain(|id, first| began(id).is_some_and(|began| began <= *first));
             } else if !open.is_empty() && end >= self.local_start {
-                return Err(undecided(&open, "its segment has records of another history"));
+                // The snapshot belongs to another history.
+                forget_ended(store, segment, at.max(offsets.end)..self.local_start, &mut open)?;
             }
             at = end;
         }
@@ -123,6 +127,23 @@ impl RecordRead {
         }
         Ok(aborted)
     }
+}
+
+/// Removes the producers that have a marker among these offsets of a segment.
+fn forget_ended(
+    store: &SegmentStore,
+    segment: &RemoteSegment,
+    mut offsets: Range<Offset>,
+    open: &mut BTreeMap<i64, Offset>,
+) -> Result<(), ReadError> {
+    while !open.is_empty() {
+        let (_, headers) =
+            store.read(segment, offsets.start, offsets.end, SCAN_BYTES).map_err(ReadError::of(segment))?;
+        let Some(last) = headers.last() else { break };
+        offsets.start = last.next_offset();
+        headers.iter().filter(|header| header.is_control()).for_each(|marker| _ = open.remove(&marker.producer_id));
+    }
+    Ok(())
 }
 
 /// The first offset of each transaction whose marker is not among the batches, by producer.
@@ -145,7 +166,8 @@ fn undecided(open: &BTreeMap<i64, Offset>, why: &str) -> ReadError {
 
 /// Continues a search by timestamp that has covered the local segments.
 pub struct TimeSearch {
-    pub(crate) timestamp: i64,
+    /// `None` stands for the largest timestamp of each segment.
+    pub(crate) timestamp: Option<i64>,
     /// The extents of the remote head whose segments reach the timestamp.
     pub(crate) candidates: Vec<Extent>,
     pub(crate) local: Option<TimestampOffset>,
@@ -154,7 +176,9 @@ pub struct TimeSearch {
 impl TimeSearch {
     pub(crate) fn run(&self, store: &SegmentStore) -> Result<Option<TimestampOffset>, ReadError> {
         for Extent { segment, offsets, .. } in &self.candidates {
-            let found = store.search(segment, self.timestamp, offsets.start).map_err(ReadError::of(segment))?;
+            let found = store
+                .search(segment, self.timestamp.unwrap_or(segment.max_timestamp), offsets.start)
+                .map_err(ReadError::of(segment))?;
             if let Some(found) = found.filter(|found| found.offset < offsets.end) {
                 return Ok(Some(found));
             }

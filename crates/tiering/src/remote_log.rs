@@ -104,14 +104,14 @@ impl RemoteLog {
         let coverage = self.coverage(log);
         let head =
             coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
-        let largest =
-            || head.clone().map(|extent| extent.segment.max_timestamp).chain(local.map(|found| found.timestamp)).max();
-        let timestamp = timestamp.or_else(largest)?;
+        let least = timestamp.or(local.map(|found| found.timestamp)).unwrap_or(0);
         let clip = |extent: &Extent| Extent {
             offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()),
             ..extent.clone()
         };
-        let candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= timestamp).map(clip).collect();
+        let mut candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= least).map(clip).collect();
+        // The record with a segment's largest timestamp may be deleted, and the next segment then has to answer.
+        candidates.sort_by_key(|extent| timestamp.is_none().then_some(std::cmp::Reverse(extent.segment.max_timestamp)));
         (!candidates.is_empty()).then(|| Job::Search(Box::new(TimeSearch { timestamp, candidates, local })))
     }
 
@@ -140,7 +140,7 @@ impl RemoteLog {
         let mut epochs = [earlier.unwrap_or_default(), segment.epochs.clone()].concat();
         epochs.dedup_by_key(|entry| entry.epoch);
         let snapshot = ProducerStates::default().snapshot(Path::new("")).1;
-        RemoteState { end: segment.end, epochs, snapshot, covers_log: true }
+        RemoteState { end: segment.end, epochs, snapshot, covers_log: true, leader_start: None }
     }
 
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {

@@ -54,6 +54,8 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
     for side in sides {
         let mut bench = Bench::start(&env, side)?;
         let idle_mb = bench.cluster.resident_mb(1).ok_or("the node has no resident memory")?;
+        bench.fill(megabytes / 8)?;
+        let untiered_mb = bench.peak_resident_mb()?;
         let window = WINDOW_SECONDS.min(warm_up);
         match side {
             Side::Kafka => {
@@ -64,6 +66,7 @@ pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
         }
         let mut figures = bench.measure(megabytes, Duration::from_secs(seconds))?;
         figures.push(less("resident memory after the start", "MB", idle_mb as f64));
+        figures.push(less("resident memory at its peak before any topic is tiered", "MB", untiered_mb));
         figures.push(less("resident memory at its peak", "MB", bench.peak_resident_mb()?));
         legs.push((side.name(), figures));
         super::end(bench.cluster)?;
@@ -136,7 +139,7 @@ impl<'a> Bench<'a> {
         let (busy, bytes) = self.produce_during_catch_up(time)?;
         figures.push(less("p99 of a producer, quiet", "µs", p99_us(quiet)));
         figures.push(less("p99 of a producer, while consumers catch up", "µs", p99_us(busy)));
-        figures.push(rate("catching up meanwhile, partly from the page cache", bytes, time));
+        figures.push(rate("catching up meanwhile", bytes, time));
         Ok(figures)
     }
 

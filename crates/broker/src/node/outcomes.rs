@@ -83,7 +83,7 @@ impl Node {
                     wait.reply.respond(&FetchResponse { error_code, session_id, ..Default::default() }),
                 );
             }
-            replicas::Outcome::Read(Reader::Offsets { cx, body, .. }, results) => {
+            replicas::Outcome::Read(Reader::Offsets { cx, body }, results) => {
                 self.resume_list_offsets(&cx, &body, results, now)
             }
             replicas::Outcome::Read(Reader::Shard(key), results) => self.coordinators.on_read(key, results),

@@ -23,10 +23,11 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::SegmentStore;
+use storage::LeaderStart;
 use tiering::{Job, JobResult, PlantedFaults, TieredPartition};
 
 use crate::links::Outgoing;
-use crate::replicas::{RemoteRead, Replicas};
+use crate::replicas::{RemoteRead, Replicas, leader_start};
 use crate::world::World;
 use metadata_topic::{Event, MetadataTopic};
 use reads::Reads;
@@ -333,10 +334,15 @@ fn list_offset(topic: &str, key: PartitionKey, (replica, epoch): (NodeId, Leader
 }
 
 fn listed_offset(response: Response<'_>) -> Result<Offset, ErrorCode> {
+    listed_start(response).map(|listed| listed.offset)
+}
+
+/// Only a log start comes with its reason.
+fn listed_start(response: Response<'_>) -> Result<LeaderStart, ErrorCode> {
     let response = response.and_then(|(version, body)| decode_all::<ListOffsetsResponse<'_>>(body, version).ok());
     let found = response.as_ref().and_then(|response| response.topics.first()?.partitions.first());
-    match found.map(|found| (ErrorCode::from_i16(found.error_code), found.offset)) {
-        Some((ErrorCode::None, offset)) => Ok(Offset(offset)),
+    match found.map(|found| (ErrorCode::from_i16(found.error_code), found)) {
+        Some((ErrorCode::None, found)) => Ok(leader_start(Offset(found.offset), &found.unknown_tags)),
         failed => Err(failed.map_or(ErrorCode::NetworkException, |(code, _)| code)),
     }
 }

@@ -1,6 +1,6 @@
 //! Lets a follower skip the records that its leader has only in remote storage (KIP-405, KIP-1023).
 //!
-//! The follower asks where the leader's segments begin, picks a remote segment that reaches there, and has the leader confirm that
+//! The follower asks where the leader's log and its segments begin, picks a remote segment that reaches there, and has the leader confirm that
 //! segment's last epoch. It then takes the segment's epochs and producers, and fetches from its end. After any failure the follower
 //! fetches again, and the leader's refusal starts the next attempt.
 
@@ -8,15 +8,15 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use protocol::codec::decode_all;
-use protocol::enums::list_offsets_timestamp::{EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD};
+use protocol::enums::list_offsets_timestamp::{EARLIEST, EARLIEST_LOCAL, EARLIEST_PENDING_UPLOAD};
 use protocol::messages::offset_for_leader_epoch_request::{OffsetForLeaderPartition, OffsetForLeaderTopic};
 use protocol::messages::{OffsetForLeaderEpochRequest, OffsetForLeaderEpochResponse};
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::RemoteSegment;
-use storage::{EpochEnd, Truncation};
+use storage::{EpochEnd, LeaderStart, RemoteState, Truncation};
 use tiering::JobResult;
 
-use super::{Entry, Failure, JobOf, Outcome, Partitions, Request, Response, list_offset, listed_offset};
+use super::{Entry, Failure, JobOf, Outcome, Partitions, Request, Response, list_offset, listed_offset, listed_start};
 use crate::links::Outgoing;
 use crate::replicas::Replicas;
 use crate::world::World;
@@ -38,6 +38,10 @@ struct Restore {
     leader_epoch: LeaderEpoch,
     /// The follower's log end at the start.
     end: Offset,
+    /// The follower joins the ISR with its first fetch, so it cannot wait for a response to learn this.
+    leader_start: Option<LeaderStart>,
+    /// The timestamp that names the offset at which the follower continues at the earliest.
+    wanted: i64,
     stage: Stage,
 }
 
@@ -100,6 +104,11 @@ impl Restore {
     /// Returns the stage after the leader's response.
     fn next_stage(&mut self, response: Response<'_>, entry: &mut Entry) -> Result<Stage, String> {
         let segments = match &mut self.stage {
+            Stage::Listing(EARLIEST) => {
+                self.leader_start =
+                    Some(listed_start(response).map_err(|code| format!("the leader answers {}", code.name()))?);
+                return Ok(Stage::Listing(self.wanted));
+            }
             Stage::Listing(timestamp) => match listed_offset(response) {
                 Ok(start) if start > self.end => entry.state.remote().restore_points(start),
                 _ if *timestamp == EARLIEST_PENDING_UPLOAD => return Ok(Stage::Listing(EARLIEST_LOCAL)),
@@ -144,9 +153,14 @@ impl Restores {
         let Some(partition) = replicas.get(key).filter(|_| !self.0.contains_key(&key)) else { return };
         let Some(leader) = partition.followed_leader() else { return };
         let skips_copied = world.config.follower_fetch_last_tiered_offset_enable && partition.log().size_bytes() == 0;
-        let stage = Stage::Listing(if skips_copied { EARLIEST_PENDING_UPLOAD } else { EARLIEST_LOCAL });
-        let restore =
-            Restore { leader, leader_epoch: partition.leader_epoch(), end: partition.log().end_offset(), stage };
+        let restore = Restore {
+            leader,
+            leader_epoch: partition.leader_epoch(),
+            end: partition.log().end_offset(),
+            leader_start: None,
+            wanted: if skips_copied { EARLIEST_PENDING_UPLOAD } else { EARLIEST_LOCAL },
+            stage: Stage::Listing(EARLIEST),
+        };
         outcomes.extend(restore.ask(key, &entry.topic, world));
         self.0.insert(key, restore);
     }
@@ -211,7 +225,11 @@ impl Restores {
                     "the follower continues behind remote storage"
                 );
                 entry.restore_failure = None;
-                replicas.truncate(key, Truncation::SkipToRemoteEnd(Arc::new(state)), world);
+                replicas.truncate(
+                    key,
+                    Truncation::SkipToRemoteEnd(Arc::new(RemoteState { leader_start: restore.leader_start, ..state })),
+                    world,
+                );
             }
             Ok(_) => {}
             Err(error) => {

@@ -212,7 +212,7 @@ impl SharePartitions {
             Ok(ReadAnswer::Offset(found)) => {
                 self.activate(key, &stored, found.map_or(end, |found| found.offset.min(end)), world)
             }
-            Ok(_) => self.fail_load(key, ErrorCode::KafkaStorageError, world),
+            Ok(_) | Err(ErrorCode::RequestTimedOut) => self.fail_load(key, ErrorCode::KafkaStorageError, world),
             Err(code) => self.fail_load(key, code, world),
         }
     }

@@ -359,3 +359,18 @@ fn a_batch_above_its_topics_lowered_limit_gets_its_dead_letter() {
     cluster.share_fetch(&mut consumer, 1, &[(0, 0, REJECT)]);
     assert_eq!(cluster.dead_letter_offsets(), ["0"]);
 }
+
+#[test]
+fn a_part_of_a_remote_batch_becomes_dead_letters() {
+    let (mut cluster, topic) = share_fetch::queue_with(3, tiered::SETTINGS, 1, &tiered::TIERED);
+    let mut batch = BatchBuilder::new(BatchSpec::default());
+    (0..4).for_each(|_| batch.append(cluster.now.wall_ms, None, Some(b"job"), &[]));
+    cluster.produce_batch(cluster.leader(topic), topic, batch.build());
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 4);
+    cluster.copy_dead_letters(&[]);
+    let mut consumer = cluster.share_consumer("a", topic);
+    cluster.share_fetch(&mut consumer, 4, &[]);
+    cluster.share_fetch(&mut consumer, 1, &[(0, 1, REJECT)]);
+    assert_eq!(cluster.dead_letter_offsets(), ["0", "1"]);
+}

@@ -3,6 +3,7 @@
 use std::path::PathBuf;
 
 use metadata::controller::{AdoptedPartition, Adoption};
+use protocol::enums::config_resource_type::GROUP;
 use protocol::messages::alter_partition_reassignments_request::{ReassignablePartition, ReassignableTopic};
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
 use protocol::records::ControlRecordType;
@@ -479,10 +480,13 @@ fn a_move_to_another_directory_keeps_the_remote_head() {
 }
 
 #[test]
-fn a_share_group_gets_remote_records() {
+fn a_share_group_finds_its_start_among_the_remote_records_and_gets_them() {
     let (mut cluster, topic) = share_fetch::queue_with(3, SETTINGS, 1, &TIERED);
     cluster.write_numbers(topic, 0..14);
     cluster.await_local_start(topic, 12);
+    cluster.set_configs(GROUP, "g", &[("share.auto.offset.reset", "by_duration:PT1H")]);
+    cluster.set_share_offset(-1);
+    cluster.run(2_000);
     let mut consumer = cluster.share_consumer("a", topic);
     let batches: Vec<i64> = (0..4).flat_map(|_| cluster.share_fetch(&mut consumer, 10, &[]).batches).collect();
     assert_eq!(batches, Vec::from_iter(0..14));
@@ -650,4 +654,85 @@ fn the_copy_of_a_compacted_log_needs_no_later_segment_to_hide_aborted_records() 
     let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
     let aborted = response.responses[0].partitions[0].aborted_transactions.iter().flatten();
     assert_eq!(Vec::from_iter(aborted.map(|txn| txn.first_offset)), [19]);
+}
+
+/// The follower stops between `before` and `after`, and is elected once the leader has died. Returns the old leader and the new one.
+fn after_unclean_election(
+    before: impl Fn(&mut Cluster, Uuid),
+    after: impl Fn(&mut Cluster, Uuid),
+) -> (Cluster, Uuid, [i32; 2]) {
+    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
+    let [old, stale] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    before(&mut cluster, topic);
+    cluster.kill(stale);
+    cluster.run(12_000);
+    after(&mut cluster, topic);
+    cluster.run(3_000);
+    cluster.kill(old);
+    cluster.start(stale);
+    cluster.run(30_000);
+    (cluster, topic, [old, stale])
+}
+
+#[test]
+fn a_deletion_in_an_abandoned_history_deletes_no_later_record() {
+    let (mut cluster, topic, [old, _]) = after_unclean_election(
+        |_, _| {},
+        |cluster, topic| {
+            cluster.write_numbers(topic, 14..26);
+            assert_eq!(cluster.delete_records(cluster.leader(topic), "t", 22), (ErrorCode::None, 22));
+        },
+    );
+    cluster.write_numbers(topic, 14..34);
+    cluster.run(3_000);
+    cluster.start(old);
+    cluster.make_leader(topic, old);
+    cluster.run(3_000);
+    // The deletion has removed the objects below offset 12, which the stale replica had offloaded.
+    assert_eq!((cluster.offset(topic, -2), cluster.consume(topic, 0)), (Ok(12), numbers(12..34)));
+}
+
+#[test]
+fn a_replica_that_is_truncated_into_its_remote_head_knows_the_producers() {
+    let producer = std::cell::RefCell::new(None);
+    let write = |cluster: &mut Cluster, topic| {
+        let mut begun = cluster.init("p", 600_000);
+        cluster.write("p", &mut begun, topic, "open");
+        producer.replace(Some(begun));
+    };
+    let (mut cluster, topic, [old, _]) = after_unclean_election(write, |cluster, topic| {
+        assert_eq!(cluster.end("p", producer.borrow_mut().as_mut().expect("it has written"), false), ErrorCode::None);
+        cluster.run(500);
+        cluster.write_numbers(topic, 16..26);
+    });
+    cluster.start(old);
+    cluster.make_leader(topic, old);
+    let request = FetchRequest { isolation_level: 1, ..fetch_request(topic, 12) };
+    let bytes = cluster.ask(old, ApiKey::Fetch, 17, &request);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+    let part = &response.responses[0].partitions[0];
+    assert_eq!((part.error_code, part.last_stable_offset, part.high_watermark), (0, 14, 15));
+}
+
+#[test]
+fn a_new_replica_has_the_log_start_before_it_joins_the_isr() {
+    let (mut cluster, topic) = tiered(2, &[]);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 14);
+    cluster.kill(follower);
+    cluster.run(12_000);
+    assert_eq!(cluster.delete_records(leader, "t", 6), (ErrorCode::None, 6));
+    cluster.remove_replica_files(follower);
+    cluster.run_until("it is in sync", |cluster| cluster.partition(topic, 0).isr.len() == 2);
+    cluster.kill(leader);
+    cluster.run(12_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(6..14));
+}
+
+#[test]
+fn the_index_of_the_store_cannot_be_tiered() {
+    let (mut cluster, _) = tiered(1, &[]);
+    let (code, _) = cluster.alter_config(1, (TOPIC, "__remote_log_metadata"), "remote.storage.enable", Some("true"));
+    assert_eq!(code, ErrorCode::InvalidConfig);
 }

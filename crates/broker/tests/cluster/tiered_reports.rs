@@ -218,7 +218,7 @@ fn a_leader_with_another_store_copies_nothing_and_records_no_deletion() {
     for is_lost in [false, true] {
         let (mut cluster, topic) = tiered(1, &[]);
         let (leader, right) = (cluster.leader(topic), std::mem::take(&mut cluster.store));
-        cluster.restart(leader);
+        cluster.restart_changed(&[leader], |_, _| {});
         cluster.run_until_ready();
         cluster.write_numbers(topic, 14..18);
         cluster.set("retention.bytes", "900");
@@ -229,7 +229,7 @@ fn a_leader_with_another_store_copies_nothing_and_records_no_deletion() {
             cluster.delete_records(leader, "t", 12);
         } else {
             cluster.store = right;
-            cluster.restart(leader);
+            cluster.restart_changed(&[leader], |_, _| {});
         }
         cluster.await_local_start(topic, 16);
         cluster.run(11_000);

@@ -187,7 +187,7 @@ impl Controller {
             TOPIC if target.name.is_empty() => invalid("Default topic resources are not allowed."),
             TOPIC => {
                 validate_topic_name(&target.name)?;
-                self.check_topic_configs(after, self.image.configs.get(target))?;
+                self.check_topic_configs(&target.name, after, self.image.configs.get(target))?;
                 if self.image.topic_ids.contains_key(&target.name) {
                     return Ok(());
                 }
@@ -267,9 +267,20 @@ impl Controller {
     /// Validates all explicit values of a topic on top of this node's defaults.
     pub(super) fn check_topic_configs(
         &self,
+        topic: &str,
         configs: &BTreeMap<String, String>,
         before: Option<&BTreeMap<String, String>>,
     ) -> Result<(), ApiError> {
+        // DIFFERS: Kafka accepts `remote.storage.enable=true` for its own topics, and ignores it. Zwirn refuses to set it.
+        let is_on = |of: &BTreeMap<String, String>| {
+            of.get("remote.storage.enable").is_some_and(|on| on.trim().eq_ignore_ascii_case("true"))
+        };
+        if crate::is_system_topic(topic) && is_on(configs) && !before.is_some_and(is_on) {
+            let why = format!(
+                "The brokers need all of {topic} on their disks, so it cannot have remote.storage.enable=true."
+            );
+            return Err(ApiError::new(ErrorCode::InvalidConfig, why));
+        }
         let checked = config::validate_topic_configs(configs, before, self.dynamic_configs(), &self.settings.node);
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
     }

@@ -139,7 +139,7 @@ impl Controller {
             let value = config.value.as_deref().unwrap_or_default();
             configs.insert(config.name.clone().into_owned(), value.to_owned());
         }
-        self.check_topic_configs(&configs, None)?;
+        self.check_topic_configs(&topic.name, &configs, None)?;
         Ok(configs)
     }
 

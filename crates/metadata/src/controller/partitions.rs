@@ -11,8 +11,7 @@ use protocol::{LeaderEpoch, NodeId, PartitionKey};
 use super::partition_change::default_directory;
 use super::placement::{Placer, usable_brokers};
 use super::{ApiError, Controller, ControllerResult, MutationQuota, RECORDS_MAX_PER_OPERATION, Record, outcome, own};
-
-const REMOTE_METADATA_TOPIC: &str = "__remote_log_metadata";
+use crate::REMOTE_METADATA_TOPIC;
 
 impl Controller {
     /// Returns the replicas of each new partition, or the reason why they cannot be placed.

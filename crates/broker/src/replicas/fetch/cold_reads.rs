@@ -31,12 +31,21 @@ pub(in crate::replicas) enum Continuation {
     Retention,
     Copy(CopyId),
     Other(Reader),
+    /// The reader's searches continue in remote storage first.
+    RemoteSearch(Reader, RemoteSearch),
+}
+
+pub(in crate::replicas) struct RemoteSearch {
+    /// The tiered partitions and their timestamps.
+    pub(super) queries: Vec<(PartitionKey, Option<i64>)>,
+    pub(super) client: ReadClient,
+    pub(super) timeout_ms: i64,
 }
 
 /// A reader outside this component.
 pub(crate) enum Reader {
-    /// A ListOffsets request searches for timestamps. The partitions in `remote` continue in remote storage, for at most `timeout_ms`.
-    Offsets { cx: Context, body: Vec<u8>, remote: Vec<(PartitionKey, Option<i64>)>, timeout_ms: i64 },
+    /// A ListOffsets request searches for timestamps.
+    Offsets { cx: Context, body: Vec<u8> },
     /// A coordinator is loading this partition of an internal topic.
     Shard(PartitionKey),
     /// A share partition waits with the operation that has this id.
@@ -72,6 +81,7 @@ pub(crate) struct RemoteRead {
 }
 
 /// The client in whose turn a read runs.
+#[derive(Clone, Copy)]
 pub(super) struct ReadClient {
     pub client: ClientKey,
     pub owner: Option<ReadOwner>,
@@ -215,25 +225,22 @@ impl ColdReads {
     /// Continues a search in the remote heads of its partitions. Returns it if it is complete.
     pub fn search_remote_heads(
         &mut self,
-        mut reader: Reader,
+        (reader, RemoteSearch { queries, client, timeout_ms }): (Reader, RemoteSearch),
         results: ReadResults,
         table: &ReplicaTable,
         now: Now,
         outcomes: &mut Vec<Outcome>,
     ) -> Option<(Reader, ReadResults)> {
-        let Reader::Offsets { cx, remote, timeout_ms, .. } = &mut reader else { return Some((reader, results)) };
         let query = |(key, timestamp)| match results.get(&key) {
-            Some(Ok(ReadAnswer::Offset(local))) if !table.log(key)?.remote_head().is_empty() => Some((
-                key,
-                ReadQuery::Remote(RemoteQuery::Search { timestamp, local: *local, timeout_ms: *timeout_ms }),
-            )),
+            Some(Ok(ReadAnswer::Offset(local))) if !table.log(key)?.remote_head().is_empty() => {
+                Some((key, ReadQuery::Remote(RemoteQuery::Search { timestamp, local: *local, timeout_ms })))
+            }
             _ => None,
         };
-        let queries: ReadQueries = remote.drain(..).filter_map(query).collect();
+        let queries: ReadQueries = queries.into_iter().filter_map(query).collect();
         if queries.is_empty() {
             return Some((reader, results));
         }
-        let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
         let (operation, _) =
             self.begin_operation(table, queries, Continuation::Other(reader), Some(client), now, outcomes);
         self.operations.entry(operation).and_modify(|of| of.results = results);
@@ -312,6 +319,9 @@ impl ColdReads {
             }
             match operation {
                 Operation { parts_left: 1.., .. } => drop(self.operations.insert(id, operation)),
+                Operation { then: Continuation::RemoteSearch(reader, _), .. } => {
+                    outcomes.push(Outcome::Read(reader, ReadResults::new()));
+                }
                 Operation { then: Continuation::Other(reader), results, .. } => {
                     outcomes.push(Outcome::Read(reader, results));
                 }

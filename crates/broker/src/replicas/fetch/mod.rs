@@ -29,10 +29,15 @@ use crate::effect::Region;
 use crate::gateway::Context;
 use crate::limits::ClientKey;
 use crate::links::Failure;
+use cold_reads::RemoteSearch;
 use cold_reads::{Completion, Continuation, ReadClient, ReadOwner, ReadPart, ReadResults, RemoteRead};
 use fetch_plan::{FetchPlanner, ReadyFetch};
+use read_queue::ReadQueries;
 use read_queue::ReadQuery;
 use reading::{FetchReader, FetchResult};
+
+/// A search that has no timeout of its own waits this long for remote storage.
+const REMOTE_SEARCH_MS: i64 = 30_000;
 
 impl Replicas {
     #[inline]
@@ -98,16 +103,29 @@ impl Replicas {
         timeout_ms: i64,
         now: Now,
     ) {
-        let is_tiered = |key| self.table.log(key).is_some_and(|log| log.config().is_tiered);
-        let remote = queries.iter().copied().filter(|(key, _)| is_tiered(*key)).collect();
-        let then = Continuation::Other(cold_reads::Reader::Offsets {
-            cx: cx.clone(),
-            body: body.to_vec(),
-            remote,
-            timeout_ms,
-        });
+        let reader = cold_reads::Reader::Offsets { cx: cx.clone(), body: body.to_vec() };
         let queries = queries.into_iter().map(|(key, timestamp)| (key, ReadQuery::Search(timestamp))).collect();
         let client = ReadClient { client: cx.client_key(), owner: cx.reply.to.conn().map(ReadOwner::Connection) };
+        self.queue_reads(queries, reader, client, timeout_ms, now);
+    }
+
+    /// A search of a tiered log waits `timeout_ms` for remote storage.
+    fn queue_reads(
+        &mut self,
+        queries: ReadQueries,
+        reader: cold_reads::Reader,
+        client: ReadClient,
+        timeout_ms: i64,
+        now: Now,
+    ) {
+        let remote = Vec::from_iter(queries.iter().filter_map(|(key, query)| match query {
+            ReadQuery::Search(timestamp) if self.table.log(*key)?.config().is_tiered => Some((*key, *timestamp)),
+            _ => None,
+        }));
+        let then = match remote.is_empty() {
+            true => Continuation::Other(reader),
+            false => Continuation::RemoteSearch(reader, RemoteSearch { queries: remote, client, timeout_ms }),
+        };
         self.reads.queue_reads(queries, then, client, &self.table, now, &mut self.outcomes);
     }
 
@@ -121,15 +139,7 @@ impl Replicas {
         owner: ReadOwner,
         now: Now,
     ) {
-        let client = ReadClient { client, owner: Some(owner) };
-        self.reads.queue_reads(
-            vec![(key, query)],
-            Continuation::Other(reader),
-            client,
-            &self.table,
-            now,
-            &mut self.outcomes,
-        );
+        self.queue_reads(vec![(key, query)], reader, ReadClient { client, owner: Some(owner) }, REMOTE_SEARCH_MS, now);
     }
 
     pub fn cancel_reads(&mut self, owner: ReadOwner) {
@@ -171,9 +181,15 @@ impl Replicas {
                 );
                 self.handle_failures(result.err(), world);
             }
-            Continuation::Other(reader) => {
-                let complete =
-                    self.reads.search_remote_heads(reader, results, &self.table, world.now, &mut self.outcomes);
+            Continuation::Other(reader) => self.outcomes.push(Outcome::Read(reader, results)),
+            Continuation::RemoteSearch(reader, search) => {
+                let complete = self.reads.search_remote_heads(
+                    (reader, search),
+                    results,
+                    &self.table,
+                    world.now,
+                    &mut self.outcomes,
+                );
                 self.outcomes.extend(complete.map(|(reader, results)| Outcome::Read(reader, results)));
             }
         }

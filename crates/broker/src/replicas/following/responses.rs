@@ -57,6 +57,11 @@ fn tagged_start(offset: Offset, tags: &UnknownTags) -> Option<LeaderStart> {
     tags.get(LOG_START_TAG).and_then(|bytes| LeaderStart::from_tag(offset, bytes))
 }
 
+/// A start without a reason counts as a user's deletion.
+pub(crate) fn leader_start(offset: Offset, tags: &UnknownTags) -> LeaderStart {
+    tagged_start(offset, tags).unwrap_or(LeaderStart::requested(offset))
+}
+
 fn diverging_epoch(data: &PartitionData<'_>) -> Option<EpochEnd> {
     let (epoch, end_offset) = (LeaderEpoch(data.diverging_epoch.epoch), Offset(data.diverging_epoch.end_offset));
     (epoch.is_known() && end_offset.is_known()).then_some(EpochEnd { epoch, end_offset })
@@ -361,8 +366,7 @@ impl Fetchers {
             self.ask_offset(leader, key, false, table, purgatory, outcomes, world);
         } else if offset > end {
             tracing::warn!(topic = %replica.partition.topic, partition = key.partition, our_end = end.0, leaders_start = part.offset, "the leader's log starts after the local log end; restarting the log at that offset");
-            let start = tagged_start(offset, &part.unknown_tags).unwrap_or(LeaderStart::requested(offset));
-            return Some(Truncation::StartOver(start));
+            return Some(Truncation::StartOver(leader_start(offset, &part.unknown_tags)));
         } else {
             let first = EpochEntry { epoch: LeaderEpoch(part.leader_epoch), start_offset: offset };
             failures.extend(replica.partition.log_mut().adopt_first_epoch(first).err());
