@@ -96,6 +96,8 @@ mod share_progress;
 mod suspect_leader;
 #[path = "cluster/tiered.rs"]
 mod tiered;
+#[path = "cluster/tiered_elections.rs"]
+mod tiered_elections;
 #[path = "cluster/tiered_reports.rs"]
 mod tiered_reports;
 #[path = "cluster/transactions.rs"]
@@ -278,15 +280,19 @@ impl Cluster {
     fn produce_any(
         &mut self,
         id: i32,
-        PartitionKey { topic_id: topic, partition: index }: PartitionKey,
+        to: PartitionKey,
         (key, value): (Option<&str>, Option<&str>),
         acks: i16,
     ) -> (ErrorCode, i64) {
         let mut builder = BatchBuilder::new(BatchSpec::default());
         builder.append(self.now.wall_ms, key.map(str::as_bytes), value.map(str::as_bytes), &[]);
-        let records = Some(Records::Inline(builder.build().into()));
-        let data = PartitionProduceData { index, records, ..Default::default() };
-        let topic = TopicProduceData { topic_id: topic, partition_data: vec![data], ..Default::default() };
+        self.produce_batch(id, to, builder.build(), acks)
+    }
+
+    fn produce_batch(&mut self, id: i32, to: PartitionKey, batch: Vec<u8>, acks: i16) -> (ErrorCode, i64) {
+        let records = Some(Records::Inline(batch.into()));
+        let data = PartitionProduceData { index: to.partition, records, ..Default::default() };
+        let topic = TopicProduceData { topic_id: to.topic_id, partition_data: vec![data], ..Default::default() };
         let request = ProduceRequest { acks, timeout_ms: 5_000, topic_data: vec![topic], ..Default::default() };
         let bytes = self.ask(id, ApiKey::Produce, 13, &request);
         let (_, response) = decode_response::<ProduceRequest<'_>>(&bytes, 13).expect("decodes");

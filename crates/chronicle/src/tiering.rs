@@ -139,11 +139,19 @@ impl Problem {
         list(&effects.collect::<Vec<_>>())
     }
 
+    fn missing_offsets(&self, node: i32, names: &str) -> String {
+        let (example, first, last) = self.example.clone().unwrap_or_default();
+        format!(
+            "consumers cannot read all of {names} on broker {node}, because no remote segment is listed for offsets {first} to \
+             {last} of {example}. Restore the lost records of __remote_log_metadata, or give the offsets up with \
+             `zwirn delete-records` and the offset {}.",
+            last.saturating_add(1)
+        )
+    }
+
     fn sentence(&self, node: i32, cause: Cause) -> String {
         let (names, time, effects) = (abbreviated_of(&self.names, self.count), duration(self.ms), self.effects());
-        let (error, (example, first, last)) =
-            (self.error.trim_end_matches('.'), self.example.clone().unwrap_or_default());
-        let headline = cause.headline(node);
+        let (error, headline) = (self.error.trim_end_matches('.'), cause.headline(node));
         let check = "`zwirn storage remote check` tries the store with the broker's file.";
         match cause {
             Cause::Denied | Cause::Full | Cause::Unavailable => {
@@ -155,12 +163,7 @@ impl Problem {
             Cause::Metadata => format!(
                 "{headline}: {error}. For {time}, {effects} have waited on {names}. Ask `zwirn why __remote_log_metadata`."
             ),
-            Cause::Missing => format!(
-                "consumers cannot read all of {names} on broker {node}, because no remote segment is listed for offsets {first} to \
-                 {last} of {example}. Restore the lost records of __remote_log_metadata, or give the offsets up with \
-                 `zwirn delete-records` and the offset {}.",
-                last.saturating_add(1)
-            ),
+            Cause::Missing => self.missing_offsets(node, &names),
             Cause::Unreadable => format!(
                 "broker {node} cannot read remote records of {names}, and consumers wait there: {error}. Check that all brokers \
                  name the same store, and whether a replica still has the records. If the objects are lost or damaged, restore them \

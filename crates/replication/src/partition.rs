@@ -178,9 +178,7 @@ impl Partition {
 
     fn must_ask_remote_storage(&self) -> bool {
         (self.log.config().uses_remote_storage() && self.state.leader == Some(self.local))
-            && (self.log.size_bytes() == 0
-                && self.log.remote_head().is_empty()
-                && self.state.leader_epoch > self.blank_epoch)
+            && (self.log.has_unknown_end() && self.state.leader_epoch > self.blank_epoch)
     }
 
     pub fn state(&self) -> &PartitionState {

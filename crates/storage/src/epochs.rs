@@ -82,8 +82,17 @@ impl LeaderEpochs {
             self.path.display()
         );
         self.is_dirty = true;
-        let lines = self.entries.iter().map(|e| format!("{} {}", e.epoch, e.start_offset));
-        self.disk.replace_later(&self.path, checkpoint::format_lines(lines).into_bytes())
+        self.disk.replace_later(&self.path, LeaderEpochs::text(&self.entries))
+    }
+
+    /// Replaces the file, and waits for the disk.
+    pub(crate) fn save_durably(&self) -> io::Result<()> {
+        self.disk.write_atomically(&self.path, &LeaderEpochs::text(&self.entries))
+    }
+
+    /// The content of a checkpoint file with these entries.
+    pub(crate) fn text(entries: &[EpochEntry]) -> Vec<u8> {
+        checkpoint::format_lines(entries.iter().map(|e| format!("{} {}", e.epoch, e.start_offset))).into_bytes()
     }
 
     pub fn entries(&self) -> &[EpochEntry] {

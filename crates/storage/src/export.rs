@@ -11,8 +11,8 @@ use std::path::PathBuf;
 use protocol::Offset;
 use protocol::records::{BatchHeader, ControlRecordType};
 
-use crate::checkpoint::format_lines;
 use crate::disk::{DiskRef, FileRef, OpenMode};
+use crate::epochs::LeaderEpochs;
 use crate::index::{IndexEntry, Position, Stamp};
 use crate::scan::Scanner;
 use crate::scrub::has_listed_epoch;
@@ -140,7 +140,6 @@ impl SegmentExport {
             aborts.extend(later_aborts(markers, &mut producers)?.iter().flat_map(AbortedTxn::encode));
         }
         producers.end_offset = offsets.end;
-        let lines = self.epochs.iter().map(|entry| format!("{} {}", entry.epoch, entry.start_offset));
         Ok(ExportedSegment {
             file,
             size: *size,
@@ -148,7 +147,7 @@ impl SegmentExport {
             offset_index: indexes.offsets,
             time_index: indexes.times,
             snapshot: producers.snapshot(&self.dir).1,
-            epochs: format_lines(lines).into_bytes(),
+            epochs: LeaderEpochs::text(&self.epochs),
             txn_index: aborts,
         })
     }

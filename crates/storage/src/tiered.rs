@@ -67,6 +67,16 @@ impl Log {
         self.log_start_offset()..self.log_start
     }
 
+    /// Whether the log has no record, and no evidence of where its records have ended. One that deletions have emptied keeps its last
+    /// epoch, and a segment that begins at its end.
+    pub fn has_unknown_end(&self) -> bool {
+        let was_emptied = self.log_start > Offset::ZERO
+            && self.first_segment_base() == self.log_start
+            && self.latest_epoch().is_some()
+            && self.damage().is_none();
+        self.size == 0 && self.remote_head().is_empty() && !was_emptied
+    }
+
     pub fn update_config(&mut self, config: LogConfig) {
         if !config.is_tiered {
             self.recover_remote_head();
@@ -237,20 +247,25 @@ impl Log {
         let own_start = self.log_start_offset().max(self.requested_start.unwrap_or_default());
         let start = state.leader_start.map_or(own_start, |start| start.offset).min(state.end);
         self.save_requested_start();
-        if !state.covers_log {
+        if !state.covers_log || state.end < self.next_offset {
             self.truncate_to(self.log_start, Reason::ExpiredByLeader, now)?;
         }
-        self.truncate_fully_and_start_at(state.end, now)?;
         state.leader_start.into_iter().for_each(|start| self.set_requested_start(start.requested.max(Offset::ZERO)));
-        self.adopt_state(state, start, now).map_err(|e| self.failed(e))
+        self.cancel_cleaning();
+        self.abandon_cut();
+        self.write_directly(|log| log.adopt_state(state, start, now).map_err(|e| log.failed_midway(&e)))
     }
 
+    /// The new segment comes last. Until it exists, recovery drops the snapshot and the epochs beyond the log end.
     fn adopt_state(&mut self, state: &RemoteState, start: Offset, now: Now) -> io::Result<()> {
         self.disk.write_atomically(&self.dir.join(file_name(state.end, "snapshot")), &state.snapshot)?;
+        self.epochs.forget_from(Offset::MIN);
         let epochs = state.epochs.iter().filter(|entry| entry.start_offset < state.end);
         epochs.for_each(|entry| self.epochs.note(entry.epoch, entry.start_offset));
         self.epochs.forget_before(start);
-        self.epochs.save()?;
+        self.epochs.save_durably()?;
+        self.reset_segments(state.end, now)?;
+        self.remove_snapshots(state.end)?;
         self.recover_producers(Offset::MAX, now)
     }
 
@@ -261,12 +276,14 @@ impl Log {
         self.recover_producers(Offset::MAX, now)
     }
 
-    /// Makes the copy of a move start where its original's segments do. It gets the remote head when it takes over.
+    /// Makes the copy of a move drop the segments that its original no longer has. It gets the remote head when it takes over.
     pub fn follow_local_start(&mut self, original: &Log, now: Now) -> Result<(), StorageError> {
         let start = original.log_start.min(self.next_offset);
         if !self.config.is_tiered {
             return self.set_log_start(start, now);
         }
+        // The producers are known only where a segment begins.
+        let start = self.base_of_segment(start).max(original.log_start_offset().min(start));
         if start > self.log_start {
             self.delete_below(start, Deletion::Duplicate, now)?;
         }

@@ -148,7 +148,7 @@ impl Log {
     }
 
     /// After such a failure the files no longer match this value, so even a full disk must take the replica offline.
-    fn failed_midway(&self, error: &io::Error) -> StorageError {
+    pub(crate) fn failed_midway(&self, error: &io::Error) -> StorageError {
         self.failed(io::Error::new(io::ErrorKind::InvalidData, format!("a truncation did not finish: {error}")))
     }
 

@@ -24,7 +24,8 @@ pub fn aligned_buffer(len: usize) -> io::Result<Vec<u8>> {
 /// Returns `None` if the caller has to use the page cache.
 #[cfg_attr(not(target_os = "linux"), allow(unused_variables))]
 fn directly<T>(file: &File, len: usize, transfer: impl FnOnce() -> io::Result<T>) -> io::Result<Option<T>> {
-    let is_worthwhile = len >= DIRECT_BYTES_MIN && len.is_multiple_of(ALIGNMENT);
+    let is_portable = || std::env::var_os("ZWIRN_PORTABLE").is_some_and(|on| on == "1");
+    let is_worthwhile = len >= DIRECT_BYTES_MIN && len.is_multiple_of(ALIGNMENT) && !is_portable();
     #[cfg(target_os = "linux")]
     if is_worthwhile && rustix::fs::fcntl_setfl(file, rustix::fs::OFlags::DIRECT).is_ok() {
         let result = transfer();

@@ -138,6 +138,8 @@ pub struct TieredPartition {
     written: BTreeMap<Uuid, Arc<RemoteSegment>>,
     /// The catalog version with which the log's lost epochs were last looked for.
     epochs_sought: Option<u64>,
+    /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
+    deleted_since_ms: Option<i64>,
     has_reclaimed: bool,
     has_rolled: bool,
     /// This broker's store has had one of the partition's segments.
@@ -204,6 +206,7 @@ impl TieredPartition {
         }
         let Duty::Replica(replica) = duty else {
             [Task::Copy, Task::Verify].into_iter().for_each(|task| self.troubles.clear(task));
+            self.has_reclaimed = false;
             return self.delete_all(key, duty, cx);
         };
         if let Some(epoch) = replica.pending_epoch {
@@ -214,7 +217,7 @@ impl TieredPartition {
         let may_expire = replica.is_leader && cx.may_delete;
         let expired =
             || retention.new_start().filter(|_| may_expire).map(|(offset, size)| Step::MoveStart { offset, size });
-        if let Some(step) = self.mend_head(replica.log, &coverage).or_else(expired) {
+        if let Some(step) = self.mend_head(replica, &coverage, cx).or_else(expired) {
             return Some(step);
         }
         if !matches!(self.activity, Activity::Idle) {
@@ -248,7 +251,6 @@ impl TieredPartition {
         if !matches!(self.activity, Activity::Idle) || self.troubles.is_paused(Task::Verify, cx.now.mono_ms) {
             return None;
         }
-        // A log whose records have all expired is blank too.
         let is_ahead = |segment: &Arc<RemoteSegment>| {
             segment.end > log.end_offset() && epoch_at(&segment.epochs, segment.end - 1) >= log.latest_epoch()
         };
@@ -261,23 +263,30 @@ impl TieredPartition {
     }
 
     /// Looks for the reason why no segment holds a part of the remote head.
-    fn mend_head(&mut self, log: &Log, coverage: &Coverage) -> Option<Step> {
+    fn mend_head(&mut self, replica: &Replica<'_>, coverage: &Coverage, cx: &Context<'_>) -> Option<Step> {
+        let (log, catalog) = (replica.log, self.remote.catalog());
         let (head, epochs) = (log.remote_head(), log.epochs().entries());
-        let gaps = coverage.gaps(head.clone());
+        let (gaps, deleted_since_ms) = (coverage.gaps(head.clone()), self.deleted_since_ms.take());
         let (first, last) = (gaps.first()?, gaps.last()?);
-        let deleted_end = self.remote.catalog().deleted_end(epochs, log.end_offset());
-        if first.start == head.start && deleted_end > head.start {
-            return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
-        }
         // The log's first epoch may stand in for lost ones.
         let end = epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end));
-        if first.start < end
-            && self.epochs_sought.replace(self.remote.catalog().version()) != Some(self.remote.catalog().version())
-        {
-            let finished: Vec<_> = self.remote.catalog().segments(CopyFinished).collect();
+        if first.start < end && self.epochs_sought.replace(catalog.version()) != Some(catalog.version()) {
+            let finished: Vec<_> = catalog.segments(CopyFinished).collect();
             let found = epochs_below(&finished, end, epoch_at(epochs, end)?);
             if found.iter().any(|entry| Some(entry.epoch) != epoch_at(epochs, head.start)) {
                 return Some(Step::AdoptEpochs { epochs: found, end });
+            }
+        }
+        let deleted_end = catalog.deleted_end(epochs, log.end_offset());
+        if first.start == head.start && deleted_end > head.start {
+            if replica.is_leader {
+                return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
+            }
+            // A follower waits for its leader's start. The leader may still have the records, if it has deleted them for a disabling.
+            if cx.now.mono_ms - *self.deleted_since_ms.insert(deleted_since_ms.unwrap_or(cx.now.mono_ms))
+                < cx.grace_ms / 10
+            {
+                return None;
             }
         }
         (last.end == head.end && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(last.start))
@@ -342,7 +351,7 @@ impl TieredPartition {
 
     // DIFFERS: A Kafka broker with the wrong bucket or prefix copies a log's next segments there, and records deletions that have not
     // happened. Here it waits until its store has one of the segments that the metadata list.
-    fn find_segment(&mut self, is_in_charge: bool, cx: &Context<'_>) -> Option<Step> {
+    fn find_segment(&mut self, is_in_charge: bool, cx: &mut Context<'_>) -> Option<Step> {
         if !is_in_charge || self.is_store_confirmed() {
             self.troubles.clear(Task::Find);
             return None;
@@ -355,16 +364,22 @@ impl TieredPartition {
         }
         let mut finished: Vec<_> = self.remote.catalog().segments(CopyFinished).collect();
         finished.sort_by_key(|segment| segment.end);
-        let mut sample = [finished.len() - 1, finished.len() / 2, 0].map(|at| finished[at].clone()).to_vec();
+        let mut sample =
+            [finished.len() - 1, cx.rng.usize(..finished.len()), 0].map(|at| finished[at].clone()).to_vec();
         sample.dedup();
         self.activity = Activity::Finding;
         Some(Step::Run(Job::Find(sample)))
     }
 
-    /// The objects may be lost instead. The leader assumes that after a while, unless its log still needs them.
+    /// The objects may be lost instead. The leader assumes that after a while, unless some replica may have no other copy of them.
     fn on_search_ended(&mut self, result: Result<(), StoreError>, duty: &Duty<'_>, cx: &mut Context<'_>) {
-        let has_head = matches!(duty, Duty::Replica(replica) if !replica.log.remote_head().is_empty());
-        let may_give_up = !has_head && self.troubles.has_lasted(Task::Find, cx.grace_ms, cx.now.mono_ms);
+        let mut is_needed = |log: &Log| {
+            let is_foreign = |extent: &Extent| extent.segment.broker != cx.broker;
+            !log.remote_head().is_empty()
+                || self.remote.coverage(log).from(log.log_start_offset()).iter().any(is_foreign)
+        };
+        let may_give_up = !matches!(duty, Duty::Replica(replica) if is_needed(replica.log))
+            && self.troubles.has_lasted(Task::Find, cx.grace_ms, cx.now.mono_ms);
         match result {
             Err(error) if !(is_loss(&error) && may_give_up) => self.fail(Task::Find, error, cx),
             _ => self.has_found_segment = true,
@@ -575,6 +590,7 @@ impl TieredPartition {
                 self.troubles.clear(Task::Verify);
                 self.remote.set_suspect(id, false);
                 self.verified.insert(id);
+                self.has_found_segment = true;
             }
             (Activity::Verifying(id), JobResult::Status(Err(error))) => {
                 if is_loss(&error) {

@@ -13,6 +13,8 @@ use storage::{AbortedTxn, LocalMarkers, Log, RecordQuery, TimestampOffset};
 use crate::coverage::{Coverage, Extent, epoch_at};
 use crate::job::{is_loss, parse_snapshot};
 
+/// One read passes this many segments that have no further record.
+const GAPS_MAX: usize = 16;
 const SCAN_BYTES: u32 = 1 << 20;
 
 #[derive(Debug)]
@@ -55,8 +57,8 @@ pub struct RecordRead {
     pub(crate) local_start: Offset,
     /// This is set for a `read_committed` reader.
     pub(crate) markers: Option<LocalMarkers>,
-    /// The read checks the segment's objects first, and uses nothing that was cached before.
-    pub(crate) checks_objects: bool,
+    /// A check begins at this offset. Wherever it enters a segment, it verifies the objects and uses nothing that was cached before.
+    pub(crate) check_from: Option<Offset>,
 }
 
 impl RecordRead {
@@ -65,23 +67,33 @@ impl RecordRead {
     }
 
     pub(crate) fn run(&self, store: &SegmentStore) -> Result<RemoteRecords, ReadError> {
-        let RecordQuery { offset, upto, bytes_max, .. } = self.query;
-        let Extent { segment, offsets, .. } = self.coverage.at(offset).ok_or_else(|| ReadError::unlisted(offset))?;
-        let upto = upto.min(offsets.end).min(self.local_start);
-        if self.checks_objects {
-            store.forget(segment);
-            store.verify(segment, Depth::Objects).map_err(ReadError::of(segment))?;
+        let (mut offset, end) = (self.query.offset, self.query.upto.min(self.local_start));
+        let mut gaps = 0;
+        loop {
+            let Extent { segment, offsets, .. } =
+                self.coverage.at(offset).ok_or_else(|| ReadError::unlisted(offset))?;
+            if self.check_from.is_some_and(|start| offset <= offsets.start.max(start)) {
+                store.forget(segment);
+                store.verify(segment, Depth::Objects).map_err(ReadError::of(segment))?;
+            }
+            let upto = end.min(offsets.end);
+            let (mut bytes, mut headers) =
+                store.read(segment, offset, upto, self.query.bytes_max).map_err(ReadError::of(segment))?;
+            // librdkafka takes a response without a record for a sign of a large one, so a read passes the gaps that compaction has left.
+            if headers.is_empty() && upto < end && gaps < GAPS_MAX && self.coverage.at(upto).is_some() {
+                (offset, gaps) = (upto, gaps + 1);
+                continue;
+            }
+            if headers.is_empty() && offset < upto {
+                bytes = Log::gap_batch(offset..upto, epoch_at(&segment.epochs, offset).unwrap_or_default());
+                headers.extend(BatchHeader::parse(&bytes));
+            }
+            let aborted = match &self.markers {
+                Some(markers) => self.aborted(store, offset, &headers, markers)?,
+                None => Vec::new(),
+            };
+            return Ok(RemoteRecords { bytes, headers, aborted, segment: segment.clone() });
         }
-        let (mut bytes, mut headers) = store.read(segment, offset, upto, bytes_max).map_err(ReadError::of(segment))?;
-        if headers.is_empty() && offset < upto {
-            bytes = Log::gap_batch(offset..upto, epoch_at(&segment.epochs, offset).unwrap_or_default());
-            headers.extend(BatchHeader::parse(&bytes));
-        }
-        let aborted = match &self.markers {
-            Some(markers) => self.aborted(store, &headers, markers)?,
-            None => Vec::new(),
-        };
-        Ok(RemoteRecords { bytes, headers, aborted, segment: segment.clone() })
     }
 
     /// A segment's index lists the transactions that it aborts, and its snapshot those that outlast it.
@@ -90,12 +102,13 @@ impl RecordRead {
     fn aborted(
         &self,
         store: &SegmentStore,
+        from: Offset,
         headers: &[BatchHeader],
         markers: &LocalMarkers,
     ) -> Result<Vec<AbortedTxn>, ReadError> {
         let has_records = |header: &BatchHeader| header.is_transactional() && !header.is_control();
         let Some(last) = headers.last().filter(|_| headers.iter().any(has_records)) else { return Ok(Vec::new()) };
-        let (offsets, mut open) = (self.query.offset..last.next_offset(), open_transactions(headers));
+        let (offsets, mut open) = (from..last.next_offset(), open_transactions(headers));
         let (mut aborted, mut at) = (Vec::new(), offsets.start);
         while at == offsets.start || (!open.is_empty() && at < self.local_start) {
             let Extent { segment, offsets: held, is_whole, .. } =

@@ -81,10 +81,10 @@ impl RemoteLog {
     /// `is_check` is set for `zwirn verify`, which reads from the log start on.
     pub fn read(&mut self, log: &Log, query: RecordQuery, is_check: bool) -> Result<Job, ReadError> {
         let coverage = self.coverage(log);
-        let extent = coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
-        let checks_objects = is_check && query.offset <= extent.offsets.start.max(log.log_start_offset());
+        coverage.at(query.offset).ok_or_else(|| ReadError::unlisted(query.offset))?;
+        let check_from = is_check.then(|| log.log_start_offset());
         let (local_start, markers) = (log.local_start(), query.with_aborted.then(|| log.local_markers()));
-        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start, markers, checks_objects })))
+        Ok(Job::Read(Box::new(RecordRead { query, coverage, local_start, markers, check_from })))
     }
 
     /// The next read tries another copy of a lost segment, if there is one.

@@ -95,7 +95,7 @@ struct Entry {
     topic: String,
     state: TieredPartition,
     is_loaded: bool,
-    /// A new leader takes no step until it has read its predecessor's records.
+    /// A new leader takes no step until it has read its predecessor's records, and no replica does after a change of the settings.
     is_stale: bool,
     /// The broker has led the partition when it last looked, so it deletes the objects if the topic is deleted.
     was_leader: bool,
@@ -196,7 +196,8 @@ impl RemoteLogs {
             if let Some(entry) = self.partitions.get_mut(&key) {
                 let state = world.image.partition(key.topic_id, key.partition);
                 let is_leader = state.map_or(entry.was_leader, |state| state.leader == world.config.node_id);
-                if is_leader && !std::mem::replace(&mut entry.was_leader, is_leader) {
+                // A topic that is tiered again may have lost its earlier copies.
+                if (is_leader && !entry.was_leader) || is_reconfigured(&entry.topic) {
                     self.metadata.catch_up(key);
                     entry.is_stale = true;
                 }

@@ -365,7 +365,7 @@ fn a_part_of_a_remote_batch_becomes_dead_letters() {
     let (mut cluster, topic) = share_fetch::queue_with(3, tiered::SETTINGS, 1, &tiered::TIERED);
     let mut batch = BatchBuilder::new(BatchSpec::default());
     (0..4).for_each(|_| batch.append(cluster.now.wall_ms, None, Some(b"job"), &[]));
-    cluster.produce_batch(cluster.leader(topic), topic, batch.build());
+    cluster.produce_batch(cluster.leader(topic), PartitionKey::new(topic, 0), batch.build(), -1);
     cluster.set("local.retention.ms", "1");
     cluster.await_local_start(topic, 4);
     cluster.copy_dead_letters(&[]);

@@ -30,7 +30,7 @@ pub(super) fn tiered(replicas: i16, configs: &[(&'static str, &'static str)]) ->
     (cluster, topic)
 }
 
-fn numbers(offsets: std::ops::Range<i64>) -> Vec<String> {
+pub(super) fn numbers(offsets: std::ops::Range<i64>) -> Vec<String> {
     offsets.map(|offset| offset.to_string()).collect()
 }
 
@@ -43,7 +43,7 @@ impl Cluster {
     }
 
     /// The base offsets of a broker's segment files.
-    fn local_segments(&self, id: i32) -> Vec<i64> {
+    pub(super) fn local_segments(&self, id: i32) -> Vec<i64> {
         let paths = self.members[&id]
             .disk
             .paths()
@@ -60,7 +60,7 @@ impl Cluster {
     }
 
     /// The base offsets of the segments in the store.
-    fn remote_segments(&self) -> Vec<i64> {
+    pub(super) fn remote_segments(&self) -> Vec<i64> {
         let base = |key: &String| key.strip_suffix(".log")?.rsplit('/').next()?[..20].parse().ok();
         self.store.keys().iter().filter_map(base).collect()
     }
@@ -70,7 +70,7 @@ impl Cluster {
         self.store.keys().into_iter().find(is_wanted).expect("the store has the segment")
     }
 
-    fn offset(&mut self, topic: Uuid, timestamp: i64) -> Result<i64, ErrorCode> {
+    pub(super) fn offset(&mut self, topic: Uuid, timestamp: i64) -> Result<i64, ErrorCode> {
         let partitions = vec![ListOffsetsPartition { timestamp, ..Default::default() }];
         let topics = vec![ListOffsetsTopic { name: "t".into(), partitions, ..Default::default() }];
         let request = ListOffsetsRequest { replica_id: -1, topics, timeout_ms: 2_000, ..Default::default() };
@@ -81,7 +81,7 @@ impl Cluster {
     }
 
     /// Reads from the log start to the end like a consumer, which drops the aborted records if it reads committed ones.
-    fn consume(&mut self, topic: Uuid, isolation_level: i8) -> Vec<String> {
+    pub(super) fn consume(&mut self, topic: Uuid, isolation_level: i8) -> Vec<String> {
         let (mut offset, end) = (self.offset(topic, -2).expect("a start"), self.offset(topic, -1).expect("an end"));
         let (mut values, mut scratch) = (Vec::new(), Scratch::default());
         while offset < end {
@@ -122,7 +122,7 @@ impl Cluster {
         self.restart_changed(&[id], |_, disk| disk.remove_dir_all(Path::new("/data/t-0")).expect("it exists"));
     }
 
-    fn reassign_tiered(&mut self, id: i32, replicas: Vec<i32>) {
+    pub(super) fn reassign_tiered(&mut self, id: i32, replicas: Vec<i32>) {
         let partitions = vec![ReassignablePartition { replicas: Some(replicas), ..Default::default() }];
         let topics = vec![ReassignableTopic { name: "t".into(), partitions, ..Default::default() }];
         let reorder = AlterPartitionReassignmentsRequest { topics, ..Default::default() };
@@ -130,7 +130,7 @@ impl Cluster {
     }
 
     /// Makes a replica the preferred one, and elects it once it is in sync.
-    fn make_leader(&mut self, topic: Uuid, id: i32) {
+    pub(super) fn make_leader(&mut self, topic: Uuid, id: i32) {
         self.run_until_ready();
         let mut replicas = self.partition(topic, 0).replicas;
         self.run_until("all are in sync", |cluster| cluster.partition(topic, 0).isr.len() == replicas.len());
@@ -349,63 +349,6 @@ fn lost_side_files_and_segments_hide_no_record() {
 }
 
 #[test]
-fn an_empty_replica_that_is_elected_continues_behind_remote_storage() {
-    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
-    let ([leader, follower], old) =
-        (cluster.partition(topic, 0).replicas[..].try_into().expect("two"), cluster.store.keys());
-    cluster.kill(follower);
-    cluster.run(12_000);
-    cluster.kill(leader);
-    cluster.remove_replica_files(follower);
-    cluster.run(30_000);
-    assert_eq!(cluster.leader(topic), follower);
-    cluster.write_numbers(topic, 12..22);
-    cluster.start(leader);
-    cluster.run_until_ready();
-    cluster.await_local_start(topic, 20);
-    cluster.make_leader(topic, leader);
-    assert_eq!(cluster.consume(topic, 0), numbers(0..22));
-    assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
-}
-
-#[test]
-fn a_sole_replica_without_a_log_waits_for_the_store_and_repeats_no_remote_offset() {
-    let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
-    let leader = cluster.leader(topic);
-    assert_eq!(cluster.delete_records(leader, "t", 2), (ErrorCode::None, 2));
-    cluster.store.set_fault(FaultMode::Unavailable);
-    let active = Path::new("/data/t-0/00000000000000000012.log");
-    cluster.restart_changed(&[leader], |_, disk| disk.remove_file(active).expect("it exists"));
-    cluster.run(30_000);
-    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
-    let status = cluster.members[&leader].node.as_ref().expect("alive").status().broker.and_then(|of| of.tiering);
-    assert!(status.expect("it has a store").problems.contains(&("leaderless", 1)));
-    cluster.store.set_fault(FaultMode::None);
-    cluster.run(3_000);
-    cluster.write_numbers(topic, 12..14);
-    assert_eq!(cluster.consume(topic, 0), numbers(2..14));
-}
-
-#[test]
-fn an_unclean_election_of_a_stale_replica_deletes_no_remote_segment() {
-    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
-    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
-    cluster.kill(follower);
-    cluster.run(12_000);
-    cluster.write_numbers(topic, 14..22);
-    cluster.await_local_start(topic, 20);
-    let old = cluster.store.keys();
-    cluster.kill(leader);
-    cluster.start(follower);
-    cluster.run(30_000);
-    (0..12).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"));
-    cluster.start(leader);
-    cluster.make_leader(topic, leader);
-    assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat());
-    assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
-}
-
-#[test]
 fn a_transaction_from_the_remote_head_stays_aborted_without_local_snapshots() {
     let (mut cluster, topic) = tiered(1, &[]);
     let (leader, mut producer) = (cluster.leader(topic), cluster.init("p", 600_000));
@@ -549,17 +492,6 @@ fn a_topic_that_is_adopted_without_its_settings_keeps_the_remote_head() {
 }
 
 #[test]
-fn a_sole_replica_without_a_log_repeats_no_offset_whose_objects_are_missing() {
-    let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
-    let objects: Vec<_> = cluster.store.keys().into_iter().map(|key| (cluster.store.remove(&key), key)).collect();
-    cluster.remove_replica_files(cluster.leader(topic));
-    cluster.run(30_000);
-    cluster.write_numbers(topic, 12..14);
-    objects.into_iter().for_each(|(bytes, key)| cluster.store.insert(&key, bytes.expect("it was listed")));
-    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
-}
-
-#[test]
 fn a_copy_with_a_wrong_index_of_aborts_is_replaced_before_the_local_segment_goes() {
     let (mut cluster, topic) = tiered(1, &[]);
     let mut producer = cluster.init("p", 600_000);
@@ -577,22 +509,6 @@ fn a_copy_with_a_wrong_index_of_aborts_is_replaced_before_the_local_segment_goes
     cluster.run(5_000);
     assert!(cluster.local_segments(cluster.leader(topic))[0] > 17);
     assert_eq!(cluster.consume(topic, 1), [numbers(0..16), numbers(18..26)].concat());
-}
-
-#[test]
-fn a_replica_that_has_missed_the_disabling_leads() {
-    let (mut cluster, topic) = tiered(2, &[("remote.log.delete.on.disable", "true")]);
-    let late = cluster.leader(topic);
-    cluster.set("local.retention.ms", "1");
-    cluster.await_local_start(topic, 14);
-    cluster.kill(late);
-    cluster.run(12_000);
-    cluster.set("remote.storage.enable", "false");
-    cluster.run(2_000);
-    cluster.set("remote.log.delete.on.disable", "false");
-    cluster.start(late);
-    cluster.make_leader(topic, late);
-    cluster.write_numbers(topic, 14..15);
 }
 
 /// Returns a broker whose topic `t` has had a cleaner, and a transaction that a later segment aborts. It begins at offset 3 if the
@@ -656,83 +572,54 @@ fn the_copy_of_a_compacted_log_needs_no_later_segment_to_hide_aborted_records() 
     assert_eq!(Vec::from_iter(aborted.map(|txn| txn.first_offset)), [19]);
 }
 
-/// The follower stops between `before` and `after`, and is elected once the leader has died. Returns the old leader and the new one.
-fn after_unclean_election(
-    before: impl Fn(&mut Cluster, Uuid),
-    after: impl Fn(&mut Cluster, Uuid),
-) -> (Cluster, Uuid, [i32; 2]) {
-    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
-    let [old, stale] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
-    before(&mut cluster, topic);
-    cluster.kill(stale);
-    cluster.run(12_000);
-    after(&mut cluster, topic);
-    cluster.run(3_000);
-    cluster.kill(old);
-    cluster.start(stale);
-    cluster.run(30_000);
-    (cluster, topic, [old, stale])
-}
-
 #[test]
-fn a_deletion_in_an_abandoned_history_deletes_no_later_record() {
-    let (mut cluster, topic, [old, _]) = after_unclean_election(
-        |_, _| {},
-        |cluster, topic| {
-            cluster.write_numbers(topic, 14..26);
-            assert_eq!(cluster.delete_records(cluster.leader(topic), "t", 22), (ErrorCode::None, 22));
-        },
-    );
-    cluster.write_numbers(topic, 14..34);
-    cluster.run(3_000);
-    cluster.start(old);
-    cluster.make_leader(topic, old);
-    cluster.run(3_000);
-    // The deletion has removed the objects below offset 12, which the stale replica had offloaded.
-    assert_eq!((cluster.offset(topic, -2), cluster.consume(topic, 0)), (Ok(12), numbers(12..34)));
-}
-
-#[test]
-fn a_replica_that_is_truncated_into_its_remote_head_knows_the_producers() {
-    let producer = std::cell::RefCell::new(None);
-    let write = |cluster: &mut Cluster, topic| {
-        let mut begun = cluster.init("p", 600_000);
-        cluster.write("p", &mut begun, topic, "open");
-        producer.replace(Some(begun));
-    };
-    let (mut cluster, topic, [old, _]) = after_unclean_election(write, |cluster, topic| {
-        assert_eq!(cluster.end("p", producer.borrow_mut().as_mut().expect("it has written"), false), ErrorCode::None);
-        cluster.run(500);
-        cluster.write_numbers(topic, 16..26);
-    });
-    cluster.start(old);
-    cluster.make_leader(topic, old);
-    let request = FetchRequest { isolation_level: 1, ..fetch_request(topic, 12) };
-    let bytes = cluster.ask(old, ApiKey::Fetch, 17, &request);
-    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
-    let part = &response.responses[0].partitions[0];
-    assert_eq!((part.error_code, part.last_stable_offset, part.high_watermark), (0, 14, 15));
-}
-
-#[test]
-fn a_new_replica_has_the_log_start_before_it_joins_the_isr() {
-    let (mut cluster, topic) = tiered(2, &[]);
-    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
-    cluster.set("local.retention.ms", "1");
-    cluster.await_local_start(topic, 14);
-    cluster.kill(follower);
-    cluster.run(12_000);
-    assert_eq!(cluster.delete_records(leader, "t", 6), (ErrorCode::None, 6));
-    cluster.remove_replica_files(follower);
-    cluster.run_until("it is in sync", |cluster| cluster.partition(topic, 0).isr.len() == 2);
-    cluster.kill(leader);
-    cluster.run(12_000);
-    assert_eq!(cluster.consume(topic, 0), numbers(6..14));
-}
-
-#[test]
-fn the_index_of_the_store_cannot_be_tiered() {
+fn the_index_of_the_store_cannot_be_tiered_or_compacted() {
     let (mut cluster, _) = tiered(1, &[]);
-    let (code, _) = cluster.alter_config(1, (TOPIC, "__remote_log_metadata"), "remote.storage.enable", Some("true"));
-    assert_eq!(code, ErrorCode::InvalidConfig);
+    for (key, value) in [("remote.storage.enable", "true"), ("cleanup.policy", "compact")] {
+        assert_eq!(
+            cluster.alter_config(1, (TOPIC, "__remote_log_metadata"), key, Some(value)).0,
+            ErrorCode::InvalidConfig
+        );
+    }
+}
+
+#[test]
+fn the_copies_that_a_disabling_has_deleted_explain_no_later_gap() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
+    cluster.run_until_ready();
+    let topic =
+        cluster.create_topic_with(1, "t", 1, 2, &[TIERED[0], TIERED[1], ("remote.log.delete.on.disable", "true")]);
+    let [first, second] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.write_numbers(topic, 0..6);
+    cluster.make_leader(topic, second);
+    cluster.write_numbers(topic, 6..14);
+    for (key, value) in [("remote.storage.enable", "false"), TIERED[0], TIERED[2]] {
+        cluster.run(3_000);
+        cluster.set(key, value);
+    }
+    cluster.await_local_start(topic, 12);
+    cluster.restart_changed(&[first], |_, disk| {
+        disk.remove_file(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("it exists")
+    });
+    cluster.make_leader(topic, first);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+}
+
+#[test]
+fn an_unreadable_partition_does_not_use_up_a_fetch_every_time() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 2, 3, &TIERED);
+    (0..12).for_each(|number| _ = cluster.produce_somewhere(PartitionKey::new(topic, number % 2), "1"));
+    cluster.run(5_000);
+    cluster.store.remove(&cluster.remote_log(0));
+    let mut request = fetch_request(topic, 0);
+    request.topics[0].partitions[0].partition_max_bytes = i32::MAX;
+    let second = fetch_request::FetchPartition { partition: 1, ..request.topics[0].partitions[0].clone() };
+    request.topics[0].partitions.push(second);
+    assert!((0..12).any(|_| {
+        let bytes = cluster.ask(1, ApiKey::Fetch, 17, &request);
+        let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+        response.responses[0].partitions[1].records.as_ref().is_some_and(|records| !records.is_empty())
+    }));
 }

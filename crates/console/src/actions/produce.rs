@@ -59,7 +59,7 @@ pub fn produce(action: &mut Action<'_>, topic: &str, json: &Value) -> Result<Str
         }
     };
     let partitions = action.partitions(topic, partition.map(|number| vec![number]))?;
-    if require_topic(&mut action.session.client, topic)?.internal {
+    if require_topic(&mut action.session.client, topic)?.internal || metadata::is_system_topic(topic) {
         return Err(ActionError::conflict(format!("only the brokers write to the internal topic {topic}")));
     }
     let now_ms = SystemTime::UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as i64);

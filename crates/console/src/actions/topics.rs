@@ -123,6 +123,7 @@ pub fn configure(action: &mut Action<'_>, topic: &str, body: &Value) -> Result<S
         let new = new.unwrap_or_default();
         if deletes_more(key, old.unwrap_or_default(), &new) {
             action.warn(format!("With this {key}, the brokers may delete records that the topic has now."));
+            warn_of_index(action, topic);
         }
         if *key == "unclean.leader.election.enable" && !new.trim().eq_ignore_ascii_case("false") {
             action.warn("A replica that lacks acknowledged records may become the leader, at once if there is none.");
@@ -161,7 +162,16 @@ fn deletes_more(key: &str, old: &str, new: &str) -> bool {
         "cleanup.policy" => {
             new == UNKNOWN || ["delete", "compact"].iter().any(|policy| new.contains(policy) && !old.contains(policy))
         }
+        "remote.storage.enable" => old.trim().eq_ignore_ascii_case("true") && !new.trim().eq_ignore_ascii_case("true"),
         _ => false,
+    }
+}
+
+fn warn_of_index(action: &mut Action<'_>, topic: &str) {
+    if topic == metadata::REMOTE_METADATA_TOPIC {
+        action.warn(
+            "This topic is the only index of remote storage, so the remote records of other topics become unreadable.",
+        );
     }
 }
 
@@ -179,6 +189,7 @@ pub fn delete(action: &mut Action<'_>, topic: &str) -> Result<String> {
     if metadata::INTERNAL_TOPICS.contains(&topic) {
         action.warn("The brokers keep groups or transactions in this topic, so all applications lose that state.");
     }
+    warn_of_index(action, topic);
     Ok(format!("This deletes the topic {topic}."))
 }
 
@@ -220,6 +231,7 @@ pub fn delete_records(action: &mut Action<'_>, topic: &str, body: &Value) -> Res
     action.pin(json!({ "offsets": by_partition(&wanted) }));
     action.report["offsets"] = by_partition(&wanted);
     action.warn("The records cannot be restored, and groups that have not read them never will.");
+    warn_of_index(action, topic);
     Ok(format!("This deletes up to {} of {topic}.", counted(records, "record")))
 }
 

@@ -281,6 +281,14 @@ impl Controller {
             );
             return Err(ApiError::new(ErrorCode::InvalidConfig, why));
         }
+        // DIFFERS: Kafka lets a user compact the index of remote storage, whose records have no keys.
+        let compacts =
+            |of: &BTreeMap<String, String>| of.get("cleanup.policy").is_some_and(|is| is.contains("compact"));
+        if topic == crate::REMOTE_METADATA_TOPIC && compacts(configs) && !before.is_some_and(compacts) {
+            let why =
+                format!("The records of {topic} have no keys, so compaction would delete the index of remote storage.");
+            return Err(ApiError::new(ErrorCode::InvalidConfig, why));
+        }
         let checked = config::validate_topic_configs(configs, before, self.dynamic_configs(), &self.settings.node);
         checked.map_err(|why| ApiError::new(ErrorCode::InvalidConfig, why))
     }

@@ -150,8 +150,9 @@ impl History {
             self.surplus_end = self.batches.iter().rev().find(fills).map_or(0, |(id, _)| id.base).max(self.surplus_end);
         }
         if self.retention != Retention::Unlimited {
-            let expired =
-                self.committed_from(self.required_start).filter(|(id, of)| self.has_expired(**id, of, now_ms));
+            // Delete-records may have asked for an offset within a batch.
+            let from = self.batches.range(..first_at(self.required_start)).next_back().map_or(0, |(id, _)| id.base);
+            let expired = self.committed_from(from).filter(|(id, of)| self.has_expired(**id, of, now_ms));
             self.required_start = expired.map(|(_, batch)| batch.end).fold(self.required_start, i64::max);
         }
         self.required_start = self.required_start.max(self.requested_start);

@@ -56,8 +56,9 @@ fn sizes(store: &dyn ObjectStore, key: &str) {
         store.put(key, &mut &bytes[..len]).unwrap();
         assert!(store.get(key, 0..len as u64 + 1).unwrap() == bytes[..len], "{len} bytes");
     }
-    let across = PART_BYTES - 3..PART_BYTES + 3;
-    assert_eq!(store.get(key, across.start as u64..across.end as u64).unwrap(), bytes[across]);
+    for range in [PART_BYTES - 3..PART_BYTES + 3, 4097..100_001, PART_BYTES + 1..2 * PART_BYTES + 1] {
+        assert!(store.get(key, range.start as u64..range.end as u64).unwrap() == bytes[range.clone()], "{range:?}");
+    }
     store.delete(&[key.to_owned()]).unwrap();
     for len in [10, PART_BYTES + 10] {
         let error = store.put(key, &mut bytes[..len].chain(BrokenSource)).unwrap_err();

@@ -7,7 +7,7 @@ use std::sync::{Arc, Mutex, MutexGuard, PoisonError};
 
 use chronicle::quarantine::{EntryInfo, PAGE_BYTES, PAGE_ENTRIES, Request, Response, TAG};
 use protocol::Offset;
-use protocol::enums::replica_id;
+use protocol::enums::{list_offsets_timestamp, replica_id};
 use protocol::error::ErrorCode;
 use protocol::messages::fetch_request::{FetchPartition, FetchTopic};
 use protocol::messages::list_offsets_request::{ListOffsetsPartition, ListOffsetsTopic};
@@ -253,6 +253,13 @@ impl<'a> LivePartition<'a> {
         Ok(self.batches.range(offset..).next().map(|(_, header)| *header))
     }
 
+    /// A response without records proves a gap only in a local log.
+    fn is_remote(&mut self, offset: i64) -> Result<bool, ClientError> {
+        let wanted = [((self.topic.to_owned(), self.partition), list_offsets_timestamp::EARLIEST_LOCAL)];
+        let local_start = self.client.offsets(&wanted, false).into_values().next().ok_or_else(malformed)??;
+        Ok(offset < local_start.offset)
+    }
+
     fn fetch(&mut self, fetch_offset: i64) -> Result<(), ClientError> {
         let (name, partition, max_bytes) = (self.topic, self.partition, PAGE_BYTES as i32);
         let metadata = &self.client.metadata;
@@ -273,6 +280,10 @@ impl<'a> LivePartition<'a> {
         let data = response.responses.first().and_then(|topic| topic.partitions.first()).ok_or_else(malformed)?;
         if data.error_code != 0 {
             return Err(ClientError::server(ErrorCode::from_i16(data.error_code), None));
+        }
+        if data.records.as_ref().is_none_or(|records| records.is_empty()) && self.is_remote(fetch_offset)? {
+            let why = "remote storage is slow, or its fetch quota is used up; try again";
+            return Err(ClientError::server(ErrorCode::RequestTimedOut, Some(why)));
         }
         self.window = fetch_offset..fetch_offset + 1;
         self.batches.clear();

@@ -133,6 +133,12 @@ impl ReplicaReader {
             match error {
                 FetchError::Refused(reason) => return failure(reason),
                 FetchError::Empty(digest) if empty_responses >= EMPTY_RESPONSES_MAX => return Ok(digest),
+                // The offset may have moved to remote storage meanwhile.
+                FetchError::Empty(_) if self.local_starts.contains_key(&broker) => {
+                    let start = self.list_offset(broker, partition.0, EARLIEST_LOCAL).ok().flatten();
+                    self.local_starts.extend(start.map(|start| (broker, start)));
+                    std::thread::sleep(RETRY_PAUSE);
+                }
                 FetchError::Unreachable(reason) if is_late => {
                     self.penalties.insert(broker, (Instant::now(), Some(reason.clone())));
                     return failure(reason);

@@ -249,7 +249,11 @@ impl FetchPlanner<'_> {
             }
         }
         let mut left = wait.max_bytes.clamp(1, REMOTE_BYTES_MAX);
-        for part in plan.partitions.iter().filter(|part| part.action == Action::Remote) {
+        let mut remote: Vec<_> = plan.partitions.iter().filter(|part| part.action == Action::Remote).collect();
+        // A partition that cannot be read stays at the front of its session, and must not use up the limit every time.
+        let first = fastrand::Rng::with_seed(world.now.mono_ms as u64).usize(..remote.len().max(1));
+        remote.rotate_left(first);
+        for part in remote {
             let Some(partition) = self.table.partition(part.key).filter(|_| left > 0) else { continue };
             let request = read_request(&part.entry, wait.isolation, part.entry.bytes_max.min(left), true);
             let query = RemoteQuery::Records { query: partition.record_query(&request), is_check: wait.is_check };

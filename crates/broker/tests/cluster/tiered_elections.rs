@@ -1,0 +1,220 @@
+//! Tiered logs across elections of replicas that are empty, stale or of another history.
+
+use remote::mem::FaultMode;
+
+use super::tiered::{numbers, tiered};
+use super::*;
+
+#[test]
+fn an_empty_replica_that_is_elected_continues_behind_remote_storage() {
+    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
+    let ([leader, follower], old) =
+        (cluster.partition(topic, 0).replicas[..].try_into().expect("two"), cluster.store.keys());
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.kill(leader);
+    cluster.remove_replica_files(follower);
+    cluster.run(30_000);
+    assert_eq!(cluster.leader(topic), follower);
+    cluster.write_numbers(topic, 12..22);
+    cluster.start(leader);
+    cluster.run_until_ready();
+    cluster.await_local_start(topic, 20);
+    cluster.make_leader(topic, leader);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..22));
+    assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
+}
+
+#[test]
+fn a_sole_replica_without_a_log_waits_for_the_store_and_repeats_no_remote_offset() {
+    let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
+    let leader = cluster.leader(topic);
+    assert_eq!(cluster.delete_records(leader, "t", 2), (ErrorCode::None, 2));
+    cluster.store.set_fault(FaultMode::Unavailable);
+    let active = Path::new("/data/t-0/00000000000000000012.log");
+    cluster.restart_changed(&[leader], |_, disk| disk.remove_file(active).expect("it exists"));
+    cluster.run(30_000);
+    assert_eq!(cluster.fetch(leader, topic, 5).0, ErrorCode::NotLeaderOrFollower);
+    let status = cluster.members[&leader].node.as_ref().expect("alive").status().broker.and_then(|of| of.tiering);
+    assert!(status.expect("it has a store").problems.contains(&("leaderless", 1)));
+    cluster.store.set_fault(FaultMode::None);
+    cluster.run(3_000);
+    cluster.write_numbers(topic, 12..14);
+    assert_eq!(cluster.consume(topic, 0), numbers(2..14));
+}
+
+#[test]
+fn an_unclean_election_of_a_stale_replica_deletes_no_remote_segment() {
+    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.write_numbers(topic, 14..22);
+    cluster.await_local_start(topic, 20);
+    let old = cluster.store.keys();
+    cluster.kill(leader);
+    cluster.start(follower);
+    cluster.run(30_000);
+    (0..12).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"));
+    cluster.start(leader);
+    cluster.make_leader(topic, leader);
+    assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat());
+    assert!(old.iter().all(|key| cluster.store.object(key).is_some()));
+}
+
+#[test]
+fn a_sole_replica_without_a_log_repeats_no_offset_whose_objects_are_missing() {
+    let (mut cluster, topic) = tiered(1, &[("unclean.leader.election.enable", "true")]);
+    let objects: Vec<_> = cluster.store.keys().into_iter().map(|key| (cluster.store.remove(&key), key)).collect();
+    cluster.remove_replica_files(cluster.leader(topic));
+    cluster.run(30_000);
+    cluster.write_numbers(topic, 12..14);
+    objects.into_iter().for_each(|(bytes, key)| cluster.store.insert(&key, bytes.expect("it was listed")));
+    assert_eq!(cluster.consume(topic, 0), numbers(0..14));
+}
+
+#[test]
+fn a_replica_that_has_missed_the_disabling_leads() {
+    let (mut cluster, topic) = tiered(2, &[("remote.log.delete.on.disable", "true")]);
+    let late = cluster.leader(topic);
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 14);
+    cluster.kill(late);
+    cluster.run(12_000);
+    cluster.set("remote.storage.enable", "false");
+    cluster.run(2_000);
+    cluster.set("remote.log.delete.on.disable", "false");
+    cluster.start(late);
+    cluster.make_leader(topic, late);
+    cluster.write_numbers(topic, 14..15);
+}
+
+/// The follower stops between `before` and `after`, and is elected once the leader has died. Returns the old leader and the new one.
+fn after_unclean_election(
+    before: impl Fn(&mut Cluster, Uuid),
+    after: impl Fn(&mut Cluster, Uuid),
+) -> (Cluster, Uuid, [i32; 2]) {
+    let (mut cluster, topic) = tiered(2, &[("unclean.leader.election.enable", "true")]);
+    let [old, stale] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    before(&mut cluster, topic);
+    cluster.kill(stale);
+    cluster.run(12_000);
+    after(&mut cluster, topic);
+    cluster.run(3_000);
+    cluster.kill(old);
+    cluster.start(stale);
+    cluster.run(30_000);
+    (cluster, topic, [old, stale])
+}
+
+#[test]
+fn a_deletion_in_an_abandoned_history_deletes_no_later_record() {
+    let (mut cluster, topic, [old, _]) = after_unclean_election(
+        |_, _| {},
+        |cluster, topic| {
+            cluster.write_numbers(topic, 14..26);
+            assert_eq!(cluster.delete_records(cluster.leader(topic), "t", 22), (ErrorCode::None, 22));
+        },
+    );
+    cluster.write_numbers(topic, 14..34);
+    cluster.run(3_000);
+    cluster.start(old);
+    cluster.make_leader(topic, old);
+    cluster.run(3_000);
+    // The deletion has removed the objects below offset 12, which the stale replica had offloaded.
+    assert_eq!((cluster.offset(topic, -2), cluster.consume(topic, 0)), (Ok(12), numbers(12..34)));
+}
+
+#[test]
+fn a_replica_that_is_truncated_into_its_remote_head_knows_the_producers() {
+    let producer = std::cell::RefCell::new(None);
+    let write = |cluster: &mut Cluster, topic| {
+        let mut begun = cluster.init("p", 600_000);
+        cluster.write("p", &mut begun, topic, "open");
+        producer.replace(Some(begun));
+    };
+    let (mut cluster, topic, [old, _]) = after_unclean_election(write, |cluster, topic| {
+        assert_eq!(cluster.end("p", producer.borrow_mut().as_mut().expect("it has written"), false), ErrorCode::None);
+        cluster.run(500);
+        cluster.write_numbers(topic, 16..26);
+    });
+    cluster.start(old);
+    cluster.make_leader(topic, old);
+    let request = FetchRequest { isolation_level: 1, ..fetch_request(topic, 12) };
+    let bytes = cluster.ask(old, ApiKey::Fetch, 17, &request);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+    let part = &response.responses[0].partitions[0];
+    assert_eq!((part.error_code, part.last_stable_offset, part.high_watermark), (0, 14, 15));
+}
+
+#[test]
+fn a_new_replica_has_the_log_start_before_it_joins_the_isr() {
+    let (mut cluster, topic) = tiered(2, &[]);
+    let [leader, follower] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 14);
+    cluster.kill(follower);
+    cluster.run(12_000);
+    assert_eq!(cluster.delete_records(leader, "t", 6), (ErrorCode::None, 6));
+    cluster.remove_replica_files(follower);
+    cluster.run_until("it is in sync", |cluster| cluster.partition(topic, 0).isr.len() == 2);
+    cluster.kill(leader);
+    cluster.run(12_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(6..14));
+}
+
+#[test]
+fn a_replica_that_deletions_have_emptied_does_not_continue_an_abandoned_history() {
+    let (mut cluster, topic, [old, new]) =
+        after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..26));
+    cluster.start(old);
+    cluster.run(5_000);
+    cluster.set("local.retention.ms", "1");
+    cluster.await_local_start(topic, 14);
+    assert_eq!(cluster.delete_records(new, "t", 14), (ErrorCode::None, 14));
+    cluster.restart_changed(&[old], |_, _| {});
+    cluster.make_leader(topic, old);
+    assert_eq!(cluster.offset(topic, -1), Ok(14));
+}
+
+/// The replica rolls at other offsets than the one that has copied the segment from 16 to 19, and loses offset 19.
+#[test]
+fn a_remote_head_that_ends_within_a_segment_of_another_history_serves_readers_and_new_replicas() {
+    let (mut cluster, topic) = tiered(3, &[("unclean.leader.election.enable", "true")]);
+    let [old, cut, stale] = cluster.partition(topic, 0).replicas[..] else { panic!("three replicas") };
+    let mut producer = cluster.init("p", 600_000);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.reassign_tiered(old, vec![stale, old, cut]);
+    cluster.kill(cut);
+    cluster.run(12_000);
+    cluster.write_numbers(topic, 14..16);
+    cluster.write("p", &mut producer, topic, "x");
+    assert_eq!(cluster.end("p", &mut producer, true), ErrorCode::None);
+    cluster.run(500);
+    cluster.write_numbers(topic, 18..19);
+    cluster.set("internal.segment.bytes", "150");
+    cluster.start(cut);
+    cluster.run(12_000);
+    cluster.kill(stale);
+    cluster.run(12_000);
+    cluster.set("internal.segment.bytes", "300");
+    cluster.write_numbers(topic, 19..22);
+    cluster.set("local.retention.bytes", "200");
+    cluster.run(3_000);
+    assert!(cluster.local_segments(cut)[0] == 18 && cluster.remote_segments() == [0, 4, 8, 12, 16]);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.kill(cut);
+    cluster.kill(old);
+    cluster.remove_replica_files(old);
+    cluster.start(stale);
+    cluster.run(30_000);
+    cluster.start(cut);
+    cluster.make_leader(topic, cut);
+    let mut request = FetchRequest { isolation_level: 1, ..fetch_request(topic, 16) };
+    request.topics[0].partitions[0].partition_max_bytes = 1;
+    let bytes = cluster.ask(cut, ApiKey::Fetch, 17, &request);
+    let (_, response) = decode_response::<FetchRequest<'_>>(&bytes, 17).expect("decodes");
+    assert_eq!((response.responses[0].partitions[0].error_code, cluster.offset(topic, -1)), (0, Ok(19)));
+    cluster.remove_replica_files(stale);
+    cluster.make_leader(topic, stale);
+}
