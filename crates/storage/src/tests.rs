@@ -3,6 +3,7 @@
 
 mod limits;
 mod mixed;
+mod tiered;
 
 use std::io::IoSlice;
 use std::path::Path;
