@@ -171,7 +171,7 @@ impl Problem {
             ),
             Cause::WrongStore => format!(
                 "{headline} of {names}, so {effects} have waited for {time}: {error}. Give it the bucket and the prefix to which \
-                 they were copied. If the objects are lost, restore them, or give the remote records up with `zwirn delete-records`."
+                 they were copied. If the objects are lost, restore them, or give the remote records up: see docs/tiered-storage.md."
             ),
             Cause::Untiered => format!(
                 "consumers cannot read the remote records of {names} on broker {node}, because the topic is not tiered. Set \

@@ -16,7 +16,7 @@ use crate::damage::{Hole, HoleKind};
 use crate::disk::DirEntry;
 use crate::disposal::{Deletion, SideFiles};
 use crate::quarantine::Reason;
-use crate::segment::file_name;
+use crate::segment::{base_of, file_name};
 use crate::{
     AbortedTxn, EpochEntry, LeaderStart, LoadedRecords, Log, LogConfig, ProducerStates, SegmentExport, StorageError,
 };
@@ -118,6 +118,16 @@ impl Log {
             true => self.disk.replace_later(&path, Vec::new()),
             false => self.disk.remove_side_file_later(&path),
         };
+    }
+
+    /// A snapshot beyond the end of an empty log shows an interrupted [`Log::adopt_state`]. Its epochs would confirm that end.
+    pub(crate) fn drop_adopted_epochs(&mut self, files: &[DirEntry]) -> io::Result<()> {
+        let has_later_snapshot = || files.iter().any(|file| base_of(&file.name, "snapshot") > Some(self.next_offset));
+        let starts_at_end = self.epochs.entries().first().is_some_and(|first| first.start_offset == self.next_offset);
+        match self.config.is_tiered && self.size == 0 && starts_at_end && has_later_snapshot() {
+            true => self.epochs.remove(),
+            false => Ok(()),
+        }
     }
 
     /// Recovery takes the offsets before the first segment for a hole. In a tiered log they are the remote head.

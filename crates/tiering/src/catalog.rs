@@ -1,6 +1,7 @@
 //! One partition's remote segments, as the records of `__remote_log_metadata` describe them.
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::sync::Arc;
 
 use protocol::wire::Uuid;
@@ -14,8 +15,8 @@ use crate::record::{MetadataRecord, SegmentState};
 #[derive(Default)]
 pub struct Catalog {
     segments: BTreeMap<Uuid, (Arc<RemoteSegment>, SegmentState)>,
-    /// For each epoch, the end of its records in finished segments that were deleted since.
-    deleted_ends: BTreeMap<LeaderEpoch, Offset>,
+    /// For each epoch, the span of its records in finished segments that were deleted since.
+    deleted_spans: BTreeMap<LeaderEpoch, Range<Offset>>,
     is_partition_deleted: bool,
     /// This changes with the set of finished segments.
     version: u64,
@@ -39,10 +40,8 @@ impl Catalog {
             (CopyStarted, DeleteStarted) => return *state = new,
             (CopyFinished, DeleteStarted) => {
                 for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
-                    self.deleted_ends
-                        .entry(epoch)
-                        .and_modify(|end| *end = offsets.end.max(*end))
-                        .or_insert(offsets.end);
+                    let span = self.deleted_spans.entry(epoch).or_insert(offsets.clone());
+                    *span = span.start.min(offsets.start)..span.end.max(offsets.end);
                 }
             }
             (DeleteStarted, DeleteFinished) => return drop(self.segments.remove(&id)),
@@ -81,10 +80,15 @@ impl Catalog {
         self.version
     }
 
+    /// Whether a deleted segment has shown that an epoch begins below an offset.
+    pub(crate) fn begins_below(&self, epoch: LeaderEpoch, offset: Offset) -> bool {
+        self.deleted_spans.get(&epoch).is_some_and(|span| span.start < offset)
+    }
+
     /// The offset up to which some leader has deleted remote records of the log with these epochs. Its log start was at least that.
     pub(crate) fn deleted_end(&self, epochs: &[EpochEntry], log_end: Offset) -> Offset {
         let ends = epoch_spans(epochs, log_end).filter_map(|(epoch, offsets)| {
-            Some(offsets.end.min(*self.deleted_ends.get(&epoch)?)).filter(|end| *end > offsets.start)
+            Some(offsets.end.min(self.deleted_spans.get(&epoch)?.end)).filter(|end| *end > offsets.start)
         });
         ends.max().unwrap_or(Offset::ZERO)
     }

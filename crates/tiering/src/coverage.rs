@@ -12,6 +12,8 @@ use protocol::{LeaderEpoch, Offset};
 use remote::RemoteSegment;
 use storage::EpochEntry;
 
+use crate::{Catalog, SegmentState};
+
 /// Offsets that are read from one segment.
 #[derive(Clone, Debug)]
 pub(crate) struct Extent {
@@ -131,20 +133,22 @@ impl Coverage {
 }
 
 /// Returns the epochs of the segments that lead up to `end`, for a log that has lost its own. Its record at `end` has the epoch `next`.
-pub(crate) fn epochs_below(finished: &[&Arc<RemoteSegment>], end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
+pub(crate) fn epochs_below(catalog: &Catalog, end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
+    let mut by_end: Vec<_> = catalog.segments(SegmentState::CopyFinished).collect();
     let holds = |segment: &RemoteSegment, offset| (segment.start..segment.end).contains(&offset);
     // A segment of an earlier history continues with other records than the log.
-    if finished.iter().any(|of| holds(of, end) && epoch_at(&of.epochs, end).is_some_and(|epoch| epoch < next)) {
+    if by_end.iter().any(|of| holds(of, end) && epoch_at(&of.epochs, end).is_some_and(|epoch| epoch < next)) {
         return Vec::new();
     }
-    let mut by_end = finished.to_vec();
     by_end.sort_by_key(|segment| std::cmp::Reverse(segment.end));
     let (mut waiting, mut reaching) = (by_end.into_iter().peekable(), Vec::new());
     let (mut spans, mut end, mut next) = (Vec::new(), end, next);
     loop {
         reaching.extend(std::iter::from_fn(|| waiting.next_if(|segment| segment.end >= end)));
         reaching.retain(|segment| segment.start < end);
-        let epoch = |segment: &RemoteSegment| epoch_at(&segment.epochs, end - 1).filter(|epoch| *epoch <= next);
+        // The log's own segments may be deleted, while those of an earlier history remain.
+        let fits = |epoch: &LeaderEpoch| *epoch == next || (*epoch < next && !catalog.begins_below(next, end));
+        let epoch = |segment: &RemoteSegment| epoch_at(&segment.epochs, end - 1).filter(fits);
         let Some(segment) = reaching.iter().filter(|of| epoch(of).is_some()).max_by_key(|of| epoch(of)) else { break };
         for (epoch, offsets) in epoch_spans(&segment.epochs, end).rev() {
             spans.push(EpochEntry { epoch, start_offset: offsets.start });

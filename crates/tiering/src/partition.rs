@@ -38,6 +38,8 @@ pub struct Replica<'a> {
     pub topic: &'a str,
     pub log: &'a Log,
     pub is_leader: bool,
+    /// The follower has fetched from the current leader.
+    pub has_heard_leader: bool,
     /// The replica is blank, and was elected for this leader epoch. It leads after [`Step::Lead`].
     pub pending_epoch: Option<LeaderEpoch>,
     pub high_watermark: Offset,
@@ -271,8 +273,7 @@ impl TieredPartition {
         // The log's first epoch may stand in for lost ones.
         let end = epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end));
         if first.start < end && self.epochs_sought.replace(catalog.version()) != Some(catalog.version()) {
-            let finished: Vec<_> = catalog.segments(CopyFinished).collect();
-            let found = epochs_below(&finished, end, epoch_at(epochs, end)?);
+            let found = epochs_below(catalog, end, epoch_at(epochs, end)?);
             if found.iter().any(|entry| Some(entry.epoch) != epoch_at(epochs, head.start)) {
                 return Some(Step::AdoptEpochs { epochs: found, end });
             }
@@ -282,10 +283,9 @@ impl TieredPartition {
             if replica.is_leader {
                 return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
             }
-            // A follower waits for its leader's start. The leader may still have the records, if it has deleted them for a disabling.
-            if cx.now.mono_ms - *self.deleted_since_ms.insert(deleted_since_ms.unwrap_or(cx.now.mono_ms))
-                < cx.grace_ms / 10
-            {
+            // A follower waits for its leader's start. The leader may still have the records, if a disabling has deleted their copies.
+            self.deleted_since_ms = replica.has_heard_leader.then(|| deleted_since_ms.unwrap_or(cx.now.mono_ms));
+            if cx.now.mono_ms - self.deleted_since_ms? < cx.grace_ms / 10 {
                 return None;
             }
         }

@@ -135,8 +135,7 @@ impl RemoteLog {
     /// The state behind a segment whose objects cannot be found. They may come back, so its offsets are not used again. Its producers
     /// are unknown.
     pub(crate) fn listed_state(&self, segment: &RemoteSegment) -> RemoteState {
-        let finished: Vec<_> = self.catalog.segments(CopyFinished).collect();
-        let earlier = segment.epochs.first().map(|first| epochs_below(&finished, segment.start, first.epoch));
+        let earlier = segment.epochs.first().map(|first| epochs_below(&self.catalog, segment.start, first.epoch));
         let mut epochs = [earlier.unwrap_or_default(), segment.epochs.clone()].concat();
         epochs.dedup_by_key(|entry| entry.epoch);
         let snapshot = ProducerStates::default().snapshot(Path::new("")).1;

@@ -95,10 +95,11 @@ struct Entry {
     topic: String,
     state: TieredPartition,
     is_loaded: bool,
-    /// A new leader takes no step until it has read its predecessor's records, and no replica does after a change of the settings.
+    /// A new leader takes no step until it has read its predecessor's records, nor does a replica whose topic is tiered again.
     is_stale: bool,
     /// The broker has led the partition when it last looked, so it deletes the objects if the topic is deleted.
     was_leader: bool,
+    was_disabled: bool,
     /// A sweep has found the partition, and the cluster's metadata lack it.
     is_orphan: bool,
     has_deleted: bool,
@@ -197,11 +198,12 @@ impl RemoteLogs {
                 let state = world.image.partition(key.topic_id, key.partition);
                 let is_leader = state.map_or(entry.was_leader, |state| state.leader == world.config.node_id);
                 // A topic that is tiered again may have lost its earlier copies.
-                if (is_leader && !entry.was_leader) || is_reconfigured(&entry.topic) {
+                let is_tiered = world.image.is_tiered(&entry.topic);
+                if (is_leader && !entry.was_leader) || (is_tiered && entry.was_disabled) {
                     self.metadata.catch_up(key);
                     entry.is_stale = true;
                 }
-                entry.was_leader = is_leader;
+                (entry.was_leader, entry.was_disabled) = (is_leader, !is_tiered);
                 self.steps.wake(key);
             }
         }

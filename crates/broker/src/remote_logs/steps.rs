@@ -378,6 +378,7 @@ fn duty<'a>(is_janitor: bool, replica: Option<(&'a Partition, &'a TopicConfig)>)
             topic: &partition.topic,
             log: partition.log(),
             is_leader: partition.is_leader(),
+            has_heard_leader: partition.leader_high_watermark().is_known(),
             pending_epoch: partition.is_leader_pending().then(|| partition.leader_epoch()),
             high_watermark: partition.high_watermark(),
             last_stable_offset: partition.last_stable_offset(),

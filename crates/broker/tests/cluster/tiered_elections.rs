@@ -218,3 +218,28 @@ fn a_remote_head_that_ends_within_a_segment_of_another_history_serves_readers_an
     cluster.remove_replica_files(stale);
     cluster.make_leader(topic, stale);
 }
+
+#[test]
+fn a_gap_that_a_deletion_has_left_is_not_filled_with_an_abandoned_history() {
+    let (mut cluster, topic, [old, new]) =
+        after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
+    // The new history rolls at other offsets.
+    cluster.set("internal.segment.bytes", "220");
+    let write = |cluster: &mut Cluster, count| {
+        (0..count).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"))
+    };
+    write(&mut cluster, 7);
+    cluster.start(old);
+    cluster.run(5_000);
+    assert_eq!(cluster.delete_records(new, "t", 16), (ErrorCode::None, 16));
+    write(&mut cluster, 20);
+    cluster.run(5_000);
+    cluster.kill(old);
+    cluster.run(12_000);
+    assert_eq!(cluster.delete_records(new, "t", 27), (ErrorCode::None, 27));
+    cluster.run(3_000);
+    cluster.kill(new);
+    cluster.start(old);
+    cluster.run(30_000);
+    assert_eq!((cluster.leader(topic), cluster.consume(topic, 0)), (old, vec!["n".to_owned(); 14]));
+}

@@ -149,6 +149,7 @@ impl Log {
             self.suspect_whole_log();
         }
         self.size = self.segments.values().map(|s| u64::from(s.size)).sum();
+        self.drop_adopted_epochs(&files)?;
         let stored_epochs = self.epochs.entries().to_vec();
         let has_confirmed_epochs = self.has_confirmed_epochs(options);
         if !has_confirmed_epochs {

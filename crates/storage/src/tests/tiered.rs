@@ -26,12 +26,17 @@ fn a_crash_leaves_a_replica_before_or_behind_remote_storage_and_never_between() 
         epochs: leader.epochs().entries().to_vec(),
         snapshot: leader.producers().snapshot(Path::new(DIR)).1,
         covers_log: true,
-        leader_start: Some(LeaderStart::requested(Offset::ZERO)),
+        leader_start: None,
     };
-    for (own_end, seed) in [0, 3].into_iter().flat_map(|end| (0..8).map(move |seed| (end, seed))) {
+    let logs = [(0, 0), (0, 3), (2, 2)].into_iter();
+    for (start, own_end, seed) in logs.flat_map(|(start, end)| (0..8).map(move |seed| (start, end, seed))) {
+        let state = RemoteState { leader_start: Some(LeaderStart::requested(Offset(start))), ..state.clone() };
         for operations in 0.. {
             let disk = MemDisk::new();
-            let mut log = filled(&disk, 1 << 20, own_end);
+            let mut log = filled(&disk, 1 << 20, own_end - start);
+            if start > 0 {
+                log.truncate_fully_and_start_at(Offset(start), NOW).expect("memory");
+            }
             disk.fail_after(operations, std::io::ErrorKind::Other);
             let is_complete = log.continue_behind(&state, NOW).is_ok() && disk.operations_left() > 0;
             if seed > 0 {
@@ -40,9 +45,10 @@ fn a_crash_leaves_a_replica_before_or_behind_remote_storage_and_never_between() 
             disk.heal();
             let mut log = open(&disk, &tiered(1 << 20), if seed > 0 { Evidence::Unknown } else { Evidence::SameBoot });
             log.recover_remote_head();
-            let is_before = log.end_offset() <= Offset(own_end);
-            let is_behind = log.remote_head() == (Offset(0)..Offset(9)) && log.producers().entries().contains_key(&7);
-            assert!(is_before || is_behind, "{own_end} records, seed {seed}, {operations} operations");
+            let is_before = log.end_offset() <= Offset(own_end) && (log.size > 0 || log.has_unknown_end());
+            let is_behind =
+                log.remote_head() == (Offset(start)..Offset(9)) && log.producers().entries().contains_key(&7);
+            assert!(is_before || is_behind, "offsets {start} to {own_end}, seed {seed}, {operations} operations");
             if is_complete {
                 assert!(is_behind || seed > 0);
                 break;

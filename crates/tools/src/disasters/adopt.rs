@@ -5,6 +5,7 @@ use std::ops::Range;
 use std::time::{Duration, Instant};
 
 use chronicle::disasters::{STRAYS_TAG, StrayInfo};
+use metadata::REMOTE_METADATA_TOPIC;
 use metadata::controller::{AdoptedPartition, Adoption};
 use protocol::error::ErrorCode;
 use protocol::messages::CreateTopicsRequest;
@@ -29,6 +30,9 @@ const EMPTY_PARTITIONS_MAX: usize = 10_000;
 /// The name of a stray directory has at least this much of its topic's name.
 const UNCUT_NAME_MAX: usize = 200;
 const ELECTION_WAIT: Duration = Duration::from_secs(60);
+/// Brokers do not describe the keys of plugins, so their defaults stand in.
+const REMOTE_PARTITIONS: (&str, &str) = ("rlmm.config.remote.log.metadata.topic.num.partitions", "50");
+const REMOTE_MIN_ISR: (&str, &str) = ("rlmm.config.remote.log.metadata.topic.min.isr", "2");
 
 /// The stray logs of one topic, by partition and broker.
 type TopicLogs = BTreeMap<i32, BTreeMap<i32, StrayInfo>>;
@@ -41,7 +45,13 @@ struct InternalTopic {
     min_isr_key: Option<&'static str>,
 }
 
-const INTERNAL_TOPICS: [InternalTopic; 3] = [
+const INTERNAL_TOPICS: [InternalTopic; 4] = [
+    InternalTopic {
+        name: REMOTE_METADATA_TOPIC,
+        cleanup_policy: "delete",
+        partitions_key: REMOTE_PARTITIONS.0,
+        min_isr_key: Some(REMOTE_MIN_ISR.0),
+    },
     InternalTopic {
         name: "__consumer_offsets",
         cleanup_policy: "compact",
@@ -74,6 +84,7 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
         return Ok(());
     };
     let earlier = earlier_topics(topic, strays.keys().map(|(name, _)| name.as_str()));
+    let has_stray_index = strays.keys().any(|(name, _)| name == REMOTE_METADATA_TOPIC);
     let (topic_id, logs) = select(strays, topic, parsed.get("topic-id"), terminal)?;
     client.refresh("metadata", Topics::All, false).map_err(|error| error.to_string())?;
     let known = client.metadata.topics.iter().find(|(_, known)| known.id == topic_id).map(|(name, _)| name.clone());
@@ -115,6 +126,12 @@ pub fn run(parsed: &Parsed, terminal: &mut Terminal<'_>) -> Result<(), String> {
             earlier.join(", ")
         ));
     }
+    let has_index = has_stray_index || client.metadata.topics.contains_key(REMOTE_METADATA_TOPIC);
+    if known.is_none() && has_index && internal_topic(name).is_none() {
+        terminal.line(format_args!(
+            "If the topic was tiered, its remote records need {REMOTE_METADATA_TOPIC}, the old name and --topic-config remote.storage.enable=true."
+        ));
+    }
     if !parsed.has("execute") {
         terminal.line("Nothing has changed. Add --execute to carry this out.");
         return Ok(());
@@ -150,7 +167,9 @@ fn select(
 /// The topics with stray logs to which the state in this internal topic can refer.
 fn earlier_topics<'a>(topic: &str, strays: impl Iterator<Item = &'a str>) -> Vec<String> {
     let rank = |name: &str| u8::from(internal_topic(name).is_some()) + u8::from(name == TRANSACTION_TOPIC);
-    let mut earlier: Vec<String> = strays.filter(|name| rank(name) < rank(topic)).map(str::to_owned).collect();
+    let rank = |name: &str| Some(rank(name)).filter(|_| name != REMOTE_METADATA_TOPIC);
+    let is_earlier = |name: &&str| rank(name).is_some() && rank(name) < rank(topic);
+    let mut earlier: Vec<String> = strays.filter(is_earlier).map(str::to_owned).collect();
     earlier.dedup();
     earlier
 }
@@ -269,7 +288,9 @@ fn broker_setting(client: &mut Client, key: &str) -> Result<Option<String>, Stri
     let Some(broker) = registered_brokers(client)?.into_iter().next() else { return Ok(None) };
     let resource = Resource { kind: Resource::BROKER, name: broker.to_string() };
     let settings = client.describe_configs(&resource).map_err(|error| error.to_string())?;
-    Ok(settings.into_iter().find(|setting| setting.name == key).and_then(|setting| setting.value))
+    let default =
+        [REMOTE_PARTITIONS, REMOTE_MIN_ISR].into_iter().find(|(of, _)| *of == key).map(|(_, is)| is.to_owned());
+    Ok(settings.into_iter().find(|setting| setting.name == key).and_then(|setting| setting.value).or(default))
 }
 
 /// The logs of a topic's last partitions may be lost too, and the number of partitions decides where keys and groups belong.
@@ -292,8 +313,9 @@ fn add_last_partitions(
         };
         return match broker_setting(client, key)?.and_then(|value| value.parse::<usize>().ok()) {
             Some(configured) if configured != found => Err(format!(
-                "the last log is {name}-{}, but {key} is {configured}. A wrong number hides the state in all other logs, so pass the number that the topic had with --partitions",
-                last.number
+                "the last log is {name}-{}, but {key} is {configured}{}. A wrong number hides the state in all other logs, so pass the number that the topic had with --partitions",
+                last.number,
+                if key == REMOTE_PARTITIONS.0 { " by default" } else { "" }
             )),
             _ => Ok(()),
         };

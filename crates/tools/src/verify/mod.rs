@@ -6,6 +6,7 @@ mod reader;
 use std::collections::BTreeMap;
 use std::ops::Range;
 
+use protocol::enums::list_offsets_timestamp::EARLIEST_LOCAL;
 use protocol::error::ErrorCode;
 use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
@@ -179,8 +180,8 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
     }
     let led = || layouts.iter().filter(|(_, layout)| layout.is_ok()).map(|(key, _)| key.clone());
     // The high watermarks are read before the last stable offsets, so only an open transaction makes them higher.
-    let [starts, high_watermarks, ends] =
-        [(EARLIEST, true), (LATEST, false), (LATEST, true)].map(|(time, read_committed)| {
+    let [local_starts, starts, high_watermarks, ends] =
+        [(EARLIEST_LOCAL, true), (EARLIEST, true), (LATEST, false), (LATEST, true)].map(|(time, read_committed)| {
             client.offsets(&led().map(|key| (key, time)).collect::<Vec<_>>(), read_committed)
         });
     let target = |(key, layout): (TopicPartition, Result<Layout, String>)| {
@@ -190,6 +191,10 @@ fn survey(client: &mut Client, topics: &[String], only: Option<i32>) -> Result<V
             _ => Err("the leader does not report its offsets".to_owned()),
         });
         let unstable = end.clone().ok().zip(high_watermark.ok()).map(|(from, to)| from..to).filter(|r| !r.is_empty());
+        // A log keeps its remote head if its topic loses the setting.
+        let has_head =
+            matches!((local_starts.get(&key), &start), (Some(Ok(local)), Ok(start)) if local.offset > start.0);
+        let layout = layout.map(|layout| Layout { is_tiered: layout.is_tiered || has_head, ..layout });
         Target { plan: layout.and_then(|layout| Ok((layout, start?..end?))), unstable, key, remote: None }
     };
     Ok(layouts.into_iter().map(target).collect())
