@@ -12,8 +12,8 @@ use chronicle::{EventKind, Query};
 use coordinator::OFFSETS_TOPIC;
 use coordinator::share_state::SHARE_STATE_TOPIC;
 use coordinator::transactions::TRANSACTIONS_TOPIC;
-use metadata::MetadataImage;
 use metadata::config::{NodeConfig, TopicConfig};
+use metadata::{MetadataImage, is_system_topic};
 use protocol::error::ErrorCode;
 use protocol::messages::create_topics_request::{CreatableTopic, CreatableTopicConfig};
 use protocol::messages::{CreateTopicsRequest, CreateTopicsResponse};
@@ -21,7 +21,6 @@ use protocol::time::Now;
 
 pub(crate) use self::streams::{Creation, StreamsTopicCreation};
 use crate::world::World;
-use metadata::is_system_topic;
 
 /// The minimum interval between log lines for the same topic and reason.
 const SILENCE_MS: i64 = 60_000;

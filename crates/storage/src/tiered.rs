@@ -266,7 +266,7 @@ impl Log {
         self.write_directly(|log| log.adopt_state(state, start, now).map_err(|e| log.failed_midway(&e)))
     }
 
-    /// The new segment comes last. Until it exists, recovery drops the snapshot and the epochs beyond the log end.
+    /// The new segment comes last. Until it exists, recovery drops the new snapshot and the new epochs.
     fn adopt_state(&mut self, state: &RemoteState, start: Offset, now: Now) -> io::Result<()> {
         self.disk.write_atomically(&self.dir.join(file_name(state.end, "snapshot")), &state.snapshot)?;
         self.epochs.forget_from(Offset::MIN);

@@ -21,7 +21,7 @@ const UPLOADS: &str = ".uploads";
 const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// Brokers remove empty folders, so a folder may vanish between its creation and its use.
 const FOLDER_ATTEMPTS: u32 = 16;
-/// A request to a file system costs little, so its buffers can stay in the processor's cache.
+/// A request to a file system costs little, so small ones save memory.
 const TRANSFER_BYTES: usize = 1 << 20;
 
 pub struct FileStore {

@@ -36,7 +36,11 @@ impl Catalog {
         };
         let Some((segment, state)) = self.segments.get_mut(&id) else { return };
         match (*state, new) {
-            (CopyStarted, CopyFinished) => Arc::make_mut(segment).custom = custom,
+            (CopyStarted, CopyFinished) => {
+                Arc::make_mut(segment).custom = custom;
+                // A restore of the cluster's metadata can bring a deleted topic back.
+                self.is_partition_deleted = false;
+            }
             (CopyStarted, DeleteStarted) => return *state = new,
             (CopyFinished, DeleteStarted) => {
                 for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {

@@ -316,7 +316,7 @@ impl TieredPartition {
         let (verified_end, whole_end) =
             (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
         let lost_end = lost_end
-            .map(|end| end.min(whole_end))
+            .map(|end| end.min(coverage.reach(start, Extent::is_sound)))
             .filter(|end| log.first_lost_offsets().is_some_and(|lost| lost.start < *end));
         let ends = ends.chain(lost_end).filter(|end| *end > start && *end <= whole_end);
         if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {

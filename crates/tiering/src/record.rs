@@ -199,11 +199,24 @@ mod tests {
     const STARTED: &str = "01000007746f70696331959eafbe66a34d62830544d5e92400b50000002a0069d87d7fc04c4b86a76949c3f0a59f5a00000000000000000000000000000003e800000002000000003b9aca000000000077359400020000000000000000000000000000018894000001000101";
     const FINISHED: &str = "01010007746f70696331959eafbe66a34d62830544d5e92400b50000002a0069d87d7fc04c4b86a76949c3f0a59f5a00000000020000000077359401000100";
 
+    fn unhex(hex: &str) -> Vec<u8> {
+        (0..hex.len()).step_by(2).map(|at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal")).collect()
+    }
+
+    #[test]
+    fn a_new_copy_shows_that_a_deleted_topic_was_restored() {
+        let [started, finished] = [STARTED, FINISHED].map(|hex| MetadataRecord::decode(&unhex(hex)).expect("valid"));
+        let mut catalog = crate::catalog::Catalog::default();
+        catalog.apply(MetadataRecord::PartitionDeleted { topic: "topic1".into(), key: started.key() });
+        catalog.apply(started);
+        assert!(catalog.is_partition_deleted());
+        catalog.apply(finished);
+        assert!(!catalog.is_partition_deleted());
+    }
+
     #[test]
     fn records_have_kafkas_bytes_and_partitions() {
-        for hex in [STARTED, FINISHED] {
-            let byte = |at| u8::from_str_radix(&hex[at..at + 2], 16).expect("hexadecimal");
-            let bytes: Vec<u8> = (0..hex.len()).step_by(2).map(byte).collect();
+        for bytes in [STARTED, FINISHED].map(unhex) {
             let record = MetadataRecord::decode(&bytes).expect("a valid record");
             assert_eq!(record.encode(NodeId(2), 2_000_000_001), bytes);
             assert!((0..bytes.len()).all(|len| MetadataRecord::decode(&bytes[..len]).is_none()));

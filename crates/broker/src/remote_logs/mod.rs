@@ -95,8 +95,10 @@ struct Entry {
     topic: String,
     state: TieredPartition,
     is_loaded: bool,
-    /// A new leader takes no step until it has read its predecessor's records, nor does a replica whose topic is tiered again.
+    /// The replica takes no step until it has read the latest records: it is a new leader, has lost offsets, or its topic is tiered again.
     is_stale: bool,
+    /// The start of the log's first lost offsets, as of the last visit.
+    first_lost: Option<Offset>,
     /// The broker has led the partition when it last looked, so it deletes the objects if the topic is deleted.
     was_leader: bool,
     was_disabled: bool,

@@ -225,11 +225,8 @@ impl Restores {
                     "the follower continues behind remote storage"
                 );
                 entry.restore_failure = None;
-                replicas.truncate(
-                    key,
-                    Truncation::SkipToRemoteEnd(Arc::new(RemoteState { leader_start: restore.leader_start, ..state })),
-                    world,
-                );
+                let state = RemoteState { leader_start: restore.leader_start, ..state };
+                replicas.truncate(key, Truncation::SkipToRemoteEnd(Arc::new(state)), world);
             }
             Ok(_) => {}
             Err(error) => {

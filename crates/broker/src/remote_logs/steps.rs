@@ -280,6 +280,14 @@ impl Steps {
             let copied_end = entry.is_loaded.then(|| entry.state.remote().copied_end(partition.log()));
             partition.set_copied_end(copied_end);
             partition.has_lost_remote_copy = entry.state.remote().has_lost_copy(partition.log());
+            let lost = partition.log().first_lost_offsets().map(|lost| lost.start);
+            // The other replicas may lack the offsets because of a copy that this broker has not read of yet.
+            if std::mem::replace(&mut entry.first_lost, lost) != lost && lost.is_some() {
+                parts.metadata.catch_up(key);
+                entry.is_stale = true;
+            }
+            partition.lost_in_remote =
+                lost.filter(|lost| !entry.is_stale && copied_end.is_some_and(|end| *lost >= end));
         }
         let (is_janitor, catalog) = (self.is_janitor(key, entry, parts.metadata, world), entry.state.catalog());
         let may_have_work = (is_janitor || entry.is_orphan) && !entry.is_loaded || (is_janitor && !catalog.is_empty());

@@ -322,6 +322,24 @@ fn the_store_repairs_a_sole_replica() {
 }
 
 #[test]
+fn the_store_repairs_the_lost_segments_before_a_missing_copy() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..30);
+    cluster.run(2_000);
+    cluster.store.remove(&cluster.remote_log(20));
+    let leader = cluster.leader(topic);
+    cluster.restart_changed(&[leader], |_, disk| {
+        for base in [16, 20] {
+            disk.remove_file(Path::new(&format!("/data/t-0/{base:020}.log"))).expect("it exists");
+        }
+    });
+    cluster.run(120_000);
+    assert_eq!(cluster.fetch(leader, topic, 16), (ErrorCode::None, numbers(16..20)));
+    assert_eq!(cluster.fetch(leader, topic, 24), (ErrorCode::None, numbers(24..28)));
+}
+
+#[test]
 fn lost_side_files_and_segments_hide_no_record() {
     let epochs = "/data/t-0/leader-epoch-checkpoint";
     let (starts, segment) = ("/data/log-start-offset-checkpoint", "/data/t-0/00000000000000000020.log");

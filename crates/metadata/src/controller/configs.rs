@@ -281,7 +281,7 @@ impl Controller {
             );
             return Err(ApiError::new(ErrorCode::InvalidConfig, why));
         }
-        // DIFFERS: Kafka lets a user compact the index of remote storage, whose records have no keys.
+        // DIFFERS: Kafka lets a user compact the index of remote storage, whose records have no keys. Zwirn refuses that.
         let compacts =
             |of: &BTreeMap<String, String>| of.get("cleanup.policy").is_some_and(|is| is.contains("compact"));
         if topic == crate::REMOTE_METADATA_TOPIC && compacts(configs) && !before.is_some_and(compacts) {

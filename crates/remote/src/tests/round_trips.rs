@@ -15,7 +15,7 @@ fn every_format_returns_what_was_uploaded() {
             assert!(sample.consume(&store, bytes_max) == (log.clone(), None));
         }
         assert_eq!(store.read(segment, Offset(1004), Offset(1009), u32::MAX).unwrap().1, sample.headers()[1..3]);
-        assert_eq!(store.read(segment, Offset(1004), Offset(1005), u32::MAX).unwrap().1, []);
+        assert_eq!(store.read(segment, Offset(1004), Offset(1005), u32::MAX).unwrap().1, sample.headers()[1..2]);
         assert_eq!(store.end_state(segment).unwrap(), (segment.epochs.clone(), snapshot()));
         assert_eq!(store.aborted(segment).unwrap()[..], [AbortedTxn::decode(&sample.source.txn_index).unwrap()]);
         // No marker matches the sample's aborted transaction.

@@ -29,11 +29,9 @@ use crate::effect::Region;
 use crate::gateway::Context;
 use crate::limits::ClientKey;
 use crate::links::Failure;
-use cold_reads::RemoteSearch;
-use cold_reads::{Completion, Continuation, ReadClient, ReadOwner, ReadPart, ReadResults, RemoteRead};
+use cold_reads::{Completion, Continuation, ReadClient, ReadOwner, ReadPart, ReadResults, RemoteRead, RemoteSearch};
 use fetch_plan::{FetchPlanner, ReadyFetch};
-use read_queue::ReadQueries;
-use read_queue::ReadQuery;
+use read_queue::{ReadQueries, ReadQuery};
 use reading::{FetchReader, FetchResult};
 
 /// A search that has no timeout of its own waits this long for remote storage.
