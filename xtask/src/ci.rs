@@ -64,6 +64,7 @@ fn computing() -> Vec<Stage> {
             simulate(root, &["--damage-pairs", "--one-in", "20"])?;
             simulate(root, &["--crash-points"])?;
             simulate(root, &["--unclean", "300"])?;
+            simulate(root, &["--tiered-damage", "150"])?;
             simulate(root, &["--histories", "500"])
         }),
         Stage::new("quorum faults", |root| {

@@ -414,6 +414,7 @@ events! {
     /// The broker found a damaged range in a segment.
     RangeDamaged = 50 { topic: String, partition: i32, first_offset: i64, last_offset: i64, file: String, position: i64, problem: String }
     /// The broker overwrote a damaged range with the batches of the broker `source`.
+    /// The source −1 is remote storage.
     RangeRepaired = 51 { topic: String, partition: i32, first_offset: i64, last_offset: i64, source: i32 }
     /// No other replica could supply a damaged range.
     RangeUnrepaired = 52 { topic: String, partition: i32, first_offset: i64, last_offset: i64, reasons: String }

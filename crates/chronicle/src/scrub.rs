@@ -13,7 +13,10 @@ pub(crate) fn sentence(node: i32, what: &EventKind) -> Option<(String, String)> 
         ),
         EventKind::RangeRepaired { first_offset, last_offset, source, .. } => (
             format!("broker {node} repaired {} of ", extent(*first_offset, *last_offset, 0)),
-            format!(" with the copy on broker {source}. No record was lost. Check the disk of broker {node}."),
+            format!(
+                " with the copy {}. No record was lost. Check the disk of broker {node}.",
+                if *source < 0 { "in remote storage".to_owned() } else { format!("on broker {source}") }
+            ),
         ),
         EventKind::RangeUnrepaired { first_offset, last_offset, reasons, .. } => (
             format!("broker {node} cannot repair {} of ", extent(*first_offset, *last_offset, 0)),

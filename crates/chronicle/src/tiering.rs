@@ -184,7 +184,7 @@ impl Problem {
             ),
             Cause::Unverified => format!(
                 "broker {node} keeps local segments of {names}, because their remote copies have failed verification for {time}: \
-                 {error}. The leader replaces a missing or damaged copy while it has the segment."
+                 {error}. A replica that has the records replaces a missing or damaged copy."
             ),
             Cause::Uncopied => {
                 format!("broker {node} has been unable to copy a segment of {names} for {time}: {error}.")

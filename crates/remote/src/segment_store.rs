@@ -77,8 +77,8 @@ impl SegmentStore {
 
     /// Succeeds if the store has an object of any of these segments.
     pub fn find_any(&self, segments: &[Arc<RemoteSegment>]) -> Result<(), StoreError> {
-        let mut result = Ok(());
-        for (segment, object) in segments.iter().flat_map(|of| [(of, Object::Manifest), (of, Object::Log)]) {
+        let (mut result, objects) = (Ok(()), [Object::Manifest, Object::Indexes, Object::Log]);
+        for (segment, object) in segments.iter().flat_map(|of| objects.map(|object| (of, object))) {
             result = self.store.get(&ObjectKeys::of(&self.format.key_prefix, segment)?.key(object), 0..1).map(drop);
             if !result.as_ref().is_err_and(|error| error.kind == ErrorKind::NotFound) {
                 break;

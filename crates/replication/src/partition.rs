@@ -97,8 +97,6 @@ pub struct Partition {
     pub(crate) copied_end: Option<Offset>,
     /// The log has records whose copy in remote storage is missing or damaged. The other replicas may have deleted theirs.
     pub has_lost_remote_copy: bool,
-    /// The start of the log's first lost offsets, once it is certain that remote storage cannot replace them.
-    pub lost_in_remote: Option<Offset>,
     /// A blank tiered log may lead in this epoch, because remote storage has no records for it. A new partition has epoch 0.
     blank_epoch: LeaderEpoch,
     pub(crate) state: PartitionState,
@@ -137,7 +135,6 @@ impl Partition {
             append_time_ms: -1,
             copied_end: None,
             has_lost_remote_copy: false,
-            lost_in_remote: None,
             blank_epoch: LeaderEpoch(0),
             state,
             role: Role::Idle,
@@ -161,12 +158,6 @@ impl Partition {
 
     pub fn set_copied_end(&mut self, end: Option<Offset>) {
         self.copied_end = end;
-    }
-
-    /// Whether remote storage may have offsets that no replica has. A rebuild must not give those up.
-    pub fn awaits_remote_repair(&self) -> bool {
-        let lost = self.log.first_lost_offsets().filter(|_| self.log.config().uses_remote_storage());
-        lost.is_some_and(|lost| self.lost_in_remote != Some(lost.start))
     }
 
     /// The replica is elected, but does not lead until it is known whether remote storage has records that it has lost.

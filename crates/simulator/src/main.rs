@@ -57,7 +57,8 @@ usage: simulator --seed N [--print]    runs one seed and prints its digest and v
        simulator --crash-points        crashes a broker after each file operation of rolls, truncations and the like
        simulator --histories N         mixes an operator's actions with crashes and damage, for N seeds
        simulator --unclean N           mixes compaction with unclean elections, lag and damage, for N seeds
-                 [--case TEXT]         only the cases of these six whose names contain TEXT (--print shows the log)
+       simulator --tiered-damage N     damages the local segments and the remote copies of a tiered topic, for N seeds
+                 [--case TEXT]         only the cases of these seven whose names contain TEXT (--print shows the log)
                  [--one-in N]          only a sample of them, drawn with the seed --from
        simulator --hot-path NAME       sends a fixed series of requests, for counting instructions
        simulator --extreme-requests TEXT   does the same with the most expensive requests whose description contains TEXT";
@@ -152,6 +153,7 @@ fn parse(mut args: impl Iterator<Item = String>) -> Result<Options, String> {
             "--crash-points" => options.suite = Some(Suite::CrashPoints),
             "--histories" => options.suite = Some(Suite::Histories(number(value()?)?)),
             "--unclean" => options.suite = Some(Suite::UncleanElections(number(value()?)?)),
+            "--tiered-damage" => options.suite = Some(Suite::TieredDamage(number(value()?)?)),
             "--one-in" => options.one_in = number(value()?)?.max(1),
             "--case" => options.case = value()?,
             "--print" => options.is_printed = true,

@@ -25,6 +25,8 @@ const INDEX_INTERVAL_BYTES_MIN: u32 = 4096;
 /// A segment whose batches a worker has verified. Its side files have Kafka's formats.
 pub struct ExportedSegment {
     pub file: FileRef,
+    /// The copy begins at this position, behind any damage among the records that the log no longer serves.
+    pub position: u32,
     pub size: u32,
     pub max_timestamp: i64,
     pub offset_index: Vec<u8>,
@@ -51,6 +53,7 @@ pub struct SegmentExport {
     pub(crate) dir: PathBuf,
     /// The offsets and the size of each local segment up to the exported one.
     pub(crate) segments: Vec<(Range<Offset>, u32)>,
+    pub(crate) local_start: Offset,
     /// These reach from the log start to the segment's end.
     pub(crate) epochs: Vec<EpochEntry>,
     pub(crate) index_interval_bytes: u32,
@@ -130,7 +133,7 @@ impl SegmentExport {
         listed.extend(remote.iter().flat_map(|remote| &remote.aborted));
         listed.sort_by_key(|entry| (entry.last_offset, entry.first_offset));
         let inherited = remote.as_ref().map(|remote| &remote.producers);
-        let file = self.scan(offsets, *size, &mut producers, inherited, |at, header, aborted| {
+        let (file, position) = self.scan(offsets, *size, &mut producers, inherited, |at, header, aborted| {
             indexes.add(base, at, header, self.index_interval_bytes);
             let aborted = aborted.map(|aborted| with_listed_start(aborted, &listed));
             aborts.extend(aborted.iter().filter(|txn| txn.first_offset < txn.last_offset).flat_map(AbortedTxn::encode));
@@ -142,7 +145,8 @@ impl SegmentExport {
         producers.end_offset = offsets.end;
         Ok(ExportedSegment {
             file,
-            size: *size,
+            position,
+            size: *size - position,
             max_timestamp: indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp),
             offset_index: indexes.offsets,
             time_index: indexes.times,
@@ -161,24 +165,21 @@ impl SegmentExport {
         producers: &mut ProducerStates,
         mut inherited: Option<&ProducerStates>,
         mut each: impl FnMut(u32, &BatchHeader, Option<AbortedTxn>),
-    ) -> io::Result<FileRef> {
+    ) -> io::Result<(FileRef, u32)> {
         let path = self.dir.join(file_name(offsets.start, "log"));
         let file = self.disk.open(&path, OpenMode::Read)?;
         let damaged = |offset: Offset| {
             io::Error::new(io::ErrorKind::InvalidData, format!("{} is damaged near offset {offset}", path.display()))
         };
         let follows = |end: Offset, next: Offset| next == end || (next > end && self.may_have_gaps);
-        let (mut scanner, mut at, mut end) = (Scanner::new(file.clone(), u64::from(size)), 0, offsets.start);
+        let mut scanner = Scanner::new(file.clone(), u64::from(size));
+        let (position, mut end) = self.intact_start(&mut scanner, offsets.start)?;
+        let mut at = position;
         while at < size {
             let header = scanner.header_at(u64::from(at))?.ok_or_else(|| damaged(end))?;
             // A compressed message of format 0 or 1 carries only its last offset.
             let is_in_place = follows(end, header.base_offset) || (header.is_old() && header.base_offset > end);
-            // A log that has lost its segments gets one at offset 0, and keeps its start.
-            let is_first = at == 0
-                && self.epochs.first().is_some_and(|first| (end..=first.start_offset).contains(&header.base_offset));
-            let fits = (is_in_place || is_first)
-                && header.next_offset() <= offsets.end
-                && has_listed_epoch(&header, &self.epochs);
+            let fits = is_in_place && header.next_offset() <= offsets.end && has_listed_epoch(&header, &self.epochs);
             if !fits || !scanner.has_valid_checksum(u64::from(at), &header)? {
                 return Err(damaged(end));
             }
@@ -192,10 +193,25 @@ impl SegmentExport {
             let (producer_id, last) = (header.producer_id, header.last_offset());
             let empty = AbortedTxn { producer_id, first_offset: last, last_offset: last, last_stable_offset: last };
             let is_abort = marker.is_some_and(|(kind, _)| kind == ControlRecordType::Abort);
-            each(at, &header, producers.update(&header, marker).or(is_abort.then_some(empty)));
+            each(at - position, &header, producers.update(&header, marker).or(is_abort.then_some(empty)));
             (at, end) = (at + header.size() as u32, header.next_offset());
         }
-        if follows(end, offsets.end) { Ok(file) } else { Err(damaged(end)) }
+        if follows(end, offsets.end) { Ok((file, position)) } else { Err(damaged(end)) }
+    }
+
+    /// Returns the position and the offset behind the last damage or gap below the local start, where no repair reaches.
+    fn intact_start(&self, scanner: &mut Scanner, base: Offset) -> io::Result<(u32, Offset)> {
+        let (mut start, mut at, mut end) = ((0, base), 0, base);
+        while end < self.local_start
+            && let Some((found, header)) = scanner.next_intact(at)?
+            && header.base_offset <= self.local_start
+        {
+            if found != at || header.base_offset < end || (header.base_offset > end && !self.may_have_gaps) {
+                start = (found as u32, header.base_offset);
+            }
+            (at, end) = (found + header.size() as u64, header.next_offset());
+        }
+        Ok(start)
     }
 }
 

@@ -145,6 +145,10 @@ impl Log {
     /// The part of another replica's log start that counts as a deletion. If this log has records below it that its own retention
     /// keeps, that replica's settings or clock may be wrong, and only what users have deleted counts.
     pub fn explained_start(&mut self, start: Offset, user_deleted_end: Option<Offset>, now: Now) -> Offset {
+        // A Zwirn broker names its local start, below which remote storage should have the records.
+        if let Some(requested) = user_deleted_end.filter(|_| self.config.is_tiered) {
+            return requested.min(start);
+        }
         let Some(requested) = user_deleted_end.filter(|_| self.size_limit().is_none()) else { return start };
         let cutoff_ms = self.lenient_cutoff_ms(now);
         let from = self.base_of_segment(requested.max(self.log_start));

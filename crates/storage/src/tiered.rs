@@ -190,13 +190,6 @@ impl Log {
         self.holes().iter().map(|hole| hole.offsets.clone()).chain(ranges)
     }
 
-    /// The first offsets that a repair has found on no replica, and has not given up yet.
-    pub fn first_lost_offsets(&self) -> Option<Range<Offset>> {
-        let holes = self.holes().iter().filter(|hole| hole.kind == HoleKind::Lost).map(|hole| hole.offsets.clone());
-        let lost = holes.chain(self.unrepairable_offsets()).filter(|lost| lost.end > self.log_start);
-        lost.min_by_key(|lost| lost.start)
-    }
-
     /// Lists the segments without reading a file.
     pub fn local_segments(&self) -> Vec<LocalSegment> {
         let first_unsealed = self.first_unsealed();
@@ -220,6 +213,7 @@ impl Log {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
             segments: segments.collect(),
+            local_start: self.log_start,
             epochs: epochs[..epochs.partition_point(|entry| entry.start_offset < end)].to_vec(),
             index_interval_bytes: self.config.index_interval_bytes,
             modified_ms: segment.modified_ms,

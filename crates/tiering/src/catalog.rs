@@ -15,6 +15,8 @@ use crate::record::{MetadataRecord, SegmentState};
 #[derive(Default)]
 pub struct Catalog {
     segments: BTreeMap<Uuid, (Arc<RemoteSegment>, SegmentState)>,
+    /// The version at which each listed copy has finished.
+    finish_order: BTreeMap<Uuid, u64>,
     /// For each epoch, the span of its records in finished segments that were deleted since.
     deleted_spans: BTreeMap<LeaderEpoch, Range<Offset>>,
     is_partition_deleted: bool,
@@ -38,11 +40,13 @@ impl Catalog {
         match (*state, new) {
             (CopyStarted, CopyFinished) => {
                 Arc::make_mut(segment).custom = custom;
+                self.finish_order.insert(id, self.version);
                 // A restore of the cluster's metadata can bring a deleted topic back.
                 self.is_partition_deleted = false;
             }
             (CopyStarted, DeleteStarted) => return *state = new,
             (CopyFinished, DeleteStarted) => {
+                self.finish_order.remove(&id);
                 for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
                     let span = self.deleted_spans.entry(epoch).or_insert(offsets.clone());
                     *span = span.start.min(offsets.start)..span.end.max(offsets.end);
@@ -78,6 +82,10 @@ impl Catalog {
 
     pub(crate) fn state(&self, id: Uuid) -> Option<SegmentState> {
         self.segments.get(&id).map(|(_, state)| *state)
+    }
+
+    pub(crate) fn finish_order(&self, id: Uuid) -> Option<u64> {
+        self.finish_order.get(&id).copied()
     }
 
     pub(crate) fn version(&self) -> u64 {

@@ -3,7 +3,8 @@
 //! Segments overlap, because replicas roll at different offsets, and after an unclean election some belong to another history. As between
 //! replicas, an offset with the same leader epoch in a segment and in the log proves that they agree up to there (KIP-101).
 
-use std::collections::BTreeSet;
+use std::cmp::Reverse;
+use std::collections::BTreeMap;
 use std::ops::Range;
 use std::sync::Arc;
 
@@ -13,6 +14,9 @@ use remote::RemoteSegment;
 use storage::EpochEntry;
 
 use crate::{Catalog, SegmentState};
+
+/// The segments that were found missing or damaged, each with the number of its last failure. Readers try such copies in turn.
+pub(crate) type Suspects = BTreeMap<Uuid, u64>;
 
 /// Offsets that are read from one segment.
 #[derive(Clone, Debug)]
@@ -67,15 +71,11 @@ pub(crate) fn agreed_extent(segment: &Arc<RemoteSegment>, epochs: &[EpochEntry],
 impl Coverage {
     // DIFFERS: Kafka looks an offset up in the segment with the greatest start, and finds nothing if that one ends earlier. Here any
     // segment that holds the offset serves it, and an intact one goes first.
-    pub fn new<'a>(
-        finished: impl Iterator<Item = &'a Arc<RemoteSegment>>,
-        suspects: &BTreeSet<Uuid>,
-        epochs: &[EpochEntry],
-        log_end: Offset,
-    ) -> Coverage {
+    pub fn new(catalog: &Catalog, suspects: &Suspects, epochs: &[EpochEntry], log_end: Offset) -> Coverage {
+        let finished = catalog.segments(SegmentState::CopyFinished);
         let agreed = finished.filter_map(|segment| agreed_extent(segment, epochs, log_end));
         let mut all: Vec<Extent> =
-            agreed.map(|extent| Extent { is_suspect: suspects.contains(&extent.segment.id), ..extent }).collect();
+            agreed.map(|extent| Extent { is_suspect: suspects.contains_key(&extent.segment.id), ..extent }).collect();
         all.sort_by_key(|extent| extent.offsets.start);
         let (mut waiting, mut begun, mut chosen) = (all.into_iter().peekable(), Vec::new(), Vec::new());
         let mut at = Offset::MIN;
@@ -83,8 +83,9 @@ impl Coverage {
             begun.extend(std::iter::from_fn(|| waiting.next_if(|next| next.offsets.start <= at)));
             begun.retain(|extent: &Extent| extent.offsets.end > at);
             let next_start = waiting.peek().map(|next| next.offsets.start);
-            let rank =
-                |extent: &&Extent| (!extent.is_suspect, extent.is_whole, extent.offsets.end, extent.segment.copied_ms);
+            let rank = |Extent { segment, is_whole, .. }: &&Extent| {
+                (Reverse(suspects.get(&segment.id)), *is_whole, catalog.finish_order(segment.id))
+            };
             at = match (begun.iter().max_by_key(rank), next_start) {
                 (None, None) => return Coverage(chosen.into()),
                 (None, Some(next_start)) => next_start,
@@ -140,7 +141,7 @@ pub(crate) fn epochs_below(catalog: &Catalog, end: Offset, next: LeaderEpoch) ->
     if by_end.iter().any(|of| holds(of, end) && epoch_at(&of.epochs, end).is_some_and(|epoch| epoch < next)) {
         return Vec::new();
     }
-    by_end.sort_by_key(|segment| std::cmp::Reverse(segment.end));
+    by_end.sort_by_key(|segment| Reverse(segment.end));
     let (mut waiting, mut reaching) = (by_end.into_iter().peekable(), Vec::new());
     let (mut spans, mut end, mut next) = (Vec::new(), end, next);
     loop {

@@ -7,13 +7,15 @@ use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::{EarlierTransactions, ExportedSegment, ProducerStates, RemoteState, SegmentExport, TimestampOffset};
 
 use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
+use crate::repair::{RepairAnswer, RepairRead};
 
 pub enum Job {
     /// Verifies a local segment and builds its side files. The remote segments lead up to its first new record, and are listed only if
     /// the log has a remote head.
     Export(Box<SegmentExport>, Vec<Arc<RemoteSegment>>),
     Upload(Arc<RemoteSegment>, Box<ExportedSegment>),
-    Verify(Arc<RemoteSegment>, Depth),
+    /// Reads and checks all of a copy.
+    Verify(Arc<RemoteSegment>),
     /// Succeeds if the store has any of these segments.
     Find(Vec<Arc<RemoteSegment>>),
     Delete(Vec<Arc<RemoteSegment>>),
@@ -23,6 +25,7 @@ pub enum Job {
     /// Loads what a reader at this offset needs next.
     ReadAhead(Arc<RemoteSegment>, Offset),
     Search(Box<TimeSearch>),
+    Repair(Box<RepairRead>),
     /// Reads the state from which a follower continues behind `segment`. `replaced` hold the records that the follower has now, if all
     /// of them are in remote storage.
     Restore {
@@ -42,7 +45,8 @@ pub enum JobResult {
     Status(Result<(), StoreError>),
     Records(Result<RemoteRecords, ReadError>),
     Offset(Result<Option<TimestampOffset>, ReadError>),
-    State(Result<RemoteState, StoreError>),
+    Repair(Result<RepairAnswer, StoreError>),
+    State(Result<RemoteState, ReadError>),
 }
 
 impl Job {
@@ -59,7 +63,7 @@ impl Job {
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
-            Job::Verify(segment, depth) => JobResult::Status(store.verify(&segment, depth)),
+            Job::Verify(segment) => JobResult::Status(store.verify(&segment, Depth::Batches)),
             Job::Find(segments) => JobResult::Status(store.find_any(&segments)),
             Job::Delete(segments) => JobResult::Status(delete(&segments)),
             Job::DeleteAll(segments, topic, key) => {
@@ -71,6 +75,7 @@ impl Job {
                 JobResult::Status(Ok(()))
             }
             Job::Search(search) => JobResult::Offset(search.run(store)),
+            Job::Repair(read) => JobResult::Repair(read.run(store)),
             Job::Restore { segment, replaced } => JobResult::State(restore(store, &segment, replaced.as_deref())),
         }
     }
@@ -106,13 +111,11 @@ fn restore(
     store: &SegmentStore,
     segment: &RemoteSegment,
     replaced: Option<&[Arc<RemoteSegment>]>,
-) -> Result<RemoteState, StoreError> {
-    let (epochs, snapshot) = store.end_state(segment)?;
-    parse_snapshot(segment, &snapshot)?;
-    let verdict = replaced.map(|all| all.iter().try_for_each(|segment| store.verify(segment, Depth::Objects)));
-    let covers_log = match verdict {
-        Some(Err(error)) if !is_loss(&error) => return Err(error),
-        verdict => verdict == Some(Ok(())),
-    };
-    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log, leader_start: None })
+) -> Result<RemoteState, ReadError> {
+    let (epochs, snapshot) = store.end_state(segment).map_err(ReadError::of(segment))?;
+    parse_snapshot(segment, &snapshot).map_err(ReadError::of(segment))?;
+    for copy in replaced.unwrap_or_default() {
+        store.verify(copy, Depth::Batches).map_err(ReadError::of(copy))?;
+    }
+    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log: replaced.is_some(), leader_start: None })
 }

@@ -6,10 +6,12 @@
 mod catalog;
 mod coverage;
 mod job;
+mod next_copy;
 mod partition;
 mod read;
 mod record;
 mod remote_log;
+mod repair;
 mod retention;
 mod summary;
 mod troubles;
@@ -20,6 +22,7 @@ pub use partition::{Context, Duty, PlantedFaults, Replica, Step, TieredPartition
 pub use read::{ReadError, RemoteRecords};
 pub use record::{METADATA_TOPIC, MetadataRecord, SegmentState, metadata_partition};
 pub use remote_log::RemoteLog;
+pub use repair::{RepairAnswer, RepairRead};
 pub use retention::{Limits, Policy};
 pub use summary::{Amount, Summary};
 pub use troubles::{RetryPolicy, Task, Trouble};

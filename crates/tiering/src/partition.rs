@@ -10,11 +10,12 @@ use faults::Fault;
 use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
-use remote::{Depth, ErrorKind, RemoteSegment, StoreError};
+use remote::{ErrorKind, RemoteSegment, StoreError};
 use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState};
 
 use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
 use crate::job::is_loss;
+use crate::next_copy::{NextCopy, cleaned_end, oldest};
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
@@ -73,6 +74,8 @@ pub struct Context<'a> {
     pub retry: RetryPolicy,
     /// The time for which a leader waits for another broker's copy to finish, or for missing objects to come back.
     pub grace_ms: i64,
+    /// The time in which a leader takes a step and its followers read of it.
+    pub leader_wait_ms: i64,
     pub planted: PlantedFaults,
     pub rng: &'a mut fastrand::Rng,
 }
@@ -143,7 +146,10 @@ pub struct TieredPartition {
     /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
     deleted_since_ms: Option<i64>,
     has_reclaimed: bool,
-    has_rolled: bool,
+    /// This follower has had records since then whose copy is lost.
+    replacing_since_ms: Option<i64>,
+    /// The active segment was rolled for a copy of this offset.
+    rolled_for: Option<Offset>,
     /// This broker's store has had one of the partition's segments.
     has_found_segment: bool,
 }
@@ -193,8 +199,10 @@ impl TieredPartition {
 
     /// Returns the next step, or `None` if there is nothing to do. The caller carries a step out before it asks again.
     pub fn next_step(&mut self, key: PartitionKey, duty: &Duty<'_>, cx: &mut Context<'_>) -> Option<Step> {
-        if matches!(self.activity, Activity::Announcing { is_published: true, .. }) {
-            return self.begin_upload(duty);
+        if matches!(self.activity, Activity::Announcing { is_published: true, .. })
+            && let Some(upload) = self.begin_upload(duty)
+        {
+            return Some(upload);
         }
         if matches!(self.activity, Activity::Idle) {
             // Another broker may have deleted a copy before its upload has written the objects.
@@ -229,7 +237,7 @@ impl TieredPartition {
         for task in [Task::Verify, Task::Find, Task::Delete, Task::Copy] {
             let step = match task {
                 Task::Verify => self.offload(replica, &local, &coverage, cx),
-                Task::Find => self.find_segment(replica.is_leader, cx),
+                Task::Find => self.find_segment(replica.is_leader || self.replacing_since_ms.is_some(), cx),
                 Task::Delete => {
                     let unused = if may_expire && self.is_store_confirmed() {
                         self.unused_segments(replica.log, &coverage, &retention, cx)
@@ -285,16 +293,15 @@ impl TieredPartition {
             }
             // A follower waits for its leader's start. The leader may still have the records, if a disabling has deleted their copies.
             self.deleted_since_ms = replica.has_heard_leader.then(|| deleted_since_ms.unwrap_or(cx.now.mono_ms));
-            if cx.now.mono_ms - self.deleted_since_ms? < cx.grace_ms / 10 {
+            if cx.now.mono_ms - self.deleted_since_ms? < cx.leader_wait_ms {
                 return None;
             }
         }
         (last.end == head.end && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(last.start))
     }
 
-    /// Deletes the local segments that the local retention no longer keeps, or whose records no replica has intact.
-    // DIFFERS: Kafka deletes a local segment once the metadata list a copy. Here each replica checks the copy's objects first, and the
-    // leader reads all its batches.
+    /// Deletes the local segments that the local retention no longer keeps.
+    // DIFFERS: Kafka deletes a local segment once the metadata list a copy. Here each replica first reads and verifies that copy.
     fn offload(
         &mut self,
         replica: &Replica<'_>,
@@ -303,22 +310,18 @@ impl TieredPartition {
         cx: &Context<'_>,
     ) -> Option<Step> {
         let (log, policy, start) = (replica.log, replica.policy, replica.log.local_start());
-        let expired = &local[..if policy.copies { policy.local.count_exceeding(local, cx.now.wall_ms) } else { 0 }];
+        let count = if policy.copies { policy.local.count_exceeding(local, cx.now.wall_ms) } else { 0 };
+        let expired = oldest(local, count, log);
         let committed = expired.iter().take_while(|segment| segment.offsets.end <= replica.high_watermark);
         if cx.may_roll && committed.clone().count() == local.len() && local.last()?.size > 0 {
             return Some(Step::Roll);
         }
-        let lost = log.first_lost_offsets();
-        let lost_end = lost.map(|lost| log.segment_end(lost.end - 1).min(replica.high_watermark));
-        let ends =
-            committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end).filter(|end| *end > start);
         let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
         let (verified_end, whole_end) =
             (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
-        let lost_end = lost_end
-            .map(|end| end.min(coverage.reach(start, Extent::is_sound)))
-            .filter(|end| log.first_lost_offsets().is_some_and(|lost| lost.start < *end));
-        let ends = ends.chain(lost_end).filter(|end| *end > start && *end <= whole_end);
+        let allowed = cleaned_end(log).unwrap_or(start + 1)..=whole_end;
+        let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end);
+        let ends = ends.filter(|end| allowed.contains(end));
         if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
             return Some(Step::Offload(end));
         }
@@ -339,10 +342,8 @@ impl TieredPartition {
         if cx.planted.trust_failed_uploads.is_on() {
             return Some(Step::Offload(extent.offsets.end.min(replica.high_watermark)));
         }
-        let is_deep = extent.is_suspect || lost_end.is_some() || replica.is_leader;
-        let depth = if is_deep { Depth::Batches } else { Depth::Objects };
         self.activity = Activity::Verifying(id);
-        Some(Step::Run(Job::Verify(extent.segment.clone(), depth)))
+        Some(Step::Run(Job::Verify(extent.segment.clone())))
     }
 
     fn is_store_confirmed(&self) -> bool {
@@ -486,23 +487,23 @@ impl TieredPartition {
         coverage: &Coverage,
         cx: &mut Context<'_>,
     ) -> Option<Step> {
-        let (log, policy) = (replica.log, replica.policy);
-        let position = coverage.reach(log.local_start(), Extent::is_sound);
-        // After an unclean election, the segment that reaches the local start may end in another history. A new replica then needs a copy.
-        let is_urgent = position == log.local_start() && coverage.at(position - 1).is_some_and(|of| !of.is_whole);
-        let needs_roll =
-            is_urgent && replica.is_leader && policy.copies && matches!(local, [active] if active.size > 0);
-        if needs_roll && (!std::mem::replace(&mut self.has_rolled, true) || cx.may_roll) {
-            return Some(Step::Roll);
-        }
-        let due = &local[..policy.copy_lag.count_exceeding(local, cx.now.wall_ms).max(is_urgent.into())];
-        let next = due.iter().find(|segment| segment.offsets.contains(&position) && segment.is_sealed);
-        let next =
-            next.filter(|next| replica.is_leader && policy.copies && next.offsets.end <= replica.last_stable_offset);
-        let Some(LocalSegment { offsets, size, .. }) = next else {
+        let (log, now_ms) = (replica.log, cx.now.mono_ms);
+        let next = NextCopy::choose(replica, local, self.remote.catalog(), coverage, cx.broker, cx.now.wall_ms);
+        let since_ms = self.replacing_since_ms.take();
+        let Some(NextCopy { segment: LocalSegment { offsets, size, is_sealed, .. }, position }) = next else {
             self.troubles.clear(Task::Copy);
             return None;
         };
+        if !replica.is_leader {
+            // The follower's own store may be the fault, and the leader may still have the records.
+            self.has_found_segment &= since_ms.is_some();
+            if now_ms - *self.replacing_since_ms.insert(since_ms.unwrap_or(now_ms)) < cx.leader_wait_ms {
+                return None;
+            }
+        }
+        if !is_sealed {
+            return (self.rolled_for.replace(position) != Some(position) || cx.may_roll).then_some(Step::Roll);
+        }
         let is_paused = self.troubles.is_paused(Task::Copy, cx.now.mono_ms);
         if is_paused || self.failed_copies.len() >= FAILED_COPIES_MAX || !self.is_store_confirmed() {
             return None;
@@ -523,7 +524,8 @@ impl TieredPartition {
         if !cx.may_copy {
             return Some(Step::Wait(Task::Copy));
         }
-        let id = Uuid::from_random(cx.rng.u128(..).to_be_bytes());
+        // The broker's id keeps two generators with one seed apart.
+        let id = Uuid::from_random((cx.rng.u128(..) ^ cx.broker.0 as u128).to_be_bytes());
         self.activity = Activity::Exporting(RemoteSegment {
             topic: replica.topic.to_owned(),
             key,
@@ -548,15 +550,24 @@ impl TieredPartition {
         let Activity::Announcing { segment, source, .. } = std::mem::take(&mut self.activity) else { return None };
         if !self.may_finish(&segment, duty) {
             self.failed_copies.insert(segment.id);
-            return self.publish(vec![MetadataRecord::update(&segment, DeleteStarted)]);
+            return None;
         }
         self.activity = Activity::Uploading(segment.clone());
         Some(Step::Run(Job::Upload(segment, source)))
     }
 
+    /// Whether the log still has an exported segment, and this broker still leads it or replaces a lost copy.
+    fn may_copy(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
+        let Duty::Replica(Replica { log, is_leader, .. }) = duty else { return false };
+        let last = segment.end - 1;
+        (*is_leader || self.replacing_since_ms.is_some())
+            && last < log.end_offset()
+            && log.epochs().epoch_at(last) == epoch_at(&segment.epochs, last)
+    }
+
     /// Kafka can lose sight of a successor's segment if an earlier leader finishes an overlapping one late.
     fn may_finish(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
-        leads(segment, duty) && self.remote.catalog().state(segment.id) == Some(CopyStarted)
+        self.may_copy(segment, duty) && self.remote.catalog().state(segment.id) == Some(CopyStarted)
     }
 
     fn publish(&mut self, records: Vec<MetadataRecord>) -> Option<Step> {
@@ -599,8 +610,8 @@ impl TieredPartition {
                 self.fail(Task::Verify, error, cx);
             }
             (Activity::Finding, JobResult::Status(result)) => self.on_search_ended(result, duty, cx),
-            (Activity::Resuming(_), JobResult::State(Err(error))) if !(is_loss(&error) && has_waited) => {
-                self.fail(Task::Verify, error, cx)
+            (Activity::Resuming(_), JobResult::State(Err(failure))) if !(is_loss(&failure.error) && has_waited) => {
+                self.fail(Task::Verify, failure.error, cx)
             }
             (Activity::Resuming(segment), JobResult::State(result)) => {
                 self.troubles.clear(Task::Verify);
@@ -628,7 +639,7 @@ impl TieredPartition {
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
     ) -> Vec<Step> {
-        if !leads(&segment, duty) {
+        if !self.may_copy(&segment, duty) {
             return Vec::new();
         }
         let source = match result {
@@ -640,7 +651,7 @@ impl TieredPartition {
             }
         };
         let (max_timestamp, may_have_aborts) = (source.max_timestamp, !source.txn_index.is_empty());
-        let segment = Arc::new(RemoteSegment { max_timestamp, may_have_aborts, ..segment });
+        let segment = Arc::new(RemoteSegment { size: source.size, max_timestamp, may_have_aborts, ..segment });
         let mut steps =
             Vec::from_iter(lacks_snapshot.then(|| Step::KeepSnapshot(segment.end, source.snapshot.clone())));
         steps.push(Step::Publish(vec![MetadataRecord::CopyStarted(segment.clone())]));
@@ -680,11 +691,4 @@ impl TieredPartition {
         self.failed_copies.insert(segment.id);
         None
     }
-}
-
-/// Whether this broker still leads the log from which a segment was exported.
-fn leads(segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
-    let Duty::Replica(Replica { log, is_leader: true, .. }) = duty else { return false };
-    let last = segment.end - 1;
-    last < log.end_offset() && log.epochs().epoch_at(last) == epoch_at(&segment.epochs, last)
 }

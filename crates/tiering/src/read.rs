@@ -25,7 +25,7 @@ pub struct ReadError {
 }
 
 impl ReadError {
-    fn of(segment: &RemoteSegment) -> impl Fn(StoreError) -> ReadError + use<> {
+    pub(crate) fn of(segment: &RemoteSegment) -> impl Fn(StoreError) -> ReadError + use<> {
         let id = segment.id;
         move |error| ReadError { lost: is_loss(&error).then_some(id), error }
     }

@@ -1,16 +1,14 @@
 //! A partition's remote segments, matched against its local log. This prepares the jobs of readers and of followers.
 
-use std::collections::BTreeSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, Offset};
-use remote::{RemoteSegment, StoreError};
+use remote::RemoteSegment;
 use storage::{EpochEntry, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
-use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
-use crate::job::is_loss;
+use crate::coverage::{Coverage, Extent, Suspects, epoch_at, epochs_below};
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::CopyFinished;
 use crate::{Catalog, Job, MetadataRecord, ReadError};
@@ -31,8 +29,7 @@ struct CachedCoverage {
 pub struct RemoteLog {
     catalog: Catalog,
     cached: CachedCoverage,
-    /// A read or a verification has found these segments missing or damaged.
-    suspects: BTreeSet<Uuid>,
+    suspects: Suspects,
 }
 
 impl RemoteLog {
@@ -42,7 +39,7 @@ impl RemoteLog {
 
     pub fn apply(&mut self, record: MetadataRecord) {
         self.catalog.apply(record);
-        self.suspects.retain(|id| self.catalog.state(*id).is_some());
+        self.suspects.retain(|id, _| self.catalog.state(*id).is_some());
     }
 
     pub(crate) fn coverage(&mut self, log: &Log) -> Coverage {
@@ -52,9 +49,8 @@ impl RemoteLog {
             || cached.epochs != epochs
             || cached.log_end != log_end.min(cached.segments_end)
         {
-            let finished = || self.catalog.segments(CopyFinished);
-            let segments_end = finished().map(|segment| segment.end).max().unwrap_or_default();
-            let coverage = Coverage::new(finished(), &self.suspects, epochs, log_end);
+            let segments_end = self.catalog.segments(CopyFinished).map(|segment| segment.end).max().unwrap_or_default();
+            let coverage = Coverage::new(&self.catalog, &self.suspects, epochs, log_end);
             let (epochs, log_end) = (epochs.to_vec(), log_end.min(segments_end));
             *cached = CachedCoverage { coverage, catalog_version: version, epochs, segments_end, log_end };
         }
@@ -72,7 +68,12 @@ impl RemoteLog {
     }
 
     pub(crate) fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {
-        let has_changed = if is_suspect { self.suspects.insert(id) } else { self.suspects.remove(&id) };
+        let latest = self.suspects.iter().filter(|(other, _)| **other != id).map(|(_, number)| *number).max();
+        let number = latest.map_or(0, |latest| latest + 1);
+        let has_changed = match is_suspect {
+            true => self.suspects.insert(id, number) != Some(number),
+            false => self.suspects.remove(&id).is_some(),
+        };
         if has_changed {
             self.cached.catalog_version = None;
         }
@@ -120,9 +121,8 @@ impl RemoteLog {
     pub fn restore_points(&self, local_start: Offset) -> Vec<Arc<RemoteSegment>> {
         let mut points: Vec<_> =
             self.catalog.segments(CopyFinished).filter(|of| of.end >= local_start).cloned().collect();
-        points.sort_by_key(|of| {
-            std::cmp::Reverse((self.suspects.contains(&of.id), of.end, std::cmp::Reverse(of.copied_ms)))
-        });
+        points
+            .sort_by_key(|of| std::cmp::Reverse((self.suspects.get(&of.id), of.end, std::cmp::Reverse(of.copied_ms))));
         points
     }
 
@@ -145,14 +145,7 @@ impl RemoteLog {
     pub fn restore(&mut self, log: &Log, segment: Arc<RemoteSegment>) -> Job {
         let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
         let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
-        let replaced =
-            coverage.gaps(local.clone()).is_empty().then(|| extents.map(|extent| extent.segment.clone()).collect());
-        Job::Restore { segment, replaced }
-    }
-
-    pub fn on_restore_failed(&mut self, segment: &RemoteSegment, error: &StoreError) {
-        if is_loss(error) {
-            self.set_suspect(segment.id, true);
-        }
+        let is_covered = coverage.reach(local.start, |extent| !extent.is_suspect) >= local.end;
+        Job::Restore { segment, replaced: is_covered.then(|| extents.map(|extent| extent.segment.clone()).collect()) }
     }
 }

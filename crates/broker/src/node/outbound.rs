@@ -24,6 +24,7 @@ use crate::effect::ListenerKind;
 use crate::forwarding::Forward;
 use crate::gateway::{Client, Destination, Head, LocalId, Reply};
 use crate::links::{Failure, Outgoing, Peer, Purpose};
+use crate::replicas::parse_repair_response;
 use crate::{peers, registration, remote_logs, replicas};
 
 /// A shorter heartbeat interval does not make a busy controller faster.
@@ -258,7 +259,9 @@ impl Node {
             }
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, Some((version, body)), now),
-            Pending::RepairFetch(id) => self.replicas.on_repair_fetched(id, Some((version, body)), &world!(self, now)),
+            Pending::RepairFetch(id) => {
+                self.replicas.on_repair_fetched(id, parse_repair_response(Some((version, body))), &world!(self, now))
+            }
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, Some((version, body)), now),
             Pending::Digest => self.replicas.on_peer_digest(Some((version, body)), &world!(self, now)),
             Pending::DeadLetters(id) => {
@@ -278,7 +281,9 @@ impl Node {
             Pending::Offsets { key, .. } => self.replicas.on_offsets_failure(key),
             Pending::Ignored => {}
             Pending::Probe(probe) => self.replicas.on_probe_result(&probe, None, now),
-            Pending::RepairFetch(id) => self.replicas.on_repair_fetched(id, None, &world!(self, now)),
+            Pending::RepairFetch(id) => {
+                self.replicas.on_repair_fetched(id, parse_repair_response(None), &world!(self, now))
+            }
             Pending::StopCheck(broker) => self.stop_check.on_broker_result(broker, None, now),
             Pending::Digest => self.replicas.on_peer_digest(None, &world!(self, now)),
             Pending::DeadLetters(id) => self.shares.on_dead_letters_produced(id, None, &world!(self, now)),

@@ -90,6 +90,7 @@ impl Node {
             replicas::Outcome::Read(Reader::SharePartition(id), results) => {
                 self.shares.on_read(id, results, &world!(self, now))
             }
+            replicas::Outcome::RemoteRepair(id, fetch) => self.remote_logs.begin_repair(id, fetch, &world!(self, now)),
             replicas::Outcome::RemoteRead(read) => {
                 self.remote_logs.begin_read(read, &mut self.replicas, &world!(self, now))
             }

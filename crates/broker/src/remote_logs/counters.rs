@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use chronicle::tiering::{COPY, DELETE, READ, RESTORE, VERIFY};
 use protocol::wire::Uuid;
 use protocol::{Offset, PartitionKey};
-use remote::{Depth, ErrorKind, StoreError};
+use remote::{ErrorKind, StoreError};
 use tiering::{Job, JobResult};
 
 use super::{JobOf, Outcome};
@@ -51,11 +51,13 @@ impl RunningJob {
             Job::Export(_, earlier) if earlier.is_empty() => return None,
             Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
-            Job::Verify(segment, depth) => (VERIFY, 1, if *depth == Depth::Batches { segment.size } else { 0 }),
+            Job::Verify(segment) => (VERIFY, 1, segment.size),
             Job::Find(_) => (VERIFY, 1, 0),
             Job::Delete(segments) | Job::DeleteAll(segments, ..) => (DELETE, segments.len() as i64, 0),
-            Job::Read(_) | Job::ReadAhead(..) | Job::Search(_) => (READ, 1, 0),
-            Job::Restore { .. } => (RESTORE, 1, 0),
+            Job::Read(_) | Job::ReadAhead(..) | Job::Search(_) | Job::Repair(_) => (READ, 1, 0),
+            Job::Restore { replaced, .. } => {
+                (RESTORE, 1, replaced.iter().flatten().map(|of| of.size).fold(0, u32::saturating_add))
+            }
         };
         Some(RunningJob {
             task,
@@ -89,7 +91,7 @@ pub(super) struct Counters {
 
 fn partition_of(of: JobOf) -> PartitionKey {
     match of {
-        JobOf::Step(key) | JobOf::Read(key, _) | JobOf::Restore(key) => key,
+        JobOf::Step(key) | JobOf::Read(key, _) | JobOf::Repair(key, _) | JobOf::Restore(key) => key,
     }
 }
 
@@ -106,8 +108,12 @@ impl Counters {
         let Some(mut job) = self.running.remove(&of) else { return };
         let (key, took_ms) = (partition_of(of), now_ms - job.began_ms);
         let error = match result {
-            JobResult::Upload(Err(error)) | JobResult::Status(Err(error)) | JobResult::State(Err(error)) => Some(error),
-            JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => Some(&failure.error),
+            JobResult::Upload(Err(error)) | JobResult::Status(Err(error)) | JobResult::Repair(Err(error)) => {
+                Some(error)
+            }
+            JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) | JobResult::State(Err(failure)) => {
+                Some(&failure.error)
+            }
             JobResult::Export { result: Err(error), .. } if error.kind != ErrorKind::Source => Some(error),
             JobResult::Export { .. } => return,
             _ => None,

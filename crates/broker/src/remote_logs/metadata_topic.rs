@@ -82,8 +82,8 @@ struct Shard {
     wants_sweep: bool,
     is_sweeping: bool,
     /// The members that wait for the next read, and for the end of one that has begun.
-    behind: Vec<PartitionKey>,
-    catching_up: Vec<PartitionKey>,
+    behind: BTreeSet<PartitionKey>,
+    catching_up: BTreeSet<PartitionKey>,
     writes: Vec<Write>,
     /// This many of them are in flight.
     writing: usize,
@@ -122,6 +122,11 @@ impl MetadataTopic {
         self.identity.is_some()
     }
 
+    /// Whether the topic neither exists nor waits for its adoption, so that no segment is listed.
+    pub fn is_absent(&self, replicas: &Replicas) -> bool {
+        !self.exists() && !replicas.has_stray(METADATA_TOPIC)
+    }
+
     pub fn join(&mut self, key: PartitionKey) {
         let shard = self.shard_of(key);
         shard.members.insert(key, Member::Joining);
@@ -138,7 +143,7 @@ impl MetadataTopic {
 
     pub fn catch_up(&mut self, key: PartitionKey) {
         self.refresh(key);
-        self.shard_of(key).behind.push(key);
+        self.shard_of(key).behind.insert(key);
     }
 
     pub fn refresh_all(&mut self) {
@@ -471,7 +476,8 @@ impl Shard {
             }
         }
         self.is_sweeping = false;
-        events.extend(self.catching_up.drain(..).filter(|key| self.members.contains_key(key)).map(Event::Current));
+        let is_current = |key: &PartitionKey| self.members.contains_key(key) && !self.behind.contains(key);
+        events.extend(std::mem::take(&mut self.catching_up).into_iter().filter(is_current).map(Event::Current));
         let is_over =
             |(_, end, deadline_ms): &mut (_, Offset, i64)| *end <= self.next || *deadline_ms <= world.now.mono_ms;
         events.extend(self.unread.extract_if(.., is_over).map(|(key, ..)| Event::Published(key)));

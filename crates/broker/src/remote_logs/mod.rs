@@ -1,11 +1,12 @@
 //! Tiered storage on this broker (KIP-405). The crate `tiering` decides, and this component carries its steps out.
 //!
 //! `metadata_topic.rs` keeps the partitions' catalogs current, `steps.rs` runs copies, offloads and deletions, `reads.rs` serves clients,
-//! and `restores.rs` serves followers. Only workers use the store. `status.rs` and `counters.rs` report on all of it.
+//! `restores.rs` followers, and `repairs.rs` damaged replicas. Only workers use the store. `status.rs` and `counters.rs` report on all of it.
 
 mod counters;
 mod metadata_topic;
 mod reads;
+mod repairs;
 mod restores;
 mod status;
 mod steps;
@@ -27,10 +28,11 @@ use storage::LeaderStart;
 use tiering::{Job, JobResult, PlantedFaults, TieredPartition};
 
 use crate::links::Outgoing;
-use crate::replicas::{RemoteRead, Replicas, leader_start};
+use crate::replicas::{RemoteRead, RepairFetch, RepairId, Replicas, leader_start};
 use crate::world::World;
 use metadata_topic::{Event, MetadataTopic};
 use reads::Reads;
+use repairs::Repairs;
 use restores::Restores;
 use steps::Steps;
 
@@ -56,6 +58,7 @@ pub(crate) enum Outcome {
 pub(crate) enum JobOf {
     Step(PartitionKey),
     Read(PartitionKey, u64),
+    Repair(PartitionKey, u64),
     Restore(PartitionKey),
 }
 
@@ -95,10 +98,8 @@ struct Entry {
     topic: String,
     state: TieredPartition,
     is_loaded: bool,
-    /// The replica takes no step until it has read the latest records: it is a new leader, has lost offsets, or its topic is tiered again.
+    /// The replica takes no step until it has read the latest records: it is a new leader, is being repaired, or its topic is tiered again.
     is_stale: bool,
-    /// The start of the log's first lost offsets, as of the last visit.
-    first_lost: Option<Offset>,
     /// The broker has led the partition when it last looked, so it deletes the objects if the topic is deleted.
     was_leader: bool,
     was_disabled: bool,
@@ -110,6 +111,12 @@ struct Entry {
     restore_failure: Option<Failure>,
 }
 
+impl Entry {
+    fn is_current(&self) -> bool {
+        self.is_loaded && !self.is_stale
+    }
+}
+
 type Partitions = BTreeMap<PartitionKey, Entry>;
 
 pub(crate) struct RemoteLogs {
@@ -118,6 +125,7 @@ pub(crate) struct RemoteLogs {
     metadata: MetadataTopic,
     steps: Steps,
     reads: Reads,
+    repairs: Repairs,
     restores: Restores,
     counters: counters::Counters,
     monitor: status::Monitor,
@@ -134,6 +142,7 @@ impl RemoteLogs {
             metadata: MetadataTopic::default(),
             steps: Steps::new(config, rng, planted, now),
             reads: Reads::new(config),
+            repairs: Repairs::default(),
             restores: Restores::default(),
             counters: Default::default(),
             monitor: Default::default(),
@@ -229,6 +238,15 @@ impl RemoteLogs {
         self.deadline_ms = i64::MIN;
     }
 
+    pub fn begin_repair(&mut self, id: RepairId, fetch: RepairFetch, world: &World<'_>) {
+        if let Some(entry) = self.partitions.get_mut(&fetch.key) {
+            self.metadata.catch_up(fetch.key);
+            entry.is_stale = true;
+        }
+        self.repairs.add(id, fetch, world);
+        self.deadline_ms = i64::MIN;
+    }
+
     pub fn begin_restore(&mut self, key: PartitionKey, replicas: &Replicas, world: &World<'_>) {
         let Some(entry) = self.partitions.get(&key) else {
             let topic = replicas.get(key).map(|partition| partition.topic.clone());
@@ -263,6 +281,7 @@ impl RemoteLogs {
         let Self { partitions, metadata, outcomes, .. } = self;
         match of {
             JobOf::Read(key, job) => self.reads.on_job_done((key, job), result, partitions, replicas, world, outcomes),
+            JobOf::Repair(_, job) => self.repairs.on_job_done(job, result, replicas, world),
             _ if !replicas.is_published() => {}
             JobOf::Restore(key) => self.restores.on_job_done(key, result, partitions, replicas, world),
             JobOf::Step(key) => self.steps.on_job_done(
@@ -303,7 +322,8 @@ impl RemoteLogs {
         self.apply_events();
         let Self { partitions, metadata, outcomes, .. } = self;
         self.reads.poll(partitions, replicas, world, outcomes);
-        self.deadline_ms = self.reads.next_deadline();
+        self.repairs.poll(partitions, metadata, replicas, world, outcomes);
+        self.deadline_ms = self.reads.next_deadline().min(self.repairs.next_deadline());
         if self.store.is_some() && replicas.is_published() {
             self.restores.poll(partitions, replicas, world, outcomes);
             self.steps.poll(&mut steps::Parts { partitions, metadata, replicas, outcomes }, world);

@@ -16,6 +16,7 @@ use remote::RemoteSegment;
 use storage::{EpochEnd, LeaderStart, RemoteState, Truncation};
 use tiering::JobResult;
 
+use super::steps::grace_ms;
 use super::{Entry, Failure, JobOf, Outcome, Partitions, Request, Response, list_offset, listed_offset, listed_start};
 use crate::links::Outgoing;
 use crate::replicas::Replicas;
@@ -30,7 +31,7 @@ enum Stage {
     /// The leader is asked about the last of these segments.
     Confirming(Vec<Arc<RemoteSegment>>),
     Ready(Arc<RemoteSegment>),
-    Reading(Arc<RemoteSegment>),
+    Reading,
 }
 
 struct Restore {
@@ -96,7 +97,7 @@ impl Restore {
                     ..Default::default()
                 })
             }
-            Stage::Ready(_) | Stage::Reading(_) => return None,
+            Stage::Ready(_) | Stage::Reading => return None,
         };
         Some(Outcome::Ask { broker: self.leader, purpose: Request::Restore(key), request })
     }
@@ -131,7 +132,7 @@ impl Restore {
                 segments.retain(|segment| Some(last_epoch(segment)) != asked || is_confirmed(segment));
                 std::mem::take(segments)
             }
-            Stage::Ready(_) | Stage::Reading(_) => unreachable!("these stages send no request"),
+            Stage::Ready(_) | Stage::Reading => unreachable!("these stages send no request"),
         };
         match segments.is_empty() {
             true => Err("__remote_log_metadata lists no segment that reaches the leader's local start".to_owned()),
@@ -190,16 +191,22 @@ impl Restores {
         world: &World<'_>,
         outcomes: &mut Vec<Outcome>,
     ) {
-        let reading = self.0.values().filter(|restore| matches!(restore.stage, Stage::Reading(_))).count();
+        let reading = self.0.values().filter(|restore| matches!(restore.stage, Stage::Reading)).count();
         let mut free = (world.config.remote_log_manager_follower_thread_pool_size as usize).saturating_sub(reading);
         self.0.retain(|key, restore| {
             let (Stage::Ready(segment), 1..) = (&restore.stage, free) else { return true };
             let Some((entry, partition)) = partitions.get_mut(key).zip(replicas.get(*key)) else { return false };
+            // The follower may have the last copy of some records. They go to the quarantine if it cannot upload them in time.
+            let waited_ms = entry.restore_failure.as_ref().map_or(0, |failure| world.now.mono_ms - failure.since_ms);
+            if waited_ms < grace_ms(world.config) && entry.state.remote().has_lost_copy(partition.log()) {
+                fail(*key, entry, "it first replaces a missing or damaged copy of its own records".to_owned(), world);
+                return false;
+            }
             outcomes.push(Outcome::Run(
                 JobOf::Restore(*key),
                 entry.state.remote().restore(partition.log(), segment.clone()),
             ));
-            (restore.stage, free) = (Stage::Reading(segment.clone()), free - 1);
+            (restore.stage, free) = (Stage::Reading, free - 1);
             true
         });
     }
@@ -213,9 +220,7 @@ impl Restores {
         world: &World<'_>,
     ) {
         let Some((restore, entry)) = self.0.remove(&key).zip(partitions.get_mut(&key)) else { return };
-        let (Stage::Reading(segment), JobResult::State(result)) = (&restore.stage, result) else {
-            unreachable!("a job returns the result of its kind")
-        };
+        let JobResult::State(result) = result else { unreachable!("a job returns the result of its kind") };
         match result {
             Ok(state) if restore.is_current(key, replicas) => {
                 tracing::info!(
@@ -229,9 +234,9 @@ impl Restores {
                 replicas.truncate(key, Truncation::SkipToRemoteEnd(Arc::new(state)), world);
             }
             Ok(_) => {}
-            Err(error) => {
-                entry.state.remote().on_restore_failed(segment, &error);
-                fail(key, entry, error.to_string(), world);
+            Err(failure) => {
+                entry.state.remote().on_read_failed(&failure);
+                fail(key, entry, failure.error.to_string(), world);
             }
         }
     }

@@ -8,9 +8,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use replication::Partition;
 use storage::{Log, StorageError};
-use tiering::{
-    Context, Duty, Job, JobResult, Limits, METADATA_TOPIC, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task,
-};
+use tiering::{Context, Duty, Job, JobResult, Limits, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task};
 
 use super::metadata_topic::MetadataTopic;
 use super::{Entry, JobOf, Outcome, Partitions, status, tracked_topic};
@@ -224,7 +222,8 @@ impl Steps {
                 backoff_max_ms: config.remote_log_manager_task_retry_backoff_max_ms,
                 jitter: config.remote_log_manager_task_retry_jitter,
             },
-            grace_ms: config.remote_log_manager_task_interval_ms.saturating_mul(GRACE_INTERVALS),
+            grace_ms: grace_ms(config),
+            leader_wait_ms: config.remote_log_manager_task_interval_ms.saturating_mul(2),
             planted: self.planted,
             rng: &mut self.rng,
         }
@@ -240,12 +239,12 @@ impl Steps {
 
     fn visit(&mut self, key: PartitionKey, parts: &mut Parts<'_>, world: &World<'_>) {
         let is_pending = parts.replicas.get(key).is_some_and(|partition| partition.is_leader_pending());
-        if is_pending && !parts.metadata.exists() && !parts.replicas.has_stray(METADATA_TOPIC) {
+        if is_pending && parts.metadata.is_absent(parts.replicas) {
             parts.replicas.begin_leading(key, None, world);
         }
         let mut waits_for = None;
         for count in 1..=STEPS_MAX {
-            let Some(entry) = parts.partitions.get_mut(&key).filter(|entry| entry.is_loaded && !entry.is_stale) else {
+            let Some(entry) = parts.partitions.get_mut(&key).filter(|entry| entry.is_current()) else {
                 break;
             };
             let is_janitor = self.is_janitor(key, entry, parts.metadata, world);
@@ -280,14 +279,6 @@ impl Steps {
             let copied_end = entry.is_loaded.then(|| entry.state.remote().copied_end(partition.log()));
             partition.set_copied_end(copied_end);
             partition.has_lost_remote_copy = entry.state.remote().has_lost_copy(partition.log());
-            let lost = partition.log().first_lost_offsets().map(|lost| lost.start);
-            // The other replicas may lack the offsets because of a copy that this broker has not read of yet.
-            if std::mem::replace(&mut entry.first_lost, lost) != lost && lost.is_some() {
-                parts.metadata.catch_up(key);
-                entry.is_stale = true;
-            }
-            partition.lost_in_remote =
-                lost.filter(|lost| !entry.is_stale && copied_end.is_some_and(|end| *lost >= end));
         }
         let (is_janitor, catalog) = (self.is_janitor(key, entry, parts.metadata, world), entry.state.catalog());
         let may_have_work = (is_janitor || entry.is_orphan) && !entry.is_loaded || (is_janitor && !catalog.is_empty());
@@ -377,6 +368,11 @@ impl Steps {
         }
         self.wake(key);
     }
+}
+
+/// See [`Context::grace_ms`].
+pub(super) fn grace_ms(config: &NodeConfig) -> i64 {
+    config.remote_log_manager_task_interval_ms.saturating_mul(GRACE_INTERVALS)
 }
 
 fn duty<'a>(is_janitor: bool, replica: Option<(&'a Partition, &'a TopicConfig)>) -> Duty<'a> {

@@ -22,7 +22,7 @@ use super::dirs::DirFailure;
 use super::following::truncation;
 use super::lifecycle::future_replicas::{self, Alignment};
 use super::lifecycle::lifecycle_context;
-use super::repair::sources::RepairId;
+use super::repair::sources::{RepairId, Response};
 use super::repair::{comparison, repair_context};
 use super::upkeep::cleaner::CleanId;
 use super::upkeep::{CleanerResult, RetentionResult, retention};
@@ -347,7 +347,7 @@ impl Replicas {
         self.upkeep.review_retention(delta, time, self.service, world)
     }
 
-    pub fn on_repair_fetched(&mut self, id: RepairId, answer: Option<(i16, &[u8])>, world: &World<'_>) {
+    pub fn on_repair_fetched(&mut self, id: RepairId, answer: Result<Response, String>, world: &World<'_>) {
         self.repair.on_repair_fetched(id, answer, &mut repair_context!(self), world)
     }
 }

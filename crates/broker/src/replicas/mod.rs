@@ -82,7 +82,10 @@ pub(crate) use outcome::{Outcome, PeerRequest};
 pub(crate) use purgatory::{
     AwaitedOffset, DeleteWait, FetchWait, MarkerWait, NO_LOW_WATERMARK, ProduceWait, ResponsePosition,
 };
-pub(crate) use repair::sources::{REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairId};
+pub(crate) use repair::sources::{
+    REPAIR_FETCH_TIMEOUT_MS, REPAIR_REPLICA_ID, RepairFetch, RepairId, Response as RepairResponse,
+    parse_response as parse_repair_response,
+};
 
 /// The purpose of a job that a worker runs for the replicas.
 pub(crate) enum Task {

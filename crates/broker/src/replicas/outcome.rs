@@ -77,6 +77,8 @@ pub(crate) enum Outcome {
     Read(Reader, super::ReadResults),
     /// [`Replicas::on_remote_read`](super::Replicas::on_remote_read) follows.
     RemoteRead(super::RemoteRead),
+    /// [`Replicas::on_repair_fetched`](super::Replicas::on_repair_fetched) follows.
+    RemoteRepair(super::RepairId, super::RepairFetch),
     /// The leader has this follower's next offset only in remote storage.
     MovedToRemote(PartitionKey),
     /// A worker has read a page of a quarantine entry.

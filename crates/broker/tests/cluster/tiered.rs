@@ -309,37 +309,6 @@ fn a_damaged_copy_is_replaced_before_the_local_segment_goes() {
 }
 
 #[test]
-fn the_store_repairs_a_sole_replica() {
-    let (mut cluster, topic) = tiered(1, &[]);
-    cluster.set("local.retention.bytes", "100000");
-    cluster.write_numbers(topic, 14..26);
-    cluster.run(2_000);
-    let leader = cluster.leader(topic);
-    cluster.members[&leader].disk.flip_bits(Path::new("/data/t-0/00000000000000000016.log"), 68, 1);
-    assert_ne!(cluster.fetch(leader, topic, 16).0, ErrorCode::None);
-    cluster.run(120_000);
-    assert_eq!((cluster.local_segments(leader), cluster.consume(topic, 0)), (vec![20, 24], numbers(0..26)));
-}
-
-#[test]
-fn the_store_repairs_the_lost_segments_before_a_missing_copy() {
-    let (mut cluster, topic) = tiered(1, &[]);
-    cluster.set("local.retention.bytes", "100000");
-    cluster.write_numbers(topic, 14..30);
-    cluster.run(2_000);
-    cluster.store.remove(&cluster.remote_log(20));
-    let leader = cluster.leader(topic);
-    cluster.restart_changed(&[leader], |_, disk| {
-        for base in [16, 20] {
-            disk.remove_file(Path::new(&format!("/data/t-0/{base:020}.log"))).expect("it exists");
-        }
-    });
-    cluster.run(120_000);
-    assert_eq!(cluster.fetch(leader, topic, 16), (ErrorCode::None, numbers(16..20)));
-    assert_eq!(cluster.fetch(leader, topic, 24), (ErrorCode::None, numbers(24..28)));
-}
-
-#[test]
 fn lost_side_files_and_segments_hide_no_record() {
     let epochs = "/data/t-0/leader-epoch-checkpoint";
     let (starts, segment) = ("/data/log-start-offset-checkpoint", "/data/t-0/00000000000000000020.log");
@@ -465,6 +434,7 @@ fn a_reassignment_keeps_the_log_of_a_replica_whose_remote_copy_is_lost() {
     cluster.set("local.retention.bytes", "1");
     cluster.await_local_start(topic, 16);
     cluster.store.remove(&cluster.remote_log(12));
+    cluster.store.set_fault(FaultMode::Full);
     cluster.start(follower);
     cluster.run(5_000);
     cluster.reassign_tiered(leader, vec![leader]);

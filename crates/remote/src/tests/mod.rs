@@ -114,6 +114,7 @@ impl Sample {
         let aborted = AbortedTxn { producer_id: 9, first_offset: start, last_offset: end - 1, last_stable_offset: end };
         let source = ExportedSegment {
             file: disk.open(Path::new("/0.log"), OpenMode::Read).unwrap(),
+            position: 0,
             size: log.len() as u32,
             max_timestamp: latest.0,
             offset_index,

@@ -12,6 +12,7 @@ mod matrix;
 mod pairs;
 mod quorum;
 pub mod rig;
+mod tiered;
 mod unclean;
 mod workload;
 
@@ -28,6 +29,8 @@ pub enum Suite {
     Histories(u64),
     /// Runs this many seeds.
     UncleanElections(u64),
+    /// Runs this many seeds.
+    TieredDamage(u64),
 }
 
 pub fn run(suite: Suite, cases: &mut Cases<'_>) {
@@ -38,6 +41,9 @@ pub fn run(suite: Suite, cases: &mut Cases<'_>) {
         Suite::CrashPoints => crashes::run(cases),
         Suite::UncleanElections(count) => {
             (1..=count).for_each(|seed| cases(&format!("elections {seed}:"), &|| unclean::run(seed)))
+        }
+        Suite::TieredDamage(count) => {
+            (1..=count).for_each(|seed| cases(&format!("tiered {seed}:"), &|| tiered::run(seed)))
         }
         Suite::Histories(count) => {
             (1..=count).for_each(|seed| cases(&format!("history {seed}:"), &|| histories::run(seed)))

@@ -31,7 +31,7 @@ pub(crate) use cursor::BatchCursor;
 pub(crate) use lost_markers::PeerMarker;
 pub(crate) use replay::{PendingReplay, REPLAY_FILE};
 pub use replay::{ProducerReplay, ReplayStep};
-pub use selection::{AnswerVerdict, NextStep, SourceSelection};
+pub use selection::{AnswerVerdict, NextStep, SourceId, SourceSelection};
 pub use source::{SourceAnswer, SourceRead, SourceReport};
 pub use work::{Rebuild, RebuildInput, RebuildStep, STEP_BYTES};
 

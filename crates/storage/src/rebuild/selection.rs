@@ -1,4 +1,4 @@
-//! Chooses the replica that a rebuild asks next.
+//! Chooses the source that a rebuild asks next. Remote storage counts as one more replica.
 //!
 //! In a compacted log, only the replica that fills a hole can tell which other records its cleaner has removed together with
 //! those of the hole. A pass therefore takes every offset from one state of one *primary* source, and asks the others only
@@ -7,6 +7,8 @@
 //! In any log, batches that their source suspects count only once all replicas have answered and none has better ones. The same holds
 //! for a compacted source of a log that was never compacted, because that source's settings may be the wrong ones.
 
+use std::fmt;
+
 use protocol::{NodeId, Offset};
 
 use super::{Rebuild, RebuildInput, SourceReport};
@@ -14,9 +16,30 @@ use super::{Rebuild, RebuildInput, SourceReport};
 /// A source becomes the primary one at most this often between two failures of the rebuild.
 const PROMOTIONS_MAX: usize = 3;
 
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum SourceId {
+    Broker(NodeId),
+    RemoteStorage,
+}
+
+impl SourceId {
+    pub fn broker(self) -> Option<NodeId> {
+        if let SourceId::Broker(id) = self { Some(id) } else { None }
+    }
+}
+
+impl fmt::Display for SourceId {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            SourceId::Broker(id) => write!(f, "broker {id}"),
+            SourceId::RemoteStorage => f.write_str("remote storage"),
+        }
+    }
+}
+
 pub enum NextStep {
     Ask {
-        source: NodeId,
+        source: SourceId,
         offset: Offset,
     },
     Run(RebuildInput),
@@ -39,7 +62,7 @@ pub enum AnswerVerdict {
 const COMPACTED_SOURCE: Offset = Offset::MAX;
 
 struct Source {
-    id: NodeId,
+    id: SourceId,
     /// It has said that it has nothing for the offsets below this.
     lacks_until: Offset,
     /// It has offered suspect batches for the offsets below this, or [`COMPACTED_SOURCE`].
@@ -61,17 +84,17 @@ impl Source {
 pub struct SourceSelection {
     /// The first one was asked last.
     sources: Vec<Source>,
-    primary: Option<NodeId>,
+    primary: Option<SourceId>,
     /// The primary source's broker epoch and number of rebuilds in this pass. Its log may have been rewritten if either changes.
     primary_state: Option<(i64, u32)>,
-    promotions: Vec<NodeId>,
+    promotions: Vec<SourceId>,
     /// The source whose answer was used last in this pass.
-    last_used: Option<NodeId>,
+    last_used: Option<SourceId>,
 }
 
 impl SourceSelection {
     /// Forgets what the sources have answered. The one that was asked last stays first.
-    pub fn begin_attempt(&mut self, mut ids: Vec<NodeId>) {
+    pub fn begin_attempt(&mut self, mut ids: Vec<SourceId>) {
         ids.sort_by_key(|id| self.sources.first().is_none_or(|first| first.id != *id));
         self.sources = ids
             .into_iter()
@@ -113,12 +136,12 @@ impl SourceSelection {
     }
 
     /// The source that was asked last.
-    pub fn current(&self) -> NodeId {
+    pub fn current(&self) -> SourceId {
         self.sources[0].id
     }
 
     /// Whether the last answer that this pass has used was this source's. It has not compacted since.
-    pub fn has_supplied(&self, id: NodeId) -> bool {
+    pub fn has_supplied(&self, id: SourceId) -> bool {
         self.last_used == Some(id)
     }
 
@@ -129,6 +152,10 @@ impl SourceSelection {
 
     /// See [`super::RebuildStep::SourceLacks`].
     pub fn on_lacks(&mut self, until: Offset) {
+        // A broker may have offloaded the offsets since remote storage has answered.
+        if let Some(remote) = self.sources.iter_mut().find(|source| source.id == SourceId::RemoteStorage) {
+            remote.lacks_until = Offset::MIN;
+        }
         self.sources[0].lacks_until = until;
     }
 
@@ -192,7 +219,7 @@ impl SourceSelection {
                 true => "has only suspect batches",
                 false => "lacks them too",
             };
-            format!("broker {} {}", source.id, source.failure.as_deref().unwrap_or(why))
+            format!("{} {}", source.id, source.failure.as_deref().unwrap_or(why))
         };
         self.sources.iter().map(reason).collect::<Vec<_>>().join(", ")
     }

@@ -309,6 +309,7 @@ mod tests {
             let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/tests/golden/epochs");
             let source = ExportedSegment {
                 file: RealDisk::default().open(&golden.join("00000000000000000000.log"), OpenMode::Read).unwrap(),
+                position: 0,
                 size: 750,
                 max_timestamp: 0,
                 offset_index: Vec::new(),

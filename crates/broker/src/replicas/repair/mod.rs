@@ -28,7 +28,7 @@ use ranges::RangeRepairs;
 use rebuilds::{DueRebuild, Rebuilds};
 use replays::Replays;
 use replica_report::DamageList;
-use sources::{RepairId, parse_response};
+use sources::{RepairId, Response};
 
 /// The parts of the replicas that the steps of a repair use.
 pub(super) struct RepairContext<'a> {
@@ -112,16 +112,16 @@ impl Repair {
     pub fn on_repair_fetched(
         &mut self,
         id: RepairId,
-        answer: Option<(i16, &[u8])>,
+        answer: Result<Response, String>,
         cx: &mut RepairContext<'_>,
         world: &World<'_>,
     ) {
         match id {
             RepairId::Range => {
-                self.ranges.on_range_fetched(parse_response(answer), &mut self.damage_list, cx, world);
+                self.ranges.on_range_fetched(answer, &mut self.damage_list, cx, world);
                 self.schedule_requested_rebuild(cx, world);
             }
-            RepairId::Rebuild(key) => self.rebuilds.on_rebuild_fetched(key, parse_response(answer), cx, world),
+            RepairId::Rebuild(key) => self.rebuilds.on_rebuild_fetched(key, answer, cx, world),
         }
     }
 

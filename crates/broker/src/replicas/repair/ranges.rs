@@ -7,7 +7,9 @@ use std::collections::BTreeMap;
 
 use chronicle::EventKind;
 use protocol::{NodeId, Offset, PartitionKey};
+use replication::Partition;
 use storage::checkpoint::{has_too_many_files, is_full};
+use storage::rebuild::SourceId;
 use storage::scrub::{
     CopyProgress, DamagedRange, Defect, PatchResult, RANGE_BYTES_MAX, RangeCopy, RangeId, StoredTimes,
 };
@@ -49,9 +51,9 @@ struct Round {
     range: DamagedRange,
     /// The batches may come from several replicas, each of which lacks some of them.
     copy: RangeCopy,
-    source: NodeId,
+    source: SourceId,
     /// The replicas that have not been asked yet. The last one is next.
-    remaining: Vec<NodeId>,
+    remaining: Vec<SourceId>,
     is_patching: bool,
     /// Why each replica so far could not help.
     failures: Vec<String>,
@@ -149,7 +151,7 @@ impl RangeRepairs {
     pub fn awaits_repair(&self, key: PartitionKey, table: &ReplicaTable) -> bool {
         let Some(partition) = table.partition(key) else { return false };
         let (has_suspects, has_holes) = (partition.log().has_suspects(), partition.log().damage().is_some());
-        let can_copy = partition.state().replicas.len() > 1;
+        let can_copy = has_sources(&partition);
         let is_quiet = |retry: &Retry| retry.failed_rounds < QUIET_ROUNDS;
         has_holes || (can_copy && (has_suspects || self.of(key).any(is_quiet)))
     }
@@ -171,12 +173,12 @@ impl RangeRepairs {
         }
         let found = cx.table.log(key).and_then(|log| Some((log.local_start(), log.damaged_range(id)?.clone())));
         let Some((log_start, range)) = found else { return self.remove_range(key, id, damage_list, cx) };
-        let remaining = sources_of(key, world).into_iter().rev().collect();
+        let remaining = sources_of(key, cx.table, world).into_iter().rev().collect();
         let mut round = Round {
             key,
             copy: RangeCopy::new(&range, log_start),
             range,
-            source: NodeId::NONE,
+            source: SourceId::Broker(NodeId::NONE),
             remaining,
             is_patching: false,
             failures: Vec::new(),
@@ -212,7 +214,7 @@ impl RangeRepairs {
         cx: &mut RepairContext<'_>,
         world: &World<'_>,
     ) {
-        round.failures.push(format!("broker {} {why}", round.source));
+        round.failures.push(format!("{} {why}", round.source));
         self.ask_next_source(round, damage_list, cx, world);
     }
 
@@ -364,7 +366,9 @@ impl RangeRepairs {
     ) {
         let Round { key, range, source, .. } = round;
         if let Some(replica) = cx.table.partition(*key) {
-            let (topic, partition, source) = (replica.topic.clone(), key.partition, *source);
+            let (topic, partition, source) =
+                (replica.topic.clone(), key.partition, source.broker().unwrap_or(NodeId::NONE));
+            let origin = if source == NodeId::NONE { "remote storage" } else { "another replica" };
             let (first_offset, last_offset) = (range.from.offset.0, range.to.offset.0 - 1);
             tracing::warn!(
                 topic,
@@ -372,7 +376,7 @@ impl RangeRepairs {
                 first_offset,
                 last_offset,
                 source = source.0,
-                "the damaged range is repaired from another replica, and the old bytes are in the quarantine; check the disk"
+                "the damaged range is repaired from {origin}, and the old bytes are in the quarantine; check the disk"
             );
             let repaired = EventKind::RangeRepaired { topic, partition, first_offset, last_offset, source: source.0 };
             cx.outcomes.push(Outcome::Event(repaired));
@@ -419,7 +423,7 @@ impl RangeRepairs {
         let (Some(replica), Some(retry)) = (cx.table.get_mut(key), self.pending.get_mut(&(key, range.id()))) else {
             return self.reschedule();
         };
-        let is_sole = replica.partition.state().replicas.len() == 1;
+        let is_sole = !has_sources(&replica.partition);
         let was_reported = retry.failed_rounds >= QUIET_ROUNDS;
         retry.due_ms = world.now.mono_ms + backoff_ms(retry.failed_rounds);
         retry.is_inconclusive = round.is_inconclusive;
@@ -483,6 +487,10 @@ impl RangeRepairs {
         let damaged = self.damaged_segments(table).chain(unreadable).filter(|(key, _)| table.dir_of(*key) == dir);
         scrub.save(dir, damaged.collect(), dirs);
     }
+}
+
+fn has_sources(partition: &Partition) -> bool {
+    partition.state().replicas.len() > 1 || partition.log().config().uses_remote_storage()
 }
 
 /// Returns the log of the round's range, unless the range has gone or changed meanwhile.

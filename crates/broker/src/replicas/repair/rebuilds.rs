@@ -177,8 +177,7 @@ impl Rebuilds {
             .table
             .partition(key)
             .is_some_and(|p| p.leader().is_none() && p.log().plausible_end() < p.log().end_offset());
-        let awaits_store = cx.table.partition(key).is_some_and(|p| p.awaits_remote_repair());
-        if awaits_election || awaits_store || cx.table.is_lent(key) {
+        if awaits_election || cx.table.is_lent(key) {
             self.restart(key, world.now.mono_ms + BUSY_MS);
             return None;
         }
@@ -302,7 +301,7 @@ impl Rebuilds {
         }
         let repair = self.get(key);
         let (source, wanted) = (repair.sources.current(), repair.work.as_ref().and_then(|work| work.wanted_offset()));
-        let follower = cx.table.partition(key).and_then(|partition| partition.follower_offsets(source));
+        let follower = cx.table.partition(key).and_then(|partition| partition.follower_offsets(source.broker()?));
         let response = match response {
             Ok(response) if response.report.is_some() || !response.batches.is_empty() => Ok(response),
             Err(why) if why != NOT_SERVED => Err(why),
@@ -332,7 +331,7 @@ impl Rebuilds {
         }
         match repair.sources.on_answer(
             work,
-            world.image.brokers.get(&source).map_or(-1, |broker| broker.epoch),
+            source.broker().and_then(|id| world.image.brokers.get(&id)).map_or(-1, |broker| broker.epoch),
             &report,
         ) {
             AnswerVerdict::Use => {}
@@ -629,7 +628,7 @@ impl Rebuilds {
         world: &World<'_>,
     ) {
         let repair = self.get(key);
-        repair.sources.begin_attempt(sources_of(key, world));
+        repair.sources.begin_attempt(sources_of(key, table, world));
         repair.due_ms = None;
         self.reschedule();
         self.advance_rebuild(key, table, outcomes, world);

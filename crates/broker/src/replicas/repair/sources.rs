@@ -14,14 +14,14 @@ use protocol::messages::{FetchRequest, FetchResponse};
 use protocol::wire::{Records, UnknownTags};
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use storage::EpochEnd;
-use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceReport};
+use storage::rebuild::{STEP_BYTES, SourceAnswer, SourceId, SourceReport};
 
 use super::RepairContext;
 use crate::effect::Job;
 use crate::gateway::{Reply, ReplyTo};
 use crate::links::Purpose;
 use crate::replicas::outcome::broker_peer;
-use crate::replicas::{Outcome, PeerRequest, Repair, Task, World};
+use crate::replicas::{Outcome, PeerRequest, Repair, ReplicaTable, Task, World};
 
 /// The replica id of a repair's fetch. Kafka calls it the debugging consumer, and treats it like any other.
 pub(crate) const REPAIR_REPLICA_ID: i32 = -2;
@@ -41,7 +41,7 @@ pub(crate) enum RepairId {
     Rebuild(PartitionKey),
 }
 
-pub(in crate::replicas) struct Response {
+pub(crate) struct Response {
     pub batches: Vec<u8>,
     /// Apache Kafka sends none.
     pub report: Option<SourceReport>,
@@ -50,6 +50,10 @@ pub(in crate::replicas) struct Response {
 }
 
 impl Response {
+    pub fn of_remote_storage(batches: Vec<u8>, report: SourceReport) -> Response {
+        Response { batches, report: Some(report), high_watermark: report.confirmed_end, log_start: Offset::NONE }
+    }
+
     /// The answer that a follower of Apache Kafka cannot give: that `offset` lies outside its log. The leader knows that log's
     /// offsets from the follower's fetches.
     pub fn of_follower_without(offset: Offset, log: Range<Offset>) -> Option<Response> {
@@ -66,7 +70,7 @@ impl Response {
 
 /// `answer` is the version and body of the response, or `None` if the request failed. An error completes a sentence about
 /// the source.
-pub(in crate::replicas) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, String> {
+pub(crate) fn parse_response(answer: Option<(i16, &[u8])>) -> Result<Response, String> {
     let response: Option<FetchResponse<'_>> = answer.and_then(|(version, body)| decode_all(body, version).ok());
     let part = response.as_ref().and_then(|response| response.responses.first()?.partitions.first());
     let part = part.ok_or("did not answer")?;
@@ -88,24 +92,28 @@ pub(in crate::replicas) fn parse_response(answer: Option<(i16, &[u8])>) -> Resul
     }
 }
 
-/// The other replicas of a partition, with those in the ISR first. An operator unregisters a broker that is gone for good, so
-/// no repair waits for such a one.
-pub(in crate::replicas) fn sources_of(key: PartitionKey, world: &World<'_>) -> Vec<NodeId> {
+/// The other replicas of a partition, with those in the ISR first, and then remote storage. An operator unregisters a broker that is
+/// gone for good, so no repair waits for such a one.
+pub(in crate::replicas) fn sources_of(key: PartitionKey, table: &ReplicaTable, world: &World<'_>) -> Vec<SourceId> {
     let Some(state) = world.image.partition(key.topic_id, key.partition) else { return Vec::new() };
     let is_source = |id: &NodeId| *id != world.config.node_id && world.image.brokers.contains_key(id);
     let mut sources: Vec<NodeId> = state.replicas.iter().copied().filter(is_source).collect();
     sources.sort_by_key(|id| !state.isr.contains(id));
-    sources
+    let is_tiered = table.log(key).is_some_and(|log| log.config().uses_remote_storage());
+    sources.into_iter().map(SourceId::Broker).chain(is_tiered.then_some(SourceId::RemoteStorage)).collect()
 }
 
-pub(in crate::replicas) fn is_in_sync(key: PartitionKey, source: NodeId, world: &World<'_>) -> bool {
-    world.image.partition(key.topic_id, key.partition).is_some_and(|state| state.isr.contains(&source))
+/// Remote storage answers only with segments that agree with the log's leader epochs.
+pub(in crate::replicas) fn is_in_sync(key: PartitionKey, source: SourceId, world: &World<'_>) -> bool {
+    let state = world.image.partition(key.topic_id, key.partition);
+    source.broker().is_none_or(|id| state.is_some_and(|state| state.isr.contains(&id)))
 }
 
-/// The batches that a repair asks the broker `source` for.
-pub(in crate::replicas) struct RepairFetch {
+/// The batches that a repair asks a source for.
+#[derive(Clone, Copy)]
+pub(crate) struct RepairFetch {
     pub key: PartitionKey,
-    pub source: NodeId,
+    pub source: SourceId,
     pub fetch_offset: Offset,
     pub max_bytes: u64,
 }
@@ -179,9 +187,14 @@ pub(in crate::replicas) fn fetch_for_repair(
     outcomes: &mut Vec<Outcome>,
     world: &World<'_>,
 ) -> bool {
+    let max_bytes = max_bytes.min(STEP_BYTES);
+    let SourceId::Broker(source) = source else {
+        outcomes.push(Outcome::RemoteRepair(id, RepairFetch { key, source, fetch_offset, max_bytes }));
+        return true;
+    };
     let is_alive = world.image.brokers.get(&source).is_some_and(|broker| !broker.fenced);
     let Some(peer) = broker_peer(source, Purpose::Repair, world).filter(|_| is_alive) else { return false };
-    let max_bytes = max_bytes.min(STEP_BYTES) as i32;
+    let max_bytes = max_bytes as i32;
     let partition = FetchPartition {
         partition: key.partition,
         fetch_offset: fetch_offset.0,

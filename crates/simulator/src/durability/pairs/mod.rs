@@ -7,7 +7,7 @@
 //! factor, the faults of the leader (broker 1) and of broker 2, and the [`Schedule`].
 
 mod case;
-mod clients;
+pub mod clients;
 mod faults;
 mod judge;
 mod model;

@@ -15,7 +15,7 @@ use protocol::{LeaderEpoch, NodeId, Offset};
 
 use super::{
     AnswerVerdict, Cancellations, NextStep, RebuildInput, RebuildScope, RebuildStep, ReplayStep, SourceAnswer,
-    SourceSelection,
+    SourceId, SourceSelection,
 };
 use crate::disk::Disk;
 use crate::mem::MemDisk;
@@ -115,13 +115,13 @@ impl Replica {
         let (mut outcome, mut scope, mut selection) = <(Outcome, RebuildScope, SourceSelection)>::default();
         'pass: while let Some(mut work) = self.log.begin_rebuild(&mut scope, &[], now).expect("memory") {
             selection.on_new_pass();
-            selection.begin_attempt((0..sources.len() as i32).map(NodeId).collect());
+            selection.begin_attempt((0..sources.len() as i32).map(NodeId).map(SourceId::Broker).collect());
             loop {
                 let input = match selection.next_step(&work) {
                     NextStep::Run(input) => input,
                     NextStep::Blocked(_) => return Outcome { is_blocked: true, ..outcome },
                     NextStep::Ask { source, offset } => {
-                        let Some(log) = sources[source.0 as usize] else {
+                        let Some(log) = sources[source.broker().unwrap().0 as usize] else {
                             selection.on_unavailable("is down".to_owned());
                             continue;
                         };

@@ -1,0 +1,137 @@
+//! Remote copies repair local segments, and local segments replace remote copies. `simulator --tiered-damage` mixes these faults.
+
+use super::tiered::{SETTINGS, TIERED, numbers, tiered};
+use super::*;
+
+/// The records from 12 to 29 are local, and those below 28 are copied.
+fn with_local_copies(replicas: i16) -> (Cluster, Uuid) {
+    let (mut cluster, topic) = tiered(replicas, &[]);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..30);
+    cluster.run(6_000);
+    (cluster, topic)
+}
+
+fn segment(base: i64) -> std::path::PathBuf {
+    format!("/data/t-0/{base:020}.log").into()
+}
+
+#[test]
+fn a_segment_and_its_copy_repair_each_other() {
+    let (mut cluster, topic) = with_local_copies(1);
+    let leader = cluster.leader(topic);
+    cluster.members[&leader].disk.flip_bits(&segment(16), 138, 1);
+    cluster.store.flip_bits(&cluster.remote_log(16), 68, 1);
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 28);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..30));
+}
+
+#[test]
+fn a_rebuild_gives_up_only_the_batches_that_the_store_lacks_too() {
+    let (mut cluster, topic) = with_local_copies(1);
+    cluster.store.remove(&cluster.remote_log(12));
+    cluster.store.remove(&cluster.remote_log(16));
+    cluster.store.flip_bits(&cluster.remote_log(20), 138, 1);
+    cluster.restart_changed(&[cluster.leader(topic)], |_, disk| {
+        [16, 20].into_iter().for_each(|base| disk.remove_file(&segment(base)).expect("it exists"))
+    });
+    cluster.run(60_000);
+    assert_eq!(cluster.consume(topic, 0), [numbers(0..16), numbers(20..21), numbers(22..30)].concat());
+}
+
+#[test]
+fn a_rebuild_waits_for_a_store_that_is_empty() {
+    let (mut cluster, topic) = with_local_copies(1);
+    let objects: Vec<_> = cluster.store.keys().into_iter().map(|key| (cluster.store.remove(&key), key)).collect();
+    cluster.restart_changed(&[cluster.leader(topic)], |_, disk| disk.remove_file(&segment(16)).expect("it exists"));
+    cluster.run(60_000);
+    objects.into_iter().for_each(|(bytes, key)| cluster.store.insert(&key, bytes.expect("it was listed")));
+    cluster.run(31_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..30));
+}
+
+#[test]
+fn the_store_restores_a_segment_whose_leader_epoch_is_lost_too() {
+    let (mut cluster, topic) = with_local_copies(1);
+    let leader = cluster.leader(topic);
+    cluster.write_numbers(topic, 30..32);
+    for offsets in [32..36, 36..42] {
+        cluster.restart_changed(&[leader], |_, _| {});
+        cluster.run_until_ready();
+        cluster.write_numbers(topic, offsets);
+    }
+    cluster.run(6_000);
+    cluster.restart_changed(&[leader], |_, disk| {
+        for path in [segment(32), "/data/t-0/leader-epoch-checkpoint".into()] {
+            disk.remove_file(&path).expect("it exists");
+        }
+    });
+    cluster.run(30_000);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..42));
+}
+
+/// The second follower is so far behind that it drops its log.
+#[test]
+fn a_follower_replaces_a_copy_that_is_damaged_after_the_leader_has_offloaded() {
+    for (end, damaged) in [(30, 16), (38, 28)] {
+        let (mut cluster, topic) = with_local_copies(2);
+        let follower = cluster.partition(topic, 0).replicas[1];
+        cluster.kill(follower);
+        cluster.run(12_000);
+        cluster.write_numbers(topic, 30..end);
+        cluster.set("local.retention.bytes", "1");
+        cluster.await_local_start(topic, end - 2);
+        cluster.store.flip_bits(&cluster.remote_log(damaged), 68, 1);
+        cluster.start(follower);
+        cluster.await_local_start(topic, end - 2);
+        assert_eq!(cluster.consume(topic, 0), numbers(0..end));
+    }
+}
+
+#[test]
+fn damage_below_the_log_start_does_not_stop_the_copies() {
+    let (mut cluster, topic) = tiered(1, &[]);
+    let leader = cluster.leader(topic);
+    cluster.members[&leader].disk.flip_bits(&segment(12), 68, 1);
+    assert_eq!(cluster.delete_records(leader, "t", 13), (ErrorCode::None, 13));
+    cluster.write_numbers(topic, 14..22);
+    cluster.await_local_start(topic, 20);
+    assert_eq!(cluster.consume(topic, 0), numbers(13..22));
+}
+
+/// One replica has missed the compaction and copies the key's value. The other has dropped both the value and its tombstone.
+#[test]
+fn a_change_of_leader_revives_no_key_of_a_once_compacted_topic() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
+    cluster.run_until_ready();
+    let configs = [TIERED[1], ("min.cleanable.dirty.ratio", "0"), ("delete.retention.ms", "0")];
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &configs);
+    let [cleaned, dirty] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let mut keys = 0..;
+    let mut write = |cluster: &mut Cluster, count: usize| {
+        for key in keys.by_ref().take(count) {
+            cluster.produce_with(cleaned, topic, Some(&format!("{key:x}")), "k");
+        }
+        cluster.run(20_000);
+    };
+    write(&mut cluster, 1);
+    cluster.produce_with(cleaned, topic, Some("z"), "gone");
+    write(&mut cluster, 20);
+    cluster.produce_any(cleaned, PartitionKey::new(topic, 0), (Some("z"), None), -1);
+    cluster.kill(dirty);
+    cluster.run(12_000);
+    cluster.set("cleanup.policy", "compact");
+    (0..3).for_each(|_| write(&mut cluster, 4));
+    cluster.set("cleanup.policy", "delete");
+    assert_eq!(cluster.consume(topic, 0), ["k"; 33]);
+    cluster.start(dirty);
+    cluster.make_leader(topic, dirty);
+    let lag = [("local.retention.bytes", "1800"), ("remote.copy.lag.bytes", "1800"), ("remote.copy.lag.ms", "-1")];
+    lag.into_iter().chain([TIERED[0]]).for_each(|(key, value)| cluster.set(key, value));
+    cluster.run(5_000);
+    assert_eq!(cluster.remote_segments(), [0, 4]);
+    cluster.make_leader(topic, cleaned);
+    cluster.run(5_000);
+    assert_eq!((cluster.local_segments(cleaned), cluster.consume(topic, 0)), (vec![35], vec!["k".to_owned(); 33]));
+}

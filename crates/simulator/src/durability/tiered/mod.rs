@@ -1,0 +1,115 @@
+//! Seeded histories of a tiered topic in which local segments and remote copies are damaged, while leaders change and replicas move.
+//!
+//! A fault that would take the last intact copy of a batch is undone. Every record must then stay readable from every leader, and every
+//! replica must get rid of its sealed segments. One seed in four allows such losses, which the operator gives up with delete-records.
+
+mod copies;
+mod writer;
+
+use remote::mem::FaultMode;
+use storage::Disk;
+
+use super::ledger::describe;
+use super::rig::{Rig, Stop, TOPIC};
+use copies::{Copies, segment_files};
+use writer::Writer;
+
+const STEPS: usize = 50;
+const CONTROLLER: i32 = 4;
+const HEALING_MS: i64 = 180_000;
+const SETTINGS: &str = "remote.log.storage.system.enable=true
+zwirn.remote.storage=file:/memory
+remote.log.manager.task.interval.ms=1000
+remote.log.manager.task.retry.backoff.max.ms=2000
+rlmm.config.remote.log.metadata.topic.num.partitions=1
+zwirn.scrub.interval.ms=3000
+";
+const CONFIGS: [(&str, &str); 3] =
+    [("remote.storage.enable", "true"), ("internal.segment.bytes", "500"), ("retention.ms", "-1")];
+
+struct History {
+    rig: Rig,
+    rng: fastrand::Rng,
+    writer: Writer,
+    copies: Copies,
+    replicas: Vec<i32>,
+}
+
+pub fn run(seed: u64) -> Result<(), String> {
+    let (mut rig, mut rng) = (Rig::new(&[CONTROLLER], SETTINGS), fastrand::Rng::with_seed(seed));
+    let (replicas, allows_losses) = (Vec::from_iter(1..=rng.i32(1..=3)), seed.is_multiple_of(4));
+    rig.create(TOPIC, &replicas, &CONFIGS);
+    // A transaction that has lost its marker has no defined outcome.
+    let mut history =
+        History { rig, rng, writer: Writer::new(!allows_losses), copies: Copies::new(allows_losses), replicas };
+    for step in 0..STEPS {
+        history.step(step).map_err(|problem| format!("in step {step}, {problem}"))?;
+    }
+    tracing::info!("the faults have ended");
+    history.finish().map_err(|problem| format!("{problem}; {}", describe(&history.rig)))
+}
+
+impl History {
+    fn step(&mut self, step: usize) -> Result<(), String> {
+        let History { rig, rng, writer, copies, replicas } = self;
+        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..28));
+        tracing::info!(step, action, id, "next step");
+        match action {
+            0 => rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0),
+            1 => rig.start_all(),
+            2..=5 => {
+                rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0);
+                copies.damage_replica(rig, id, writer.offsets(), rng);
+                rig.start(id);
+            }
+            6..=8 => copies.damage_store(rig, writer.offsets(), rng),
+            9 | 10 => rig.set("local.retention.bytes", ["1", "1500", "4000", "-2"][rng.usize(0..4)]),
+            // A replica that is down meanwhile rolls at other offsets.
+            11 => rig.set("internal.segment.bytes", &rng.u32(300..900).to_string()),
+            12 | 13 => _ = rig.make_leader(TOPIC, id),
+            14 => rig.move_replica(id),
+            15 => {
+                let flaky = FaultMode::Flaky { seed: rng.u64(..), percent: 10 };
+                let modes = [FaultMode::Unavailable, flaky, FaultMode::None, FaultMode::None];
+                rig.cluster.store.set_fault(modes[rng.usize(0..4)]);
+            }
+            16 if rng.bool() => writer.delete_records(rig, writer.offsets().start + rng.i64(1..10)),
+            16 => copies::unmount_store(rig, rng.i64(0..30_000)),
+            17 if replicas.len() < 3 => {
+                replicas.push(replicas.len() as i32 + 1);
+                rig.reassign(replicas);
+            }
+            17..=20 => rig.run(rng.i64(0..12_000)),
+            _ => (0..rng.u32(1..12)).for_each(|_| writer.write(rig, rng)),
+        }
+        copies.check(rig, writer.offsets())
+    }
+
+    fn finish(&mut self) -> Result<(), String> {
+        let History { rig, rng, writer, copies, replicas } = self;
+        rig.start_all();
+        rig.cluster.store.set_fault(FaultMode::None);
+        rig.run(10_000);
+        if !rig.until(HEALING_MS, |rig| rig.leader(TOPIC).is_some()) {
+            return Err("the partition has no leader".to_owned());
+        }
+        writer.delete_records(rig, copies.lost_end().max(writer.offsets().start));
+        rig.set("local.retention.bytes", "1");
+        rig.set("local.retention.ms", "5000");
+        writer.finish(rig, rng, HEALING_MS)?;
+        let is_offloaded = |rig: &Rig, id: i32| {
+            segment_files(rig, id).iter().all(|path| rig.disk(id).read(path).is_ok_and(|bytes| bytes.is_empty()))
+        };
+        if !rig.until(HEALING_MS, |rig| rig.is_healthy() && replicas.iter().all(|id| is_offloaded(rig, *id))) {
+            return Err("the partition does not heal, or a replica keeps its segments".to_owned());
+        }
+        copies.check(rig, writer.offsets())?;
+        for id in replicas {
+            if !(0..40).any(|_| rig.make_leader(TOPIC, *id)) {
+                return Err(format!("broker {id} cannot lead"));
+            }
+            writer.check(rig, *id).map_err(|problem| format!("on broker {id}, {problem}"))?;
+        }
+        Ok(())
+    }
+}
