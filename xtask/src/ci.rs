@@ -59,14 +59,7 @@ fn computing() -> Vec<Stage> {
         }),
         // It uses one core for minutes, so the other core would idle if it came last.
         Stage::new("request work", request_work::stage),
-        Stage::new("durability", |root| {
-            simulate(root, &["--damage-matrix", "--one-in", "6"])?;
-            simulate(root, &["--damage-pairs", "--one-in", "20"])?;
-            simulate(root, &["--crash-points"])?;
-            simulate(root, &["--unclean", "300"])?;
-            simulate(root, &["--tiered-damage", "150"])?;
-            simulate(root, &["--histories", "500"])
-        }),
+        Stage::new("durability", durability),
         Stage::new("quorum faults", |root| {
             // The sample below can miss the examples of the limits, and the cases that once failed.
             for case in [
@@ -98,6 +91,17 @@ fn computing() -> Vec<Stage> {
         // Checkers that notice nothing would pass every seed.
         Stage::new("planted faults", |root| simulate(root, &["--mutations"])),
     ]
+}
+
+fn durability(root: &Path) -> Result<(), String> {
+    simulate(root, &["--damage-matrix", "--one-in", "6"])?;
+    simulate(root, &["--damage-pairs", "--one-in", "20"])?;
+    simulate(root, &["--crash-points"])?;
+    simulate(root, &["--unclean", "300"])?;
+    simulate(root, &["--tiered-damage", "150"])?;
+    // A replica without its snapshots copies the marker of an aborted transaction.
+    simulate(root, &["--tiered-damage", "638", "--case", "tiered 638:"])?;
+    simulate(root, &["--histories", "500"])
 }
 
 fn simulate(root: &Path, args: &[&str]) -> Result<(), String> {

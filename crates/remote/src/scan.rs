@@ -11,7 +11,7 @@ use protocol::records::{Batch, BatchChecksum, BatchHeader, HEADER_LEN};
 use protocol::{LeaderEpoch, Offset};
 
 use crate::indexes::epoch_at;
-use crate::{RemoteSegment, StoreError};
+use crate::{ErrorKind, RemoteSegment, StoreError};
 
 /// The next header has to confirm a greater length before the batch is fetched and copied.
 const UNCONFIRMED_BYTES_MAX: usize = 8 << 20;
@@ -97,6 +97,34 @@ impl<'a> Scanner<'a> {
 
     /// Moves to the first batch that ends after `offset`, and returns its header.
     pub fn skip_to(&mut self, offset: Offset) -> Result<Option<BatchHeader>, StoreError> {
+        loop {
+            match self.skip_intact_to(offset) {
+                Err(error) if error.kind == ErrorKind::Damaged && self.pass_damage(offset)? => {}
+                result => return result,
+            }
+        }
+    }
+
+    /// Looks for the next intact batch, and returns whether the damage before it lies below `offset`.
+    fn pass_damage(&mut self, offset: Offset) -> Result<bool, StoreError> {
+        let (damaged, size) = (self.here, u64::from(self.segment.size));
+        let end = if damaged.offset < offset { size.min(damaged.at + UNCONFIRMED_BYTES_MAX as u64) } else { 0 };
+        for at in damaged.at + 1..end {
+            self.here.at = at;
+            let is_later = |header: &BatchHeader| (damaged.offset + 1..self.segment.end).contains(&header.base_offset);
+            let Some(header) = self.header_at(at)?.filter(is_later) else { continue };
+            // A record's value can look like a batch, but hardly one that the next header continues.
+            if self.check_epoch(&header).is_ok()
+                && (at + header.size() as u64 == size || self.is_continued(at, &header)?)
+            {
+                self.here.offset = header.base_offset;
+                return Ok(header.base_offset <= offset);
+            }
+        }
+        Ok(false)
+    }
+
+    fn skip_intact_to(&mut self, offset: Offset) -> Result<Option<BatchHeader>, StoreError> {
         while let Some(header) = self.peek()? {
             if header.last_offset() >= offset {
                 return Ok(Some(header));

@@ -31,6 +31,7 @@ pub(crate) fn verify(
     objects: &SegmentObjects,
     segment: &RemoteSegment,
     depth: Depth,
+    each: &mut dyn FnMut(&BatchHeader),
 ) -> Result<(), StoreError> {
     let [snapshot, epochs, txns] = match depth {
         Depth::Objects => objects.indexes(store, [Index::Snapshot, Index::Epochs, Index::Transactions])?,
@@ -47,7 +48,10 @@ pub(crate) fn verify(
         (Depth::Objects, Some(last)) => StoredBlocks { store, objects, wanted_bytes: 1 }.block_at(last).map(drop),
         (Depth::Batches, _) => {
             let mut check = AbortCheck { listed: &listed, producers: BTreeMap::new(), has_mismatch: false };
-            scan_stored(store, objects, segment, &mut |header, bytes| check.add(header, bytes))?;
+            scan_stored(store, objects, segment, &mut |header, bytes| {
+                each(header);
+                check.add(header, bytes);
+            })?;
             match check.has_mismatch || check.listed.iter().any(|txn| txn.last_offset < segment.end) {
                 true => Err(about(StoreError::damaged("the aborted transactions do not match the markers"))),
                 false => Ok(()),

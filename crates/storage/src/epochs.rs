@@ -35,17 +35,29 @@ pub struct LeaderEpochs {
     entries: Vec<EpochEntry>,
     /// The file was replaced since the last flush.
     is_dirty: bool,
+    /// The file had no entries when the log was opened.
+    was_empty: bool,
 }
 
 impl LeaderEpochs {
     /// A missing or damaged file gives no entries, and recovery reads them from the batches.
     pub fn open(disk: DiskRef, dir: &Path) -> LeaderEpochs {
-        let mut epochs =
-            LeaderEpochs { disk, path: dir.join(FILE).as_path().into(), entries: Vec::new(), is_dirty: false };
+        let mut epochs = LeaderEpochs {
+            disk,
+            path: dir.join(FILE).as_path().into(),
+            entries: Vec::new(),
+            is_dirty: false,
+            was_empty: false,
+        };
         if let Err(error) = epochs.load() {
             tracing::warn!(%error, "the leader epochs cannot be read and are rebuilt from the batches");
         }
-        epochs
+        LeaderEpochs { was_empty: epochs.entries.is_empty(), ..epochs }
+    }
+
+    /// Whether the entries may come from the batches alone, and so lack the epochs of a hole.
+    pub fn may_be_rebuilt(&self) -> bool {
+        self.was_empty
     }
 
     fn load(&mut self) -> io::Result<()> {

@@ -8,8 +8,8 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use protocol::Offset;
 use protocol::records::{BatchHeader, ControlRecordType};
+use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::{DiskRef, FileRef, OpenMode};
 use crate::epochs::LeaderEpochs;
@@ -60,8 +60,7 @@ pub struct SegmentExport {
     /// This stands in for the timestamp of records that have none.
     pub(crate) modified_ms: i64,
     pub(crate) may_have_gaps: bool,
-    /// This is set for a log that may have been compacted; see [`later_aborts`].
-    pub(crate) later_markers: Option<LocalMarkers>,
+    pub(crate) later_markers: LocalMarkers,
 }
 
 #[derive(Default)]
@@ -139,9 +138,12 @@ impl SegmentExport {
             aborts.extend(aborted.iter().filter(|txn| txn.first_offset < txn.last_offset).flat_map(AbortedTxn::encode));
         })?;
         indexes.add_latest(base);
-        if let Some(markers) = &self.later_markers {
-            aborts.extend(later_aborts(markers, &mut producers)?.iter().flat_map(AbortedTxn::encode));
-        }
+        // The skipped damage may have had a marker, or a producer's last batch.
+        let stored = || ProducerStates::read_snapshot(&*self.disk, &self.dir, offsets.end);
+        let mut producers = (position > 0).then(stored).flatten().unwrap_or(producers);
+        aborts.extend(
+            later_aborts(&self.later_markers, &mut producers, self.may_have_gaps)?.iter().flat_map(AbortedTxn::encode),
+        );
         producers.end_offset = offsets.end;
         Ok(ExportedSegment {
             file,
@@ -174,6 +176,7 @@ impl SegmentExport {
         let follows = |end: Offset, next: Offset| next == end || (next > end && self.may_have_gaps);
         let mut scanner = Scanner::new(file.clone(), u64::from(size));
         let (position, mut end) = self.intact_start(&mut scanner, offsets.start)?;
+        self.replay_skipped(&mut scanner, position, producers)?;
         let mut at = position;
         while at < size {
             let header = scanner.header_at(u64::from(at))?.ok_or_else(|| damaged(end))?;
@@ -183,10 +186,7 @@ impl SegmentExport {
             if !fits || !scanner.has_valid_checksum(u64::from(at), &header)? {
                 return Err(damaged(end));
             }
-            let marker = match header.is_control() {
-                true => Log::marker_of(scanner.bytes_at(u64::from(at), header.size())?),
-                false => None,
-            };
+            let marker = marker_at(&mut scanner, u64::from(at), &header)?;
             if let Some(remote) = inherited.take_if(|remote| header.next_offset() > remote.end_offset) {
                 producers.adopt_open_transactions(remote);
             }
@@ -202,36 +202,70 @@ impl SegmentExport {
     /// Returns the position and the offset behind the last damage or gap below the local start, where no repair reaches.
     fn intact_start(&self, scanner: &mut Scanner, base: Offset) -> io::Result<(u32, Offset)> {
         let (mut start, mut at, mut end) = ((0, base), 0, base);
-        while end < self.local_start
-            && let Some((found, header)) = scanner.next_intact(at)?
-            && header.base_offset <= self.local_start
+        let mut from = 0;
+        while end <= self.local_start
+            && base < self.local_start
+            && let Some((found, header)) = scanner.next_intact(from)?
         {
+            from = found + header.size() as u64;
+            if !self.may_precede_start(&header) {
+                continue;
+            }
             if found != at || header.base_offset < end || (header.base_offset > end && !self.may_have_gaps) {
                 start = (found as u32, header.base_offset);
             }
-            (at, end) = (found + header.size() as u64, header.next_offset());
+            (at, end) = (from, header.next_offset());
         }
         Ok(start)
     }
+
+    /// No checksum covers a batch's offset or its leader epoch.
+    fn may_precede_start(&self, header: &BatchHeader) -> bool {
+        let listed = self.epochs.iter().rfind(|entry| entry.start_offset <= self.local_start);
+        let epochs = LeaderEpoch::NONE..=listed.map_or(LeaderEpoch::NONE, |entry| entry.epoch);
+        (Offset::ZERO..=self.local_start).contains(&header.base_offset)
+            && epochs.contains(&header.partition_leader_epoch)
+    }
+
+    fn replay_skipped(&self, scanner: &mut Scanner, position: u32, producers: &mut ProducerStates) -> io::Result<()> {
+        let mut from = 0;
+        while from < u64::from(position)
+            && let Some((at, header)) = scanner.next_intact(from)?.filter(|(at, _)| *at < u64::from(position))
+        {
+            if self.may_precede_start(&header) {
+                producers.update(&header, marker_at(scanner, at, &header)?);
+            }
+            from = at + header.size() as u64;
+        }
+        Ok(())
+    }
+}
+
+fn marker_at(scanner: &mut Scanner, at: u64, header: &BatchHeader) -> io::Result<Option<(ControlRecordType, i32)>> {
+    Ok(if header.is_control() { Log::marker_of(scanner.bytes_at(at, header.size())?) } else { None })
 }
 
 /// Settles the transactions that are open at a segment's end, and returns those that a later segment aborts. The cleaner may have removed
 /// one, with its marker, that an old snapshot still lists.
-// DIFFERS: Kafka lists an aborted transaction only with its marker. If another replica copies that segment, its cleaner may have removed
-// the marker, and `read_committed` consumers get the records. Here a compacted log's copy lists each aborted transaction that it has.
-fn later_aborts(markers: &LocalMarkers, producers: &mut ProducerStates) -> io::Result<Vec<AbortedTxn>> {
+// DIFFERS: Kafka lists an aborted transaction only with its marker. The replica that copies that segment may have cleaned the marker away or
+// lost its snapshots, and `read_committed` consumers then get the records. Here a copy lists each aborted transaction that it has.
+fn later_aborts(
+    markers: &LocalMarkers,
+    producers: &mut ProducerStates,
+    is_cleaned: bool,
+) -> io::Result<Vec<AbortedTxn>> {
     let open: BTreeMap<i64, Offset> = producers.open_transactions().map(|(first, id, _)| (id, first)).collect();
     // Kafka's search for aborted transactions ends at an entry whose last stable offset lies behind the fetch.
-    let last_stable_offset = open.values().min().copied().unwrap_or_default();
+    let Some(last_stable_offset) = open.values().min().copied() else { return Ok(Vec::new()) };
     let mut aborts = Vec::new();
     for (producer_id, marker) in markers.next_markers(open.keys().copied().collect())? {
         match marker {
-            None => _ = producers.end_without_marker(producer_id, |_| true),
+            None if is_cleaned => _ = producers.end_without_marker(producer_id, |_| true),
             Some(marker) if marker.is_abort => {
                 let (first_offset, last_offset) = (open[&producer_id], marker.offset);
                 aborts.push(AbortedTxn { producer_id, first_offset, last_offset, last_stable_offset });
             }
-            Some(_) => {}
+            _ => {}
         }
     }
     aborts.sort_by_key(|txn| txn.last_offset);

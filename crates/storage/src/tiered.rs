@@ -18,7 +18,8 @@ use crate::disposal::{Deletion, SideFiles};
 use crate::quarantine::Reason;
 use crate::segment::{base_of, file_name};
 use crate::{
-    AbortedTxn, EpochEntry, LeaderStart, LoadedRecords, Log, LogConfig, ProducerStates, SegmentExport, StorageError,
+    AbortedTxn, EpochEntry, LeaderStart, LoadedRecords, LocalBatches, Log, LogConfig, ProducerStates, SegmentExport,
+    StorageError,
 };
 
 /// This empty file says that the log is tiered, even if a restore of the metadata has lost that setting. Apache Kafka ignores it.
@@ -208,7 +209,6 @@ impl Log {
             self.segments.get(&base).filter(|_| base < self.first_unsealed() && self.stale_offsets().is_none())?;
         let (end, epochs) = (self.segment_end(base), self.epochs.entries());
         let segments = self.segments.range(..=base).map(|(of, segment)| (*of..self.segment_end(*of), segment.size));
-        let may_have_gaps = self.may_be_compacted() || self.has_copied_gap;
         Some(Box::new(SegmentExport {
             disk: self.disk.clone(),
             dir: self.dir.clone(),
@@ -217,9 +217,16 @@ impl Log {
             epochs: epochs[..epochs.partition_point(|entry| entry.start_offset < end)].to_vec(),
             index_interval_bytes: self.config.index_interval_bytes,
             modified_ms: segment.modified_ms,
-            may_have_gaps,
-            later_markers: may_have_gaps.then(|| LocalMarkers::new(self.disk.clone(), self.abort_search(end), end)),
+            may_have_gaps: self.may_be_compacted(),
+            later_markers: LocalMarkers::new(self.disk.clone(), self.abort_search(end), end),
         }))
+    }
+
+    pub fn local_batches(&self, offsets: Range<Offset>) -> LocalBatches {
+        let bases = self.segments.range(self.base_of_segment(offsets.start)..).map(|(base, _)| *base);
+        let describe = |base: Offset| (base.max(self.log_start)..self.segment_end(base), self.segment_path(base));
+        let segments = bases.take_while(|base| *base < offsets.end).map(describe).collect();
+        LocalBatches { disk: self.disk.clone(), segments }
     }
 
     /// Replaces a missing snapshot with that of an export, because the next export and the start after an offload begin with it.

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use protocol::{Offset, PartitionKey};
-use remote::{Depth, ErrorKind, RemoteSegment, SegmentStore, StoreError};
-use storage::{EarlierTransactions, ExportedSegment, ProducerStates, RemoteState, SegmentExport, TimestampOffset};
+use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
+use storage::{
+    EarlierTransactions, ExportedSegment, LocalBatches, ProducerStates, RemoteState, SegmentExport, TimestampOffset,
+};
 
 use crate::read::{ReadError, RecordRead, RemoteRecords, TimeSearch};
 use crate::repair::{RepairAnswer, RepairRead};
@@ -15,7 +17,7 @@ pub enum Job {
     Export(Box<SegmentExport>, Vec<Arc<RemoteSegment>>),
     Upload(Arc<RemoteSegment>, Box<ExportedSegment>),
     /// Reads and checks all of a copy.
-    Verify(Arc<RemoteSegment>),
+    Verify(Arc<RemoteSegment>, LocalBatches),
     /// Succeeds if the store has any of these segments.
     Find(Vec<Arc<RemoteSegment>>),
     Delete(Vec<Arc<RemoteSegment>>),
@@ -30,7 +32,7 @@ pub enum Job {
     /// of them are in remote storage.
     Restore {
         segment: Arc<RemoteSegment>,
-        replaced: Option<Vec<Arc<RemoteSegment>>>,
+        replaced: Option<Vec<(Arc<RemoteSegment>, LocalBatches)>>,
     },
 }
 
@@ -63,7 +65,7 @@ impl Job {
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
-            Job::Verify(segment) => JobResult::Status(store.verify(&segment, Depth::Batches)),
+            Job::Verify(segment, local) => JobResult::Status(store.verify_against(&segment, &local)),
             Job::Find(segments) => JobResult::Status(store.find_any(&segments)),
             Job::Delete(segments) => JobResult::Status(delete(&segments)),
             Job::DeleteAll(segments, topic, key) => {
@@ -110,12 +112,12 @@ fn earlier_transactions(
 fn restore(
     store: &SegmentStore,
     segment: &RemoteSegment,
-    replaced: Option<&[Arc<RemoteSegment>]>,
+    replaced: Option<&[(Arc<RemoteSegment>, LocalBatches)]>,
 ) -> Result<RemoteState, ReadError> {
     let (epochs, snapshot) = store.end_state(segment).map_err(ReadError::of(segment))?;
     parse_snapshot(segment, &snapshot).map_err(ReadError::of(segment))?;
-    for copy in replaced.unwrap_or_default() {
-        store.verify(copy, Depth::Batches).map_err(ReadError::of(copy))?;
+    for (copy, local) in replaced.unwrap_or_default() {
+        store.verify_against(copy, local).map_err(ReadError::of(copy))?;
     }
     Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log: replaced.is_some(), leader_start: None })
 }

@@ -4,6 +4,7 @@
 //! `__remote_log_metadata`, changes of the log, and [`Job`]s that use the store. It knows no network.
 
 mod catalog;
+mod cleaned;
 mod coverage;
 mod job;
 mod next_copy;

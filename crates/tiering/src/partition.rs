@@ -13,9 +13,10 @@ use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::{ErrorKind, RemoteSegment, StoreError};
 use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState};
 
+use crate::cleaned::{Series, cleaned_end, oldest};
 use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
 use crate::job::is_loss;
-use crate::next_copy::{NextCopy, cleaned_end, oldest};
+use crate::next_copy::NextCopy;
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
@@ -135,6 +136,7 @@ pub struct TieredPartition {
     remote: RemoteLog,
     activity: Activity,
     troubles: Troubles,
+    series: Series,
     /// These segments were verified for the offload that is under way.
     verified: BTreeSet<Uuid>,
     /// This process has begun these copies and will not finish them.
@@ -187,6 +189,11 @@ impl TieredPartition {
         }
     }
 
+    /// Whether this follower is replacing a lost copy, and no damage in its own log prevents that.
+    pub fn is_replacing_copy(&self) -> bool {
+        self.replacing_since_ms.is_some() && self.troubles().all(|(_, trouble)| trouble.error.kind != ErrorKind::Source)
+    }
+
     /// Whether a broker without a duty can forget the partition.
     pub fn is_finished(&self) -> bool {
         matches!(self.activity, Activity::Idle) && self.failed_copies.is_empty() && self.written.is_empty()
@@ -205,6 +212,10 @@ impl TieredPartition {
             return Some(upload);
         }
         if matches!(self.activity, Activity::Idle) {
+            let is_deleted = |id| self.remote.catalog().state(id) != Some(CopyStarted);
+            if !matches!(duty, Duty::Replica(Replica { is_leader: true, .. })) || self.series.ids().any(is_deleted) {
+                self.abandon_series();
+            }
             // Another broker may have deleted a copy before its upload has written the objects.
             let state = |id: &Uuid| self.remote.catalog().state(*id);
             self.written.retain(|id, _| state(id) != Some(CopyFinished));
@@ -319,7 +330,7 @@ impl TieredPartition {
         let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
         let (verified_end, whole_end) =
             (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
-        let allowed = cleaned_end(log).unwrap_or(start + 1)..=whole_end;
+        let allowed = cleaned_end(log, local).unwrap_or(start + 1)..=whole_end;
         let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end);
         let ends = ends.filter(|end| allowed.contains(end));
         if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
@@ -343,7 +354,10 @@ impl TieredPartition {
             return Some(Step::Offload(extent.offsets.end.min(replica.high_watermark)));
         }
         self.activity = Activity::Verifying(id);
-        Some(Step::Run(Job::Verify(extent.segment.clone())))
+        Some(Step::Run(Job::Verify(
+            extent.segment.clone(),
+            log.local_batches(extent.segment.start..extent.segment.end),
+        )))
     }
 
     fn is_store_confirmed(&self) -> bool {
@@ -379,7 +393,7 @@ impl TieredPartition {
             !log.remote_head().is_empty()
                 || self.remote.coverage(log).from(log.log_start_offset()).iter().any(is_foreign)
         };
-        let may_give_up = !matches!(duty, Duty::Replica(replica) if is_needed(replica.log))
+        let may_give_up = !matches!(duty, Duty::Replica(replica) if !replica.is_leader || is_needed(replica.log))
             && self.troubles.has_lasted(Task::Find, cx.grace_ms, cx.now.mono_ms);
         match result {
             Err(error) if !(is_loss(&error) && may_give_up) => self.fail(Task::Find, error, cx),
@@ -409,6 +423,7 @@ impl TieredPartition {
         let is_replaced = |segment: &RemoteSegment| {
             coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end
                 && segment.copied_ms.saturating_add(cx.grace_ms) <= cx.now.wall_ms
+                && self.series.ids().all(|id| id != segment.id)
         };
         let abandoned =
             self.remote.catalog().segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
@@ -488,7 +503,11 @@ impl TieredPartition {
         cx: &mut Context<'_>,
     ) -> Option<Step> {
         let (log, now_ms) = (replica.log, cx.now.mono_ms);
-        let next = NextCopy::choose(replica, local, self.remote.catalog(), coverage, cx.broker, cx.now.wall_ms);
+        let series_position = self.series.position(log, local, coverage, cx.broker).filter(|_| replica.is_leader);
+        if series_position.is_none() {
+            self.abandon_series();
+        }
+        let next = NextCopy::choose(replica, local, self.remote.catalog(), coverage, series_position, cx.now.wall_ms);
         let since_ms = self.replacing_since_ms.take();
         let Some(NextCopy { segment: LocalSegment { offsets, size, is_sealed, .. }, position }) = next else {
             self.troubles.clear(Task::Copy);
@@ -544,6 +563,10 @@ impl TieredPartition {
         let earlier =
             earlier.take_while(|of| of.is_whole && of.offsets.end <= position && !log.remote_head().is_empty());
         Some(Step::Run(Job::Export(export, earlier.map(|extent| extent.segment.clone()).collect())))
+    }
+
+    fn abandon_series(&mut self) {
+        self.failed_copies.extend(std::mem::take(&mut self.series).ids());
     }
 
     fn begin_upload(&mut self, duty: &Duty<'_>) -> Option<Step> {
@@ -682,8 +705,9 @@ impl TieredPartition {
                 self.troubles.clear(Task::Copy);
                 self.verified.insert(segment.id);
                 self.has_found_segment = true;
-                return self
-                    .publish(vec![MetadataRecord::update(&RemoteSegment { custom, ..segment.clone() }, CopyFinished)]);
+                let finished = self.series.add(RemoteSegment { custom, ..segment.clone() });
+                let records: Vec<_> = finished.iter().map(|of| MetadataRecord::update(of, CopyFinished)).collect();
+                return if records.is_empty() { None } else { self.publish(records) };
             }
             Ok(_) => {}
             Err(error) => self.fail(Task::Copy, error, cx),

@@ -118,7 +118,7 @@ impl RecordRead {
             let later = &listed[listed.partition_point(|txn| txn.last_offset < at)..];
             for txn in later.iter().filter(|txn| (txn.last_offset < end || *is_whole) && txn.first_offset < offsets.end)
             {
-                // The copy of a compacted log lists a transaction in each segment that has a part of it.
+                // Zwirn lists a transaction in each segment that has a part of it.
                 if txn.last_offset < offsets.end || open.remove(&txn.producer_id).is_some() {
                     aborted.push(*txn);
                 }

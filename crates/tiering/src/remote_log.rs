@@ -146,6 +146,7 @@ impl RemoteLog {
         let (coverage, local) = (self.coverage(log), log.local_start()..log.end_offset());
         let extents = coverage.from(local.start).iter().filter(|_| !local.is_empty());
         let is_covered = coverage.reach(local.start, |extent| !extent.is_suspect) >= local.end;
-        Job::Restore { segment, replaced: is_covered.then(|| extents.map(|extent| extent.segment.clone()).collect()) }
+        let replaced = extents.map(|extent| (extent.segment.clone(), log.local_batches(extent.offsets.clone())));
+        Job::Restore { segment, replaced: is_covered.then(|| replaced.collect()) }
     }
 }

@@ -40,7 +40,9 @@ impl RepairRead {
         let is_listed = all.iter().any(|extent| extent.offsets.contains(&offset));
         if let Some(next) = epochs.iter().find(|entry| entry.start_offset > offset).filter(|_| !is_listed) {
             let found = epochs_below(catalog, next.start_offset, next.epoch);
-            if epoch_at(&found, offset) > epoch_at(epochs, offset) {
+            // An epoch that the log lacks altogether may belong to an abandoned history.
+            let epoch = epoch_at(&found, offset);
+            if epoch == Some(next.epoch) || (epoch > epoch_at(epochs, offset) && log.epochs().may_be_rebuilt()) {
                 all.extend(extents(&found, next.start_offset));
             }
         }

@@ -51,12 +51,12 @@ impl RunningJob {
             Job::Export(_, earlier) if earlier.is_empty() => return None,
             Job::Export(export, _) => (COPY, 1, export.size()),
             Job::Upload(segment, _) => (COPY, 1, segment.size),
-            Job::Verify(segment) => (VERIFY, 1, segment.size),
+            Job::Verify(segment, _) => (VERIFY, 1, segment.size),
             Job::Find(_) => (VERIFY, 1, 0),
             Job::Delete(segments) | Job::DeleteAll(segments, ..) => (DELETE, segments.len() as i64, 0),
             Job::Read(_) | Job::ReadAhead(..) | Job::Search(_) | Job::Repair(_) => (READ, 1, 0),
             Job::Restore { replaced, .. } => {
-                (RESTORE, 1, replaced.iter().flatten().map(|of| of.size).fold(0, u32::saturating_add))
+                (RESTORE, 1, replaced.iter().flatten().map(|(of, _)| of.size).fold(0, u32::saturating_add))
             }
         };
         Some(RunningJob {

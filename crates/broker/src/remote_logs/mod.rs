@@ -283,7 +283,10 @@ impl RemoteLogs {
             JobOf::Read(key, job) => self.reads.on_job_done((key, job), result, partitions, replicas, world, outcomes),
             JobOf::Repair(_, job) => self.repairs.on_job_done(job, result, replicas, world),
             _ if !replicas.is_published() => {}
-            JobOf::Restore(key) => self.restores.on_job_done(key, result, partitions, replicas, world),
+            JobOf::Restore(key) => {
+                self.restores.on_job_done(key, result, partitions, replicas, world);
+                self.steps.wake(key);
+            }
             JobOf::Step(key) => self.steps.on_job_done(
                 key,
                 result,

@@ -6,6 +6,7 @@ use metadata::config::{NodeConfig, TopicConfig};
 use protocol::PartitionKey;
 use protocol::time::Now;
 use protocol::wire::Uuid;
+use remote::{ErrorKind, StoreError};
 use replication::Partition;
 use storage::{Log, StorageError};
 use tiering::{Context, Duty, Job, JobResult, Limits, PlantedFaults, Policy, Replica, RetryPolicy, Step, Task};
@@ -307,6 +308,8 @@ impl Steps {
         match step {
             Step::Run(job) => {
                 if let Job::Upload(segment, _) = &job {
+                    let (topic, first_offset, last_offset) = (&segment.topic, segment.start.0, segment.end.0 - 1);
+                    tracing::info!(topic, partition = key.partition, first_offset, last_offset, id = %segment.id, "the broker uploads a segment");
                     self.quota.record(f64::from(segment.size), now.mono_ms);
                 }
                 parts.outcomes.push(Outcome::Run(JobOf::Step(key), job));
@@ -362,6 +365,14 @@ impl Steps {
         let entry = parts.partitions.get_mut(&key).expect("a partition stays while its job runs");
         let is_janitor = self.is_janitor(key, entry, parts.metadata, world);
         entry.has_deleted |= is_janitor;
+        // A replacement usually ends the trouble before the monitor's next sample.
+        if let JobResult::Status(Err(error @ StoreError { kind: ErrorKind::Damaged | ErrorKind::NotFound, .. })) =
+            &result
+            && entry.state.running_task() == Some(Task::Verify)
+            && entry.state.troubles().all(|(task, _)| task != Task::Verify)
+        {
+            tracing::warn!(topic = entry.topic, partition = key.partition, %error, "a remote copy is missing or damaged, and has to be replaced; check the store");
+        }
         let duty = duty(is_janitor, parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config)));
         for step in entry.state.on_job_done(result, &duty, &mut self.context(key, world)) {
             self.carry_out(key, step, parts, world);

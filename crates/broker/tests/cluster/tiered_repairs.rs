@@ -1,5 +1,7 @@
 //! Remote copies repair local segments, and local segments replace remote copies. `simulator --tiered-damage` mixes these faults.
 
+use remote::mem::FaultMode;
+
 use super::tiered::{SETTINGS, TIERED, numbers, tiered};
 use super::*;
 
@@ -32,7 +34,8 @@ fn a_rebuild_gives_up_only_the_batches_that_the_store_lacks_too() {
     let (mut cluster, topic) = with_local_copies(1);
     cluster.store.remove(&cluster.remote_log(12));
     cluster.store.remove(&cluster.remote_log(16));
-    cluster.store.flip_bits(&cluster.remote_log(20), 138, 1);
+    // This is the second batch's magic byte.
+    cluster.store.flip_bits(&cluster.remote_log(20), 86, 4);
     cluster.restart_changed(&[cluster.leader(topic)], |_, disk| {
         [16, 20].into_iter().for_each(|base| disk.remove_file(&segment(base)).expect("it exists"))
     });
@@ -90,14 +93,43 @@ fn a_follower_replaces_a_copy_that_is_damaged_after_the_leader_has_offloaded() {
 }
 
 #[test]
-fn damage_below_the_log_start_does_not_stop_the_copies() {
-    let (mut cluster, topic) = tiered(1, &[]);
+fn a_restored_segment_replaces_a_copy_with_placeholders() {
+    let (mut cluster, topic) = with_local_copies(1);
     let leader = cluster.leader(topic);
-    cluster.members[&leader].disk.flip_bits(&segment(12), 68, 1);
-    assert_eq!(cluster.delete_records(leader, "t", 13), (ErrorCode::None, 13));
-    cluster.write_numbers(topic, 14..22);
-    cluster.await_local_start(topic, 20);
-    assert_eq!(cluster.consume(topic, 0), numbers(13..22));
+    cluster.store.set_fault(FaultMode::Full);
+    cluster.write_numbers(topic, 30..38);
+    cluster.run(6_000);
+    let backup = cluster.members[&leader].disk.read(&segment(28)).expect("it exists");
+    cluster.restart_changed(&[leader], |_, disk| disk.remove_file(&segment(28)).expect("it exists"));
+    cluster.store.set_fault(FaultMode::None);
+    cluster.run_until("the placeholders are copied", |cluster| cluster.remote_segments().contains(&32));
+    cluster.restart_changed(&[leader], |_, disk| disk.put(segment(28), &backup));
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 36);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..38));
+}
+
+/// The damaged batch is the marker of a transaction that begins in the previous segment.
+#[test]
+fn damage_below_the_log_start_neither_stops_the_copies_nor_reopens_a_transaction() {
+    let (epoch, content) = (15, 68);
+    for position in [epoch, content] {
+        let (mut cluster, topic) = tiered(1, &[]);
+        let (leader, mut producer) = (cluster.leader(topic), cluster.init("p", 600_000));
+        cluster.write_numbers(topic, 14..15);
+        cluster.write("p", &mut producer, topic, "x");
+        assert_eq!(cluster.end("p", &mut producer, true), ErrorCode::None);
+        cluster.await_local_start(topic, 16);
+        cluster.write_numbers(topic, 17..18);
+        cluster.members[&leader].disk.flip_bits(&segment(16), position, 1);
+        assert_eq!(cluster.delete_records(leader, "t", 17), (ErrorCode::None, 17));
+        cluster.write_numbers(topic, 18..22);
+        cluster.await_local_start(topic, 20);
+        cluster.reassign_tiered(leader, vec![leader % 3 + 1]);
+        cluster.run(5_000);
+        assert_ne!(cluster.leader(topic), leader);
+        assert_eq!(cluster.consume(topic, 1), numbers(17..22));
+    }
 }
 
 /// One replica has missed the compaction and copies the key's value. The other has dropped both the value and its tombstone.

@@ -62,6 +62,16 @@ impl Copies {
         }
     }
 
+    pub fn remove_replica(&mut self, rig: &Rig, id: i32, offsets: Range<i64>) {
+        let (disk, Some(dir)) = (rig.disk(id), rig.partition_dir(id, TOPIC)) else { return };
+        let paths = disk.paths().into_iter().filter(|path| path.starts_with(&dir));
+        let files: Vec<_> = paths.filter_map(|path| Some((disk.read(&path).ok()?, path))).collect();
+        disk.remove_dir_all(&dir).expect("it exists");
+        if !self.accept(rig, offsets) {
+            files.iter().for_each(|(bytes, path)| disk.put(path, bytes));
+        }
+    }
+
     pub fn damage_store(&mut self, rig: &Rig, offsets: Range<i64>, rng: &mut fastrand::Rng) {
         let store = &rig.cluster.store;
         // A store without any object counts as the wrong one.
@@ -76,6 +86,17 @@ impl Copies {
             store.insert(&key, bytes);
         }
     }
+}
+
+/// Removes one kind of a stopped broker's side files, and returns their suffix.
+pub fn remove_side_files(rig: &Rig, id: i32, rng: &mut fastrand::Rng) -> &'static str {
+    let kinds =
+        ["epoch-checkpoint", "offset-checkpoint", ".snapshot", "index", "zwirn-tiered", "zwirn-requested-start"];
+    let (disk, suffix) = (rig.disk(id), kinds[rng.usize(..kinds.len())]);
+    tracing::info!(id, suffix, "side files are lost");
+    let is_chosen = |path: &PathBuf| path.to_str().is_some_and(|path| path.ends_with(suffix) && !path.contains("/__"));
+    disk.paths().into_iter().filter(is_chosen).for_each(|path| disk.remove_file(&path).expect("it is listed"));
+    suffix
 }
 
 /// The store is empty and read-only for a while, like the directory below a lost mount.

@@ -52,7 +52,7 @@ pub fn run(seed: u64) -> Result<(), String> {
 impl History {
     fn step(&mut self, step: usize) -> Result<(), String> {
         let History { rig, rng, writer, copies, replicas } = self;
-        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..28));
+        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..33));
         tracing::info!(step, action, id, "next step");
         match action {
             0 => rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0),
@@ -80,6 +80,23 @@ impl History {
                 rig.reassign(replicas);
             }
             17..=20 => rig.run(rng.i64(0..12_000)),
+            21 | 22 => {
+                rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0);
+                if copies::remove_side_files(rig, id, rng) == ".snapshot" {
+                    writer.excuse_retries();
+                }
+                rig.start(id);
+            }
+            23 if replicas.len() > 1 && rig.is_healthy() => {
+                rig.stop(id, Stop::Clean, 0);
+                copies.remove_replica(rig, id, writer.offsets());
+                rig.start(id);
+            }
+            24 => {
+                rig.stop(id, Stop::Kill, 0);
+                (0..rng.u32(5..30)).for_each(|_| writer.write(rig, rng));
+                rig.run(rng.i64(0..4_000));
+            }
             _ => (0..rng.u32(1..12)).for_each(|_| writer.write(rig, rng)),
         }
         copies.check(rig, writer.offsets())

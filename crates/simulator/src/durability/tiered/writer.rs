@@ -43,6 +43,11 @@ impl Writer {
         self.offsets.clone()
     }
 
+    /// A replica without its snapshots forgets the producers that have no local batch.
+    pub fn excuse_retries(&mut self) {
+        self.last_batches.clear();
+    }
+
     pub fn delete_records(&mut self, rig: &mut Rig, offset: i64) {
         // The damage that may follow a failed deletion could take a part of a transaction.
         if let Some(leader) = rig.leader(TOPIC) {
