@@ -81,6 +81,7 @@ fn seed(compress: bool, value_bytes: usize) -> Vec<u8> {
         position: 0,
         size,
         max_timestamp: 3,
+        has_placeholders: false,
         offset_index,
         time_index,
         snapshot: storage::ProducerStates::default().snapshot("".as_ref()).1,

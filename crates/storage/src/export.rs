@@ -14,6 +14,7 @@ use protocol::{LeaderEpoch, Offset};
 use crate::disk::{DiskRef, FileRef, OpenMode};
 use crate::epochs::LeaderEpochs;
 use crate::index::{IndexEntry, Position, Stamp};
+use crate::placeholder::is_placeholder;
 use crate::scan::Scanner;
 use crate::scrub::has_listed_epoch;
 use crate::segment::file_name;
@@ -29,6 +30,7 @@ pub struct ExportedSegment {
     pub position: u32,
     pub size: u32,
     pub max_timestamp: i64,
+    pub has_placeholders: bool,
     pub offset_index: Vec<u8>,
     pub time_index: Vec<u8>,
     /// The producer snapshot at the segment's end.
@@ -132,8 +134,10 @@ impl SegmentExport {
         listed.extend(remote.iter().flat_map(|remote| &remote.aborted));
         listed.sort_by_key(|entry| (entry.last_offset, entry.first_offset));
         let inherited = remote.as_ref().map(|remote| &remote.producers);
+        let mut has_placeholders = false;
         let (file, position) = self.scan(offsets, *size, &mut producers, inherited, |at, header, aborted| {
             indexes.add(base, at, header, self.index_interval_bytes);
+            has_placeholders |= is_placeholder(header);
             let aborted = aborted.map(|aborted| with_listed_start(aborted, &listed));
             aborts.extend(aborted.iter().filter(|txn| txn.first_offset < txn.last_offset).flat_map(AbortedTxn::encode));
         })?;
@@ -150,6 +154,7 @@ impl SegmentExport {
             position,
             size: *size - position,
             max_timestamp: indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp),
+            has_placeholders,
             offset_index: indexes.offsets,
             time_index: indexes.times,
             snapshot: producers.snapshot(&self.dir).1,

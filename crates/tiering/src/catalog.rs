@@ -10,14 +10,20 @@ use remote::RemoteSegment;
 use storage::EpochEntry;
 
 use crate::coverage::epoch_spans;
-use crate::record::{MetadataRecord, SegmentState};
+use crate::record::{MetadataRecord, SegmentState, UpdateFlags};
+
+struct Entry {
+    segment: Arc<RemoteSegment>,
+    state: SegmentState,
+    flags: UpdateFlags,
+    /// The catalog's version when the copy has finished.
+    finish_order: Option<u64>,
+}
 
 #[derive(Default)]
 pub struct Catalog {
-    segments: BTreeMap<Uuid, (Arc<RemoteSegment>, SegmentState)>,
-    /// The version at which each listed copy has finished.
-    finish_order: BTreeMap<Uuid, u64>,
-    /// For each epoch, the span of its records in finished segments that were deleted since.
+    segments: BTreeMap<Uuid, Entry>,
+    /// For each epoch, the span of its records in finished segments that the log start has passed.
     deleted_spans: BTreeMap<LeaderEpoch, Range<Offset>>,
     is_partition_deleted: bool,
     /// This changes with the set of finished segments.
@@ -28,25 +34,26 @@ impl Catalog {
     /// As in Kafka, a record that repeats a state or goes back to an earlier one has no effect.
     pub fn apply(&mut self, record: MetadataRecord) {
         use SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
-        let (id, custom, new) = match record {
+        let (id, custom, new, new_flags) = match record {
             MetadataRecord::CopyStarted(segment) => {
-                self.segments.entry(segment.id).or_insert((segment, CopyStarted));
+                let entry = Entry { segment, state: CopyStarted, flags: UpdateFlags::default(), finish_order: None };
+                self.segments.entry(entry.segment.id).or_insert(entry);
                 return;
             }
             MetadataRecord::PartitionDeleted { .. } => return self.is_partition_deleted = true,
-            MetadataRecord::Update { id, custom, state, .. } => (id, custom, state),
+            MetadataRecord::Update { id, custom, state, flags, .. } => (id, custom, state, flags),
         };
-        let Some((segment, state)) = self.segments.get_mut(&id) else { return };
+        let Some(Entry { segment, state, flags, finish_order }) = self.segments.get_mut(&id) else { return };
         match (*state, new) {
             (CopyStarted, CopyFinished) => {
                 Arc::make_mut(segment).custom = custom;
-                self.finish_order.insert(id, self.version);
+                (*flags, *finish_order) = (new_flags, Some(self.version));
                 // A restore of the cluster's metadata can bring a deleted topic back.
                 self.is_partition_deleted = false;
             }
             (CopyStarted, DeleteStarted) => return *state = new,
+            (CopyFinished, DeleteStarted) if new_flags.is_purge => flags.is_purge = true,
             (CopyFinished, DeleteStarted) => {
-                self.finish_order.remove(&id);
                 for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
                     let span = self.deleted_spans.entry(epoch).or_insert(offsets.clone());
                     *span = span.start.min(offsets.start)..span.end.max(offsets.end);
@@ -73,19 +80,30 @@ impl Catalog {
     }
 
     pub fn segments(&self, state: SegmentState) -> impl Iterator<Item = &Arc<RemoteSegment>> {
-        self.segments.values().filter(move |(_, of)| *of == state).map(|(segment, _)| segment)
+        self.segments.values().filter(move |entry| entry.state == state).map(|entry| &entry.segment)
     }
 
     pub fn topic(&self) -> Option<&str> {
-        self.segments.values().next().map(|(segment, _)| segment.topic.as_str())
+        self.segments.values().next().map(|entry| entry.segment.topic.as_str())
     }
 
     pub(crate) fn state(&self, id: Uuid) -> Option<SegmentState> {
-        self.segments.get(&id).map(|(_, state)| *state)
+        self.segments.get(&id).map(|entry| entry.state)
     }
 
     pub(crate) fn finish_order(&self, id: Uuid) -> Option<u64> {
-        self.finish_order.get(&id).copied()
+        self.segments.get(&id)?.finish_order
+    }
+
+    pub(crate) fn flags(&self, id: Uuid) -> UpdateFlags {
+        self.segments.get(&id).map(|entry| entry.flags).unwrap_or_default()
+    }
+
+    /// Whether `old` must not stand in for `new` where they overlap, because it could hide records or revive deleted keys.
+    pub fn supersedes(&self, new: Uuid, old: Uuid) -> bool {
+        let flags = self.flags(old);
+        self.finish_order(new) > self.finish_order(old)
+            && (flags.has_placeholders || flags.is_cleaned || self.flags(new).is_cleaned)
     }
 
     pub(crate) fn version(&self) -> u64 {

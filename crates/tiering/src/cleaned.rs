@@ -9,6 +9,7 @@ use remote::RemoteSegment;
 use storage::{LocalSegment, Log};
 
 use crate::coverage::{Coverage, Extent};
+use crate::{Catalog, MetadataRecord, SegmentState, UpdateFlags};
 
 /// The end of the local segments that a cleaner may have processed.
 // DIFFERS: In Kafka, a new leader of a once compacted log continues behind its predecessor's copies, which can revive deleted keys. Here
@@ -33,7 +34,7 @@ pub(crate) fn oldest<'a>(local: &'a [LocalSegment], count: usize, log: &Log) -> 
 pub(crate) struct Series {
     /// This is `None` unless the leader is copying a series.
     end: Option<Offset>,
-    uploaded: Vec<RemoteSegment>,
+    uploaded: Vec<(RemoteSegment, UpdateFlags)>,
 }
 
 impl Series {
@@ -42,27 +43,34 @@ impl Series {
         &mut self,
         log: &Log,
         local: &[LocalSegment],
+        catalog: &Catalog,
         coverage: &Coverage,
         broker: NodeId,
     ) -> Option<Offset> {
-        let start = log.local_start();
-        self.end = cleaned_end(log, local).filter(|end| {
-            let is_foreign = |extent: &Extent| extent.offsets.start < *end && extent.segment.broker != broker;
-            log.remote_head().is_empty()
-                && coverage.reach(start, Extent::is_sound) < *end
-                && coverage.from(start).iter().any(is_foreign)
+        let (start, copies) = (log.local_start(), coverage.from(log.local_start()));
+        // The broker's log may have been replaced or cleaned since it has made a copy.
+        let is_own = |copy: &RemoteSegment| {
+            let source = local.get(local.partition_point(|segment| segment.offsets.end < copy.end));
+            copy.broker == broker && source.is_some_and(|of| (of.offsets.end, of.size) == (copy.end, copy.size.into()))
+        };
+        let last_cleaned = copies.iter().rfind(|extent| catalog.flags(extent.segment.id).is_cleaned);
+        let own_end = cleaned_end(log, local).filter(|_| log.remote_head().is_empty());
+        self.end = own_end.max(last_cleaned.map(|extent| extent.offsets.end)).filter(|end| {
+            coverage.reach(start, Extent::is_sound) < *end
+                && copies.iter().any(|extent| extent.offsets.start < *end && !is_own(&extent.segment))
         });
-        self.end.map(|_| self.uploaded.last().map_or(start, |last| last.end.max(start)))
+        self.end.map(|_| self.uploaded.last().map_or(start, |(last, _)| last.end.max(start)))
     }
 
-    /// Returns the copies that finish now. Outside a series that is the new one.
-    pub fn add(&mut self, segment: RemoteSegment) -> Vec<RemoteSegment> {
+    /// Returns the records that finish the series, or a copy that belongs to none.
+    pub fn add(&mut self, segment: RemoteSegment, flags: UpdateFlags) -> Option<Vec<MetadataRecord>> {
         let is_complete = self.end.is_none_or(|end| segment.end >= end);
-        self.uploaded.push(segment);
-        if is_complete { std::mem::take(self).uploaded } else { Vec::new() }
+        self.uploaded.push((segment, flags));
+        let finish = |(segment, flags)| MetadataRecord::update(&segment, SegmentState::CopyFinished, flags);
+        is_complete.then(|| std::mem::take(self).uploaded.into_iter().map(finish).collect())
     }
 
     pub fn ids(&self) -> impl Iterator<Item = Uuid> {
-        self.uploaded.iter().map(|segment| segment.id)
+        self.uploaded.iter().map(|(segment, _)| segment.id)
     }
 }

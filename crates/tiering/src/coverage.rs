@@ -68,6 +68,13 @@ pub(crate) fn agreed_extent(segment: &Arc<RemoteSegment>, epochs: &[EpochEntry],
     (start < end).then_some(extent)
 }
 
+/// Those copies of one offset that no other supersedes.
+pub(crate) fn current_copies<'a>(copies: &'a [Extent], catalog: &Catalog) -> impl Iterator<Item = &'a Extent> {
+    copies
+        .iter()
+        .filter(|old| !copies.iter().any(|new| new.is_whole && catalog.supersedes(new.segment.id, old.segment.id)))
+}
+
 impl Coverage {
     // DIFFERS: Kafka looks an offset up in the segment with the greatest start, and finds nothing if that one ends earlier. Here any
     // segment that holds the offset serves it, and an intact one goes first.
@@ -86,11 +93,12 @@ impl Coverage {
             let rank = |Extent { segment, is_whole, .. }: &&Extent| {
                 (Reverse(suspects.get(&segment.id)), *is_whole, catalog.finish_order(segment.id))
             };
-            at = match (begun.iter().max_by_key(rank), next_start) {
+            at = match (current_copies(&begun, catalog).max_by_key(rank), next_start) {
                 (None, None) => return Coverage(chosen.into()),
                 (None, Some(next_start)) => next_start,
                 (Some(best), _) => {
-                    let handover = next_start.filter(|_| !best.is_sound()).unwrap_or(Offset::MAX);
+                    let is_final = best.is_sound() && !catalog.flags(best.segment.id).has_placeholders;
+                    let handover = next_start.filter(|_| !is_final).unwrap_or(Offset::MAX);
                     let offsets = at..best.offsets.end.min(handover);
                     chosen.push(Extent { offsets: offsets.clone(), ..best.clone() });
                     offsets.end

@@ -4,6 +4,7 @@
 //! finishes whatever a dead leader has begun.
 
 use std::collections::{BTreeMap, BTreeSet};
+use std::ops::Range;
 use std::sync::Arc;
 
 use faults::Fault;
@@ -11,7 +12,7 @@ use protocol::time::Now;
 use protocol::wire::Uuid;
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::{ErrorKind, RemoteSegment, StoreError};
-use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState};
+use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState, SegmentExport};
 
 use crate::cleaned::{Series, cleaned_end, oldest};
 use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
@@ -20,7 +21,7 @@ use crate::next_copy::NextCopy;
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
-use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble};
+use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble, UpdateFlags};
 
 /// The segments of one deletion.
 const DELETIONS_MAX: usize = 64;
@@ -123,7 +124,7 @@ enum Activity {
         source: Box<ExportedSegment>,
         is_published: bool,
     },
-    Uploading(Arc<RemoteSegment>),
+    Uploading(Arc<RemoteSegment>, UpdateFlags),
     Verifying(Uuid),
     Finding,
     Resuming(Arc<RemoteSegment>),
@@ -181,7 +182,7 @@ impl TieredPartition {
     /// The task whose worker is in use or reserved.
     pub fn running_task(&self) -> Option<Task> {
         match self.activity {
-            Activity::Exporting(_) | Activity::Announcing { .. } | Activity::Uploading(_) => Some(Task::Copy),
+            Activity::Exporting(_) | Activity::Announcing { .. } | Activity::Uploading(..) => Some(Task::Copy),
             Activity::Verifying(_) | Activity::Resuming(_) => Some(Task::Verify),
             Activity::Finding => Some(Task::Find),
             Activity::Deleting(_) => Some(Task::Delete),
@@ -211,19 +212,10 @@ impl TieredPartition {
         {
             return Some(upload);
         }
-        if matches!(self.activity, Activity::Idle) {
-            let is_deleted = |id| self.remote.catalog().state(id) != Some(CopyStarted);
-            if !matches!(duty, Duty::Replica(Replica { is_leader: true, .. })) || self.series.ids().any(is_deleted) {
-                self.abandon_series();
-            }
-            // Another broker may have deleted a copy before its upload has written the objects.
-            let state = |id: &Uuid| self.remote.catalog().state(*id);
-            self.written.retain(|id, _| state(id) != Some(CopyFinished));
-            self.failed_copies.extend(self.written.keys().filter(|id| state(id) != Some(CopyStarted)));
-            if let Some(unlisted) = self.written.values().find(|segment| state(&segment.id).is_none()) {
-                return self.publish(vec![MetadataRecord::CopyStarted(unlisted.clone())]);
-            }
-            self.failed_copies.retain(|id| state(id).is_some());
+        if matches!(self.activity, Activity::Idle)
+            && let Some(step) = self.review_own_copies(duty)
+        {
+            return Some(step);
         }
         let Duty::Replica(replica) = duty else {
             [Task::Copy, Task::Verify].into_iter().for_each(|task| self.troubles.clear(task));
@@ -232,6 +224,12 @@ impl TieredPartition {
         };
         if let Some(epoch) = replica.pending_epoch {
             return self.resume(replica.log, epoch, cx);
+        }
+        if replica.is_leader
+            && matches!(self.activity, Activity::Idle)
+            && let Some(records) = self.remote.undo_late_purge(replica.log)
+        {
+            return self.publish(records);
         }
         let (local, coverage) = (replica.log.local_segments(), self.remote.coverage(replica.log));
         let retention = Retention::new(replica.policy.total, cx.retention_now_ms, replica.log, &local, &coverage);
@@ -255,7 +253,7 @@ impl TieredPartition {
                     } else {
                         Vec::new()
                     };
-                    self.delete(unused, replica.is_leader && self.is_store_confirmed(), cx)
+                    self.delete(unused, duty, replica.is_leader && self.is_store_confirmed(), cx)
                 }
                 Task::Copy => self.copy(key, replica, &local, &coverage, cx),
             };
@@ -265,6 +263,23 @@ impl TieredPartition {
             }
         }
         wait
+    }
+
+    /// Finds the copies that this process will not finish.
+    fn review_own_copies(&mut self, duty: &Duty<'_>) -> Option<Step> {
+        let is_deleted = |id| self.remote.catalog().state(id) != Some(CopyStarted);
+        if !matches!(duty, Duty::Replica(Replica { is_leader: true, .. })) || self.series.ids().any(is_deleted) {
+            self.abandon_series();
+        }
+        // Another broker may have deleted a copy before its upload has written the objects.
+        let state = |id: &Uuid| self.remote.catalog().state(*id);
+        self.written.retain(|id, _| state(id) != Some(CopyFinished));
+        self.failed_copies.extend(self.written.keys().filter(|id| state(id) != Some(CopyStarted)));
+        if let Some(unlisted) = self.written.values().find(|segment| state(&segment.id).is_none()) {
+            return self.publish(vec![MetadataRecord::CopyStarted(unlisted.clone())]);
+        }
+        self.failed_copies.retain(|id| state(id).is_some());
+        None
     }
 
     // DIFFERS: A Kafka leader that has lost its log begins again at offset 0, and deletes the remote segments. Here it continues behind them.
@@ -302,7 +317,7 @@ impl TieredPartition {
             if replica.is_leader {
                 return Some(Step::MoveStart { offset: deleted_end.min(first.end), size: 0 });
             }
-            // A follower waits for its leader's start. The leader may still have the records, if a disabling has deleted their copies.
+            // A follower waits for its leader's start. The leader may still have the records, if Apache Kafka has purged their copies.
             self.deleted_since_ms = replica.has_heard_leader.then(|| deleted_since_ms.unwrap_or(cx.now.mono_ms));
             if cx.now.mono_ms - self.deleted_since_ms? < cx.leader_wait_ms {
                 return None;
@@ -440,7 +455,7 @@ impl TieredPartition {
         let is_purged = matches!(duty, Duty::Purge) && cx.may_delete;
         if !is_deleted && !is_purged {
             self.troubles.clear(Task::Find);
-            return self.delete(Vec::new(), false, cx);
+            return self.delete(Vec::new(), duty, false, cx);
         }
         let topic = self.remote.catalog().topic().map(str::to_owned);
         if let Some(topic) = topic.clone().filter(|_| is_deleted && !self.remote.catalog().is_partition_deleted()) {
@@ -457,7 +472,7 @@ impl TieredPartition {
             .chain(self.remote.catalog().segments(CopyStarted))
             .cloned()
             .collect();
-        Some(match (self.delete(all, true, cx)?, topic) {
+        Some(match (self.delete(all, duty, true, cx)?, topic) {
             (Step::Run(Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.remote.catalog().len() => {
                 Step::Run(Job::DeleteAll(last, topic, key))
             }
@@ -467,11 +482,19 @@ impl TieredPartition {
 
     /// Announces the deletion of these segments and of failed copies, and then deletes the objects. `is_in_charge` extends that to the
     /// deletions that other brokers have announced.
-    fn delete(&mut self, unused: Vec<Arc<RemoteSegment>>, is_in_charge: bool, cx: &Context<'_>) -> Option<Step> {
+    fn delete(
+        &mut self,
+        unused: Vec<Arc<RemoteSegment>>,
+        duty: &Duty<'_>,
+        is_in_charge: bool,
+        cx: &Context<'_>,
+    ) -> Option<Step> {
+        let flags = UpdateFlags { is_purge: matches!(duty, Duty::Purge), ..UpdateFlags::default() };
         let is_own = |segment: &&Arc<RemoteSegment>| self.failed_copies.contains(&segment.id);
         let doomed =
             self.remote.catalog().segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
-        let records: Vec<_> = doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted)).collect();
+        let records: Vec<_> =
+            doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted, flags)).collect();
         if !records.is_empty() {
             return self.publish(records);
         }
@@ -503,7 +526,8 @@ impl TieredPartition {
         cx: &mut Context<'_>,
     ) -> Option<Step> {
         let (log, now_ms) = (replica.log, cx.now.mono_ms);
-        let series_position = self.series.position(log, local, coverage, cx.broker).filter(|_| replica.is_leader);
+        let series_position =
+            self.series.position(log, local, self.remote.catalog(), coverage, cx.broker).filter(|_| replica.is_leader);
         if series_position.is_none() {
             self.abandon_series();
         }
@@ -527,19 +551,7 @@ impl TieredPartition {
         if is_paused || self.failed_copies.len() >= FAILED_COPIES_MAX || !self.is_store_confirmed() {
             return None;
         }
-        let is_damaged = log.damaged_offsets().any(|damaged| damaged.start < offsets.end);
-        let export = log.export(offsets.start).filter(|_| !is_damaged && log.epochs().epoch_at(position).is_some());
-        let Some(export) = export else {
-            let why = match log.epochs().epoch_at(position) {
-                Some(_) => "waits for a repair of the log",
-                None => {
-                    "has messages of format 0 or 1, which cannot be tiered; the copies resume once they have expired"
-                }
-            };
-            let message = format!("the segment at offset {} {why}", offsets.start);
-            self.fail(Task::Copy, StoreError::new(ErrorKind::Source, message), cx);
-            return None;
-        };
+        let export = export(log, offsets, position).map_err(|error| self.fail(Task::Copy, error, cx)).ok()?;
         if !cx.may_copy {
             return Some(Step::Wait(Task::Copy));
         }
@@ -575,7 +587,9 @@ impl TieredPartition {
             self.failed_copies.insert(segment.id);
             return None;
         }
-        self.activity = Activity::Uploading(segment.clone());
+        let is_cleaned = matches!(duty, Duty::Replica(Replica { log, .. }) if cleaned_end(log, &log.local_segments()) > Some(segment.start));
+        let flags = UpdateFlags { is_cleaned, has_placeholders: source.has_placeholders, is_purge: false };
+        self.activity = Activity::Uploading(segment.clone(), flags);
         Some(Step::Run(Job::Upload(segment, source)))
     }
 
@@ -616,9 +630,9 @@ impl TieredPartition {
             (Activity::Exporting(segment), JobResult::Export { result, lacks_snapshot }) => {
                 return self.on_exported(segment, result, lacks_snapshot, duty, cx);
             }
-            (Activity::Uploading(segment), JobResult::Upload(result)) => {
+            (Activity::Uploading(segment, flags), JobResult::Upload(result)) => {
                 self.written.insert(segment.id, segment.clone());
-                return self.on_uploaded(&segment, result, duty, cx).into_iter().collect();
+                return self.on_uploaded(&segment, flags, result, duty, cx).into_iter().collect();
             }
             (Activity::Verifying(id), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Verify);
@@ -645,7 +659,9 @@ impl TieredPartition {
             (Activity::Deleting(segments), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Delete);
                 segments.iter().for_each(|segment| drop(self.written.remove(&segment.id)));
-                let records = segments.iter().map(|segment| MetadataRecord::update(segment, DeleteFinished));
+                let records = segments
+                    .iter()
+                    .map(|segment| MetadataRecord::update(segment, DeleteFinished, UpdateFlags::default()));
                 return self.publish(records.collect()).into_iter().collect();
             }
             (Activity::Deleting(_), JobResult::Status(Err(error))) => self.fail(Task::Delete, error, cx),
@@ -685,6 +701,7 @@ impl TieredPartition {
     fn on_uploaded(
         &mut self,
         segment: &RemoteSegment,
+        flags: UpdateFlags,
         result: Result<Option<Vec<u8>>, StoreError>,
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
@@ -705,9 +722,8 @@ impl TieredPartition {
                 self.troubles.clear(Task::Copy);
                 self.verified.insert(segment.id);
                 self.has_found_segment = true;
-                let finished = self.series.add(RemoteSegment { custom, ..segment.clone() });
-                let records: Vec<_> = finished.iter().map(|of| MetadataRecord::update(of, CopyFinished)).collect();
-                return if records.is_empty() { None } else { self.publish(records) };
+                let records = self.series.add(RemoteSegment { custom, ..segment.clone() }, flags)?;
+                return self.publish(records);
             }
             Ok(_) => {}
             Err(error) => self.fail(Task::Copy, error, cx),
@@ -715,4 +731,15 @@ impl TieredPartition {
         self.failed_copies.insert(segment.id);
         None
     }
+}
+
+fn export(log: &Log, offsets: &Range<Offset>, position: Offset) -> Result<Box<SegmentExport>, StoreError> {
+    let refusal = |why| StoreError::new(ErrorKind::Source, format!("the segment at offset {} {why}", offsets.start));
+    if log.epochs().epoch_at(position).is_none() {
+        return Err(refusal(
+            "has messages of format 0 or 1, which cannot be tiered; the copies resume once they have expired",
+        ));
+    }
+    let is_damaged = log.damaged_offsets().any(|damaged| damaged.start < offsets.end);
+    log.export(offsets.start).filter(|_| !is_damaged).ok_or_else(|| refusal("waits for a repair of the log"))
 }

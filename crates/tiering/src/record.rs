@@ -8,7 +8,7 @@ use protocol::messages::{
     remote_log_segment_metadata_record as added, remote_log_segment_metadata_update_record as updated,
     remote_partition_delete_metadata_record as deleted,
 };
-use protocol::wire::{Reader, Uuid, Writer};
+use protocol::wire::{Reader, UnknownTags, Uuid, Writer};
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey, murmur2};
 use remote::RemoteSegment;
 use storage::EpochEntry;
@@ -17,6 +17,31 @@ pub const METADATA_TOPIC: &str = "__remote_log_metadata";
 const FRAME_VERSION: u32 = 1;
 /// `DELETE_PARTITION_MARKED`
 const PARTITION_MARKED: i8 = 0;
+const FLAGS_TAG: u32 = 0x5a57;
+
+/// The facts that Zwirn adds to an update, in a tagged field that Apache Kafka ignores.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub struct UpdateFlags {
+    /// The finished copy has offsets that its replica's cleaner may have processed.
+    pub is_cleaned: bool,
+    pub has_placeholders: bool,
+    /// The segment is deleted because its topic has left tiered storage, so the log start need not have passed it.
+    pub is_purge: bool,
+}
+
+impl UpdateFlags {
+    fn to_tags(self) -> UnknownTags {
+        match u8::from(self.is_cleaned) | u8::from(self.has_placeholders) << 1 | u8::from(self.is_purge) << 2 {
+            0 => UnknownTags::default(),
+            bits => UnknownTags::one(FLAGS_TAG, &[bits]),
+        }
+    }
+
+    fn from_tags(tags: &UnknownTags) -> UpdateFlags {
+        let bits = tags.get(FLAGS_TAG).and_then(<[u8]>::first).copied().unwrap_or(0);
+        UpdateFlags { is_cleaned: bits & 1 != 0, has_placeholders: bits & 2 != 0, is_purge: bits & 4 != 0 }
+    }
+}
 
 /// The values are those of Kafka's `RemoteLogSegmentState`.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -36,6 +61,7 @@ pub enum MetadataRecord {
         id: Uuid,
         custom: Option<Vec<u8>>,
         state: SegmentState,
+        flags: UpdateFlags,
     },
     /// The partition's topic was deleted, so all its objects may go.
     PartitionDeleted {
@@ -54,9 +80,9 @@ pub fn metadata_partition(key: PartitionKey, count: i32) -> i32 {
 }
 
 impl MetadataRecord {
-    pub(crate) fn update(segment: &RemoteSegment, state: SegmentState) -> MetadataRecord {
+    pub(crate) fn update(segment: &RemoteSegment, state: SegmentState, flags: UpdateFlags) -> MetadataRecord {
         let RemoteSegment { topic, key, id, custom, .. } = segment.clone();
-        MetadataRecord::Update { topic, key, id, custom, state }
+        MetadataRecord::Update { topic, key, id, custom, state, flags }
     }
 
     pub fn key(&self) -> PartitionKey {
@@ -71,7 +97,7 @@ impl MetadataRecord {
         let (id, partition) = (self.key().topic_id, self.key().partition);
         match self {
             MetadataRecord::CopyStarted(segment) => frame(&started_record(segment)),
-            MetadataRecord::Update { topic, id: segment, custom, state, .. } => {
+            MetadataRecord::Update { topic, id: segment, custom, state, flags, .. } => {
                 let topic_id_partition =
                     updated::TopicIdPartitionEntry { name: topic.into(), id, partition, ..Default::default() };
                 frame(&RemoteLogSegmentMetadataUpdateRecord {
@@ -84,7 +110,7 @@ impl MetadataRecord {
                     event_timestamp_ms: now_ms,
                     custom_metadata: custom.as_deref().map(Into::into),
                     remote_log_segment_state: *state as i8,
-                    ..Default::default()
+                    unknown_tags: flags.to_tags(),
                 })
             }
             MetadataRecord::PartitionDeleted { topic, .. } => frame(&RemotePartitionDeleteMetadataRecord {
@@ -116,7 +142,8 @@ impl MetadataRecord {
                 let states = [SegmentState::CopyFinished, SegmentState::DeleteStarted, SegmentState::DeleteFinished];
                 let state = states.into_iter().find(|state| *state as i8 == record.remote_log_segment_state)?;
                 let (key, custom) = (PartitionKey::new(of.id, of.partition), record.custom_metadata.map(Into::into));
-                Some(MetadataRecord::Update { topic: of.name.into_owned(), key, id, custom, state })
+                let flags = UpdateFlags::from_tags(&record.unknown_tags);
+                Some(MetadataRecord::Update { topic: of.name.into_owned(), key, id, custom, state, flags })
             }
             RemotePartitionDeleteMetadataRecord::TYPE => {
                 let of = decode_all::<RemotePartitionDeleteMetadataRecord<'_>>(body, version).ok()?.topic_id_partition;

@@ -8,10 +8,10 @@ use protocol::{LeaderEpoch, Offset};
 use remote::RemoteSegment;
 use storage::{EpochEntry, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
-use crate::coverage::{Coverage, Extent, Suspects, epoch_at, epochs_below};
+use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at, epochs_below};
 use crate::read::{RecordRead, TimeSearch};
-use crate::record::SegmentState::CopyFinished;
-use crate::{Catalog, Job, MetadataRecord, ReadError};
+use crate::record::SegmentState::{CopyFinished, DeleteFinished, DeleteStarted};
+use crate::{Catalog, Job, MetadataRecord, ReadError, UpdateFlags};
 
 /// A coverage and the inputs for which it holds.
 #[derive(Default)]
@@ -65,6 +65,24 @@ impl RemoteLog {
     /// Whether the log has records whose remote copy was found missing or damaged.
     pub fn has_lost_copy(&mut self, log: &Log) -> bool {
         !self.suspects.is_empty() && self.coverage(log).from(log.local_start()).iter().any(|extent| extent.is_suspect)
+    }
+
+    /// The write of a purge can arrive after the topic is tiered again and the log has offloaded the records. Returns the records that list
+    /// such a segment again.
+    pub(crate) fn undo_late_purge(&mut self, log: &Log) -> Option<Vec<MetadataRecord>> {
+        let coverage = self.coverage(log);
+        let is_needed = |Extent { offsets, .. }: Extent| {
+            let mut absent = log.damaged_offsets().chain([log.remote_head()]);
+            absent.any(|of| !coverage.gaps(of.start.max(offsets.start)..of.end.min(offsets.end)).is_empty())
+        };
+        let purged = self.catalog.segments(DeleteStarted).filter(|segment| self.catalog.flags(segment.id).is_purge);
+        let needed =
+            purged.filter(|of| agreed_extent(of, log.epochs().entries(), log.end_offset()).is_some_and(is_needed));
+        let segment = needed.max_by_key(|segment| self.catalog.finish_order(segment.id))?;
+        let flags = UpdateFlags { is_purge: false, ..self.catalog.flags(segment.id) };
+        let [deleted, finished] =
+            [DeleteFinished, CopyFinished].map(|state| MetadataRecord::update(segment, state, flags));
+        Some(vec![deleted, MetadataRecord::CopyStarted(segment.clone()), finished])
     }
 
     pub(crate) fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {

@@ -7,7 +7,7 @@ use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::rebuild::SourceReport;
 use storage::{EpochEntry, Log};
 
-use crate::coverage::{Extent, agreed_extent, epoch_at, epochs_below};
+use crate::coverage::{Extent, agreed_extent, current_copies, epoch_at, epochs_below};
 use crate::job::is_loss;
 use crate::{Catalog, SegmentState};
 
@@ -61,7 +61,7 @@ impl RepairRead {
         let sample = sample.into_iter().flatten().map(|extent| extent.segment.clone()).collect();
         all.retain(|extent| extent.offsets.contains(&offset));
         all.sort_by_key(|extent| std::cmp::Reverse(catalog.finish_order(extent.segment.id)));
-        RepairRead { offset, bytes_max, copies: all, sample, report }
+        RepairRead { offset, bytes_max, copies: current_copies(&all, catalog).cloned().collect(), sample, report }
     }
 
     /// Returns the answer if it does not need the store.

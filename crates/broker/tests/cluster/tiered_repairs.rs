@@ -18,6 +18,19 @@ fn segment(base: i64) -> std::path::PathBuf {
     format!("/data/t-0/{base:020}.log").into()
 }
 
+fn with_empty_store(cluster: &mut Cluster, action: impl FnOnce(&mut Cluster)) {
+    let objects: Vec<_> = cluster.store.keys().into_iter().map(|key| (cluster.store.remove(&key), key)).collect();
+    action(cluster);
+    objects.into_iter().for_each(|(bytes, key)| cluster.store.insert(&key, bytes.expect("it was listed")));
+}
+
+/// The leader then prefers another copy.
+fn fail_one_read(cluster: &mut Cluster, topic: Uuid, offset: i64) {
+    with_empty_store(cluster, |cluster| {
+        assert_eq!(cluster.fetch(cluster.leader(topic), topic, offset).0, ErrorCode::KafkaStorageError)
+    });
+}
+
 #[test]
 fn a_segment_and_its_copy_repair_each_other() {
     let (mut cluster, topic) = with_local_copies(1);
@@ -46,10 +59,10 @@ fn a_rebuild_gives_up_only_the_batches_that_the_store_lacks_too() {
 #[test]
 fn a_rebuild_waits_for_a_store_that_is_empty() {
     let (mut cluster, topic) = with_local_copies(1);
-    let objects: Vec<_> = cluster.store.keys().into_iter().map(|key| (cluster.store.remove(&key), key)).collect();
-    cluster.restart_changed(&[cluster.leader(topic)], |_, disk| disk.remove_file(&segment(16)).expect("it exists"));
-    cluster.run(60_000);
-    objects.into_iter().for_each(|(bytes, key)| cluster.store.insert(&key, bytes.expect("it was listed")));
+    with_empty_store(&mut cluster, |cluster| {
+        cluster.restart_changed(&[cluster.leader(topic)], |_, disk| disk.remove_file(&segment(16)).expect("it exists"));
+        cluster.run(60_000);
+    });
     cluster.run(31_000);
     assert_eq!(cluster.consume(topic, 0), numbers(0..30));
 }
@@ -106,6 +119,7 @@ fn a_restored_segment_replaces_a_copy_with_placeholders() {
     cluster.restart_changed(&[leader], |_, disk| disk.put(segment(28), &backup));
     cluster.set("local.retention.bytes", "1");
     cluster.await_local_start(topic, 36);
+    fail_one_read(&mut cluster, topic, 28);
     assert_eq!(cluster.consume(topic, 0), numbers(0..38));
 }
 
@@ -165,5 +179,30 @@ fn a_change_of_leader_revives_no_key_of_a_once_compacted_topic() {
     assert_eq!(cluster.remote_segments(), [0, 4]);
     cluster.make_leader(topic, cleaned);
     cluster.run(5_000);
+    fail_one_read(&mut cluster, topic, 0);
     assert_eq!((cluster.local_segments(cleaned), cluster.consume(topic, 0)), (vec![35], vec!["k".to_owned(); 33]));
+}
+
+/// The metadata topic refuses the old leader's write until its successor has offloaded the records.
+#[test]
+fn a_purge_that_arrives_after_the_topic_is_tiered_again_deletes_no_offloaded_record() {
+    let (mut cluster, topic) = with_local_copies(2);
+    let [old, new] = cluster.partition(topic, 0).replicas[..] else { panic!("two replicas") };
+    let limit_writes = |cluster: &mut Cluster, bytes| {
+        let (code, _) = cluster.alter_config(old, (TOPIC, "__remote_log_metadata"), "max.message.bytes", Some(bytes));
+        assert_eq!(code, ErrorCode::None);
+    };
+    assert_eq!(cluster.delete_records(old, "t", 12), (ErrorCode::None, 12));
+    cluster.run(2_000);
+    limit_writes(&mut cluster, "1");
+    for (key, value) in [("remote.log.delete.on.disable", "true"), ("remote.storage.enable", "false"), TIERED[0]] {
+        cluster.set(key, value);
+        cluster.run(2_000);
+    }
+    cluster.reassign_tiered(old, vec![new]);
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 28);
+    limit_writes(&mut cluster, "1000000");
+    cluster.run(10_000);
+    assert_eq!((cluster.remote_segments(), cluster.consume(topic, 0)), (vec![12, 16, 20, 24], numbers(12..30)));
 }

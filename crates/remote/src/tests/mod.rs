@@ -117,6 +117,7 @@ impl Sample {
             position: 0,
             size: log.len() as u32,
             max_timestamp: latest.0,
+            has_placeholders: false,
             offset_index,
             time_index,
             snapshot: snapshot(),

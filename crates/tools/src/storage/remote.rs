@@ -312,6 +312,7 @@ mod tests {
                 position: 0,
                 size: 750,
                 max_timestamp: 0,
+                has_placeholders: false,
                 offset_index: Vec::new(),
                 time_index: fs::read(golden.join("00000000000000000000.timeindex")).unwrap(),
                 snapshot: fs::read(golden.join("00000000000000000010.snapshot")).unwrap(),

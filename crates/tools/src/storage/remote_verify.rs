@@ -272,7 +272,8 @@ impl Partition {
         }
         let (segments, remote) = (self.segments(), self.log_start..self.local_start);
         let intact: Vec<_> = segments.iter().filter(|of| self.results.get(&of.id) == Some(&Ok(()))).collect();
-        let intact_spans: Vec<_> = intact.iter().flat_map(|segment| epoch_spans(segment)).collect();
+        let intact_spans: Vec<_> =
+            intact.iter().flat_map(|segment| epoch_spans(segment).map(|span| (segment.id, span))).collect();
         let mut report = Report { intact: intact.len(), ..Default::default() };
         for segment in &segments {
             let Some(Err(error)) = self.results.get(&segment.id) else { continue };
@@ -283,7 +284,10 @@ impl Partition {
             }
             // After an unclean election, the same offsets can hold other records. Only a copy with the same epoch counts.
             let without_copy = epoch_spans(segment).flat_map(|(epoch, offsets)| {
-                let copies = intact_spans.iter().filter(|(of, _)| *of == epoch).map(|(_, offsets)| offsets.clone());
+                let copies = intact_spans
+                    .iter()
+                    .filter(|(id, (of, _))| *of == epoch && !self.catalog.supersedes(segment.id, *id));
+                let copies = copies.map(|(_, (_, offsets))| offsets.clone());
                 gaps(offsets.start.max(remote.start)..offsets.end.min(remote.end), copies)
             });
             let offsets = segment.start.max(self.log_start)..segment.end;
@@ -392,7 +396,14 @@ mod tests {
 
     fn set_state(partition: &mut Partition, id: Uuid, state: SegmentState) {
         let key = PartitionKey::new(Uuid::ONE, 0);
-        partition.catalog.apply(MetadataRecord::Update { topic: "t".to_owned(), key, id, custom: None, state });
+        partition.catalog.apply(MetadataRecord::Update {
+            topic: "t".to_owned(),
+            key,
+            id,
+            custom: None,
+            state,
+            flags: Default::default(),
+        });
     }
 
     fn add(partition: &mut Partition, offsets: Range<i64>, epoch: i32, error: Option<ErrorKind>) -> Uuid {
