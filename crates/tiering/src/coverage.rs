@@ -145,8 +145,11 @@ impl Coverage {
 pub(crate) fn epochs_below(catalog: &Catalog, end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
     let mut by_end: Vec<_> = catalog.segments(SegmentState::CopyFinished).collect();
     let holds = |segment: &RemoteSegment, offset| (segment.start..segment.end).contains(&offset);
+    let is_proven = by_end.iter().any(|of| holds(of, end - 1) && epoch_at(&of.epochs, end - 1) == Some(next));
     // A segment of an earlier history continues with other records than the log.
-    if by_end.iter().any(|of| holds(of, end) && epoch_at(&of.epochs, end).is_some_and(|epoch| epoch < next)) {
+    if !is_proven
+        && by_end.iter().any(|of| holds(of, end) && epoch_at(&of.epochs, end).is_some_and(|epoch| epoch < next))
+    {
         return Vec::new();
     }
     by_end.sort_by_key(|segment| Reverse(segment.end));

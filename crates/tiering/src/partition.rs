@@ -144,8 +144,8 @@ pub struct TieredPartition {
     failed_copies: BTreeSet<Uuid>,
     /// This process has written objects for these segments, and has neither seen them finished nor deleted them.
     written: BTreeMap<Uuid, Arc<RemoteSegment>>,
-    /// The catalog version with which the log's lost epochs were last looked for.
-    epochs_sought: Option<u64>,
+    /// The catalog version and the offset with which the log's lost epochs were last looked for.
+    epochs_sought: Option<(u64, Offset)>,
     /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
     deleted_since_ms: Option<i64>,
     has_reclaimed: bool,
@@ -306,7 +306,7 @@ impl TieredPartition {
         let (first, last) = (gaps.first()?, gaps.last()?);
         // The log's first epoch may stand in for lost ones.
         let end = epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end));
-        if first.start < end && self.epochs_sought.replace(catalog.version()) != Some(catalog.version()) {
+        if first.start < end && self.epochs_sought.replace((catalog.version(), end)) != Some((catalog.version(), end)) {
             let found = epochs_below(catalog, end, epoch_at(epochs, end)?);
             if found.iter().any(|entry| Some(entry.epoch) != epoch_at(epochs, head.start)) {
                 return Some(Step::AdoptEpochs { epochs: found, end });

@@ -25,7 +25,7 @@ pub struct RepairRead {
 pub struct RepairAnswer {
     pub batches: Vec<u8>,
     pub report: SourceReport,
-    /// The answer has a hole because of this missing object, which an operator may still restore.
+    /// The answer has a hole because of this missing or damaged object, which an operator may still restore.
     pub missing: Option<StoreError>,
 }
 
@@ -38,11 +38,13 @@ impl RepairRead {
         let mut all = extents(epochs, log.end_offset());
         // Epochs that were rebuilt from the remaining batches lack those that began in the hole.
         let is_listed = all.iter().any(|extent| extent.offsets.contains(&offset));
-        if let Some(next) = epochs.iter().find(|entry| entry.start_offset > offset).filter(|_| !is_listed) {
+        if let Some(next) = epochs.iter().find(|entry| entry.start_offset > offset) {
             let found = epochs_below(catalog, next.start_offset, next.epoch);
             // An epoch that the log lacks altogether may belong to an abandoned history.
             let epoch = epoch_at(&found, offset);
-            if epoch == Some(next.epoch) || (epoch > epoch_at(epochs, offset) && log.epochs().may_be_rebuilt()) {
+            let is_proven = epoch.is_some() && found.last().is_some_and(|last| last.epoch == next.epoch);
+            if is_proven || (!is_listed && epoch > epoch_at(epochs, offset) && log.epochs().may_be_rebuilt()) {
+                all.retain(|extent| extent.offsets.start >= next.start_offset);
                 all.extend(extents(&found, next.start_offset));
             }
         }
@@ -78,11 +80,11 @@ impl RepairRead {
                     let report = SourceReport { hole_end: self.offset, end, ..report };
                     return Ok(RepairAnswer { batches, report, missing: None });
                 }
-                Err(error) if error.kind == ErrorKind::Damaged => damage_end(store, copy, self.offset)?,
                 Err(error) => {
+                    let is_damaged = error.kind == ErrorKind::Damaged;
                     let slot = if is_loss(&error) { &mut missing } else { &mut failure };
                     *slot = Some(error);
-                    copy.offsets.end
+                    if is_damaged { damage_end(store, copy, self.offset)? } else { copy.offsets.end }
                 }
             };
             report.hole_end = report.hole_end.min(hole_end);

@@ -30,7 +30,7 @@ pub(super) struct Repairs {
     /// By job. A job that has missed its deadline has no fetch.
     running: BTreeMap<u64, Option<Fetch>>,
     next_job: u64,
-    /// The time at which each damaged log's repair has first met a missing object.
+    /// The time at which each damaged log's repair has first met a missing or damaged object.
     missing_ms: BTreeMap<PartitionKey, i64>,
 }
 
@@ -99,7 +99,7 @@ impl Repairs {
         fetch.answer(answer.map_err(|error| format!("cannot be read ({error})")), replicas, world);
     }
 
-    /// Notes a missing object, and returns whether the operator has had the time to restore it.
+    /// Notes a missing or damaged object, and returns whether the operator has had the time to restore it.
     fn has_waited(&mut self, key: PartitionKey, world: &World<'_>) -> bool {
         let now_ms = world.now.mono_ms;
         let since_ms = *self.missing_ms.entry(key).or_insert(now_ms);

@@ -243,3 +243,26 @@ fn a_gap_that_a_deletion_has_left_is_not_filled_with_an_abandoned_history() {
     cluster.run(30_000);
     assert_eq!((cluster.leader(topic), cluster.consume(topic, 0)), (old, vec!["n".to_owned(); 14]));
 }
+
+/// The abandoned copies reach offset 40, and the new history begins at 14.
+#[test]
+fn lost_epochs_come_from_the_copies_of_the_own_history() {
+    for is_segment_lost in [false, true] {
+        let (mut cluster, topic, [old, new]) =
+            after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
+        cluster.set("local.retention.bytes", if is_segment_lost { "100000" } else { "1" });
+        cluster.reassign_tiered(new, vec![new]);
+        cluster.start(old);
+        cluster.run_until_ready();
+        (0..12).for_each(|_| _ = cluster.produce_somewhere(PartitionKey::new(topic, 0), "n"));
+        cluster.run(6_000);
+        cluster.restart_changed(&[new], |_, disk| {
+            disk.remove_file(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("it exists");
+            if is_segment_lost {
+                disk.put("/data/t-0/00000000000000000012.log", b"");
+            }
+        });
+        cluster.run(30_000);
+        assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat(), "{is_segment_lost}");
+    }
+}
