@@ -244,12 +244,17 @@ fn a_gap_that_a_deletion_has_left_is_not_filled_with_an_abandoned_history() {
     assert_eq!((cluster.leader(topic), cluster.consume(topic, 0)), (old, vec!["n".to_owned(); 14]));
 }
 
-/// The abandoned copies reach offset 40, and the new history begins at 14.
+/// The abandoned copies reach offset 40, and the new history begins at 18.
 #[test]
 fn lost_epochs_come_from_the_copies_of_the_own_history() {
     for is_segment_lost in [false, true] {
-        let (mut cluster, topic, [old, new]) =
-            after_unclean_election(|_, _| {}, |cluster, topic| cluster.write_numbers(topic, 14..42));
+        let (mut cluster, topic, [old, new]) = after_unclean_election(
+            |cluster, topic| {
+                cluster.set("local.retention.bytes", "100000");
+                cluster.write_numbers(topic, 14..18);
+            },
+            |cluster, topic| cluster.write_numbers(topic, 18..42),
+        );
         cluster.set("local.retention.bytes", if is_segment_lost { "100000" } else { "1" });
         cluster.reassign_tiered(new, vec![new]);
         cluster.start(old);
@@ -259,10 +264,10 @@ fn lost_epochs_come_from_the_copies_of_the_own_history() {
         cluster.restart_changed(&[new], |_, disk| {
             disk.remove_file(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("it exists");
             if is_segment_lost {
-                disk.put("/data/t-0/00000000000000000012.log", b"");
+                disk.remove_file(Path::new("/data/t-0/00000000000000000016.log")).expect("it exists");
             }
         });
         cluster.run(30_000);
-        assert_eq!(cluster.consume(topic, 0), [numbers(0..14), vec!["n".to_owned(); 12]].concat(), "{is_segment_lost}");
+        assert_eq!(cluster.consume(topic, 0), [numbers(0..18), vec!["n".to_owned(); 12]].concat(), "{is_segment_lost}");
     }
 }
