@@ -8,7 +8,7 @@ use crate::coverage::{Coverage, Extent};
 use crate::{Catalog, Replica};
 
 pub(crate) struct NextCopy<'a> {
-    /// The active segment has to be rolled first.
+    /// If this is the active segment, the caller rolls it first.
     pub segment: &'a LocalSegment,
     /// The first offset that needs the copy.
     pub position: Offset,

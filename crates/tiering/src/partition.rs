@@ -149,7 +149,7 @@ pub struct TieredPartition {
     /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
     deleted_since_ms: Option<i64>,
     has_reclaimed: bool,
-    /// This follower has had records since then whose copy is lost.
+    /// The time at which this follower has found that a copy of its records is lost.
     replacing_since_ms: Option<i64>,
     /// The active segment was rolled for a copy of this offset.
     rolled_for: Option<Offset>,
@@ -594,7 +594,7 @@ impl TieredPartition {
     }
 
     /// Whether the log still has an exported segment, and this broker still leads it or replaces a lost copy.
-    fn may_copy(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
+    fn is_copy_wanted(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
         let Duty::Replica(Replica { log, is_leader, .. }) = duty else { return false };
         let last = segment.end - 1;
         (*is_leader || self.replacing_since_ms.is_some())
@@ -604,7 +604,7 @@ impl TieredPartition {
 
     /// Kafka can lose sight of a successor's segment if an earlier leader finishes an overlapping one late.
     fn may_finish(&self, segment: &RemoteSegment, duty: &Duty<'_>) -> bool {
-        self.may_copy(segment, duty) && self.remote.catalog().state(segment.id) == Some(CopyStarted)
+        self.is_copy_wanted(segment, duty) && self.remote.catalog().state(segment.id) == Some(CopyStarted)
     }
 
     fn publish(&mut self, records: Vec<MetadataRecord>) -> Option<Step> {
@@ -678,7 +678,7 @@ impl TieredPartition {
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
     ) -> Vec<Step> {
-        if !self.may_copy(&segment, duty) {
+        if !self.is_copy_wanted(&segment, duty) {
             return Vec::new();
         }
         let source = match result {
