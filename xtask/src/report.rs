@@ -4,6 +4,9 @@ use acceptance::missing::{Missing, merge_commands};
 use acceptance::stages::Outcome;
 use serde_json::{Value, json};
 
+/// A forge may show only the end of a run's output, so the summary repeats this many lines of each failure.
+const FAILURE_LINES: usize = 40;
+
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 enum Status {
     Passed,
@@ -73,14 +76,14 @@ impl Report {
                     (Status::PartlySkipped, format!("{parts}; checked: {}", first_line(&note)))
                 }
             }
-            Err(message) => (Status::Failed, first_line(&message)),
+            Err(message) => (Status::Failed, message),
         };
         Report { name: name.to_owned(), timing, status, detail, install }
     }
 
     pub fn line(&self) -> String {
         let colon = if self.detail.is_empty() { "" } else { ": " };
-        format!("{:<28} {}  {}{colon}{}", self.name, self.timing, self.status.label(), self.detail)
+        format!("{:<28} {}  {}{colon}{}", self.name, self.timing, self.status.label(), first_line(&self.detail))
     }
 
     pub fn to_json(&self) -> Value {
@@ -103,13 +106,19 @@ fn names(reports: &[Report], is_wanted: impl Fn(&Report) -> bool) -> String {
     wanted.map(|report| report.name.as_str()).collect::<Vec<_>>().join(", ")
 }
 
-/// The last lines of a run: the counts, the skipped stages, and the commands that install their prerequisites.
+/// The last lines of a run: the ends of the failures' messages, the counts, the skipped stages, and the commands that install their prerequisites.
 pub fn summary(reports: &[Report]) -> String {
     let count = |status: Status| {
         let count = reports.iter().filter(|report| report.status == status).count();
         format!("{count} {}", status.label().to_lowercase())
     };
-    let mut lines = vec![Status::ALL.map(count).join(", ")];
+    let mut lines = Vec::new();
+    for report in reports.iter().filter(|report| report.status == Status::Failed) {
+        let further = Vec::from_iter(report.detail.lines().skip(1));
+        let last = &further[further.len().saturating_sub(FAILURE_LINES)..];
+        lines.extend(last.iter().map(|line| format!("{}: {line}", report.name)));
+    }
+    lines.push(Status::ALL.map(count).join(", "));
     for status in [Status::PartlySkipped, Status::Skipped] {
         let names = names(reports, |report| report.status == status);
         if !names.is_empty() {
@@ -172,6 +181,13 @@ mod tests {
                         skipped: clients, kerberos, deny\nTo install what is missing:\n    \
                         sudo apt-get install kcat krb5-kdc krb5-user\n    cargo install cargo-deny";
         assert_eq!(summary(&reports()), expected);
+    }
+
+    #[test]
+    fn the_summary_repeats_what_the_table_omits_of_a_failure() {
+        let failed = [Report::new("page", String::new(), Err("exit status: 1\nno rows".to_owned()))];
+        assert!(failed[0].line().ends_with("FAILED: exit status: 1"));
+        assert_eq!(summary(&failed), "page: no rows\n0 passed, 0 partly skipped, 0 skipped, 1 failed");
     }
 
     #[test]

@@ -38,11 +38,12 @@ function preview({ summary, changes, change_count: total, warnings }: ChangeRepo
   ];
 }
 
-/** Returns the report of the change, or `null` if the visitor cancels it. A refused dry run throws. */
+/** Returns the report of the change, or `null` if the visitor cancels it or has gone to another view. A refused dry run throws. */
 export async function propose({ method, path, body, verb }: Proposal): Promise<ChangeReport | null> {
   const origin = location.hash.split("?")[0];
+  const hasLeft = (): boolean => location.hash.split("?")[0] !== origin;
   const plan = await act<ChangeReport>(method, target(path, { dry_run: 1 }), body);
-  if (location.hash.split("?")[0] !== origin) return null;
+  if (hasLeft()) return null;
   let report: ChangeReport | null = null;
   const status = h("p", { role: "status", class: "bad" });
   const apply = h("button", { class: plan.confirm === undefined ? "primary" : "danger" }, verb);
@@ -84,7 +85,7 @@ export async function propose({ method, path, body, verb }: Proposal): Promise<C
   await running;
   removeEventListener("hashchange", leave);
   dialog.remove();
-  return report;
+  return hasLeft() ? null : report;
 }
 
 /** Shows the result of `work` in `status`. `work` returns a sentence about what it has done, or `null` if it was cancelled. */

@@ -87,6 +87,15 @@ export async function forms({ browser, cluster }) {
   await browser.says("a new offset in 1 partition.");
   assert.deepEqual(await offsets(cluster, "audit"), [90, 50]);
   await browser.click("//button[.='Delete…']");
+  // The answer to the deletion arrives in the next view, and must not take the visitor away from it.
+  await browser.run(() => {
+    const send = window.fetch;
+    window.fetch = async (url, options) => {
+      const isHeld = String(url).includes("confirm=audit");
+      const hasLeft = isHeld && new Promise((done) => addEventListener("hashchange", done, { once: true }));
+      return (await Promise.all([send(url, options), hasLeft]))[0];
+    };
+  });
   await browser.type("confirm", "audit\n");
   await until("the group's deletion", async () => (await api("groups/audit")).status === 404);
 
