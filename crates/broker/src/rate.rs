@@ -91,8 +91,13 @@ impl Rate {
 
     /// Returns the pause that brings the rate down to `limit` per second, or 0 if it is within the limit.
     pub fn wait_ms(&mut self, limit: f64, now_ms: i64) -> i64 {
+        self.wait_with_ms(0.0, limit, now_ms)
+    }
+
+    /// Like [`Rate::wait_ms`], but counts an amount that is not recorded yet.
+    pub fn wait_with_ms(&mut self, pending: f64, limit: f64, now_ms: i64) -> i64 {
         let (total, window_ms) = self.measure(now_ms);
-        let rate = total / (window_ms as f64 / 1000.0);
+        let rate = (total + pending) / (window_ms as f64 / 1000.0);
         if rate <= limit {
             return 0;
         }

@@ -79,6 +79,12 @@ impl ChunkIndex {
         self.file_bytes.div_ceil(self.chunk_bytes)
     }
 
+    /// The chunks that hold these bytes of the segment.
+    pub fn chunks_of(&self, bytes: Range<u64>) -> Range<u32> {
+        let chunk_bytes = u64::from(self.chunk_bytes);
+        (bytes.start / chunk_bytes) as u32..bytes.end.div_ceil(chunk_bytes) as u32
+    }
+
     /// The bytes of the segment that these chunks hold.
     pub fn original(&self, chunks: Range<u32>) -> Range<u64> {
         let start = |chunk| (u64::from(chunk) * u64::from(self.chunk_bytes)).min(u64::from(self.file_bytes));

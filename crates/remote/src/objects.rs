@@ -68,10 +68,29 @@ impl SegmentObjects {
         if self.manifest.is_plain() {
             return self.fetch(store, Object::Log, start..end, self.size());
         }
-        let chunk_bytes = u64::from(index.chunk_bytes());
-        let chunks = (start / chunk_bytes) as u32..end.div_ceil(chunk_bytes) as u32;
+        let chunks = index.chunks_of(start..end);
         let stored = self.fetch(store, Object::Log, index.stored(chunks.clone()), index.object_bytes())?;
         self.decode(stored, chunks).map_err(|error| error.about(self.keys.name(Object::Log)))
+    }
+
+    /// Like [`Self::block`], but zeros stand in for the bytes that are cut off and the chunks that do not decode.
+    pub fn salvage_block(&self, store: &dyn ObjectStore, start: u64, len: u64) -> Result<Vec<u8>, StoreError> {
+        let (index, key, end) = (&self.manifest.chunks, self.keys.key(Object::Log), (start + len).min(self.size()));
+        let mut block = Vec::new();
+        if self.manifest.is_plain() {
+            block = store.get(&key, start..end)?;
+        } else {
+            let range = index.stored(index.chunks_of(start..end));
+            let stored = store.get(&key, range.clone())?;
+            for chunk in index.chunks_of(start..end).map(|chunk| chunk..chunk + 1) {
+                let place = index.stored(chunk.clone());
+                let bytes = stored.get((place.start - range.start) as usize..(place.end - range.start) as usize);
+                block.resize((index.original(chunk.clone()).start - start) as usize, 0);
+                block.extend(bytes.and_then(|bytes| self.decode(bytes.to_vec(), chunk).ok()).unwrap_or_default());
+            }
+        }
+        block.resize((end - start) as usize, 0);
+        Ok(block)
     }
 
     fn decode(&self, mut stored: Vec<u8>, chunks: Range<u32>) -> Result<Vec<u8>, StoreError> {

@@ -62,15 +62,17 @@ impl<'a> SegmentReader<'a> {
         Ok(SegmentReader { store, cache, segment, open, block_bytes })
     }
 
-    /// Appends batches to `bytes` and their headers to `headers`. The batches before an error are intact.
+    /// Appends batches to `bytes` and their headers to `headers`. The batches before an error are intact. `is_salvage` also finds those
+    /// in a block that is cut short or has a damaged chunk.
     pub fn read(
         &self,
         (offset, upto): (Offset, Offset),
         bytes_max: u32,
+        is_salvage: bool,
         bytes: &mut Vec<u8>,
         headers: &mut Vec<BatchHeader>,
     ) -> Result<(), StoreError> {
-        let mut blocks = CachedBlocks { reader: self, current: None };
+        let mut blocks = CachedBlocks { reader: self, current: None, is_salvage };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek(&mut scanner, offset, Part::OffsetIndex)?;
         if let Some(header) = next.filter(|header| header.base_offset >= upto) {
@@ -116,7 +118,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     pub fn search(&self, timestamp: i64, from: Offset) -> Result<Option<TimestampOffset>, StoreError> {
-        let mut blocks = CachedBlocks { reader: self, current: None };
+        let mut blocks = CachedBlocks { reader: self, current: None, is_salvage: false };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek_time(&mut scanner, timestamp, from)?;
         let (mut bytes, mut scratch) = (Vec::new(), Scratch::default());
@@ -234,6 +236,8 @@ impl<'a> SegmentReader<'a> {
 struct CachedBlocks<'a> {
     reader: &'a SegmentReader<'a>,
     current: Option<CacheKey>,
+    /// Salvaged blocks bypass the cache.
+    is_salvage: bool,
 }
 
 impl CachedBlocks<'_> {
@@ -248,7 +252,11 @@ impl CachedBlocks<'_> {
 impl BlockSource for CachedBlocks<'_> {
     fn block_at(&mut self, at: u64) -> Result<Block, StoreError> {
         self.release();
-        let start = at - at % self.reader.block_bytes;
+        let SegmentReader { open, store, block_bytes, .. } = self.reader;
+        let start = at - at % block_bytes;
+        if self.is_salvage {
+            return Ok(Block { start, bytes: Arc::new(open.objects.salvage_block(*store, start, *block_bytes)?) });
+        }
         let key = *self.current.insert(key(self.reader.segment, Part::Block(start)));
         Ok(Block { start, bytes: self.reader.cache.get(key, || self.reader.load_block(start))? })
     }

@@ -109,8 +109,14 @@ impl<'a> Scanner<'a> {
     fn pass_damage(&mut self, offset: Offset) -> Result<bool, StoreError> {
         let (damaged, size) = (self.here, u64::from(self.segment.size));
         let end = if damaged.offset < offset { size.min(damaged.at + UNCONFIRMED_BYTES_MAX as u64) } else { 0 };
-        for at in damaged.at + 1..end {
-            self.here.at = at;
+        let mut next = damaged.at + 1;
+        while next < end {
+            self.here.at = next;
+            // A header has its length in its first bytes, and salvaged blocks have long runs of zeros.
+            let block = self.block_at(next)?;
+            let zeros = block.bytes[(next - block.start) as usize..].iter().take_while(|byte| **byte == 0).count();
+            let at = next + zeros.saturating_sub(HEADER_LEN) as u64;
+            (self.here.at, next) = (at, at + 1);
             let is_later = |header: &BatchHeader| (damaged.offset + 1..self.segment.end).contains(&header.base_offset);
             let Some(header) = self.header_at(at)?.filter(is_later) else { continue };
             // A record's value can look like a batch, but hardly one that the next header continues.

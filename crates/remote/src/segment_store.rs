@@ -1,12 +1,10 @@
 //! Uploads, verifies, reads and deletes segments.
 
-use std::ops::Range;
 use std::sync::Arc;
 
 use protocol::records::BatchHeader;
 use protocol::{Offset, PartitionKey};
-use storage::placeholder::is_placeholder;
-use storage::{AbortedTxn, EpochEntry, ExportedSegment, LocalBatches, TimestampOffset};
+use storage::{AbortedTxn, CopyContent, EpochEntry, ExportedSegment, LocalBatches, TimestampOffset};
 
 use crate::cache::Cache;
 use crate::counting::CountingStore;
@@ -17,10 +15,10 @@ use crate::{Depth, ErrorKind, KeyRing, ObjectStore, RemoteSegment, RequestCounts
 
 /// Readers fetch the log in blocks, whose size lets the cache hold this many within the limits below.
 const CACHED_BLOCKS: u64 = 16;
+/// Small blocks need a smaller cache for the same number of readers.
+const CACHED_BLOCKS_MAX: u64 = 32;
 const BLOCK_BYTES_MIN: u64 = 64 << 10;
 const BLOCK_BYTES_MAX: u64 = 4 << 20;
-/// Further ranges of placeholders in one segment extend the last one.
-const PLACEHOLDERS_MAX: usize = 4096;
 /// S3 lists and deletes at most this many objects with one request.
 const LISTED_OBJECTS_MAX: usize = 1000;
 
@@ -66,7 +64,10 @@ impl SegmentStore {
     pub fn new(store: Arc<dyn ObjectStore>, format: Format, cache_bytes: usize) -> SegmentStore {
         let block_bytes =
             (cache_bytes as u64 / CACHED_BLOCKS).min(store.range_bytes()).clamp(BLOCK_BYTES_MIN, BLOCK_BYTES_MAX);
-        SegmentStore { store: CountingStore::new(store), format, cache: Cache::new(cache_bytes), block_bytes }
+        let chunk_bytes = if format.compress || format.encrypt { format.chunk_bytes } else { 0 };
+        let useful_bytes = CACHED_BLOCKS_MAX * store.range_bytes().max(chunk_bytes.into());
+        let cache = Cache::new(useful_bytes.min(cache_bytes as u64) as usize);
+        SegmentStore { store: CountingStore::new(store), format, cache, block_bytes }
     }
 
     /// Stores the three objects and reads them back. Returns the custom metadata. After a failure, the caller removes the
@@ -101,20 +102,18 @@ impl SegmentStore {
         verify::verify(&self.store, &self.open(segment)?, segment, depth, &mut |_| {})
     }
 
-    /// Verifies all batches, and that none of them is a placeholder for records that the log has.
-    pub fn verify_against(&self, segment: &RemoteSegment, local: &LocalBatches) -> Result<(), StoreError> {
-        let (objects, mut placeholders) = (self.open(segment)?, Vec::<Range<Offset>>::new());
-        verify::verify(&self.store, &objects, segment, Depth::Batches, &mut |header| {
-            if is_placeholder(header) {
-                let is_full = placeholders.len() == PLACEHOLDERS_MAX;
-                let joined = placeholders.pop_if(|last| is_full || last.end == header.base_offset);
-                placeholders.push(joined.map_or(header.base_offset, |last| last.start)..header.next_offset());
+    /// Verifies all batches, and that none of them is a placeholder for records that the log has. Returns whether the copy has all of the
+    /// log's records. It lacks some if it comes from a replica that was cleaned further.
+    pub fn verify_against(&self, segment: &RemoteSegment, local: &LocalBatches) -> Result<bool, StoreError> {
+        let (objects, mut comparison) = (self.open(segment)?, local.compare_from(segment.start));
+        verify::verify(&self.store, &objects, segment, Depth::Batches, &mut |header| comparison.add(header))?;
+        match comparison.finish(segment.end) {
+            Ok(CopyContent::Complete) => Ok(true),
+            Ok(CopyContent::Sparse) => Ok(false),
+            Ok(CopyContent::Placeholder(offset)) => {
+                Err(StoreError::damaged(format!("it lacks the records at offset {offset}"))
+                    .about(objects.keys.name(Object::Log)))
             }
-        })?;
-        match local.find_records(&placeholders) {
-            Ok(None) => Ok(()),
-            Ok(Some(offset)) => Err(StoreError::damaged(format!("it lacks the records at offset {offset}"))
-                .about(objects.keys.name(Object::Log))),
             Err(error) => Err(StoreError::new(ErrorKind::Source, format!("the local segment cannot be read: {error}"))),
         }
     }
@@ -131,11 +130,17 @@ impl SegmentStore {
     ) -> Result<(Vec<u8>, Vec<BatchHeader>), StoreError> {
         let (mut bytes, mut headers) = (Vec::new(), Vec::new());
         if offset < upto.min(segment.end) {
-            let result =
-                self.with_reader(segment, |reader| reader.read((offset, upto), bytes_max, &mut bytes, &mut headers));
-            if headers.is_empty() {
-                result?;
-            }
+            let mut read = |is_salvage| {
+                let range = (offset, upto);
+                let result =
+                    self.with_reader(segment, |of| of.read(range, bytes_max, is_salvage, &mut bytes, &mut headers));
+                if headers.is_empty() { result } else { Ok(()) }
+            };
+            // The first error names the damage better than one about the zeros in its place.
+            read(false).or_else(|error| match error.kind {
+                ErrorKind::Damaged => read(true).map_err(|later| if later.kind == error.kind { error } else { later }),
+                _ => Err(error),
+            })?;
         }
         // The buffer stays in a response's queue, which counts only its length.
         bytes.shrink_to(2 * bytes.len());

@@ -175,12 +175,12 @@ impl Log {
         self.epochs.truncate_from_start(offsets.start).map_err(|e| self.failed(e))
     }
 
-    /// Remote storage lacks the end of the remote head, so its segments were lost here. A rebuild asks the other replicas for them.
+    /// The segments at the end of the remote head were lost here, and not offloaded. A rebuild asks the other replicas for them.
     pub fn reclaim_remote_head(&mut self, from: Offset) {
         let offsets = from.max(self.log_start_offset())..self.log_start;
         if !offsets.is_empty() {
             self.log_start = offsets.start;
-            let problem = format!("{} and remote storage have no segment for offset {from}", self.dir.display());
+            let problem = format!("{} has no segment for offset {from}, and has not offloaded it", self.dir.display());
             self.add_hole(Hole { offsets, kind: HoleKind::Unconfirmed }, problem);
         }
     }
@@ -189,6 +189,12 @@ impl Log {
     pub fn damaged_offsets(&self) -> impl Iterator<Item = Range<Offset>> {
         let ranges = self.damaged_ranges().map(|range| range.from.offset..range.to.offset);
         self.holes().iter().map(|hole| hole.offsets.clone()).chain(ranges)
+    }
+
+    /// The offset behind the remote head and behind the holes that follow it.
+    pub fn first_batch_offset(&self) -> Offset {
+        let missing = self.holes().iter().filter(|hole| !hole.kind.is_suspicion());
+        missing.fold(self.log_start, |at, hole| if hole.offsets.contains(&at) { hole.offsets.end } else { at })
     }
 
     /// Lists the segments without reading a file.

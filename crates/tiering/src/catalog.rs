@@ -52,7 +52,10 @@ impl Catalog {
                 self.is_partition_deleted = false;
             }
             (CopyStarted, DeleteStarted) => return *state = new,
+            (CopyFinished, DeleteStarted) if new_flags.is_replaced => return flags.is_replaced = true,
             (CopyFinished, DeleteStarted) if new_flags.is_purge => flags.is_purge = true,
+            // An Apache Kafka leader completes this deletion wherever the log starts.
+            (CopyFinished, DeleteStarted) if flags.is_replaced => {}
             (CopyFinished, DeleteStarted) => {
                 for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
                     let span = self.deleted_spans.entry(epoch).or_insert(offsets.clone());

@@ -1,7 +1,8 @@
 //! The rules for a log that was once compacted.
 //!
 //! Replicas are cleaned differently. A reader that got a value from one of them, and the later offsets from another that has dropped the
-//! tombstone, would see a deleted key again.
+//! tombstone, would see a deleted key again. So a replica offloads its cleaned segments together, and only if their copies come from one
+//! replica and have all of its records. Otherwise it first copies them all again, as a *series*.
 
 use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
@@ -9,7 +10,7 @@ use remote::RemoteSegment;
 use storage::{LocalSegment, Log};
 
 use crate::coverage::{Coverage, Extent};
-use crate::{Catalog, MetadataRecord, SegmentState, UpdateFlags};
+use crate::{Catalog, MetadataRecord, Replica, SegmentState, UpdateFlags};
 
 /// The end of the local segments that a cleaner may have processed.
 // DIFFERS: In Kafka, a new leader of a once compacted log continues behind its predecessor's copies, which can revive deleted keys. Here
@@ -29,37 +30,79 @@ pub(crate) fn oldest<'a>(local: &'a [LocalSegment], count: usize, log: &Log) -> 
     &local[..count.max(local.partition_point(|segment| segment.offsets.start < end))]
 }
 
-/// A leader's copies of its cleaned segments, which supersede the incomplete ones of other replicas. They finish in one batch of metadata.
+/// Whether the log has lost the first of its cleaned segments, and would serve another replica's in their place.
+pub(crate) fn has_lost_first_segments(log: &Log, catalog: &Catalog, coverage: &Coverage) -> bool {
+    let head = log.remote_head();
+    !head.is_empty()
+        && log.compacted_end().is_some_and(|bound| head.end < bound.min(log.end_offset()))
+        && coverage.at(head.end - 1).is_some_and(|extent| catalog.flags(extent.segment.id).is_cleaned)
+}
+
+#[derive(Clone, Copy)]
+pub(crate) struct SeriesPlan {
+    /// The offset that the series needs next.
+    pub position: Offset,
+    /// The present copies are mixed or sparse. The replica must not offload against them.
+    pub is_replacement: bool,
+}
+
+/// A replica's copies of its cleaned segments. They finish in one batch of metadata.
 #[derive(Default)]
 pub(crate) struct Series {
-    /// This is `None` unless the leader is copying a series.
+    /// This is `None` unless the replica needs a series.
     end: Option<Offset>,
     uploaded: Vec<(RemoteSegment, UpdateFlags)>,
+    /// The last verification has found that this copy lacks records of the log.
+    sparse: Option<Uuid>,
 }
 
 impl Series {
-    /// Returns the offset that a leader's series needs next, or `None` if it needs no series.
-    pub fn position(
+    /// Returns `None` if the replica needs no series.
+    pub fn plan(
         &mut self,
-        log: &Log,
+        replica: &Replica<'_>,
         local: &[LocalSegment],
         catalog: &Catalog,
         coverage: &Coverage,
         broker: NodeId,
-    ) -> Option<Offset> {
-        let (start, copies) = (log.local_start(), coverage.from(log.local_start()));
-        // The broker's log may have been replaced or cleaned since it has made a copy.
-        let is_own = |copy: &RemoteSegment| {
-            let source = local.get(local.partition_point(|segment| segment.offsets.end < copy.end));
-            copy.broker == broker && source.is_some_and(|of| (of.offsets.end, of.size) == (copy.end, copy.size.into()))
-        };
-        let last_cleaned = copies.iter().rfind(|extent| catalog.flags(extent.segment.id).is_cleaned);
-        let own_end = cleaned_end(log, local).filter(|_| log.remote_head().is_empty());
-        self.end = own_end.max(last_cleaned.map(|extent| extent.offsets.end)).filter(|end| {
-            coverage.reach(start, Extent::is_sound) < *end
-                && copies.iter().any(|extent| extent.offsets.start < *end && !is_own(&extent.segment))
+    ) -> Option<SeriesPlan> {
+        let (log, start) = (replica.log, replica.log.local_start());
+        let (copies, copied_end) = (coverage.from(start), coverage.reach(start, Extent::is_sound));
+        let (bound, is_all_local) = (log.compacted_end().unwrap_or(start), log.remote_head().is_empty());
+        let is_cleaned = |extent: &&Extent| catalog.flags(extent.segment.id).is_cleaned;
+        let own_end = cleaned_end(log, local).filter(|_| is_all_local);
+        let end = own_end.max(copies.iter().rfind(is_cleaned).map(|extent| extent.offsets.end));
+        // Cleaned segments behind a remote head would make a mix themselves.
+        let sparse = copies.iter().rfind(|of| self.sparse == Some(of.segment.id) && (is_all_local || bound <= start));
+        // Apache Kafka does not mark its cleaned copies, so any later one may be among them.
+        let is_unmarked = sparse.is_some_and(|sparse| Some(sparse.offsets.end) > end);
+        let end = if is_unmarked { Some(copied_end) } else { end };
+        let mut cleaned = copies.iter().filter(|extent| is_cleaned(extent) || extent.offsets.start < bound);
+        let first = cleaned.next().filter(|_| is_all_local && end <= Some(copied_end));
+        let is_mixed = first.is_some_and(|first| cleaned.any(|other| other.segment.broker != first.segment.broker));
+        let is_replacement = is_mixed || sparse.is_some();
+        self.end = end.filter(|_| is_replacement).or_else(|| {
+            // A follower that is behind replaces a lost copy with as much as it has.
+            let stable = local.iter().map(|of| of.offsets.end).rfind(|end| *end <= replica.last_stable_offset);
+            let end = if replica.is_leader { end } else { end.min(stable) }?;
+            let is_foreign = |of: &Extent| of.offsets.start < end && !is_copy_of(&of.segment, local, broker);
+            (copied_end < end && copies.iter().any(is_foreign)).then_some(end)
         });
-        self.end.map(|_| self.uploaded.last().map_or(start, |(last, _)| last.end.max(start)))
+        let position = self.uploaded.last().map_or(start, |(last, _)| last.end.max(start));
+        self.end.map(|_| SeriesPlan { position, is_replacement })
+    }
+
+    pub fn is_planned(&self) -> bool {
+        self.end.is_some()
+    }
+
+    pub fn on_sparse_copy(&mut self, id: Uuid) {
+        self.sparse = Some(id);
+    }
+
+    /// Whether a rebuild or a truncation has changed a segment since the series has copied it.
+    pub fn is_outdated(&self, log: &Log, local: &[LocalSegment]) -> bool {
+        self.uploaded.iter().any(|(copy, _)| copy.start >= log.local_start() && !is_copy_of(copy, local, copy.broker))
     }
 
     /// Returns the records that finish the series, or a copy that belongs to none.
@@ -73,4 +116,10 @@ impl Series {
     pub fn ids(&self) -> impl Iterator<Item = Uuid> {
         self.uploaded.iter().map(|(segment, _)| segment.id)
     }
+}
+
+/// The broker's log may have been replaced or cleaned since it has made a copy.
+fn is_copy_of(copy: &RemoteSegment, local: &[LocalSegment], broker: NodeId) -> bool {
+    let source = local.get(local.partition_point(|segment| segment.offsets.end < copy.end));
+    copy.broker == broker && source.is_some_and(|of| (of.offsets.end, of.size) == (copy.end, copy.size.into()))
 }

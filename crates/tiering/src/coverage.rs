@@ -84,12 +84,14 @@ impl Coverage {
         let mut all: Vec<Extent> =
             agreed.map(|extent| Extent { is_suspect: suspects.contains_key(&extent.segment.id), ..extent }).collect();
         all.sort_by_key(|extent| extent.offsets.start);
-        let (mut waiting, mut begun, mut chosen) = (all.into_iter().peekable(), Vec::new(), Vec::new());
+        let (mut waiting, mut begun, mut chosen) = (&all[..], Vec::new(), Vec::new());
         let mut at = Offset::MIN;
         loop {
-            begun.extend(std::iter::from_fn(|| waiting.next_if(|next| next.offsets.start <= at)));
-            begun.retain(|extent: &Extent| extent.offsets.end > at);
-            let next_start = waiting.peek().map(|next| next.offsets.start);
+            let (reached, later) = waiting.split_at(waiting.partition_point(|next| next.offsets.start <= at));
+            waiting = later;
+            begun.extend_from_slice(reached);
+            begun.retain(|extent| extent.offsets.end > at);
+            let next_start = waiting.first().map(|next| next.offsets.start);
             let rank = |Extent { segment, is_whole, .. }: &&Extent| {
                 (Reverse(suspects.get(&segment.id)), *is_whole, catalog.finish_order(segment.id))
             };
@@ -97,9 +99,10 @@ impl Coverage {
                 (None, None) => return Coverage(chosen.into()),
                 (None, Some(next_start)) => next_start,
                 (Some(best), _) => {
-                    let is_final = best.is_sound() && !catalog.flags(best.segment.id).has_placeholders;
-                    let handover = next_start.filter(|_| !is_final).unwrap_or(Offset::MAX);
-                    let offsets = at..best.offsets.end.min(handover);
+                    let mut overlapping = waiting.iter().take_while(|next| next.offsets.start < best.offsets.end);
+                    let successor = overlapping
+                        .find(|next| !best.is_sound() || catalog.supersedes(next.segment.id, best.segment.id));
+                    let offsets = at..successor.map_or(best.offsets.end, |next| next.offsets.start);
                     chosen.push(Extent { offsets: offsets.clone(), ..best.clone() });
                     offsets.end
                 }
@@ -139,35 +142,4 @@ impl Coverage {
         gaps.retain(|gap| !gap.is_empty());
         gaps
     }
-}
-
-/// Returns the epochs of the segments that lead up to `end`, for a log that has lost its own. Its record at `end` has the epoch `next`.
-pub(crate) fn epochs_below(catalog: &Catalog, end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
-    let mut by_end: Vec<_> = catalog.segments(SegmentState::CopyFinished).collect();
-    let holds = |segment: &RemoteSegment, offset| (segment.start..segment.end).contains(&offset);
-    let is_proven = by_end.iter().any(|of| holds(of, end - 1) && epoch_at(&of.epochs, end - 1) == Some(next));
-    // A segment of an earlier history continues with other records than the log.
-    if !is_proven
-        && by_end.iter().any(|of| holds(of, end) && epoch_at(&of.epochs, end).is_some_and(|epoch| epoch < next))
-    {
-        return Vec::new();
-    }
-    by_end.sort_by_key(|segment| Reverse(segment.end));
-    let (mut waiting, mut reaching) = (by_end.into_iter().peekable(), Vec::new());
-    let (mut spans, mut end, mut next) = (Vec::new(), end, next);
-    loop {
-        reaching.extend(std::iter::from_fn(|| waiting.next_if(|segment| segment.end >= end)));
-        reaching.retain(|segment| segment.start < end);
-        // The log's own segments may be deleted, while those of an earlier history remain.
-        let fits = |epoch: &LeaderEpoch| *epoch == next || (*epoch < next && !catalog.begins_below(next, end));
-        let epoch = |segment: &RemoteSegment| epoch_at(&segment.epochs, end - 1).filter(fits);
-        let Some(segment) = reaching.iter().filter(|of| epoch(of).is_some()).max_by_key(|of| epoch(of)) else { break };
-        for (epoch, offsets) in epoch_spans(&segment.epochs, end).rev() {
-            spans.push(EpochEntry { epoch, start_offset: offsets.start });
-            (end, next) = (offsets.start, epoch);
-        }
-    }
-    spans.reverse();
-    spans.dedup_by_key(|entry| entry.epoch);
-    spans
 }

@@ -43,6 +43,8 @@ pub enum JobResult {
     },
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
+    /// A verification has found the copy intact, but without some of the log's records.
+    Sparse,
     /// A job without another result has ended.
     Status(Result<(), StoreError>),
     Records(Result<RemoteRecords, ReadError>),
@@ -65,7 +67,10 @@ impl Job {
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
-            Job::Verify(segment, local) => JobResult::Status(store.verify_against(&segment, &local)),
+            Job::Verify(segment, local) => match store.verify_against(&segment, &local) {
+                Ok(false) => JobResult::Sparse,
+                result => JobResult::Status(result.map(drop)),
+            },
             Job::Find(segments) => JobResult::Status(store.find_any(&segments)),
             Job::Delete(segments) => JobResult::Status(delete(&segments)),
             Job::DeleteAll(segments, topic, key) => {
@@ -116,8 +121,9 @@ fn restore(
 ) -> Result<RemoteState, ReadError> {
     let (epochs, snapshot) = store.end_state(segment).map_err(ReadError::of(segment))?;
     parse_snapshot(segment, &snapshot).map_err(ReadError::of(segment))?;
+    let mut covers_log = replaced.is_some();
     for (copy, local) in replaced.unwrap_or_default() {
-        store.verify_against(copy, local).map_err(ReadError::of(copy))?;
+        covers_log &= store.verify_against(copy, local).map_err(ReadError::of(copy))?;
     }
-    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log: replaced.is_some(), leader_start: None })
+    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log, leader_start: None })
 }

@@ -7,6 +7,7 @@ mod catalog;
 mod cleaned;
 mod coverage;
 mod job;
+mod lost_epochs;
 mod next_copy;
 mod partition;
 mod read;
@@ -16,6 +17,7 @@ mod repair;
 mod retention;
 mod summary;
 mod troubles;
+mod unused;
 
 pub use catalog::Catalog;
 pub use job::{Job, JobResult};

@@ -3,7 +3,7 @@
 use protocol::Offset;
 use storage::LocalSegment;
 
-use crate::cleaned::oldest;
+use crate::cleaned::{SeriesPlan, oldest};
 use crate::coverage::{Coverage, Extent};
 use crate::{Catalog, Replica};
 
@@ -21,7 +21,7 @@ impl<'a> NextCopy<'a> {
         local: &'a [LocalSegment],
         catalog: &Catalog,
         coverage: &Coverage,
-        series_position: Option<Offset>,
+        series: Option<SeriesPlan>,
         wall_ms: i64,
     ) -> Option<NextCopy<'a>> {
         let (log, start) = (replica.log, replica.log.local_start());
@@ -33,13 +33,13 @@ impl<'a> NextCopy<'a> {
             coverage.at(position).is_none() && catalog.deleted_end(log.epochs().entries(), log.end_offset()) > position
         };
         let copied_end = later.last().filter(|_| is_passed && !is_deleted()).map(|extent| extent.offsets.end);
-        if !replica.policy.copies || !(replica.is_leader || copied_end.is_some()) {
+        let is_replacement = copied_end.is_some() || series.is_some_and(|series| series.is_replacement);
+        if !replica.policy.copies || !(replica.is_leader || is_replacement) {
             return None;
         }
-        let position = series_position.unwrap_or(position);
+        let position = series.map_or(position, |series| series.position);
         // After an unclean election, the segment that reaches the local start may end in another history. A new replica then needs a copy.
-        let is_urgent =
-            copied_end.is_some() || (position == start && coverage.at(start - 1).is_some_and(|of| !of.is_whole));
+        let is_urgent = is_replacement || (position == start && coverage.at(start - 1).is_some_and(|of| !of.is_whole));
         let due = if is_urgent { local.len() } else { replica.policy.copy_lag.count_exceeding(local, wall_ms) };
         let segment = oldest(local, due, log).iter().find(|segment| segment.offsets.contains(&position))?;
         // The export of a compacted log needs the markers of its open transactions, which a stale follower may lack.

@@ -14,13 +14,15 @@ use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::{ErrorKind, RemoteSegment, StoreError};
 use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState, SegmentExport};
 
-use crate::cleaned::{Series, cleaned_end, oldest};
-use crate::coverage::{Coverage, Extent, epoch_at, epochs_below};
+use crate::cleaned::{Series, SeriesPlan, cleaned_end, has_lost_first_segments, oldest};
+use crate::coverage::{Coverage, Extent, epoch_at};
 use crate::job::is_loss;
+use crate::lost_epochs::head_epochs;
 use crate::next_copy::NextCopy;
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
+use crate::unused::{abandoned_copies, expired_copies, replaced_copies};
 use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble, UpdateFlags};
 
 /// The segments of one deletion.
@@ -149,7 +151,7 @@ pub struct TieredPartition {
     /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
     deleted_since_ms: Option<i64>,
     has_reclaimed: bool,
-    /// The time at which this follower has found that a copy of its records is lost.
+    /// The time at which this follower has found that it has to replace a copy of its records.
     replacing_since_ms: Option<i64>,
     /// The active segment was rolled for a copy of this offset.
     rolled_for: Option<Offset>,
@@ -242,20 +244,24 @@ impl TieredPartition {
         if !matches!(self.activity, Activity::Idle) {
             return None;
         }
+        if self.series.is_outdated(replica.log, &local) {
+            self.abandon_series();
+        }
+        let series = self.series.plan(replica, &local, self.remote.catalog(), &coverage, cx.broker);
+        if series.is_none() {
+            self.failed_copies.extend(std::mem::take(&mut self.series).ids());
+        }
         let mut wait = None;
         for task in [Task::Verify, Task::Find, Task::Delete, Task::Copy] {
             let step = match task {
-                Task::Verify => self.offload(replica, &local, &coverage, cx),
+                Task::Verify => self.offload(replica, &local, &coverage, series, cx),
                 Task::Find => self.find_segment(replica.is_leader || self.replacing_since_ms.is_some(), cx),
-                Task::Delete => {
-                    let unused = if may_expire && self.is_store_confirmed() {
-                        self.unused_segments(replica.log, &coverage, &retention, cx)
-                    } else {
-                        Vec::new()
-                    };
-                    self.delete(unused, duty, replica.is_leader && self.is_store_confirmed(), cx)
+                Task::Delete if may_expire && self.is_store_confirmed() => {
+                    let unused = self.unused_segments(replica.log, &coverage, &retention, cx);
+                    self.unlist_replaced(replica.log, &coverage).or_else(|| self.delete(unused, duty, true, cx))
                 }
-                Task::Copy => self.copy(key, replica, &local, &coverage, cx),
+                Task::Delete => self.delete(Vec::new(), duty, replica.is_leader && self.is_store_confirmed(), cx),
+                Task::Copy => self.copy(key, replica, &local, &coverage, series, cx),
             };
             match step {
                 Some(Step::Wait(_)) | None => wait = wait.or(step),
@@ -268,7 +274,7 @@ impl TieredPartition {
     /// Finds the copies that this process will not finish.
     fn review_own_copies(&mut self, duty: &Duty<'_>) -> Option<Step> {
         let is_deleted = |id| self.remote.catalog().state(id) != Some(CopyStarted);
-        if !matches!(duty, Duty::Replica(Replica { is_leader: true, .. })) || self.series.ids().any(is_deleted) {
+        if !matches!(duty, Duty::Replica(_)) || self.series.ids().any(is_deleted) {
             self.abandon_series();
         }
         // Another broker may have deleted a copy before its upload has written the objects.
@@ -303,14 +309,17 @@ impl TieredPartition {
         let (log, catalog) = (replica.log, self.remote.catalog());
         let (head, epochs) = (log.remote_head(), log.epochs().entries());
         let (gaps, deleted_since_ms) = (coverage.gaps(head.clone()), self.deleted_since_ms.take());
-        let (first, last) = (gaps.first()?, gaps.last()?);
+        let Some((first, last)) = gaps.first().zip(gaps.last()) else {
+            let is_lost = has_lost_first_segments(log, catalog, coverage);
+            return (is_lost && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(head.start));
+        };
         // The log's first epoch may stand in for lost ones.
-        let end = epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end));
-        if first.start < end && self.epochs_sought.replace((catalog.version(), end)) != Some((catalog.version(), end)) {
-            let found = epochs_below(catalog, end, epoch_at(epochs, end)?);
-            if found.iter().any(|entry| Some(entry.epoch) != epoch_at(epochs, head.start)) {
-                return Some(Step::AdoptEpochs { epochs: found, end });
-            }
+        let sought = (catalog.version(), epochs.get(1).map_or(head.end, |second| second.start_offset.min(head.end)));
+        if first.start < sought.1
+            && self.epochs_sought.replace(sought) != Some(sought)
+            && let Some((epochs, end)) = head_epochs(catalog, log)
+        {
+            return Some(Step::AdoptEpochs { epochs, end });
         }
         let deleted_end = catalog.deleted_end(epochs, log.end_offset());
         if first.start == head.start && deleted_end > head.start {
@@ -333,6 +342,7 @@ impl TieredPartition {
         replica: &Replica<'_>,
         local: &[LocalSegment],
         coverage: &Coverage,
+        series: Option<SeriesPlan>,
         cx: &Context<'_>,
     ) -> Option<Step> {
         let (log, policy, start) = (replica.log, replica.policy, replica.log.local_start());
@@ -347,7 +357,7 @@ impl TieredPartition {
             (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
         let allowed = cleaned_end(log, local).unwrap_or(start + 1)..=whole_end;
         let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end);
-        let ends = ends.filter(|end| allowed.contains(end));
+        let ends = ends.filter(|end| allowed.contains(end) && series.is_none_or(|series| !series.is_replacement));
         if let Some(end) = ends.clone().filter(|end| *end <= verified_end).max() {
             return Some(Step::Offload(end));
         }
@@ -424,27 +434,21 @@ impl TieredPartition {
         retention: &Retention<'_>,
         cx: &Context<'_>,
     ) -> Vec<Arc<RemoteSegment>> {
-        let start = log.log_start_offset();
-        let used: BTreeSet<Uuid> = coverage.from(start).iter().map(|extent| extent.segment.id).collect();
+        let catalog = self.remote.catalog();
         let may_go =
             |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
-        let finished = self
-            .remote
-            .catalog()
-            .segments(CopyFinished)
-            .filter(|segment| !used.contains(&segment.id) && may_go(segment));
-        // An earlier leader may still finish its copy, so that goes only once another one has the same records. Kafka reads the copy
-        // that has finished last, and has a gap if the deletion crosses that record.
-        let is_replaced = |segment: &RemoteSegment| {
-            coverage.reach(segment.start.max(start), Extent::is_sound) >= segment.end
-                && segment.copied_ms.saturating_add(cx.grace_ms) <= cx.now.wall_ms
-                && self.series.ids().all(|id| id != segment.id)
-        };
-        let abandoned =
-            self.remote.catalog().segments(CopyStarted).filter(|segment| is_replaced(segment) || may_go(segment));
-        let mut unused: Vec<_> = finished.chain(abandoned).cloned().collect();
+        let mut unused = expired_copies(catalog, log, coverage, may_go);
+        let abandoned = abandoned_copies(catalog, log, coverage, cx.now.wall_ms.saturating_sub(cx.grace_ms));
+        unused.extend(abandoned.filter(|segment| self.series.ids().all(|id| id != segment.id) && !may_go(segment)));
         unused.sort_by_key(|segment| segment.start);
         unused
+    }
+
+    fn unlist_replaced(&mut self, log: &Log, coverage: &Coverage) -> Option<Step> {
+        let flags = UpdateFlags { is_replaced: true, ..UpdateFlags::default() };
+        let replaced = replaced_copies(self.remote.catalog(), log, coverage).take(DELETIONS_MAX);
+        let records: Vec<_> = replaced.map(|segment| MetadataRecord::update(segment, DeleteStarted, flags)).collect();
+        if records.is_empty() { None } else { self.publish(records) }
     }
 
     fn delete_all(&mut self, key: PartitionKey, duty: &Duty<'_>, cx: &mut Context<'_>) -> Option<Step> {
@@ -523,15 +527,11 @@ impl TieredPartition {
         replica: &Replica<'_>,
         local: &[LocalSegment],
         coverage: &Coverage,
+        series: Option<SeriesPlan>,
         cx: &mut Context<'_>,
     ) -> Option<Step> {
         let (log, now_ms) = (replica.log, cx.now.mono_ms);
-        let series_position =
-            self.series.position(log, local, self.remote.catalog(), coverage, cx.broker).filter(|_| replica.is_leader);
-        if series_position.is_none() {
-            self.abandon_series();
-        }
-        let next = NextCopy::choose(replica, local, self.remote.catalog(), coverage, series_position, cx.now.wall_ms);
+        let next = NextCopy::choose(replica, local, self.remote.catalog(), coverage, series, cx.now.wall_ms);
         let since_ms = self.replacing_since_ms.take();
         let Some(NextCopy { segment: LocalSegment { offsets, size, is_sealed, .. }, position }) = next else {
             self.troubles.clear(Task::Copy);
@@ -577,7 +577,9 @@ impl TieredPartition {
         Some(Step::Run(Job::Export(export, earlier.map(|extent| extent.segment.clone()).collect())))
     }
 
+    /// The next offload verifies the copies again, which shows whether it still needs a series.
     fn abandon_series(&mut self) {
+        self.verified.clear();
         self.failed_copies.extend(std::mem::take(&mut self.series).ids());
     }
 
@@ -587,8 +589,9 @@ impl TieredPartition {
             self.failed_copies.insert(segment.id);
             return None;
         }
-        let is_cleaned = matches!(duty, Duty::Replica(Replica { log, .. }) if cleaned_end(log, &log.local_segments()) > Some(segment.start));
-        let flags = UpdateFlags { is_cleaned, has_placeholders: source.has_placeholders, is_purge: false };
+        let is_cleaned = self.series.is_planned()
+            || matches!(duty, Duty::Replica(Replica { log, .. }) if cleaned_end(log, &log.local_segments()) > Some(segment.start));
+        let flags = UpdateFlags { is_cleaned, has_placeholders: source.has_placeholders, ..UpdateFlags::default() };
         self.activity = Activity::Uploading(segment.clone(), flags);
         Some(Step::Run(Job::Upload(segment, source)))
     }
@@ -634,7 +637,10 @@ impl TieredPartition {
                 self.written.insert(segment.id, segment.clone());
                 return self.on_uploaded(&segment, flags, result, duty, cx).into_iter().collect();
             }
-            (Activity::Verifying(id), JobResult::Status(Ok(()))) => {
+            (Activity::Verifying(id), result @ (JobResult::Status(Ok(())) | JobResult::Sparse)) => {
+                if matches!(result, JobResult::Sparse) {
+                    self.series.on_sparse_copy(id);
+                }
                 self.troubles.clear(Task::Verify);
                 self.remote.set_suspect(id, false);
                 self.verified.insert(id);

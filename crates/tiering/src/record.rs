@@ -22,16 +22,19 @@ const FLAGS_TAG: u32 = 0x5a57;
 /// The facts that Zwirn adds to an update, in a tagged field that Apache Kafka ignores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
 pub struct UpdateFlags {
-    /// The finished copy has offsets that its replica's cleaner may have processed.
+    /// The finished copy has offsets that a cleaner may have processed, so it does not mix with other replicas' copies.
     pub is_cleaned: bool,
     pub has_placeholders: bool,
     /// The segment is deleted because its topic has left tiered storage, so the log start need not have passed it.
     pub is_purge: bool,
+    /// Later copies have all offsets of the segment. The start of its deletion only makes Apache Kafka read those, and Zwirn keeps it.
+    pub is_replaced: bool,
 }
 
 impl UpdateFlags {
     fn to_tags(self) -> UnknownTags {
-        match u8::from(self.is_cleaned) | u8::from(self.has_placeholders) << 1 | u8::from(self.is_purge) << 2 {
+        let flags = [self.is_cleaned, self.has_placeholders, self.is_purge, self.is_replaced];
+        match flags.into_iter().rfold(0, |bits, flag| bits << 1 | u8::from(flag)) {
             0 => UnknownTags::default(),
             bits => UnknownTags::one(FLAGS_TAG, &[bits]),
         }
@@ -39,7 +42,8 @@ impl UpdateFlags {
 
     fn from_tags(tags: &UnknownTags) -> UpdateFlags {
         let bits = tags.get(FLAGS_TAG).and_then(<[u8]>::first).copied().unwrap_or(0);
-        UpdateFlags { is_cleaned: bits & 1 != 0, has_placeholders: bits & 2 != 0, is_purge: bits & 4 != 0 }
+        let [is_cleaned, has_placeholders, is_purge, is_replaced] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
+        UpdateFlags { is_cleaned, has_placeholders, is_purge, is_replaced }
     }
 }
 

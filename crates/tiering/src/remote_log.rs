@@ -8,7 +8,8 @@ use protocol::{LeaderEpoch, Offset};
 use remote::RemoteSegment;
 use storage::{EpochEntry, Log, ProducerStates, RecordQuery, RemoteState, TimestampOffset};
 
-use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at, epochs_below};
+use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at};
+use crate::lost_epochs::epochs_below;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, DeleteFinished, DeleteStarted};
 use crate::{Catalog, Job, MetadataRecord, ReadError, UpdateFlags};
@@ -79,7 +80,7 @@ impl RemoteLog {
         let needed =
             purged.filter(|of| agreed_extent(of, log.epochs().entries(), log.end_offset()).is_some_and(is_needed));
         let segment = needed.max_by_key(|segment| self.catalog.finish_order(segment.id))?;
-        let flags = UpdateFlags { is_purge: false, ..self.catalog.flags(segment.id) };
+        let flags = UpdateFlags { is_purge: false, is_replaced: false, ..self.catalog.flags(segment.id) };
         let [deleted, finished] =
             [DeleteFinished, CopyFinished].map(|state| MetadataRecord::update(segment, state, flags));
         Some(vec![deleted, MetadataRecord::CopyStarted(segment.clone()), finished])

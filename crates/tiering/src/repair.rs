@@ -7,8 +7,9 @@ use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::rebuild::SourceReport;
 use storage::{EpochEntry, Log};
 
-use crate::coverage::{Extent, agreed_extent, current_copies, epoch_at, epochs_below};
+use crate::coverage::{Extent, agreed_extent, current_copies, epoch_at};
 use crate::job::is_loss;
+use crate::lost_epochs::{epochs_below, head_epochs};
 use crate::{Catalog, SegmentState};
 
 pub struct RepairRead {
@@ -38,7 +39,11 @@ impl RepairRead {
         let mut all = extents(epochs, log.end_offset());
         // Epochs that were rebuilt from the remaining batches lack those that began in the hole.
         let is_listed = all.iter().any(|extent| extent.offsets.contains(&offset));
-        if let Some(next) = epochs.iter().find(|entry| entry.start_offset > offset) {
+        let head = (!is_listed && log.epochs().may_be_rebuilt()).then(|| head_epochs(catalog, log)).flatten();
+        if let Some((found, end)) = head.filter(|(_, end)| offset < *end) {
+            all.retain(|extent| extent.offsets.start >= end);
+            all.extend(extents(&found, end));
+        } else if let Some(next) = epochs.iter().find(|entry| entry.start_offset > offset) {
             let found = epochs_below(catalog, next.start_offset, next.epoch);
             // An epoch that the log lacks altogether may belong to an abandoned history.
             let epoch = epoch_at(&found, offset);
@@ -51,12 +56,15 @@ impl RepairRead {
         all.sort_by_key(|extent| extent.offsets.end);
         let log_end = all.last().map_or(Offset::ZERO, |last| last.offsets.end);
         let later_starts = all.iter().map(|extent| extent.offsets.start).filter(|start| *start > offset);
+        let is_compacted = log.compacted_end().is_some_and(|end| offset < end);
         let report = SourceReport {
             hole_end: later_starts.min().unwrap_or(Offset::MAX),
             end: offset,
             confirmed_end: log_end,
             log_end,
-            is_compacted: log.compacted_end().is_some_and(|end| offset < end),
+            is_compacted,
+            // The copies may have been cleaned in favour of the records that an unclean election has lost, like the log itself.
+            is_suspect: is_compacted && log.next_suspect_offset(offset).is_some(),
             ..SourceReport::default()
         };
         let sample = [all.last(), all.get(all.len() / 2), all.first()];

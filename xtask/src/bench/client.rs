@@ -28,14 +28,18 @@ pub fn fill(cluster: &Cluster, topic: &str, batches: u64) -> Result<(), String> 
     })
 }
 
-/// Each latency counts from the time at which its request was due, so a stall also counts for the requests that it delays.
 pub fn produce(port: u16, topic: &str, time: Duration) -> Result<Vec<Duration>, String> {
     let (mut stream, request) = (connect(port)?, wire::produce_request(topic, 0, &batch(1)));
+    repeat(time, || send(&mut stream, &request))
+}
+
+/// Each latency counts from the time at which its action was due, so a stall also counts for the actions that it delays.
+pub fn repeat(time: Duration, mut action: impl FnMut() -> Result<(), String>) -> Result<Vec<Duration>, String> {
     let (start, mut latencies) = (Instant::now(), Vec::new());
     while start.elapsed() < time {
         let due = start + INTERVAL * latencies.len() as u32;
         std::thread::sleep(due.saturating_duration_since(Instant::now()));
-        send(&mut stream, &request)?;
+        action()?;
         latencies.push(due.elapsed());
     }
     Ok(latencies)

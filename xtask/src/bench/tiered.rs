@@ -26,6 +26,11 @@ const PARTITIONS: i32 = 8;
 const SEGMENTS: u64 = 8;
 /// This is the default of a consumer's `max.partition.fetch.bytes`.
 const FETCH_BYTES: i32 = 1 << 20;
+const QUOTA_KEY: &str = "remote.log.manager.fetch.max.bytes.per.second";
+/// This rate leaves two cores time to spare, although the consumers run on them too.
+const QUOTA_MB: u64 = 100;
+/// The quota allows a burst at first.
+const LEAD_IN: Duration = Duration::from_secs(3);
 const WINDOW_SECONDS: u64 = 10;
 const LIMIT: Duration = Duration::from_secs(300);
 /// The removal of local segments belongs to the cost of copying, so it must not come in a later phase.
@@ -43,6 +48,14 @@ struct Bench<'a> {
     port: u16,
     /// The number of tiered topics so far. The last one is in use.
     topics: u32,
+}
+
+struct Phase {
+    producer: Vec<Duration>,
+    /// The delays of a thread that only sleeps. The machine causes these, whatever the broker does.
+    timer: Vec<Duration>,
+    /// The consumers have read this much.
+    bytes: u64,
 }
 
 pub fn run(root: &Path, args: &[&str]) -> Result<(), String> {
@@ -114,7 +127,7 @@ impl<'a> Bench<'a> {
             self.fill(megabytes)?;
             self.copy()?;
             let before = self.cpu()?;
-            bytes += self.produce_during_catch_up(Duration::from_secs(2))?.1;
+            bytes += self.produce_during_catch_up(Duration::ZERO, Duration::from_secs(2))?.bytes;
             cpu += self.cpu()? - before;
             self.tool("topics", &format!("--delete --topic {}", self.topic()))?;
             wait_until(LIMIT, "an empty store", || {
@@ -129,18 +142,34 @@ impl<'a> Bench<'a> {
         let mut figures = self.copy()?;
         self.evict_store()?;
         figures.push(less("first byte of a cold read, median", "ms", self.cold_reads()?));
+        let quiet = self.measure_latency(time)?;
+        self.evict_store()?;
+        self.tool("configs", &format!("--alter --broker-defaults --add-config {QUOTA_KEY}={}", QUOTA_MB * 1_000_000))?;
+        let paced = self.produce_during_catch_up(LEAD_IN, time)?;
+        self.tool("configs", &format!("--alter --broker-defaults --delete-config {QUOTA_KEY}"))?;
         self.evict_store()?;
         let (started, before) = (Instant::now(), self.cpu()?);
         let bytes = self.catch_up()?;
         figures.push(rate("catching up from a cold store", bytes, started.elapsed()));
         figures.push(less("CPU for catching up", "s/GB", (self.cpu()? - before) / (bytes as f64 / 1e9)));
-        let quiet = client::produce(self.port, PRODUCED, time)?;
         self.evict_store()?;
-        let (busy, bytes) = self.produce_during_catch_up(time)?;
-        figures.push(less("p99 of a producer, quiet", "µs", p99_us(quiet)));
-        figures.push(less("p99 of a producer, while consumers catch up", "µs", p99_us(busy)));
-        figures.push(rate("catching up meanwhile", bytes, time));
+        let busy = self.produce_during_catch_up(Duration::ZERO, time)?;
+        for (name, phase, lead_in) in
+            [("quiet", quiet, None), ("quota", paced, Some(LEAD_IN)), ("no quota", busy, Some(Duration::ZERO))]
+        {
+            figures.push(less(&format!("{name}: p99 of a producer"), "µs", p99_us(phase.producer)));
+            figures.push(less(&format!("{name}: p99 of a bare timer"), "µs", p99_us(phase.timer)));
+            figures.extend(lead_in.map(|lead_in| rate(&format!("{name}: catching up"), phase.bytes, lead_in + time)));
+        }
         Ok(figures)
+    }
+
+    fn measure_latency(&self, time: Duration) -> Result<Phase, String> {
+        std::thread::scope(|scope| {
+            let timer = scope.spawn(|| client::repeat(time, || Ok(())));
+            let producer = client::produce(self.port, PRODUCED, time)?;
+            Ok(Phase { producer, timer: timer.join().expect("the timer does not panic")?, bytes: 0 })
+        })
     }
 
     /// Writes a new topic that is not tiered yet, and waits until it is on the disk.
@@ -219,8 +248,8 @@ impl<'a> Bench<'a> {
         median_of(times).ok_or_else(|| "the store has no segment".to_owned())
     }
 
-    /// Returns the producer's latencies, and the bytes that the consumers read. They start again at the end.
-    fn produce_during_catch_up(&self, time: Duration) -> Result<(Vec<Duration>, u64), String> {
+    /// The consumers start again at the end.
+    fn produce_during_catch_up(&self, lead_in: Duration, time: Duration) -> Result<Phase, String> {
         let (stop, port, topic) = (&AtomicBool::new(false), self.port, &self.topic());
         std::thread::scope(|scope| {
             let repeat = move |partition| {
@@ -232,9 +261,10 @@ impl<'a> Bench<'a> {
                 Ok(bytes)
             };
             let consumers: Vec<_> = (0..PARTITIONS).map(|partition| scope.spawn(move || repeat(partition))).collect();
-            let latencies = client::produce(port, PRODUCED, time);
+            std::thread::sleep(lead_in);
+            let phase = self.measure_latency(time);
             stop.store(true, Ordering::Relaxed);
-            Ok((latencies?, total(consumers)?))
+            Ok(Phase { bytes: total(consumers)?, ..phase? })
         })
     }
 

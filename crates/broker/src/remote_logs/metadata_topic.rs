@@ -26,7 +26,7 @@ use crate::world::World;
 const FETCH_BYTES: i32 = 256 << 10;
 /// The topic's `compression.type` may compress the records, which then shrink to about a fifth.
 const EXPANSION_MAX: usize = 64;
-/// A batch stays far below `max.message.bytes`.
+/// A batch stays far below `max.message.bytes`, unless it is one partition's series of copies.
 const BATCH_RECORDS_MAX: usize = 256;
 const PRODUCE_TIMEOUT_MS: i32 = 10_000;
 const RETRY_MS: i64 = 200;
@@ -308,6 +308,8 @@ impl MetadataTopic {
             // A repeated record has no effect, so the write needs no producer id.
             failed => {
                 let code = failed.map_or(ErrorCode::NetworkException, |(code, _)| code);
+                // A write that is too large must not hold up those of other partitions.
+                shard.writes.rotate_left(count);
                 shard.fail(refusal(partition, code), world.now.mono_ms);
             }
         }
@@ -318,6 +320,7 @@ fn refusal(partition: PartitionKey, code: ErrorCode) -> String {
     let what = match code {
         ErrorCode::NetworkException => "does not answer".to_owned(),
         ErrorCode::TopicAuthorizationFailed => "denies access; the brokers' user needs READ and WRITE on it".to_owned(),
+        ErrorCode::MessageTooLarge => "refuses a large batch; raise the topic's max.message.bytes".to_owned(),
         code => format!("answers {}", code.name()),
     };
     format!("the leader of its partition {} {what}", partition.partition)
@@ -395,7 +398,9 @@ impl Shard {
 
     fn produce_request(&mut self, partition: PartitionKey, world: &World<'_>) -> Outgoing {
         let (mut batch, mut records) = (BatchBuilder::new(BatchSpec::default()), 0);
-        while let Some(write) = self.writes.get(self.writing).filter(|_| records < BATCH_RECORDS_MAX) {
+        while let Some(write) = self.writes.get(self.writing)
+            && (records == 0 || records + write.values.len() <= BATCH_RECORDS_MAX)
+        {
             write.values.iter().for_each(|value| batch.append(world.now.wall_ms, None, Some(value), &[]));
             (records, self.writing) = (records + write.values.len(), self.writing + 1);
         }

@@ -29,6 +29,11 @@ impl Read {
         matches!(self.request.query, RemoteQuery::Search { .. })
     }
 
+    /// The quota counts this much while the read runs. Otherwise all readers would begin at once after each pause.
+    fn reserved_bytes(&self) -> f64 {
+        if let RemoteQuery::Records { query, .. } = self.request.query { query.bytes_max.into() } else { 0.0 }
+    }
+
     fn answer(self, result: Result<ReadAnswer, ErrorCode>, replicas: &mut Replicas, world: &World<'_>) {
         replicas.on_remote_read(self.request, result, world);
     }
@@ -125,7 +130,9 @@ impl Reads {
         self.throttled_until_ms.take_if(|until_ms| *until_ms <= now_ms);
         while self.has_free_reader(world.config) && self.throttled_until_ms.is_none() {
             let Some(client) = self.waiting.first() else { break };
-            let wait_ms = self.quota.wait_ms(world.config.remote_log_manager_fetch_max_bytes_per_second as f64, now_ms);
+            let limit = world.config.remote_log_manager_fetch_max_bytes_per_second as f64;
+            let reserved = self.running.values().flatten().map(Read::reserved_bytes).sum();
+            let wait_ms = self.quota.wait_with_ms(reserved, limit, now_ms);
             if wait_ms > 0 {
                 self.throttled_until_ms = Some(now_ms + wait_ms.min(1_000));
                 break;
@@ -214,6 +221,7 @@ impl Reads {
         outcomes: &mut Vec<Outcome>,
     ) {
         let read = self.running.remove(&job).flatten();
+        self.throttled_until_ms = None;
         let records = match result {
             JobResult::Records(Err(failure)) | JobResult::Offset(Err(failure)) => {
                 return self.on_failure(key, read, &failure, partitions, world);

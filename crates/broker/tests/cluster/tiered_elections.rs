@@ -244,18 +244,18 @@ fn a_gap_that_a_deletion_has_left_is_not_filled_with_an_abandoned_history() {
     assert_eq!((cluster.leader(topic), cluster.consume(topic, 0)), (old, vec!["n".to_owned(); 14]));
 }
 
-/// The abandoned copies reach offset 40, and the new history begins at 18.
+/// The abandoned copies reach offset 40. The new history begins within the first local segment, or within the second.
 #[test]
 fn lost_epochs_come_from_the_copies_of_the_own_history() {
-    for is_segment_lost in [false, true] {
+    for (end, lost_segment) in [(18, None), (18, Some(16)), (14, Some(12))] {
         let (mut cluster, topic, [old, new]) = after_unclean_election(
             |cluster, topic| {
                 cluster.set("local.retention.bytes", "100000");
-                cluster.write_numbers(topic, 14..18);
+                cluster.write_numbers(topic, 14..end);
             },
-            |cluster, topic| cluster.write_numbers(topic, 18..42),
+            |cluster, topic| cluster.write_numbers(topic, end..42),
         );
-        cluster.set("local.retention.bytes", if is_segment_lost { "100000" } else { "1" });
+        cluster.set("local.retention.bytes", if lost_segment.is_some() { "100000" } else { "1" });
         cluster.reassign_tiered(new, vec![new]);
         cluster.start(old);
         cluster.run_until_ready();
@@ -263,11 +263,14 @@ fn lost_epochs_come_from_the_copies_of_the_own_history() {
         cluster.run(6_000);
         cluster.restart_changed(&[new], |_, disk| {
             disk.remove_file(Path::new("/data/t-0/leader-epoch-checkpoint")).expect("it exists");
-            if is_segment_lost {
-                disk.remove_file(Path::new("/data/t-0/00000000000000000016.log")).expect("it exists");
+            match lost_segment {
+                Some(12) => disk.put("/data/t-0/00000000000000000012.log", b""),
+                Some(base) => disk.remove_file(Path::new(&format!("/data/t-0/{base:020}.log"))).expect("it exists"),
+                None => {}
             }
         });
         cluster.run(30_000);
-        assert_eq!(cluster.consume(topic, 0), [numbers(0..18), vec!["n".to_owned(); 12]].concat(), "{is_segment_lost}");
+        let expected = [numbers(0..end), vec!["n".to_owned(); 12]].concat();
+        assert_eq!(cluster.consume(topic, 0), expected, "{lost_segment:?}");
     }
 }

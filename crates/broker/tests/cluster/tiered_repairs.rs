@@ -1,6 +1,7 @@
 //! Remote copies repair local segments, and local segments replace remote copies. `simulator --tiered-damage` mixes these faults.
 
 use remote::mem::FaultMode;
+use tiering::{MetadataRecord, SegmentState};
 
 use super::tiered::{SETTINGS, TIERED, numbers, tiered};
 use super::*;
@@ -205,4 +206,50 @@ fn a_purge_that_arrives_after_the_topic_is_tiered_again_deletes_no_offloaded_rec
     limit_writes(&mut cluster, "1000000");
     cluster.run(10_000);
     assert_eq!(cluster.consume(topic, 0), numbers(12..30));
+}
+
+/// The offsets of the segments that Apache Kafka would list.
+fn listed_by_kafka(cluster: &Cluster) -> Vec<(i64, i64)> {
+    let (mut listed, mut scratch) = (std::collections::BTreeMap::new(), Scratch::default());
+    let disk = &cluster.members[&1].disk;
+    for file in (0..3).flat_map(|at| disk.files_with(Path::new(&format!("/data/__remote_log_metadata-{at}")), ".log")) {
+        for batch in Batches::new(&file).flatten() {
+            for record in batch.records(&mut scratch).expect("records").flatten() {
+                match record.value.and_then(MetadataRecord::decode).expect("valid metadata") {
+                    MetadataRecord::CopyStarted(of) => _ = listed.insert(of.id, (of.start.0, of.end.0)),
+                    MetadataRecord::Update { id, state: SegmentState::DeleteStarted, .. } => _ = listed.remove(&id),
+                    _ => {}
+                }
+            }
+        }
+    }
+    let mut offsets = Vec::from_iter(listed.into_values());
+    offsets.sort_unstable();
+    offsets
+}
+
+/// Apache Kafka reads the segment with the greatest start, and the follower has rolled at other offsets than its leader.
+#[test]
+fn a_replaced_copy_is_unlisted_for_kafka_and_keeps_its_objects() {
+    let (mut cluster, topic) = tiered(2, &[]);
+    let follower = cluster.partition(topic, 0).replicas[1];
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.set("local.retention.bytes", "100000");
+    cluster.write_numbers(topic, 14..26);
+    cluster.set("internal.segment.bytes", "1000");
+    cluster.start(follower);
+    cluster.run(12_000);
+    cluster.write_numbers(topic, 26..27);
+    cluster.kill(follower);
+    cluster.run(12_000);
+    cluster.set("local.retention.bytes", "1");
+    cluster.await_local_start(topic, 24);
+    let objects = cluster.store.keys();
+    cluster.store.flip_bits(&cluster.remote_log(16), 68, 1);
+    cluster.start(follower);
+    cluster.run(20_000);
+    assert_eq!(listed_by_kafka(&cluster), [(0, 4), (4, 8), (8, 12), (12, 26)]);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..27));
+    assert!(objects.iter().all(|key| cluster.store.object(key).is_some()));
 }

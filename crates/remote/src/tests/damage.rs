@@ -107,6 +107,26 @@ fn missing_and_resized_objects_are_found_at_either_depth() {
 }
 
 #[test]
+fn a_cut_object_or_a_damaged_chunk_costs_only_the_batches_that_it_touches() {
+    let sample = Sample::new(12, 100);
+    let (key, headers) = (sample.key(Object::Log), sample.headers());
+    for format in formats(150) {
+        let (memory, store) = sample.upload(&format, 1 << 20);
+        let readable = || {
+            let read = |of: &&BatchHeader| store.read(&sample.segment, of.base_offset, Offset::MAX, 1);
+            headers.iter().filter(|of| read(of).is_ok_and(|(_, found)| found == [**of])).count()
+        };
+        let bytes = memory.object(&key).unwrap();
+        memory.insert(&key, bytes[..bytes.len() - 5].to_vec());
+        assert_eq!(readable(), 11);
+        let mut damaged = bytes.clone();
+        damaged[bytes.len() / 3] ^= 0xff;
+        memory.insert(&key, damaged);
+        assert!((10..12).contains(&readable()));
+    }
+}
+
+#[test]
 fn a_faulty_source_is_blamed() {
     let faults: [fn(&mut Sample); 7] = [
         |sample| sample.log[200] ^= 1,

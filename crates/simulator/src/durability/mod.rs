@@ -43,7 +43,8 @@ pub fn run(suite: Suite, cases: &mut Cases<'_>) {
             (1..=count).for_each(|seed| cases(&format!("elections {seed}:"), &|| unclean::run(seed)))
         }
         Suite::TieredDamage(count) => {
-            (1..=count).for_each(|seed| cases(&format!("tiered {seed}:"), &|| tiered::run(seed)))
+            (1..=count).for_each(|seed| cases(&format!("tiered {seed}:"), &|| tiered::run(seed)));
+            (1..=count).for_each(|seed| cases(&format!("compacted {seed}:"), &|| tiered::compacted::run(seed)))
         }
         Suite::Histories(count) => {
             (1..=count).for_each(|seed| cases(&format!("history {seed}:"), &|| histories::run(seed)))

@@ -229,8 +229,12 @@ impl Log {
         self.snapshot_bytes = self.snapshot_bytes.min(self.size);
         self.on_segments_rewritten((offsets.start.min(end), 0), offsets.end - 1);
         if rebuild.has_other_epochs {
-            let start = self.log_start_offset();
-            self.epochs.splice(offsets.start..rebuild.output.end, &rebuild.output.epochs, self.next_offset)?;
+            let (start, epochs) = (self.log_start_offset(), &rebuild.output.epochs);
+            // A later epoch may stand in for the lost ones of the remote head. The first rebuilt epoch takes its place.
+            let has_stand_in = (start + 1..=self.log_start).contains(&offsets.start)
+                && epochs.first().is_some_and(|first| self.epochs.epoch_at(start) > Some(first.epoch));
+            let from = if has_stand_in { start } else { offsets.start };
+            self.epochs.splice(from..rebuild.output.end, epochs, self.next_offset)?;
             if self.config.is_tiered {
                 self.epochs.truncate_from_start(start)?;
             }

@@ -60,13 +60,17 @@ impl Log {
         };
         let has_lower_line =
             (checkpoint == Offset::ZERO && !self.config.is_tiered) || (checkpoint.is_known() && !has_moved_epochs);
+        let may_have_head = self.config.is_tiered || self.config.may_be_tiered;
         match (self.unconfirmed_offsets(), epochs_start) {
             _ if is_explained => {}
             // A remote head may lie before the unconfirmed offsets.
             (Some(offsets), Some(start))
-                if self.config.is_tiered && (checkpoint.max(Offset::ZERO)..offsets.start).contains(&start) =>
+                if may_have_head && (checkpoint.max(Offset::ZERO)..offsets.start).contains(&start) =>
             {
                 self.keep_start(start..offsets.start, HoleKind::Gap, &format!("has no segment for offset {start}"));
+            }
+            (Some(offsets), None) if may_have_head && checkpoint.max(Offset::ZERO) < offsets.start => {
+                self.keep_unconfirmed_start(checkpoint)?;
             }
             (Some(offsets), _) => self.log_start = self.log_start.min(offsets.start.max(Offset::ZERO)),
             // The cleaner leaves the same files. `check_against_metadata` accepts them unless the log is compacted.

@@ -3,20 +3,27 @@
 //! A fault that would take the last intact copy of a batch is undone. Every record must then stay readable from every leader, and every
 //! replica must get rid of its sealed segments. One seed in four allows such losses, which the operator gives up with delete-records.
 
+pub mod compacted;
 mod copies;
 mod writer;
+
+use std::ops::Range;
 
 use remote::mem::FaultMode;
 use storage::Disk;
 
 use super::ledger::describe;
-use super::rig::{Rig, Stop, TOPIC};
+use super::pairs::clients::{self, Isolation, Record};
+use super::rig::{Rig, STEP_MS, Stop, TOPIC};
 use copies::{Copies, segment_files};
 use writer::Writer;
 
 const STEPS: usize = 50;
 const CONTROLLER: i32 = 4;
 const HEALING_MS: i64 = 180_000;
+/// The scrub begins 10 s after a start.
+const SCRUB_MS: i64 = 15_000;
+const FAILED_FETCHES_MAX: usize = 40;
 const SETTINGS: &str = "remote.log.storage.system.enable=true
 zwirn.remote.storage=file:/memory
 remote.log.manager.task.interval.ms=1000
@@ -24,8 +31,12 @@ remote.log.manager.task.retry.backoff.max.ms=2000
 rlmm.config.remote.log.metadata.topic.num.partitions=1
 zwirn.scrub.interval.ms=3000
 ";
-const CONFIGS: [(&str, &str); 3] =
-    [("remote.storage.enable", "true"), ("internal.segment.bytes", "500"), ("retention.ms", "-1")];
+const CONFIGS: [(&str, &str); 4] = [
+    ("remote.storage.enable", "true"),
+    ("remote.log.delete.on.disable", "true"),
+    ("internal.segment.bytes", "500"),
+    ("retention.ms", "-1"),
+];
 
 struct History {
     rig: Rig,
@@ -52,7 +63,7 @@ pub fn run(seed: u64) -> Result<(), String> {
 impl History {
     fn step(&mut self, step: usize) -> Result<(), String> {
         let History { rig, rng, writer, copies, replicas } = self;
-        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..33));
+        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..34));
         tracing::info!(step, action, id, "next step");
         match action {
             0 => rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0),
@@ -60,6 +71,9 @@ impl History {
             2..=5 => {
                 rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0);
                 copies.damage_replica(rig, id, writer.offsets(), rng);
+                if action == 2 && copies::remove_side_files(rig, id, rng) == ".snapshot" {
+                    writer.excuse_retries();
+                }
                 rig.start(id);
             }
             6..=8 => copies.damage_store(rig, writer.offsets(), rng),
@@ -97,6 +111,7 @@ impl History {
                 (0..rng.u32(5..30)).for_each(|_| writer.write(rig, rng));
                 rig.run(rng.i64(0..4_000));
             }
+            25 => disable_briefly(rig, replicas, writer, rng),
             _ => (0..rng.u32(1..12)).for_each(|_| writer.write(rig, rng)),
         }
         copies.check(rig, writer.offsets())
@@ -111,22 +126,64 @@ impl History {
             return Err("the partition has no leader".to_owned());
         }
         writer.delete_records(rig, copies.lost_end().max(writer.offsets().start));
-        rig.set("local.retention.bytes", "1");
-        rig.set("local.retention.ms", "5000");
         writer.finish(rig, rng, HEALING_MS)?;
-        let is_offloaded = |rig: &Rig, id: i32| {
-            segment_files(rig, id).iter().all(|path| rig.disk(id).read(path).is_ok_and(|bytes| bytes.is_empty()))
-        };
-        if !rig.until(HEALING_MS, |rig| rig.is_healthy() && replicas.iter().all(|id| is_offloaded(rig, *id))) {
-            return Err("the partition does not heal, or a replica keeps its segments".to_owned());
-        }
+        await_offload(rig, replicas)?;
         copies.check(rig, writer.offsets())?;
-        for id in replicas {
-            if !(0..40).any(|_| rig.make_leader(TOPIC, *id)) {
-                return Err(format!("broker {id} cannot lead"));
-            }
-            writer.check(rig, *id).map_err(|problem| format!("on broker {id}, {problem}"))?;
-        }
-        Ok(())
+        lead_in_turn(rig, replicas, |rig, id| writer.check(rig, id))
     }
+}
+
+/// The log then starts at the highest local start. Damage has to be repaired first, because the store may have the only other copy.
+fn disable_briefly(rig: &mut Rig, replicas: &[i32], writer: &mut Writer, rng: &mut fastrand::Rng) {
+    rig.start_all();
+    rig.run(SCRUB_MS);
+    if rig.is_healthy() {
+        rig.set("remote.storage.enable", "false");
+        let first_base = |id: &i32| segment_files(rig, *id).first()?.file_stem()?.to_str()?.parse::<i64>().ok();
+        replicas.iter().filter_map(first_base).for_each(|base| writer.give_up_below(base));
+        rig.run(rng.i64(0..3_000));
+        rig.set("remote.storage.enable", "true");
+    }
+}
+
+/// Shortens the local retention, and waits until the partition is healthy and only remote.
+fn await_offload(rig: &mut Rig, replicas: &[i32]) -> Result<(), String> {
+    rig.set("local.retention.bytes", "1");
+    rig.set("local.retention.ms", "5000");
+    let is_offloaded = |rig: &Rig, id: i32| {
+        segment_files(rig, id).iter().all(|path| rig.disk(id).read(path).is_ok_and(|bytes| bytes.is_empty()))
+    };
+    match rig.until(HEALING_MS, |rig| rig.is_healthy() && replicas.iter().all(|id| is_offloaded(rig, *id))) {
+        true => Ok(()),
+        false => Err("the partition does not heal, or a replica keeps its segments".to_owned()),
+    }
+}
+
+fn lead_in_turn(
+    rig: &mut Rig,
+    replicas: &[i32],
+    check: impl Fn(&mut Rig, i32) -> Result<(), String>,
+) -> Result<(), String> {
+    for id in replicas {
+        if !(0..40).any(|_| rig.make_leader(TOPIC, *id)) {
+            return Err(format!("broker {id} cannot lead"));
+        }
+        check(rig, *id).map_err(|problem| format!("on broker {id}, {problem}"))?;
+    }
+    Ok(())
+}
+
+fn consume(rig: &mut Rig, leader: i32, offsets: Range<i64>) -> Result<Vec<Record>, String> {
+    let (mut position, mut records, mut failures) = (offsets.start, Vec::new(), 0);
+    while position < offsets.end {
+        match clients::poll(rig, (leader, TOPIC), (position, Isolation::ReadCommitted), &mut records) {
+            Ok(next) => (position, failures) = (next, 0),
+            Err(error) if error.is_retriable() && failures < FAILED_FETCHES_MAX => {
+                failures += 1;
+                rig.run(STEP_MS);
+            }
+            Err(error) => return Err(format!("a consumer gets {error} at offset {position}")),
+        }
+    }
+    Ok(records)
 }

@@ -5,14 +5,13 @@ use std::ops::Range;
 
 use protocol::records::{BatchBuilder, BatchSpec};
 
-use crate::durability::pairs::clients::{self, Isolation};
+use crate::durability::pairs::clients;
 use crate::durability::rig::{Rig, STEP_MS, TOPIC};
 
 /// The producers below this id are transactional.
 const TRANSACTIONAL: i64 = 2;
 /// An idempotent producer stops after about this many offsets, so that only snapshots know of it.
 const PRODUCER_OFFSETS: i64 = 20;
-const FAILED_FETCHES_MAX: usize = 40;
 
 enum Write {
     Batch { producer: i64, values: Vec<Vec<u8>>, bytes: Vec<u8> },
@@ -46,6 +45,10 @@ impl Writer {
     /// A replica without its snapshots forgets the producers that have no local batch.
     pub fn excuse_retries(&mut self) {
         self.last_batches.clear();
+    }
+
+    pub fn give_up_below(&mut self, offset: i64) {
+        self.offsets.start = self.offsets.start.max(offset.min(self.offsets.end));
     }
 
     pub fn delete_records(&mut self, rig: &mut Rig, offset: i64) {
@@ -124,17 +127,7 @@ impl Writer {
 
     /// Reads the whole log, and repeats the producers' last batches.
     pub fn check(&self, rig: &mut Rig, leader: i32) -> Result<(), String> {
-        let (mut position, mut records, mut failures) = (self.offsets.start, Vec::new(), 0);
-        while position < self.offsets.end {
-            match clients::poll(rig, (leader, TOPIC), (position, Isolation::ReadCommitted), &mut records) {
-                Ok(next) => (position, failures) = (next, 0),
-                Err(error) if error.is_retriable() && failures < FAILED_FETCHES_MAX => {
-                    failures += 1;
-                    rig.run(STEP_MS);
-                }
-                Err(error) => return Err(format!("a consumer gets {error} at offset {position}")),
-            }
-        }
+        let records = super::consume(rig, leader, self.offsets())?;
         let read: BTreeMap<_, _> = records.into_iter().filter_map(|of| Some((of.offset, of.value?))).collect();
         if let Some(offset) = self.offsets().find(|offset| read.get(offset) != self.committed.get(offset)) {
             let (got, expected) = (read.get(&offset), self.committed.get(&offset));

@@ -1,0 +1,60 @@
+//! Finds the leader epochs of a log's own history in the remote segments, for a log that has lost its epoch file.
+
+use std::cmp::Reverse;
+use std::sync::Arc;
+
+use protocol::{LeaderEpoch, Offset};
+use remote::RemoteSegment;
+use storage::{EpochEntry, Log};
+
+use crate::coverage::{epoch_at, epoch_spans};
+use crate::{Catalog, SegmentState};
+
+/// Returns the epochs for which the log's first one stands in, and the offset at which they end.
+pub(crate) fn head_epochs(catalog: &Catalog, log: &Log) -> Option<(Vec<EpochEntry>, Offset)> {
+    let (epochs, local_start) = (log.epochs().entries(), log.local_start());
+    let end = epochs.get(1).map_or(Offset::MAX, |second| second.start_offset).min(log.first_batch_offset());
+    let next = epoch_at(epochs, end)?;
+    // If the first local segments are lost too, the copies may end among them. No batch then shows the epoch at the local start.
+    let copy_ends = catalog.segments(SegmentState::CopyFinished).map(|segment| segment.end);
+    let mut ends = Vec::from_iter(copy_ends.filter(|at| (local_start + 1..end).contains(at)).chain([end]));
+    ends.sort();
+    let found = ends.into_iter().rev().map(|end| (epochs_below(catalog, end, next), end)).find(|of| !of.0.is_empty());
+    let found = found.or_else(|| (local_start < end).then(|| (latest_epochs(catalog, local_start, next), local_start)));
+    let stand_in = epoch_at(epochs, log.log_start_offset());
+    found.filter(|(found, _)| found.iter().any(|entry| Some(entry.epoch) != stand_in))
+}
+
+/// Returns the epochs of the segments that lead up to `end`. The log's record at `end` has the epoch `next`.
+pub(crate) fn epochs_below(catalog: &Catalog, end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
+    let epochs_at = |offset| {
+        let holds = move |segment: &&Arc<RemoteSegment>| (segment.start..segment.end).contains(&offset);
+        catalog.segments(SegmentState::CopyFinished).filter(holds).filter_map(move |of| epoch_at(&of.epochs, offset))
+    };
+    // A segment of an earlier history continues with other records than the log.
+    let is_foreign = epochs_at(end - 1).all(|epoch| epoch != next) && epochs_at(end).any(|epoch| epoch < next);
+    if is_foreign { Vec::new() } else { latest_epochs(catalog, end, next) }
+}
+
+/// Walks back from `end` through the segments of the latest history that can precede the epoch `next`.
+fn latest_epochs(catalog: &Catalog, end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
+    let mut by_end: Vec<_> = catalog.segments(SegmentState::CopyFinished).collect();
+    by_end.sort_by_key(|segment| Reverse(segment.end));
+    let (mut waiting, mut reaching) = (by_end.into_iter().peekable(), Vec::new());
+    let (mut spans, mut end, mut next) = (Vec::new(), end, next);
+    loop {
+        reaching.extend(std::iter::from_fn(|| waiting.next_if(|segment| segment.end >= end)));
+        reaching.retain(|segment| segment.start < end);
+        // The log's own segments may be deleted, while those of an earlier history remain.
+        let fits = |epoch: &LeaderEpoch| *epoch == next || (*epoch < next && !catalog.begins_below(next, end));
+        let epoch = |segment: &RemoteSegment| epoch_at(&segment.epochs, end - 1).filter(fits);
+        let Some(segment) = reaching.iter().filter(|of| epoch(of).is_some()).max_by_key(|of| epoch(of)) else { break };
+        for (epoch, offsets) in epoch_spans(&segment.epochs, end).rev() {
+            spans.push(EpochEntry { epoch, start_offset: offsets.start });
+            (end, next) = (offsets.start, epoch);
+        }
+    }
+    spans.reverse();
+    spans.dedup_by_key(|entry| entry.epoch);
+    spans
+}
