@@ -63,7 +63,7 @@ pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};
 pub use export::{EarlierTransactions, ExportedSegment, SegmentExport};
 pub use flush::FlushWork;
 pub use leader_start::LeaderStart;
-pub use local_batches::{CopyComparison, CopyContent, LocalBatches};
+pub use local_batches::LocalBatches;
 pub use log::{AppendError, AppendInfo, AppendOrigin, Log, OutOfRange, ReadPlan, StorageError, TimestampOffset};
 pub use log_dir::{
     Checkpoints, DirError, DirKind, LogDir, META_PROPERTIES, MetaProperties, RETENTION_FILE, UNCONFIRMED_LINE,

@@ -43,8 +43,6 @@ pub enum JobResult {
     },
     /// An upload returns the custom metadata.
     Upload(Result<Option<Vec<u8>>, StoreError>),
-    /// A verification has found the copy intact, but without some of the log's records.
-    Sparse,
     /// A job without another result has ended.
     Status(Result<(), StoreError>),
     Records(Result<RemoteRecords, ReadError>),
@@ -67,10 +65,7 @@ impl Job {
                 JobResult::Export { result: result.map(Box::new), lacks_snapshot: export.lacks_snapshot() }
             }
             Job::Upload(segment, source) => JobResult::Upload(store.upload(&segment, &source)),
-            Job::Verify(segment, local) => match store.verify_against(&segment, &local) {
-                Ok(false) => JobResult::Sparse,
-                result => JobResult::Status(result.map(drop)),
-            },
+            Job::Verify(segment, local) => JobResult::Status(store.verify_against(&segment, &local)),
             Job::Find(segments) => JobResult::Status(store.find_any(&segments)),
             Job::Delete(segments) => JobResult::Status(delete(&segments)),
             Job::DeleteAll(segments, topic, key) => {
@@ -121,9 +116,8 @@ fn restore(
 ) -> Result<RemoteState, ReadError> {
     let (epochs, snapshot) = store.end_state(segment).map_err(ReadError::of(segment))?;
     parse_snapshot(segment, &snapshot).map_err(ReadError::of(segment))?;
-    let mut covers_log = replaced.is_some();
     for (copy, local) in replaced.unwrap_or_default() {
-        covers_log &= store.verify_against(copy, local).map_err(ReadError::of(copy))?;
+        store.verify_against(copy, local).map_err(ReadError::of(copy))?;
     }
-    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log, leader_start: None })
+    Ok(RemoteState { end: segment.end, epochs, snapshot, covers_log: replaced.is_some(), leader_start: None })
 }

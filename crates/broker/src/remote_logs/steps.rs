@@ -373,10 +373,6 @@ impl Steps {
         {
             tracing::warn!(topic = entry.topic, partition = key.partition, %error, "a remote copy is missing or damaged, and has to be replaced; check the store");
         }
-        if matches!(result, JobResult::Sparse) {
-            let (topic, partition) = (&entry.topic, key.partition);
-            tracing::info!(topic, partition, "a remote copy was compacted further than this replica");
-        }
         let duty = duty(is_janitor, parts.replicas.partition_and_config(key).map(|(p, config)| (&*p, config)));
         for step in entry.state.on_job_done(result, &duty, &mut self.context(key, world)) {
             self.carry_out(key, step, parts, world);

@@ -156,8 +156,9 @@ impl GroupShard {
             Progress::Nothing => return,
             Progress::Respond(response) => response,
             Progress::DeleteGroup => {
-                let tombstones = self.groups.remove(id).expect("the group asked for its deletion").tombstones();
-                self.cx.write_group(id, tombstones);
+                let mut group = self.groups.remove(id).expect("the group asked for its deletion");
+                group.on_removed(&mut self.cx);
+                self.cx.write_group(id, group.tombstones());
                 Response::Deleted(ErrorCode::None)
             }
         };

@@ -158,6 +158,17 @@ fn a_group_is_deleted_only_after_its_state() {
     assert!(!h.shard.has_group("g"));
 }
 
+#[test]
+fn a_deleted_group_leaves_no_timer() {
+    let (mut h, _) = Harness::with_share_topic(1);
+    let operation = h.join_share("a");
+    h.complete(operation);
+    h.share_heartbeat("a", -1);
+    let deletion = h.begin_share_deletion();
+    assert_eq!(h.end_share_deletion(deletion), Response::Deleted(ErrorCode::None));
+    h.shard.check();
+}
+
 /// Kafka cannot load a log in which a share group follows the offsets of a classic group.
 #[test]
 fn no_share_group_takes_the_id_of_uncommitted_offsets() {
