@@ -1,10 +1,12 @@
 //! Uploads, verifies, reads and deletes segments.
 
+use std::ops::Range;
 use std::sync::Arc;
 
 use protocol::records::BatchHeader;
 use protocol::{Offset, PartitionKey};
-use storage::{AbortedTxn, CopyContent, EpochEntry, ExportedSegment, LocalBatches, TimestampOffset};
+use storage::placeholder::is_placeholder;
+use storage::{AbortedTxn, EpochEntry, ExportedSegment, LocalBatches, TimestampOffset};
 
 use crate::cache::Cache;
 use crate::counting::CountingStore;
@@ -19,6 +21,8 @@ const CACHED_BLOCKS: u64 = 16;
 const CACHED_BLOCKS_MAX: u64 = 32;
 const BLOCK_BYTES_MIN: u64 = 64 << 10;
 const BLOCK_BYTES_MAX: u64 = 4 << 20;
+/// Further ranges of placeholders in one segment extend the last one.
+const PLACEHOLDERS_MAX: usize = 4096;
 /// S3 lists and deletes at most this many objects with one request.
 const LISTED_OBJECTS_MAX: usize = 1000;
 
@@ -102,18 +106,20 @@ impl SegmentStore {
         verify::verify(&self.store, &self.open(segment)?, segment, depth, &mut |_| {})
     }
 
-    /// Verifies all batches, and that none of them is a placeholder for records that the log has. Returns whether the copy has all of the
-    /// log's records. It lacks some if it comes from a replica that was cleaned further.
-    pub fn verify_against(&self, segment: &RemoteSegment, local: &LocalBatches) -> Result<bool, StoreError> {
-        let (objects, mut comparison) = (self.open(segment)?, local.compare_from(segment.start));
-        verify::verify(&self.store, &objects, segment, Depth::Batches, &mut |header| comparison.add(header))?;
-        match comparison.finish(segment.end) {
-            Ok(CopyContent::Complete) => Ok(true),
-            Ok(CopyContent::Sparse) => Ok(false),
-            Ok(CopyContent::Placeholder(offset)) => {
-                Err(StoreError::damaged(format!("it lacks the records at offset {offset}"))
-                    .about(objects.keys.name(Object::Log)))
+    /// Verifies all batches, and that none of them is a placeholder for records that the log has.
+    pub fn verify_against(&self, segment: &RemoteSegment, local: &LocalBatches) -> Result<(), StoreError> {
+        let (objects, mut placeholders) = (self.open(segment)?, Vec::<Range<Offset>>::new());
+        verify::verify(&self.store, &objects, segment, Depth::Batches, &mut |header| {
+            if is_placeholder(header) {
+                let is_full = placeholders.len() == PLACEHOLDERS_MAX;
+                let joined = placeholders.pop_if(|last| is_full || last.end == header.base_offset);
+                placeholders.push(joined.map_or(header.base_offset, |last| last.start)..header.next_offset());
             }
+        })?;
+        match local.find_records(&placeholders) {
+            Ok(None) => Ok(()),
+            Ok(Some(offset)) => Err(StoreError::damaged(format!("it lacks the records at offset {offset}"))
+                .about(objects.keys.name(Object::Log))),
             Err(error) => Err(StoreError::new(ErrorKind::Source, format!("the local segment cannot be read: {error}"))),
         }
     }

@@ -2,12 +2,13 @@
 //!
 //! Replicas are cleaned differently. A reader that got a value from one of them, and the later offsets from another that has dropped the
 //! tombstone, would see a deleted key again. So a replica offloads its cleaned segments together, and only if their copies come from one
-//! replica and have all of its records. Otherwise it first copies them all again, as a *series*.
+//! replica of its own history. Otherwise it first copies them all again, as a *series*. Its further records are no reason for that, because it
+//! may have missed their tombstones.
 
 use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
 use remote::RemoteSegment;
-use storage::{LocalSegment, Log};
+use storage::{EpochEnd, LocalSegment, Log};
 
 use crate::coverage::{Coverage, Extent};
 use crate::{Catalog, MetadataRecord, Replica, SegmentState, UpdateFlags};
@@ -42,7 +43,7 @@ pub(crate) fn has_lost_first_segments(log: &Log, catalog: &Catalog, coverage: &C
 pub(crate) struct SeriesPlan {
     /// The offset that the series needs next.
     pub position: Offset,
-    /// The present copies are mixed or sparse. The replica must not offload against them.
+    /// The present copies are mixed, or were cleaned in another history. The replica must not offload against them.
     pub is_replacement: bool,
 }
 
@@ -52,8 +53,6 @@ pub(crate) struct Series {
     /// This is `None` unless the replica needs a series.
     end: Option<Offset>,
     uploaded: Vec<(RemoteSegment, UpdateFlags)>,
-    /// The last verification has found that this copy lacks records of the log.
-    sparse: Option<Uuid>,
 }
 
 impl Series {
@@ -72,32 +71,30 @@ impl Series {
         let is_cleaned = |extent: &&Extent| catalog.flags(extent.segment.id).is_cleaned;
         let own_end = cleaned_end(log, local).filter(|_| is_all_local);
         let end = own_end.max(copies.iter().rfind(is_cleaned).map(|extent| extent.offsets.end));
-        // Cleaned segments behind a remote head would make a mix themselves.
-        let sparse = copies.iter().rfind(|of| self.sparse == Some(of.segment.id) && (is_all_local || bound <= start));
-        // Apache Kafka does not mark its cleaned copies, so any later one may be among them.
-        let is_unmarked = sparse.is_some_and(|sparse| Some(sparse.offsets.end) > end);
-        let end = if is_unmarked { Some(copied_end) } else { end };
         let mut cleaned = copies.iter().filter(|extent| is_cleaned(extent) || extent.offsets.start < bound);
         let first = cleaned.next().filter(|_| is_all_local && end <= Some(copied_end));
         let is_mixed = first.is_some_and(|first| cleaned.any(|other| other.segment.broker != first.segment.broker));
-        let is_replacement = is_mixed || sparse.is_some();
-        self.end = end.filter(|_| is_replacement).or_else(|| {
-            // A follower that is behind replaces a lost copy with as much as it has.
-            let stable = local.iter().map(|of| of.offsets.end).rfind(|end| *end <= replica.last_stable_offset);
-            let end = if replica.is_leader { end } else { end.min(stable) }?;
-            let is_foreign = |of: &Extent| of.offsets.start < end && !is_copy_of(&of.segment, local, broker);
-            (copied_end < end && copies.iter().any(is_foreign)).then_some(end)
+        let mut horizons = copies.iter().filter_map(|extent| catalog.flags(extent.segment.id).horizon);
+        // Cleaned segments behind a remote head would make a mix themselves.
+        let is_replacement = is_mixed || ((is_all_local || bound <= start) && horizons.any(|end| has_lost(log, end)));
+        // A follower that is behind replaces a lost copy with as much as it has.
+        let stable = local.iter().map(|of| of.offsets.end).rfind(|end| *end <= replica.last_stable_offset);
+        let end = if replica.is_leader || (is_replacement && replica.has_heard_leader) { end } else { end.min(stable) };
+        self.end = end.filter(|end| {
+            let is_foreign = |of: &Extent| of.offsets.start < *end && !is_copy_of(&of.segment, local, broker);
+            is_replacement || (copied_end < *end && copies.iter().any(is_foreign))
         });
         let position = self.uploaded.last().map_or(start, |(last, _)| last.end.max(start));
         self.end.map(|_| SeriesPlan { position, is_replacement })
     }
 
-    pub fn is_planned(&self) -> bool {
-        self.end.is_some()
-    }
-
-    pub fn on_sparse_copy(&mut self, id: Uuid) {
-        self.sparse = Some(id);
+    /// The flags of a copy that begins now.
+    pub fn flags(&self, replica: &Replica<'_>, start: Offset) -> UpdateFlags {
+        let log = replica.log;
+        let is_cleaned = self.end.is_some() || cleaned_end(log, &log.local_segments()) > Some(start);
+        let end = log.compacted_end().filter(|_| is_cleaned).map(|end| end.min(replica.high_watermark));
+        let horizon = end.and_then(|end| Some(EpochEnd { epoch: log.epochs().epoch_at(end - 1)?, end_offset: end }));
+        UpdateFlags { is_cleaned, horizon, ..UpdateFlags::default() }
     }
 
     /// Whether a rebuild or a truncation has changed a segment since the series has copied it.
@@ -116,6 +113,12 @@ impl Series {
     pub fn ids(&self) -> impl Iterator<Item = Uuid> {
         self.uploaded.iter().map(|(segment, _)| segment.id)
     }
+}
+
+/// Whether an election has replaced the last record of another replica's history. A log that only lags has no later epoch.
+fn has_lost(log: &Log, end: EpochEnd) -> bool {
+    log.latest_epoch() > Some(end.epoch)
+        && log.epochs().epoch_at(end.end_offset.saturating_sub(1)).is_some_and(|epoch| epoch != end.epoch)
 }
 
 /// The broker's log may have been replaced or cleaned since it has made a copy.

@@ -33,7 +33,9 @@ impl<'a> NextCopy<'a> {
             coverage.at(position).is_none() && catalog.deleted_end(log.epochs().entries(), log.end_offset()) > position
         };
         let copied_end = later.last().filter(|_| is_passed && !is_deleted()).map(|extent| extent.offsets.end);
-        let is_replacement = copied_end.is_some() || series.is_some_and(|series| series.is_replacement);
+        // A follower that cannot fetch may have only a part of the cleaned segments, and none of the tombstones.
+        let is_current = replica.is_leader || replica.has_heard_leader;
+        let is_replacement = copied_end.is_some() || (is_current && series.is_some_and(|series| series.is_replacement));
         if !replica.policy.copies || !(replica.is_leader || is_replacement) {
             return None;
         }

@@ -22,7 +22,7 @@ use crate::next_copy::NextCopy;
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
-use crate::unused::{abandoned_copies, expired_copies, replaced_copies};
+use crate::unused::UnusedCopies;
 use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble, UpdateFlags};
 
 /// The segments of one deletion.
@@ -249,7 +249,7 @@ impl TieredPartition {
         }
         let series = self.series.plan(replica, &local, self.remote.catalog(), &coverage, cx.broker);
         if series.is_none() {
-            self.failed_copies.extend(std::mem::take(&mut self.series).ids());
+            self.abandon_series();
         }
         let mut wait = None;
         for task in [Task::Verify, Task::Find, Task::Delete, Task::Copy] {
@@ -257,8 +257,7 @@ impl TieredPartition {
                 Task::Verify => self.offload(replica, &local, &coverage, series, cx),
                 Task::Find => self.find_segment(replica.is_leader || self.replacing_since_ms.is_some(), cx),
                 Task::Delete if may_expire && self.is_store_confirmed() => {
-                    let unused = self.unused_segments(replica.log, &coverage, &retention, cx);
-                    self.unlist_replaced(replica.log, &coverage).or_else(|| self.delete(unused, duty, true, cx))
+                    self.delete_unused(replica.log, duty, &coverage, &retention, cx)
                 }
                 Task::Delete => self.delete(Vec::new(), duty, replica.is_leader && self.is_store_confirmed(), cx),
                 Task::Copy => self.copy(key, replica, &local, &coverage, series, cx),
@@ -353,8 +352,12 @@ impl TieredPartition {
             return Some(Step::Roll);
         }
         let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
-        let (verified_end, whole_end) =
-            (coverage.reach(start, is_verified), coverage.reach(start, |extent| extent.is_whole));
+        // A replica that lags may be elected without the records in whose favour a copy was cleaned.
+        let is_usable = |extent: &Extent| {
+            let horizon = self.remote.catalog().flags(extent.segment.id).horizon;
+            extent.is_whole && horizon.is_none_or(|horizon| horizon.end_offset <= replica.high_watermark)
+        };
+        let (verified_end, whole_end) = (coverage.reach(start, is_verified), coverage.reach(start, is_usable));
         let allowed = cleaned_end(log, local).unwrap_or(start + 1)..=whole_end;
         let ends = committed.filter(|segment| segment.is_sealed).map(|segment| segment.offsets.end);
         let ends = ends.filter(|end| allowed.contains(end) && series.is_none_or(|series| !series.is_replacement));
@@ -426,29 +429,26 @@ impl TieredPartition {
         }
     }
 
-    /// The segments that a leader may delete.
-    fn unused_segments(
-        &self,
+    /// A leader unlists the replaced copies, and deletes the expired and the abandoned ones.
+    fn delete_unused(
+        &mut self,
         log: &Log,
+        duty: &Duty<'_>,
         coverage: &Coverage,
         retention: &Retention<'_>,
         cx: &Context<'_>,
-    ) -> Vec<Arc<RemoteSegment>> {
-        let catalog = self.remote.catalog();
-        let may_go =
+    ) -> Option<Step> {
+        let unused = UnusedCopies::new(self.remote.catalog(), log, coverage);
+        let (replaced, flags) =
+            (unused.replaced(DELETIONS_MAX), UpdateFlags { is_replaced: true, ..Default::default() });
+        if !replaced.is_empty() {
+            return self.publish(replaced.iter().map(|of| MetadataRecord::update(of, DeleteStarted, flags)).collect());
+        }
+        let has_expired =
             |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
-        let mut unused = expired_copies(catalog, log, coverage, may_go);
-        let abandoned = abandoned_copies(catalog, log, coverage, cx.now.wall_ms.saturating_sub(cx.grace_ms));
-        unused.extend(abandoned.filter(|segment| self.series.ids().all(|id| id != segment.id) && !may_go(segment)));
-        unused.sort_by_key(|segment| segment.start);
-        unused
-    }
-
-    fn unlist_replaced(&mut self, log: &Log, coverage: &Coverage) -> Option<Step> {
-        let flags = UpdateFlags { is_replaced: true, ..UpdateFlags::default() };
-        let replaced = replaced_copies(self.remote.catalog(), log, coverage).take(DELETIONS_MAX);
-        let records: Vec<_> = replaced.map(|segment| MetadataRecord::update(segment, DeleteStarted, flags)).collect();
-        if records.is_empty() { None } else { self.publish(records) }
+        let mut deletable = unused.deletable(has_expired, cx.now.wall_ms.saturating_sub(cx.grace_ms));
+        deletable.retain(|segment| self.series.ids().all(|id| id != segment.id));
+        self.delete(deletable, duty, true, cx)
     }
 
     fn delete_all(&mut self, key: PartitionKey, duty: &Duty<'_>, cx: &mut Context<'_>) -> Option<Step> {
@@ -577,21 +577,18 @@ impl TieredPartition {
         Some(Step::Run(Job::Export(export, earlier.map(|extent| extent.segment.clone()).collect())))
     }
 
-    /// The next offload verifies the copies again, which shows whether it still needs a series.
     fn abandon_series(&mut self) {
-        self.verified.clear();
         self.failed_copies.extend(std::mem::take(&mut self.series).ids());
     }
 
     fn begin_upload(&mut self, duty: &Duty<'_>) -> Option<Step> {
         let Activity::Announcing { segment, source, .. } = std::mem::take(&mut self.activity) else { return None };
-        if !self.may_finish(&segment, duty) {
+        let (Duty::Replica(replica), true) = (duty, self.may_finish(&segment, duty)) else {
             self.failed_copies.insert(segment.id);
             return None;
-        }
-        let is_cleaned = self.series.is_planned()
-            || matches!(duty, Duty::Replica(Replica { log, .. }) if cleaned_end(log, &log.local_segments()) > Some(segment.start));
-        let flags = UpdateFlags { is_cleaned, has_placeholders: source.has_placeholders, ..UpdateFlags::default() };
+        };
+        let flags =
+            UpdateFlags { has_placeholders: source.has_placeholders, ..self.series.flags(replica, segment.start) };
         self.activity = Activity::Uploading(segment.clone(), flags);
         Some(Step::Run(Job::Upload(segment, source)))
     }
@@ -637,10 +634,7 @@ impl TieredPartition {
                 self.written.insert(segment.id, segment.clone());
                 return self.on_uploaded(&segment, flags, result, duty, cx).into_iter().collect();
             }
-            (Activity::Verifying(id), result @ (JobResult::Status(Ok(())) | JobResult::Sparse)) => {
-                if matches!(result, JobResult::Sparse) {
-                    self.series.on_sparse_copy(id);
-                }
+            (Activity::Verifying(id), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Verify);
                 self.remote.set_suspect(id, false);
                 self.verified.insert(id);

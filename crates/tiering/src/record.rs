@@ -11,7 +11,7 @@ use protocol::messages::{
 use protocol::wire::{Reader, UnknownTags, Uuid, Writer};
 use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey, murmur2};
 use remote::RemoteSegment;
-use storage::EpochEntry;
+use storage::{EpochEnd, EpochEntry};
 
 pub const METADATA_TOPIC: &str = "__remote_log_metadata";
 const FRAME_VERSION: u32 = 1;
@@ -24,6 +24,8 @@ const FLAGS_TAG: u32 = 0x5a57;
 pub struct UpdateFlags {
     /// The finished copy has offsets that a cleaner may have processed, so it does not mix with other replicas' copies.
     pub is_cleaned: bool,
+    /// That cleaner may have removed records in favour of any up to here.
+    pub horizon: Option<EpochEnd>,
     pub has_placeholders: bool,
     /// The segment is deleted because its topic has left tiered storage, so the log start need not have passed it.
     pub is_purge: bool,
@@ -32,18 +34,26 @@ pub struct UpdateFlags {
 }
 
 impl UpdateFlags {
+    /// The field has a byte of flags, and then the horizon's epoch and offset if there is one.
     fn to_tags(self) -> UnknownTags {
         let flags = [self.is_cleaned, self.has_placeholders, self.is_purge, self.is_replaced];
-        match flags.into_iter().rfold(0, |bits, flag| bits << 1 | u8::from(flag)) {
-            0 => UnknownTags::default(),
-            bits => UnknownTags::one(FLAGS_TAG, &[bits]),
+        let mut bytes = vec![flags.into_iter().rfold(0, |bits, flag| bits << 1 | u8::from(flag))];
+        if let Some(EpochEnd { epoch, end_offset }) = self.horizon {
+            bytes.extend(epoch.0.to_be_bytes().into_iter().chain(end_offset.0.to_be_bytes()));
         }
+        if bytes == [0] { UnknownTags::default() } else { UnknownTags::one(FLAGS_TAG, &bytes) }
     }
 
     fn from_tags(tags: &UnknownTags) -> UpdateFlags {
-        let bits = tags.get(FLAGS_TAG).and_then(<[u8]>::first).copied().unwrap_or(0);
+        let Some((bits, rest)) = tags.get(FLAGS_TAG).and_then(<[u8]>::split_first) else {
+            return UpdateFlags::default();
+        };
         let [is_cleaned, has_placeholders, is_purge, is_replaced] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
-        UpdateFlags { is_cleaned, has_placeholders, is_purge, is_replaced }
+        let horizon = rest.split_first_chunk().and_then(|(epoch, rest)| {
+            let end_offset = Offset(i64::from_be_bytes(*rest.first_chunk()?));
+            Some(EpochEnd { epoch: LeaderEpoch(i32::from_be_bytes(*epoch)), end_offset })
+        });
+        UpdateFlags { is_cleaned, horizon, has_placeholders, is_purge, is_replaced }
     }
 }
 

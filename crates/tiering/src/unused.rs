@@ -1,6 +1,6 @@
 //! Finds the remote segments that a log does not read.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use protocol::wire::Uuid;
@@ -11,59 +11,59 @@ use crate::Catalog;
 use crate::SegmentState::{CopyFinished, CopyStarted};
 use crate::coverage::{Coverage, Extent, agreed_extent};
 
-fn unread<'a>(
-    catalog: &'a Catalog,
-    log: &Log,
-    coverage: &Coverage,
-) -> impl Iterator<Item = &'a Arc<RemoteSegment>> + use<'a> {
-    let used: BTreeSet<Uuid> = coverage.from(log.log_start_offset()).iter().map(|extent| extent.segment.id).collect();
-    catalog.segments(CopyFinished).filter(move |segment| !used.contains(&segment.id))
-}
-
-pub(crate) fn expired_copies(
-    catalog: &Catalog,
-    log: &Log,
-    coverage: &Coverage,
-    has_expired: impl Fn(&RemoteSegment) -> bool,
-) -> Vec<Arc<RemoteSegment>> {
-    let unused = unread(catalog, log, coverage).chain(catalog.segments(CopyStarted));
-    unused.filter(|segment| has_expired(segment)).cloned().collect()
-}
-
-/// The unfinished copies of the brokers that have begun none since `cutoff_ms`, as far as other copies have the same records. Kafka reads the
-/// copy that has finished last, and has a gap if a deletion crosses that record.
-pub(crate) fn abandoned_copies<'a>(
+pub(crate) struct UnusedCopies<'a> {
     catalog: &'a Catalog,
     log: &'a Log,
     coverage: &'a Coverage,
-    cutoff_ms: i64,
-) -> impl Iterator<Item = Arc<RemoteSegment>> {
-    let active: BTreeSet<_> =
-        catalog.segments(CopyStarted).filter(|of| of.copied_ms > cutoff_ms).map(|of| of.broker).collect();
-    let is_covered =
-        |of: &RemoteSegment| coverage.reach(of.start.max(log.log_start_offset()), Extent::is_sound) >= of.end;
-    catalog.segments(CopyStarted).filter(move |of| !active.contains(&of.broker) && is_covered(of)).cloned()
+    finished: Vec<&'a Arc<RemoteSegment>>,
 }
 
-/// The copies that Apache Kafka still lists, although later ones have all their offsets. Kafka reads the segment with the greatest start,
-/// which can be a lost or superseded one.
-pub(crate) fn replaced_copies<'a>(
-    catalog: &'a Catalog,
-    log: &'a Log,
-    coverage: &Coverage,
-) -> impl Iterator<Item = &'a Arc<RemoteSegment>> + use<'a> {
-    let whole = |of| agreed_extent(of, log.epochs().entries(), log.end_offset()).filter(|extent| extent.is_whole);
-    let listed = move |of: &'a Arc<RemoteSegment>| whole(of).filter(|_| !catalog.flags(of.id).is_replaced);
-    let mut by_start = None;
-    unread(catalog, log, coverage).filter(move |old| {
-        let Some(Extent { offsets, .. }) = listed(old) else { return false };
-        let all = by_start.get_or_insert_with(|| {
-            let extents = catalog.segments(CopyFinished).filter_map(listed);
-            BTreeMap::from_iter(extents.map(|of| ((of.offsets.start, of.segment.id), of.offsets.end)))
-        });
-        let begun = all.iter().take_while(|((start, _), _)| *start < offsets.end);
-        let later = begun
-            .filter(|((_, id), end)| **end > offsets.start && catalog.finish_order(*id) > catalog.finish_order(old.id));
-        later.fold(offsets.start, |at, ((start, _), end)| if *start <= at { at.max(*end) } else { at }) >= offsets.end
-    })
+impl<'a> UnusedCopies<'a> {
+    pub fn new(catalog: &'a Catalog, log: &'a Log, coverage: &'a Coverage) -> UnusedCopies<'a> {
+        let used: BTreeSet<Uuid> = coverage.from(log.log_start_offset()).iter().map(|of| of.segment.id).collect();
+        let finished = catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id)).collect();
+        UnusedCopies { catalog, log, coverage, finished }
+    }
+
+    /// The copies that have expired or were abandoned. A broker that has begun a copy since `cutoff_ms` may still finish all of its own.
+    pub fn deletable(&self, has_expired: impl Fn(&RemoteSegment) -> bool, cutoff_ms: i64) -> Vec<Arc<RemoteSegment>> {
+        let started = || self.catalog.segments(CopyStarted);
+        let active: BTreeSet<_> = started().filter(|of| of.copied_ms > cutoff_ms).map(|of| of.broker).collect();
+        // Kafka reads the copy that has finished last, and has a gap if a deletion crosses a late finish.
+        let is_covered = |of: &RemoteSegment| {
+            self.coverage.reach(of.start.max(self.log.log_start_offset()), Extent::is_sound) >= of.end
+        };
+        let abandoned = started().filter(|of| !active.contains(&of.broker) && (has_expired(of) || is_covered(of)));
+        let mut all =
+            Vec::from_iter(self.finished.iter().copied().filter(|of| has_expired(of)).chain(abandoned).cloned());
+        all.sort_by_key(|segment| segment.start);
+        all
+    }
+
+    /// The copies that Apache Kafka still lists, although later ones have all their offsets. Kafka reads the segment with the greatest
+    /// start, which can be a lost or superseded one.
+    pub fn replaced(&self, count_max: usize) -> Vec<Arc<RemoteSegment>> {
+        let listed = |segment: &Arc<RemoteSegment>| {
+            let extent = agreed_extent(segment, self.log.epochs().entries(), self.log.end_offset());
+            extent.filter(|extent| extent.is_whole && !self.catalog.flags(segment.id).is_replaced)
+        };
+        let candidates = Vec::from_iter(self.finished.iter().copied().filter_map(listed));
+        if candidates.is_empty() {
+            return Vec::new();
+        }
+        let mut all = Vec::from_iter(self.catalog.segments(CopyFinished).filter_map(listed));
+        all.sort_by_key(|extent| extent.offsets.start);
+        let order = |extent: &Extent| self.catalog.finish_order(extent.segment.id);
+        let is_covered = |old: &Extent| {
+            let mut end = old.offsets.start;
+            for new in all.iter().filter(|new| new.offsets.end > old.offsets.start && order(new) > order(old)) {
+                if new.offsets.start > end || end >= old.offsets.end {
+                    break;
+                }
+                end = end.max(new.offsets.end);
+            }
+            end >= old.offsets.end
+        };
+        candidates.into_iter().filter(is_covered).take(count_max).map(|extent| extent.segment).collect()
+    }
 }

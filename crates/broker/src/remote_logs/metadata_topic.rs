@@ -308,7 +308,7 @@ impl MetadataTopic {
             // A repeated record has no effect, so the write needs no producer id.
             failed => {
                 let code = failed.map_or(ErrorCode::NetworkException, |(code, _)| code);
-                // A write that is too large must not hold up those of other partitions.
+                // The writes now go one at a time and take turns, so that one which is too large holds up no other partition.
                 shard.writes.rotate_left(count);
                 shard.fail(refusal(partition, code), world.now.mono_ms);
             }
@@ -399,7 +399,7 @@ impl Shard {
     fn produce_request(&mut self, partition: PartitionKey, world: &World<'_>) -> Outgoing {
         let (mut batch, mut records) = (BatchBuilder::new(BatchSpec::default()), 0);
         while let Some(write) = self.writes.get(self.writing)
-            && (records == 0 || records + write.values.len() <= BATCH_RECORDS_MAX)
+            && (records == 0 || (self.failure.is_none() && records + write.values.len() <= BATCH_RECORDS_MAX))
         {
             write.values.iter().for_each(|value| batch.append(world.now.wall_ms, None, Some(value), &[]));
             (records, self.writing) = (records + write.values.len(), self.writing + 1);

@@ -243,13 +243,15 @@ fn a_replaced_copy_is_unlisted_for_kafka_and_keeps_its_objects() {
     cluster.write_numbers(topic, 26..27);
     cluster.kill(follower);
     cluster.run(12_000);
+    cluster.set("internal.segment.bytes", "300");
+    cluster.write_numbers(topic, 27..30);
     cluster.set("local.retention.bytes", "1");
-    cluster.await_local_start(topic, 24);
+    cluster.await_local_start(topic, 28);
     let objects = cluster.store.keys();
     cluster.store.flip_bits(&cluster.remote_log(16), 68, 1);
     cluster.start(follower);
     cluster.run(20_000);
-    assert_eq!(listed_by_kafka(&cluster), [(0, 4), (4, 8), (8, 12), (12, 26)]);
-    assert_eq!(cluster.consume(topic, 0), numbers(0..27));
+    assert_eq!(listed_by_kafka(&cluster), [(0, 4), (4, 8), (8, 12), (12, 26), (24, 28)]);
+    assert_eq!(cluster.consume(topic, 0), numbers(0..30));
     assert!(objects.iter().all(|key| cluster.store.object(key).is_some()));
 }

@@ -82,7 +82,7 @@ fn a_flipped_bit_in_the_manifest_never_changes_a_record() {
         for bit in 0..memory.object(&key).unwrap().len() * 8 {
             memory.flip_bits(&key, bit / 8, 1 << (bit % 8));
             let (bytes, error) = sample.consume(&store, u32::MAX);
-            assert!(if error.is_some() { bytes.is_empty() } else { bytes == sample.log }, "bit {bit}");
+            assert!(sample.log.starts_with(&bytes) && error.is_some() == (bytes != sample.log), "bit {bit}");
             assert!(store.aborted(&sample.segment).map_or(true, |txns| txns.len() == 1), "bit {bit}");
             memory.flip_bits(&key, bit / 8, 1 << (bit % 8));
         }
