@@ -119,13 +119,21 @@ impl<'a> Scanner<'a> {
             (self.here.at, next) = (at, at + 1);
             let is_later = |header: &BatchHeader| (damaged.offset + 1..self.segment.end).contains(&header.base_offset);
             let Some(header) = self.header_at(at)?.filter(is_later) else { continue };
-            // A record's value can look like a batch, but hardly one that the next header continues.
-            if self.check_epoch(&header).is_ok()
-                && (at + header.size() as u64 == size || self.is_continued(at, &header)?)
-            {
-                self.here.offset = header.base_offset;
-                return Ok(header.base_offset <= offset);
+            if self.check_epoch(&header).is_err() {
+                continue;
             }
+            // A record's value can look like a batch, but hardly one that another header follows.
+            let end = at + header.size() as u64;
+            let following =
+                if end == size { Some(header.next_offset()) } else { self.header_at(end)?.map(|of| of.base_offset) };
+            let Some(following) = following.filter(|offset| *offset >= header.next_offset()) else { continue };
+            if following > header.next_offset() {
+                // Compaction has left a gap, so nothing confirms this batch's offset.
+                self.pass(&header);
+                return Ok(following <= offset);
+            }
+            self.here.offset = header.base_offset;
+            return Ok(header.base_offset <= offset);
         }
         Ok(false)
     }

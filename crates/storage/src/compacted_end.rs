@@ -54,10 +54,13 @@ impl Log {
         self.set_compacted_end(cleaned_upto.map(|upto| self.compacted_end.unwrap_or(self.next_offset).max(upto)));
     }
 
-    /// The log has got gaps below this offset from another replica.
+    /// The log has got gaps or thinned batches below this offset from another replica.
     pub(crate) fn on_gaps_copied(&mut self, end: Offset) {
         let bound = self.compacted_end.max(self.leaders_compacted_end);
-        if bound.is_some() && !self.config.compact {
+        if self.config.compact {
+            // The topic may leave compaction before this replica's cleaner has run.
+            self.cleaned_upto.get_or_insert(self.log_start);
+        } else if bound.is_some() {
             self.set_compacted_end(bound.max(Some(end)));
             self.review_compacted_end();
         }

@@ -54,6 +54,9 @@ impl Log {
                     break;
                 }
             }
+            if is_thinned(&header) {
+                self.on_gaps_copied(header.next_offset());
+            }
             if let Some(lost_end) = &mut self.lost_end {
                 lost_end.on_fetched(&header, expected);
             }

@@ -5,7 +5,7 @@ use std::ops::Range;
 use std::sync::Arc;
 
 use protocol::wire::Uuid;
-use protocol::{LeaderEpoch, Offset};
+use protocol::{LeaderEpoch, NodeId, Offset};
 use remote::RemoteSegment;
 use storage::EpochEntry;
 
@@ -16,7 +16,9 @@ struct Entry {
     segment: Arc<RemoteSegment>,
     state: SegmentState,
     flags: UpdateFlags,
-    /// The catalog's version when the copy has finished.
+    /// See [`Catalog::rank`].
+    rank: u64,
+    /// The number of the record that has finished the copy.
     finish_order: Option<u64>,
 }
 
@@ -25,6 +27,9 @@ pub struct Catalog {
     segments: BTreeMap<Uuid, Entry>,
     /// For each epoch, the span of its records in finished segments that the log start has passed.
     deleted_spans: BTreeMap<LeaderEpoch, Range<Offset>>,
+    /// The finish order and the rank of each broker's last copy.
+    last_copies: BTreeMap<NodeId, (u64, u64)>,
+    records: u64,
     is_partition_deleted: bool,
     /// This changes with the set of finished segments.
     version: u64,
@@ -34,20 +39,25 @@ impl Catalog {
     /// As in Kafka, a record that repeats a state or goes back to an earlier one has no effect.
     pub fn apply(&mut self, record: MetadataRecord) {
         use SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
+        self.records += 1;
         let (id, custom, new, new_flags) = match record {
             MetadataRecord::CopyStarted(segment) => {
-                let entry = Entry { segment, state: CopyStarted, flags: UpdateFlags::default(), finish_order: None };
+                let (flags, rank) = (UpdateFlags::default(), self.records);
+                let entry = Entry { segment, state: CopyStarted, flags, rank, finish_order: None };
                 self.segments.entry(entry.segment.id).or_insert(entry);
                 return;
             }
             MetadataRecord::PartitionDeleted { .. } => return self.is_partition_deleted = true,
             MetadataRecord::Update { id, custom, state, flags, .. } => (id, custom, state, flags),
         };
-        let Some(Entry { segment, state, flags, finish_order }) = self.segments.get_mut(&id) else { return };
+        let Some(Entry { segment, state, flags, rank, finish_order }) = self.segments.get_mut(&id) else { return };
         match (*state, new) {
             (CopyStarted, CopyFinished) => {
                 Arc::make_mut(segment).custom = custom;
-                (*flags, *finish_order) = (new_flags, Some(self.version));
+                (*flags, *finish_order) = (new_flags, Some(self.records));
+                let series = self.last_copies.get(&segment.broker).filter(|(finished, _)| *rank < *finished);
+                *rank = series.map_or(*rank, |(_, rank)| *rank);
+                self.last_copies.insert(segment.broker, (self.records, *rank));
                 // A restore of the cluster's metadata can bring a deleted topic back.
                 self.is_partition_deleted = false;
             }
@@ -94,6 +104,12 @@ impl Catalog {
         self.segments.get(&id).map(|entry| entry.state)
     }
 
+    /// Readers prefer the copy with the higher rank. It is the order in which the copies have begun, so one that a deposed leader finishes
+    /// late replaces none of its successor's. The copies of a series all have the rank of the first.
+    pub(crate) fn rank(&self, id: Uuid) -> Option<u64> {
+        self.segments.get(&id).map(|entry| entry.rank)
+    }
+
     pub(crate) fn finish_order(&self, id: Uuid) -> Option<u64> {
         self.segments.get(&id)?.finish_order
     }
@@ -105,8 +121,7 @@ impl Catalog {
     /// Whether `old` must not stand in for `new` where they overlap, because it could hide records or revive deleted keys.
     pub fn supersedes(&self, new: Uuid, old: Uuid) -> bool {
         let flags = self.flags(old);
-        self.finish_order(new) > self.finish_order(old)
-            && (flags.has_placeholders || flags.is_cleaned || self.flags(new).is_cleaned)
+        self.rank(new) > self.rank(old) && (flags.has_placeholders || flags.is_cleaned || self.flags(new).is_cleaned)
     }
 
     pub(crate) fn version(&self) -> u64 {

@@ -32,7 +32,7 @@ pub(crate) fn oldest<'a>(local: &'a [LocalSegment], count: usize, log: &Log) -> 
 }
 
 /// Whether the log has lost the first of its cleaned segments, and would serve another replica's in their place.
-pub(crate) fn has_lost_first_segments(log: &Log, catalog: &Catalog, coverage: &Coverage) -> bool {
+pub(crate) fn lacks_first_segments(log: &Log, catalog: &Catalog, coverage: &Coverage) -> bool {
     let head = log.remote_head();
     !head.is_empty()
         && log.compacted_end().is_some_and(|bound| head.end < bound.min(log.end_offset()))

@@ -93,7 +93,7 @@ impl Coverage {
             begun.retain(|extent| extent.offsets.end > at);
             let next_start = waiting.first().map(|next| next.offsets.start);
             let rank = |Extent { segment, is_whole, .. }: &&Extent| {
-                (Reverse(suspects.get(&segment.id)), *is_whole, catalog.finish_order(segment.id))
+                (Reverse(suspects.get(&segment.id)), *is_whole, catalog.rank(segment.id))
             };
             at = match (current_copies(&begun, catalog).max_by_key(rank), next_start) {
                 (None, None) => return Coverage(chosen.into()),

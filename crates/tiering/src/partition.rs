@@ -14,7 +14,7 @@ use protocol::{LeaderEpoch, NodeId, Offset, PartitionKey};
 use remote::{ErrorKind, RemoteSegment, StoreError};
 use storage::{EpochEntry, ExportedSegment, LocalSegment, Log, RemoteState, SegmentExport};
 
-use crate::cleaned::{Series, SeriesPlan, cleaned_end, has_lost_first_segments, oldest};
+use crate::cleaned::{Series, SeriesPlan, cleaned_end, lacks_first_segments, oldest};
 use crate::coverage::{Coverage, Extent, epoch_at};
 use crate::job::is_loss;
 use crate::lost_epochs::head_epochs;
@@ -309,7 +309,7 @@ impl TieredPartition {
         let (head, epochs) = (log.remote_head(), log.epochs().entries());
         let (gaps, deleted_since_ms) = (coverage.gaps(head.clone()), self.deleted_since_ms.take());
         let Some((first, last)) = gaps.first().zip(gaps.last()) else {
-            let is_lost = has_lost_first_segments(log, catalog, coverage);
+            let is_lost = lacks_first_segments(log, catalog, coverage);
             return (is_lost && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(head.start));
         };
         // The log's first epoch may stand in for lost ones.

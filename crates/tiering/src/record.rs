@@ -256,6 +256,24 @@ mod tests {
     }
 
     #[test]
+    fn a_copy_that_finishes_late_supersedes_no_series_that_has_begun_after_it() {
+        let Some(MetadataRecord::CopyStarted(sample)) = MetadataRecord::decode(&unhex(STARTED)) else { panic!() };
+        let [late, first, second] = [(1, 1), (2, 2), (3, 2)].map(|(id, broker)| {
+            Arc::new(RemoteSegment { id: Uuid([id; 16]), broker: NodeId(broker), ..(*sample).clone() })
+        });
+        let horizon = Some(EpochEnd { epoch: LeaderEpoch(3), end_offset: Offset(7) });
+        let flags = UpdateFlags { is_cleaned: true, horizon, ..UpdateFlags::default() };
+        let mut catalog = crate::catalog::Catalog::default();
+        [&late, &first, &second].into_iter().for_each(|of| catalog.apply(MetadataRecord::CopyStarted(of.clone())));
+        for segment in [&first, &second, &late] {
+            let bytes = MetadataRecord::update(segment, SegmentState::CopyFinished, flags).encode(segment.broker, 0);
+            catalog.apply(MetadataRecord::decode(&bytes).expect("valid"));
+        }
+        assert!(catalog.supersedes(first.id, late.id) && !catalog.supersedes(late.id, second.id));
+        assert_eq!((catalog.rank(second.id), catalog.flags(late.id)), (catalog.rank(first.id), flags));
+    }
+
+    #[test]
     fn records_have_kafkas_bytes_and_partitions() {
         for bytes in [STARTED, FINISHED].map(unhex) {
             let record = MetadataRecord::decode(&bytes).expect("a valid record");

@@ -79,7 +79,7 @@ impl RemoteLog {
         let purged = self.catalog.segments(DeleteStarted).filter(|segment| self.catalog.flags(segment.id).is_purge);
         let needed =
             purged.filter(|of| agreed_extent(of, log.epochs().entries(), log.end_offset()).is_some_and(is_needed));
-        let segment = needed.max_by_key(|segment| self.catalog.finish_order(segment.id))?;
+        let segment = needed.max_by_key(|segment| self.catalog.rank(segment.id))?;
         let flags = UpdateFlags { is_purge: false, is_replaced: false, ..self.catalog.flags(segment.id) };
         let [deleted, finished] =
             [DeleteFinished, CopyFinished].map(|state| MetadataRecord::update(segment, state, flags));

@@ -70,7 +70,7 @@ impl RepairRead {
         let sample = [all.last(), all.get(all.len() / 2), all.first()];
         let sample = sample.into_iter().flatten().map(|extent| extent.segment.clone()).collect();
         all.retain(|extent| extent.offsets.contains(&offset));
-        all.sort_by_key(|extent| std::cmp::Reverse(catalog.finish_order(extent.segment.id)));
+        all.sort_by_key(|extent| std::cmp::Reverse(catalog.rank(extent.segment.id)));
         RepairRead { offset, bytes_max, copies: current_copies(&all, catalog).cloned().collect(), sample, report }
     }
 

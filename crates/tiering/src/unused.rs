@@ -53,10 +53,16 @@ impl<'a> UnusedCopies<'a> {
         }
         let mut all = Vec::from_iter(self.catalog.segments(CopyFinished).filter_map(listed));
         all.sort_by_key(|extent| extent.offsets.start);
-        let order = |extent: &Extent| self.catalog.finish_order(extent.segment.id);
+        // A copy that has finished late may have taken another one's place in Kafka's index, and would leave a gap there.
+        let is_later = |new: Uuid, old: Uuid| {
+            self.catalog.rank(new) > self.catalog.rank(old)
+                && self.catalog.finish_order(new) > self.catalog.finish_order(old)
+        };
         let is_covered = |old: &Extent| {
             let mut end = old.offsets.start;
-            for new in all.iter().filter(|new| new.offsets.end > old.offsets.start && order(new) > order(old)) {
+            for new in
+                all.iter().filter(|new| new.offsets.end > old.offsets.start && is_later(new.segment.id, old.segment.id))
+            {
                 if new.offsets.start > end || end >= old.offsets.end {
                     break;
                 }

@@ -127,6 +127,15 @@ fn a_cut_object_or_a_damaged_chunk_costs_only_the_batches_that_it_touches() {
 }
 
 #[test]
+fn a_damaged_chunk_hides_no_later_batch_of_a_compacted_segment() {
+    let log = (0..12).map(|number| batch(1000 + 5 * number, 4, &[7; 100], Compression::None));
+    let sample = Sample::of(log.collect::<Vec<_>>().concat(), 1000..1060, vec![epoch(4, 1000)]);
+    let (memory, store) = sample.upload(&formats(150)[2], 1 << 20);
+    memory.flip_bits(&sample.key(Object::Log), 1000, 1);
+    assert_eq!(store.read(&sample.segment, Offset(1020), Offset::MAX, u32::MAX).unwrap().1, sample.headers()[4..]);
+}
+
+#[test]
 fn a_faulty_source_is_blamed() {
     let faults: [fn(&mut Sample); 7] = [
         |sample| sample.log[200] ^= 1,

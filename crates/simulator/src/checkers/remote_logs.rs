@@ -171,6 +171,8 @@ impl RemoteLogs {
                     format!("{}/{:020}-{}", folder(&of.topic, of.key.topic_id, of.key.partition), of.start.0, of.id);
                 self.listed.entry(of.id).or_insert((key, SegmentState::CopyStarted));
             }
+            // Only Apache Kafka deletes such a copy before it expires.
+            MetadataRecord::Update { flags, .. } if flags.is_replaced => {}
             MetadataRecord::Update { id, state: new, .. } => {
                 let Some((key, state)) = self.listed.get_mut(&id).filter(|(_, state)| (*state as u8) < new as u8)
                 else {

@@ -84,7 +84,7 @@ impl History {
     }
 
     fn ordinary_step(&mut self) {
-        let (id, action) = (self.replicas[self.rng.usize(..self.replicas.len())], self.rng.u32(0..10));
+        let (id, action) = (self.replicas[self.rng.usize(..self.replicas.len())], self.rng.u32(0..11));
         tracing::info!(action, id, "next step");
         match action {
             _ if self.stale == Some(id) => {}
@@ -92,6 +92,10 @@ impl History {
             1 | 2 => self.rig.start(id),
             3 => self.rig.set("internal.segment.bytes", &self.rng.u32(250..700).to_string()),
             4 | 5 => _ = self.rig.make_leader(TOPIC, id),
+            8 if self.replicas.len() == 2 && self.stale.is_none() && self.rig.is_healthy() => {
+                self.replicas.push(3);
+                self.rig.reassign(&self.replicas);
+            }
             6 | 7 => self.rig.run(self.rng.i64(0..5_000)),
             _ => (0..self.rng.u32(1..10)).for_each(|_| _ = self.write()),
         }
