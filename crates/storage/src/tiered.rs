@@ -88,6 +88,9 @@ impl Log {
         if keeps_head {
             tracing::error!(dir = %self.dir.display(), "the log has records in remote storage, but its topic is not tiered, so they cannot be read. Set remote.storage.enable=true, or remote.log.delete.on.disable=true to delete them");
         }
+        if config.is_tiered && config.compact {
+            tracing::error!(dir = %self.dir.display(), "the topic is tiered, but this broker's log.cleanup.policy compacts it. The broker copies nothing, and compacts nothing while it has remote records. Set cleanup.policy=delete on the topic");
+        }
         let (is_tiered, may_be_tiered) = (config.is_tiered || keeps_head, config.may_be_tiered && !keeps_head);
         self.config = LogConfig { is_tiered, may_be_tiered, ..config };
         if has_head && !self.config.is_tiered {

@@ -31,12 +31,14 @@ pub(crate) fn oldest<'a>(local: &'a [LocalSegment], count: usize, log: &Log) -> 
     &local[..count.max(local.partition_point(|segment| segment.offsets.start < end))]
 }
 
-/// Whether the log has lost the first of its cleaned segments, and would serve another replica's in their place.
+/// Whether the log has lost the first of its cleaned segments, and would serve another replica's in their place. Its own bound can be too
+/// high, so the copy has to confirm that the cleaned offsets go on.
 pub(crate) fn lacks_first_segments(log: &Log, catalog: &Catalog, coverage: &Coverage) -> bool {
     let head = log.remote_head();
+    let horizon = || catalog.flags(coverage.at(head.end - 1)?.segment.id).horizon;
     !head.is_empty()
         && log.compacted_end().is_some_and(|bound| head.end < bound.min(log.end_offset()))
-        && coverage.at(head.end - 1).is_some_and(|extent| catalog.flags(extent.segment.id).is_cleaned)
+        && horizon().is_some_and(|horizon| head.end < horizon.end_offset)
 }
 
 #[derive(Clone, Copy)]

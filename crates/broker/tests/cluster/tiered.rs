@@ -501,7 +501,7 @@ fn a_copy_with_a_wrong_index_of_aborts_is_replaced_before_the_local_segment_goes
 
 /// Returns a broker whose topic `t` has had a cleaner, and a transaction that a later segment aborts. It begins at offset 3 if the
 /// cleaner has removed it, and otherwise at 19.
-fn once_compacted(is_transaction_cleaned: bool) -> (Cluster, Uuid) {
+pub(super) fn once_compacted(is_transaction_cleaned: bool) -> (Cluster, Uuid) {
     let mut cluster = Cluster::configured(3, &["/data"], &|_| {}, SETTINGS);
     cluster.run_until_ready();
     let configs = [TIERED[1], ("min.cleanable.dirty.ratio", "0"), ("delete.retention.ms", "0")];

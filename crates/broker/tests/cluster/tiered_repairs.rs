@@ -255,3 +255,17 @@ fn a_replaced_copy_is_unlisted_for_kafka_and_keeps_its_objects() {
     assert_eq!(cluster.consume(topic, 0), numbers(0..30));
     assert!(objects.iter().all(|key| cluster.store.object(key).is_some()));
 }
+
+/// Without its file, the log takes its end for the end of the cleaned offsets.
+#[test]
+fn a_lost_compacted_end_does_not_turn_an_offload_into_damage() {
+    let (mut cluster, topic) = super::tiered::once_compacted(true);
+    let leader = cluster.leader(topic);
+    cluster.set("local.retention.bytes", "100000");
+    (0..8).for_each(|_| _ = cluster.produce_with(leader, topic, Some("z"), "k"));
+    cluster.run(6_000);
+    let segments = cluster.local_segments(leader);
+    cluster.restart_changed(&[leader], |_, disk| disk.put("/data/t-0/zwirn-compacted-end", b""));
+    cluster.run(10_000);
+    assert_eq!(cluster.local_segments(leader), segments);
+}

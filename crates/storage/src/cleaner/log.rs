@@ -54,7 +54,8 @@ impl Log {
     /// Returns the cleanable range, or `None` if it is empty. It excludes the active segment,
     /// everything from the last stable offset on, and whatever `min.compaction.lag.ms` protects.
     pub fn cleanable(&mut self, last_stable_offset: Offset, now: Now) -> Result<Option<Cleanable>, StorageError> {
-        if self.is_compaction_paused() {
+        // A broker's file can make a tiered topic compacted. The cleaner would drop the tombstones of remote values.
+        if self.is_compaction_paused() || !self.remote_head().is_empty() {
             return Ok(None);
         }
         let end = self.next_offset;

@@ -64,3 +64,12 @@ fn the_copy_of_a_move_starts_only_where_it_has_a_segment() {
     copy.follow_local_start(&original, NOW).expect("memory");
     assert_eq!(copy.local_start(), Offset(2));
 }
+
+#[test]
+fn the_cleaner_leaves_a_log_with_a_remote_head_alone() {
+    let mut log = filled(&MemDisk::new(), 100, 9);
+    log.update_config(LogConfig { compact: true, ..tiered(100) });
+    assert!(log.cleanable(Offset(9), NOW).expect("memory").is_some());
+    log.offload(Offset(3), NOW).expect("memory");
+    assert!(log.cleanable(Offset(9), NOW).expect("memory").is_none());
+}

@@ -9,7 +9,7 @@ use protocol::records::{BatchBuilder, BatchSpec};
 use remote::mem::FaultMode;
 
 use super::copies::segment_files;
-use super::{CONTROLLER, HEALING_MS, SETTINGS, await_offload, consume, lead_in_turn};
+use super::{CONTROLLER, HEALING_MS, SETTINGS, await_offload, consume, lead_in_turn, shorten_retention};
 use crate::durability::ledger::describe;
 use crate::durability::rig::{Rig, Stop, TOPIC};
 
@@ -180,6 +180,7 @@ impl History {
     fn finish(&mut self) -> Result<(), String> {
         let History { rig, replicas, ledger, unknown, .. } = self;
         rig.start_all();
+        shorten_retention(rig);
         await_offload(rig, replicas)?;
         let expected: BTreeMap<u8, _> = ledger.values().cloned().collect();
         let end = ledger.last_key_value().map_or(0, |(last, _)| last + 1);

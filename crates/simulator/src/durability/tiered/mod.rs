@@ -44,6 +44,8 @@ struct History {
     writer: Writer,
     copies: Copies,
     replicas: Vec<i32>,
+    /// Odd seeds also disable tiering, and lose side files along with segments.
+    is_odd: bool,
 }
 
 pub fn run(seed: u64) -> Result<(), String> {
@@ -51,8 +53,8 @@ pub fn run(seed: u64) -> Result<(), String> {
     let (replicas, allows_losses) = (Vec::from_iter(1..=rng.i32(1..=3)), seed.is_multiple_of(4));
     rig.create(TOPIC, &replicas, &CONFIGS);
     // A transaction that has lost its marker has no defined outcome.
-    let mut history =
-        History { rig, rng, writer: Writer::new(!allows_losses), copies: Copies::new(allows_losses), replicas };
+    let (writer, copies) = (Writer::new(!allows_losses), Copies::new(allows_losses));
+    let mut history = History { rig, rng, writer, copies, replicas, is_odd: seed % 2 == 1 };
     for step in 0..STEPS {
         history.step(step).map_err(|problem| format!("in step {step}, {problem}"))?;
     }
@@ -62,8 +64,8 @@ pub fn run(seed: u64) -> Result<(), String> {
 
 impl History {
     fn step(&mut self, step: usize) -> Result<(), String> {
-        let History { rig, rng, writer, copies, replicas } = self;
-        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..34));
+        let History { rig, rng, writer, copies, replicas, is_odd } = self;
+        let (id, action) = (replicas[rng.usize(..replicas.len())], rng.u32(0..33 + u32::from(*is_odd)));
         tracing::info!(step, action, id, "next step");
         match action {
             0 => rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0),
@@ -71,7 +73,7 @@ impl History {
             2..=5 => {
                 rig.stop(id, [Stop::Clean, Stop::Kill][rng.usize(0..2)], 0);
                 copies.damage_replica(rig, id, writer.offsets(), rng);
-                if action == 2 && copies::remove_side_files(rig, id, rng) == ".snapshot" {
+                if *is_odd && action == 2 && copies::remove_side_files(rig, id, rng) == ".snapshot" {
                     writer.excuse_retries();
                 }
                 rig.start(id);
@@ -111,14 +113,14 @@ impl History {
                 (0..rng.u32(5..30)).for_each(|_| writer.write(rig, rng));
                 rig.run(rng.i64(0..4_000));
             }
-            25 => disable_briefly(rig, replicas, writer, rng),
+            25 if *is_odd => disable_briefly(rig, replicas, writer, rng),
             _ => (0..rng.u32(1..12)).for_each(|_| writer.write(rig, rng)),
         }
         copies.check(rig, writer.offsets())
     }
 
     fn finish(&mut self) -> Result<(), String> {
-        let History { rig, rng, writer, copies, replicas } = self;
+        let History { rig, rng, writer, copies, replicas, .. } = self;
         rig.start_all();
         rig.cluster.store.set_fault(FaultMode::None);
         rig.run(10_000);
@@ -126,6 +128,7 @@ impl History {
             return Err("the partition has no leader".to_owned());
         }
         writer.delete_records(rig, copies.lost_end().max(writer.offsets().start));
+        shorten_retention(rig);
         writer.finish(rig, rng, HEALING_MS)?;
         await_offload(rig, replicas)?;
         copies.check(rig, writer.offsets())?;
@@ -146,10 +149,13 @@ fn disable_briefly(rig: &mut Rig, replicas: &[i32], writer: &mut Writer, rng: &m
     }
 }
 
-/// Shortens the local retention, and waits until the partition is healthy and only remote.
-fn await_offload(rig: &mut Rig, replicas: &[i32]) -> Result<(), String> {
+fn shorten_retention(rig: &mut Rig) {
     rig.set("local.retention.bytes", "1");
     rig.set("local.retention.ms", "5000");
+}
+
+/// Waits until the partition is healthy and only remote.
+fn await_offload(rig: &mut Rig, replicas: &[i32]) -> Result<(), String> {
     let is_offloaded = |rig: &Rig, id: i32| {
         segment_files(rig, id).iter().all(|path| rig.disk(id).read(path).is_ok_and(|bytes| bytes.is_empty()))
     };
