@@ -262,6 +262,7 @@ fn a_lost_compacted_end_does_not_turn_an_offload_into_damage() {
     let (mut cluster, topic) = super::tiered::once_compacted(true);
     let leader = cluster.leader(topic);
     cluster.set("local.retention.bytes", "100000");
+    cluster.set("retention.ms", "-1");
     (0..8).for_each(|_| _ = cluster.produce_with(leader, topic, Some("z"), "k"));
     cluster.run(6_000);
     let segments = cluster.local_segments(leader);
