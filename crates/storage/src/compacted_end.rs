@@ -4,21 +4,38 @@
 use protocol::Offset;
 
 use crate::checkpoint::read_offset;
-use crate::{EpochEntry, Log, StorageError};
+use crate::{EpochEntry, Log, LogConfig, StorageError};
 
 /// This file has [`Log::compacted_end`] as a decimal number, or nothing. Apache Kafka ignores it.
 pub(crate) const COMPACTED_END_FILE: &str = "zwirn-compacted-end";
 
 impl Log {
-    /// In a topic that is no longer compacted, all gaps that a cleaner has left lie below this offset.
+    /// In a topic that is no longer compacted, all gaps that a cleaner has left lie below this offset. A log without gaps has it too, because
+    /// another replica's cleaner may have run.
     #[inline]
     pub fn compacted_end(&self) -> Option<Offset> {
         self.compacted_end
     }
 
-    /// Takes the leader's [`Log::compacted_end`] for the next append.
+    /// Takes the leader's [`Log::compacted_end`] before an append. A log with a remote head adopts it only with a gap.
     pub fn set_leaders_compacted_end(&mut self, offset: Option<Offset>) {
         self.leaders_compacted_end = offset;
+        if offset > self.compacted_end.max(Some(self.log_start))
+            && !self.config.compact
+            && self.remote_head().is_empty()
+        {
+            self.set_compacted_end(offset);
+            self.review_compacted_end();
+        }
+    }
+
+    /// Like [`Log::update_config`], for a log that already has its topic's configuration.
+    pub fn change_config(&mut self, config: LogConfig) {
+        if self.config.compact && !config.compact && self.size > 0 {
+            self.cleaned_upto.get_or_insert(self.log_start);
+        }
+        self.update_config(config);
+        self.review_compacted_end();
     }
 
     /// Gives a move's new copy what its original knows of compaction.
@@ -44,8 +61,8 @@ impl Log {
         if self.epochs.entries() == before { Ok(()) } else { self.epochs.save().map_err(|e| self.failed(e)) }
     }
 
-    /// Call this once the log has its topic's cleanup policy, and after each change of it.
-    pub fn review_compacted_end(&mut self) {
+    /// Call this once the log has its topic's cleanup policy.
+    pub(crate) fn review_compacted_end(&mut self) {
         if self.compacted_end.is_some() {
             self.cleaned_upto.get_or_insert(self.log_start);
         }

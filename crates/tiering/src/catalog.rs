@@ -10,12 +10,12 @@ use remote::RemoteSegment;
 use storage::EpochEntry;
 
 use crate::coverage::epoch_spans;
-use crate::record::{MetadataRecord, SegmentState, UpdateFlags};
+use crate::record::{Annotations, MetadataRecord, SegmentState};
 
 struct Entry {
     segment: Arc<RemoteSegment>,
     state: SegmentState,
-    flags: UpdateFlags,
+    flags: Annotations,
     /// See [`Catalog::rank`].
     rank: u64,
     /// The number of the record that has finished the copy.
@@ -42,7 +42,7 @@ impl Catalog {
         self.records += 1;
         let (id, custom, new, new_flags) = match record {
             MetadataRecord::CopyStarted(segment) => {
-                let (flags, rank) = (UpdateFlags::default(), self.records);
+                let (flags, rank) = (Annotations::default(), self.records);
                 let entry = Entry { segment, state: CopyStarted, flags, rank, finish_order: None };
                 self.segments.entry(entry.segment.id).or_insert(entry);
                 return;
@@ -114,7 +114,7 @@ impl Catalog {
         self.segments.get(&id)?.finish_order
     }
 
-    pub(crate) fn flags(&self, id: Uuid) -> UpdateFlags {
+    pub(crate) fn flags(&self, id: Uuid) -> Annotations {
         self.segments.get(&id).map(|entry| entry.flags).unwrap_or_default()
     }
 

@@ -11,7 +11,7 @@ use remote::RemoteSegment;
 use storage::{EpochEnd, LocalSegment, Log};
 
 use crate::coverage::{Coverage, Extent};
-use crate::{Catalog, MetadataRecord, Replica, SegmentState, UpdateFlags};
+use crate::{Annotations, Catalog, MetadataRecord, Replica, SegmentState};
 
 /// The end of the local segments that a cleaner may have processed.
 // DIFFERS: In Kafka, a new leader of a once compacted log continues behind its predecessor's copies, which can revive deleted keys. Here
@@ -54,7 +54,7 @@ pub(crate) struct SeriesPlan {
 pub(crate) struct Series {
     /// This is `None` unless the replica needs a series.
     end: Option<Offset>,
-    uploaded: Vec<(RemoteSegment, UpdateFlags)>,
+    uploaded: Vec<(RemoteSegment, Annotations)>,
 }
 
 impl Series {
@@ -73,9 +73,11 @@ impl Series {
         let is_cleaned = |extent: &&Extent| catalog.flags(extent.segment.id).is_cleaned;
         let own_end = cleaned_end(log, local).filter(|_| is_all_local);
         let end = own_end.max(copies.iter().rfind(is_cleaned).map(|extent| extent.offsets.end));
-        let mut cleaned = copies.iter().filter(|extent| is_cleaned(extent) || extent.offsets.start < bound);
-        let first = cleaned.next().filter(|_| is_all_local && end <= Some(copied_end));
-        let is_mixed = first.is_some_and(|first| cleaned.any(|other| other.segment.broker != first.segment.broker));
+        let cleaned = copies.iter().filter(|extent| is_cleaned(extent) || extent.offsets.start < bound);
+        let mut neighbours = cleaned.clone().zip(cleaned.skip(1));
+        let is_mixed = is_all_local
+            && end <= Some(copied_end)
+            && neighbours.any(|(earlier, later)| are_mixed(earlier, later, catalog));
         let mut horizons = copies.iter().filter_map(|extent| catalog.flags(extent.segment.id).horizon);
         // Cleaned segments behind a remote head would make a mix themselves.
         let is_replacement = is_mixed || ((is_all_local || bound <= start) && horizons.any(|end| has_lost(log, end)));
@@ -91,12 +93,12 @@ impl Series {
     }
 
     /// The flags of a copy that begins now.
-    pub fn flags(&self, replica: &Replica<'_>, start: Offset) -> UpdateFlags {
+    pub fn flags(&self, replica: &Replica<'_>, start: Offset) -> Annotations {
         let log = replica.log;
         let is_cleaned = self.end.is_some() || cleaned_end(log, &log.local_segments()) > Some(start);
         let end = log.compacted_end().filter(|_| is_cleaned).map(|end| end.min(replica.high_watermark));
         let horizon = end.and_then(|end| Some(EpochEnd { epoch: log.epochs().epoch_at(end - 1)?, end_offset: end }));
-        UpdateFlags { is_cleaned, horizon, ..UpdateFlags::default() }
+        Annotations { is_cleaned, horizon, ..Annotations::default() }
     }
 
     /// Whether a rebuild or a truncation has changed a segment since the series has copied it.
@@ -105,7 +107,7 @@ impl Series {
     }
 
     /// Returns the records that finish the series, or a copy that belongs to none.
-    pub fn add(&mut self, segment: RemoteSegment, flags: UpdateFlags) -> Option<Vec<MetadataRecord>> {
+    pub fn add(&mut self, segment: RemoteSegment, flags: Annotations) -> Option<Vec<MetadataRecord>> {
         let is_complete = self.end.is_none_or(|end| segment.end >= end);
         self.uploaded.push((segment, flags));
         let finish = |(segment, flags)| MetadataRecord::update(&segment, SegmentState::CopyFinished, flags);
@@ -115,6 +117,12 @@ impl Series {
     pub fn ids(&self) -> impl Iterator<Item = Uuid> {
         self.uploaded.iter().map(|(segment, _)| segment.id)
     }
+}
+
+/// Whether two copies may come from differently cleaned logs. A broker that has learnt of the compaction between them has rebuilt its log.
+fn are_mixed(earlier: &Extent, later: &Extent, catalog: &Catalog) -> bool {
+    let is_cleaned = |extent: &Extent| catalog.flags(extent.segment.id).is_cleaned;
+    earlier.segment.broker != later.segment.broker || (is_cleaned(later) && !is_cleaned(earlier))
 }
 
 /// Whether an election has replaced the last record of another replica's history. A log that only lags has no later epoch.

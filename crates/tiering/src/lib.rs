@@ -23,7 +23,7 @@ pub use catalog::Catalog;
 pub use job::{Job, JobResult};
 pub use partition::{Context, Duty, PlantedFaults, Replica, Step, TieredPartition};
 pub use read::{ReadError, RemoteRecords};
-pub use record::{METADATA_TOPIC, MetadataRecord, SegmentState, UpdateFlags, metadata_partition};
+pub use record::{Annotations, METADATA_TOPIC, MetadataRecord, SegmentState, metadata_partition};
 pub use remote_log::RemoteLog;
 pub use repair::{RepairAnswer, RepairRead};
 pub use retention::{Limits, Policy};

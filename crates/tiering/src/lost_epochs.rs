@@ -25,6 +25,26 @@ pub(crate) fn head_epochs(catalog: &Catalog, log: &Log) -> Option<(Vec<EpochEntr
     found.filter(|(found, _)| found.iter().any(|entry| Some(entry.epoch) != stand_in))
 }
 
+/// Epochs that were rebuilt from the remaining batches lack those that began in a hole. Returns the epochs to use around an offset in it, and
+/// their end. `is_listed` says that a copy of the offset agrees with the log's own epochs.
+pub(crate) fn hole_epochs(
+    catalog: &Catalog,
+    log: &Log,
+    offset: Offset,
+    is_listed: bool,
+) -> Option<(Vec<EpochEntry>, Offset)> {
+    let (epochs, may_lack_epoch) = (log.epochs().entries(), !is_listed && log.epochs().may_be_rebuilt());
+    if let Some(head) = may_lack_epoch.then(|| head_epochs(catalog, log)).flatten().filter(|(_, end)| offset < *end) {
+        return Some(head);
+    }
+    let next = epochs.iter().find(|entry| entry.start_offset > offset)?;
+    let found = epochs_below(catalog, next.start_offset, next.epoch);
+    // An epoch that the log lacks altogether may belong to an abandoned history.
+    let epoch = epoch_at(&found, offset);
+    let is_proven = epoch.is_some() && found.last().is_some_and(|last| last.epoch == next.epoch);
+    (is_proven || (may_lack_epoch && epoch > epoch_at(epochs, offset))).then_some((found, next.start_offset))
+}
+
 /// Returns the epochs of the segments that lead up to `end`. The log's record at `end` has the epoch `next`.
 pub(crate) fn epochs_below(catalog: &Catalog, end: Offset, next: LeaderEpoch) -> Vec<EpochEntry> {
     let epochs_at = |offset| {

@@ -23,7 +23,7 @@ use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, Del
 use crate::retention::Retention;
 use crate::troubles::Troubles;
 use crate::unused::UnusedCopies;
-use crate::{Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble, UpdateFlags};
+use crate::{Annotations, Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble};
 
 /// The segments of one deletion.
 const DELETIONS_MAX: usize = 64;
@@ -126,7 +126,7 @@ enum Activity {
         source: Box<ExportedSegment>,
         is_published: bool,
     },
-    Uploading(Arc<RemoteSegment>, UpdateFlags),
+    Uploading(Arc<RemoteSegment>, Annotations),
     Verifying(Uuid),
     Finding,
     Resuming(Arc<RemoteSegment>),
@@ -192,9 +192,14 @@ impl TieredPartition {
         }
     }
 
-    /// Whether this follower is replacing a lost copy, and no damage in its own log prevents that.
-    pub fn is_replacing_copy(&self) -> bool {
-        self.replacing_since_ms.is_some() && self.troubles().all(|(_, trouble)| trouble.error.kind != ErrorKind::Source)
+    /// A follower that is to continue behind remote storage may have the last copy of some records. They go to the quarantine only if it
+    /// cannot upload them.
+    pub fn delays_restore(&mut self, log: &Log, waited_ms: i64, grace_ms: i64) -> bool {
+        // The repair of its own damage may itself wait for the lost copy.
+        let periods = if log.damaged_offsets().next().is_some() { 3 } else { 1 };
+        let can_export = self.troubles().all(|(_, trouble)| trouble.error.kind != ErrorKind::Source);
+        (waited_ms / periods < grace_ms && self.remote.has_lost_copy(log))
+            || (self.replacing_since_ms.is_some() && can_export)
     }
 
     /// Whether a broker without a duty can forget the partition.
@@ -440,7 +445,7 @@ impl TieredPartition {
     ) -> Option<Step> {
         let unused = UnusedCopies::new(self.remote.catalog(), log, coverage);
         let (replaced, flags) =
-            (unused.replaced(DELETIONS_MAX), UpdateFlags { is_replaced: true, ..Default::default() });
+            (unused.replaced(DELETIONS_MAX), Annotations { is_replaced: true, ..Default::default() });
         if !replaced.is_empty() {
             return self.publish(replaced.iter().map(|of| MetadataRecord::update(of, DeleteStarted, flags)).collect());
         }
@@ -493,7 +498,7 @@ impl TieredPartition {
         is_in_charge: bool,
         cx: &Context<'_>,
     ) -> Option<Step> {
-        let flags = UpdateFlags { is_purge: matches!(duty, Duty::Purge), ..UpdateFlags::default() };
+        let flags = Annotations { is_purge: matches!(duty, Duty::Purge), ..Annotations::default() };
         let is_own = |segment: &&Arc<RemoteSegment>| self.failed_copies.contains(&segment.id);
         let doomed =
             self.remote.catalog().segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
@@ -588,7 +593,7 @@ impl TieredPartition {
             return None;
         };
         let flags =
-            UpdateFlags { has_placeholders: source.has_placeholders, ..self.series.flags(replica, segment.start) };
+            Annotations { has_placeholders: source.has_placeholders, ..self.series.flags(replica, segment.start) };
         self.activity = Activity::Uploading(segment.clone(), flags);
         Some(Step::Run(Job::Upload(segment, source)))
     }
@@ -661,7 +666,7 @@ impl TieredPartition {
                 segments.iter().for_each(|segment| drop(self.written.remove(&segment.id)));
                 let records = segments
                     .iter()
-                    .map(|segment| MetadataRecord::update(segment, DeleteFinished, UpdateFlags::default()));
+                    .map(|segment| MetadataRecord::update(segment, DeleteFinished, Annotations::default()));
                 return self.publish(records.collect()).into_iter().collect();
             }
             (Activity::Deleting(_), JobResult::Status(Err(error))) => self.fail(Task::Delete, error, cx),
@@ -701,7 +706,7 @@ impl TieredPartition {
     fn on_uploaded(
         &mut self,
         segment: &RemoteSegment,
-        flags: UpdateFlags,
+        flags: Annotations,
         result: Result<Option<Vec<u8>>, StoreError>,
         duty: &Duty<'_>,
         cx: &mut Context<'_>,

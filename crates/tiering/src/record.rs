@@ -21,7 +21,7 @@ const FLAGS_TAG: u32 = 0x5a57;
 
 /// The facts that Zwirn adds to an update, in a tagged field that Apache Kafka ignores.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
-pub struct UpdateFlags {
+pub struct Annotations {
     /// The finished copy has offsets that a cleaner may have processed, so it does not mix with other replicas' copies.
     pub is_cleaned: bool,
     /// That cleaner may have removed records in favour of any up to here.
@@ -33,7 +33,7 @@ pub struct UpdateFlags {
     pub is_replaced: bool,
 }
 
-impl UpdateFlags {
+impl Annotations {
     /// The field has a byte of flags, and then the horizon's epoch and offset if there is one.
     fn to_tags(self) -> UnknownTags {
         let flags = [self.is_cleaned, self.has_placeholders, self.is_purge, self.is_replaced];
@@ -44,16 +44,16 @@ impl UpdateFlags {
         if bytes == [0] { UnknownTags::default() } else { UnknownTags::one(FLAGS_TAG, &bytes) }
     }
 
-    fn from_tags(tags: &UnknownTags) -> UpdateFlags {
+    fn from_tags(tags: &UnknownTags) -> Annotations {
         let Some((bits, rest)) = tags.get(FLAGS_TAG).and_then(<[u8]>::split_first) else {
-            return UpdateFlags::default();
+            return Annotations::default();
         };
         let [is_cleaned, has_placeholders, is_purge, is_replaced] = [1, 2, 4, 8].map(|bit| bits & bit != 0);
         let horizon = rest.split_first_chunk().and_then(|(epoch, rest)| {
             let end_offset = Offset(i64::from_be_bytes(*rest.first_chunk()?));
             Some(EpochEnd { epoch: LeaderEpoch(i32::from_be_bytes(*epoch)), end_offset })
         });
-        UpdateFlags { is_cleaned, horizon, has_placeholders, is_purge, is_replaced }
+        Annotations { is_cleaned, horizon, has_placeholders, is_purge, is_replaced }
     }
 }
 
@@ -75,7 +75,7 @@ pub enum MetadataRecord {
         id: Uuid,
         custom: Option<Vec<u8>>,
         state: SegmentState,
-        flags: UpdateFlags,
+        flags: Annotations,
     },
     /// The partition's topic was deleted, so all its objects may go.
     PartitionDeleted {
@@ -94,7 +94,7 @@ pub fn metadata_partition(key: PartitionKey, count: i32) -> i32 {
 }
 
 impl MetadataRecord {
-    pub(crate) fn update(segment: &RemoteSegment, state: SegmentState, flags: UpdateFlags) -> MetadataRecord {
+    pub(crate) fn update(segment: &RemoteSegment, state: SegmentState, flags: Annotations) -> MetadataRecord {
         let RemoteSegment { topic, key, id, custom, .. } = segment.clone();
         MetadataRecord::Update { topic, key, id, custom, state, flags }
     }
@@ -156,7 +156,7 @@ impl MetadataRecord {
                 let states = [SegmentState::CopyFinished, SegmentState::DeleteStarted, SegmentState::DeleteFinished];
                 let state = states.into_iter().find(|state| *state as i8 == record.remote_log_segment_state)?;
                 let (key, custom) = (PartitionKey::new(of.id, of.partition), record.custom_metadata.map(Into::into));
-                let flags = UpdateFlags::from_tags(&record.unknown_tags);
+                let flags = Annotations::from_tags(&record.unknown_tags);
                 Some(MetadataRecord::Update { topic: of.name.into_owned(), key, id, custom, state, flags })
             }
             RemotePartitionDeleteMetadataRecord::TYPE => {
@@ -262,7 +262,7 @@ mod tests {
             Arc::new(RemoteSegment { id: Uuid([id; 16]), broker: NodeId(broker), ..(*sample).clone() })
         });
         let horizon = Some(EpochEnd { epoch: LeaderEpoch(3), end_offset: Offset(7) });
-        let flags = UpdateFlags { is_cleaned: true, horizon, ..UpdateFlags::default() };
+        let flags = Annotations { is_cleaned: true, horizon, ..Annotations::default() };
         let mut catalog = crate::catalog::Catalog::default();
         [&late, &first, &second].into_iter().for_each(|of| catalog.apply(MetadataRecord::CopyStarted(of.clone())));
         for segment in [&first, &second, &late] {

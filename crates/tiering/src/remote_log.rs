@@ -12,7 +12,7 @@ use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at};
 use crate::lost_epochs::epochs_below;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, DeleteFinished, DeleteStarted};
-use crate::{Catalog, Job, MetadataRecord, ReadError, UpdateFlags};
+use crate::{Annotations, Catalog, Job, MetadataRecord, ReadError};
 
 /// A coverage and the inputs for which it holds.
 #[derive(Default)]
@@ -80,7 +80,7 @@ impl RemoteLog {
         let needed =
             purged.filter(|of| agreed_extent(of, log.epochs().entries(), log.end_offset()).is_some_and(is_needed));
         let segment = needed.max_by_key(|segment| self.catalog.rank(segment.id))?;
-        let flags = UpdateFlags { is_purge: false, is_replaced: false, ..self.catalog.flags(segment.id) };
+        let flags = Annotations { is_purge: false, is_replaced: false, ..self.catalog.flags(segment.id) };
         let [deleted, finished] =
             [DeleteFinished, CopyFinished].map(|state| MetadataRecord::update(segment, state, flags));
         Some(vec![deleted, MetadataRecord::CopyStarted(segment.clone()), finished])

@@ -7,9 +7,9 @@ use remote::{ErrorKind, RemoteSegment, SegmentStore, StoreError};
 use storage::rebuild::SourceReport;
 use storage::{EpochEntry, Log};
 
-use crate::coverage::{Extent, agreed_extent, current_copies, epoch_at};
+use crate::coverage::{Extent, agreed_extent, current_copies};
 use crate::job::is_loss;
-use crate::lost_epochs::{epochs_below, head_epochs};
+use crate::lost_epochs::hole_epochs;
 use crate::{Catalog, SegmentState};
 
 pub struct RepairRead {
@@ -35,23 +35,11 @@ impl RepairRead {
         let extents = |epochs: &[EpochEntry], end| {
             Vec::from_iter(catalog.segments(SegmentState::CopyFinished).filter_map(|of| agreed_extent(of, epochs, end)))
         };
-        let epochs = log.epochs().entries();
-        let mut all = extents(epochs, log.end_offset());
-        // Epochs that were rebuilt from the remaining batches lack those that began in the hole.
+        let mut all = extents(log.epochs().entries(), log.end_offset());
         let is_listed = all.iter().any(|extent| extent.offsets.contains(&offset));
-        let head = (!is_listed && log.epochs().may_be_rebuilt()).then(|| head_epochs(catalog, log)).flatten();
-        if let Some((found, end)) = head.filter(|(_, end)| offset < *end) {
+        if let Some((found, end)) = hole_epochs(catalog, log, offset, is_listed) {
             all.retain(|extent| extent.offsets.start >= end);
             all.extend(extents(&found, end));
-        } else if let Some(next) = epochs.iter().find(|entry| entry.start_offset > offset) {
-            let found = epochs_below(catalog, next.start_offset, next.epoch);
-            // An epoch that the log lacks altogether may belong to an abandoned history.
-            let epoch = epoch_at(&found, offset);
-            let is_proven = epoch.is_some() && found.last().is_some_and(|last| last.epoch == next.epoch);
-            if is_proven || (!is_listed && epoch > epoch_at(epochs, offset) && log.epochs().may_be_rebuilt()) {
-                all.retain(|extent| extent.offsets.start >= next.start_offset);
-                all.extend(extents(&found, next.start_offset));
-            }
         }
         all.sort_by_key(|extent| extent.offsets.end);
         let log_end = all.last().map_or(Offset::ZERO, |last| last.offsets.end);

@@ -1,14 +1,13 @@
 //! Counts what a replica has in each place, for the metrics and `zwirn why`. No decision depends on it.
 
-use std::collections::BTreeSet;
 use std::ops::Range;
 
 use protocol::Offset;
-use protocol::wire::Uuid;
 use storage::LocalSegment;
 
 use crate::coverage::{Coverage, Extent, agreed_extent};
 use crate::retention::Retention;
+use crate::unused::used_ids;
 use crate::{Catalog, Replica, SegmentState};
 
 /// A number of segments and their size before the store's compression.
@@ -69,7 +68,7 @@ impl Summary {
             ..Summary::default()
         };
         let (start, retention) = (log.log_start_offset(), Retention::new(policy.total, now_ms, log, &local, coverage));
-        let used: BTreeSet<Uuid> = coverage.from(start).iter().map(|extent| extent.segment.id).collect();
+        let used = used_ids(log, coverage);
         for segment in catalog.segments(SegmentState::CopyFinished) {
             // Replicas roll at different offsets, so a change of leader leaves segments that others cover.
             let is_duplicate = || {

@@ -11,6 +11,11 @@ use crate::Catalog;
 use crate::SegmentState::{CopyFinished, CopyStarted};
 use crate::coverage::{Coverage, Extent, agreed_extent};
 
+/// The segments from which the log reads some offset.
+pub(crate) fn used_ids(log: &Log, coverage: &Coverage) -> BTreeSet<Uuid> {
+    coverage.from(log.log_start_offset()).iter().map(|extent| extent.segment.id).collect()
+}
+
 pub(crate) struct UnusedCopies<'a> {
     catalog: &'a Catalog,
     log: &'a Log,
@@ -20,7 +25,7 @@ pub(crate) struct UnusedCopies<'a> {
 
 impl<'a> UnusedCopies<'a> {
     pub fn new(catalog: &'a Catalog, log: &'a Log, coverage: &'a Coverage) -> UnusedCopies<'a> {
-        let used: BTreeSet<Uuid> = coverage.from(log.log_start_offset()).iter().map(|of| of.segment.id).collect();
+        let used = used_ids(log, coverage);
         let finished = catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id)).collect();
         UnusedCopies { catalog, log, coverage, finished }
     }

@@ -196,13 +196,8 @@ impl Restores {
         self.0.retain(|key, restore| {
             let (Stage::Ready(segment), 1..) = (&restore.stage, free) else { return true };
             let Some((entry, partition)) = partitions.get_mut(key).zip(replicas.get(*key)) else { return false };
-            // The follower may have the last copy of some records. They go to the quarantine only if it cannot upload them.
             let waited_ms = entry.restore_failure.as_ref().map_or(0, |failure| world.now.mono_ms - failure.since_ms);
-            // The repair of its own damage may itself wait for the lost copy.
-            let periods = if partition.log().damaged_offsets().next().is_some() { 3 } else { 1 };
-            let may_replace =
-                waited_ms / periods < grace_ms(world.config) && entry.state.remote().has_lost_copy(partition.log());
-            if may_replace || entry.state.is_replacing_copy() {
+            if entry.state.delays_restore(partition.log(), waited_ms, grace_ms(world.config)) {
                 fail(*key, entry, "it first replaces a missing or damaged copy of its own records".to_owned(), world);
                 return false;
             }

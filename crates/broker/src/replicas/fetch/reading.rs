@@ -254,7 +254,7 @@ impl FetchReader<'_> {
         let tags =
             if requested_start.is_known() && is_news { log_start_tags(log, false) } else { UnknownTags::default() };
         let mut tags = self.rollback.add_pause_tag(replica.partition.key.topic_id, tags);
-        if let Some(end) = log.compacted_end().filter(|end| entry.offset < *end) {
+        if let Some(end) = log.compacted_end().filter(|end| entry.log_start.min(entry.offset) < *end) {
             tags = tags.and(COMPACTED_END_TAG, &end.0.to_be_bytes());
         }
         if has_records && let Some(epochs) = encode_epochs(log.epochs_for_copy(entry.offset)) {

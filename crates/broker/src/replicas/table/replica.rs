@@ -94,8 +94,7 @@ impl Replica {
         if let Some(future) = &mut self.future {
             future.log.update_config(log.clone());
         }
-        self.partition.log_mut().update_config(log);
-        self.partition.log_mut().review_compacted_end();
+        self.partition.log_mut().change_config(log);
         self.topic_config = topic;
         self.throttled = throttled;
     }
