@@ -12,26 +12,43 @@ use storage::EpochEntry;
 use crate::coverage::epoch_spans;
 use crate::record::{Annotations, MetadataRecord, SegmentState};
 
-struct Entry {
-    segment: Arc<RemoteSegment>,
-    state: SegmentState,
-    flags: Annotations,
-    /// See [`Catalog::rank`].
-    rank: u64,
+/// How a copy was made. It decides between copies of the same offsets.
+#[derive(Clone, Copy, Debug, Default)]
+pub(crate) struct Provenance {
+    pub annotations: Annotations,
+    /// Readers prefer the copy with the higher rank. It is the order in which the copies have begun, so one that a deposed leader finishes
+    /// late replaces none of its successor's. The copies of a series all have the rank of the first.
+    pub rank: u64,
     /// The number of the record that has finished the copy.
-    finish_order: Option<u64>,
+    pub finish_order: u64,
+}
+
+impl Provenance {
+    /// Whether `old` must not stand in for this copy where they overlap, because it could hide records or revive deleted keys.
+    pub fn supersedes(&self, old: &Provenance) -> bool {
+        let Annotations { has_placeholders, is_cleaned, .. } = old.annotations;
+        self.rank > old.rank && (has_placeholders || is_cleaned || self.annotations.is_cleaned)
+    }
+}
+
+pub(crate) struct Entry {
+    pub segment: Arc<RemoteSegment>,
+    pub provenance: Provenance,
 }
 
 #[derive(Default)]
 pub struct Catalog {
-    segments: BTreeMap<Uuid, Entry>,
+    /// The segments by state, start offset and id.
+    entries: BTreeMap<(SegmentState, Offset, Uuid), Entry>,
+    /// The rest of each segment's key in `entries`.
+    places: BTreeMap<Uuid, (SegmentState, Offset)>,
     /// For each epoch, the span of its records in finished segments that the log start has passed.
     deleted_spans: BTreeMap<LeaderEpoch, Range<Offset>>,
     /// The finish order and the rank of each broker's last copy.
     last_copies: BTreeMap<NodeId, (u64, u64)>,
     records: u64,
     is_partition_deleted: bool,
-    /// This changes with the set of finished segments.
+    /// This changes with the finished segments.
     version: u64,
 }
 
@@ -40,51 +57,68 @@ impl Catalog {
     pub fn apply(&mut self, record: MetadataRecord) {
         use SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
         self.records += 1;
-        let (id, custom, new, new_flags) = match record {
+        let (id, custom, new, annotations) = match record {
+            MetadataRecord::CopyStarted(segment) if self.places.contains_key(&segment.id) => return,
             MetadataRecord::CopyStarted(segment) => {
-                let (flags, rank) = (Annotations::default(), self.records);
-                let entry = Entry { segment, state: CopyStarted, flags, rank, finish_order: None };
-                self.segments.entry(entry.segment.id).or_insert(entry);
-                return;
+                let provenance = Provenance { rank: self.records, ..Provenance::default() };
+                return self.insert(CopyStarted, Entry { segment, provenance });
             }
             MetadataRecord::PartitionDeleted { .. } => return self.is_partition_deleted = true,
-            MetadataRecord::Update { id, custom, state, flags, .. } => (id, custom, state, flags),
+            MetadataRecord::Update { id, custom, state, annotations, .. } => (id, custom, state, annotations),
         };
-        let Some(Entry { segment, state, flags, rank, finish_order }) = self.segments.get_mut(&id) else { return };
-        match (*state, new) {
+        let Some((old, start)) = self.places.remove(&id) else { return };
+        let mut entry = self.entries.remove(&(old, start, id)).expect("each place has an entry");
+        let Entry { segment, provenance } = &mut entry;
+        let state = match (old, new) {
             (CopyStarted, CopyFinished) => {
                 Arc::make_mut(segment).custom = custom;
-                (*flags, *finish_order) = (new_flags, Some(self.records));
-                let series = self.last_copies.get(&segment.broker).filter(|(finished, _)| *rank < *finished);
-                *rank = series.map_or(*rank, |(_, rank)| *rank);
-                self.last_copies.insert(segment.broker, (self.records, *rank));
+                let series = self.last_copies.get(&segment.broker).filter(|(finished, _)| provenance.rank < *finished);
+                let rank = series.map_or(provenance.rank, |(_, rank)| *rank);
+                *provenance = Provenance { annotations, rank, finish_order: self.records };
+                self.last_copies.insert(segment.broker, (self.records, rank));
                 // A restore of the cluster's metadata can bring a deleted topic back.
                 self.is_partition_deleted = false;
+                new
             }
-            (CopyStarted, DeleteStarted) => return *state = new,
-            (CopyFinished, DeleteStarted) if new_flags.is_replaced => return flags.is_replaced = true,
-            (CopyFinished, DeleteStarted) if new_flags.is_purge => flags.is_purge = true,
-            // An Apache Kafka leader completes this deletion wherever the log starts.
-            (CopyFinished, DeleteStarted) if flags.is_replaced => {}
+            (CopyFinished, DeleteStarted) if annotations.is_replaced => {
+                provenance.annotations.is_replaced = true;
+                old
+            }
             (CopyFinished, DeleteStarted) => {
-                for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
-                    let span = self.deleted_spans.entry(epoch).or_insert(offsets.clone());
-                    *span = span.start.min(offsets.start)..span.end.max(offsets.end);
+                provenance.annotations.is_purge = annotations.is_purge;
+                // An Apache Kafka leader completes the deletion of a replaced copy wherever the log starts.
+                if !annotations.is_purge && !provenance.annotations.is_replaced {
+                    self.note_deleted(segment);
                 }
+                new
             }
-            (DeleteStarted, DeleteFinished) => return drop(self.segments.remove(&id)),
-            _ => return,
+            (CopyStarted, DeleteStarted) => new,
+            (DeleteStarted, DeleteFinished) => return,
+            _ => old,
+        };
+        self.version += u64::from(old == CopyFinished || state == CopyFinished);
+        self.insert(state, entry);
+    }
+
+    fn insert(&mut self, state: SegmentState, entry: Entry) {
+        let (id, start) = (entry.segment.id, entry.segment.start);
+        self.places.insert(id, (state, start));
+        self.entries.insert((state, start, id), entry);
+    }
+
+    fn note_deleted(&mut self, segment: &RemoteSegment) {
+        for (epoch, offsets) in epoch_spans(&segment.epochs, segment.end) {
+            let span = self.deleted_spans.entry(epoch).or_insert(offsets.clone());
+            *span = span.start.min(offsets.start)..span.end.max(offsets.end);
         }
-        *state = new;
-        self.version += 1;
     }
 
     pub fn is_empty(&self) -> bool {
-        self.segments.is_empty()
+        self.entries.is_empty()
     }
 
     pub fn len(&self) -> usize {
-        self.segments.len()
+        self.entries.len()
     }
 
     /// Whether a broker has recorded the deletion of the partition's topic.
@@ -92,36 +126,32 @@ impl Catalog {
         self.is_partition_deleted
     }
 
+    /// The segments in this state, in the order of their starts.
     pub fn segments(&self, state: SegmentState) -> impl Iterator<Item = &Arc<RemoteSegment>> {
-        self.segments.values().filter(move |entry| entry.state == state).map(|entry| &entry.segment)
+        self.entries(state).map(|entry| &entry.segment)
+    }
+
+    pub(crate) fn entries(&self, state: SegmentState) -> impl Iterator<Item = &Entry> {
+        let [first, last] = [(state, Offset::MIN, Uuid([0; 16])), (state, Offset::MAX, Uuid([u8::MAX; 16]))];
+        self.entries.range(first..=last).map(|(_, entry)| entry)
     }
 
     pub fn topic(&self) -> Option<&str> {
-        self.segments.values().next().map(|entry| entry.segment.topic.as_str())
+        self.entries.values().next().map(|entry| entry.segment.topic.as_str())
     }
 
     pub(crate) fn state(&self, id: Uuid) -> Option<SegmentState> {
-        self.segments.get(&id).map(|entry| entry.state)
+        self.places.get(&id).map(|(state, _)| *state)
     }
 
-    /// Readers prefer the copy with the higher rank. It is the order in which the copies have begun, so one that a deposed leader finishes
-    /// late replaces none of its successor's. The copies of a series all have the rank of the first.
-    pub(crate) fn rank(&self, id: Uuid) -> Option<u64> {
-        self.segments.get(&id).map(|entry| entry.rank)
+    fn provenance(&self, id: Uuid) -> Provenance {
+        let entry = self.places.get(&id).map(|(state, start)| &self.entries[&(*state, *start, id)]);
+        entry.map(|entry| entry.provenance).unwrap_or_default()
     }
 
-    pub(crate) fn finish_order(&self, id: Uuid) -> Option<u64> {
-        self.segments.get(&id)?.finish_order
-    }
-
-    pub(crate) fn flags(&self, id: Uuid) -> Annotations {
-        self.segments.get(&id).map(|entry| entry.flags).unwrap_or_default()
-    }
-
-    /// Whether `old` must not stand in for `new` where they overlap, because it could hide records or revive deleted keys.
+    /// Whether the copy `old` must not stand in for `new` where they overlap.
     pub fn supersedes(&self, new: Uuid, old: Uuid) -> bool {
-        let flags = self.flags(old);
-        self.rank(new) > self.rank(old) && (flags.has_placeholders || flags.is_cleaned || self.flags(new).is_cleaned)
+        self.provenance(new).supersedes(&self.provenance(old))
     }
 
     pub(crate) fn version(&self) -> u64 {

@@ -11,7 +11,7 @@ use remote::RemoteSegment;
 use storage::{EpochEnd, LocalSegment, Log};
 
 use crate::coverage::{Coverage, Extent};
-use crate::{Annotations, Catalog, MetadataRecord, Replica, SegmentState};
+use crate::{Annotations, MetadataRecord, Replica, SegmentState};
 
 /// The end of the local segments that a cleaner may have processed.
 // DIFFERS: In Kafka, a new leader of a once compacted log continues behind its predecessor's copies, which can revive deleted keys. Here
@@ -33,9 +33,9 @@ pub(crate) fn oldest<'a>(local: &'a [LocalSegment], count: usize, log: &Log) -> 
 
 /// Whether the log has lost the first of its cleaned segments, and would serve another replica's in their place. Its own bound can be too
 /// high, so the copy has to confirm that the cleaned offsets go on.
-pub(crate) fn lacks_first_segments(log: &Log, catalog: &Catalog, coverage: &Coverage) -> bool {
+pub(crate) fn lacks_first_segments(log: &Log, coverage: &Coverage) -> bool {
     let head = log.remote_head();
-    let horizon = || catalog.flags(coverage.at(head.end - 1)?.segment.id).horizon;
+    let horizon = || coverage.at(head.end - 1)?.provenance.annotations.horizon;
     !head.is_empty()
         && log.compacted_end().is_some_and(|bound| head.end < bound.min(log.end_offset()))
         && horizon().is_some_and(|horizon| head.end < horizon.end_offset)
@@ -63,22 +63,20 @@ impl Series {
         &mut self,
         replica: &Replica<'_>,
         local: &[LocalSegment],
-        catalog: &Catalog,
         coverage: &Coverage,
         broker: NodeId,
     ) -> Option<SeriesPlan> {
         let (log, start) = (replica.log, replica.log.local_start());
         let (copies, copied_end) = (coverage.from(start), coverage.reach(start, Extent::is_sound));
         let (bound, is_all_local) = (log.compacted_end().unwrap_or(start), log.remote_head().is_empty());
-        let is_cleaned = |extent: &&Extent| catalog.flags(extent.segment.id).is_cleaned;
+        let is_cleaned = |extent: &&Extent| extent.provenance.annotations.is_cleaned;
         let own_end = cleaned_end(log, local).filter(|_| is_all_local);
         let end = own_end.max(copies.iter().rfind(is_cleaned).map(|extent| extent.offsets.end));
         let cleaned = copies.iter().filter(|extent| is_cleaned(extent) || extent.offsets.start < bound);
         let mut neighbours = cleaned.clone().zip(cleaned.skip(1));
-        let is_mixed = is_all_local
-            && end <= Some(copied_end)
-            && neighbours.any(|(earlier, later)| are_mixed(earlier, later, catalog));
-        let mut horizons = copies.iter().filter_map(|extent| catalog.flags(extent.segment.id).horizon);
+        let is_mixed =
+            is_all_local && end <= Some(copied_end) && neighbours.any(|(earlier, later)| are_mixed(earlier, later));
+        let mut horizons = copies.iter().filter_map(|extent| extent.provenance.annotations.horizon);
         // Cleaned segments behind a remote head would make a mix themselves.
         let is_replacement = is_mixed || ((is_all_local || bound <= start) && horizons.any(|end| has_lost(log, end)));
         // A follower that is behind replaces a lost copy with as much as it has.
@@ -92,8 +90,8 @@ impl Series {
         self.end.map(|_| SeriesPlan { position, is_replacement })
     }
 
-    /// The flags of a copy that begins now.
-    pub fn flags(&self, replica: &Replica<'_>, start: Offset) -> Annotations {
+    /// The annotations of a copy that begins now.
+    pub fn annotations(&self, replica: &Replica<'_>, start: Offset) -> Annotations {
         let log = replica.log;
         let is_cleaned = self.end.is_some() || cleaned_end(log, &log.local_segments()) > Some(start);
         let end = log.compacted_end().filter(|_| is_cleaned).map(|end| end.min(replica.high_watermark));
@@ -107,10 +105,10 @@ impl Series {
     }
 
     /// Returns the records that finish the series, or a copy that belongs to none.
-    pub fn add(&mut self, segment: RemoteSegment, flags: Annotations) -> Option<Vec<MetadataRecord>> {
+    pub fn add(&mut self, segment: RemoteSegment, annotations: Annotations) -> Option<Vec<MetadataRecord>> {
         let is_complete = self.end.is_none_or(|end| segment.end >= end);
-        self.uploaded.push((segment, flags));
-        let finish = |(segment, flags)| MetadataRecord::update(&segment, SegmentState::CopyFinished, flags);
+        self.uploaded.push((segment, annotations));
+        let finish = |(segment, annotations)| MetadataRecord::update(&segment, SegmentState::CopyFinished, annotations);
         is_complete.then(|| std::mem::take(self).uploaded.into_iter().map(finish).collect())
     }
 
@@ -120,8 +118,8 @@ impl Series {
 }
 
 /// Whether two copies may come from differently cleaned logs. A broker that has learnt of the compaction between them has rebuilt its log.
-fn are_mixed(earlier: &Extent, later: &Extent, catalog: &Catalog) -> bool {
-    let is_cleaned = |extent: &Extent| catalog.flags(extent.segment.id).is_cleaned;
+fn are_mixed(earlier: &Extent, later: &Extent) -> bool {
+    let is_cleaned = |extent: &Extent| extent.provenance.annotations.is_cleaned;
     earlier.segment.broker != later.segment.broker || (is_cleaned(later) && !is_cleaned(earlier))
 }
 

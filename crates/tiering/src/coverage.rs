@@ -13,7 +13,7 @@ use protocol::{LeaderEpoch, Offset};
 use remote::RemoteSegment;
 use storage::EpochEntry;
 
-use crate::{Catalog, SegmentState};
+use crate::catalog::{Entry, Provenance};
 
 /// The segments that were found missing or damaged, each with the number of its last failure. Readers try such copies in turn.
 pub(crate) type Suspects = BTreeMap<Uuid, u64>;
@@ -22,6 +22,7 @@ pub(crate) type Suspects = BTreeMap<Uuid, u64>;
 #[derive(Clone, Debug)]
 pub(crate) struct Extent {
     pub segment: Arc<RemoteSegment>,
+    pub provenance: Provenance,
     pub offsets: Range<Offset>,
     /// The segment agrees with the log up to its end, so its producer snapshot belongs to the log too.
     pub is_whole: bool,
@@ -34,11 +35,21 @@ impl Extent {
     pub fn is_sound(&self) -> bool {
         self.is_whole && !self.is_suspect
     }
+
+    /// A part of a segment has no known size. It counts as nothing, so that retention keeps too much rather than too little.
+    pub fn counted_size(&self) -> u64 {
+        if self.offsets == (self.segment.start..self.segment.end) { u64::from(self.segment.size) } else { 0 }
+    }
 }
 
-/// The extents of a log in order. They do not overlap, and may have gaps.
-#[derive(Clone, Debug, Default)]
-pub(crate) struct Coverage(Arc<[Extent]>);
+/// The extents of a log in order. They do not overlap, and may have gaps. No question about a log passes over all of them.
+pub(crate) struct Coverage {
+    extents: Vec<Extent>,
+    /// The sum of the counted sizes before each extent, and then of all.
+    sizes: Vec<u64>,
+    /// These include the offsets before the first extent and after the last.
+    gaps: Vec<Range<Offset>>,
+}
 
 /// The offsets of each epoch that has any.
 pub(crate) fn epoch_spans(
@@ -57,62 +68,92 @@ pub(crate) fn epoch_at(epochs: &[EpochEntry], offset: Offset) -> Option<LeaderEp
 }
 
 /// Returns the part of a segment that belongs to the log with these epochs.
-pub(crate) fn agreed_extent(segment: &Arc<RemoteSegment>, epochs: &[EpochEntry], log_end: Offset) -> Option<Extent> {
+pub(crate) fn agreed_extent(entry: &Entry, epochs: &[EpochEntry], log_end: Offset) -> Option<Extent> {
+    let Entry { segment, provenance } = entry;
     let end = epoch_spans(&segment.epochs, segment.end).rev().find_map(|(epoch, theirs)| {
         let ours = span_at(epochs, epochs.binary_search_by_key(&epoch, |entry| entry.epoch).ok()?, log_end);
         Some(theirs.end.min(ours.end)).filter(|end| *end > theirs.start.max(ours.start))
     })?;
     let start = segment.start.max(segment.epochs.first()?.start_offset).max(epochs.first()?.start_offset);
-    let extent =
-        Extent { segment: segment.clone(), offsets: start..end, is_whole: end == segment.end, is_suspect: false };
-    (start < end).then_some(extent)
+    let (provenance, is_whole) = (*provenance, end == segment.end);
+    (start < end).then(|| Extent {
+        segment: segment.clone(),
+        provenance,
+        offsets: start..end,
+        is_whole,
+        is_suspect: false,
+    })
 }
 
 /// Those copies of one offset that no other supersedes.
-pub(crate) fn current_copies<'a>(copies: &'a [Extent], catalog: &Catalog) -> impl Iterator<Item = &'a Extent> {
+pub(crate) fn current_copies<'a>(copies: &[&'a Extent]) -> impl Iterator<Item = &'a Extent> {
     copies
         .iter()
-        .filter(|old| !copies.iter().any(|new| new.is_whole && catalog.supersedes(new.segment.id, old.segment.id)))
+        .copied()
+        .filter(|old| !copies.iter().any(|new| new.is_whole && new.provenance.supersedes(&old.provenance)))
+}
+
+/// Chooses one of the copies for each offset. They are in the order of their starts.
+// DIFFERS: Kafka looks an offset up in the segment with the greatest start, and finds nothing if that one ends earlier. Here any
+// segment that holds the offset serves it, and an intact one goes first.
+fn choose_extents(copies: &[Extent], suspects: &Suspects) -> Vec<Extent> {
+    let (mut waiting, mut begun, mut chosen) = (copies, Vec::new(), Vec::with_capacity(copies.len()));
+    let mut at = Offset::MIN;
+    loop {
+        let (reached, later) = waiting.split_at(waiting.iter().take_while(|next| next.offsets.start <= at).count());
+        waiting = later;
+        begun.extend(reached);
+        begun.retain(|extent: &&Extent| extent.offsets.end > at);
+        let rank = |of: &&Extent| (Reverse(suspects.get(&of.segment.id)), of.is_whole, of.provenance.rank);
+        let Some(best) = current_copies(&begun).max_by_key(rank) else {
+            let Some(next) = waiting.first() else { return chosen };
+            at = next.offsets.start;
+            continue;
+        };
+        let is_suspect = suspects.contains_key(&best.segment.id);
+        let mut overlapping = waiting.iter().take_while(|next| next.offsets.start < best.offsets.end);
+        let successor =
+            overlapping.find(|next| is_suspect || !best.is_whole || next.provenance.supersedes(&best.provenance));
+        let end = successor.map_or(best.offsets.end, |next| next.offsets.start);
+        chosen.push(Extent { offsets: at..end, is_suspect, ..best.clone() });
+        at = end;
+    }
 }
 
 impl Coverage {
-    // DIFFERS: Kafka looks an offset up in the segment with the greatest start, and finds nothing if that one ends earlier. Here any
-    // segment that holds the offset serves it, and an intact one goes first.
-    pub fn new(catalog: &Catalog, suspects: &Suspects, epochs: &[EpochEntry], log_end: Offset) -> Coverage {
-        let finished = catalog.segments(SegmentState::CopyFinished);
-        let agreed = finished.filter_map(|segment| agreed_extent(segment, epochs, log_end));
-        let mut all: Vec<Extent> =
-            agreed.map(|extent| Extent { is_suspect: suspects.contains_key(&extent.segment.id), ..extent }).collect();
-        all.sort_by_key(|extent| extent.offsets.start);
-        let (mut waiting, mut begun, mut chosen) = (&all[..], Vec::new(), Vec::new());
-        let mut at = Offset::MIN;
-        loop {
-            let (reached, later) = waiting.split_at(waiting.partition_point(|next| next.offsets.start <= at));
-            waiting = later;
-            begun.extend_from_slice(reached);
-            begun.retain(|extent| extent.offsets.end > at);
-            let next_start = waiting.first().map(|next| next.offsets.start);
-            let rank = |Extent { segment, is_whole, .. }: &&Extent| {
-                (Reverse(suspects.get(&segment.id)), *is_whole, catalog.rank(segment.id))
-            };
-            at = match (current_copies(&begun, catalog).max_by_key(rank), next_start) {
-                (None, None) => return Coverage(chosen.into()),
-                (None, Some(next_start)) => next_start,
-                (Some(best), _) => {
-                    let mut overlapping = waiting.iter().take_while(|next| next.offsets.start < best.offsets.end);
-                    let successor = overlapping
-                        .find(|next| !best.is_sound() || catalog.supersedes(next.segment.id, best.segment.id));
-                    let offsets = at..successor.map_or(best.offsets.end, |next| next.offsets.start);
-                    chosen.push(Extent { offsets: offsets.clone(), ..best.clone() });
-                    offsets.end
-                }
-            };
+    /// `copies` are the agreed extents of the finished segments, in the order of their starts.
+    pub fn new(copies: &[Extent], suspects: &Suspects) -> Coverage {
+        let extents = choose_extents(copies, suspects);
+        let (mut sizes, mut gaps) = (Vec::with_capacity(extents.len() + 1), Vec::new());
+        let (mut size, mut end) = (0, Offset::MIN);
+        for extent in &extents {
+            sizes.push(size);
+            gaps.extend(Some(end..extent.offsets.start).filter(|gap| !gap.is_empty()));
+            (size, end) = (size + extent.counted_size(), extent.offsets.end);
         }
+        sizes.push(size);
+        gaps.push(end..Offset::MAX);
+        Coverage { extents, sizes, gaps }
+    }
+
+    fn count_upto(&self, offset: Offset) -> usize {
+        self.extents.partition_point(|extent| extent.offsets.end <= offset)
+    }
+
+    /// The counted size of the extents that end among these offsets or at their end.
+    pub fn size(&self, offsets: Range<Offset>) -> u64 {
+        self.sizes[self.count_upto(offsets.end)] - self.sizes[self.count_upto(offsets.start)]
     }
 
     /// The extents that end after an offset.
     pub fn from(&self, offset: Offset) -> &[Extent] {
-        &self.0[self.0.partition_point(|extent| extent.offsets.end <= offset)..]
+        &self.extents[self.count_upto(offset)..]
+    }
+
+    /// The extents that end after the start of these offsets, and begin before their end.
+    pub fn overlapping(&self, offsets: Range<Offset>) -> &[Extent] {
+        let extents = self.from(offsets.start);
+        &extents[..extents.partition_point(|extent| extent.offsets.start < offsets.end)]
     }
 
     pub fn at(&self, offset: Offset) -> Option<&Extent> {
@@ -133,13 +174,7 @@ impl Coverage {
 
     /// The ranges among these offsets that no extent holds.
     pub fn gaps(&self, offsets: Range<Offset>) -> Vec<Range<Offset>> {
-        let (mut gaps, mut at) = (Vec::new(), offsets.start);
-        for extent in self.from(offsets.start).iter().take_while(|extent| extent.offsets.start < offsets.end) {
-            gaps.push(at..extent.offsets.start);
-            at = extent.offsets.end;
-        }
-        gaps.push(at..offsets.end);
-        gaps.retain(|gap| !gap.is_empty());
-        gaps
+        let clipped = self.gaps.iter().map(|gap| gap.start.max(offsets.start)..gap.end.min(offsets.end));
+        clipped.filter(|gap| !gap.is_empty()).collect()
     }
 }

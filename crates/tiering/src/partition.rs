@@ -22,7 +22,6 @@ use crate::next_copy::NextCopy;
 use crate::record::SegmentState::{CopyFinished, CopyStarted, DeleteFinished, DeleteStarted};
 use crate::retention::Retention;
 use crate::troubles::Troubles;
-use crate::unused::UnusedCopies;
 use crate::{Annotations, Catalog, Job, JobResult, MetadataRecord, Policy, RemoteLog, RetryPolicy, Task, Trouble};
 
 /// The segments of one deletion.
@@ -208,8 +207,8 @@ impl TieredPartition {
     }
 
     pub fn summary(&mut self, replica: &Replica<'_>, wall_ms: i64) -> crate::Summary {
-        let coverage = self.remote.coverage(replica.log);
-        crate::Summary::new(replica, self.remote.catalog(), &coverage, wall_ms)
+        let (coverage, unused) = (self.remote.coverage(replica.log), self.remote.unused(replica.log));
+        crate::Summary::new(replica, self.remote.catalog(), &coverage, &unused, wall_ms)
     }
 
     /// Returns the next step, or `None` if there is nothing to do. The caller carries a step out before it asks again.
@@ -252,7 +251,7 @@ impl TieredPartition {
         if self.series.is_outdated(replica.log, &local) {
             self.abandon_series();
         }
-        let series = self.series.plan(replica, &local, self.remote.catalog(), &coverage, cx.broker);
+        let series = self.series.plan(replica, &local, &coverage, cx.broker);
         if series.is_none() {
             self.abandon_series();
         }
@@ -314,7 +313,7 @@ impl TieredPartition {
         let (head, epochs) = (log.remote_head(), log.epochs().entries());
         let (gaps, deleted_since_ms) = (coverage.gaps(head.clone()), self.deleted_since_ms.take());
         let Some((first, last)) = gaps.first().zip(gaps.last()) else {
-            let is_lost = lacks_first_segments(log, catalog, coverage);
+            let is_lost = lacks_first_segments(log, coverage);
             return (is_lost && !std::mem::replace(&mut self.has_reclaimed, true)).then_some(Step::Reclaim(head.start));
         };
         // The log's first epoch may stand in for lost ones.
@@ -359,7 +358,7 @@ impl TieredPartition {
         let is_verified = |extent: &Extent| extent.is_sound() && self.verified.contains(&extent.segment.id);
         // A replica that lags may be elected without the records in whose favour a copy was cleaned.
         let is_usable = |extent: &Extent| {
-            let horizon = self.remote.catalog().flags(extent.segment.id).horizon;
+            let horizon = extent.provenance.annotations.horizon;
             extent.is_whole && horizon.is_none_or(|horizon| horizon.end_offset <= replica.high_watermark)
         };
         let (verified_end, whole_end) = (coverage.reach(start, is_verified), coverage.reach(start, is_usable));
@@ -443,16 +442,20 @@ impl TieredPartition {
         retention: &Retention<'_>,
         cx: &Context<'_>,
     ) -> Option<Step> {
-        let unused = UnusedCopies::new(self.remote.catalog(), log, coverage);
-        let (replaced, flags) =
-            (unused.replaced(DELETIONS_MAX), Annotations { is_replaced: true, ..Default::default() });
-        if !replaced.is_empty() {
-            return self.publish(replaced.iter().map(|of| MetadataRecord::update(of, DeleteStarted, flags)).collect());
+        let unused = self.remote.unused(log);
+        if !unused.replaced.is_empty() {
+            let annotations = Annotations { is_replaced: true, ..Annotations::default() };
+            let replaced = unused.replaced.iter().take(DELETIONS_MAX);
+            return self.publish(replaced.map(|of| MetadataRecord::update(of, DeleteStarted, annotations)).collect());
         }
         let has_expired =
             |segment: &RemoteSegment| retention.allows_deleting(segment) || cx.planted.delete_other_histories.is_on();
-        let mut deletable = unused.deletable(has_expired, cx.now.wall_ms.saturating_sub(cx.grace_ms));
-        deletable.retain(|segment| self.series.ids().all(|id| id != segment.id));
+        let is_covered =
+            |of: &RemoteSegment| coverage.reach(of.start.max(log.log_start_offset()), Extent::is_sound) >= of.end;
+        let cutoff_ms = cx.now.wall_ms.saturating_sub(cx.grace_ms);
+        let mut deletable = unused.deletable(self.remote.catalog(), has_expired, is_covered, cutoff_ms);
+        let series = BTreeSet::from_iter(self.series.ids());
+        deletable.retain(|segment| !series.contains(&segment.id));
         self.delete(deletable, duty, true, cx)
     }
 
@@ -474,13 +477,8 @@ impl TieredPartition {
         if !self.is_store_confirmed() {
             return search;
         }
-        let all = self
-            .remote
-            .catalog()
-            .segments(CopyFinished)
-            .chain(self.remote.catalog().segments(CopyStarted))
-            .cloned()
-            .collect();
+        let listed = [CopyFinished, CopyStarted].into_iter().flat_map(|state| self.remote.catalog().segments(state));
+        let all = listed.take(DELETIONS_MAX).cloned().collect();
         Some(match (self.delete(all, duty, true, cx)?, topic) {
             (Step::Run(Job::Delete(last)), Some(topic)) if is_deleted && last.len() == self.remote.catalog().len() => {
                 Step::Run(Job::DeleteAll(last, topic, key))
@@ -498,12 +496,12 @@ impl TieredPartition {
         is_in_charge: bool,
         cx: &Context<'_>,
     ) -> Option<Step> {
-        let flags = Annotations { is_purge: matches!(duty, Duty::Purge), ..Annotations::default() };
+        let annotations = Annotations { is_purge: matches!(duty, Duty::Purge), ..Annotations::default() };
         let is_own = |segment: &&Arc<RemoteSegment>| self.failed_copies.contains(&segment.id);
         let doomed =
             self.remote.catalog().segments(CopyStarted).filter(is_own).chain(unused.iter().filter(|of| !is_own(of)));
         let records: Vec<_> =
-            doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted, flags)).collect();
+            doomed.take(DELETIONS_MAX).map(|of| MetadataRecord::update(of, DeleteStarted, annotations)).collect();
         if !records.is_empty() {
             return self.publish(records);
         }
@@ -592,9 +590,11 @@ impl TieredPartition {
             self.failed_copies.insert(segment.id);
             return None;
         };
-        let flags =
-            Annotations { has_placeholders: source.has_placeholders, ..self.series.flags(replica, segment.start) };
-        self.activity = Activity::Uploading(segment.clone(), flags);
+        let annotations = Annotations {
+            has_placeholders: source.has_placeholders,
+            ..self.series.annotations(replica, segment.start)
+        };
+        self.activity = Activity::Uploading(segment.clone(), annotations);
         Some(Step::Run(Job::Upload(segment, source)))
     }
 
@@ -635,9 +635,9 @@ impl TieredPartition {
             (Activity::Exporting(segment), JobResult::Export { result, lacks_snapshot }) => {
                 return self.on_exported(segment, result, lacks_snapshot, duty, cx);
             }
-            (Activity::Uploading(segment, flags), JobResult::Upload(result)) => {
+            (Activity::Uploading(segment, annotations), JobResult::Upload(result)) => {
                 self.written.insert(segment.id, segment.clone());
-                return self.on_uploaded(&segment, flags, result, duty, cx).into_iter().collect();
+                return self.on_uploaded(&segment, annotations, result, duty, cx).into_iter().collect();
             }
             (Activity::Verifying(id), JobResult::Status(Ok(()))) => {
                 self.troubles.clear(Task::Verify);
@@ -706,7 +706,7 @@ impl TieredPartition {
     fn on_uploaded(
         &mut self,
         segment: &RemoteSegment,
-        flags: Annotations,
+        annotations: Annotations,
         result: Result<Option<Vec<u8>>, StoreError>,
         duty: &Duty<'_>,
         cx: &mut Context<'_>,
@@ -727,7 +727,7 @@ impl TieredPartition {
                 self.troubles.clear(Task::Copy);
                 self.verified.insert(segment.id);
                 self.has_found_segment = true;
-                let records = self.series.add(RemoteSegment { custom, ..segment.clone() }, flags)?;
+                let records = self.series.add(RemoteSegment { custom, ..segment.clone() }, annotations)?;
                 return self.publish(records);
             }
             Ok(_) => {}

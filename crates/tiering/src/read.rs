@@ -53,7 +53,7 @@ impl RemoteRecords {
 
 pub struct RecordRead {
     pub(crate) query: RecordQuery,
-    pub(crate) coverage: Coverage,
+    pub(crate) coverage: Arc<Coverage>,
     pub(crate) local_start: Offset,
     /// This is set for a `read_committed` reader.
     pub(crate) markers: Option<LocalMarkers>,
@@ -181,18 +181,29 @@ fn undecided(open: &BTreeMap<i64, Offset>, why: &str) -> ReadError {
 pub struct TimeSearch {
     /// `None` stands for the largest timestamp of each segment.
     pub(crate) timestamp: Option<i64>,
-    /// The extents of the remote head whose segments reach the timestamp.
-    pub(crate) candidates: Vec<Extent>,
+    pub(crate) coverage: Arc<Coverage>,
+    pub(crate) head: Range<Offset>,
     pub(crate) local: Option<TimestampOffset>,
 }
 
 impl TimeSearch {
+    /// The extents of the remote head whose segments reach the timestamp.
+    pub(crate) fn candidates(&self) -> impl DoubleEndedIterator<Item = &Extent> {
+        let least = self.timestamp.or(self.local.map(|found| found.timestamp)).unwrap_or(0);
+        self.coverage.overlapping(self.head.clone()).iter().filter(move |extent| extent.segment.max_timestamp >= least)
+    }
+
     pub(crate) fn run(&self, store: &SegmentStore) -> Result<Option<TimestampOffset>, ReadError> {
-        for Extent { segment, offsets, .. } in &self.candidates {
+        let mut candidates = Vec::from_iter(self.candidates());
+        if self.timestamp.is_none() {
+            // The record with a segment's largest timestamp may be deleted, and the next segment then has to answer.
+            candidates.sort_by_key(|extent| std::cmp::Reverse(extent.segment.max_timestamp));
+        }
+        for Extent { segment, offsets, .. } in candidates {
             let found = store
                 .search(segment, self.timestamp.unwrap_or(segment.max_timestamp), offsets.start)
                 .map_err(ReadError::of(segment))?;
-            if let Some(found) = found.filter(|found| found.offset < offsets.end) {
+            if let Some(found) = found.filter(|found| found.offset < offsets.end.min(self.head.end)) {
                 return Ok(Some(found));
             }
         }

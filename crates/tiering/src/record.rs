@@ -58,7 +58,7 @@ impl Annotations {
 }
 
 /// The values are those of Kafka's `RemoteLogSegmentState`.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum SegmentState {
     CopyStarted = 0,
     CopyFinished = 1,
@@ -75,7 +75,7 @@ pub enum MetadataRecord {
         id: Uuid,
         custom: Option<Vec<u8>>,
         state: SegmentState,
-        flags: Annotations,
+        annotations: Annotations,
     },
     /// The partition's topic was deleted, so all its objects may go.
     PartitionDeleted {
@@ -94,9 +94,9 @@ pub fn metadata_partition(key: PartitionKey, count: i32) -> i32 {
 }
 
 impl MetadataRecord {
-    pub(crate) fn update(segment: &RemoteSegment, state: SegmentState, flags: Annotations) -> MetadataRecord {
+    pub(crate) fn update(segment: &RemoteSegment, state: SegmentState, annotations: Annotations) -> MetadataRecord {
         let RemoteSegment { topic, key, id, custom, .. } = segment.clone();
-        MetadataRecord::Update { topic, key, id, custom, state, flags }
+        MetadataRecord::Update { topic, key, id, custom, state, annotations }
     }
 
     pub fn key(&self) -> PartitionKey {
@@ -111,7 +111,7 @@ impl MetadataRecord {
         let (id, partition) = (self.key().topic_id, self.key().partition);
         match self {
             MetadataRecord::CopyStarted(segment) => frame(&started_record(segment)),
-            MetadataRecord::Update { topic, id: segment, custom, state, flags, .. } => {
+            MetadataRecord::Update { topic, id: segment, custom, state, annotations, .. } => {
                 let topic_id_partition =
                     updated::TopicIdPartitionEntry { name: topic.into(), id, partition, ..Default::default() };
                 frame(&RemoteLogSegmentMetadataUpdateRecord {
@@ -124,7 +124,7 @@ impl MetadataRecord {
                     event_timestamp_ms: now_ms,
                     custom_metadata: custom.as_deref().map(Into::into),
                     remote_log_segment_state: *state as i8,
-                    unknown_tags: flags.to_tags(),
+                    unknown_tags: annotations.to_tags(),
                 })
             }
             MetadataRecord::PartitionDeleted { topic, .. } => frame(&RemotePartitionDeleteMetadataRecord {
@@ -156,8 +156,8 @@ impl MetadataRecord {
                 let states = [SegmentState::CopyFinished, SegmentState::DeleteStarted, SegmentState::DeleteFinished];
                 let state = states.into_iter().find(|state| *state as i8 == record.remote_log_segment_state)?;
                 let (key, custom) = (PartitionKey::new(of.id, of.partition), record.custom_metadata.map(Into::into));
-                let flags = Annotations::from_tags(&record.unknown_tags);
-                Some(MetadataRecord::Update { topic: of.name.into_owned(), key, id, custom, state, flags })
+                let annotations = Annotations::from_tags(&record.unknown_tags);
+                Some(MetadataRecord::Update { topic: of.name.into_owned(), key, id, custom, state, annotations })
             }
             RemotePartitionDeleteMetadataRecord::TYPE => {
                 let of = decode_all::<RemotePartitionDeleteMetadataRecord<'_>>(body, version).ok()?.topic_id_partition;
@@ -262,15 +262,17 @@ mod tests {
             Arc::new(RemoteSegment { id: Uuid([id; 16]), broker: NodeId(broker), ..(*sample).clone() })
         });
         let horizon = Some(EpochEnd { epoch: LeaderEpoch(3), end_offset: Offset(7) });
-        let flags = Annotations { is_cleaned: true, horizon, ..Annotations::default() };
+        let annotations = Annotations { is_cleaned: true, horizon, ..Annotations::default() };
         let mut catalog = crate::catalog::Catalog::default();
         [&late, &first, &second].into_iter().for_each(|of| catalog.apply(MetadataRecord::CopyStarted(of.clone())));
         for segment in [&first, &second, &late] {
-            let bytes = MetadataRecord::update(segment, SegmentState::CopyFinished, flags).encode(segment.broker, 0);
+            let bytes =
+                MetadataRecord::update(segment, SegmentState::CopyFinished, annotations).encode(segment.broker, 0);
             catalog.apply(MetadataRecord::decode(&bytes).expect("valid"));
         }
         assert!(catalog.supersedes(first.id, late.id) && !catalog.supersedes(late.id, second.id));
-        assert_eq!((catalog.rank(second.id), catalog.flags(late.id)), (catalog.rank(first.id), flags));
+        assert!(!catalog.supersedes(second.id, first.id));
+        assert!(catalog.entries(SegmentState::CopyFinished).all(|entry| entry.provenance.annotations == annotations));
     }
 
     #[test]

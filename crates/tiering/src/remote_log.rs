@@ -12,24 +12,44 @@ use crate::coverage::{Coverage, Extent, Suspects, agreed_extent, epoch_at};
 use crate::lost_epochs::epochs_below;
 use crate::read::{RecordRead, TimeSearch};
 use crate::record::SegmentState::{CopyFinished, DeleteFinished, DeleteStarted};
+use crate::unused::UnusedCopies;
 use crate::{Annotations, Catalog, Job, MetadataRecord, ReadError};
 
-/// A coverage and the inputs for which it holds.
-#[derive(Default)]
-struct CachedCoverage {
-    coverage: Coverage,
-    /// `None` forces a new coverage.
-    catalog_version: Option<u64>,
+/// The catalog as it applies to a log, and the inputs for which that holds.
+struct View {
+    coverage: Arc<Coverage>,
+    unused: Arc<UnusedCopies>,
+    catalog_version: u64,
     epochs: Vec<EpochEntry>,
-    /// The coverage depends on the log end only below the end of the last segment.
+    /// The view depends on the log end only below the end of the last segment.
     segments_end: Offset,
     log_end: Offset,
+}
+
+impl View {
+    fn new(catalog: &Catalog, suspects: &Suspects, log: &Log) -> View {
+        let (epochs, mut segments_end) = (log.epochs().entries().to_vec(), Offset::ZERO);
+        let (mut copies, mut foreign) = (Vec::with_capacity(catalog.len()), Vec::new());
+        for entry in catalog.entries(CopyFinished) {
+            segments_end = segments_end.max(entry.segment.end);
+            match agreed_extent(entry, &epochs, log.end_offset()) {
+                Some(extent) => copies.push(extent),
+                None => foreign.push(entry.segment.clone()),
+            }
+        }
+        // A segment's epochs can begin after its start.
+        copies.sort_by_key(|extent| extent.offsets.start);
+        let coverage = Arc::new(Coverage::new(&copies, suspects));
+        let unused = Arc::new(UnusedCopies::new(&copies, foreign, &coverage));
+        let log_end = log.end_offset().min(segments_end);
+        View { coverage, unused, catalog_version: catalog.version(), epochs, segments_end, log_end }
+    }
 }
 
 #[derive(Default)]
 pub struct RemoteLog {
     catalog: Catalog,
-    cached: CachedCoverage,
+    view: Option<View>,
     suspects: Suspects,
 }
 
@@ -43,19 +63,21 @@ impl RemoteLog {
         self.suspects.retain(|id, _| self.catalog.state(*id).is_some());
     }
 
-    pub(crate) fn coverage(&mut self, log: &Log) -> Coverage {
-        let (cached, epochs, version) = (&mut self.cached, log.epochs().entries(), Some(self.catalog.version()));
-        let log_end = log.end_offset();
-        if cached.catalog_version != version
-            || cached.epochs != epochs
-            || cached.log_end != log_end.min(cached.segments_end)
-        {
-            let segments_end = self.catalog.segments(CopyFinished).map(|segment| segment.end).max().unwrap_or_default();
-            let coverage = Coverage::new(&self.catalog, &self.suspects, epochs, log_end);
-            let (epochs, log_end) = (epochs.to_vec(), log_end.min(segments_end));
-            *cached = CachedCoverage { coverage, catalog_version: version, epochs, segments_end, log_end };
-        }
-        cached.coverage.clone()
+    fn view(&mut self, log: &Log) -> &View {
+        self.view.take_if(|view| {
+            view.catalog_version != self.catalog.version()
+                || view.epochs != log.epochs().entries()
+                || view.log_end != log.end_offset().min(view.segments_end)
+        });
+        self.view.get_or_insert_with(|| View::new(&self.catalog, &self.suspects, log))
+    }
+
+    pub(crate) fn coverage(&mut self, log: &Log) -> Arc<Coverage> {
+        self.view(log).coverage.clone()
+    }
+
+    pub(crate) fn unused(&mut self, log: &Log) -> Arc<UnusedCopies> {
+        self.view(log).unused.clone()
     }
 
     /// Remote storage has the offsets from the log's local start up to this one.
@@ -72,18 +94,18 @@ impl RemoteLog {
     /// such a segment again.
     pub(crate) fn undo_late_purge(&mut self, log: &Log) -> Option<Vec<MetadataRecord>> {
         let coverage = self.coverage(log);
-        let is_needed = |Extent { offsets, .. }: Extent| {
+        let is_needed = |Extent { offsets, .. }: &Extent| {
             let mut absent = log.damaged_offsets().chain([log.remote_head()]);
             absent.any(|of| !coverage.gaps(of.start.max(offsets.start)..of.end.min(offsets.end)).is_empty())
         };
-        let purged = self.catalog.segments(DeleteStarted).filter(|segment| self.catalog.flags(segment.id).is_purge);
+        let purged = self.catalog.entries(DeleteStarted).filter(|entry| entry.provenance.annotations.is_purge);
         let needed =
-            purged.filter(|of| agreed_extent(of, log.epochs().entries(), log.end_offset()).is_some_and(is_needed));
-        let segment = needed.max_by_key(|segment| self.catalog.rank(segment.id))?;
-        let flags = Annotations { is_purge: false, is_replaced: false, ..self.catalog.flags(segment.id) };
+            purged.filter_map(|of| agreed_extent(of, log.epochs().entries(), log.end_offset())).filter(is_needed);
+        let Extent { segment, provenance, .. } = needed.max_by_key(|extent| extent.provenance.rank)?;
+        let annotations = Annotations { is_purge: false, is_replaced: false, ..provenance.annotations };
         let [deleted, finished] =
-            [DeleteFinished, CopyFinished].map(|state| MetadataRecord::update(segment, state, flags));
-        Some(vec![deleted, MetadataRecord::CopyStarted(segment.clone()), finished])
+            [DeleteFinished, CopyFinished].map(|state| MetadataRecord::update(&segment, state, annotations));
+        Some(vec![deleted, MetadataRecord::CopyStarted(segment), finished])
     }
 
     pub(crate) fn set_suspect(&mut self, id: Uuid, is_suspect: bool) {
@@ -94,7 +116,7 @@ impl RemoteLog {
             false => self.suspects.remove(&id).is_some(),
         };
         if has_changed {
-            self.cached.catalog_version = None;
+            self.view = None;
         }
     }
 
@@ -121,18 +143,9 @@ impl RemoteLog {
     /// Returns `None` if that result stands.
     // DIFFERS: Kafka looks for the largest timestamp only in the local segments. Zwirn looks in the remote ones too.
     pub fn search(&mut self, log: &Log, timestamp: Option<i64>, local: Option<TimestampOffset>) -> Option<Job> {
-        let coverage = self.coverage(log);
-        let head =
-            coverage.from(log.log_start_offset()).iter().take_while(|extent| extent.offsets.start < log.local_start());
-        let least = timestamp.or(local.map(|found| found.timestamp)).unwrap_or(0);
-        let clip = |extent: &Extent| Extent {
-            offsets: extent.offsets.start..extent.offsets.end.min(log.local_start()),
-            ..extent.clone()
-        };
-        let mut candidates: Vec<_> = head.filter(|extent| extent.segment.max_timestamp >= least).map(clip).collect();
-        // The record with a segment's largest timestamp may be deleted, and the next segment then has to answer.
-        candidates.sort_by_key(|extent| timestamp.is_none().then_some(std::cmp::Reverse(extent.segment.max_timestamp)));
-        (!candidates.is_empty()).then(|| Job::Search(Box::new(TimeSearch { timestamp, candidates, local })))
+        let search = TimeSearch { timestamp, coverage: self.coverage(log), head: log.remote_head(), local };
+        let has_candidates = search.candidates().next_back().is_some();
+        has_candidates.then(|| Job::Search(Box::new(search)))
     }
 
     /// The segments behind which a follower can continue if its leader's segments begin at `local_start`, the best one last. Only the

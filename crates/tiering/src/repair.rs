@@ -33,7 +33,7 @@ pub struct RepairAnswer {
 impl RepairRead {
     pub fn new(catalog: &Catalog, log: &Log, offset: Offset, bytes_max: u32) -> RepairRead {
         let extents = |epochs: &[EpochEntry], end| {
-            Vec::from_iter(catalog.segments(SegmentState::CopyFinished).filter_map(|of| agreed_extent(of, epochs, end)))
+            Vec::from_iter(catalog.entries(SegmentState::CopyFinished).filter_map(|of| agreed_extent(of, epochs, end)))
         };
         let mut all = extents(log.epochs().entries(), log.end_offset());
         let is_listed = all.iter().any(|extent| extent.offsets.contains(&offset));
@@ -57,9 +57,9 @@ impl RepairRead {
         };
         let sample = [all.last(), all.get(all.len() / 2), all.first()];
         let sample = sample.into_iter().flatten().map(|extent| extent.segment.clone()).collect();
-        all.retain(|extent| extent.offsets.contains(&offset));
-        all.sort_by_key(|extent| std::cmp::Reverse(catalog.rank(extent.segment.id)));
-        RepairRead { offset, bytes_max, copies: current_copies(&all, catalog).cloned().collect(), sample, report }
+        let mut copies = Vec::from_iter(all.iter().filter(|extent| extent.offsets.contains(&offset)));
+        copies.sort_by_key(|extent| std::cmp::Reverse(extent.provenance.rank));
+        RepairRead { offset, bytes_max, copies: current_copies(&copies).cloned().collect(), sample, report }
     }
 
     /// Returns the answer if it does not need the store.

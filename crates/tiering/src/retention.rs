@@ -48,12 +48,6 @@ pub(crate) fn size_of_all(segments: &[LocalSegment]) -> u64 {
     segments.iter().map(|segment| segment.size).sum()
 }
 
-/// A part of a segment has no known size. It counts as nothing, so that retention keeps too much rather than too little.
-fn counted_size(extent: &Extent) -> u64 {
-    let is_all = extent.offsets == (extent.segment.start..extent.segment.end);
-    if is_all { u64::from(extent.segment.size) } else { 0 }
-}
-
 /// A log's total retention at one moment.
 pub(crate) struct Retention<'a> {
     limits: Limits,
@@ -68,18 +62,16 @@ pub(crate) struct Retention<'a> {
 
 impl<'a> Retention<'a> {
     pub fn new(limits: Limits, now_ms: i64, log: &'a Log, local: &'a [LocalSegment], coverage: &'a Coverage) -> Self {
-        let extents = coverage.from(log.log_start_offset());
-        let head = &extents[..extents.partition_point(|extent| extent.offsets.start < log.local_start())];
+        let head = coverage.overlapping(log.remote_head());
         // The last extent may reach into the local segments, which count in full.
-        let remote = head.iter().filter(|extent| extent.offsets.end <= log.local_start()).map(counted_size);
-        Retention { limits, now_ms, log, local, head, size: remote.sum::<u64>() + size_of_all(local) }
+        Retention { limits, now_ms, log, local, head, size: coverage.size(log.remote_head()) + size_of_all(local) }
     }
 
     /// Returns the new log start if the remote head has expired records, and the size behind it if that was the reason.
     pub fn new_start(&self) -> Option<(Offset, u64)> {
         let (head_end, mut size, mut start) = (self.log.local_start(), self.size, None);
         for extent in self.head {
-            size -= if extent.offsets.end <= head_end { counted_size(extent) } else { 0 };
+            size -= if extent.offsets.end <= head_end { extent.counted_size() } else { 0 };
             let is_surplus = self.limits.is_filled_by(size);
             if !is_surplus && !self.limits.is_too_old(extent.segment.max_timestamp, self.now_ms) {
                 return start;

@@ -5,9 +5,9 @@ use std::ops::Range;
 use protocol::Offset;
 use storage::LocalSegment;
 
-use crate::coverage::{Coverage, Extent, agreed_extent};
+use crate::coverage::{Coverage, Extent};
 use crate::retention::Retention;
-use crate::unused::used_ids;
+use crate::unused::UnusedCopies;
 use crate::{Catalog, Replica, SegmentState};
 
 /// A number of segments and their size before the store's compression.
@@ -50,7 +50,13 @@ pub struct Summary {
 }
 
 impl Summary {
-    pub(crate) fn new(replica: &Replica<'_>, catalog: &Catalog, coverage: &Coverage, now_ms: i64) -> Summary {
+    pub(crate) fn new(
+        replica: &Replica<'_>,
+        catalog: &Catalog,
+        coverage: &Coverage,
+        unused: &UnusedCopies,
+        now_ms: i64,
+    ) -> Summary {
         let (log, policy, local) = (replica.log, replica.policy, replica.log.local_segments());
         let copied_end = coverage.reach(log.local_start(), Extent::is_sound);
         let uncopied = |count: usize| {
@@ -60,6 +66,7 @@ impl Summary {
         let due = policy.copy_lag.count_exceeding(&local, now_ms);
         let mut summary = Summary {
             copied_end,
+            remote: unused.used,
             uncopied: uncopied(local.len()),
             due: uncopied(due),
             is_overdue: uncopied(policy.local.count_exceeding(&local, now_ms).min(due)).segments > 0,
@@ -67,21 +74,12 @@ impl Summary {
             missing: coverage.gaps(log.remote_head()).into_iter().next(),
             ..Summary::default()
         };
-        let (start, retention) = (log.log_start_offset(), Retention::new(policy.total, now_ms, log, &local, coverage));
-        let used = used_ids(log, coverage);
-        for segment in catalog.segments(SegmentState::CopyFinished) {
-            // Replicas roll at different offsets, so a change of leader leaves segments that others cover.
-            let is_duplicate = || {
-                agreed_extent(segment, log.epochs().entries(), log.end_offset())
-                    .is_some_and(|extent| extent.offsets.end > start)
-            };
-            let amount = match used.contains(&segment.id) {
-                true => &mut summary.remote,
-                false if retention.allows_deleting(segment) => &mut summary.to_delete,
-                false if is_duplicate() => &mut summary.remote,
-                false => &mut summary.unused,
-            };
-            amount.add(Amount { segments: 1, bytes: u64::from(segment.size) });
+        let retention = Retention::new(policy.total, now_ms, log, &local, coverage);
+        for (segments, kept) in [(&unused.duplicates, &mut summary.remote), (&unused.foreign, &mut summary.unused)] {
+            for segment in segments {
+                let amount = if retention.allows_deleting(segment) { &mut summary.to_delete } else { &mut *kept };
+                amount.add(Amount { segments: 1, bytes: u64::from(segment.size) });
+            }
         }
         summary
     }

@@ -3,78 +3,75 @@
 use std::collections::BTreeSet;
 use std::sync::Arc;
 
-use protocol::wire::Uuid;
+use protocol::Offset;
 use remote::RemoteSegment;
-use storage::Log;
 
-use crate::Catalog;
-use crate::SegmentState::{CopyFinished, CopyStarted};
-use crate::coverage::{Coverage, Extent, agreed_extent};
+use crate::SegmentState::CopyStarted;
+use crate::coverage::{Coverage, Extent};
+use crate::{Amount, Catalog};
 
-/// The segments from which the log reads some offset.
-pub(crate) fn used_ids(log: &Log, coverage: &Coverage) -> BTreeSet<Uuid> {
-    coverage.from(log.log_start_offset()).iter().map(|extent| extent.segment.id).collect()
+/// The finished segments that serve no offset.
+#[derive(Default)]
+pub(crate) struct UnusedCopies {
+    /// These have no record of the log. They lie below its start, or belong to another history.
+    pub foreign: Vec<Arc<RemoteSegment>>,
+    /// Replicas roll at different offsets, so a change of leader leaves segments that others cover.
+    pub duplicates: Vec<Arc<RemoteSegment>>,
+    /// The duplicates that Apache Kafka still lists, although later copies have all their offsets. Kafka reads the segment with the greatest
+    /// start, which can be a lost or superseded one.
+    pub replaced: Vec<Arc<RemoteSegment>>,
+    /// The other finished segments.
+    pub used: Amount,
 }
 
-pub(crate) struct UnusedCopies<'a> {
-    catalog: &'a Catalog,
-    log: &'a Log,
-    coverage: &'a Coverage,
-    finished: Vec<&'a Arc<RemoteSegment>>,
-}
-
-impl<'a> UnusedCopies<'a> {
-    pub fn new(catalog: &'a Catalog, log: &'a Log, coverage: &'a Coverage) -> UnusedCopies<'a> {
-        let used = used_ids(log, coverage);
-        let finished = catalog.segments(CopyFinished).filter(|segment| !used.contains(&segment.id)).collect();
-        UnusedCopies { catalog, log, coverage, finished }
+impl UnusedCopies {
+    /// `copies` are those from which the coverage was made.
+    pub fn new(copies: &[Extent], foreign: Vec<Arc<RemoteSegment>>, coverage: &Coverage) -> UnusedCopies {
+        let mut unused = UnusedCopies { foreign, ..UnusedCopies::default() };
+        let (mut chosen, mut others) = (coverage.from(Offset::MIN), copies);
+        for copy in copies {
+            for rest in [&mut chosen, &mut others] {
+                *rest = &rest[rest.iter().take_while(|of| of.offsets.end <= copy.offsets.start).count()..];
+            }
+            let mut overlapping = chosen.iter().take_while(|of| of.offsets.start < copy.offsets.end);
+            if overlapping.any(|of| Arc::ptr_eq(&of.segment, &copy.segment)) {
+                unused.used.add(Amount::of([u64::from(copy.segment.size)].into_iter()));
+            } else {
+                unused.duplicates.push(copy.segment.clone());
+                unused.replaced.extend(is_replaced(copy, others).then(|| copy.segment.clone()));
+            }
+        }
+        unused
     }
 
     /// The copies that have expired or were abandoned. A broker that has begun a copy since `cutoff_ms` may still finish all of its own.
-    pub fn deletable(&self, has_expired: impl Fn(&RemoteSegment) -> bool, cutoff_ms: i64) -> Vec<Arc<RemoteSegment>> {
-        let started = || self.catalog.segments(CopyStarted);
+    pub fn deletable(
+        &self,
+        catalog: &Catalog,
+        has_expired: impl Fn(&RemoteSegment) -> bool,
+        is_covered: impl Fn(&RemoteSegment) -> bool,
+        cutoff_ms: i64,
+    ) -> Vec<Arc<RemoteSegment>> {
+        let started = || catalog.segments(CopyStarted);
         let active: BTreeSet<_> = started().filter(|of| of.copied_ms > cutoff_ms).map(|of| of.broker).collect();
         // Kafka reads the copy that has finished last, and has a gap if a deletion crosses a late finish.
-        let is_covered = |of: &RemoteSegment| {
-            self.coverage.reach(of.start.max(self.log.log_start_offset()), Extent::is_sound) >= of.end
-        };
         let abandoned = started().filter(|of| !active.contains(&of.broker) && (has_expired(of) || is_covered(of)));
-        let mut all =
-            Vec::from_iter(self.finished.iter().copied().filter(|of| has_expired(of)).chain(abandoned).cloned());
+        let expired = self.foreign.iter().chain(&self.duplicates).filter(|of| has_expired(of));
+        let mut all = Vec::from_iter(expired.chain(abandoned).cloned());
         all.sort_by_key(|segment| segment.start);
         all
     }
+}
 
-    /// The copies that Apache Kafka still lists, although later ones have all their offsets. Kafka reads the segment with the greatest
-    /// start, which can be a lost or superseded one.
-    pub fn replaced(&self, count_max: usize) -> Vec<Arc<RemoteSegment>> {
-        let listed = |segment: &Arc<RemoteSegment>| {
-            let extent = agreed_extent(segment, self.log.epochs().entries(), self.log.end_offset());
-            extent.filter(|extent| extent.is_whole && !self.catalog.flags(segment.id).is_replaced)
-        };
-        let candidates = Vec::from_iter(self.finished.iter().copied().filter_map(listed));
-        if candidates.is_empty() {
-            return Vec::new();
-        }
-        let mut all = Vec::from_iter(self.catalog.segments(CopyFinished).filter_map(listed));
-        all.sort_by_key(|extent| extent.offsets.start);
-        // A copy that has finished late may have taken another one's place in Kafka's index, and would leave a gap there.
-        let is_later = |new: Uuid, old: Uuid| {
-            self.catalog.rank(new) > self.catalog.rank(old)
-                && self.catalog.finish_order(new) > self.catalog.finish_order(old)
-        };
-        let is_covered = |old: &Extent| {
-            let mut end = old.offsets.start;
-            for new in
-                all.iter().filter(|new| new.offsets.end > old.offsets.start && is_later(new.segment.id, old.segment.id))
-            {
-                if new.offsets.start > end || end >= old.offsets.end {
-                    break;
-                }
-                end = end.max(new.offsets.end);
-            }
-            end >= old.offsets.end
-        };
-        candidates.into_iter().filter(is_covered).take(count_max).map(|extent| extent.segment).collect()
-    }
+/// `others` are in the order of their starts.
+fn is_replaced(old: &Extent, others: &[Extent]) -> bool {
+    let is_listed = |of: &Extent| of.is_whole && !of.provenance.annotations.is_replaced;
+    // A copy that has finished late may have taken another one's place in Kafka's index, and would leave a gap there.
+    let is_later = |Extent { provenance: new, .. }: &Extent| {
+        new.rank > old.provenance.rank && new.finish_order > old.provenance.finish_order
+    };
+    let overlapping = others.iter().take_while(|new| new.offsets.start < old.offsets.end);
+    let reach = |end: Offset, new: &Extent| if new.offsets.start <= end { end.max(new.offsets.end) } else { end };
+    is_listed(old)
+        && overlapping.filter(|new| is_listed(new) && is_later(new)).fold(old.offsets.start, reach) >= old.offsets.end
 }

@@ -172,7 +172,7 @@ impl RemoteLogs {
                 self.listed.entry(of.id).or_insert((key, SegmentState::CopyStarted));
             }
             // Only Apache Kafka deletes such a copy before it expires.
-            MetadataRecord::Update { flags, .. } if flags.is_replaced => {}
+            MetadataRecord::Update { annotations, .. } if annotations.is_replaced => {}
             MetadataRecord::Update { id, state: new, .. } => {
                 let Some((key, state)) = self.listed.get_mut(&id).filter(|(_, state)| (*state as u8) < new as u8)
                 else {

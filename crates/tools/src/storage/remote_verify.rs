@@ -402,7 +402,7 @@ mod tests {
             id,
             custom: None,
             state,
-            flags: Default::default(),
+            annotations: Default::default(),
         });
     }
 
