@@ -22,7 +22,7 @@ const ABANDONED_AFTER: Duration = Duration::from_secs(3600);
 /// Brokers remove empty folders, so a folder may vanish between its creation and its use.
 const FOLDER_ATTEMPTS: u32 = 16;
 /// A request to a file system costs little, so small ones save memory.
-const TRANSFER_BYTES: usize = 1 << 20;
+const TRANSFER_BYTES: usize = 512 << 10;
 
 pub struct FileStore {
     root: PathBuf,

@@ -174,14 +174,38 @@ fn a_change_of_leader_revives_no_key_of_a_once_compacted_topic() {
     assert_eq!(cluster.consume(topic, 0), ["k"; 33]);
     cluster.start(dirty);
     cluster.make_leader(topic, dirty);
-    let lag = [("local.retention.bytes", "1800"), ("remote.copy.lag.bytes", "1800"), ("remote.copy.lag.ms", "-1")];
-    lag.into_iter().chain([TIERED[0]]).for_each(|(key, value)| cluster.set(key, value));
+    cluster.alter_broker(dirty, &dirty.to_string(), "remote.log.manager.copy.max.bytes.per.second", Some("1"));
+    [("local.retention.bytes", "1800"), TIERED[0]].into_iter().for_each(|(key, value)| cluster.set(key, value));
     cluster.run(5_000);
-    assert_eq!(cluster.remote_segments(), [0, 4]);
+    assert_eq!(cluster.remote_segments(), [0]);
     cluster.make_leader(topic, cleaned);
     cluster.run(5_000);
     fail_one_read(&mut cluster, topic, 0);
     assert_eq!((cluster.local_segments(cleaned), cluster.consume(topic, 0)), (vec![35], vec!["k".to_owned(); 33]));
+}
+
+/// Another replica's cleaner may have dropped a tombstone, so a repair from there must not follow a remote value. The leader sees the change
+/// of the policy, and the follower learns of it from the leader.
+#[test]
+fn a_replica_whose_cleaner_never_ran_offloads_the_compacted_offsets_together() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[TIERED[1], ("min.compaction.lag.ms", "3600000")]);
+    let follower = cluster.partition(topic, 0).replicas[1];
+    cluster.run(500);
+    cluster.write_numbers(topic, 0..14);
+    cluster.kill(follower);
+    for policy in ["compact", "delete"] {
+        cluster.run(12_000);
+        cluster.set("cleanup.policy", policy);
+    }
+    cluster.start(follower);
+    cluster.run(12_000);
+    cluster.write_numbers(topic, 14..22);
+    // Only the first segment exceeds this.
+    cluster.set("local.retention.bytes", "1200");
+    cluster.set("remote.storage.enable", "true");
+    cluster.await_local_start(topic, 16);
 }
 
 /// The metadata topic refuses the old leader's write until its successor has offloaded the records.
