@@ -77,8 +77,10 @@ fn seed(compress: bool, value_bytes: usize) -> Vec<u8> {
     let aborted =
         AbortedTxn { producer_id: 1, first_offset: Offset(1), last_offset: Offset(2), last_stable_offset: END };
     let source = ExportedSegment {
-        file: disk.open(Path::new("/0.log"), OpenMode::Read).expect("written above"),
-        position: 0,
+        batches: storage::ExportedBatches::File {
+            file: disk.open(Path::new("/0.log"), OpenMode::Read).expect("written above"),
+            position: 0,
+        },
         size,
         max_timestamp: 3,
         has_placeholders: false,

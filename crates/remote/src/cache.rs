@@ -1,7 +1,8 @@
 //! One cache for the manifests, indexes and blocks of all segments.
 //!
-//! The least recently used entry leaves first, with one exception: a block that its reader has finished leaves before
-//! the entries that are still in use. Otherwise readers that catch up would evict each other's current blocks.
+//! The least recently used entry leaves first, with two exceptions. A block that its reader has finished leaves before
+//! the entries that are still in use, because readers that catch up would otherwise evict each other's current blocks. A manifest
+//! outlasts many blocks.
 
 use std::any::Any;
 use std::collections::BTreeMap;
@@ -14,6 +15,8 @@ use crate::StoreError;
 
 /// The memory of an entry's bookkeeping and of its value's fixed part.
 const ENTRY_BYTES: usize = 512;
+/// A manifest stays while the cache is filled this many more times.
+const MANIFEST_FILLS: i128 = 32;
 
 /// The part decides the type of the value.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -72,6 +75,12 @@ impl Cache {
         self.lock().bytes
     }
 
+    /// Whether the value is cached or being loaded.
+    pub fn has(&self, key: CacheKey) -> bool {
+        let state = self.lock();
+        state.entries.contains_key(&key) || state.loads.contains_key(&key)
+    }
+
     /// Returns the cached value, or loads it. `load` returns the value and the size of its allocations. Concurrent callers
     /// share one load and its result, and a failure is not kept.
     pub fn get<T: Any + Send + Sync>(
@@ -80,7 +89,7 @@ impl Cache {
         load: impl FnOnce() -> Result<(T, usize), StoreError>,
     ) -> Result<Arc<T>, StoreError> {
         let mut state = self.lock();
-        let now = state.clock;
+        let now = state.use_clock(key);
         let value = match state.set_rank(key, now) {
             Some(value) => value,
             None => {
@@ -152,6 +161,10 @@ impl Cache {
 }
 
 impl State {
+    fn use_clock(&self, key: CacheKey) -> i128 {
+        self.clock + if key.part == Part::Manifest { MANIFEST_FILLS * self.bytes_max as i128 } else { 0 }
+    }
+
     fn idle_clock(&self) -> i128 {
         self.clock - self.bytes_max as i128
     }
@@ -187,7 +200,7 @@ impl State {
         self.bytes += bytes;
         self.clock += bytes as i128;
         self.serial += 1;
-        let rank = (self.clock, self.serial);
+        let rank = (self.use_clock(key), self.serial);
         self.order.insert(rank, key);
         self.entries.insert(key, Entry { value, bytes, rank });
     }

@@ -77,7 +77,7 @@ impl ObjectKeys {
         format!("{}{}.{object}", self.prefix, self.path)
     }
 
-    /// The object's name in messages. It lacks the prefix, which `key.prefix.mask` can declare a secret.
+    /// The object's name in messages, without the store's prefix.
     pub fn name(&self, object: Object) -> String {
         format!("{}.{object}", self.path)
     }

@@ -61,8 +61,8 @@ impl SegmentObjects {
         if self.manifest.is_plain() { wanted } else { (wanted / chunk_bytes.max(CHUNK_COST_MIN)).max(1) * chunk_bytes }
     }
 
-    /// Returns a block of the segment with one request. `len` comes from [`Self::block_bytes`], and `start` is a multiple
-    /// of it within the segment.
+    /// Returns a block of the segment with one request. Unless the segment is plain, `len` comes from [`Self::block_bytes`],
+    /// and `start` is a multiple of it.
     pub fn block(&self, store: &dyn ObjectStore, start: u64, len: u64) -> Result<Vec<u8>, StoreError> {
         let (index, end) = (&self.manifest.chunks, (start + len).min(self.size()));
         if self.manifest.is_plain() {

@@ -19,6 +19,8 @@ use crate::{ErrorKind, ObjectStore, RemoteSegment, StoreError};
 const CURSORS_MAX: usize = 32;
 /// A read allocates at most this much before it has seen the batches.
 const RESERVED_BYTES_MAX: u64 = 16 << 20;
+/// A read also needs the header behind its last batch.
+const LOOK_AHEAD_BYTES: u64 = 4096;
 
 /// The cached value of [`Part::Manifest`].
 struct OpenSegment {
@@ -72,7 +74,8 @@ impl<'a> SegmentReader<'a> {
         bytes: &mut Vec<u8>,
         headers: &mut Vec<BatchHeader>,
     ) -> Result<(), StoreError> {
-        let mut blocks = CachedBlocks { reader: self, current: None, is_salvage };
+        let exact_bytes = self.exact_bytes(offset, bytes_max);
+        let mut blocks = CachedBlocks { reader: self, current: None, is_salvage, exact_bytes };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek(&mut scanner, offset, Part::OffsetIndex)?;
         if let Some(header) = next.filter(|header| header.base_offset >= upto) {
@@ -101,6 +104,14 @@ impl<'a> SegmentReader<'a> {
         Ok(())
     }
 
+    /// A reader that continues in a block which the cache has evicted would lose it again. It gets only the bytes that it needs.
+    fn exact_bytes(&self, offset: Offset, bytes_max: u32) -> Option<u64> {
+        let at = self.cursors().iter().find(|cursor| cursor.offset == offset)?.at;
+        let is_evicted = !self.cache.has(key(self.segment, Part::Block(at - at % self.block_bytes)));
+        let bytes = u64::from(bytes_max) + LOOK_AHEAD_BYTES;
+        (is_evicted && bytes < self.block_bytes && self.open.objects.manifest.is_plain()).then_some(bytes)
+    }
+
     /// Loads the block of an offset and the next one.
     pub fn read_ahead(&self, offset: Offset) -> Result<(), StoreError> {
         let at = match self.known_start(offset) {
@@ -118,7 +129,7 @@ impl<'a> SegmentReader<'a> {
     }
 
     pub fn search(&self, timestamp: i64, from: Offset) -> Result<Option<TimestampOffset>, StoreError> {
-        let mut blocks = CachedBlocks { reader: self, current: None, is_salvage: false };
+        let mut blocks = CachedBlocks { reader: self, current: None, is_salvage: false, exact_bytes: None };
         let mut scanner = Scanner::new(self.segment, self.name(Object::Log), &mut blocks);
         let mut next = self.seek_time(&mut scanner, timestamp, from)?;
         let (mut bytes, mut scratch) = (Vec::new(), Scratch::default());
@@ -238,6 +249,8 @@ struct CachedBlocks<'a> {
     current: Option<CacheKey>,
     /// Salvaged blocks bypass the cache.
     is_salvage: bool,
+    /// The first request has this size, and bypasses the cache.
+    exact_bytes: Option<u64>,
 }
 
 impl CachedBlocks<'_> {
@@ -256,6 +269,9 @@ impl BlockSource for CachedBlocks<'_> {
         let start = at - at % block_bytes;
         if self.is_salvage {
             return Ok(Block { start, bytes: Arc::new(open.objects.salvage_block(*store, start, *block_bytes)?) });
+        }
+        if let Some(len) = self.exact_bytes.take() {
+            return Ok(Block { start: at, bytes: Arc::new(open.objects.block(*store, at, len)?) });
         }
         let key = *self.current.insert(key(self.reader.segment, Part::Block(start)));
         Ok(Block { start, bytes: self.reader.cache.get(key, || self.reader.load_block(start))? })

@@ -64,7 +64,7 @@ pub(crate) fn as_source_error(error: StoreError) -> StoreError {
 
 /// Fills `buf` from the local segment.
 pub(crate) fn read_source(source: &ExportedSegment, buf: &mut [u8], at: u64) -> Result<(), StoreError> {
-    let message = match source.file.read_at(buf, u64::from(source.position) + at) {
+    let message = match source.batches.read_at(buf, at) {
         Ok(len) if len == buf.len() => return Ok(()),
         Ok(_) => format!("the local segment has fewer than its {} bytes", source.size),
         Err(error) => format!("the local segment cannot be read at position {at}: {error}"),

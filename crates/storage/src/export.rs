@@ -8,13 +8,13 @@ use std::io;
 use std::ops::Range;
 use std::path::PathBuf;
 
-use protocol::records::{BatchHeader, ControlRecordType};
+use protocol::records::{BatchHeader, ControlRecordType, HEADER_LEN};
 use protocol::{LeaderEpoch, Offset};
 
 use crate::disk::{DiskRef, FileRef, OpenMode};
 use crate::epochs::LeaderEpochs;
 use crate::index::{IndexEntry, Position, Stamp};
-use crate::placeholder::is_placeholder;
+use crate::placeholder::{emptied_batch, is_placeholder};
 use crate::scan::Scanner;
 use crate::scrub::has_listed_epoch;
 use crate::segment::file_name;
@@ -23,11 +23,25 @@ use crate::{AbortedTxn, EpochEntry, LocalMarkers, Log, ProducerStates, txn_index
 /// The index of a remote segment has an entry for at least this many bytes, so a large segment needs 2 MiB of them.
 const INDEX_INTERVAL_BYTES_MIN: u32 = 4096;
 
+pub enum ExportedBatches {
+    /// The copy begins at this position, behind any damage among the records that the log no longer serves.
+    File { file: FileRef, position: u32 },
+    /// The cleaner has left no batch, so the copy gets this empty one.
+    StandIn(Vec<u8>),
+}
+
+impl ExportedBatches {
+    pub fn read_at(&self, buf: &mut [u8], at: u64) -> io::Result<usize> {
+        match self {
+            ExportedBatches::File { file, position } => file.read_at(buf, u64::from(*position) + at),
+            ExportedBatches::StandIn(batch) => io::Read::read(&mut batch.get(at as usize..).unwrap_or_default(), buf),
+        }
+    }
+}
+
 /// A segment whose batches a worker has verified. Its side files have Kafka's formats.
 pub struct ExportedSegment {
-    pub file: FileRef,
-    /// The copy begins at this position, behind any damage among the records that the log no longer serves.
-    pub position: u32,
+    pub batches: ExportedBatches,
     pub size: u32,
     pub max_timestamp: i64,
     pub has_placeholders: bool,
@@ -149,11 +163,22 @@ impl SegmentExport {
             later_aborts(&self.later_markers, &mut producers, self.may_have_gaps)?.iter().flat_map(AbortedTxn::encode),
         );
         producers.end_offset = offsets.end;
+        let (batches, size, max_timestamp) = match *size - position {
+            // DIFFERS: Kafka cannot upload an empty segment, and its copies end there. It could not read past one either, and a search by
+            // timestamp would end in one that had a timestamp.
+            0 => {
+                let epoch = self.epochs.last().map_or(LeaderEpoch::NONE, |entry| entry.epoch);
+                (ExportedBatches::StandIn(emptied_batch(offsets.end - 1, epoch)), HEADER_LEN as u32, -1)
+            }
+            size => {
+                let max_timestamp = indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp);
+                (ExportedBatches::File { file, position }, size, max_timestamp)
+            }
+        };
         Ok(ExportedSegment {
-            file,
-            position,
-            size: *size - position,
-            max_timestamp: indexes.latest.map_or(self.modified_ms, |latest| latest.timestamp),
+            batches,
+            size,
+            max_timestamp,
             has_placeholders,
             offset_index: indexes.offsets,
             time_index: indexes.times,

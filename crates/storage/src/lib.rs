@@ -60,7 +60,7 @@ pub use config::{LogConfig, TimestampType};
 pub use damage::{Damage, concerns_one_file};
 pub use disk::{DirEntry, Disk, DiskFile, DiskRef, FileRef, NameFilter, OpenMode};
 pub use epochs::{EpochEnd, EpochEntry, LeaderEpochs};
-pub use export::{EarlierTransactions, ExportedSegment, SegmentExport};
+pub use export::{EarlierTransactions, ExportedBatches, ExportedSegment, SegmentExport};
 pub use flush::FlushWork;
 pub use leader_start::LeaderStart;
 pub use local_batches::LocalBatches;

@@ -25,8 +25,17 @@ pub fn is_thinned(header: &BatchHeader) -> bool {
     !header.is_old() && header.records_count <= header.last_offset_delta && !is_placeholder(header)
 }
 
-/// The batch has no timestamp, because a lookup by time in Apache Kafka fails in a segment whose newest batch is empty.
 pub(crate) fn empty_batch(offsets: Range<Offset>, leader_epoch: LeaderEpoch) -> Vec<u8> {
+    batch_without_records(offsets, leader_epoch, BASE_SEQUENCE)
+}
+
+/// A batch as a cleaner leaves it. It is no placeholder, so it reports no loss.
+pub(crate) fn emptied_batch(offset: Offset, leader_epoch: LeaderEpoch) -> Vec<u8> {
+    batch_without_records(offset..offset + 1, leader_epoch, -1)
+}
+
+/// The batch has no timestamp, because a lookup by time in Apache Kafka fails in a segment whose newest batch is empty.
+fn batch_without_records(offsets: Range<Offset>, leader_epoch: LeaderEpoch, base_sequence: i32) -> Vec<u8> {
     let header = BatchHeader {
         magic: 2,
         base_offset: offsets.start,
@@ -39,7 +48,7 @@ pub(crate) fn empty_batch(offsets: Range<Offset>, leader_epoch: LeaderEpoch) -> 
         max_timestamp: -1,
         producer_id: -1,
         producer_epoch: -1,
-        base_sequence: BASE_SEQUENCE,
+        base_sequence,
         records_count: 0,
     };
     let mut bytes = Vec::new();

@@ -97,7 +97,7 @@ impl KeyRing for KeyPairs {
         // A wrong pair cannot be told from a damaged key, and only the first has a remedy.
         let key = self.pair(id)?.oaep_decrypt::<Sha3_512>(&wrapped).map_err(|_| {
             let why =
-                format!("the key pair {id} cannot decrypt the segment's key; give all brokers the pair that wrote it");
+                format!("the key pair {id} cannot decrypt the segment's key. Give all brokers the pair that wrote it. If they have it, the manifest is damaged, and is replaced only once you move it out of the store");
             StoreError::new(ErrorKind::Unsupported, why)
         })?;
         SegmentCipher::create(&key, aad)

@@ -149,6 +149,11 @@ impl Catalog {
         entry.map(|entry| entry.provenance).unwrap_or_default()
     }
 
+    /// Whether a leader has found later copies of all the segment's offsets.
+    pub fn is_replaced(&self, id: Uuid) -> bool {
+        self.provenance(id).annotations.is_replaced
+    }
+
     /// Whether the copy `old` must not stand in for `new` where they overlap.
     pub fn supersedes(&self, new: Uuid, old: Uuid) -> bool {
         self.provenance(new).supersedes(&self.provenance(old))

@@ -5,6 +5,7 @@
 //! replica of its own history. Otherwise it first copies them all again, as a *series*. Its further records are no reason for that, because it
 //! may have missed their tombstones.
 
+use protocol::records::HEADER_LEN;
 use protocol::wire::Uuid;
 use protocol::{NodeId, Offset};
 use remote::RemoteSegment;
@@ -132,5 +133,7 @@ fn has_lost(log: &Log, end: EpochEnd) -> bool {
 /// The broker's log may have been replaced or cleaned since it has made a copy.
 fn is_copy_of(copy: &RemoteSegment, local: &[LocalSegment], broker: NodeId) -> bool {
     let source = local.get(local.partition_point(|segment| segment.offsets.end < copy.end));
-    copy.broker == broker && source.is_some_and(|of| (of.offsets.end, of.size) == (copy.end, copy.size.into()))
+    // The copy of an empty segment has one empty batch.
+    let is_same = |of: &LocalSegment| (of.offsets.end, of.size.max(HEADER_LEN as u64)) == (copy.end, copy.size.into());
+    copy.broker == broker && source.is_some_and(is_same)
 }

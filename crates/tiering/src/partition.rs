@@ -150,6 +150,8 @@ pub struct TieredPartition {
     /// The catalog has shown since then that the first segments of this follower's remote head are deleted.
     deleted_since_ms: Option<i64>,
     has_reclaimed: bool,
+    /// This follower has had expired segments since then, and no response from its leader.
+    unheard_since_ms: Option<i64>,
     /// The time at which this follower has found that it has to replace a copy of its records.
     replacing_since_ms: Option<i64>,
     /// The active segment was rolled for a copy of this offset.
@@ -350,7 +352,11 @@ impl TieredPartition {
     ) -> Option<Step> {
         let (log, policy, start) = (replica.log, replica.policy, replica.log.local_start());
         let count = if policy.copies { policy.local.count_exceeding(local, cx.now.wall_ms) } else { 0 };
-        let expired = oldest(local, count, log);
+        // The leader's first response says whether the topic was compacted, which only a log without a remote head can heed.
+        let is_unheard = count > 0 && !replica.is_leader && !replica.has_heard_leader && log.remote_head().is_empty();
+        self.unheard_since_ms = is_unheard.then(|| self.unheard_since_ms.unwrap_or(cx.now.mono_ms));
+        let is_waiting = self.unheard_since_ms.is_some_and(|since_ms| cx.now.mono_ms - since_ms < cx.leader_wait_ms);
+        let expired = oldest(local, if is_waiting { 0 } else { count }, log);
         let committed = expired.iter().take_while(|segment| segment.offsets.end <= replica.high_watermark);
         if cx.may_roll && committed.clone().count() == local.len() && local.last()?.size > 0 {
             return Some(Step::Roll);

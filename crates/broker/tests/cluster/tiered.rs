@@ -545,6 +545,30 @@ fn a_transaction_that_the_cleaner_has_removed_is_not_open_in_a_copy() {
     assert_eq!(cluster.consume(topic, 1), ["k"; 28]);
 }
 
+/// Apache Kafka cannot read past an object without a batch.
+#[test]
+fn a_segment_that_the_cleaner_has_emptied_is_copied_as_an_empty_batch() {
+    let mut cluster = Cluster::configured(3, &["/data"], &|disk| disk.set_time(1_700_000_000_000), SETTINGS);
+    cluster.run_until_ready();
+    let topic = cluster.create_topic_with(1, "t", 1, 2, &[TIERED[1], ("retention.ms", "-1")]);
+    let leader = cluster.leader(topic);
+    cluster.run(500);
+    for key in "abcdzzzzzzzzefg".chars() {
+        cluster.produce_with(leader, topic, Some(&key.to_string()), "k");
+    }
+    cluster.set("cleanup.policy", "compact");
+    let is_emptied = |cluster: &mut Cluster| {
+        cluster.members[&leader].disk.files_with(Path::new("/data/t-0"), ".log").contains(&Vec::new())
+    };
+    cluster.run_until("a segment is empty", is_emptied);
+    [("cleanup.policy", "delete"), TIERED[2], TIERED[0]].into_iter().for_each(|(key, value)| cluster.set(key, value));
+    cluster.run_until("one segment is local", |cluster| cluster.local_segments(leader).len() == 1);
+    let copy = cluster.store.object(&cluster.remote_log(4)).expect("it is listed");
+    let headers = Batches::new(&copy).flatten().map(|batch| (batch.header.base_offset, batch.header.records_count));
+    assert_eq!(Vec::from_iter(headers), [(Offset(7), 0)]);
+    assert_eq!(cluster.consume(topic, 0), ["k"; 8]);
+}
+
 /// Another replica could have copied the later segments, without the marker.
 #[test]
 fn the_copy_of_a_compacted_log_needs_no_later_segment_to_hide_aborted_records() {

@@ -48,6 +48,27 @@ fn eight_consumers_fetch_each_block_once() {
     }
 }
 
+/// The sizes are those of the previous test.
+#[test]
+fn consumers_whose_blocks_exceed_the_cache_do_not_download_them_for_each_fetch() {
+    let (sample, memory) = (Sample::new(1500, 300), Arc::new(MemoryStore::new()));
+    let segments = Vec::from_iter((0..40).map(|id| RemoteSegment { id: Uuid([id; 16]), ..sample.segment.clone() }));
+    let writer = SegmentStore::new(memory.clone(), Format::default(), 0);
+    segments.iter().for_each(|segment| drop(writer.upload(segment, &sample.source).unwrap()));
+    let (store, mut offset, mut fetches) =
+        (SegmentStore::new(memory, Format::default(), 2 << 20), sample.segment.start, 0);
+    while offset < sample.segment.end {
+        let ends = segments.iter().map(|of| store.read(of, offset, Offset::MAX, 16 << 10).unwrap().1.pop());
+        offset = ends.flatten().map(|last| last.next_offset()).max().unwrap();
+        fetches += 40;
+    }
+    let (counts, needed) = (store.counts(), 40 * u64::from(sample.segment.size));
+    assert!(
+        counts.gets <= fetches + 40 && counts.bytes_read < 2 * needed,
+        "{counts:?} for {fetches} fetches of {needed} bytes"
+    );
+}
+
 #[test]
 fn a_cold_read_needs_few_requests() {
     let sample = Sample::new(1500, 300);

@@ -149,7 +149,7 @@ fn a_faulty_source_is_blamed() {
     for (format, fault) in formats(150).iter().flat_map(|format| faults.map(|fault| (format, fault))) {
         let mut sample = Sample::new(4, 10);
         fault(&mut sample);
-        sample.source.file = Sample::of(sample.log, 0..1, vec![]).source.file;
+        sample.source.batches = Sample::of(sample.log, 0..1, vec![]).source.batches;
         let store = SegmentStore::new(Arc::new(MemoryStore::new()), format.clone(), 0);
         assert_eq!(store.upload(&sample.segment, &sample.source).unwrap_err().kind, ErrorKind::Source);
     }

@@ -113,8 +113,10 @@ impl Sample {
         let lines = epochs.iter().map(|entry| format!("{} {}", entry.epoch, entry.start_offset));
         let aborted = AbortedTxn { producer_id: 9, first_offset: start, last_offset: end - 1, last_stable_offset: end };
         let source = ExportedSegment {
-            file: disk.open(Path::new("/0.log"), OpenMode::Read).unwrap(),
-            position: 0,
+            batches: storage::ExportedBatches::File {
+                file: disk.open(Path::new("/0.log"), OpenMode::Read).unwrap(),
+                position: 0,
+            },
             size: log.len() as u32,
             max_timestamp: latest.0,
             has_placeholders: false,

@@ -308,8 +308,10 @@ mod tests {
             let config = crate::storage::parse(&node.properties(&encryption("public.pem")), "test").unwrap();
             let golden = Path::new(env!("CARGO_MANIFEST_DIR")).join("../storage/tests/golden/epochs");
             let source = ExportedSegment {
-                file: RealDisk::default().open(&golden.join("00000000000000000000.log"), OpenMode::Read).unwrap(),
-                position: 0,
+                batches: storage::ExportedBatches::File {
+                    file: RealDisk::default().open(&golden.join("00000000000000000000.log"), OpenMode::Read).unwrap(),
+                    position: 0,
+                },
                 size: 750,
                 max_timestamp: 0,
                 has_placeholders: false,

@@ -261,9 +261,7 @@ impl Partition {
     /// The finished segments that end behind the log start, in order.
     fn segments(&self) -> Vec<&RemoteSegment> {
         let finished = self.catalog.segments(SegmentState::CopyFinished).map(|segment| &**segment);
-        let mut segments: Vec<_> = finished.filter(|of| self.problem.is_none() && of.end > self.log_start).collect();
-        segments.sort_by_key(|segment| segment.start);
-        segments
+        finished.filter(|of| self.problem.is_none() && of.end > self.log_start).collect()
     }
 
     fn report(&self) -> Report {
@@ -290,13 +288,17 @@ impl Partition {
                 let copies = copies.map(|(_, (_, offsets))| offsets.clone());
                 gaps(offsets.start.max(remote.start)..offsets.end.min(remote.end), copies)
             });
-            let offsets = segment.start.max(self.log_start)..segment.end;
+            let (offsets, without_copy) =
+                (segment.start.max(self.log_start)..segment.end, Vec::from_iter(without_copy));
+            if without_copy.is_empty() && self.catalog.is_replaced(segment.id) {
+                continue;
+            }
             report.findings.push(Finding {
                 kind: if error.kind == ErrorKind::NotFound { "missing" } else { "damaged" },
                 segment: Some(segment.id),
                 reason: error.message.clone(),
                 is_local: offsets.start >= self.local_start,
-                without_copy: without_copy.collect(),
+                without_copy,
                 offsets,
             });
         }
